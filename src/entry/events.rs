@@ -153,15 +153,21 @@ pub struct EventsView<'a> {
     event_count: u32,
     events: &'a [u8],
     producers: ProducersView<'a>,
+    single_run: Option<Sequence>,
 }
 
 impl<'a> EventsView<'a> {
     /// For a body that [`EventsView::parse`] has accepted.
-    pub(super) fn assume_checked(base_offset: Offset, event_count: u32, body: &'a [u8]) -> Option<Self> {
+    pub(super) fn assume_checked(
+        base_offset: Offset,
+        event_count: u32,
+        body: &'a [u8],
+        single_run: Option<Sequence>,
+    ) -> Option<Self> {
         let (raw, rest) = RawEvents::ref_from_prefix(body).ok()?;
         let (events, section) = rest.split_at_checked(raw.events_bytes.get() as usize)?;
         let producers = ProducersView::assume_checked(section, usize::from(raw.producer_count.get()));
-        Some(Self { base_offset, event_count, events, producers })
+        Some(Self { base_offset, event_count, events, producers, single_run })
     }
 
     /// Decodes the body of an entry; `base_offset` and `event_count` come from its header.
@@ -200,7 +206,7 @@ impl<'a> EventsView<'a> {
         if slots_used.count_ones() as usize != producer_count {
             return Err(EntryError::Malformed("a producer in a batch has no events"));
         }
-        Ok(Self { base_offset, event_count, events, producers })
+        Ok(Self { base_offset, event_count, events, producers, single_run: None })
     }
 
     /// Number of events, 1 to 64.
@@ -229,6 +235,18 @@ impl<'a> EventsView<'a> {
             bytes = rest;
             Some((slot, sequence))
         })
+    }
+
+    /// The first sequence, if it is known that all events have one producer and consecutive sequences. An
+    /// [`Entry`](super::Entry) knows that.
+    pub const fn single_run(&self) -> Option<Sequence> {
+        self.single_run
+    }
+
+    pub(super) fn find_single_run(&self) -> Option<Sequence> {
+        let mut sequences = self.identities().map(|(_, sequence)| sequence);
+        let first = sequences.next().filter(|_| self.producers.len() == 1)?;
+        sequences.try_fold(first, |last, next| (next == last.next()).then_some(next)).map(|_| first)
     }
 
     pub const fn iter(&self) -> Events<'a> {

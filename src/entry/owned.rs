@@ -9,7 +9,7 @@ use super::events::EventsView;
 use super::header::EntryHeader;
 use super::open_producer::OpenProducer;
 use super::view::EntryView;
-use crate::base::ids::{EntryId, LogIndex, Term};
+use crate::base::ids::{EntryId, LogIndex, Sequence, Term};
 
 /// An immutable encoded entry with valid contents. Cloning it only increments a reference count.
 #[derive(Clone)]
@@ -20,6 +20,8 @@ pub struct Entry {
 struct Inner {
     header: EntryHeader,
     bytes: Vec<u8>,
+    /// See [`EventsView::single_run`]. When the entry is applied, its events have left the processor's cache.
+    single_run: Option<Sequence>,
 }
 
 impl AsRef<[u8]> for Entry {
@@ -52,7 +54,9 @@ impl Entry {
 
     pub(super) fn assume_checked(header: EntryHeader, bytes: Vec<u8>) -> Self {
         assert!(bytes.len() == header.total_bytes as usize, "the header must have the entry's size");
-        Self { inner: Arc::new(Inner { header, bytes }) }
+        let events = EntryView::assume_checked(header, &bytes, None).events();
+        let single_run = events.ok().and_then(|events| events.find_single_run());
+        Self { inner: Arc::new(Inner { header, bytes, single_run }) }
     }
 
     pub fn header(&self) -> &EntryHeader {
@@ -86,7 +90,7 @@ impl Entry {
 
     /// A borrowed view, without checking again.
     pub fn view(&self) -> EntryView<'_> {
-        EntryView::assume_checked(self.inner.header, &self.inner.bytes)
+        EntryView::assume_checked(self.inner.header, &self.inner.bytes, self.inner.single_run)
     }
 
     /// The events; see [`EntryView::events`].

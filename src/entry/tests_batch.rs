@@ -3,7 +3,7 @@
 use proptest::prelude::{any, prop, prop_assert, prop_assert_eq, proptest};
 
 use super::tests::{context, encoded, event, producer};
-use super::{BatchAccumulator, BatchLimits, EntryError, EventParts, ProducerRef, parse_event};
+use super::{BatchAccumulator, BatchLimits, Entry, EntryError, EventParts, ProducerRef, parse_event};
 use crate::base::ids::{Epoch, ProducerId};
 use crate::base::limits::{ENTRY_BYTES_MAX, EVENT_BYTES_MAX};
 
@@ -13,6 +13,22 @@ fn with_one_event(now_ns: u64) -> BatchAccumulator {
     let mut batch = BatchAccumulator::new(BatchLimits::default());
     batch.push(now_ns, producer(1, "p"), &encoded(&event(1))).unwrap();
     batch
+}
+
+#[test]
+fn entry_knows_a_single_run() {
+    let single_run = |events: &[(u64, u64)]| {
+        let mut batch = BatchAccumulator::new(BatchLimits::default());
+        for (id, sequence) in events {
+            batch.push(0, producer(*id, "p"), &encoded(&event(*sequence))).unwrap();
+        }
+        let entry = Entry::decode(batch.seal(&context()).bytes()).unwrap();
+        entry.events().unwrap().single_run().map(|first| first.0)
+    };
+    assert_eq!(single_run(&[(1, 7)]), Some(7));
+    assert_eq!(single_run(&[(1, 7), (1, 8), (1, 9)]), Some(7));
+    assert_eq!(single_run(&[(1, 7), (1, 8), (1, 10)]), None);
+    assert_eq!(single_run(&[(1, 7), (2, 8)]), None);
 }
 
 #[test]

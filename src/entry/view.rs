@@ -8,7 +8,7 @@ use super::header::{EntryHeader, EntryKind, check_trailer};
 use super::open_producer::{OpenProducer, decode_deleted};
 use super::trim::LogStart;
 use crate::base::checksum::crc32;
-use crate::base::ids::ProducerId;
+use crate::base::ids::{ProducerId, Sequence};
 
 /// An undamaged entry in borrowed bytes.
 ///
@@ -20,6 +20,8 @@ pub struct EntryView<'a> {
     bytes: &'a [u8],
     /// [`EntryView::check_contents`] has accepted it.
     is_checked: bool,
+    /// See [`EventsView::single_run`].
+    single_run: Option<Sequence>,
 }
 
 impl<'a> EntryView<'a> {
@@ -48,11 +50,15 @@ impl<'a> EntryView<'a> {
             return Err(EntryError::Malformed("padding is not zero"));
         }
         check_trailer(&header, &bytes[body_end..])?;
-        Ok((Self { header, bytes, is_checked: false }, total))
+        Ok((Self { header, bytes, is_checked: false, single_run: None }, total))
     }
 
-    pub(super) const fn assume_checked(header: EntryHeader, bytes: &'a [u8]) -> Self {
-        Self { header, bytes, is_checked: true }
+    pub(super) const fn assume_checked(
+        header: EntryHeader,
+        bytes: &'a [u8],
+        single_run: Option<Sequence>,
+    ) -> Self {
+        Self { header, bytes, is_checked: true, single_run }
     }
 
     pub const fn header(&self) -> &EntryHeader {
@@ -77,7 +83,8 @@ impl<'a> EntryView<'a> {
         self.expect(EntryKind::Events)?;
         let (base_offset, event_count) = (self.header.base_offset, self.header.event_count);
         if self.is_checked
-            && let Some(events) = EventsView::assume_checked(base_offset, event_count, self.body())
+            && let Some(events) =
+                EventsView::assume_checked(base_offset, event_count, self.body(), self.single_run)
         {
             return Ok(events);
         }

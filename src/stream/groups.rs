@@ -20,10 +20,14 @@ pub(super) struct Groups<'a> {
 }
 
 impl<'a> Groups<'a> {
-    /// Finds the runs with one pass and one allocation.
+    /// Finds the runs with at most one pass, and one allocation.
     pub(super) fn new(events: &'a EventsView<'a>) -> Self {
-        let mut groups: Vec<Group> = Vec::with_capacity(events.producers().len());
         let mut first_offset = events.base_offset();
+        if let Some(first_sequence) = events.single_run() {
+            let run = Run { first_sequence, first_offset, count: events.event_count().into() };
+            return Self { events, groups: vec![Group { slot: 0, run }] };
+        }
+        let mut groups: Vec<Group> = Vec::with_capacity(events.producers().len());
         // The last group is not in the vector yet, so that the loop needs no memory for it.
         let mut last: Option<Group> = None;
         for (slot, sequence) in events.identities() {
