@@ -12,6 +12,7 @@ use crate::base::ids::{
 use crate::entry::{Configuration, Entry, LogBase, Member};
 use crate::log::{CheckpointRequest, DiskErrorKind, ReadError, SegmentStart, StoredHardState};
 use crate::metrics::Counters;
+use crate::net::SharedBytes;
 use crate::protocol::client::{
     AckRun, COUNTERS_MAX, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage, StatusReply,
 };
@@ -199,7 +200,7 @@ pub enum ConductorNotice {
     },
 }
 
-/// One publish frame. The buffer returns in [`BatcherReply::Recycle`].
+/// One publish frame. The batcher reports [`BatcherReply::Taken`] when it has used the events.
 pub struct PublishFrame {
     /// The client that asks.
     pub connection: ConnectionId,
@@ -211,7 +212,7 @@ pub struct PublishFrame {
     /// Sequence of the last event. Sequences are contiguous.
     pub last_sequence: Sequence,
     /// Encoded events, one after the other. The dispatcher has checked that they are complete.
-    pub events: Vec<u8>,
+    pub events: SharedBytes,
     /// When the dispatcher read it.
     pub received_ns: u64,
 }
@@ -223,7 +224,7 @@ pub struct AdvanceFrame {
     pub next_sequence: Sequence,
     pub position: Offset,
     pub attempts: u32,
-    /// They stay in one entry. The buffer is empty if there are none.
+    /// They stay in one entry. There may be none.
     pub outputs: PublishFrame,
 }
 
@@ -283,12 +284,8 @@ pub enum BatcherReply {
     NotLeader { connection: ConnectionId },
     /// A new term or leader.
     Leadership { term: Term, leader: Option<NodeId> },
-    /// An empty buffer to reuse.
-    Recycle {
-        buffer: Vec<u8>,
-        /// Number of bytes that it held, to return to the dispatcher's budget.
-        bytes: usize,
-    },
+    /// So many bytes of publish frames return to the dispatcher's budget.
+    Taken { bytes: usize },
 }
 
 impl BatcherReply {

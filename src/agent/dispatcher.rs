@@ -24,6 +24,7 @@ use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness, Token};
 use crate::entry::{Durability, check_event};
 use crate::metrics::{Counter, CounterKey, Counters};
+use crate::net::SharedBytes;
 use crate::protocol::client::{
     AckRun, ClientMessage, GoodbyeReason, HISTOGRAMS_MAX, LatencyReply, List, Publish, PublishAck,
     PublishError, PublishErrorCode, Purpose, ServerMessage, TimeCount, TimeHistogram,
@@ -113,7 +114,6 @@ pub struct Dispatcher<N: Net> {
     publish_bytes: usize,
     /// Requests that did not fit in the batcher's ring: at most one, and the ends of connections.
     held: VecDeque<BatcherRequest>,
-    buffers: Vec<Vec<u8>>,
     counters: DispatcherCounters,
     registry: Counters,
     stages: StageRecorder,
@@ -179,7 +179,6 @@ impl<N: Net> Dispatcher<N> {
             shares: FairShare::new(limits.shared_bytes_min),
             publish_bytes: 0,
             held: VecDeque::new(),
-            buffers: Vec::new(),
             counters: DispatcherCounters::new(&registry),
             stages: StageRecorder::new(&registry),
             registry,
@@ -276,12 +275,7 @@ impl<N: Net> Dispatcher<N> {
             }
             BatcherReply::NotLeader { connection } => self.redirect(connection),
             BatcherReply::Leadership { term, leader } => self.notify_clients_of_leader(term, leader),
-            BatcherReply::Recycle { buffer, bytes } => {
-                self.publish_bytes = self.publish_bytes.saturating_sub(bytes);
-                if self.buffers.len() < 64 && buffer.capacity() <= 256 << 10 {
-                    self.buffers.push(buffer);
-                }
-            }
+            BatcherReply::Taken { bytes } => self.publish_bytes = self.publish_bytes.saturating_sub(bytes),
         }
     }
 
@@ -392,7 +386,8 @@ impl<N: Net> Dispatcher<N> {
         let id = ConnectionId { slot, generation: client.generation };
         let mut work = 0;
         let mut over = false;
-        if !client.is_closing && self.may_read(&client) {
+        // A read would have to copy the frames that wait, if the batcher still uses the others.
+        if !client.is_closing && self.may_read(&client) && !self.has_complete_frame(&mut client) {
             match client.connection.read(self.limits.read_budget) {
                 Ok(result) => {
                     work += result.bytes;
@@ -474,7 +469,7 @@ impl<N: Net> Dispatcher<N> {
     }
 
     fn handle_frames(&mut self, client: &mut Client<N::Stream>, id: ConnectionId) -> Result<usize, String> {
-        let mut frames = 0;
+        let (mut frames, received) = (0, client.connection.inbox.share_unread());
         while frames < self.limits.frames_limit && self.may_read(client) {
             let next = self.greeter.next_message(&mut client.connection, &mut client.user, client.purpose)?;
             let Some(Received { message, frame, frame_bytes, refusal }) = next else { break };
@@ -485,7 +480,7 @@ impl<N: Net> Dispatcher<N> {
                         client.consumer = Some(advance.producer_id);
                     }
                     let limited = client.user.limited().cloned();
-                    self.handle(id, limited, &mut client.uncommitted, &message, frame)?
+                    self.handle(id, limited, &mut client.uncommitted, &message, frame, received.as_ref())?
                 }
             };
             client.connection.inbox.consume(frame_bytes);
@@ -517,6 +512,7 @@ impl<N: Net> Dispatcher<N> {
         uncommitted: &mut Uncommitted,
         message: &ClientMessage<'_>,
         frame: Frame<'_>,
+        received: Option<&SharedBytes>,
     ) -> Result<Handled, String> {
         Ok(match message {
             ClientMessage::Ping { request_id } => {
@@ -531,24 +527,26 @@ impl<N: Net> Dispatcher<N> {
                 if uncommitted.events > u64::from(limit) {
                     return Err(format!("credit exceeded: more than {limit} unacknowledged events"));
                 }
-                Handled::Request(BatcherRequest::Publish(self.parse_publish(id, limited, publish)?))
+                Handled::Request(BatcherRequest::Publish(self.parse_publish(id, limited, publish, received)?))
             }
             ClientMessage::Advance(advance) => Handled::Request(BatcherRequest::Advance(AdvanceFrame {
                 request_id: advance.request_id,
                 next_sequence: advance.next_sequence,
                 position: advance.position,
                 attempts: advance.attempts,
-                outputs: self.parse_publish(id, limited, &advance.outputs())?,
+                outputs: self.parse_publish(id, limited, &advance.outputs(), received)?,
             })),
             _ => Handled::Request(BatcherRequest::message(id, limited, frame)),
         })
     }
 
+    /// `received` contains the events, unless they are few enough to copy.
     fn parse_publish(
         &mut self,
         connection: ConnectionId,
         limited: Option<Arc<LimitedClient>>,
         publish: &Publish<'_>,
+        received: Option<&SharedBytes>,
     ) -> Result<PublishFrame, String> {
         let mut at = 0;
         let mut previous: Option<Sequence> = None;
@@ -566,8 +564,7 @@ impl<N: Net> Dispatcher<N> {
         }
         self.counters.publish_frames.increment();
         self.publish_bytes += publish.bytes.len();
-        let mut events = self.buffers.pop().unwrap_or_default();
-        events.extend_from_slice(publish.bytes);
+        let events = received.map_or_else(|| publish.bytes.to_vec().into(), |all| all.share(publish.bytes));
         Ok(PublishFrame {
             connection,
             limited,

@@ -2,6 +2,8 @@
 
 use std::fmt;
 use std::io::{self, Read};
+use std::ops::{Deref, Range};
+use std::sync::Arc;
 
 /// The usual size of a buffer can grow to this while its stream is busy.
 const BUSY_BYTES: usize = 512 << 10;
@@ -43,17 +45,51 @@ impl fmt::Display for OverLimit {
 
 impl std::error::Error for OverLimit {}
 
+/// Bytes that keep their buffer alive, so that another agent can use them without a copy.
+#[derive(Clone, Debug)]
+pub struct SharedBytes {
+    buffer: Arc<Vec<u8>>,
+    range: Range<usize>,
+}
+
+impl SharedBytes {
+    /// The same for `part`.
+    ///
+    /// # Panics
+    /// If `part` is not within these bytes.
+    pub fn share(&self, part: &[u8]) -> Self {
+        let start = part.as_ptr().addr().wrapping_sub(self.buffer.as_ptr().addr());
+        assert!(self.range.start <= start && start + part.len() <= self.range.end, "a part of other bytes");
+        Self { buffer: Arc::clone(&self.buffer), range: start..start + part.len() }
+    }
+}
+
+impl From<Vec<u8>> for SharedBytes {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self { range: 0..bytes.len(), buffer: Arc::new(bytes) }
+    }
+}
+
+impl Deref for SharedBytes {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.buffer[self.range.clone()]
+    }
+}
+
 /// A receive buffer for one stream.
 ///
 /// It has `usual_bytes`, allocated by the first read. While reads fill it, this size doubles, so that a busy stream needs
 /// fewer reads; small reads halve it again. [`InBuffer::reserve`] makes the buffer larger for a single large frame, up to
-/// `limit_bytes`. After that frame it returns to its usual size.
+/// `limit_bytes`. After that frame it returns to its usual size. If [`SharedBytes`] still use the memory, a read takes new
+/// memory.
 ///
-/// Invariant: `start <= end <= buffer.len()`. The unread bytes are `buffer[start..end]`. If there are none, both are
+/// Invariant: `start <= end <= capacity_bytes()`. The unread bytes are `buffer[start..end]`. If there are none, both are
 /// zero.
 #[derive(Debug)]
 pub struct InBuffer {
-    buffer: Vec<u8>,
+    buffer: Option<Arc<Vec<u8>>>,
     start: usize,
     end: usize,
     usual_bytes: usize,
@@ -71,11 +107,17 @@ impl InBuffer {
             0 < usual_bytes && usual_bytes <= limit_bytes,
             "invalid buffer size: {usual_bytes} bytes, limit {limit_bytes} bytes"
         );
-        Self { buffer: Vec::new(), start: 0, end: 0, usual_bytes, least_bytes: usual_bytes, limit_bytes }
+        Self { buffer: None, start: 0, end: 0, usual_bytes, least_bytes: usual_bytes, limit_bytes }
     }
 
     pub fn unread(&self) -> &[u8] {
-        &self.buffer[self.start..self.end]
+        self.buffer.as_ref().map_or(&[], |buffer| &buffer[self.start..self.end])
+    }
+
+    /// The unread bytes without a copy. `None` if they would keep much more memory alive than they need.
+    pub fn share_unread(&self) -> Option<SharedBytes> {
+        let buffer = self.buffer.as_ref().filter(|buffer| self.len() >= buffer.len() / 3)?;
+        Some(SharedBytes { buffer: Arc::clone(buffer), range: self.start..self.end })
     }
 
     pub const fn len(&self) -> usize {
@@ -88,7 +130,7 @@ impl InBuffer {
 
     /// Size of the allocated memory.
     pub fn capacity_bytes(&self) -> usize {
-        self.buffer.len()
+        self.buffer.as_ref().map_or(0, |buffer| buffer.len())
     }
 
     /// Removes the first `count` unread bytes.
@@ -100,9 +142,9 @@ impl InBuffer {
         self.start += count;
         if self.is_empty() {
             (self.start, self.end) = (0, 0);
-            if self.buffer.len() > self.usual_bytes {
+            if self.capacity_bytes() > self.usual_bytes {
                 // The next read allocates the usual size.
-                self.buffer = Vec::new();
+                self.buffer = None;
             }
         }
     }
@@ -115,11 +157,9 @@ impl InBuffer {
         if frame_bytes > self.limit_bytes {
             return Err(OverLimit { bytes: frame_bytes, limit_bytes: self.limit_bytes });
         }
-        if frame_bytes > self.buffer.len() {
-            let mut larger = vec![0; frame_bytes.max(self.usual_bytes)];
-            larger[..self.len()].copy_from_slice(self.unread());
-            (self.start, self.end, self.buffer) = (0, self.len(), larger);
-        } else if self.start + frame_bytes > self.buffer.len() {
+        if frame_bytes > self.capacity_bytes() {
+            self.move_to_new_memory(frame_bytes.max(self.usual_bytes));
+        } else if self.start + frame_bytes > self.capacity_bytes() {
             self.compact();
         }
         Ok(())
@@ -137,18 +177,17 @@ impl InBuffer {
         until: ReadUntil,
     ) -> io::Result<ReadOutcome> {
         let mut outcome = ReadOutcome::default();
-        if self.buffer.len() < self.usual_bytes {
-            let _ = self.reserve(self.usual_bytes);
+        if self.capacity_bytes() < self.usual_bytes || self.own_memory().is_none() {
+            self.move_to_new_memory(self.capacity_bytes().max(self.usual_bytes));
         }
         while outcome.bytes < budget_bytes {
-            if self.end == self.buffer.len() {
+            if self.end == self.capacity_bytes() {
                 self.compact();
             }
-            let space = (self.buffer.len() - self.end).min(budget_bytes - outcome.bytes);
-            if space == 0 {
-                break;
-            }
-            match stream.read(&mut self.buffer[self.end..self.end + space]) {
+            let (end, space) =
+                (self.end, (self.capacity_bytes() - self.end).min(budget_bytes - outcome.bytes));
+            let Some(memory) = self.own_memory().filter(|_| space > 0) else { break };
+            match stream.read(&mut memory[end..end + space]) {
                 Ok(0) => {
                     outcome.drained = true;
                     outcome.closed = true;
@@ -176,7 +215,7 @@ impl InBuffer {
 
     fn adapt_size(&mut self, last_read: ReadOutcome) {
         // A buffer above the usual size is for a single frame.
-        if !last_read.drained && self.len() == self.usual_bytes && self.buffer.len() == self.usual_bytes {
+        if !last_read.drained && self.len() == self.usual_bytes && self.capacity_bytes() == self.usual_bytes {
             let most_bytes = BUSY_BYTES.min(self.limit_bytes).max(self.least_bytes);
             self.usual_bytes = (self.usual_bytes * 2).min(most_bytes);
         } else if last_read.bytes < self.usual_bytes / 8 {
@@ -184,8 +223,23 @@ impl InBuffer {
         }
     }
 
+    /// The memory, unless there is none or others use it.
+    fn own_memory(&mut self) -> Option<&mut Vec<u8>> {
+        self.buffer.as_mut().and_then(Arc::get_mut)
+    }
+
+    fn move_to_new_memory(&mut self, bytes: usize) {
+        let mut memory = vec![0; bytes];
+        memory[..self.len()].copy_from_slice(self.unread());
+        (self.start, self.end, self.buffer) = (0, self.len(), Some(Arc::new(memory)));
+    }
+
+    /// Leaves shared memory to the next read: by then the others have usually released it.
     fn compact(&mut self) {
-        self.buffer.copy_within(self.start..self.end, 0);
-        (self.start, self.end) = (0, self.len());
+        let unread = self.start..self.end;
+        if let Some(memory) = self.own_memory() {
+            memory.copy_within(unread, 0);
+            (self.start, self.end) = (0, self.len());
+        }
     }
 }

@@ -26,7 +26,7 @@ use std::path::PathBuf;
 
 use crate::base::settings::SecuritySettings;
 
-pub use in_buffer::{InBuffer, OverLimit, ReadOutcome, ReadUntil};
+pub use in_buffer::{InBuffer, OverLimit, ReadOutcome, ReadUntil, SharedBytes};
 pub use listener::{BindError, bind_listener};
 pub use mio_net::{MioNet, MioStream, SharedCredentials};
 pub use out_queue::{FlushOutcome, OutQueue};

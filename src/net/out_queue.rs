@@ -19,6 +19,23 @@ pub struct FlushOutcome {
     pub blocked: bool,
 }
 
+impl FlushOutcome {
+    /// Adds the result of a write, and returns its bytes.
+    fn add(&mut self, written: io::Result<usize>) -> io::Result<usize> {
+        match written {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(count) => {
+                self.bytes += count;
+                return Ok(count);
+            }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.blocked = true,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+        Ok(0)
+    }
+}
+
 #[derive(Debug)]
 enum Part<B> {
     /// This number of bytes from the owned buffer.
@@ -113,22 +130,26 @@ impl<B: AsRef<[u8]>> OutQueue<B> {
     /// an error.
     pub fn flush(&mut self, stream: &mut impl Write) -> io::Result<FlushOutcome> {
         let mut outcome = FlushOutcome::default();
-        while !self.is_empty() {
-            match self.write_once(stream) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(count) => {
-                    outcome.bytes += count;
-                    self.remove_sent(count);
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    outcome.blocked = true;
-                    break;
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
+        while !self.is_empty() && !outcome.blocked {
+            let count = outcome.add(self.write_once(stream))?;
+            self.remove_sent(count);
         }
         self.release_memory();
+        Ok(outcome)
+    }
+
+    /// Like [`OutQueue::flush`], and then writes `parts` directly. It copies only what the stream doesn't accept.
+    pub fn flush_with(
+        &mut self,
+        stream: &mut impl Write,
+        mut parts: &mut [IoSlice<'_>],
+    ) -> io::Result<FlushOutcome> {
+        let mut outcome = self.flush(stream)?;
+        while !outcome.blocked && !parts.is_empty() {
+            let count = outcome.add(stream.write_vectored(parts))?;
+            IoSlice::advance_slices(&mut parts, count);
+        }
+        parts.iter().for_each(|part| self.push_bytes(part));
         Ok(outcome)
     }
 

@@ -191,6 +191,41 @@ fn buffer_shrinks_after_a_large_frame() {
     assert_eq!(buffer.capacity_bytes(), 16, "back to the usual size");
 }
 
+#[test]
+fn shared_bytes_outlive_later_reads() {
+    let mut buffer = InBuffer::new(16, 16);
+    let mut stream = Script::new(vec![Step::Bytes(100); 8]);
+    buffer.read_from(&mut stream, 4, ReadUntil::WouldBlock).unwrap();
+    assert!(buffer.share_unread().is_none(), "a few bytes keep no buffer alive");
+    buffer.read_from(&mut stream, 100, ReadUntil::WouldBlock).unwrap();
+    let frame = buffer.share_unread().unwrap().share(&buffer.unread()[2..10]);
+    assert_eq!(frame.as_ptr(), buffer.unread()[2..].as_ptr(), "no copy");
+    buffer.consume(10);
+    buffer.reserve(12).unwrap();
+    buffer.read_from(&mut stream, 100, ReadUntil::WouldBlock).unwrap();
+    assert_eq!((&*frame, buffer.unread()), (&stream.source[2..10], &stream.source[10..26]));
+
+    let memory = buffer.unread().as_ptr();
+    drop(buffer.share_unread().unwrap());
+    buffer.consume(16);
+    buffer.read_from(&mut stream, 100, ReadUntil::WouldBlock).unwrap();
+    assert_eq!(buffer.unread().as_ptr(), memory, "released memory is used again");
+}
+
+#[test]
+fn direct_writes_keep_their_order() {
+    let mut queue = OutQueue::<Vec<u8>>::new();
+    let mut stream = Script::new([Step::Bytes(2), Step::Bytes(4), BLOCK, BLOCK]);
+    queue.push_bytes(b"ab");
+    let outcome =
+        queue.flush_with(&mut stream, &mut [b"cde", b"fgh"].map(|part| IoSlice::new(part))).unwrap();
+    assert_eq!((outcome.bytes, outcome.blocked, queue.len_bytes()), (6, true, 2));
+    queue.flush_with(&mut stream, &mut [IoSlice::new(b"i")]).unwrap();
+    let mut rest = Vec::new();
+    queue.flush(&mut rest).unwrap();
+    assert_eq!(rest, b"ghi");
+}
+
 fn out_queue_with(parts: &[(bool, Vec<u8>)]) -> (OutQueue<Vec<u8>>, Vec<u8>) {
     let mut queue = OutQueue::new();
     let mut all = Vec::new();

@@ -524,11 +524,8 @@ impl<D: Disk> RepairAgent<D> {
         let reply = match request {
             BatcherRequest::ConsumerClosed { .. } => return,
             BatcherRequest::Publish(frame) | BatcherRequest::Advance(AdvanceFrame { outputs: frame, .. }) => {
-                let (connection, mut buffer) = (frame.connection, frame.events);
-                let bytes = buffer.len();
-                buffer.clear();
-                self.replies.push_back(BatcherReply::Recycle { buffer, bytes });
-                BatcherReply::NotLeader { connection }
+                self.replies.push_back(BatcherReply::Taken { bytes: frame.events.len() });
+                BatcherReply::NotLeader { connection: frame.connection }
             }
             BatcherRequest::Message { connection, header, payload, .. } => {
                 let message = ClientMessage::decode(Frame { header, payload: &payload });

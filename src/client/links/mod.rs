@@ -15,6 +15,7 @@ mod handshake;
 mod leader;
 mod link;
 mod members;
+mod publish;
 #[cfg(test)]
 mod tests;
 mod timer;
@@ -46,6 +47,7 @@ use crate::protocol::frame::{FrameHeader, HELLO_FRAME_BYTES_MAX, ProtocolError, 
 
 pub(super) use self::addresses::KnownAddresses;
 pub(super) use self::link::Credit;
+pub(super) use self::publish::PUBLISHES_MAX;
 pub use self::waker::Waker;
 
 /// Longest pause between two connection attempts.
@@ -167,6 +169,8 @@ pub(super) struct Links {
     leadership: Leadership,
     last_failure: Option<String>,
     next_request: u64,
+    /// The publish frames of the current write, without their events.
+    heads: Vec<u8>,
 }
 
 impl Links {
@@ -216,6 +220,7 @@ impl Links {
             leadership: Leadership::default(),
             last_failure: None,
             next_request: 1,
+            heads: Vec::new(),
         };
         // Their places are those in the list of the cluster.
         for Server { address, known } in &cluster.servers {

@@ -8,20 +8,20 @@
 use std::collections::VecDeque;
 
 use super::event::AckRange;
-use super::outbox::{FRAME_BYTES, FRAME_EVENTS, Outbox};
+use super::outbox::{FRAME_BYTES, FRAME_EVENTS, Frame, Outbox};
 use super::pending::Pending;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{Epoch, ProducerId, Sequence};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::leader_link::LeaderLink;
-use crate::client::links::{LinkRef, Links};
+use crate::client::links::{LinkRef, Links, PUBLISHES_MAX};
 use crate::client::notice::{Notice, warn};
 use crate::protocol::client::{ClientMessage, Publish};
 use crate::protocol::frame::FEATURE_PRODUCER_NAMES;
 
-/// Encoded bytes that can wait for the socket.
-const UNSENT_BYTES: usize = 1 << 20;
+/// A write takes no more frames after so many bytes. Those that the socket doesn't accept are copied.
+const WRITE_BYTES: usize = 256 << 10;
 /// Longer pauses between acknowledgements are logged.
 const LONG_PAUSE_NS: u64 = 20 * NS_PER_MS;
 
@@ -47,6 +47,8 @@ pub(super) struct Core {
     /// Lower sequences were written before the current events, so their acknowledgements are duplicates.
     pub(super) first_new_sequence: Sequence,
     pub(super) outbox: Outbox,
+    /// The frames of the current write.
+    frames: Vec<Frame>,
     pending: Pending,
     pub(super) leader_link: LeaderLink,
     /// The request that opens the producer, until it is answered.
@@ -75,6 +77,7 @@ impl Core {
             may_reopen: true,
             first_new_sequence: Sequence::ZERO,
             outbox: Outbox::new(Sequence(1)),
+            frames: Vec::new(),
             pending: Pending::new(name),
             leader_link: LeaderLink::new(cluster),
             open_request: None,
@@ -136,20 +139,27 @@ impl Core {
     fn send(&mut self, links: &mut Links, link: LinkRef) {
         let Some(Identity { producer_id, epoch }) = self.identity else { return };
         let credit = links.credit_of(link);
-        loop {
-            let mut is_all_sent = false;
-            while links.unsent_bytes(link) < UNSENT_BYTES {
-                let Some((count, bytes)) = self.outbox.take_frame(&credit) else {
-                    is_all_sent = true;
-                    break;
-                };
-                let publish = Publish { producer_id, epoch, event_count: count as u16, bytes };
-                links.send(link, &ClientMessage::Publish(publish));
+        links.flush(link);
+        while links.is_live(link) && links.unsent_bytes(link) == 0 {
+            self.frames.clear();
+            let mut bytes = 0;
+            while self.frames.len() < PUBLISHES_MAX
+                && bytes < WRITE_BYTES
+                && let Some(frame) = self.outbox.take_frame(&credit)
+            {
+                bytes += frame.bytes;
+                self.frames.push(frame);
             }
-            links.flush(link);
-            if is_all_sent || links.unsent_bytes(link) > 0 || !links.is_live(link) {
+            if self.frames.is_empty() {
                 return;
             }
+            let publish = |frame: &Frame| Publish {
+                producer_id,
+                epoch,
+                event_count: frame.count as u16,
+                bytes: self.outbox.events_of(frame),
+            };
+            links.publish(link, self.frames.iter().map(publish));
         }
     }
 

@@ -40,6 +40,15 @@ struct Acked {
     is_duplicate: bool,
 }
 
+/// Events to send together. Valid until acknowledged events are taken.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Frame {
+    pub(super) count: usize,
+    pub(super) bytes: usize,
+    chunk: usize,
+    start: usize,
+}
+
 /// An acknowledgement of something that was never sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct NeverSent;
@@ -144,9 +153,9 @@ impl Outbox {
         Ok(sequence)
     }
 
-    /// The next frame to send: number of events, and their bytes. `None`: all events are sent, or there is no credit. One event
-    /// can always be sent if none is in flight.
-    pub(super) fn take_frame(&mut self, credit: &Credit) -> Option<(usize, &[u8])> {
+    /// The next frame to send. `None`: all events are sent, or there is no credit. One event can always be sent if none is in
+    /// flight.
+    pub(super) fn take_frame(&mut self, credit: &Credit) -> Option<Frame> {
         if self.cursor == self.slots.len() {
             return None;
         }
@@ -179,7 +188,11 @@ impl Outbox {
         self.cursor += count;
         self.cursor_bytes += bytes;
         self.cursor_at.1 += bytes;
-        Some((count, &self.chunks[chunk][start..start + bytes]))
+        Some(Frame { count, bytes, chunk, start })
+    }
+
+    pub(super) fn events_of(&self, frame: &Frame) -> &[u8] {
+        &self.chunks[frame.chunk][frame.start..][..frame.bytes]
     }
 
     /// After a lost connection: all unacknowledged events must be sent again.

@@ -60,8 +60,8 @@ fn random_losses_keep_events_in_order() {
                     assert_eq!(outbox.push(&event(&body), usize::MAX), Ok(Sequence(pushed)));
                 }
                 45..70 => {
-                    if let Some((count, bytes)) = outbox.take_frame(&CREDIT) {
-                        for sequence in sequences(count, bytes) {
+                    if let Some(frame) = outbox.take_frame(&CREDIT) {
+                        for sequence in sequences(frame.count, outbox.events_of(&frame)) {
                             assert_eq!(sequence, next_to_send, "seed {seed}: sent in order");
                             next_to_send += 1;
                             in_flight.push_back(sequence);
@@ -101,7 +101,7 @@ fn acknowledgements_are_returned_in_order() {
     for _ in 0..6 {
         outbox.push(&event(b""), usize::MAX).unwrap();
     }
-    assert_eq!(outbox.take_frame(&CREDIT).map(|(count, _)| count), Some(6));
+    assert_eq!(outbox.take_frame(&CREDIT).map(|frame| frame.count), Some(6));
     let mut acks = VecDeque::new();
     outbox.acknowledge(&run(4, 2), Sequence(1)).unwrap();
     outbox.acknowledge(&run(4, 2), Sequence(1)).unwrap();
@@ -149,8 +149,8 @@ fn event_above_credit_is_sent_alone() {
     let mut outbox = Outbox::new(Sequence(1));
     outbox.push(&event(b"small"), usize::MAX).unwrap();
     outbox.push(&event(&2u64.to_le_bytes().repeat(10_000)), usize::MAX).unwrap();
-    assert_eq!(outbox.take_frame(&CREDIT).map(|(count, _)| count), Some(1));
+    assert_eq!(outbox.take_frame(&CREDIT).map(|frame| frame.count), Some(1));
     assert!(outbox.take_frame(&CREDIT).is_none(), "no credit while the small one is in flight");
     outbox.acknowledge(&run(1, 1), Sequence(1)).unwrap();
-    assert_eq!(outbox.take_frame(&CREDIT).map(|(count, _)| count), Some(1));
+    assert_eq!(outbox.take_frame(&CREDIT).map(|frame| frame.count), Some(1));
 }

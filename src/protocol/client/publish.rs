@@ -1,11 +1,11 @@
 //! Messages for publishing: opened producers, events, acknowledgements and errors.
 
 use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::ids::{COUNTER_MAX, Epoch, Offset, ProducerId, Sequence};
+use crate::base::ids::{COUNTER_MAX, Epoch, GroupId, Offset, ProducerId, Sequence};
 use crate::entry::{self, Durability, EntryError, EventView};
 
 use super::super::frame::{
-    Field, Fields, ProtocolError, TEXT_BYTES_MAX, put_text_clipped, wire_enum, wire_struct,
+    Field, Fields, FrameWriter, ProtocolError, TEXT_BYTES_MAX, kind, put_text_clipped, wire_enum, wire_struct,
 };
 use super::list::{List, WireItem};
 use super::{ACK_RUNS_MAX, PUBLISH_EVENTS_MAX};
@@ -132,6 +132,13 @@ impl<'a> Field<'a> for Publish<'a> {
 }
 
 impl<'a> Publish<'a> {
+    /// Appends the frame without its events. The caller then sends [`Publish::bytes`].
+    pub fn encode_head(&self, group: GroupId, out: &mut Vec<u8>) {
+        let mut frame = FrameWriter::begin(out, kind::PUBLISH, group);
+        Self { bytes: &[], ..*self }.put(&mut frame);
+        frame.finish_before(self.bytes, 0);
+    }
+
     /// Decodes the events and checks that their number is [`Publish::event_count`]. The iterator ends after an error.
     pub fn events(&self) -> impl Iterator<Item = Result<EventView<'a>, EventsError>> + use<'a> {
         let mut bytes = self.bytes;

@@ -648,6 +648,17 @@ fn events(count: u64) -> Vec<u8> {
 }
 
 #[test]
+fn head_and_events_are_a_publish_frame() {
+    let bytes = events(3);
+    let publish = Publish { producer_id: ProducerId(1), epoch: Epoch(2), event_count: 3, bytes: &bytes };
+    let (mut whole, mut parts) = (Vec::new(), Vec::new());
+    ClientMessage::Publish(publish).encode(GroupId(0), &mut whole);
+    publish.encode_head(GroupId(0), &mut parts);
+    parts.extend(&bytes);
+    assert_eq!(parts, whole);
+}
+
+#[test]
 fn publish_frame_with_wrong_count_is_rejected() {
     let bytes = events(3);
     let publish =

@@ -206,17 +206,21 @@ impl<'o> FrameWriter<'o> {
     /// # Panics
     /// If the frame is longer than [`FRAME_BYTES_MAX`]. The limits of all messages prevent that.
     pub fn finish_before_tail(self, tail_bytes: usize) {
+        self.finish_before(&[], tail_bytes);
+    }
+
+    /// The same, but the fixed part continues with `rest`, which the caller sends too.
+    pub fn finish_before(self, rest: &[u8], tail_bytes: usize) {
         let head = &mut self.out[self.start..];
-        let fixed_bytes = head.len() - FRAME_HEADER_BYTES;
+        let fixed_end = head.len() + rest.len();
         assert!(
-            tail_bytes <= FRAME_BYTES_MAX && head.len() + tail_bytes <= FRAME_BYTES_MAX,
-            "a frame of {} + {tail_bytes} bytes exceeds the limit",
-            head.len()
+            tail_bytes <= FRAME_BYTES_MAX && fixed_end + tail_bytes <= FRAME_BYTES_MAX,
+            "a frame of {fixed_end} + {tail_bytes} bytes exceeds the limit"
         );
-        let length = (head.len() + tail_bytes) as u32;
+        let (length, fixed_bytes) = ((fixed_end + tail_bytes) as u32, fixed_end - FRAME_HEADER_BYTES);
         head[..4].copy_from_slice(&length.to_le_bytes());
         head[8..12].copy_from_slice(&(fixed_bytes as u32).to_le_bytes());
-        let crc = checksum(head);
+        let crc = crc32_of(&[head, rest]);
         head[CRC_AT..FRAME_HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
     }
 }

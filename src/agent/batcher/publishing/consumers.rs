@@ -1,7 +1,7 @@
 //! Requests of consumers: opening a name, and storing a position together with its outputs.
 
 use super::producers::consumer_row;
-use super::{Publishing, WaitingRequest, accepts_events, recycle};
+use super::{Publishing, WaitingRequest, accepts_events, release};
 use crate::agent::access::LimitedClient;
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::{AdvanceFrame, BatcherReply, ConnectionId, PublishFrame, ReplyTo};
@@ -101,7 +101,7 @@ impl<C: Clock> Publishing<C> {
         } else if let Some(outcome) = self.add_advance(&frame, cx) {
             cx.answer(connection, &ServerMessage::Advanced { request_id, outcome });
         }
-        recycle(frame.outputs.events, cx);
+        release(frame.outputs, cx);
     }
 
     /// Returns the reply if it doesn't wait for a commit.

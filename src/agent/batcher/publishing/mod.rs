@@ -194,7 +194,7 @@ impl<C: Clock> Publishing<C> {
     pub fn take_events(&mut self, frame: PublishFrame, mut at: usize, cx: &mut Context) {
         if !accepts_events(cx) {
             cx.reply(BatcherReply::NotLeader { connection: frame.connection });
-            return recycle(frame.events, cx);
+            return release(frame, cx);
         }
         while at < frame.events.len() {
             if !self.has_capacity(cx) {
@@ -213,7 +213,7 @@ impl<C: Clock> Publishing<C> {
                 }
             }
         }
-        recycle(frame.events, cx);
+        release(frame, cx);
     }
 
     /// Whether the client may use this producer. With a foreign one, the next events of its owner would count as duplicates.
@@ -401,7 +401,7 @@ impl<C: Clock> Publishing<C> {
         }
         if let Some((frame, _)) = self.batch.unfinished.take() {
             connections.push(frame.connection);
-            recycle(frame.events, cx);
+            release(frame, cx);
         }
         connections.sort_unstable();
         connections.dedup();
@@ -429,8 +429,6 @@ fn refuse_events(frame: &PublishFrame, sequence: Sequence, code: PublishErrorCod
     cx.reply(BatcherReply::PublishError { connection, producer_id, sequence, count, code });
 }
 
-fn recycle(mut buffer: Vec<u8>, cx: &mut Context) {
-    let bytes = buffer.len();
-    buffer.clear();
-    cx.reply(BatcherReply::Recycle { buffer, bytes });
+fn release(frame: PublishFrame, cx: &mut Context) {
+    cx.reply(BatcherReply::Taken { bytes: frame.events.len() });
 }

@@ -422,7 +422,7 @@ impl Bench {
     pub fn replies(&mut self) -> Vec<BatcherReply> {
         let ring = &mut self.dispatcher.from_batcher;
         let replies = std::iter::from_fn(|| ring.pop())
-            .filter(|reply| !matches!(reply, BatcherReply::Recycle { .. } | BatcherReply::Leadership { .. }));
+            .filter(|reply| !matches!(reply, BatcherReply::Taken { .. } | BatcherReply::Leadership { .. }));
         replies.collect()
     }
 
@@ -490,7 +490,7 @@ impl Bench {
     }
 
     pub fn publish(&mut self, producer_id: ProducerId, epoch: Epoch, sequence: u64) {
-        let events = event(sequence, b"body");
+        let events = event(sequence, b"body").into();
         let last_sequence = Sequence(sequence);
         let chunk = PublishFrame {
             connection: CLIENT,

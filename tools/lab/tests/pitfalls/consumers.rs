@@ -229,7 +229,7 @@ pub fn request(
         producer_id,
         epoch,
         last_sequence: Sequence(if count > 0 { first + count - 1 } else { 0 }),
-        events: outputs(first, count, position),
+        events: outputs(first, count, position).into(),
         received_ns: 0,
     };
     let (next_sequence, position) = (Sequence(first), Offset(position));

@@ -1,0 +1,35 @@
+//! Writes events to a socket from where the publisher keeps them.
+
+use std::io::IoSlice;
+
+use super::{GROUP, LinkRef, Links};
+use crate::protocol::client::Publish;
+
+/// Most frames in one call of [`Links::publish`].
+pub(in super::super) const PUBLISHES_MAX: usize = 32;
+
+impl Links {
+    /// Sends frames at once. It copies only the bytes that the socket doesn't accept.
+    pub(in super::super) fn publish<'e>(
+        &mut self,
+        link: LinkRef,
+        frames: impl ExactSizeIterator<Item = Publish<'e>> + Clone,
+    ) {
+        if !self.is_live(link) {
+            return;
+        }
+        let (count, found) = (frames.len(), &mut self.links[link.slot]);
+        let Some(stream) = &mut found.stream else { return };
+        self.heads.clear();
+        frames.clone().for_each(|frame| frame.encode_head(GROUP, &mut self.heads));
+        let heads = self.heads.chunks(self.heads.len() / count);
+        let mut parts = [[IoSlice::new(&[]); 2]; PUBLISHES_MAX];
+        for (part, (head, frame)) in parts.iter_mut().zip(heads.zip(frames)) {
+            *part = [head, frame.bytes].map(IoSlice::new);
+        }
+        match found.out.flush_with(stream, parts[..count].as_flattened_mut()) {
+            Ok(outcome) => found.writable = !outcome.blocked,
+            Err(error) => self.fail(link.slot, error.to_string()),
+        }
+    }
+}
