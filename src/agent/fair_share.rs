@@ -7,7 +7,10 @@
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 
 /// The limit is what the cluster commits in this time at its highest rate.
-const SHARED_NS: u64 = 5 * NS_PER_MS;
+const SHARED_NS: u64 = 3 * NS_PER_MS;
+/// A part is at least this fraction of the smallest limit, about a full frame. An import always gets a frame, so with smaller
+/// parts it would get more than a client that sends single events.
+const PARTS_MAX: u64 = 8;
 /// The highest rate and the shortest commit are forgotten after one to two of these periods.
 const PERIOD_NS: u64 = 10 * NS_PER_S;
 /// Time between two updates of the limit.
@@ -103,7 +106,7 @@ impl FairShare {
     pub(super) fn is_full(&self, client: &Uncommitted, now_ns: u64) -> bool {
         self.publishers > 1
             && self.bytes >= self.limit
-            && client.bytes >= self.limit / self.publishers
+            && client.bytes >= (self.limit / self.publishers).max(self.limit_min / PARTS_MAX)
             && now_ns < self.stall_ns()
     }
 
@@ -170,6 +173,14 @@ mod tests {
     }
 
     #[test]
+    fn many_imports_leave_a_useful_part() {
+        let mut shares = FairShare::new(MIN);
+        let imports = clients(&mut shares, [MIN / 8; 100]);
+        let [small] = clients(&mut shares, [MIN / 8 - 1]);
+        assert_eq!([imports[0], small].map(|client| shares.is_full(&client, 0)), [true, false]);
+    }
+
+    #[test]
     fn single_publisher_has_no_limit() {
         let mut shares = FairShare::new(MIN);
         let [import, other] = clients(&mut shares, [1 << 30, 1]);
@@ -211,11 +222,11 @@ mod tests {
             shares.update([].into_iter(), now_ns);
             shares.limit
         };
-        // 100 MB/s for 5 ms.
-        assert_eq!(commit(10_000_000, NS_PER_MS, UPDATE_EVERY_NS), 500_000);
-        assert_eq!(commit(1, 9 * NS_PER_MS, 2 * UPDATE_EVERY_NS), 500_000);
-        assert_eq!(commit(1, 9 * NS_PER_MS, PERIOD_NS), 500_000);
-        assert_eq!(commit(10_000_000, 9 * NS_PER_MS, PERIOD_NS + UPDATE_EVERY_NS), 500_000);
+        // 100 MB/s for 3 ms.
+        assert_eq!(commit(10_000_000, NS_PER_MS, UPDATE_EVERY_NS), 300_000);
+        assert_eq!(commit(1, 9 * NS_PER_MS, 2 * UPDATE_EVERY_NS), 300_000);
+        assert_eq!(commit(1, 9 * NS_PER_MS, PERIOD_NS), 300_000);
+        assert_eq!(commit(10_000_000, 9 * NS_PER_MS, PERIOD_NS + UPDATE_EVERY_NS), 300_000);
         // Now only the slow commits are known: 100 MB/s for 18 ms.
         assert_eq!(commit(1, 9 * NS_PER_MS, 2 * PERIOD_NS), 1_800_000);
         assert_eq!(commit(1, 9 * NS_PER_MS, 4 * PERIOD_NS), MIN);
