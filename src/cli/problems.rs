@@ -543,13 +543,13 @@ fn explain_silence(error: &Error) -> Finding {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::time::{Duration, SystemTime};
 
     use super::{Problem, Row, find_problems};
     use crate::{ClusterId, Durability, Error, NodeRole, NodeStatus, PeerStatus};
 
-    fn status(node_id: u16, role: NodeRole, counters: &[(&str, i64)]) -> NodeStatus {
+    pub fn status(node_id: u16, role: NodeRole, counters: &[(&str, i64)]) -> NodeStatus {
         let peer = |node_id| PeerStatus {
             node_id,
             is_connected: true,

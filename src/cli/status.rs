@@ -43,7 +43,7 @@ pub fn run(options: &StatusOptions) -> Outcome {
             let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
             output::print_stdout(format_args!("\n{}\n", lines.join("\n")))?;
         }
-        let lines = consumers.to_lines();
+        let lines = [Vec::from_iter(describe_versions(&rows)), consumers.to_lines()].concat();
         if !lines.is_empty() {
             output::print_stdout(format_args!("\n{}\n", lines.join("\n")))?;
         }
@@ -123,17 +123,33 @@ pub fn no_answer(rows: &[Row]) -> Failure {
 
 /// For example `disk full on nodes 1, 2; too many open files on node 3`. Empty if all nodes can write.
 fn describe_refusals<'a>(nodes: impl Iterator<Item = &'a NodeStatus>) -> String {
-    let mut nodes_by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    list_nodes(nodes, write_problem)
+}
+
+/// Each text, and the nodes that have it.
+fn list_nodes<'a, 't>(
+    nodes: impl Iterator<Item = &'a NodeStatus>,
+    text_of: impl Fn(&'a NodeStatus) -> Option<&'t str>,
+) -> String {
+    let mut nodes_by_text: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for status in nodes {
-        if let Some(reason) = write_problem(status) {
-            nodes_by_reason.entry(reason).or_default().push(status.node_id.to_string());
+        if let Some(text) = text_of(status) {
+            nodes_by_text.entry(text).or_default().push(status.node_id.to_string());
         }
     }
-    let describe = |(reason, nodes): (&&str, &Vec<String>)| {
+    let describe = |(text, nodes): (&&str, &Vec<String>)| {
         let plural = if nodes.len() > 1 { "s" } else { "" };
-        format!("{reason} on node{plural} {}", nodes.join(", "))
+        format!("{text} on node{plural} {}", nodes.join(", "))
     };
-    nodes_by_reason.iter().map(describe).collect::<Vec<_>>().join("; ")
+    nodes_by_text.iter().map(describe).collect::<Vec<_>>().join("; ")
+}
+
+/// For example `versions: 0.2.0 on nodes 1, 3; 0.3.0 on node 2`. `None` if all nodes have the same.
+fn describe_versions(rows: &[Row]) -> Option<String> {
+    let nodes = || rows.iter().filter_map(|(_, row)| row.as_ref().ok());
+    let first = nodes().next()?;
+    let differ = nodes().any(|status| status.version != first.version);
+    differ.then(|| format!("versions: {}", list_nodes(nodes(), |status| Some(&status.version))))
 }
 
 /// A checksum as text, because many JSON parsers cannot represent 64-bit integers.
@@ -257,4 +273,29 @@ fn to_cells(server: &str, status: &NodeStatus) -> Vec<String> {
         format!("{}@{}", checksum_text(status.log_checksum), status.log_checksum_index),
         crate::base::units::show_ns(status.uptime.as_nanos() as u64),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::describe_versions;
+    use crate::cli::problems::tests::status;
+    use crate::{NodeRole, NodeStatus};
+
+    #[test]
+    fn different_versions_are_listed() {
+        let describe = |versions: [&str; 3]| {
+            let row = |(id, version): (u16, &str)| {
+                (
+                    String::new(),
+                    Ok(NodeStatus { version: version.to_owned(), ..status(id, NodeRole::Follower, &[]) }),
+                )
+            };
+            describe_versions(&(1..).zip(versions).map(row).collect::<Vec<_>>())
+        };
+        assert_eq!(describe(["0.3.0"; 3]), None);
+        assert_eq!(
+            describe(["0.2.0", "0.3.0", "0.2.0"]).unwrap(),
+            "versions: 0.2.0 on nodes 1, 3; 0.3.0 on node 2"
+        );
+    }
 }
