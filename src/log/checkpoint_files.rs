@@ -1,8 +1,8 @@
-//! The two checkpoint files, and the progress of the next one.
+//! Reads the two checkpoint files.
 
 use std::path::{Path, PathBuf};
 
-use super::checkpoint::{CHECKPOINT_BYTES_MAX, CheckpointError, CheckpointRequest, StoredCheckpoint};
+use super::checkpoint::{CHECKPOINT_BYTES_MAX, CheckpointError, StoredCheckpoint};
 use super::disk::{Disk, DiskErrorKind};
 use super::error::{Corruption, LogError};
 use crate::base::ids::{ClusterId, GroupId, LogIndex};
@@ -85,55 +85,5 @@ impl CheckpointFiles {
         };
         let what = format!("the log starts at index {first}, but its checkpoint cannot be used: {what}");
         Corruption { file, position: 0, first: LogIndex(1), last: Some(first.prev()), what }.into()
-    }
-}
-
-/// The progress of a checkpoint that is being written.
-pub(super) enum Stage<F> {
-    Requested(CheckpointRequest),
-    Written(F, Written),
-    Synced(Written),
-    Named(Written),
-}
-
-#[derive(Clone, Copy)]
-pub(super) struct Written {
-    pub number: u64,
-    pub first_seq: u64,
-}
-
-pub(super) struct Checkpoints<F> {
-    /// Number and first segment of each intact file, by parity.
-    pub intact: [Option<(u64, u64)>; 2],
-    pub stage: Option<Stage<F>>,
-    /// The next checkpoint, requested while another one is in progress.
-    pub waiting: Option<CheckpointRequest>,
-    /// The newest checkpoint, until both files contain it. The older file may need more segments.
-    pub newest: Option<CheckpointRequest>,
-}
-
-impl<F> Checkpoints<F> {
-    pub fn new(files: &CheckpointFiles) -> Self {
-        Self { intact: files.intact, stage: None, waiting: None, newest: None }
-    }
-
-    pub fn is_copied(&self) -> bool {
-        matches!(self.intact, [Some((_, one)), Some((_, other))] if one == other)
-    }
-
-    pub fn note_durable(&mut self, written: Written) {
-        self.intact[(written.number % 2) as usize] = Some((written.number, written.first_seq));
-    }
-
-    pub fn next_number(&self) -> u64 {
-        self.intact.iter().flatten().map(|intact| intact.0 + 1).max().unwrap_or(1)
-    }
-
-    /// Neither checkpoint needs files with lower numbers.
-    pub fn obsolete_below(&self) -> u64 {
-        match self.intact {
-            [Some((_, one)), Some((_, other))] => one.min(other),
-            _ => 0,
-        }
     }
 }

@@ -9,7 +9,6 @@
 use std::io::IoSlice;
 
 use super::disk::{Disk, DiskFile};
-use super::store::LogStore;
 use crate::base::document::Document;
 use crate::base::ids::{EntryId, Incarnation, LogIndex, Term};
 
@@ -35,13 +34,12 @@ impl<F: DiskFile> EndRecord<F> {
         let is_newest = read == bytes.as_flattened().len() && hard_state <= number;
         is_newest.then(|| end >= EntryId::new(Term(term), LogIndex(index)))
     }
-}
 
-impl<D: Disk> LogStore<D> {
-    pub(super) fn begin_end_record(&mut self) {
-        self.end_record.file = self.disk.open_in_memory(&self.end_record.name, true);
-        self.record_end(self.written.id, self.hard_state.number());
-        if self.end_record.file.is_none() {
+    /// Creates the record.
+    pub fn begin(&mut self, disk: &impl Disk<File = F>, last: EntryId, hard_state: u64) {
+        self.file = disk.open_in_memory(&self.name, true);
+        self.write(disk, last, hard_state);
+        if self.file.is_none() {
             tracing::warn!(
                 "cannot write to /dev/shm, so an unmount after a killed process will count as a lost cache; see {}",
                 Document("playbooks/power-failed-in-a-memory-cluster.md")
@@ -50,24 +48,24 @@ impl<D: Disk> LogStore<D> {
     }
 
     /// Call this before an entry counts as stable, and before a hard state with this number is written.
-    pub(super) fn record_end(&mut self, last: EntryId, hard_state: u64) {
+    pub fn write(&mut self, disk: &impl Disk, last: EntryId, hard_state: u64) {
         let record = [hard_state, last.term.0, last.index.0];
-        if let Some(file) = &self.end_record.file
-            && self.end_record.written != record
+        if let Some(file) = &self.file
+            && self.written != record
         {
             let written = file.write_at(&[IoSlice::new(record.map(u64::to_le_bytes).as_flattened())], 0);
-            self.end_record.written = record;
+            self.written = record;
             if written.is_err() {
-                self.remove_end_record();
+                self.remove(disk);
             }
         }
     }
 
     /// Without the record, the next start judges by the boot id and the mount.
-    pub(super) fn remove_end_record(&mut self) {
-        if let Some(file) = self.end_record.file.take() {
+    pub fn remove(&mut self, disk: &impl Disk) {
+        if let Some(file) = self.file.take() {
             // If this fails, the next hard state makes the record too old.
-            let _ = self.disk.remove(file.path());
+            let _ = disk.remove(file.path());
         }
     }
 }

@@ -19,7 +19,7 @@ use super::layout::{
     encode_head, group_dir, segment_name,
 };
 use super::scanner::Tail;
-use super::spare::fill_with_zeros;
+use super::zeros::fill_with_zeros;
 use crate::base::checksum::crc32;
 use crate::base::ids::{ClusterId, Incarnation, LogIndex, NodeId, Offset};
 use crate::entry::Entry;

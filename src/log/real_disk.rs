@@ -13,7 +13,7 @@ use rustix::fs::{FallocateFlags, FlockOperation, OFlags, major, minor};
 use rustix::io::{Errno, retry_on_intr};
 
 use super::disk::{Directory, Disk, DiskError, DiskErrorKind, DiskFile, Lock, Mapping};
-use super::spare::fill_with_zeros;
+use super::zeros::fill_with_zeros;
 
 /// Maximum number of parts in one vectored write (`UIO_MAXIOV`).
 const PARTS_MAX: usize = 1024;

@@ -4,10 +4,10 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use super::background::SyncTask;
 use super::disk::{DiskError, DiskFile, Mapping};
 use super::layout::{ENTRIES_POSITION, SegmentHeader, Slot};
 use super::published::{Point, Published, PublishedTail, SparseIndex};
+use super::syncs::SyncTask;
 use crate::base::ids::LogIndex;
 use crate::entry::{EntryHeader, LogStart};
 
@@ -116,14 +116,15 @@ impl<F: DiskFile> Live<F> {
         self.segment.file().write_at(&[IoSlice::new(&slot.encode())], position)
     }
 
-    /// Writes the seal into the next slot, and syncs it. If the file `next` is lost, only the seal shows that it existed.
-    /// So one damaged slot must not hide it: call this twice.
+    /// Writes the seal into both slots, and syncs each. If the file `next` is lost, only the seal shows that it existed. So one
+    /// damaged slot must not hide it.
     pub fn seal(&mut self, next: &SegmentHeader, end_position: u64) -> Result<(), DiskError> {
-        self.write_seal(next, end_position)?;
-        self.segment.file().sync_data()
+        (0..2).try_for_each(|_| {
+            self.write_seal(next, end_position).and_then(|()| self.segment.file().sync_data())
+        })
     }
 
-    /// As [`Live::seal`], without the sync.
+    /// Writes the seal into the next slot.
     pub fn write_seal(&mut self, next: &SegmentHeader, end_position: u64) -> Result<(), DiskError> {
         self.is_sealed_twice = self.slot.next_seq == Some(next.seq);
         self.slot = Slot {
@@ -137,13 +138,6 @@ impl<F: DiskFile> Live<F> {
         };
         self.write_slot(self.slot)
     }
-}
-
-/// A segment that was removed from the log. Its file still exists.
-pub(super) struct RemovedSegment<F> {
-    pub segment: Arc<Segment<F>>,
-    /// Whether the file may be recycled: all of its entries were committed and trimmed.
-    pub may_recycle: bool,
 }
 
 /// The start of a segment, for retention.

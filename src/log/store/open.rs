@@ -11,27 +11,29 @@
 //! Step 1 changes no byte, so a directory of an unknown version stays unchanged.
 
 use std::path::Path;
-use std::sync::Arc;
 
-use super::LogOptions;
-use super::checkpoint_files::Checkpoints;
-use super::disk::{Disk, DiskFile};
-use super::disk_progress::DiskProgress;
-use super::end_record::EndRecord;
-use super::error::LogError;
-use super::hard_state::{HardStateFile, StoredHardState, doubt_cache};
-use super::identity::Identity;
-use super::layout::{
-    ENTRIES_POSITION, HARD_STATE_NAME, LOCK_NAME, REPAIR_NAME, SPARE_NAME, Slot, parse_free_name,
-    segment_name,
-};
-use super::recovery::{Depth, EntriesOnly, LogDirectory, RecoveryReport, RecoveryVisitor, Survey};
-use super::scanner::{Scanner, Tail};
-use super::segment::{CatalogChange, Live, RemovedSegment, SegmentStart};
-use super::spare::IdleState;
-use super::store::{FLUSHES_PER_WATERMARK, LogStore};
+use super::LogStore;
 use crate::base::ids::{EntryId, LogIndex, Offset};
 use crate::entry::{EntryView, LogStart};
+use crate::log::LogOptions;
+use crate::log::disk::{Disk, DiskFile};
+use crate::log::end_record::EndRecord;
+use crate::log::ends::Ends;
+use crate::log::error::LogError;
+use crate::log::files::Files;
+use crate::log::hard_state::{HardStateFile, StoredHardState, doubt_cache};
+use crate::log::identity::Identity;
+use crate::log::layout::{
+    ENTRIES_POSITION, HARD_STATE_NAME, LOCK_NAME, REPAIR_NAME, SPARE_NAME, parse_segment_name, segment_name,
+};
+use crate::log::recovery::{Depth, EntriesOnly, LogDirectory, RecoveryReport, RecoveryVisitor, Survey};
+use crate::log::retention::Checkpoints;
+use crate::log::scanner::{Scanner, Tail};
+use crate::log::segment::{Live, SegmentStart};
+use crate::log::segments::Segments;
+use crate::log::spares::Spares;
+use crate::log::syncs::Syncs;
+use crate::log::watermark::Watermark;
 use crate::raft::TermRuns;
 
 /// The state of the log after recovery.
@@ -114,7 +116,7 @@ impl<D: Disk> LogStore<D> {
             ..LogDirectory::new(&disk, data_dir, &options, identity.cluster_id)
         };
         let hard_state = data_dir.join(HARD_STATE_NAME);
-        log_directory.name_next_segment()?;
+        name_next_segment(&log_directory)?;
         let survey = log_directory.survey(depth, visitor);
         let survey = survey.inspect_err(|error| doubt_cache(&disk, &hard_state, error))?;
         let group_dir = log_directory.group_dir;
@@ -130,140 +132,80 @@ impl<D: Disk> LogStore<D> {
         let is_cut = survey.report.cut.is_some();
         let numbers = survey.live.iter().map(|live| &live.segment).chain(&survey.superseded).map(|s| s.seq());
         let last_seq = numbers.chain(survey.obsolete.iter().copied()).max().unwrap_or(0);
-        let removed = survey
-            .superseded
-            .into_iter()
-            .map(|segment| RemovedSegment { segment, may_recycle: false })
-            .collect();
+        let last_seq = last_seq.max(survey.checkpoints.first_seq().saturating_sub(1));
         let mut store = Self {
-            disk,
-            group_dir,
-            directory: Arc::new(directory),
-            options,
-            cluster_id: identity.cluster_id,
-            hard_state,
-            stored: stored.clone(),
-            live: survey.live,
-            last_seq: last_seq.max(survey.checkpoints.first_seq().saturating_sub(1)),
-            staged: Vec::new(),
-            appended: survey.tail,
-            written: survey.tail,
-            flushed: survey.tail,
-            generation: 0,
-            commit_hint: recovered.commit_hint,
-            unmarked_flushes: 0,
-            changes: Vec::new(),
-            spare: None,
-            unnamed: None,
-            reader_syncs: false,
-            syncing: None,
-            removed,
+            ends: Ends::new(survey.tail, survey.last_log_time_ns, first_event),
+            segments: Segments::new(identity.cluster_id, survey.live, survey.superseded, last_seq),
+            spares: Spares::new(),
+            watermark: Watermark::new(recovered.commit_hint),
+            syncs: Syncs::default(),
             checkpoints: Checkpoints::new(&survey.checkpoints),
-            free: Vec::new(),
-            segment_starts: Vec::new(),
-            last_event_ns: survey.last_log_time_ns,
-            first_event,
-            segment_age_ns: None,
-            writeback_begun: 0,
-            idle: IdleState::default(),
-            poison: None,
-            disk_progress: DiskProgress::default(),
             end_record: EndRecord::new(identity.incarnation),
-            _lock: lock,
+            files: Files::new(disk, (group_dir, directory), options, (hard_state, stored.clone()), lock),
         };
         if stored.unconfirmed_tail != before {
             store.write_hard_state(&stored)?;
         }
-        store.remove_obsolete(&survey.obsolete)?;
-        store.repair(is_cut)?;
+        store.repair(&survey.obsolete, is_cut)?;
         Ok((store, recovered))
     }
 
     /// Lowers the commit hints in all slots to this store's commit index. Later entries at those indexes may differ, so
     /// the old hints would be wrong.
     pub fn lower_commit_hints(&mut self) -> Result<(), LogError> {
-        let commit_hint = self.commit_hint;
-        let mut written = Ok(());
-        // The active segment's newer slot is up to date, but its older one may have a higher hint.
-        let active = self.live.len().saturating_sub(1);
-        let needs_update =
-            |(at, live): &(usize, &mut Live<D::File>)| *at == active || live.slot.commit_hint > commit_hint;
-        for (_, live) in self.live.iter_mut().enumerate().filter(needs_update) {
-            // Both slots are rewritten, because the older one is used if the newer one is damaged.
-            for _ in 0..2 {
-                live.slot = Slot { number: live.slot.number + 1, commit_hint, ..live.slot };
-                let slot = live.slot;
-                written = written
-                    .and_then(|()| live.write_slot(slot).and_then(|()| live.segment.file().sync_data()));
-            }
-        }
-        written.map_err(|error| self.fail_sync(error))
+        self.segments
+            .lower_commit_hints(self.watermark.commit_hint())
+            .map_err(|error| self.files.fail_sync(error))
     }
 
-    /// Removes segments that neither checkpoint needs. The older checkpoint must stay usable, in case the newer one
-    /// gets damaged.
-    fn remove_obsolete(&mut self, obsolete: &[u64]) -> Result<(), LogError> {
-        let below = self.checkpoints.obsolete_below();
+    fn repair(&mut self, obsolete: &[u64], is_cut: bool) -> Result<(), LogError> {
+        let (disk, below) = (self.files.disk(), self.checkpoints.obsolete_below());
         for seq in obsolete.iter().filter(|seq| **seq < below) {
-            self.disk.remove(&self.group_dir.join(segment_name(*seq)))?;
+            disk.remove(&self.files.path(&segment_name(*seq)))?;
         }
-        Ok(())
-    }
-
-    /// Keeps or deletes the trimmed files that the last process did not recycle.
-    fn collect_free_files(&mut self) -> Result<(), LogError> {
-        for name in self.disk.list(&self.group_dir)? {
-            if let Some(seq) = parse_free_name(&name) {
-                self.keep_free(self.group_dir.join(name), seq)?;
+        for unfinished in [SPARE_NAME, REPAIR_NAME].map(|name| self.files.path(name)) {
+            if disk.exists(&unfinished)? {
+                disk.remove(&unfinished)?;
             }
         }
-        Ok(())
-    }
-
-    fn repair(&mut self, is_cut: bool) -> Result<(), LogError> {
-        for unfinished in [SPARE_NAME, REPAIR_NAME] {
-            let path = self.group_dir.join(unfinished);
-            if self.disk.exists(&path)? {
-                self.disk.remove(&path)?;
-            }
-        }
-        self.collect_free_files()?;
-        if is_cut || self.live.is_empty() {
-            self.start_segment(self.written, 0)?;
+        self.spares.collect(&self.files)?;
+        if is_cut || self.segments.live().is_empty() {
+            self.start_segment(self.ends.written(), 0)?;
         } else {
-            self.write_slot(|slot| slot)?;
+            self.write_watermark(false)?;
             self.sync_active()?;
-            // The first flush replaces the older slot, which may have the flag `clean`.
-            self.unmarked_flushes = FLUSHES_PER_WATERMARK - 1;
+            // The older slot may have the flag `clean`.
+            self.watermark.write_with_next_flush();
         }
-        self.correct_seals()?;
+        self.segments.correct_seals().map_err(|error| self.files.fail_sync(error))?;
         // Readers receive only the final set of segments.
-        self.changes.clear();
-        self.changes.extend(self.live.iter().map(|live| CatalogChange::Opened(live.segment.clone())));
+        self.segments.announce();
         self.release_removed_files()?;
         Ok(())
     }
+}
 
-    /// Makes every segment but the last name its successor, in both slots. A crash during a roll or a truncation, or a
-    /// damaged slot, can leave a wrong seal. A superseded file may be removed only when no seal names it.
-    fn correct_seals(&mut self) -> Result<(), LogError> {
-        for at in 1..self.live.len() {
-            let next = *self.live[at].segment.header();
-            let live = &mut self.live[at - 1];
-            // If superseded files lie between the two, the seal is rewritten even if it looks right. After a failed
-            // sync it may be right only in the cache.
-            let between = live.segment.seq()..next.seq;
-            let has_superseded_between =
-                self.removed.iter().any(|superseded| between.contains(&superseded.segment.seq()));
-            if live.slot.next_seq == Some(next.seq) && live.is_sealed_twice && !has_superseded_between {
-                continue;
-            }
-            let end_position = live.segment.published().end_position;
-            let sealed = live.seal(&next, end_position).and_then(|()| live.seal(&next, end_position));
-            sealed.map_err(|error| self.fail_sync(error))?;
-        }
-        Ok(())
+/// Names the spare file if it continues the log. Then a killed process of a `memory` cluster has written entries to it.
+fn name_next_segment<D: Disk>(log: &LogDirectory<'_, D>) -> Result<(), LogError> {
+    let spare = log.group_dir.join(SPARE_NAME);
+    if !log.disk.exists(&spare)? {
+        return Ok(());
     }
+    let names = log.disk.list(&log.group_dir)?;
+    let seq = names.iter().filter_map(|name| parse_segment_name(name)).max().unwrap_or(0) + 1;
+    // After a power loss, it can have any content.
+    let Ok(next) = log.open_one(spare.clone(), seq, &mut RecoveryReport::default()) else { return Ok(()) };
+    // It also makes the old segment durable, on which the new one relies. The caller reports errors.
+    let Ok(survey) = log.survey(Depth::FromCheckpoint(0), &mut EntriesOnly(&mut |_, _| {})) else {
+        return Ok(());
+    };
+    let at = Tail::before(next.segment.header());
+    if (Tail { end_position: at.end_position, ..survey.tail }) == at {
+        next.segment.file().sync_data()?;
+        log.disk.rename(&spare, &log.group_dir.join(segment_name(seq)))?;
+        log.disk.open_dir(&log.group_dir)?.sync()?;
+    }
+    Ok(())
 }
 
 fn describe<D: Disk>(

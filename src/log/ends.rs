@@ -1,0 +1,172 @@
+//! The ends of the log, and the entries that are not written yet.
+//!
+//! ```text
+//! appended >= written >= flushed        (last index of each)
+//! ```
+
+use std::io::IoSlice;
+
+use super::disk::{DiskError, DiskFile};
+use super::layout::{ENTRIES_POSITION, SegmentHeader};
+use super::published::Published;
+use super::scanner::Tail;
+use super::segment::{Segment, SegmentStart};
+use crate::base::ids::LogIndex;
+use crate::entry::{Entry, LogStart};
+
+/// Number of written bytes after which their writeback starts.
+const WRITEBACK_BYTES: u64 = 1 << 20;
+/// Maximum number of entries in one vectored write.
+const PARTS_MAX: usize = 256;
+
+pub(super) struct Ends {
+    staged: Vec<Entry>,
+    appended: Tail,
+    written: Tail,
+    flushed: Tail,
+    generation: u64,
+    /// Log time of the last event, or slightly later.
+    last_event_ns: u64,
+    /// Index and log time of the first entry with events in the active segment.
+    first_event: Option<(LogIndex, u64)>,
+    segment_age_ns: Option<u64>,
+    /// Writeback of the active segment was started up to this position.
+    writeback_begun: u64,
+}
+
+impl Ends {
+    /// For a log that is durable up to its `end`.
+    pub const fn new(end: Tail, last_event_ns: u64, first_event: Option<(LogIndex, u64)>) -> Self {
+        Self {
+            staged: Vec::new(),
+            appended: end,
+            written: end,
+            flushed: end,
+            generation: 0,
+            last_event_ns,
+            first_event,
+            segment_age_ns: None,
+            writeback_begun: 0,
+        }
+    }
+
+    /// End of the log, including staged entries.
+    pub const fn appended(&self) -> Tail {
+        self.appended
+    }
+
+    /// End of the written and published entries.
+    pub const fn written(&self) -> Tail {
+        self.written
+    }
+
+    /// End of the durable entries.
+    pub const fn flushed(&self) -> Tail {
+        self.flushed
+    }
+
+    pub const fn is_flushed(&self, index: LogIndex) -> bool {
+        index.0 <= self.flushed.id.index.0
+    }
+
+    pub const fn note_flushed(&mut self, end: Tail) {
+        self.flushed = end;
+    }
+
+    pub const fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    pub const fn set_generation(&mut self, generation: u64) {
+        self.generation = generation;
+    }
+
+    pub const fn has_staged(&self) -> bool {
+        !self.staged.is_empty()
+    }
+
+    pub fn stage(&mut self, entry: Entry) {
+        let header = entry.header();
+        self.appended = self.appended.after(header);
+        if header.event_count > 0 {
+            self.last_event_ns = header.log_time_ns;
+            self.first_event.get_or_insert((header.index, header.log_time_ns));
+        }
+        self.staged.push(entry);
+    }
+
+    pub const fn limit_segment_age(&mut self, limit_ns: Option<u64>) {
+        self.segment_age_ns = limit_ns;
+    }
+
+    /// Whether the active segment is too full or too old for this entry.
+    pub fn needs_roll(&self, next: &Entry, segment_bytes: u64) -> bool {
+        let age_ns = self.first_event.map(|(_, at_ns)| next.header().log_time_ns.saturating_sub(at_ns));
+        self.appended.end_position + next.len_bytes() as u64 > segment_bytes
+            || self.segment_age_ns.zip(age_ns).is_some_and(|(limit_ns, age_ns)| age_ns > limit_ns)
+    }
+
+    /// Writes the staged entries and publishes them to readers. After an error, they stay staged.
+    pub fn write_staged<F: DiskFile>(&mut self, active: &Segment<F>) -> Result<(), DiskError> {
+        if self.staged.is_empty() {
+            return Ok(());
+        }
+        let mut position = self.written.end_position;
+        for chunk in self.staged.chunks(PARTS_MAX) {
+            let mut parts = [IoSlice::new(&[]); PARTS_MAX];
+            parts.iter_mut().zip(chunk).for_each(|(part, entry)| *part = IoSlice::new(entry.bytes()));
+            active.file().write_at(&parts[..chunk.len()], position)?;
+            position += chunk.iter().map(|entry| entry.len_bytes() as u64).sum::<u64>();
+        }
+        for entry in self.staged.drain(..) {
+            active.note(entry.header(), self.written.end_position);
+            self.written = self.written.after(entry.header());
+        }
+        assert!(self.written == self.appended, "the staged entries must end at the end of the log");
+        let Tail { id, next_offset, end_position, .. } = self.written;
+        active.publish(Published { last_index: id.index, next_offset, end_position });
+        Ok(())
+    }
+
+    /// Position and length of the written bytes whose writeback should start now.
+    pub fn take_writeback(&mut self) -> Option<(u64, u64)> {
+        let end = self.written.end_position;
+        if end < self.writeback_begun {
+            // The log has continued in a new file.
+            self.writeback_begun = ENTRIES_POSITION;
+        }
+        let len = end.saturating_sub(self.writeback_begun);
+        (len >= WRITEBACK_BYTES).then(|| (std::mem::replace(&mut self.writeback_begun, end), len))
+    }
+
+    /// Removes the staged entries from this index on.
+    pub fn truncate_staged(&mut self, first_removed: LogIndex) {
+        let kept = first_removed.since(self.written.id.index.next());
+        self.staged.truncate(usize::try_from(kept).unwrap_or(usize::MAX));
+        self.appended = self.staged.iter().fold(self.written, |tail, entry| tail.after(entry.header()));
+        self.first_event.take_if(|(index, _)| *index >= first_removed);
+    }
+
+    pub fn drop_staged(&mut self) {
+        self.staged.clear();
+        self.appended = self.written;
+    }
+
+    /// A leader's checkpoint has replaced all events. It has this log time.
+    pub const fn forget_events(&mut self, log_time_ns: u64) {
+        self.last_event_ns = log_time_ns;
+    }
+
+    /// Continues in a new segment, which follows `at`. Returns its start, for retention.
+    pub fn continue_in(&mut self, at: Tail, header: &SegmentHeader) -> SegmentStart {
+        let start = SegmentStart {
+            log_start: LogStart { index: header.base_index, offset: header.base_offset },
+            bytes_before: at.end_position.saturating_sub(ENTRIES_POSITION),
+            log_time_ns: self.last_event_ns,
+        };
+        self.first_event = None;
+        self.written = Tail::before(header);
+        self.appended = self.written;
+        start
+    }
+}

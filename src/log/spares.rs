@@ -1,0 +1,194 @@
+//! Files for later segments: the next one, which is called `spare`, and trimmed ones.
+//!
+//! The first write to a block is several times slower than an overwrite, and on ext4 it needs a journal write. So trimmed
+//! files are recycled. A new one is filled with zeros in advance, in small slices. A partly filled spare can be used too,
+//! because its space is allocated.
+
+use std::path::{Path, PathBuf};
+
+use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
+use super::error::LogError;
+use super::files::Files;
+use super::layout::{HEADER_BYTES, HeaderFound, SPARE_NAME, SegmentHeader, free_name, parse_free_name};
+use super::zeros::{PREPARE_SLICE_BYTES, write_zeros};
+use crate::base::clock::NS_PER_S;
+
+/// Maximum number of trimmed files kept for recycling. Under full load, segments are started faster than trimmed for a while.
+/// If their files were deleted, the next burst would have to create them again.
+pub const FREE_FILES_MAX: usize = 8;
+/// Delay before the log retries to create a file after a refusal.
+const REFUSAL_RETRY_NS: u64 = NS_PER_S;
+
+struct Spare<F> {
+    file: F,
+    filled_bytes: u64,
+    is_synced: bool,
+    /// The file held an older segment, so it needs no zeros.
+    is_recycled: bool,
+}
+
+/// The system refused to create the next segment.
+#[derive(Clone, Copy)]
+pub(super) struct Refusal {
+    pub kind: DiskErrorKind,
+    pub is_size_limit: bool,
+    /// Set by the next call of [`Spares::plan_retry`].
+    retry_ns: Option<u64>,
+}
+
+pub(super) struct Spares<F> {
+    spare: Option<Spare<F>>,
+    free: Vec<PathBuf>,
+    refusal: Option<Refusal>,
+    /// The log names the refusal. It doesn't repeat that until a file was created.
+    is_reported: bool,
+}
+
+impl<F: DiskFile> Spares<F> {
+    pub const fn new() -> Self {
+        Self { spare: None, free: Vec::new(), refusal: None, is_reported: false }
+    }
+
+    /// The spare file, and whether it held an older segment.
+    pub fn peek(&self) -> Option<(&F, bool)> {
+        self.spare.as_ref().map(|spare| (&spare.file, spare.is_recycled))
+    }
+
+    /// Takes a file for a new segment, which is called `spare`. Returns whether it held an older segment.
+    pub fn take<D: Disk<File = F>>(&mut self, files: &mut Files<D>) -> Result<(F, bool), LogError> {
+        let spare = self.spare.take().map_or_else(|| self.create(files), Ok);
+        spare.map(|spare| (spare.file, spare.is_recycled)).map_err(|error| files.fail(error))
+    }
+
+    fn create<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<Spare<F>, DiskError> {
+        let (path, len) = (files.path(SPARE_NAME), files.options().segment_bytes());
+        let Some(free) = self.free.last() else {
+            let file = files.disk().create(&path, len)?;
+            return Ok(Spare { file, filled_bytes: 0, is_synced: false, is_recycled: false });
+        };
+        // A file that cannot be opened stays in the list.
+        let mut file = files.disk().open(free, true)?;
+        files.disk().rename(free, &path)?;
+        file.set_path(&path);
+        self.free.pop();
+        Ok(Spare { file, filled_bytes: len, is_synced: true, is_recycled: true })
+    }
+
+    /// Whether the next file would be late, if so many bytes of the active segment are `used`.
+    pub fn is_late(&self, used: u64, capacity: u64) -> bool {
+        let ready = match &self.spare {
+            Some(spare) if spare.is_synced => return false,
+            Some(spare) => spare.filled_bytes,
+            None => 0,
+        };
+        // It is complete when three quarters of the active one are used.
+        self.refusal.is_none()
+            && ready.saturating_mul(3) < used.saturating_mul(4).min(capacity.saturating_mul(3))
+    }
+
+    /// Creates the next file, or fills one slice of it. Returns `true` if more remains. A refused file only pauses this.
+    pub fn prepare_slice<D: Disk<File = F>>(&mut self, files: &mut Files<D>) -> Result<bool, LogError> {
+        if self.refusal.is_some() {
+            return Ok(false);
+        }
+        let len = files.options().segment_bytes();
+        let prepared = match &mut self.spare {
+            Some(spare) if spare.filled_bytes == len => {
+                // The reader syncs the file when it becomes a segment.
+                if !std::mem::replace(&mut spare.is_synced, true) && !files.is_memory() {
+                    files.note_sync(spare.file.sync_data())?;
+                }
+                return Ok(false);
+            }
+            Some(Spare { file, filled_bytes, .. }) => {
+                let slice = PREPARE_SLICE_BYTES.min(len - *filled_bytes);
+                write_zeros(file, *filled_bytes, slice).inspect(|()| *filled_bytes += slice).map(|()| true)
+            }
+            None => self.create(files).map(|spare| !self.spare.insert(spare).is_recycled),
+        };
+        match prepared {
+            Ok(has_more) => {
+                self.is_reported = false;
+                Ok(has_more)
+            }
+            Err(error) if error.kind().is_refusal() => {
+                self.refusal = Some(Refusal {
+                    kind: error.kind(),
+                    is_size_limit: error.is_size_limit(),
+                    retry_ns: None,
+                });
+                if !std::mem::replace(&mut self.is_reported, true) {
+                    tracing::warn!("{error}; the log accepts entries until its current segment is full");
+                }
+                Ok(false)
+            }
+            Err(error) => Err(files.fail_sync(error)),
+        }
+    }
+
+    pub const fn refusal(&self) -> Option<Refusal> {
+        self.refusal
+    }
+
+    /// When to retry after a refusal.
+    pub fn plan_retry(&mut self, now_ns: u64) -> Option<u64> {
+        self.refusal.as_mut().map(|refusal| *refusal.retry_ns.get_or_insert(now_ns + REFUSAL_RETRY_NS))
+    }
+
+    pub fn retry_if_due(&mut self, now_ns: u64) {
+        self.refusal.take_if(|refusal| refusal.retry_ns.is_some_and(|at_ns| now_ns >= at_ns));
+    }
+
+    /// Deletes one file, if there is one.
+    pub fn free_disk_space<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<(), DiskError> {
+        let path = self.free.pop().or_else(|| self.spare.take().map(|_| files.path(SPARE_NAME)));
+        path.map_or(Ok(()), |path| files.disk().remove(&path))
+    }
+
+    const fn wants_more<D: Disk>(&self, files: &Files<D>) -> bool {
+        self.free.len() < FREE_FILES_MAX && files.options().recycle
+    }
+
+    /// Keeps or deletes a file that has left the log. `recycle` is the number of its segment if it may be kept.
+    pub fn release<D: Disk>(
+        &mut self,
+        files: &Files<D>,
+        path: &Path,
+        recycle: Option<u64>,
+    ) -> Result<(), DiskError> {
+        if let Some(seq) = recycle.filter(|_| self.wants_more(files)) {
+            let free = files.path(&free_name(seq));
+            files.disk().rename(path, &free)?;
+            self.free.push(free);
+            return Ok(());
+        }
+        match files.disk().remove(path) {
+            Err(error) if error.kind() != DiskErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Keeps or deletes the trimmed files that the last process did not recycle.
+    pub fn collect<D: Disk>(&mut self, files: &Files<D>) -> Result<(), DiskError> {
+        for name in files.list()? {
+            let (Some(seq), path) = (parse_free_name(&name), files.path(&name)) else { continue };
+            if self.wants_more(files) && is_trimmed_segment(files, &path, seq)? {
+                self.free.push(path);
+            } else {
+                files.disk().remove(&path)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Renames of recycled files are not synced one by one. So after a crash, one file may have two names: this one, and the name
+/// of a newer segment in the log. Then its header is that of the newer segment.
+fn is_trimmed_segment<D: Disk>(files: &Files<D>, path: &Path, seq: u64) -> Result<bool, DiskError> {
+    let file = files.disk().open(path, false)?;
+    let mut head = [0; HEADER_BYTES];
+    // An unreadable file is not worth keeping.
+    let is_read = file.read_at(&mut head, 0).is_ok();
+    let is_its_own = matches!(SegmentHeader::decode(&head), HeaderFound::Good(header) if header.seq == seq);
+    Ok(is_read && is_its_own && file.len_bytes()? == files.options().segment_bytes())
+}

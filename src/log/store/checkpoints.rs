@@ -1,0 +1,157 @@
+//! Writes checkpoints, step by step as [`retention`](crate::log::retention) describes, and installs those of a leader.
+
+use std::sync::Arc;
+
+use super::LogStore;
+use crate::base::ids::LogIndex;
+use crate::entry::LogBase;
+use crate::log::checkpoint::CheckpointRequest;
+use crate::log::disk::{Disk, DiskErrorKind, DiskFile};
+use crate::log::error::LogError;
+use crate::log::layout::SegmentHeader;
+use crate::log::retention::{CheckpointFile, Stage};
+use crate::log::scanner::Tail;
+use crate::raft::TermRuns;
+
+impl<D: Disk> LogStore<D> {
+    /// Requests a checkpoint. Replaces an earlier request that was not started.
+    pub fn request_checkpoint(&mut self, request: CheckpointRequest) {
+        self.checkpoints.request(request);
+    }
+
+    /// Requests a second copy of the newest checkpoint, so that the older one no longer keeps segments. For idle times.
+    pub fn request_checkpoint_copy(&mut self) {
+        self.checkpoints.request_copy();
+    }
+
+    pub const fn has_checkpoint_work(&self) -> bool {
+        self.checkpoints.has_work()
+    }
+
+    /// Whether [`LogStore::request_checkpoint_copy`] has something to do. The caller must come back for it even if the log stays
+    /// idle.
+    pub fn needs_checkpoint_copy(&self) -> bool {
+        self.checkpoints.needs_copy()
+    }
+
+    /// Does the next step of the checkpoint in progress. Returns `true` when it is durable.
+    ///
+    /// # Errors
+    /// Final. If the system refuses a file, the next call retries the step. A full disk also costs a spare file.
+    pub fn checkpoint_step(&mut self) -> Result<bool, LogError> {
+        self.files.check()?;
+        self.finish_syncs()?;
+        match self.checkpoints.take_stage() {
+            None => {}
+            Some(Stage::Requested(request))
+                if self.files.is_memory() && !self.ends.is_flushed(request.id.index) =>
+            {
+                self.checkpoints.request(request);
+                self.begin_flush()?;
+            }
+            Some(Stage::Requested(request)) => match self.flush_and_write_checkpoint(&request) {
+                Ok((file, written)) => self.checkpoints.note_written(request, file, written),
+                Err(error) if error.is_retryable() => self.checkpoints.request(request),
+                Err(error) => return Err(error),
+            },
+            Some(Stage::Written(file, written)) => {
+                self.sync_later(None, move || file.sync_data())?;
+                self.checkpoints.set_stage(Stage::Synced(written));
+            }
+            Some(Stage::Synced(written)) => {
+                self.name_checkpoint(written)?;
+                self.checkpoints.set_stage(Stage::Named(written));
+                // Unless the reader syncs, the checkpoint is durable now.
+                return if self.is_syncing() { Ok(false) } else { self.checkpoint_step() };
+            }
+            Some(Stage::Named(written)) => {
+                self.checkpoints.note_durable(written);
+                self.segments.trim(self.checkpoints.obsolete_below());
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn flush_and_write_checkpoint(
+        &mut self,
+        request: &CheckpointRequest,
+    ) -> Result<(D::File, CheckpointFile), LogError> {
+        assert!(request.id.index <= self.last().index, "the checkpoint is after the end of the log");
+        // Recovery treats a checkpoint as a watermark.
+        if !self.ends.is_flushed(request.id.index) {
+            self.flush()?;
+        }
+        let first =
+            *self.segments.find(request.log_start.index).unwrap_or(&self.segments.live()[0].segment).header();
+        self.write_checkpoint(request, &first)
+    }
+
+    fn write_checkpoint(
+        &mut self,
+        request: &CheckpointRequest,
+        first: &SegmentHeader,
+    ) -> Result<(D::File, CheckpointFile), LogError> {
+        self.checkpoints.write(&self.files, request, first).or_else(|error| {
+            // The checkpoint is more important than a spare file, because it allows the removal of segments.
+            if error.kind() == DiskErrorKind::Full {
+                self.spares.free_disk_space(&self.files).map_err(|error| self.files.fail(error))?;
+            }
+            Err(self.files.fail(error))
+        })
+    }
+
+    fn name_checkpoint(&mut self, written: CheckpointFile) -> Result<(), LogError> {
+        written.rename(&self.files).map_err(|error| self.files.fail_sync(error))?;
+        let directory = Arc::clone(self.files.directory());
+        self.sync_later(None, move || directory.sync())
+    }
+
+    /// Replaces the whole log with a leader's checkpoint; the new log starts after `base`. Both checkpoint files are
+    /// written first, so that neither can restore the old log. `generation` marks everything written from now on.
+    ///
+    /// # Errors
+    /// Final, except if the system refuses a file: then the call must be repeated before the next append.
+    ///
+    /// # Panics
+    /// When `generation` does not grow, or the request does not start after `base`.
+    pub fn install_checkpoint(
+        &mut self,
+        request: &CheckpointRequest,
+        base: &LogBase,
+        generation: u64,
+    ) -> Result<(), LogError> {
+        self.files.check()?;
+        assert!(generation > self.generation(), "the generation must grow");
+        assert!(
+            request.log_start == base.log_start() && base.id.index <= request.id.index,
+            "the log must start after its base"
+        );
+        assert!(request.runs == TermRuns::after(base.id), "an installed log must be empty");
+        self.finish_syncs()?;
+        self.ends.drop_staged();
+        self.checkpoints.cancel();
+        let at = Tail { id: base.id, chain: base.chain, next_offset: base.next_offset, end_position: 0 };
+        // Whether the file is recycled is not known yet. It matters only if this header must be rebuilt.
+        let header = self.segments.next_header(at, generation, true, self.files.options());
+        for _ in 0..2 {
+            let (checkpoint, written) = self.write_checkpoint(request, &header)?;
+            checkpoint.sync_data().map_err(|error| self.files.fail_sync(error))?;
+            self.name_checkpoint(written)?;
+            self.finish_syncs()?;
+            self.checkpoints.note_durable(written);
+        }
+        self.watermark.raise_commit_hint(base.id.index);
+        let (header, file) = self.create_segment(at, generation)?;
+        self.segments.clear();
+        self.ends.forget_events(base.log_time_ns);
+        self.continue_in(at, header, file);
+        self.ends.note_flushed(self.ends.written());
+        self.ends.set_generation(generation);
+        Ok(())
+    }
+
+    pub fn first_index(&self) -> LogIndex {
+        self.segments.live().first().map_or(LogIndex::ZERO, |live| live.segment.base_index())
+    }
+}

@@ -1,0 +1,102 @@
+//! Work for idle times: the watermark, the copy of the hard state, the next segment, and files to delete.
+
+use super::LogStore;
+use crate::log::disk::{Disk, DiskErrorKind};
+use crate::log::error::LogError;
+
+/// The result of one call of [`LogStore::idle`], and when to call it again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct IdleWork {
+    pub watermark_flushed: bool,
+    /// The next segment is not complete: call again soon.
+    pub preparing: bool,
+    /// Number of files deleted or recycled.
+    pub unlinked: usize,
+    /// Removed files are still in use by readers: call again.
+    pub waiting_for_readers: bool,
+    /// Time of the next call: the watermark is due, or a refused file is retried.
+    pub deadline_ns: Option<u64>,
+}
+
+impl<D: Disk> LogStore<D> {
+    /// Does idle work. Seals the last full segment, writes and syncs the watermark once the log was idle for
+    /// [`IDLE_WATERMARK_NS`](crate::log::IDLE_WATERMARK_NS), prepares one slice of the next segment, and deletes files that no reader uses. Waits for
+    /// the disk.
+    ///
+    /// # Errors
+    /// Final. A refused file is not an error here; it is retried after a second.
+    pub fn idle(&mut self, now_ns: u64) -> Result<IdleWork, LogError> {
+        self.files.check()?;
+        self.files.sync_hard_state_copy()?;
+        self.files.progress().record_step();
+        while !self.is_syncing() && self.seal_step()? {}
+        if self.is_syncing() {
+            return Ok(IdleWork { preparing: true, ..IdleWork::default() });
+        }
+        let flushed = (!self.has_unflushed()).then(|| self.flushed_index());
+        let watermark_flushed =
+            self.watermark.is_due_when_idle(&self.segments.active().slot, flushed, now_ns);
+        if watermark_flushed {
+            self.write_watermark(false)?;
+            self.begin_sync_of_active()?;
+        }
+        self.spares.retry_if_due(now_ns);
+        let preparing = self.prepare_slice()?;
+        let deadline_ns =
+            self.watermark.deadline_ns().into_iter().chain(self.spares.plan_retry(now_ns)).min();
+        let unlinked = self.release_removed_files()?;
+        Ok(IdleWork {
+            watermark_flushed,
+            preparing,
+            unlinked,
+            waiting_for_readers: self.has_removed_files(),
+            deadline_ns,
+        })
+    }
+
+    /// Whether the next segment would be late at the current pace. Then the writer should prepare a slice between
+    /// flushes.
+    pub fn is_preparation_due(&self) -> bool {
+        self.spares
+            .is_late(self.ends.written().end_position, self.segments.active().segment.header().segment_bytes)
+    }
+
+    /// Prepares one slice of the next segment. Returns `true` if more remains.
+    ///
+    /// # Errors
+    /// Final. A refused file only pauses the preparation.
+    pub fn prepare_slice(&mut self) -> Result<bool, LogError> {
+        self.files.check()?;
+        // The active segment may still have the name of the next file.
+        Ok(!self.syncs.has_unnamed() && self.spares.prepare_slice(&mut self.files)?)
+    }
+
+    /// Why the system refused to create the next segment, if it did.
+    pub fn refusal(&self) -> Option<DiskErrorKind> {
+        self.spares.refusal().map(|refusal| refusal.kind)
+    }
+
+    /// Whether the refusal is the limit of the file size (`ulimit -f`), and not a full disk.
+    pub fn is_size_limit(&self) -> bool {
+        self.spares.refusal().is_some_and(|refusal| refusal.is_size_limit)
+    }
+
+    /// Whether removed files wait for their readers.
+    pub const fn has_removed_files(&self) -> bool {
+        self.segments.has_removed()
+    }
+
+    /// Recycles or deletes files that no reader uses any more. They are no part of the log, so a crash in between is
+    /// safe.
+    pub fn release_removed_files(&mut self) -> Result<usize, LogError> {
+        let unused = self.segments.take_unused(self.files.options().segment_bytes());
+        for (path, recycle) in &unused {
+            self.spares.release(&self.files, path, *recycle).map_err(|error| self.files.fail(error))?;
+        }
+        // No sync for trimmed files: if one comes back after a crash, the checkpoints make it obsolete.
+        if unused.iter().any(|(_, recycle)| recycle.is_none()) {
+            self.files.note_sync(self.files.directory().sync())?;
+        }
+        Ok(unused.len())
+    }
+}

@@ -1,0 +1,216 @@
+//! Writes the log. The log writer's thread owns the only [`LogStore`], and only that writes files.
+//!
+//! Call [`LogStore::open`] first and `close` last. After each other call, pass [`LogStore::catalog_changes`] to the
+//! readers.
+//!
+//! ```text
+//! appended >= written >= flushed >= watermark on disk        (last index of each)
+//!    append()    write_staged()   flush()      every eighth flush(), idle() or close()
+//! ```
+//!
+//! The state belongs to parts with private fields. The files of this directory only connect them.
+
+mod checkpoints;
+mod idle;
+mod open;
+mod roll;
+mod sync;
+
+use std::path::PathBuf;
+use std::vec::Drain;
+
+pub use self::idle::IdleWork;
+pub use self::open::Recovered;
+use super::disk::Disk;
+use super::disk_progress::DiskProgress;
+use super::end_record::EndRecord;
+use super::ends::Ends;
+use super::error::LogError;
+use super::files::Files;
+use super::hard_state::{NUMBERS_PER_WRITE, StoredHardState};
+use super::layout::ENTRIES_POSITION;
+use super::retention::Checkpoints;
+use super::segment::{CatalogChange, SegmentStart};
+use super::segments::Segments;
+use super::spares::Spares;
+use super::syncs::Syncs;
+use super::watermark::Watermark;
+use crate::base::ids::{EntryId, LogIndex};
+use crate::entry::Entry;
+
+/// The result of [`LogStore::write_staged`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Written {
+    /// Generation of the latest truncation; zero if there was none.
+    pub generation: u64,
+    /// Last index that is in the page cache and readable.
+    pub last: LogIndex,
+}
+
+/// The result of [`LogStore::flush`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Flushed {
+    /// Generation of the latest truncation; zero if there was none.
+    pub generation: u64,
+    pub last: LogIndex,
+}
+
+/// The writer of the log.
+pub struct LogStore<D: Disk> {
+    ends: Ends,
+    segments: Segments<D::File>,
+    spares: Spares<D::File>,
+    watermark: Watermark,
+    syncs: Syncs,
+    checkpoints: Checkpoints<D::File>,
+    end_record: EndRecord<D::File>,
+    /// The last field, so that the lock is released last.
+    files: Files<D>,
+}
+
+impl<D: Disk> LogStore<D> {
+    /// Returns the changes for readers since the last call, in order.
+    pub fn catalog_changes(&mut self) -> Drain<'_, CatalogChange<D::File>> {
+        self.segments.take_changes()
+    }
+
+    /// Returns the segments started since the last call, in order.
+    pub fn take_segment_starts(&mut self) -> Drain<'_, SegmentStart> {
+        self.segments.take_starts()
+    }
+
+    /// The last appended entry, including staged ones.
+    pub fn last(&self) -> EntryId {
+        self.ends.appended().id
+    }
+
+    /// The durable bytes that the watermark on disk does not cover yet. Recovery would take damage there for a torn
+    /// write.
+    pub fn range_above_watermark(&self) -> Option<(PathBuf, std::ops::Range<u64>)> {
+        let (active, end) = (self.segments.active(), self.ends.flushed().end_position);
+        let begins = active.slot.end_position;
+        (begins < end).then(|| (active.segment.path().to_owned(), begins..end))
+    }
+
+    /// Chain value of the last appended entry.
+    pub fn last_chain(&self) -> u64 {
+        self.ends.appended().chain
+    }
+
+    /// Generation of the latest truncation; zero if there was none.
+    pub fn generation(&self) -> u64 {
+        self.ends.generation()
+    }
+
+    pub fn flushed_index(&self) -> LogIndex {
+        self.ends.flushed().id.index
+    }
+
+    /// Whether [`LogStore::flush`] has something to do.
+    pub fn has_unflushed(&self) -> bool {
+        !self.ends.is_flushed(self.last().index)
+    }
+
+    /// Whether [`LogStore::write_staged`] has something to do.
+    pub fn has_staged(&self) -> bool {
+        self.ends.has_staged()
+    }
+
+    pub fn segment_count(&self) -> usize {
+        self.segments.live().len()
+    }
+
+    /// Size of the log's segments on disk. Larger entries can make a segment a little larger.
+    pub fn size_bytes(&self) -> u64 {
+        self.segment_count() as u64 * self.files.options().segment_bytes()
+    }
+
+    /// Stages an entry. If it does not fit into the segment, a new segment is started first. By then all earlier
+    /// entries are durable, and so are the new header and the old segment's seal (PITFALLS 56, 57).
+    ///
+    /// # Errors
+    /// The new segment could not be started. If the disk is full (`is_retryable`), the entry can be appended again
+    /// later.
+    ///
+    /// # Panics
+    /// When the entry does not continue the log, or does not fit into a segment.
+    pub fn append(&mut self, entry: Entry) -> Result<(), LogError> {
+        self.files.check()?;
+        let header = entry.header();
+        assert!(
+            self.ends.appended().is_continued_by(header),
+            "{} does not continue the log after {}",
+            header.id(),
+            self.ends.appended().id
+        );
+        let len = u64::from(header.total_bytes);
+        assert!(
+            ENTRIES_POSITION + len <= self.files.options().segment_bytes(),
+            "the entry does not fit into a segment"
+        );
+        while self.needs_roll(&entry) {
+            self.roll()?;
+        }
+        self.ends.stage(entry);
+        Ok(())
+    }
+
+    /// Whether the next entry starts a new segment. Write the staged ones first, so that they need not wait for that.
+    pub fn needs_roll(&self, next: &Entry) -> bool {
+        self.ends.needs_roll(next, self.segments.active().segment.header().segment_bytes)
+    }
+
+    /// From now on, also starts a new segment before an entry by whose log time the first event of the active segment is
+    /// older than this. So a log that grows slowly has segments to delete.
+    pub const fn limit_segment_age(&mut self, limit_ns: Option<u64>) {
+        self.ends.limit_segment_age(limit_ns);
+    }
+
+    /// Writes the staged entries to the page cache and publishes them to readers. They are not durable yet.
+    ///
+    /// # Errors
+    /// The write failed. If the disk is full, the entries stay staged and the call can be repeated.
+    pub fn write_staged(&mut self) -> Result<Written, LogError> {
+        self.files.check()?;
+        self.ends.write_staged(&self.segments.active().segment).map_err(|error| self.files.fail(error))?;
+        let last = self.ends.written().id;
+        self.end_record.write(self.files.disk(), last, self.files.hard_state_number());
+        Ok(Written { generation: self.generation(), last: last.index })
+    }
+
+    /// Counts the disk operations that the writer has finished.
+    pub fn disk_progress(&self) -> DiskProgress {
+        self.files.progress().clone()
+    }
+
+    /// Makes the hard state durable.
+    pub fn write_hard_state(&mut self, state: &StoredHardState) -> Result<(), LogError> {
+        self.files.check()?;
+        let number = self.files.hard_state_number() + NUMBERS_PER_WRITE;
+        self.end_record.write(self.files.disk(), self.ends.written().id, number);
+        self.files.write_hard_state(state)
+    }
+
+    /// Sets the commit index for the next watermark. Lower values are ignored.
+    pub fn set_commit_hint(&mut self, commit_index: LogIndex) {
+        self.watermark.raise_commit_hint(commit_index);
+    }
+
+    /// Flushes the log, writes both watermark slots with the flag `clean`, and marks the hard state as closed. So the
+    /// next start need not search for torn writes. Afterwards the store accepts no more writes.
+    pub fn close(&mut self) -> Result<(), LogError> {
+        self.flush()?;
+        while self.seal_step()? {}
+        // Two syncs, so that a crash damages only one slot.
+        for _ in 0..2 {
+            self.write_watermark(true)?;
+            self.sync_active()?;
+        }
+        self.write_hard_state(&StoredHardState { closed: true, ..self.files.hard_state().clone() })?;
+        self.files.sync_hard_state_copy()?;
+        self.end_record.remove(self.files.disk());
+        self.release_removed_files()?;
+        self.files.poison("it was closed");
+        Ok(())
+    }
+}

@@ -1,0 +1,128 @@
+//! Flushes and other syncs. In a `memory` cluster, the reader does them ([`syncs`](crate::log::syncs)).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Flushed, LogStore};
+use crate::log::disk::{Disk, DiskError, DiskFile};
+use crate::log::error::LogError;
+use crate::log::layout::Slot;
+use crate::log::scanner::Tail;
+
+impl<D: Disk> LogStore<D> {
+    /// From now on, the reader gets the syncs. For `memory` clusters.
+    pub fn leave_syncs_to_reader(&mut self) {
+        self.files.set_memory();
+        self.end_record.begin(self.files.disk(), self.ends.written().id, self.files.hard_state_number());
+    }
+
+    /// Whether a sync of the reader is in progress. Most other calls that need the disk would wait for it.
+    pub const fn is_syncing(&self) -> bool {
+        self.syncs.is_busy()
+    }
+
+    /// Makes all appended entries durable. Sometimes also writes the watermark, for the previous flush.
+    ///
+    /// # Errors
+    /// Final, except if the disk was full before the sync.
+    pub fn flush(&mut self) -> Result<Flushed, LogError> {
+        self.begin_flush()?;
+        self.finish_syncs()?;
+        Ok(Flushed { generation: self.generation(), last: self.flushed_index() })
+    }
+
+    /// As [`LogStore::flush`], but without waiting for the reader's sync.
+    pub fn begin_flush(&mut self) -> Result<(), LogError> {
+        self.finish_syncs()?;
+        self.write_staged()?;
+        if self.has_unflushed() {
+            if self.watermark.count_flush() {
+                self.write_watermark(false)?;
+            }
+            self.begin_sync_of_active()?;
+        }
+        Ok(())
+    }
+
+    /// Writes the next watermark slot of the active segment, for all flushed entries.
+    pub(super) fn write_watermark(&mut self, clean: bool) -> Result<(), LogError> {
+        let slot = self.watermark.next_slot(&self.segments.active().slot, self.ends.flushed());
+        self.segments.write_slot(Slot { clean, ..slot }).map_err(|error| self.files.fail(error))?;
+        self.watermark.note_written();
+        Ok(())
+    }
+
+    /// Lets the reader start the writeback of written data. Needed with durability `memory`, where batches are not flushed.
+    /// Otherwise the next sync would have to write a whole segment at once.
+    ///
+    /// # Errors
+    /// As for [`LogStore::continue_syncs`].
+    pub fn begin_writeback(&mut self) -> Result<(), LogError> {
+        let Some((at, len)) = self.ends.take_writeback() else { return Ok(()) };
+        let segment = Arc::clone(&self.segments.active().segment);
+        self.sync_later(None, move || {
+            segment.file().start_writeback(at, len);
+            Ok(())
+        })
+    }
+
+    /// Syncs the active segment, and waits for that.
+    pub(super) fn sync_active(&mut self) -> Result<(), LogError> {
+        self.finish_syncs()?;
+        self.begin_sync_of_active()?;
+        self.finish_syncs()
+    }
+
+    pub(super) fn begin_sync_of_active(&mut self) -> Result<(), LogError> {
+        let segment = Arc::clone(&self.segments.active().segment);
+        self.sync_later(Some(self.ends.written()), move || segment.file().sync_data())
+    }
+
+    /// Calls `sync`. If the reader does that, returns at once, and [`LogStore::continue_syncs`] takes the result.
+    /// `flushed` is the end of the entries that are durable afterwards.
+    pub(super) fn sync_later(
+        &mut self,
+        flushed: Option<Tail>,
+        sync: impl Fn() -> Result<(), DiskError> + Send + Sync + 'static,
+    ) -> Result<(), LogError> {
+        if !self.files.is_memory() {
+            return self.note_sync(sync(), flushed);
+        }
+        self.finish_syncs()?;
+        self.segments.pass_to_reader(self.syncs.begin(Box::new(sync), flushed));
+        Ok(())
+    }
+
+    fn note_sync(&mut self, synced: Result<(), DiskError>, flushed: Option<Tail>) -> Result<(), LogError> {
+        self.files.note_sync(synced)?;
+        self.ends.note_flushed(flushed.unwrap_or(self.ends.flushed()));
+        Ok(())
+    }
+
+    /// Takes the result of the reader's sync if it has finished, and returns how long it took if it was a flush. Then a new
+    /// segment may get its name.
+    ///
+    /// # Errors
+    /// The sync has failed, which is final. Or the disk is full; then the call can be repeated.
+    pub fn continue_syncs(&mut self) -> Result<Option<Duration>, LogError> {
+        if self.syncs.is_running() { Ok(None) } else { self.finish_sync() }
+    }
+
+    /// Waits until no sync is in progress and each segment has its name.
+    pub(super) fn finish_syncs(&mut self) -> Result<(), LogError> {
+        while self.is_syncing() {
+            self.finish_sync()?;
+        }
+        Ok(())
+    }
+
+    fn finish_sync(&mut self) -> Result<Option<Duration>, LogError> {
+        let mut took = None;
+        if let Some((synced, duration, flushed)) = self.syncs.finish() {
+            self.note_sync(synced, flushed)?;
+            took = flushed.map(|_| duration);
+        }
+        self.continue_naming()?;
+        Ok(took)
+    }
+}

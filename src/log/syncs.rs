@@ -1,0 +1,124 @@
+//! Syncs that entries need not wait for.
+//!
+//! In a `memory` cluster, an entry is stable once it is written. There the log writer passes its syncs to the reader, one at a
+//! time, and continues writing. The reader runs each on a thread of its own, so that reads don't wait for it. Where the log
+//! writer needs the result, for example before a truncation, it waits.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::disk::DiskError;
+use super::scanner::Tail;
+
+/// Enough for a system call.
+const STACK_BYTES: usize = 64 << 10;
+
+type SyncFunction = dyn Fn() -> Result<(), DiskError> + Send + Sync;
+
+/// A sync that one of two threads does, whichever comes first.
+pub struct SyncTask {
+    sync: Box<SyncFunction>,
+    /// The result, and how long it took.
+    done: OnceLock<(Result<(), DiskError>, Duration)>,
+}
+
+impl SyncTask {
+    /// Syncs, or waits for the other thread if that has begun.
+    pub fn run(&self) -> &(Result<(), DiskError>, Duration) {
+        self.done.get_or_init(|| {
+            let begun = Instant::now();
+            ((self.sync)(), begun.elapsed())
+        })
+    }
+
+    /// Runs it on a new thread, which has the caller's processor cores. So the caller doesn't wait for the disk.
+    pub fn run_elsewhere(self: Arc<Self>) {
+        let task = Arc::clone(&self);
+        let thread = thread::Builder::new().name("sync".to_owned()).stack_size(STACK_BYTES);
+        if thread.spawn(move || drop(task.run().clone())).is_err() {
+            drop(self.run().clone());
+        }
+    }
+}
+
+impl fmt::Debug for SyncTask {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SyncTask").field("done", &self.done).finish_non_exhaustive()
+    }
+}
+
+/// How far the active segment is, while its file is still called `spare`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Unnamed {
+    Written,
+    /// The reader syncs this file and the one before, or has done so.
+    Synced,
+}
+
+/// What the log writer has left to the reader.
+#[derive(Default)]
+pub(super) struct Syncs {
+    /// The sync in progress, and the end of the entries that are durable afterwards.
+    current: Option<(Arc<SyncTask>, Option<Tail>)>,
+    unnamed: Option<Unnamed>,
+}
+
+impl Syncs {
+    pub const fn is_busy(&self) -> bool {
+        self.current.is_some() || self.unnamed.is_some()
+    }
+
+    /// Whether [`Syncs::finish`] would wait.
+    pub fn is_running(&self) -> bool {
+        self.current.as_ref().is_some_and(|(task, _)| task.done.get().is_none())
+    }
+
+    /// Returns the task for the reader.
+    pub fn begin(&mut self, sync: Box<SyncFunction>, flushed: Option<Tail>) -> Arc<SyncTask> {
+        let task = Arc::new(SyncTask { sync, done: OnceLock::new() });
+        self.current = Some((Arc::clone(&task), flushed));
+        task
+    }
+
+    /// Waits for the sync, if there is one. Returns its result, how long it took, and the end that it has flushed.
+    pub fn finish(&mut self) -> Option<(Result<(), DiskError>, Duration, Option<Tail>)> {
+        let (task, flushed) = self.current.take()?;
+        let (synced, duration) = task.run().clone();
+        Some((synced, duration, flushed))
+    }
+
+    pub const fn has_unnamed(&self) -> bool {
+        self.unnamed.is_some()
+    }
+
+    pub const fn set_unnamed(&mut self, unnamed: Unnamed) {
+        self.unnamed = Some(unnamed);
+    }
+
+    pub const fn take_unnamed(&mut self) -> Option<Unnamed> {
+        self.unnamed.take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, OnceLock, mpsc};
+
+    use super::SyncTask;
+
+    #[test]
+    fn caller_does_not_wait_for_a_hanging_disk() {
+        let (end, hangs) = mpsc::sync_channel(0);
+        let hangs = std::sync::Mutex::new(hangs);
+        let sync = move || {
+            let _ = hangs.lock().map(|hangs| hangs.recv());
+            Ok(())
+        };
+        let task = Arc::new(SyncTask { sync: Box::new(sync), done: OnceLock::new() });
+        Arc::clone(&task).run_elsewhere();
+        end.send(()).expect("the sync runs");
+        assert!(task.run().0.is_ok());
+    }
+}

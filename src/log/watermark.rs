@@ -1,0 +1,81 @@
+//! Decides when the watermark is written, and what it says (rule 11).
+//!
+//! Every eighth flush also writes the watermark (64 bytes). It covers the previous flush. So it never covers bytes of its own
+//! sync, which may be written in any order. An idle log writes it by itself.
+
+use super::layout::Slot;
+use super::scanner::Tail;
+use crate::base::clock::NS_PER_MS;
+use crate::base::ids::LogIndex;
+
+/// Every so many flushes, the watermark is written too. It costs as much as a small entry.
+const FLUSHES_PER_WATERMARK: u32 = 8;
+/// The watermark is flushed by itself after this idle time.
+pub const IDLE_WATERMARK_NS: u64 = 5 * NS_PER_MS;
+
+pub(super) struct Watermark {
+    commit_hint: LogIndex,
+    /// Flushes since the watermark was written.
+    unmarked_flushes: u32,
+    /// When it was first seen to lag, and the flushed index at that time.
+    behind_since: Option<(u64, LogIndex)>,
+}
+
+impl Watermark {
+    pub const fn new(commit_hint: LogIndex) -> Self {
+        Self { commit_hint, unmarked_flushes: 0, behind_since: None }
+    }
+
+    pub const fn commit_hint(&self) -> LogIndex {
+        self.commit_hint
+    }
+
+    pub fn raise_commit_hint(&mut self, commit_index: LogIndex) {
+        self.commit_hint = self.commit_hint.max(commit_index);
+    }
+
+    /// The slot that follows `last`, for all flushed entries.
+    pub const fn next_slot(&self, last: &Slot, flushed: Tail) -> Slot {
+        Slot {
+            number: last.number + 1,
+            flushed_index: flushed.id.index,
+            end_position: flushed.end_position,
+            chain: flushed.chain,
+            commit_hint: self.commit_hint,
+            next_seq: None,
+            clean: false,
+        }
+    }
+
+    pub const fn note_written(&mut self) {
+        self.unmarked_flushes = 0;
+    }
+
+    /// Counts a flush. Returns whether it writes the watermark too.
+    pub const fn count_flush(&mut self) -> bool {
+        self.unmarked_flushes += 1;
+        self.unmarked_flushes >= FLUSHES_PER_WATERMARK
+    }
+
+    pub const fn write_with_next_flush(&mut self) {
+        self.unmarked_flushes = FLUSHES_PER_WATERMARK - 1;
+    }
+
+    /// Whether the `last` slot has lagged for [`IDLE_WATERMARK_NS`]. `flushed` is `None` while some entries are not flushed.
+    pub fn is_due_when_idle(&mut self, last: &Slot, flushed: Option<LogIndex>, now_ns: u64) -> bool {
+        let is_behind = |flushed: &LogIndex| {
+            *flushed > last.flushed_index || self.commit_hint > last.commit_hint || last.clean
+        };
+        // After a flush, the idle time starts again.
+        let since =
+            |flushed| self.behind_since.filter(|(_, seen)| *seen == flushed).unwrap_or((now_ns, flushed));
+        self.behind_since = flushed.filter(is_behind).map(since);
+        self.behind_since
+            .take_if(|(since_ns, _)| now_ns.saturating_sub(*since_ns) >= IDLE_WATERMARK_NS)
+            .is_some()
+    }
+
+    pub fn deadline_ns(&self) -> Option<u64> {
+        self.behind_since.map(|(since_ns, _)| since_ns + IDLE_WATERMARK_NS)
+    }
+}
