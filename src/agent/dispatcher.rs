@@ -12,22 +12,22 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::Agent;
-use super::access::{LimitedClient, User};
-use super::commands::{AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId, NewClient, PublishFrame};
-use super::connection::Connection;
+use super::access::LimitedClient;
+use super::clients::Clients;
+use super::commands::{AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId, PublishFrame};
 use super::fair_share::{FairShare, Uncommitted};
 use super::greeter::{ClientGreeter, Credits, Received, ServerInfo};
 use super::rings::DispatcherRings;
 use super::stage_recorder::StageRecorder;
-use crate::base::ids::{GroupId, NodeId, Offset, ProducerId, Sequence, Term};
+use crate::base::ids::{GroupId, Offset, ProducerId, Sequence};
 use crate::base::limits::FRAME_BYTES_MAX;
-use crate::base::net::{Net, NetStream, Readiness, Token};
+use crate::base::net::{Net, NetStream, Readiness};
 use crate::entry::{Durability, check_event};
 use crate::metrics::{Counter, CounterKey, Counters};
 use crate::net::SharedBytes;
 use crate::protocol::client::{
-    AckRun, ClientMessage, GoodbyeReason, HISTOGRAMS_MAX, LatencyReply, List, Publish, PublishAck,
-    PublishError, PublishErrorCode, Purpose, ServerMessage, TimeCount, TimeHistogram,
+    AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Publish, PublishAck, PublishError,
+    PublishErrorCode, Purpose, ServerMessage, TimeCount, TimeHistogram,
 };
 use crate::protocol::frame::Frame;
 
@@ -83,15 +83,13 @@ impl DispatcherCounters {
     }
 }
 
-struct Client<S> {
-    connection: Connection<S>,
-    user: User,
-    generation: u32,
+type Client<S> = super::clients::Client<S, Answers>;
+
+/// What the dispatcher keeps of a client.
+#[derive(Default)]
+struct Answers {
     /// Acknowledgements for the next frame to this client.
     runs: Vec<AckRun>,
-    /// Refused: close after the last write.
-    is_closing: bool,
-    purpose: Purpose,
     /// Events received and not yet answered. Credits limit them.
     uncommitted: Uncommitted,
     /// It has sent positions of this consumer.
@@ -99,13 +97,9 @@ struct Client<S> {
 }
 
 pub struct Dispatcher<N: Net> {
-    net: N,
-    greeter: ClientGreeter,
+    clients: Clients<N, Answers>,
     limits: DispatcherLimits,
     rings: DispatcherRings<N::Stream>,
-    clients: Vec<Option<Client<N::Stream>>>,
-    free: Vec<u32>,
-    next_generation: u32,
     /// Clients with answers to write or bytes to read.
     active: Vec<u32>,
     /// Clients that wait for a commit before they are read again.
@@ -128,19 +122,19 @@ impl<N: Net> Agent for Dispatcher<N> {
     fn do_work(&mut self, now_ns: u64, readiness: &[Readiness]) -> usize {
         self.now_ns = now_ns;
         let mut work = self.accept_clients();
-        if self.greeter.has_access_changed() {
-            work += self.close_changed_clients();
+        for client in self.clients.take_changed() {
+            self.close(client);
+            work += 1;
         }
         work += self.take_replies();
         if self.shares.is_update_due(now_ns) {
-            self.shares.update(self.clients.iter().flatten().map(|client| &client.uncommitted), now_ns);
+            self.shares.update(self.clients.iter().map(|client| &client.state.uncommitted), now_ns);
         }
         if now_ns >= self.shares.stall_ns() {
             self.wake_full_clients();
         }
         for event in readiness {
-            if let Some(client) = self.clients.get_mut(event.token.0 as usize).and_then(Option::as_mut) {
-                client.connection.note(event);
+            if self.clients.note(event) {
                 self.active.push(event.token.0);
             }
         }
@@ -166,14 +160,11 @@ impl<N: Net> Dispatcher<N> {
         rings: DispatcherRings<N::Stream>,
         registry: Counters,
     ) -> Self {
+        let greeter = ClientGreeter::new(server_info, rings.client_addresses.clone(), limits.credits);
         Self {
-            net,
-            greeter: ClientGreeter::new(server_info, rings.client_addresses.clone(), limits.credits),
+            clients: Clients::new(net, greeter, rings.gauge.clone()),
             limits,
             rings,
-            clients: Vec::new(),
-            free: Vec::new(),
-            next_generation: 1,
             active: Vec::new(),
             full: Vec::new(),
             shares: FairShare::new(limits.shared_bytes_min),
@@ -190,48 +181,9 @@ impl<N: Net> Dispatcher<N> {
         let mut work = 0;
         while let Some(new) = self.rings.from_conductor.pop() {
             work += 1;
-            self.accept(new);
-        }
-        work
-    }
-
-    fn accept(&mut self, new: NewClient<N::Stream>) {
-        let slot = self.free.pop().unwrap_or_else(|| {
-            self.clients.push(None);
-            (self.clients.len() - 1) as u32
-        });
-        let purpose = new.purpose;
-        let Some((connection, user)) = self.greeter.accept(&mut self.net, Token(slot), new) else {
-            self.free.push(slot);
-            self.rings.gauge.leave();
-            return;
-        };
-        let generation = self.next_generation;
-        self.next_generation = self.next_generation.wrapping_add(1);
-        self.clients[slot as usize] = Some(Client {
-            connection,
-            user,
-            generation,
-            runs: Vec::new(),
-            is_closing: false,
-            purpose,
-            uncommitted: Uncommitted::default(),
-            consumer: None,
-        });
-        self.counters.clients_accepted.increment();
-        self.active.push(slot);
-    }
-
-    /// They connect again, with what they are allowed now.
-    fn close_changed_clients(&mut self) -> usize {
-        let access = self.greeter.access().clone();
-        let has_changed =
-            |client: &mut Client<N::Stream>| access.has_changed(&client.user, &client.connection.stream);
-        let mut work = 0;
-        for slot in 0..self.clients.len() {
-            if let Some(client) = self.clients[slot].take_if(has_changed) {
-                self.close(slot as u32, client);
-                work += 1;
+            if let Some(slot) = self.clients.accept(new) {
+                self.counters.clients_accepted.increment();
+                self.active.push(slot);
             }
         }
         work
@@ -252,7 +204,7 @@ impl<N: Net> Dispatcher<N> {
             BatcherReply::Ack { connection, run } => {
                 self.release(connection, u64::from(run.count));
                 if let Some(client) = self.client(connection) {
-                    push_run(&mut client.runs, run);
+                    push_run(&mut client.state.runs, run);
                 }
             }
             BatcherReply::Measured { times, committed_ns } => {
@@ -260,7 +212,7 @@ impl<N: Net> Dispatcher<N> {
                 self.stages.record(times, committed_ns, self.now_ns);
             }
             BatcherReply::PublishError { connection, producer_id, sequence, count, code } => {
-                let (access, text) = (self.greeter.access().clone(), publish_error_text(code));
+                let (access, text) = (self.clients.greeter().access().clone(), publish_error_text(code));
                 self.release(connection, u64::from(count));
                 if code == PublishErrorCode::NotAllowed
                     && let Some(client) = self.client(connection)
@@ -274,7 +226,11 @@ impl<N: Net> Dispatcher<N> {
                 self.send(connection, |_, out| out.extend_from_slice(&frame));
             }
             BatcherReply::NotLeader { connection } => self.redirect(connection),
-            BatcherReply::Leadership { term, leader } => self.notify_clients_of_leader(term, leader),
+            BatcherReply::Leadership { term, leader } => {
+                if self.clients.announce_leader(term, leader) {
+                    self.active.extend(self.clients.iter().map(|client| client.id.slot));
+                }
+            }
             BatcherReply::Taken { bytes } => self.publish_bytes = self.publish_bytes.saturating_sub(bytes),
         }
     }
@@ -282,15 +238,14 @@ impl<N: Net> Dispatcher<N> {
     fn redirect(&mut self, connection: ConnectionId) {
         // The client resends its events to the new leader.
         self.release(connection, u64::MAX);
-        let redirect = ServerMessage::Redirect(self.greeter.other_leader());
+        let redirect = ServerMessage::Redirect(self.clients.greeter().other_leader());
         self.send(connection, |group, out| redirect.encode(group, out));
     }
 
     /// Some events of the client are answered.
     fn release(&mut self, id: ConnectionId, events: u64) {
-        let client = self.clients.get_mut(id.slot as usize).and_then(Option::as_mut);
-        if let Some(client) = client.filter(|client| client.generation == id.generation) {
-            self.shares.release(&mut client.uncommitted, events, self.now_ns);
+        if let Some(client) = self.clients.find(id) {
+            self.shares.release(&mut client.state.uncommitted, events, self.now_ns);
         }
         self.wake_full_clients();
     }
@@ -309,7 +264,7 @@ impl<N: Net> Dispatcher<N> {
         };
         ServerMessage::Latency(Box::new(LatencyReply {
             request_id,
-            node_id: self.greeter.node_id(),
+            node_id: self.clients.greeter().node_id(),
             slowest: self.stages.slowest(self.now_ns),
             histograms: self
                 .registry
@@ -321,28 +276,15 @@ impl<N: Net> Dispatcher<N> {
         }))
     }
 
-    fn notify_clients_of_leader(&mut self, term: Term, leader: Option<NodeId>) {
-        let Some(frame) = self.greeter.set_leader(term, leader) else { return };
-        for slot in 0..self.clients.len() {
-            if let Some(client) = &mut self.clients[slot] {
-                client.connection.outbox.push_bytes(&frame);
-                self.active.push(slot as u32);
-            }
-        }
-    }
-
     fn client(&mut self, id: ConnectionId) -> Option<&mut Client<N::Stream>> {
-        let client = self.clients.get_mut(id.slot as usize)?.as_mut()?;
-        if client.generation != id.generation {
-            return None;
-        }
+        let client = self.clients.find(id)?;
         self.active.push(id.slot);
         Some(client)
     }
 
     /// Queues the message that `put` writes. The acknowledgements that were gathered before it are queued first.
     fn send(&mut self, id: ConnectionId, put: impl FnOnce(GroupId, &mut Vec<u8>)) {
-        let (group, durability) = (self.greeter.group(), self.greeter.durability());
+        let (group, durability) = (self.clients.greeter().group(), self.clients.greeter().durability());
         if let Some(client) = self.client(id) {
             flush_runs(client, group, durability);
             client.connection.outbox.push_with(|out| put(group, out));
@@ -382,8 +324,7 @@ impl<N: Net> Dispatcher<N> {
     /// One client's turn: read, handle frames, write. The flag is true if the client needs another turn without a new
     /// event.
     fn serve(&mut self, slot: u32) -> (usize, bool) {
-        let Some(mut client) = self.clients[slot as usize].take() else { return (0, false) };
-        let id = ConnectionId { slot, generation: client.generation };
+        let Some(mut client) = self.clients.take(slot) else { return (0, false) };
         let mut work = 0;
         let mut over = false;
         // A read would have to copy the frames that wait, if the batcher still uses the others.
@@ -396,12 +337,15 @@ impl<N: Net> Dispatcher<N> {
                 Err(_) => over = true,
             }
         }
-        let frames = if client.is_closing { Ok(0) } else { self.handle_frames(&mut client, id) };
+        let frames = if client.is_closing { Ok(0) } else { self.handle_frames(&mut client) };
         match frames {
             Ok(count) => work += count,
-            Err(reason) => self.refuse_client(&mut client, &reason),
+            Err(reason) => {
+                self.counters.clients_refused.increment();
+                self.clients.refuse(&mut client, &reason);
+            }
         }
-        flush_runs(&mut client, self.greeter.group(), self.greeter.durability());
+        flush_runs(&mut client, self.clients.greeter().group(), self.clients.greeter().durability());
         match client.connection.write() {
             Ok(bytes) => work += bytes,
             Err(_) => over = true,
@@ -410,9 +354,8 @@ impl<N: Net> Dispatcher<N> {
             self.counters.clients_too_slow.increment();
             over = true;
         }
-        // A refused client gets its goodbye only if the socket takes it now.
         if over || client.is_closing {
-            self.close(slot, client);
+            self.close(client);
             return (work + 1, false);
         }
         let may_write = client.connection.writable && !client.connection.outbox.is_empty();
@@ -422,7 +365,7 @@ impl<N: Net> Dispatcher<N> {
             self.full.push(slot);
         }
         let again = may_write || (has_more && !is_full);
-        self.clients[slot as usize] = Some(client);
+        self.clients.put_back(client);
         (usize::from(work > 0), again)
     }
 
@@ -431,7 +374,7 @@ impl<N: Net> Dispatcher<N> {
     }
 
     fn is_full(&self, client: &Client<N::Stream>) -> bool {
-        self.shares.is_full(&client.uncommitted, self.now_ns)
+        self.shares.is_full(&client.state.uncommitted, self.now_ns)
     }
 
     fn may_read(&self, client: &Client<N::Stream>) -> bool {
@@ -444,43 +387,42 @@ impl<N: Net> Dispatcher<N> {
         }
     }
 
-    fn close(&mut self, slot: u32, mut client: Client<N::Stream>) {
-        let _ = self.net.deregister(&mut client.connection.stream);
-        client.connection.stream.shutdown();
-        self.shares.release(&mut client.uncommitted, u64::MAX, self.now_ns);
+    fn close(&mut self, client: Client<N::Stream>) {
+        let connection = client.id;
+        let Answers { mut uncommitted, consumer, .. } = self.clients.close(client);
+        self.shares.release(&mut uncommitted, u64::MAX, self.now_ns);
         self.wake_full_clients();
-        if let Some(consumer) = client.consumer {
+        if let Some(consumer) = consumer {
             // After its requests, and before those of the program that continues. No publisher is read while this is held.
-            let connection = ConnectionId { slot, generation: client.generation };
             self.held.push_back(BatcherRequest::ConsumerClosed { connection, consumer });
             self.retry_held_requests();
         }
-        self.free.push(slot);
-        self.rings.gauge.leave();
     }
 
-    fn refuse_client(&mut self, client: &mut Client<N::Stream>, reason: &str) {
-        self.counters.clients_refused.increment();
-        tracing::warn!("closed the connection of client {}: {reason}", client.connection.stream.peer_label());
-        let goodbye = ServerMessage::Goodbye { reason: GoodbyeReason::ProtocolViolation, text: reason };
-        let group = self.greeter.group();
-        client.connection.outbox.push_with(|out| goodbye.encode(group, out));
-        client.is_closing = true;
-    }
-
-    fn handle_frames(&mut self, client: &mut Client<N::Stream>, id: ConnectionId) -> Result<usize, String> {
+    fn handle_frames(&mut self, client: &mut Client<N::Stream>) -> Result<usize, String> {
         let (mut frames, received) = (0, client.connection.inbox.share_unread());
         while frames < self.limits.frames_limit && self.may_read(client) {
-            let next = self.greeter.next_message(&mut client.connection, &mut client.user, client.purpose)?;
+            let next = self.clients.greeter().next_message(
+                &mut client.connection,
+                &mut client.user,
+                client.purpose,
+            )?;
             let Some(Received { message, frame, frame_bytes, refusal }) = next else { break };
             let handled = match refusal {
                 Some(frame) => Handled::Refusal(frame),
                 None => {
                     if let ClientMessage::Advance(advance) = &message {
-                        client.consumer = Some(advance.producer_id);
+                        client.state.consumer = Some(advance.producer_id);
                     }
                     let limited = client.user.limited().cloned();
-                    self.handle(id, limited, &mut client.uncommitted, &message, frame, received.as_ref())?
+                    self.handle(
+                        client.id,
+                        limited,
+                        &mut client.state.uncommitted,
+                        &message,
+                        frame,
+                        received.as_ref(),
+                    )?
                 }
             };
             client.connection.inbox.consume(frame_bytes);
@@ -497,7 +439,7 @@ impl<N: Net> Dispatcher<N> {
                 }
                 Handled::Refusal(frame) => client.connection.outbox.push_bytes(&frame),
                 Handled::Answer(answer) => {
-                    let group = self.greeter.group();
+                    let group = self.clients.greeter().group();
                     client.connection.outbox.push_with(|out| answer.encode(group, out));
                 }
             }
@@ -605,11 +547,11 @@ fn push_run(runs: &mut Vec<AckRun>, run: AckRun) {
 }
 
 fn flush_runs<S: NetStream>(client: &mut Client<S>, group: GroupId, durability: Durability) {
-    for runs in client.runs.chunks(crate::protocol::client::ACK_RUNS_MAX) {
+    for runs in client.state.runs.chunks(crate::protocol::client::ACK_RUNS_MAX) {
         let ack = PublishAck { durability, runs: List::from_slice(runs) };
         client.connection.outbox.push_with(|out| ServerMessage::PublishAck(ack).encode(group, out));
     }
-    client.runs.clear();
+    client.state.runs.clear();
 }
 
 fn publish_error_text(code: PublishErrorCode) -> String {

@@ -20,6 +20,7 @@ pub mod ack_receiver;
 pub mod backlog;
 pub mod batcher;
 pub mod boot;
+mod clients;
 pub mod commands;
 pub mod conductor;
 pub mod connection;

@@ -10,21 +10,20 @@ mod window;
 use std::collections::BTreeMap;
 
 use super::Agent;
-use super::access::User;
-use super::commands::{ColdReadReply, ColdReadRequest, NewClient};
-use super::connection::Connection;
+use super::clients::{Client, Clients};
+use super::commands::{ColdReadReply, ColdReadRequest};
 use super::counter_set::counter_set;
 use super::greeter::{ClientGreeter, Credits, Received, ServerInfo};
 use super::rings::{DeliveryNotice, DeliveryRings};
 use crate::base::clock::NS_PER_MS;
-use crate::base::ids::{GroupId, LogIndex, NodeId, Offset, Term};
+use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::base::limits::FRAME_BYTES_MAX;
-use crate::base::net::{Net, NetStream, Readiness, Token};
+use crate::base::net::{Net, Readiness};
 use crate::log::ReadError;
 use crate::metrics::Counters;
 use crate::protocol::client::{
-    ClientMessage, CommitAnswer, GoodbyeReason, Purpose, RequestErrorCode, ServerMessage, Subscribe,
-    SubscribeFrom, SubscriptionError, SubscriptionErrorCode,
+    ClientMessage, CommitAnswer, Purpose, RequestErrorCode, ServerMessage, Subscribe, SubscribeFrom,
+    SubscriptionError, SubscriptionErrorCode,
 };
 use crate::stream::TopicFilter;
 
@@ -77,22 +76,15 @@ counter_set!(DeliveryCounters {
     subscribers_refused = "delivery_subscribers_refused",
 });
 
-struct Subscriber<S> {
-    connection: Connection<S>,
-    user: User,
-    subscriptions: Vec<Subscription>,
-    is_closing: bool,
-}
+/// Its state are its subscriptions.
+type Subscriber<S> = Client<S, Vec<Subscription>>;
 
 pub struct Delivery<N: Net> {
-    net: N,
-    greeter: ClientGreeter,
+    clients: Clients<N, Vec<Subscription>>,
     limits: DeliveryLimits,
     rings: DeliveryRings<N::Stream>,
-    subscribers: Vec<Option<Subscriber<N::Stream>>>,
-    free: Vec<u32>,
     /// The subscriber whose turn comes first, because the last turn was too short for it.
-    first: usize,
+    first: u32,
     /// What is left of [`DeliveryLimits::turn_bytes`].
     turn_bytes: usize,
     window: Window,
@@ -113,17 +105,14 @@ impl<N: Net> Agent for Delivery<N> {
 
     fn do_work(&mut self, now_ns: u64, readiness: &[Readiness]) -> usize {
         let mut work = self.take_subscribers();
-        if self.greeter.has_access_changed() {
-            work += self.close_changed_subscribers();
+        for subscriber in self.clients.take_changed() {
+            self.close(subscriber);
+            work += 1;
         }
         work += self.take_notices();
         let cold = self.take_cold_reads();
         for event in readiness {
-            if let Some(subscriber) =
-                self.subscribers.get_mut(event.token.0 as usize).and_then(Option::as_mut)
-            {
-                subscriber.connection.note(event);
-            }
+            self.clients.note(event);
         }
         let commit = self.rings.commit_tail.commit_index();
         let timer = self.deadline_ns.is_some_and(|at| at <= now_ns);
@@ -133,10 +122,10 @@ impl<N: Net> Agent for Delivery<N> {
         }
         self.seen_commit = commit;
         self.deadline_ns = None;
-        let (first, count) = (self.first, self.subscribers.len());
+        let (first, count) = (self.first, self.clients.slots());
         self.turn_bytes = self.limits.turn_bytes;
         for slot in (first..count).chain(0..first) {
-            work += self.serve(slot as u32, now_ns);
+            work += self.serve(slot, now_ns);
         }
         work + cold
     }
@@ -155,14 +144,12 @@ impl<N: Net> Delivery<N> {
         rings: DeliveryRings<N::Stream>,
         counters: &Counters,
     ) -> Self {
+        let greeter = ClientGreeter::new(server_info, rings.client_addresses.clone(), Credits::default());
         Self {
-            net,
-            greeter: ClientGreeter::new(server_info, rings.client_addresses.clone(), Credits::default()),
+            clients: Clients::new(net, greeter, rings.gauge.clone()),
             window: Window::new(limits.window_bytes_limit),
             limits,
             rings,
-            subscribers: Vec::new(),
-            free: Vec::new(),
             first: 0,
             turn_bytes: 0,
             reads: BTreeMap::new(),
@@ -178,35 +165,8 @@ impl<N: Net> Delivery<N> {
         let mut work = 0;
         while let Some(new) = self.rings.from_conductor.pop() {
             work += 1;
-            self.accept(new);
-        }
-        work
-    }
-
-    fn accept(&mut self, new: NewClient<N::Stream>) {
-        let slot = self.free.pop().unwrap_or_else(|| {
-            self.subscribers.push(None);
-            (self.subscribers.len() - 1) as u32
-        });
-        let Some((connection, user)) = self.greeter.accept(&mut self.net, Token(slot), new) else {
-            self.free.push(slot);
-            self.rings.gauge.leave();
-            return;
-        };
-        let _ = self.rings.subscribers.try_enter(usize::MAX);
-        self.subscribers[slot as usize] =
-            Some(Subscriber { connection, user, subscriptions: Vec::new(), is_closing: false });
-    }
-
-    fn close_changed_subscribers(&mut self) -> usize {
-        let access = self.greeter.access().clone();
-        let has_changed =
-            |one: &mut Subscriber<N::Stream>| access.has_changed(&one.user, &one.connection.stream);
-        let mut work = 0;
-        for slot in 0..self.subscribers.len() {
-            if let Some(subscriber) = self.subscribers[slot].take_if(has_changed) {
-                self.close(slot as u32, subscriber);
-                work += 1;
+            if self.clients.accept(new).is_some() {
+                let _ = self.rings.subscribers.try_enter(usize::MAX);
             }
         }
         work
@@ -219,17 +179,12 @@ impl<N: Net> Delivery<N> {
             work += 1;
             match notice {
                 DeliveryNotice::Committed(entry) => self.window.push(entry),
-                DeliveryNotice::Leadership { term, leader } => self.notify_clients_of_leader(term, leader),
+                DeliveryNotice::Leadership { term, leader } => {
+                    self.clients.announce_leader(term, leader);
+                }
             }
         }
         work
-    }
-
-    fn notify_clients_of_leader(&mut self, term: Term, leader: Option<NodeId>) {
-        let Some(frame) = self.greeter.set_leader(term, leader) else { return };
-        for subscriber in self.subscribers.iter_mut().flatten() {
-            subscriber.connection.outbox.push_bytes(&frame);
-        }
     }
 
     fn take_cold_reads(&mut self) -> usize {
@@ -243,22 +198,21 @@ impl<N: Net> Delivery<N> {
 
     fn take_cold_read(&mut self, reply: ColdReadReply) {
         let Some((slot, id)) = self.reads.remove(&reply.key) else { return };
-        let Some(subscriber) = self.subscribers[slot as usize].as_mut() else { return };
-        let Some(place) =
-            subscriber.subscriptions.iter().position(|s| s.id == id && s.cold == Some(reply.key))
+        let group = self.clients.greeter().group();
+        let Some(subscriber) = self.clients.in_slot(slot) else { return };
+        let Some(place) = subscriber.state.iter().position(|s| s.id == id && s.cold == Some(reply.key))
         else {
             return;
         };
-        let group = self.greeter.group();
         match reply.entries {
             Ok(entries) => {
-                let subscription = &mut subscriber.subscriptions[place];
+                let subscription = &mut subscriber.state[place];
                 subscription.cold = None;
                 subscription.fetched = entries.into();
             }
             Err(ReadError::Trimmed { .. }) => {
                 // Retention has trimmed the entries meanwhile. The next turn ends the subscription.
-                subscriber.subscriptions[place].cold = None;
+                subscriber.state[place].cold = None;
                 self.again = true;
             }
             Err(error) => {
@@ -270,13 +224,13 @@ impl<N: Net> Delivery<N> {
                     .connection
                     .outbox
                     .push_with(|out| ServerMessage::SubscriptionError(error).encode(group, out));
-                subscriber.subscriptions.swap_remove(place);
+                subscriber.state.swap_remove(place);
             }
         }
     }
 
     fn serve(&mut self, slot: u32, now_ns: u64) -> usize {
-        let Some(mut subscriber) = self.subscribers[slot as usize].take() else { return 0 };
+        let Some(mut subscriber) = self.clients.take(slot) else { return 0 };
         let mut work = 0;
         let mut over = false;
         let outbox_limit = self.limits.outbox_bytes_limit;
@@ -290,7 +244,8 @@ impl<N: Net> Delivery<N> {
         if !subscriber.is_closing
             && let Err(reason) = self.handle_frames(&mut subscriber, now_ns)
         {
-            self.refuse(&mut subscriber, &reason);
+            self.counters.subscribers_refused.increment();
+            self.clients.refuse(&mut subscriber, &reason);
         }
         if !subscriber.is_closing {
             work += self.queue_entries(slot, &mut subscriber, now_ns);
@@ -300,15 +255,14 @@ impl<N: Net> Delivery<N> {
             Ok(bytes) => work += bytes,
             Err(_) => over = true,
         }
-        // A refused subscriber gets its goodbye only if the socket takes it now.
         if over || subscriber.is_closing || self.is_too_slow(&subscriber) {
-            self.close(slot, subscriber);
+            self.close(subscriber);
             return 1;
         }
         // The socket took everything, so no event will announce that it is writable.
         let has_capacity = subscriber.connection.outbox.len_bytes() < outbox_limit;
         self.again |= has_capacity && (subscriber.connection.readable || was_full);
-        self.subscribers[slot as usize] = Some(subscriber);
+        self.clients.put_back(subscriber);
         usize::from(work > 0)
     }
 
@@ -319,23 +273,8 @@ impl<N: Net> Delivery<N> {
             > self.limits.outbox_bytes_limit + FRAME_BYTES_MAX + (1 << 20)
     }
 
-    fn refuse(&mut self, subscriber: &mut Subscriber<N::Stream>, reason: &str) {
-        self.counters.subscribers_refused.increment();
-        tracing::warn!(
-            "closed the connection of subscriber {}: {reason}",
-            subscriber.connection.stream.peer_label()
-        );
-        let goodbye = ServerMessage::Goodbye { reason: GoodbyeReason::ProtocolViolation, text: reason };
-        let group = self.greeter.group();
-        subscriber.connection.outbox.push_with(|out| goodbye.encode(group, out));
-        subscriber.is_closing = true;
-    }
-
-    fn close(&mut self, slot: u32, mut subscriber: Subscriber<N::Stream>) {
-        let _ = self.net.deregister(&mut subscriber.connection.stream);
-        subscriber.connection.stream.shutdown();
-        self.free.push(slot);
-        self.rings.gauge.leave();
+    fn close(&mut self, subscriber: Subscriber<N::Stream>) {
+        self.clients.close(subscriber);
         self.rings.subscribers.leave();
     }
 
@@ -343,7 +282,7 @@ impl<N: Net> Delivery<N> {
         // One turn's read limits the loop. A subscriber that does not read its answers gets no more.
         while subscriber.connection.outbox.len_bytes() < self.limits.outbox_bytes_limit {
             let (connection, user) = (&mut subscriber.connection, &mut subscriber.user);
-            let next = self.greeter.next_message(connection, user, Purpose::Subscriber)?;
+            let next = self.clients.greeter().next_message(connection, user, Purpose::Subscriber)?;
             let Some(Received { message, frame_bytes, refusal, .. }) = next else { break };
             if let Some(frame) = refusal {
                 connection.inbox.consume(frame_bytes);
@@ -366,21 +305,21 @@ impl<N: Net> Delivery<N> {
                     Some(ServerMessage::RequestError { request_id, code, text })
                 }
                 ClientMessage::SubscribeCredit { subscription, bytes } => {
-                    if let Some(found) = subscriber.subscriptions.iter_mut().find(|s| s.id == subscription) {
+                    if let Some(found) = subscriber.state.iter_mut().find(|s| s.id == subscription) {
                         found.credit_bytes = found.credit_bytes.saturating_add(i64::from(bytes));
                     }
                     None
                 }
                 ClientMessage::Subscribe(request) => {
                     let gets_entries = user.limited().is_none_or(|client| client.may_read_all());
-                    Some(self.subscribe(&mut subscriber.subscriptions, &request, gets_entries, now_ns))
+                    Some(self.subscribe(&mut subscriber.state, &request, gets_entries, now_ns))
                 }
                 // Subscribers may send no others.
                 _ => None,
             };
             if let Some(answer) = answer {
                 let mut bytes = Vec::new();
-                answer.encode(self.greeter.group(), &mut bytes);
+                answer.encode(self.clients.greeter().group(), &mut bytes);
                 subscriber.connection.outbox.push_with(|out| out.extend_from_slice(&bytes));
             }
             subscriber.connection.inbox.consume(frame_bytes);
@@ -446,8 +385,8 @@ impl<N: Net> Delivery<N> {
     }
 
     fn end_trimmed_subscriptions(&mut self, subscriber: &mut Subscriber<N::Stream>) {
-        let (first_offset, group) = (self.log_start(), self.greeter.group());
-        subscriber.subscriptions.retain(|subscription| {
+        let (first_offset, group) = (self.log_start(), self.clients.greeter().group());
+        subscriber.state.retain(|subscription| {
             if subscription.next_offset() >= first_offset {
                 return true;
             }
@@ -468,13 +407,13 @@ impl<N: Net> Delivery<N> {
     fn queue_entries(&mut self, slot: u32, subscriber: &mut Subscriber<N::Stream>, now_ns: u64) -> usize {
         let mut work = 0;
         self.end_trimmed_subscriptions(subscriber);
-        let group: GroupId = self.greeter.group();
+        let group: GroupId = self.clients.greeter().group();
         // The index is read first. So the offset is at least as new as the index.
         let commit = LogIndex(self.rings.commit_tail.commit_index());
         let last_offset = Offset(self.rings.commit_tail.last_offset());
         let readable = LogIndex(self.rings.commit_tail.readable_index());
         let readable_offset = Offset(self.rings.commit_tail.readable_offset());
-        for subscription in &mut subscriber.subscriptions {
+        for subscription in &mut subscriber.state {
             if self.turn_bytes == 0 {
                 self.again = true;
                 return work + 1;
@@ -494,7 +433,7 @@ impl<N: Net> Delivery<N> {
                 &target,
             );
             if self.turn_bytes == 0 {
-                (self.first, self.again) = (slot as usize + 1, true);
+                (self.first, self.again) = (slot + 1, true);
                 work += 1;
             }
             self.counters.entries_delivered.add(queued.delivered);

@@ -1,0 +1,130 @@
+//! The table of client connections, of which the dispatcher and delivery each have one.
+
+use super::access::User;
+use super::commands::{ConnectionId, NewClient};
+use super::connection::Connection;
+use super::gauge::ConnectionGauge;
+use super::greeter::ClientGreeter;
+use crate::base::ids::{NodeId, Term};
+use crate::base::net::{Net, NetStream, Readiness, Token};
+use crate::protocol::client::{GoodbyeReason, Purpose, ServerMessage};
+
+/// A connection, with the `state` that its agent keeps of it.
+pub(super) struct Client<S, T> {
+    pub id: ConnectionId,
+    pub connection: Connection<S>,
+    pub user: User,
+    pub purpose: Purpose,
+    /// Refused: close after the last write.
+    pub is_closing: bool,
+    pub state: T,
+}
+
+/// An agent takes a client out of the table to serve it, and then puts it back or closes it.
+pub(super) struct Clients<N: Net, T> {
+    net: N,
+    greeter: ClientGreeter,
+    slots: Vec<Option<Client<N::Stream, T>>>,
+    free: Vec<u32>,
+    generation: u32,
+    gauge: ConnectionGauge,
+}
+
+impl<N: Net, T: Default> Clients<N, T> {
+    pub const fn new(net: N, greeter: ClientGreeter, gauge: ConnectionGauge) -> Self {
+        Self { net, greeter, slots: Vec::new(), free: Vec::new(), generation: 0, gauge }
+    }
+
+    pub const fn greeter(&self) -> &ClientGreeter {
+        &self.greeter
+    }
+
+    /// All slots are below this number.
+    pub const fn slots(&self) -> u32 {
+        self.slots.len() as u32
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Client<N::Stream, T>> {
+        self.slots.iter().flatten()
+    }
+
+    /// Takes a client over from the conductor, and returns its slot. `None`: it was closed.
+    pub fn accept(&mut self, new: NewClient<N::Stream>) -> Option<u32> {
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots() - 1
+        });
+        let purpose = new.purpose;
+        let Some((connection, user)) = self.greeter.accept(&mut self.net, Token(slot), new) else {
+            self.release(slot);
+            return None;
+        };
+        self.generation = self.generation.wrapping_add(1);
+        let id = ConnectionId { slot, generation: self.generation };
+        self.put_back(Client { id, connection, user, purpose, is_closing: false, state: T::default() });
+        Some(slot)
+    }
+
+    pub fn in_slot(&mut self, slot: u32) -> Option<&mut Client<N::Stream, T>> {
+        self.slots.get_mut(slot as usize)?.as_mut()
+    }
+
+    /// `None` if that connection is closed.
+    pub fn find(&mut self, id: ConnectionId) -> Option<&mut Client<N::Stream, T>> {
+        self.in_slot(id.slot).filter(|client| client.id == id)
+    }
+
+    /// Stores a readiness event. Returns whether it belongs to a client.
+    pub fn note(&mut self, event: &Readiness) -> bool {
+        self.in_slot(event.token.0).map(|client| client.connection.note(event)).is_some()
+    }
+
+    pub fn take(&mut self, slot: u32) -> Option<Client<N::Stream, T>> {
+        self.slots[slot as usize].take()
+    }
+
+    pub fn put_back(&mut self, client: Client<N::Stream, T>) {
+        let slot = client.id.slot as usize;
+        self.slots[slot] = Some(client);
+    }
+
+    /// Takes the clients whose permissions have changed. After the caller has closed them, they connect again.
+    pub fn take_changed(&mut self) -> Vec<Client<N::Stream, T>> {
+        if !self.greeter.has_access_changed() {
+            return Vec::new();
+        }
+        let access = self.greeter.access();
+        let has_changed =
+            |client: &mut Client<N::Stream, T>| access.has_changed(&client.user, &client.connection.stream);
+        self.slots.iter_mut().filter_map(|slot| slot.take_if(has_changed)).collect()
+    }
+
+    /// Queues a goodbye for a client that has broken the protocol. It gets it only if the socket takes it at once.
+    pub fn refuse(&self, client: &mut Client<N::Stream, T>, reason: &str) {
+        let what = if client.purpose == Purpose::Subscriber { "subscriber" } else { "client" };
+        tracing::warn!("closed the connection of {what} {}: {reason}", client.connection.stream.peer_label());
+        let goodbye = ServerMessage::Goodbye { reason: GoodbyeReason::ProtocolViolation, text: reason };
+        client.connection.outbox.push_with(|out| goodbye.encode(self.greeter.group(), out));
+        client.is_closing = true;
+    }
+
+    /// Closes a client that was taken, and returns its state.
+    pub fn close(&mut self, mut client: Client<N::Stream, T>) -> T {
+        let _ = self.net.deregister(&mut client.connection.stream);
+        client.connection.stream.shutdown();
+        self.release(client.id.slot);
+        client.state
+    }
+
+    fn release(&mut self, slot: u32) {
+        self.free.push(slot);
+        self.gauge.leave();
+    }
+
+    /// If the leader has changed, queues a message for each client, and returns `true`.
+    pub fn announce_leader(&mut self, term: Term, leader: Option<NodeId>) -> bool {
+        let Some(frame) = self.greeter.set_leader(term, leader) else { return false };
+        self.slots.iter_mut().flatten().for_each(|client| client.connection.outbox.push_bytes(&frame));
+        true
+    }
+}
