@@ -132,14 +132,7 @@ impl<N: Net> AckReceiver<N> {
                     PeerMessageBody::Raft { message, prev_chain, entries }
                 }
                 PeerFrame::Repair { message, entries, .. } => PeerMessageBody::Repair { message, entries },
-                PeerFrame::FlushTime { flush_ns, .. } => PeerMessageBody::FlushTime { flush_ns },
-                PeerFrame::ClockTime { unix_ns, .. } => PeerMessageBody::ClockTime { unix_ns },
-                PeerFrame::Subscribers { has_subscribers, .. } => {
-                    PeerMessageBody::Subscribers(has_subscribers)
-                }
-                PeerFrame::Retention { settings, .. } => {
-                    PeerMessageBody::Retention { start: self.stream.start, settings }
-                }
+                PeerFrame::Report { report, .. } => PeerMessageBody::Report(report, self.stream.start),
                 PeerFrame::Checkpoint { chunk, bytes, .. } => {
                     PeerMessageBody::Checkpoint { chunk, bytes: bytes.to_vec() }
                 }

@@ -17,7 +17,7 @@ use crate::protocol::client::{
     AckRun, COUNTERS_MAX, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage, StatusReply,
 };
 use crate::protocol::frame::{Frame, FrameHeader};
-use crate::protocol::peer::{CheckpointChunk, PeerHello, RepairMessage, RetentionSettings};
+use crate::protocol::peer::{CheckpointChunk, PeerHello, RepairMessage, Report};
 use crate::raft::Message;
 
 /// A client connection in the dispatcher's table. The generation changes when a slot is reused, so a late reply never
@@ -324,20 +324,7 @@ pub enum SenderCommand {
     },
     /// Any other Raft message.
     Message(Message),
-    /// How long this node's disk took for the entries that the next message acknowledges.
-    FlushTime {
-        /// See [`PeerFrame::FlushTime`](crate::protocol::peer::PeerFrame::FlushTime).
-        flush_ns: u64,
-    },
-    /// The sender's wall clock.
-    ClockTime {
-        /// See [`PeerFrame::ClockTime`](crate::protocol::peer::PeerFrame::ClockTime).
-        unix_ns: u64,
-    },
-    /// This node's retention settings.
-    Retention(RetentionSettings),
-    /// Whether this node has subscribers.
-    Subscribers(bool),
+    Report(Report),
     /// A part of a checkpoint: `image[chunk.position..end]`.
     Checkpoint {
         /// Identifies the checkpoint and the part.
@@ -381,24 +368,8 @@ pub enum PeerMessageBody {
         /// For an Append: its entries.
         entries: Vec<Entry>,
     },
-    /// How long the peer's disk took for the entries that its next message acknowledges.
-    FlushTime {
-        /// See [`PeerFrame::FlushTime`](crate::protocol::peer::PeerFrame::FlushTime).
-        flush_ns: u64,
-    },
-    /// The sender's wall clock.
-    ClockTime {
-        /// See [`PeerFrame::ClockTime`](crate::protocol::peer::PeerFrame::ClockTime).
-        unix_ns: u64,
-    },
-    /// Whether the peer has subscribers.
-    Subscribers(bool),
-    /// The peer's retention settings.
-    Retention {
-        /// The start of the peer that has them.
-        start: StartId,
-        settings: RetentionSettings,
-    },
+    /// With the start of the peer that has sent it.
+    Report(Report, StartId),
     /// A part of a leader's checkpoint.
     Checkpoint {
         /// Identifies the checkpoint and the part.

@@ -16,8 +16,7 @@ use crate::base::ids::GroupId;
 use crate::base::net::{Net, NetStream, Readiness};
 use crate::metrics::{Counter, Counters};
 use crate::protocol::peer::{
-    encode_append_header, encode_checkpoint_header, encode_clock_time, encode_flush_time, encode_message,
-    encode_repair_header, encode_retention, encode_subscribers,
+    encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
 };
 
 /// Bytes that may wait for the socket. Above that, commands stay in the ring.
@@ -184,18 +183,7 @@ fn queue<S: NetStream>(connection: &mut Connection<S>, group: GroupId, command: 
         SenderCommand::Message(message) => {
             connection.outbox.push_with(|out| encode_message(group, &message, out));
         }
-        SenderCommand::FlushTime { flush_ns } => {
-            connection.outbox.push_with(|out| encode_flush_time(group, flush_ns, out));
-        }
-        SenderCommand::ClockTime { unix_ns } => {
-            connection.outbox.push_with(|out| encode_clock_time(group, unix_ns, out));
-        }
-        SenderCommand::Retention(settings) => {
-            connection.outbox.push_with(|out| encode_retention(group, &settings, out));
-        }
-        SenderCommand::Subscribers(has_subscribers) => {
-            connection.outbox.push_with(|out| encode_subscribers(group, has_subscribers, out));
-        }
+        SenderCommand::Report(report) => connection.outbox.push_with(|out| report.encode(group, out)),
         SenderCommand::Checkpoint { chunk, image, end } => {
             let bytes = &image[chunk.position as usize..end];
             connection.outbox.push_with(|out| {

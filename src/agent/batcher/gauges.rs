@@ -7,6 +7,7 @@ use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Term};
 use crate::metrics::{ConsumerGauges, Counters, names};
 use crate::protocol::frame::FEATURE_CLOCK_TIME;
+use crate::protocol::peer::Report;
 use crate::raft::Message;
 
 /// The gauges change at most so often. Heartbeats keep them from being much older.
@@ -115,7 +116,7 @@ impl<C: Clock> Batcher<C> {
     fn send_clock(&mut self) {
         let unix_ns = self.publishing.clock().unix_ns();
         for slot in 0..self.peers.len() {
-            let command = SenderCommand::ClockTime { unix_ns };
+            let command = SenderCommand::Report(Report::ClockTime { unix_ns });
             self.peers.send_if_supported(slot, FEATURE_CLOCK_TIME, command, &self.cx);
             self.send_retention(slot);
             self.peers.forget_report(slot);

@@ -83,6 +83,7 @@ use crate::base::net::Readiness;
 use crate::entry::{Durability, LogStart, encode_noop, encode_trim};
 use crate::log::{Checkpoint, CheckpointRequest};
 use crate::protocol::frame::FEATURE_RETENTION;
+use crate::protocol::peer::Report;
 use crate::raft::{Progress, Raft};
 use crate::stream::Producers;
 
@@ -278,7 +279,7 @@ impl<C: Clock> Batcher<C> {
 
     /// Sends this node's settings to a peer that understands them.
     pub(super) fn send_retention(&mut self, slot: usize) {
-        let command = SenderCommand::Retention(self.cx.settings.retention);
+        let command = SenderCommand::Report(Report::Retention(self.cx.settings.retention));
         self.peers.send_if_supported(slot, FEATURE_RETENTION, command, &self.cx);
     }
 

@@ -6,6 +6,7 @@ use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, NodeId};
 use crate::entry::{Entry, EntryKind};
 use crate::protocol::frame::FEATURE_STAGES;
+use crate::protocol::peer::Report;
 use crate::raft::{LogOp, Message, Role};
 
 impl<C: Clock> Batcher<C> {
@@ -62,7 +63,7 @@ impl<C: Clock> Batcher<C> {
             && let Some(flush_ns) = self.flush_clock.take()
             && let Some(slot) = self.peers.slot_of(to)
         {
-            let command = SenderCommand::FlushTime { flush_ns };
+            let command = SenderCommand::Report(Report::FlushTime { flush_ns });
             self.peers.send_if_supported(slot, FEATURE_STAGES, command, &self.cx);
         }
         self.gauges.note_sent(&message, self.cx.now_ns);

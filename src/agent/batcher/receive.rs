@@ -92,11 +92,8 @@ impl<C: Clock> Batcher<C> {
         }
         match body {
             PeerMessageBody::RolledBack => self.members.note_rolled_back(&mut self.cx),
-            PeerMessageBody::FlushTime { .. }
-            | PeerMessageBody::ClockTime { .. }
-            | PeerMessageBody::Subscribers(_)
-            | PeerMessageBody::Retention { .. } => {
-                self.peers.note_report(slot, &body, self.publishing.clock(), self.cx.now_ns);
+            PeerMessageBody::Report(report, start) => {
+                self.peers.note_report(slot, (report, start), self.publishing.clock(), self.cx.now_ns);
             }
             // Declines to lead. New clients would be no better off here.
             PeerMessageBody::Raft { message: Message::TimeoutNow { .. }, .. }

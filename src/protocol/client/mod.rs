@@ -121,7 +121,7 @@ wire_enum! {
 
 wire_messages! {
     /// A message from a client to a node. A reply repeats the `request_id` of its request. `frame/layout.rs` explains `as`.
-    ClientMessage {
+    ClientMessage<'a> {
         /// The first frame of the connection.
         CLIENT_HELLO => Hello(hello: ClientHello<'a>),
         /// Tests the connection and keeps it open. The reply is a [`ServerMessage::Pong`].
@@ -268,7 +268,7 @@ pub enum Permission<'a> {
 
 wire_messages! {
     /// A message from a node to a client.
-    ServerMessage {
+    ServerMessage<'a> {
         /// The reply to the hello. The node closes the connection after a refusal.
         CLIENT_HELLO_REPLY => HelloReply(reply: ClientHelloReply<'a>),
         /// The reply to a ping.

@@ -212,7 +212,7 @@ macro_rules! wire_variants {
 
 /// Defines an enum of messages: the kind of the frame, and the fields in the order on the wire. A field's rule follows its type.
 macro_rules! wire_messages {
-    ($(#[$doc:meta])* $name:ident { $(
+    ($(#[$doc:meta])* $name:ident $(<$lifetime:lifetime>)? { $(
         $(#[$variant_doc:meta])*
         $kind:ident => $variant:ident
             $(($inner:ident: $inner_type:ty))?
@@ -220,12 +220,12 @@ macro_rules! wire_messages {
     )* }) => {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, Debug)]
-        pub enum $name<'a> { $(
+        pub enum $name $(<$lifetime>)? { $(
             $(#[$variant_doc])*
             $variant $(($inner_type))? $({ $($(#[$field_doc])* $field: $type),* })?,
         )* }
 
-        $crate::protocol::frame::wire_variants!($name<'a> { $(
+        $crate::protocol::frame::wire_variants!($name $(<$lifetime>)? { $(
             $crate::protocol::frame::kind::$kind => $variant $(($inner))? $({ $($field $(: $rule($limit))?),* })?,
         )* });
     };

@@ -12,18 +12,15 @@ mod checkpoint;
 mod hello;
 mod raft;
 mod repair;
-mod retention;
+mod report;
 
 pub use checkpoint::{CHECKPOINT_CHUNK_BYTES_MAX, CheckpointChunk, encode_checkpoint_header};
 pub use hello::{
     KnownPeer, PEER_MAGIC, PeerAddress, PeerAddresses, PeerExpectation, PeerHello, PeerHelloReply,
 };
-pub use raft::{
-    APPEND_ENTRIES_MAX, APPEND_ENTRY_BYTES_MAX, encode_append_header, encode_clock_time, encode_flush_time,
-    encode_message, encode_subscribers,
-};
+pub use raft::{APPEND_ENTRIES_MAX, APPEND_ENTRY_BYTES_MAX, encode_append_header, encode_message};
 pub use repair::{CopyState, RepairMessage, encode_repair_header};
-pub use retention::{RetentionSettings, encode_retention};
+pub use report::{Report, RetentionSettings};
 
 use thiserror::Error;
 
@@ -31,7 +28,7 @@ use crate::base::ids::{EntryId, GroupId};
 use crate::entry::{Entry, EntryError};
 use crate::raft::Message;
 
-use super::frame::{Field, Fields, Frame, FrameError, ProtocolError, kind};
+use super::frame::{Field, Fields, Frame, FrameError, ProtocolError, Variants, kind};
 
 /// A decoded frame of the peer port.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,29 +49,9 @@ pub enum PeerFrame<'a> {
         /// values are correct. Their terms never decrease and lie between those of `prev` and the message.
         entries: Vec<Entry>,
     },
-    /// How long the follower's disk took for the oldest entry that the next reply to an append acknowledges.
-    FlushTime {
+    Report {
         group: GroupId,
-        /// Time from the receipt of the entry until it was stable.
-        flush_ns: u64,
-    },
-    /// The sender's wall clock.
-    ClockTime {
-        group: GroupId,
-        /// Time since the Unix epoch.
-        unix_ns: u64,
-    },
-    /// The sender's retention settings.
-    Retention {
-        group: GroupId,
-        settings: RetentionSettings,
-    },
-    /// Whether the sender has subscribers.
-    Subscribers {
-        /// The Raft group.
-        group: GroupId,
-        /// Whether there is at least one.
-        has_subscribers: bool,
+        report: Report,
     },
     /// A part of a leader's checkpoint.
     Checkpoint {
@@ -143,15 +120,16 @@ pub fn decode_peer_frame(frame: Frame<'_>) -> Result<PeerFrame<'_>, PeerError> {
         kind::PEER_HELLO => PeerFrame::Hello(PeerHello::read(&mut f, group)?),
         kind::PEER_HELLO_REPLY => PeerFrame::HelloReply(PeerHelloReply::read_checked(&mut f)?),
         kind::PEER_ADDRESSES => PeerFrame::Addresses(PeerAddresses::read(&mut f, "members")?),
-        kind::FLUSH_TIME => PeerFrame::FlushTime { group, flush_ns: f.u64("flush_ns")? },
-        kind::CLOCK_TIME => PeerFrame::ClockTime { group, unix_ns: f.u64("unix_ns")? },
-        kind::RETENTION => PeerFrame::Retention { group, settings: RetentionSettings::read(&mut f)? },
-        kind::SUBSCRIBERS => PeerFrame::Subscribers { group, has_subscribers: f.bool("has_subscribers")? },
         kind::FETCH => PeerFrame::Repair { group, message: repair::read_fetch(&mut f)?, entries: Vec::new() },
-        _ => {
-            let message = raft::read_message(&mut f)?;
-            PeerFrame::Raft { group, message, prev_chain: 0, entries: Vec::new() }
-        }
+        kind => match Report::read_fields(kind, &mut f)? {
+            Some(report) => PeerFrame::Report { group, report },
+            None => PeerFrame::Raft {
+                group,
+                message: raft::read_message(&mut f)?,
+                prev_chain: 0,
+                entries: Vec::new(),
+            },
+        },
     };
     f.finish()?;
     Ok(read)

@@ -51,27 +51,6 @@ pub fn encode_message(group: GroupId, message: &Message, out: &mut Vec<u8>) {
     frame.finish();
 }
 
-/// Appends the disk time of a follower as one frame.
-pub fn encode_flush_time(group: GroupId, flush_ns: u64, out: &mut Vec<u8>) {
-    let mut frame = FrameWriter::begin(out, kind::FLUSH_TIME, group);
-    frame.put_u64(flush_ns);
-    frame.finish();
-}
-
-/// Appends the wall clock of this node as one frame.
-pub fn encode_clock_time(group: GroupId, unix_ns: u64, out: &mut Vec<u8>) {
-    let mut frame = FrameWriter::begin(out, kind::CLOCK_TIME, group);
-    frame.put_u64(unix_ns);
-    frame.finish();
-}
-
-/// Appends whether this node has subscribers as one frame.
-pub fn encode_subscribers(group: GroupId, has_subscribers: bool, out: &mut Vec<u8>) {
-    let mut frame = FrameWriter::begin(out, kind::SUBSCRIBERS, group);
-    put_bool(&mut frame, has_subscribers);
-    frame.finish();
-}
-
 /// Appends the header and the fixed part of an append. The caller then sends exactly `entry_count` entries of
 /// `entries_bytes` in total, directly from their shared buffers. Without entries the append is a probe.
 ///

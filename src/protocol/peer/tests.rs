@@ -3,9 +3,8 @@ use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 
 use super::{
     APPEND_ENTRIES_MAX, CHECKPOINT_CHUNK_BYTES_MAX, CheckpointChunk, CopyState, KnownPeer, PeerError,
-    PeerExpectation, PeerFrame, PeerHello, PeerHelloReply, RepairMessage, RetentionSettings,
-    decode_peer_frame, encode_append_header, encode_checkpoint_header, encode_clock_time, encode_flush_time,
-    encode_message, encode_repair_header, encode_retention, encode_subscribers,
+    PeerExpectation, PeerFrame, PeerHello, PeerHelloReply, RepairMessage, Report, RetentionSettings,
+    decode_peer_frame, encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
 };
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{
@@ -133,12 +132,7 @@ fn encode_again(read: &PeerFrame<'_>, out: &mut Vec<u8>) {
             out.put(&tail);
         }
         PeerFrame::Raft { group, message, .. } => encode_message(*group, message, out),
-        PeerFrame::FlushTime { group, flush_ns } => encode_flush_time(*group, *flush_ns, out),
-        PeerFrame::ClockTime { group, unix_ns } => encode_clock_time(*group, *unix_ns, out),
-        PeerFrame::Subscribers { group, has_subscribers } => {
-            encode_subscribers(*group, *has_subscribers, out)
-        }
-        PeerFrame::Retention { group, settings } => encode_retention(*group, settings, out),
+        PeerFrame::Report { group, report } => report.encode(*group, out),
         PeerFrame::Checkpoint { group, chunk, bytes } => {
             encode_checkpoint_header(*group, chunk, bytes.len(), out);
             out.put(bytes);
@@ -166,27 +160,17 @@ fn fetched(state: CopyState, entry_count: usize, tail: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn flush_times_round_trip() {
-    let mut bytes = Vec::new();
-    encode_flush_time(GroupId(2), u64::MAX, &mut bytes);
-    assert_eq!(decode(&bytes).unwrap(), PeerFrame::FlushTime { group: GroupId(2), flush_ns: u64::MAX });
-    bytes.clear();
-    encode_clock_time(GroupId(2), 7, &mut bytes);
-    assert_eq!(decode(&bytes).unwrap(), PeerFrame::ClockTime { group: GroupId(2), unix_ns: 7 });
-    bytes.clear();
-    encode_subscribers(GroupId(2), true, &mut bytes);
-    assert_eq!(decode(&bytes).unwrap(), PeerFrame::Subscribers { group: GroupId(2), has_subscribers: true });
-}
-
-#[test]
-fn retention_settings_round_trip() {
-    for settings in [
-        RetentionSettings::default(),
-        RetentionSettings { bytes: Some(0), age_ns: Some(7), slack_bytes: u64::MAX },
+fn reports_round_trip() {
+    for report in [
+        Report::FlushTime { flush_ns: u64::MAX },
+        Report::ClockTime { unix_ns: 7 },
+        Report::Subscribers { has_subscribers: true },
+        Report::Retention(RetentionSettings::default()),
+        Report::Retention(RetentionSettings { bytes: Some(0), age_ns: Some(7), slack_bytes: u64::MAX }),
     ] {
         let mut bytes = Vec::new();
-        encode_retention(GroupId(2), &settings, &mut bytes);
-        assert_eq!(decode(&bytes).unwrap(), PeerFrame::Retention { group: GroupId(2), settings });
+        report.encode(GroupId(2), &mut bytes);
+        assert_eq!(decode(&bytes).unwrap(), PeerFrame::Report { group: GroupId(2), report });
     }
 }
 

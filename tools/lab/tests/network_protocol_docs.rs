@@ -31,9 +31,8 @@ use tercet::protocol::frame::{
 };
 use tercet::protocol::peer::{
     APPEND_ENTRIES_MAX, CheckpointChunk, CopyState, PeerAddress, PeerAddresses, PeerFrame, PeerHello,
-    PeerHelloReply, RepairMessage, RetentionSettings, decode_peer_frame, encode_append_header,
-    encode_checkpoint_header, encode_clock_time, encode_flush_time, encode_message, encode_repair_header,
-    encode_retention, encode_subscribers,
+    PeerHelloReply, RepairMessage, Report, RetentionSettings, decode_peer_frame, encode_append_header,
+    encode_checkpoint_header, encode_message, encode_repair_header,
 };
 use tercet::raft::{AppendOutcome, Message};
 
@@ -60,12 +59,7 @@ fn encode_peer(read: &PeerFrame<'_>) -> Vec<u8> {
             out.extend_from_slice(&bytes);
         }
         PeerFrame::Raft { message, .. } => encode_message(GROUP, message, &mut out),
-        PeerFrame::FlushTime { flush_ns, .. } => encode_flush_time(GROUP, *flush_ns, &mut out),
-        PeerFrame::ClockTime { unix_ns, .. } => encode_clock_time(GROUP, *unix_ns, &mut out),
-        PeerFrame::Subscribers { has_subscribers, .. } => {
-            encode_subscribers(GROUP, *has_subscribers, &mut out)
-        }
-        PeerFrame::Retention { settings, .. } => encode_retention(GROUP, settings, &mut out),
+        PeerFrame::Report { report, .. } => report.encode(GROUP, &mut out),
         PeerFrame::Checkpoint { chunk, bytes, .. } => {
             encode_checkpoint_header(GROUP, chunk, bytes.len(), &mut out);
             out.extend_from_slice(bytes);
@@ -354,11 +348,14 @@ fn peer_samples() -> Vec<PeerFrame<'static>> {
         prev_chain: 0,
         entries: Vec::new(),
     }));
-    all.push(PeerFrame::FlushTime { group: GROUP, flush_ns: 1_500_000 });
-    all.push(PeerFrame::ClockTime { group: GROUP, unix_ns: 1_797_869_988_000_000_000 });
-    all.push(PeerFrame::Subscribers { group: GROUP, has_subscribers: true });
     let settings = RetentionSettings { bytes: Some(10 << 30), age_ns: None, slack_bytes: 256 << 20 };
-    all.push(PeerFrame::Retention { group: GROUP, settings });
+    let reports = [
+        Report::FlushTime { flush_ns: 1_500_000 },
+        Report::ClockTime { unix_ns: 1_797_869_988_000_000_000 },
+        Report::Subscribers { has_subscribers: true },
+        Report::Retention(settings),
+    ];
+    all.extend(reports.map(|report| PeerFrame::Report { group: GROUP, report }));
     let (first, last) = (LogIndex(42), LogIndex(44));
     let repair_frame = |message, entries| PeerFrame::Repair { group: GROUP, message, entries };
     all.push(repair_frame(RepairMessage::Fetch { question: 7, first, last }, Vec::new()));

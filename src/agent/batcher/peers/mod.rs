@@ -10,9 +10,7 @@ use std::ops::Deref;
 
 use self::checkpoint::CheckpointSender;
 use self::gauges::PeerGauges;
-use crate::agent::commands::{
-    CatchUpReply, DialError, LinkState, PeerIdentity, PeerMessage, PeerMessageBody, SenderCommand,
-};
+use crate::agent::commands::{CatchUpReply, DialError, LinkState, PeerIdentity, PeerMessage, SenderCommand};
 use crate::agent::rings::BatcherPeerRings;
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, NodeId, StartId};
@@ -20,7 +18,7 @@ use crate::entry::Entry;
 use crate::log::ReadError;
 use crate::metrics::Counters;
 use crate::protocol::frame::FEATURE_SUBSCRIBERS;
-use crate::protocol::peer::RetentionSettings;
+use crate::protocol::peer::{Report, RetentionSettings};
 
 /// What a peer has sent last.
 #[derive(Clone, Copy, Debug)]
@@ -198,16 +196,21 @@ impl Peers {
     }
 
     /// What the peer has sent of itself.
-    pub fn note_report(&mut self, slot: usize, report: &PeerMessageBody, clock: &impl Clock, now_ns: u64) {
+    pub fn note_report(
+        &mut self,
+        slot: usize,
+        (report, start): (Report, StartId),
+        clock: &impl Clock,
+        now_ns: u64,
+    ) {
         let peer = &mut self.slots[slot];
-        match *report {
-            PeerMessageBody::FlushTime { flush_ns } => peer.flush_ns = flush_ns,
-            PeerMessageBody::ClockTime { unix_ns } => peer.gauges.note_clock(unix_ns, clock.unix_ns()),
-            PeerMessageBody::Subscribers(has_subscribers) => peer.has_subscribers = has_subscribers,
-            PeerMessageBody::Retention { start, settings } => {
-                peer.retention = Some(PeerRetention { start, settings, received_ns: now_ns });
+        match report {
+            Report::FlushTime { flush_ns } => peer.flush_ns = flush_ns,
+            Report::ClockTime { unix_ns } => peer.gauges.note_clock(unix_ns, clock.unix_ns()),
+            Report::Subscribers { has_subscribers } => peer.has_subscribers = has_subscribers,
+            Report::Retention(settings) => {
+                peer.retention = Some(PeerRetention { start, settings, received_ns: now_ns })
             }
-            _ => {}
         }
     }
 

@@ -8,6 +8,7 @@ use crate::agent::commands::{CatchUpPurpose, CatchUpRequest, SenderCommand};
 use crate::base::ids::{LogIndex, NodeId};
 use crate::entry::Entry;
 use crate::protocol::frame::FEATURE_SUBSCRIBERS;
+use crate::protocol::peer::Report;
 use crate::raft::{Message, SendPlan};
 
 /// Bytes that the reader fetches at once for a peer that is behind.
@@ -43,7 +44,11 @@ impl Peers {
             let is_supported = peer.link.is_some_and(|link| link.features & FEATURE_SUBSCRIBERS != 0);
             if is_supported
                 && peer.reported_subscribers != Some(has_subscribers)
-                && peer.rings.to_sender.push(SenderCommand::Subscribers(has_subscribers)).is_ok()
+                && peer
+                    .rings
+                    .to_sender
+                    .push(SenderCommand::Report(Report::Subscribers { has_subscribers }))
+                    .is_ok()
             {
                 peer.reported_subscribers = Some(has_subscribers);
             }

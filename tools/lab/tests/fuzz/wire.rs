@@ -13,8 +13,8 @@ use tercet::protocol::frame::{
     split_frame,
 };
 use tercet::protocol::peer::{
-    PeerFrame, decode_peer_frame, encode_append_header, encode_checkpoint_header, encode_clock_time,
-    encode_flush_time, encode_message, encode_repair_header, encode_retention, encode_subscribers,
+    PeerFrame, decode_peer_frame, encode_append_header, encode_checkpoint_header, encode_message,
+    encode_repair_header,
 };
 use tercet::raft::Message;
 
@@ -184,12 +184,7 @@ fn encode_peer(read: &PeerFrame<'_>, frame: &Frame<'_>) -> Vec<u8> {
             }
             out.extend(bytes);
         }
-        PeerFrame::FlushTime { group, flush_ns } => encode_flush_time(*group, *flush_ns, &mut out),
-        PeerFrame::ClockTime { group, unix_ns } => encode_clock_time(*group, *unix_ns, &mut out),
-        PeerFrame::Subscribers { group, has_subscribers } => {
-            encode_subscribers(*group, *has_subscribers, &mut out)
-        }
-        PeerFrame::Retention { group, settings } => encode_retention(*group, settings, &mut out),
+        PeerFrame::Report { group, report } => report.encode(*group, &mut out),
         PeerFrame::Checkpoint { group, chunk, bytes } => {
             encode_checkpoint_header(*group, chunk, bytes.len(), &mut out);
             out.extend_from_slice(bytes);

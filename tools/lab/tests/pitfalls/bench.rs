@@ -386,10 +386,7 @@ impl Bench {
         let said = std::iter::from_fn(|| ring.pop()).filter_map(|command| match command {
             SenderCommand::Message(message) => Some(message),
             SenderCommand::Append { .. }
-            | SenderCommand::FlushTime { .. }
-            | SenderCommand::ClockTime { .. }
-            | SenderCommand::Retention(_)
-            | SenderCommand::Subscribers(_)
+            | SenderCommand::Report(_)
             | SenderCommand::Repair { .. }
             | SenderCommand::Checkpoint { .. }
             | SenderCommand::Disconnect => None,
