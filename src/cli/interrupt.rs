@@ -61,7 +61,7 @@ pub fn exit_at_second(signals: Signals) {
     });
 }
 
-/// A flag that is set by the first stop signal. Clones share it. The default is never set.
+/// A flag that is set by the first stop signal. Clones share it. No signal sets the default.
 #[derive(Clone, Default)]
 pub struct Interrupt {
     set: Arc<AtomicBool>,
@@ -73,17 +73,13 @@ impl Interrupt {
     pub fn install(grace: Duration) -> io::Result<Self> {
         let interrupt = Self::default();
         let mut signals = stop_signals()?;
-        let (set, wakers) = (Arc::clone(&interrupt.set), Arc::clone(&interrupt.wakers));
+        let own = interrupt.clone();
         std::thread::spawn(move || {
             let exit = || std::process::exit(i32::from(INTERRUPTED));
             if signals.forever().next().is_none() {
                 return;
             }
-            set.store(true, Ordering::SeqCst);
-            for waker in wakers.lock().iter() {
-                // If this fails, the poll ends at its timeout.
-                let _ = waker.wake();
-            }
+            own.set();
             std::thread::spawn(move || {
                 std::thread::sleep(grace);
                 print_stderr("tercet: interrupted while waiting for a node or a leader");
@@ -95,6 +91,14 @@ impl Interrupt {
             }
         });
         Ok(interrupt)
+    }
+
+    pub fn set(&self) {
+        self.set.store(true, Ordering::SeqCst);
+        for waker in self.wakers.lock().iter() {
+            // If this fails, the poll ends at its timeout.
+            let _ = waker.wake();
+        }
     }
 
     pub fn is_set(&self) -> bool {

@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use super::Limits;
 use super::reader::{Body, Incoming};
 use super::request::Request;
 
-/// A client that is still sending must get the answer first. So the connection stays open for so long.
+/// A client that is still sending must get the answer first. So the connection stays open until it is silent for so long.
 const LINGER: Duration = Duration::from_secs(1);
 const CHUNK_BYTES: usize = 64 << 10;
 /// The size of a chunk with eight digits, and the end of that line.
@@ -176,15 +177,17 @@ pub(super) fn refuse(mut stream: &TcpStream, status: &str, reason: &str) -> io::
 }
 
 /// Closes a connection whose client may still be sending. Without the wait, it could lose the answer.
-pub(super) fn close(mut stream: &TcpStream) -> io::Result<()> {
+pub(super) fn close(mut stream: &TcpStream, limits: &Limits) -> io::Result<()> {
     stream.shutdown(Shutdown::Write)?;
-    let (deadline, mut unused) = (Instant::now() + LINGER, [0; 4096]);
+    // Many clients send the whole body before they read. A port with one request for each connection takes no bodies.
+    let limit = if limits.idle_timeout.is_some() { limits.timeout } else { LINGER };
+    let (deadline, mut unused) = (Instant::now() + limit, [0; 4096]);
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             break;
         }
-        stream.set_read_timeout(Some(left))?;
+        stream.set_read_timeout(Some(left.min(LINGER)))?;
         if stream.read(&mut unused)? == 0 {
             break;
         }

@@ -201,14 +201,14 @@ fn serve(
             Ok(None) => return Ok(()),
             Err(reason) => {
                 answer::refuse(stream, "400 Bad Request", reason)?;
-                return answer::close(stream);
+                return answer::close(stream, limits);
             }
         };
         let is_last = limits.idle_timeout.is_none() || request.is_last;
         let mut exchange = Exchange::new(request, Arc::clone(stream), Arc::clone(&incoming), is_last);
         answer(&mut exchange)?;
         if !exchange.is_reusable() {
-            return answer::close(stream);
+            return answer::close(stream, limits);
         }
         has_request.store(false, Ordering::SeqCst);
     }

@@ -118,8 +118,8 @@ fn web_shows_what_the_commands_print() {
         |value: &Value| -> Vec<String> { value.as_object().expect("an object").keys().cloned().collect() };
     let printed = run(&["status", "--json", "--slowest", "--servers", &servers]).expect_code(0).json();
     let status = web.get_json("/v1/status");
-    assert_eq!(status["accepts_events"], false);
-    let shown: Vec<String> = names(&status).into_iter().filter(|name| name != "accepts_events").collect();
+    assert_eq!(status["allows_publish"], false);
+    let shown: Vec<String> = names(&status).into_iter().filter(|name| name != "allows_publish").collect();
     assert_eq!(shown, names(&printed));
     assert_eq!(names(&status["nodes"][0]), names(&printed["nodes"][0]));
     for list in ["consumer", "producer"] {
@@ -273,7 +273,9 @@ fn mistakes_are_explained() {
         assert!(status == 400 && text.contains(part) && text.lines().count() == 1, "{path}: {status} {text}");
     }
     let long = vec![b'x'; (1 << 20) + 1];
-    let cases: [(&str, &[u8], u16, &str); 9] = [
+    let long_json = json!({ "topic": "t", "body": "x".repeat(long.len()) }).to_string();
+    let cases: [(&str, &[u8], u16, &str); 10] = [
+        ("", long_json.as_bytes(), 413, "line 1 is too long"),
         (
             "topic=t&producer=shop",
             b"1",
@@ -299,6 +301,7 @@ fn mistakes_are_explained() {
         let text = answer["error"].as_str().expect("a text");
         assert!(status == expected && text.contains(part), "{path}: {status} {text}");
     }
+    assert_eq!(web.send("POST", "/v1/events?topic=t", &[("Content-Encoding", "gzip")], b"1").status(), 415);
     assert_eq!(web.get("/v2").0, 404);
     assert_eq!(web.post("/v1/consumers/retry?name=mailer&offset=1", "").0, 404);
     assert_eq!(web.post("/v1/status", "").0, 405);
@@ -434,33 +437,52 @@ fn event_source_waits_for_a_node() {
     assert_eq!(web.child.wait().expect("a child").code(), Some(0));
 }
 
+/// Returns the status of its answer, and takes no more.
+fn start_reader(web: &Web, query: &str) -> (String, TcpStream) {
+    let mut stream = TcpStream::connect(web.address).expect("an open port");
+    // Otherwise the system takes megabytes for each of them.
+    socket2::SockRef::from(&stream).set_recv_buffer_size(4096).expect("a socket");
+    write!(stream, "GET /v1/events?{query} HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("an open stream");
+    let mut head = [0; 12];
+    stream.read_exact(&mut head).expect("an answer");
+    (String::from_utf8_lossy(&head[9..]).into_owned(), stream)
+}
+
+#[test]
+fn stopping_web_says_how_many_lines_are_stored() {
+    let cluster = TestCluster::start(1);
+    let mut web = Web::start(&cluster, &["--allow-publish"]);
+    let mut upload = TcpStream::connect(web.address).expect("an open port");
+    let head = "POST /v1/events?topic=t&lines=true HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked";
+    write!(upload, "{head}\r\n\r\n4\r\n1\n2\n\r\n").expect("an open stream");
+    wait_for("two events", || (cluster.read(0, "t") == b"1\n2\n").then_some(()));
+    signal_pid(web.child.id(), rustix::process::Signal::TERM);
+    let mut answer = String::new();
+    upload.read_to_string(&mut answer).expect("an answer");
+    assert!(answer.starts_with("HTTP/1.1 504") && answer.contains(r#""acknowledged":2"#), "{answer}");
+    assert_eq!(web.child.wait().expect("a child").code(), Some(0));
+}
+
 #[test]
 fn clients_that_take_nothing_delay_no_others() {
     const READERS: usize = 128;
     let cluster = TestCluster::start(1);
     let web = Web::start(&cluster, &["--allow-publish"]);
-    let stuck: Vec<TcpStream> = (0..READERS)
-        .map(|_| {
-            let mut stream = TcpStream::connect(web.address).expect("an open port");
-            // Otherwise the system takes megabytes for each of them.
-            socket2::SockRef::from(&stream).set_recv_buffer_size(4096).expect("a socket");
-            write!(stream, "GET /v1/events?follow=true HTTP/1.1\r\nHost: localhost\r\n\r\n")
-                .expect("an open stream");
-            // It has started.
-            stream.read_exact(&mut [0]).expect("an answer");
-            stream
-        })
-        .collect();
-    let line = "x".repeat(100_000) + "\n";
-    assert_eq!(web.post("/v1/events?topic=t&lines=true", line.repeat(20)).0, 200);
-    assert_eq!(web.get("/v1/events?topic=t").1.lines().count(), 20);
+    let stuck: Vec<_> = (0..READERS).map(|_| start_reader(&web, "follow=true")).collect();
+    assert!(stuck.iter().all(|(status, _)| status == "200"));
+    let line = "x".repeat(1 << 20) + "\n";
+    assert_eq!(web.post("/v1/events?topic=t&lines=true", line.repeat(8)).0, 200);
+    assert_eq!(web.get("/v1/events?topic=t").1.lines().count(), 8);
     assert_eq!(web.get("/v1/events?follow=true").0, 503, "all streams are in use");
     let memory =
         std::fs::read_to_string(format!("/proc/{}/status", web.child.id())).expect("a running process");
     let peak =
         memory.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok());
     assert!(peak < Some(256 << 10), "{peak:?} KiB");
-    drop(stuck);
+    let more: Vec<_> = (0..100).map(|_| start_reader(&web, "topic=t")).collect();
+    assert_eq!(more[99].0, "503", "the last connections are for other requests");
+    assert_eq!(web.post("/v1/events?topic=t", "1").0, 200);
+    drop((stuck, more));
     wait_for("a free stream", || (web.get("/v1/events?follow=true&count=1").0 == 200).then_some(()));
 }
 

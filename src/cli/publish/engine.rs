@@ -9,6 +9,7 @@ use super::duplicates::{Difference, Duplicates, quote};
 use super::event::{InputEvent, is_printed_event};
 use super::input::{Input, InputEnd, Next};
 use super::tally::Tally;
+use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::base::units::counted;
 use crate::cli::exit::{Failure, INTERRUPTED, USAGE};
 use crate::cli::interrupt::Interrupt;
@@ -239,6 +240,9 @@ impl<'a> Engine<'a> {
                 Ok(event) => event,
                 Err(reason) => return bad(reason),
             };
+            if event.body.len() > EVENT_BODY_BYTES_MAX {
+                return Ok(Pause::End(InputEnd::TooLong { line: self.tally.published + 1 }));
+            }
             let attributes = event.attributes();
             let event = event.to_event(&attributes);
             let sent = self.publisher.try_send(event);

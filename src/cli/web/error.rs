@@ -1,5 +1,6 @@
 //! Errors as answers.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 
 use serde_json::{Map, Value, json};
@@ -47,7 +48,7 @@ impl WebError {
     }
 
     /// Events were sent, but their acknowledgements are missing.
-    pub fn unconfirmed(reason: &Error) -> Self {
+    pub fn unconfirmed(reason: &impl Display) -> Self {
         let advice =
             "Repeat the request only with the same producer and sequence; otherwise it can be stored twice";
         let text = format!("it may be stored or not: {reason}. {advice}");

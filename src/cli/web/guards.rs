@@ -53,7 +53,7 @@ impl Guards {
         Err(WebError::new(
             "401 Unauthorized",
             "Refused",
-            "send the token, as Bearer or as the password of Basic",
+            "the token is missing or wrong; send it as Bearer or as the password of Basic",
         ))
     }
 

@@ -28,7 +28,7 @@ use self::read::{Streams, read};
 use crate::cli::args::WebOptions;
 use crate::cli::consumer::retry::retry;
 use crate::cli::exit::{Failure, Outcome};
-use crate::cli::interrupt::{exit_at_second, node_signals};
+use crate::cli::interrupt::{Interrupt, exit_at_second, node_signals};
 use crate::cli::output::print_stderr;
 use crate::cli::status::ANSWER_TIMEOUT;
 use crate::cli::{connect, consumer, producer};
@@ -45,6 +45,8 @@ const LIMITS: Limits = Limits {
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests that are not answered so long after a signal are given up.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
+/// Requests with lines end so long after it, and can still say how many are stored.
+const LINES_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const JSON: &str = "application/json";
 /// Events contain what anybody has published, so nothing of them may run.
 const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
@@ -72,11 +74,11 @@ pub fn run(options: &WebOptions) -> Outcome {
     let guards = Guards::new(options)?;
     let cluster = |timeout| connect::cluster(&options.servers, &options.tls, "tercet web", timeout);
     let mut signals = node_signals()?;
-    let streams = Arc::new(Streams::default());
+    let (streams, interrupt) = (Arc::new(Streams::default()), Interrupt::default());
     let web = Web {
         guards,
         overview: Overview::start(cluster(ANSWER_TIMEOUT)?),
-        publishers: Publishers::new(cluster(TIMEOUT)?),
+        publishers: Publishers::new(cluster(TIMEOUT)?, interrupt.clone()),
         allows_publish: options.allow_publish,
         consumers: Shared::new(|cluster| Ok(consumer::list_json(&cluster.consumers()?))),
         producers: Shared::new(|cluster| Ok(producer::list_json(&cluster.producers()?))),
@@ -89,6 +91,10 @@ pub fn run(options: &WebOptions) -> Outcome {
     signals.forever().next();
     exit_at_second(signals);
     streams.stop();
+    std::thread::spawn(move || {
+        std::thread::sleep(LINES_STOP_TIMEOUT);
+        interrupt.set();
+    });
     server.finish(Instant::now() + STOP_TIMEOUT);
     Ok(ExitCode::SUCCESS)
 }
@@ -139,7 +145,7 @@ impl Web {
         match path {
             "/v1/status" => {
                 let mut status = self.overview.status()?;
-                status["accepts_events"] = self.allows_publish.into();
+                status["allows_publish"] = self.allows_publish.into();
                 Ok(status)
             }
             "/v1/history" => Ok(self.overview.history(since.unwrap_or(0))),

@@ -16,8 +16,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Longer than the nodes have for their first answer.
 const FIRST_SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pages that ask within this time get the same answer.
-const SHARED_FOR: Duration = Duration::from_secs(1);
+/// Pages that ask within this time get the same answer. The page asks so often, so many cause no more requests than one.
+const SHARED_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct Overview {

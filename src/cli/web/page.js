@@ -106,7 +106,7 @@ const named = name => make("span", { title: name }, name);
 const showStatus = status => {
   const answers = status.nodes.filter(node => !node.error);
   const leader = answers.filter(node => node.role === "leader").sort((one, other) => other.term - one.term)[0];
-  document.body.classList.toggle("accepts-events", Boolean(status.accepts_events));
+  document.body.classList.toggle("allows-publish", Boolean(status.allows_publish));
   const leads = leader ? `node ${leader.node_id} leads in term ${leader.term}` : "no leader";
   const nodes = `${answers.length} of ${status.nodes.length} nodes answer`;
   if (answers.length === 0) showState(`none of ${status.nodes.length} nodes answers; trying again`, false);
@@ -139,7 +139,7 @@ const showNodes = ({ nodes, problems }, leader) => {
     const isFull = problems.some(problem => problem.server === node.server && problem.playbook === "disk-full.md");
     return [
       String(node.node_id), named(node.server), mark(node === leader ? "leader" : "", node.role),
-      count(leader?.counters[`peer_lag_entries.${node.node_id}`] ?? 0),
+      leader ? count(leader.counters[`peer_lag_entries.${node.node_id}`] ?? 0) : "–",
       counters.flush_mean_us ? latency(counters.flush_mean_us) : "–",
       bytes(counters.log_writer_log_bytes ?? 0),
       mark(isFull ? "late" : "", make("progress", { value: free / size, "aria-hidden": true }), bytes(free)),
@@ -389,7 +389,8 @@ const eventRow = event => make("button", { "data-offset": event.offset, "aria-pr
 // Searches backwards. Without a match, it continues for a while.
 const findOlder = async signal => {
   for (let tries = 0; tries < 10; tries++) {
-    const { topic, text, at = "" } = selection;
+    // Offsets and times can be copied from the page.
+    const { topic, text } = selection, at = (selection.at ?? "").trim().replaceAll(",", "").replace(/ UTC$/, "Z");
     const start = /^\d+$/.test(at) ? Number(at) + 1 : at;
     const parameters = { last: 100, body_max: PREVIEW, topic, contains: text, before: found.from ?? start };
     const { events, from, next } = await readEvents(parameters, signal);
@@ -417,6 +418,7 @@ const findNewer = async signal => {
   const { events, from, next } = await readEvents(parameters, signal);
   const gap = from > found.next ? [make("p", { class: "dim" }, "… more events, too fast to show")] : [];
   found.next = next;
+  if (events.length && found.note === "no events") found.note = "";
   showSearch(found.note);
   $("list").prepend(...events.map(eventRow), ...gap);
   [...$("list").children].slice(LIST_MAX).forEach(row => row !== eventBox && row.remove());
@@ -450,7 +452,7 @@ const showEvents = () => {
 };
 
 const readForm = () => Object.fromEntries(new FormData($("search")));
-$("search").onchange = () => location.hash = select({ ...readForm(), live: "", event: "" });
+$("search").onchange = () => location.hash = select({ ...readForm(), live: readForm().at ? "" : selection.live, event: "" });
 $("search").onsubmit = event => event.preventDefault();
 $("newest").onclick = () => {
   found.key = null;
@@ -477,21 +479,23 @@ $("list").onkeydown = event => {
 
 // One event
 
-// Returns the parts of a JSON text, or nothing if it is none. The text can be the beginning of a longer one.
-const splitJson = (text, isWhole) => {
+// Returns the parts of a JSON text, or nothing if it is none. The beginning of a longer one is none.
+const splitJson = text => {
   if (!/^\s*[{[]/.test(text)) return null;
+  try {
+    JSON.parse(text);
+  } catch {
+    return null;
+  }
   const token = /\s*("[^"\\]*(?:\\.[^"\\]*)*"|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?|true|false|null|[{}[\],:])/y;
   const tokens = [];
-  let end = 0, depth = 0;
+  let depth = 0;
   for (let part = token.exec(text); part; part = token.exec(text)) {
     depth += { "{": 1, "[": 1, "}": -1, "]": -1 }[part[1]] ?? 0;
     tokens.push(part[1]);
-    end = token.lastIndex;
     // More elements would make the browser slow.
     if (tokens.length > 15_000 || depth > 100) return null;
   }
-  const rest = text.slice(end).trim();
-  if (isWhole ? rest || depth : rest.length > 20 && rest[0] !== '"') return null;
   return tokens;
 };
 
@@ -525,12 +529,13 @@ const fold = tokens => {
   return root;
 };
 
-// In a narrow window, the event is below its row, otherwise beside the list.
+// In a narrow window, the event is below its row or above the list, otherwise beside the list.
 const placeEvent = () => {
   const rows = eventRows(), isOpen = row => row.dataset.offset === selection.event;
   for (const row of rows) row.setAttribute("aria-pressed", isOpen(row));
   const row = matchMedia("(max-width: 820px)").matches && rows.find(isOpen);
   if (row) row.after(eventBox);
+  else if (matchMedia("(max-width: 820px)").matches) document.querySelector(".browser").prepend(eventBox);
   else document.querySelector(".browser").append(eventBox);
 };
 
@@ -568,18 +573,19 @@ const describeEvent = event => {
     const [topic, offset] = [own["tercet.topic"], own["tercet.offset"]];
     rows.unshift(["Error", mark("error", error)], ["Was", link({ at: offset, event: offset }, `${topic} · ${offset}`)]);
   }
+  if (event.body_bytes) rows.push(["Body", `the first ${bytes(BODY_MAX)} of ${bytes(event.body_bytes)}`]);
   if (event.priority) rows.push(["Priority", String(event.priority)]);
   const isShown = ([name]) => error === undefined || !["tercet.error", "tercet.topic", "tercet.offset"].includes(name);
   rows.push(...attributes.filter(isShown).map(([name, value]) => [name, mark("mono", value)]));
   return [
     make("h2", {}, `${event.topic} · ${count(event.offset)}`),
     make("dl", {}, ...rows.flatMap(([name, value]) => [make("dt", {}, name), make("dd", {}, value)])),
-    describeBody(event), describeActions(event, error === undefined ? null : own["tercet.topic"]),
+    describeActions(event, error === undefined ? null : own["tercet.topic"]), describeBody(event),
   ];
 };
 
 const describeBody = event => {
-  const box = make("div", { id: "body", class: "mono" }), tokens = splitJson(event.body ?? "", !event.body_bytes);
+  const box = make("div", { id: "body", class: "mono" }), tokens = splitJson(event.body ?? "");
   if (event.body === undefined) box.append(mark("dim", "no text: "), toHex(event.body_base64));
   else if (event.body === "") box.append(mark("dim", "empty"));
   else box.append(tokens ? fold(tokens) : event.body);
@@ -597,7 +603,7 @@ const describeActions = (event, topic) => {
   if (event.body_bytes) button(`Show all ${bytes(event.body_bytes)}`, showAll);
   // Browsers allow it only with HTTPS, and on the own machine.
   if (navigator.clipboard) {
-    if (event.body) button("Copy text", () => navigator.clipboard.writeText(event.body));
+    if (event.body && !event.body_bytes) button("Copy text", () => navigator.clipboard.writeText(event.body));
     button("Copy link", () => navigator.clipboard.writeText(location.href));
   }
   return box;
@@ -632,8 +638,8 @@ const tasks = [
     interval: 1000,
     isShown: () => view === "overview",
     run: async signal => {
-      const last = record.samples.at(-1) ?? record.changes.at(-1);
-      addHistory(await json("history", { since: last?.time_unix_ms }, signal));
+      const since = Math.max(...[record.samples, record.changes].map(list => list.at(-1)?.time_unix_ms ?? 0));
+      addHistory(await json("history", { since }, signal));
     },
     fail: () => {},
   },
@@ -641,7 +647,10 @@ const tasks = [
     interval: 5000,
     isShown: () => view === "overview" || view === "consumers",
     run: async signal => showConsumers((await json("consumers", {}, signal)).consumers),
-    fail: failIn("consumers"),
+    fail: error => {
+      failIn("consumers")(error);
+      show($("some-consumers"), make("caption", {}, mark("error", error.message)));
+    },
   },
   {
     interval: 5000,

@@ -11,7 +11,6 @@ use super::error::{TOO_LARGE, WebError};
 use super::parameters::Parameters;
 use super::publishers::{Named, Publishers};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
-use crate::cli::interrupt::Interrupt;
 use crate::cli::publish::ack_log::AckLog;
 use crate::cli::publish::duplicates::{Difference, Duplicates};
 use crate::cli::publish::engine::{Engine, Job, Stop};
@@ -20,6 +19,8 @@ use crate::cli::publish::tally::Tally;
 use crate::entry::validate_topic;
 use crate::http::{Body, Exchange};
 use crate::{Ack, Error, Event, Publisher};
+
+const STOPS: &str = "tercet web is stopping";
 
 /// The producer of a request, and the sequence of its first event.
 pub struct Source {
@@ -68,6 +69,14 @@ pub fn publish(
     let (topic, source) = (parameters.take("topic").unwrap_or_default(), Source::take(&mut parameters)?);
     let has_lines = parameters.take_flag("lines")? || topic.is_empty();
     parameters.finish()?;
+    if exchange.request.header("content-encoding").is_some_and(|name| !name.eq_ignore_ascii_case("identity"))
+    {
+        return Err(WebError::new(
+            "415 Unsupported Media Type",
+            "BadInput",
+            "send the body without Content-Encoding",
+        ));
+    }
     if !topic.is_empty() {
         validate_topic(&topic).map_err(|rule| {
             let topic = topic.escape_debug();
@@ -75,6 +84,10 @@ pub fn publish(
         })?;
     }
     let tally = if has_lines {
+        // Without a length, a program can publish its lines whenever it has some.
+        if exchange.request.header("content-length").is_none() {
+            exchange.body().set_timeout(None)?;
+        }
         publish_lines(exchange.body(), &topic, source.as_ref(), publishers)?
     } else {
         let body = read_event(exchange)?;
@@ -116,8 +129,6 @@ fn publish_lines(
     source: Option<&Source>,
     publishers: &Publishers,
 ) -> Result<Tally, WebError> {
-    // A program can publish its lines whenever it has some.
-    body.set_timeout(None)?;
     let Some(source) = source else {
         let mut publisher = publishers.cluster.anonymous_publisher()?;
         let outcome = run_engine(body, topic, None, &mut publisher, publishers);
@@ -166,8 +177,8 @@ fn run_engine(
     let (cluster, name) = (publishers.cluster.clone(), producer.unwrap_or_default());
     let duplicates =
         Duplicates::new(cluster, topic, name, (first_sequence, next)).with_input(Path::new("-"), is_json);
-    let (interrupt, bar) = (Interrupt::default(), ProgressBar::hidden());
-    let job = Job { topic, producer, first_sequence, pace: None, interrupt: &interrupt, bar: &bar };
+    let (interrupt, bar) = (&publishers.interrupt, ProgressBar::hidden());
+    let job = Job { topic, producer, first_sequence, pace: None, interrupt, bar: &bar };
     let engine = Engine::new(publisher, input, duplicates, AckLog::create(None)?, job);
     let (tally, outcome) = engine.run_for_program();
     let Err(stop) = outcome else { return Ok(tally) };
@@ -181,11 +192,20 @@ fn run_engine(
         (Stop::Client(error), _) if error.is_temporary() && tally.published > 0 => {
             WebError::unconfirmed(&error)
         }
+        (Stop::Client(error @ Error::Fenced { .. }), _) if tally.published > stored => {
+            WebError::unconfirmed(&error)
+        }
         (Stop::Client(error), _) => error.into(),
+        (Stop::Input(ending @ InputEnd::NoEvent { line: 1, .. }), _) if is_json => {
+            WebError::bad_input(format!("{ending}. For other bodies, add the parameter topic"))
+        }
         (Stop::Input(ending @ InputEnd::TooLong { .. }), _) => WebError::new(TOO_LARGE, "BadInput", ending),
         (Stop::Input(ending), _) => WebError::bad_input(ending),
         (Stop::AckLog(failure), _) => failure.into(),
-        (Stop::Interrupted | Stop::Different(_), _) => Error::Interrupted.into(),
+        (Stop::Interrupted | Stop::Different(_), _) if tally.published > 0 => WebError::unconfirmed(&STOPS),
+        (Stop::Interrupted | Stop::Different(_), _) => {
+            WebError::new("503 Service Unavailable", "Unavailable", STOPS)
+        }
     };
     Err(error.with_field("acknowledged", stored))
 }

@@ -8,16 +8,19 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::error::WebError;
 use super::publish::{Source, compare};
+use crate::cli::interrupt::Interrupt;
 use crate::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher};
 
 /// So many producers keep their publishers.
 const NAMED_MAX: usize = 64;
-/// How long a request waits for an earlier one of the same producer.
+/// How long a request waits for an earlier one with the same publisher.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPTED_MAX: usize = 10_000;
 
 pub struct Publishers {
     pub cluster: Cluster,
+    /// Ends requests with lines.
+    pub interrupt: Interrupt,
     /// By producer. The last used ones are last.
     named: Mutex<Vec<(String, Slot)>>,
     /// For single events without a producer, and how many there were before it.
@@ -58,8 +61,14 @@ impl Named {
 }
 
 impl Publishers {
-    pub fn new(cluster: Cluster) -> Self {
-        Self { cluster, named: Mutex::default(), shared: Mutex::default(), accepted: Mutex::default() }
+    pub fn new(cluster: Cluster, interrupt: Interrupt) -> Self {
+        Self {
+            cluster,
+            interrupt,
+            named: Mutex::default(),
+            shared: Mutex::default(),
+            accepted: Mutex::default(),
+        }
     }
 
     pub fn slot(&self, name: &str) -> Slot {
@@ -148,8 +157,15 @@ impl Publishers {
         }
     }
 
-    fn shared(&self) -> Result<(u64, SharedPublisher), Error> {
-        let mut shared = self.shared.lock();
+    fn shared(&self) -> Result<(u64, SharedPublisher), WebError> {
+        // Without a leader, each request would wait for the attempts of all earlier ones.
+        let mut shared = self.shared.try_lock_for(BUSY_TIMEOUT).ok_or_else(|| {
+            WebError::new(
+                "503 Service Unavailable",
+                "Unavailable",
+                "no leader has answered in time; check the cluster",
+            )
+        })?;
         let publisher = match &shared.1 {
             Some(publisher) => publisher.clone(),
             None => shared.1.insert(self.cluster.anonymous_publisher()?.into_shared()).clone(),

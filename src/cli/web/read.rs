@@ -1,8 +1,10 @@
 //! `GET /v1/events`: committed events as JSON lines, or for an `EventSource`.
 
 use std::io::{self, Write};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use parking_lot::{Condvar, Mutex};
 
 use super::error::WebError;
 use super::parameters::Parameters;
@@ -12,8 +14,14 @@ use crate::cli::subscribe::{EndTime, Printer, find_end};
 use crate::http::{Exchange, Stream};
 use crate::{Cluster, Position, StartAt, StoredEvent, Subscriber};
 
-/// Other requests must always find a connection.
+/// Answers that continue at the end of the log.
 const STREAMS_MAX: usize = 128;
+/// All answers with events. Their clients may take nothing for ever, but other requests must always find a connection.
+const READERS_MAX: usize = 224;
+/// Each search keeps its answer in memory.
+const SEARCHES_MAX: usize = 4;
+/// How long a search waits for its turn.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest poll. Then a stream checks whether its client has gone.
 const WAIT: Duration = Duration::from_millis(500);
 /// The same if the answer ends with the log: the position can reach the end without another event.
@@ -28,35 +36,48 @@ const EVENT_SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 pub const LINES: &str = "application/x-ndjson";
 
-/// The answers that continue at the end of the log.
+/// The open answers with events.
 #[derive(Default)]
 pub struct Streams {
-    open: AtomicUsize,
+    following: Count,
+    reading: Count,
+    searching: Count,
     are_stopping: AtomicBool,
 }
 
-/// An open stream. Dropping it makes space for another one.
-struct Opened<'a>(&'a Streams);
+#[derive(Default)]
+struct Count {
+    open: Mutex<usize>,
+    has_fallen: Condvar,
+}
+
+/// An open answer. Dropping it makes space for another one.
+struct Opened<'a>(&'a Count);
 
 impl Streams {
     /// Ends all streams soon.
     pub fn stop(&self) {
         self.are_stopping.store(true, Ordering::Relaxed);
     }
+}
 
-    fn open(&self) -> Result<Opened<'_>, WebError> {
-        let opened = Opened(self);
-        if self.open.fetch_add(1, Ordering::SeqCst) < STREAMS_MAX {
-            return Ok(opened);
+impl Count {
+    fn open(&self, limit: usize, what: &str, timeout: Duration) -> Result<Opened<'_>, WebError> {
+        let mut open = self.open.lock();
+        self.has_fallen.wait_while_for(&mut open, |open| *open >= limit, timeout);
+        if *open >= limit {
+            let text = format!("{limit} {what} are open; close one, or start another tercet web");
+            return Err(WebError::new("503 Service Unavailable", "LimitReached", text));
         }
-        let text = format!("{STREAMS_MAX} streams are open; close one, or start another tercet web");
-        Err(WebError::new("503 Service Unavailable", "LimitReached", text))
+        *open += 1;
+        Ok(Opened(self))
     }
 }
 
 impl Drop for Opened<'_> {
     fn drop(&mut self) {
-        self.0.open.fetch_sub(1, Ordering::SeqCst);
+        *self.0.open.lock() -= 1;
+        self.0.has_fallen.notify_one();
     }
 }
 
@@ -110,6 +131,7 @@ pub fn read(
     if last.is_some() || before.is_some() {
         parameters.finish()?;
         let before = before.map(|before| Place::parse("before", &before)).transpose()?;
+        let _search = streams.searching.open(SEARCHES_MAX, "searches", SEARCH_TIMEOUT)?;
         return search(exchange, cluster, &selection, last, (from, before));
     }
     let accepted = exchange.request.headers("accept").any(|value| value.contains("text/event-stream"));
@@ -129,7 +151,9 @@ pub fn read(
     if exchange.request.method == "HEAD" {
         return Ok(exchange.answer("200 OK", LINES, b"")?);
     }
-    let _opened = if range.follows { Some(streams.open()?) } else { None };
+    let _stream =
+        range.follows.then(|| streams.following.open(STREAMS_MAX, "streams", Duration::ZERO)).transpose()?;
+    let _reader = streams.reading.open(READERS_MAX, "answers with events", Duration::ZERO)?;
     if accepted {
         return serve_event_source(exchange, cluster, streams, &selection, &range);
     }

@@ -70,7 +70,7 @@ pub fn search(
     }
     exchange.add_header("Tercet-Searched-From", &searched_from.to_string());
     exchange.add_header("Tercet-Next-Offset", &end.to_string());
-    let body: Vec<u8> = found.lines.into_iter().flat_map(|(_, line)| line).collect();
+    let body: Vec<u8> = Vec::from_iter(found.lines.into_iter().map(|(_, line)| line)).concat();
     Ok(exchange.answer("200 OK", LINES, &body)?)
 }
 

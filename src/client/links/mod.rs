@@ -582,7 +582,8 @@ impl Links {
                 self.fail(slot, why);
                 return Ok(());
             }
-            if !link.readable || link.kept || budget == 0 {
+            // A large frame has released its memory. The next one needs none until the caller has used this one.
+            if !link.readable || link.kept || budget == 0 || link.inbox.capacity_bytes() == 0 {
                 self.write(slot);
                 return Ok(());
             }

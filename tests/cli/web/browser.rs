@@ -27,6 +27,7 @@ fn html_in_events_is_shown_as_text() {
     let events = [
         json!({ "topic": html("topic"), "body": html("body"), "attributes": attributes }),
         json!({ "topic": "fields", "body": fields }),
+        json!({ "topic": "no-json", "body": "[12:30:45]" }),
     ];
     publish(&cluster, &html("producer"), &events);
 
@@ -40,6 +41,9 @@ fn html_in_events_is_shown_as_text() {
     // JSON strings are shown as they were published, with their escapes.
     let escaped = |text: &str| Value::from(html(text)).to_string();
     browser.wait_for_text(&[escaped("field").trim_matches('"'), &escaped("content")]);
+    browser.open(&web.url("/#events?event=3"));
+    let body = "return document.querySelector('#body')?.textContent";
+    wait_for("text that only looks like JSON", || (browser.run(body) == "[12:30:45]").then_some(()));
     browser.open(&web.url("/#producers"));
     browser.wait_for_text(&[&html("producer")]);
 
