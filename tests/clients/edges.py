@@ -11,6 +11,8 @@ import multiprocessing
 import os
 import pathlib
 import signal
+import subprocess
+import sys
 import threading
 import time
 import unittest
@@ -116,6 +118,9 @@ class CtrlC(unittest.TestCase):
             with self.assertRaises(KeyboardInterrupt):
                 consumer.run(interrupted)
             del consumer
+            with self.assertRaises(KeyboardInterrupt), CLUSTER.consumer("last-attempt", "orders", attempts=1) as orders:
+                self.assertIsNotNone(orders.begin(30))
+                raise KeyboardInterrupt
         self.assertEqual(next(CLUSTER.consumer("last-attempt")).body, b"1")
         self.assertEqual(read("receipts") + read("last-attempt.dead-letter"), [])
 
@@ -143,6 +148,19 @@ class Arguments(unittest.TestCase):
         self.assertEqual(read("t"), [])
 
 
+class SendMany(unittest.TestCase):
+    def test_generator_reuses_its_buffer_and_fails(self) -> None:
+        def bodies() -> Iterator[bytearray]:
+            buffer = bytearray(1)
+            for buffer[0] in b"abc":
+                yield buffer
+            raise ValueError
+
+        with CLUSTER.publisher() as publisher, self.assertRaises(ValueError):
+            publisher.send_many("generated", bodies())
+        self.assertEqual(read("generated"), [b"a", b"b", b"c"])
+
+
 class Package(unittest.TestCase):
     def test_stub_has_the_texts_of_the_module(self) -> None:
         stub = ast.parse(pathlib.Path(tercet.__file__).with_suffix(".pyi").read_text())
@@ -166,6 +184,10 @@ class Package(unittest.TestCase):
         for name in "offset", "topic", "body", "producer", "sequence", "priority":
             self.assertEqual(table[name].to_pylist(), [getattr(event, name) for event in events])
         self.assertEqual(table["timestamp"][0].value, 1_000)
+        stopped = CLUSTER.subscribe("tables", until_end=True)
+        stopped.stop()
+        self.assertRaises(tercet.Error, stopped.to_arrow)
+        self.assertRaisesRegex(tercet.BadInput, "would lack events", stopped.to_arrow)
         self.assertEqual(table["attributes"][0].as_py(), [("a", b"1")])
 
 
@@ -231,7 +253,10 @@ class Consumers(unittest.TestCase):
             finally:
                 consumer.stop()
 
-        wrong: list[Any] = [None, lambda event: None, wait]
+        def generate(event: tercet.Event, outputs: tercet.Outputs) -> Iterator[None]:
+            yield
+
+        wrong: list[Any] = [None, lambda event: None, wait, generate]
         for handler in wrong:
             with self.assertRaises(TypeError):
                 consumer.run(handler)
@@ -264,6 +289,24 @@ class Threads(unittest.TestCase):
             for thread in threads:
                 thread.join()
             self.assertRegex(errors[0], "each thread needs its own")
+
+    def test_program_ends_while_daemons_work(self) -> None:
+        program = """
+import threading, time, tercet
+def bodies():
+    while True:
+        yield "1"
+        time.sleep(0.001)
+def handle(event, outputs):
+    started.set()
+    while True:
+        time.sleep(0.001)
+cluster, started = tercet.Cluster(), threading.Event()
+threading.Thread(target=cluster.publisher().send_many, args=("daemons", bodies()), daemon=True).start()
+threading.Thread(target=cluster.consumer("daemons-worker", "daemons").run, args=(handle,), daemon=True).start()
+started.wait()
+"""
+        self.assertEqual(subprocess.run([sys.executable, "-c", program], check=False, timeout=60).returncode, 0)
 
     def test_stop_ends_loops(self) -> None:
         subscriber, consumer = CLUSTER.subscribe("none"), CLUSTER.consumer("stopped", "none")

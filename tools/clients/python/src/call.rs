@@ -134,6 +134,7 @@ pub fn wait_for<C: AsClient, T>(
     loop {
         // Before there is an event, which an exception would lose.
         pass_on(py, None)?;
+        py.check_signals()?;
         match find(client)? {
             Found::Some(found) => return Ok(Some(found)),
             Found::End => return Ok(None),
@@ -145,6 +146,5 @@ pub fn wait_for<C: AsClient, T>(
         }
         py.detach(|| client::wait(&mut [client.as_client()], left.min(SIGNALS_INTERVAL)))
             .map_err(to_exception)?;
-        py.check_signals()?;
     }
 }

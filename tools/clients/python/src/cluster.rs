@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use client::StartAt;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
-use pyo3::types::{PyDateTime, PyDict, PyInt, PyTzInfoAccess};
+use pyo3::types::{PyDateTime, PyDict, PyTzInfoAccess};
 
 use crate::call::{Timeout, call, check_signals};
 use crate::consumer::Consumer;
@@ -17,7 +17,7 @@ use crate::subscriber::Subscriber;
 
 /// A cluster: where its nodes are, and how long to wait for them. Creating it connects to nothing.
 ///
-/// `servers` is a list such as "10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001". Without `servers` and `tls_cert`,
+/// `servers` is a text such as "10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001". Without `servers` and `tls_cert`,
 /// the environment variables TERCET_SERVERS and TERCET_TLS_CERT count, as for the command `tercet`. After
 /// `timeout` seconds without any progress, a call raises `Unavailable`. The nodes log `client_name`.
 ///
@@ -214,7 +214,8 @@ impl FromPyObject<'_, '_> for Start {
         if let Ok(text) = start.extract::<&str>() {
             return text.parse().map(Self::At).map_err(to_exception);
         }
-        if start.is_instance_of::<PyInt>() {
+        // Also the numbers of numpy.
+        if start.hasattr("__index__")? {
             let offset = start
                 .extract()
                 .map_err(|_| bad_input(format!("bad offset {}: offsets begin at 1", *start)))?;

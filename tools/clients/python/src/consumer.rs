@@ -53,8 +53,8 @@ impl Outputs {
 /// Reads events, and continues where it stopped: the cluster stores its position. For one thread at a time.
 ///
 /// `run` calls a function for each event, and writes its results exactly once. As an iterator, the consumer
-/// marks an event as done when the next one is taken. So after an exception in the loop, the event comes
-/// again. Leaving a `with` block marks the last event as done too, but not after an exception.
+/// marks an event as done when the next one is taken, or when its `with` block ends without an exception.
+/// So an event is repeated only if the exception leaves that block, and the consumer is opened again.
 #[pyclass(frozen, module = "tercet")]
 pub struct Consumer {
     worker: Handle<Worker>,
@@ -84,7 +84,7 @@ impl Consumer {
     fn check_idle(&self) -> PyResult<()> {
         if self.is_running.load(Ordering::Relaxed) {
             return Err(bad_input(
-                "`run` uses this consumer; its handler can only send outputs, and call `stop`",
+                "`run` uses this consumer; its handler can only send outputs and call `stop`, and others must wait until `run` has ended",
             ));
         }
         Ok(())
@@ -132,10 +132,8 @@ impl Consumer {
 
     fn fail_attempt(&self, py: Python<'_>, error: &Bound<'_, PyAny>) -> PyResult<()> {
         // `KeyError('price')` has the text `'price'`.
-        let mut text = error.str()?;
-        if text.is_empty()? || error.is_instance_of::<PyKeyError>() {
-            text = error.repr()?;
-        }
+        let text = error.str().ok().filter(|text| *text != "" && !error.is_instance_of::<PyKeyError>());
+        let text = text.map_or_else(|| error.repr(), Ok)?;
         let (text, is_rejected) =
             (text.to_string_lossy().into_owned(), error.is_instance(class(py, "Reject")?.as_any())?);
         let reason = Some(error).filter(|error| error.is_instance_of::<PyBaseException>());
@@ -145,25 +143,6 @@ impl Consumer {
                 false => consumer.fail(text),
             })
         })
-    }
-
-    /// One call of the handler. An `Exception` is a failed attempt, and all others leave [`run`](Self::run).
-    fn handle(
-        &self,
-        py: Python<'_>,
-        (event, outputs): (Event, Outputs),
-        handler: &Bound<'_, PyAny>,
-    ) -> PyResult<()> {
-        let outputs = Py::new(py, outputs)?;
-        match handler.call1((event, &outputs)) {
-            Ok(result) if !result.is_none() && result.hasattr("__await__")? => {
-                Err(PyTypeError::new_err("the handler is a coroutine function; use `run_async`"))
-            }
-            Err(error) if !error.is_instance_of::<PyException>(py) => Err(error),
-            // With its traceback.
-            Err(error) => self._end_attempt(py, outputs.get(), Some(error.into_value(py).bind(py))),
-            Ok(_) => self._end_attempt(py, outputs.get(), None),
-        }
     }
 }
 
@@ -183,26 +162,6 @@ fn check_handler(handler: &Bound<'_, PyAny>) -> PyResult<()> {
 
 #[pymethods]
 impl Consumer {
-    /// Calls `handler(event, outputs)` for each event, until `stop` or an exception such as
-    /// `KeyboardInterrupt` ends it.
-    ///
-    /// What the handler sends to `outputs` is written together with the position, so the log has the results
-    /// of exactly one attempt. If the handler raises an `Exception`, it is called again later. After several
-    /// attempts, the event goes to the topic "NAME.dead-letter", and after `tercet.Reject` at once.
-    /// `KeyboardInterrupt` and `SystemExit` end `run`, and the attempt doesn't count.
-    fn run(&self, py: Python<'_>, handler: &Bound<'_, PyAny>) -> PyResult<()> {
-        self._start_run(handler)?;
-        let run = || {
-            while let Some(attempt) = self.begin_attempt(py, &Timeout::FOREVER)? {
-                self.handle(py, attempt, handler)?;
-            }
-            Ok(())
-        };
-        let ended: PyResult<()> = run();
-        self._end_run(py, ended.as_ref().err().map(|error| error.value(py).as_any()))?;
-        ended
-    }
-
     /// Begins an attempt to process the next event, and returns the event and its empty outputs. For programs
     /// with a loop of their own instead of `run`.
     ///
@@ -278,6 +237,11 @@ impl Consumer {
         self.worker.with_in_turn(|worker| self.find_attempt(py, worker))
     }
 
+    /// For `run`, which is in `_loops.py`.
+    fn _wait_for_attempt(&self, py: Python<'_>) -> PyResult<Option<(Event, Outputs)>> {
+        self.begin_attempt(py, &Timeout::FOREVER)
+    }
+
     fn _arm(&self) -> PyResult<bool> {
         self.worker.with(arm)
     }
@@ -328,7 +292,11 @@ impl Consumer {
         error: &Bound<'_, PyAny>,
         trace: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        let _ = (error, trace);
+        let _ = trace;
+        if !kind.is_none() && !error.is_instance_of::<PyException>() {
+            // Ctrl-C is no failure of the attempt. The program's exception matters more than an error here.
+            let _ = self.call(py, client::Consumer::abandon);
+        }
         let flushed = if kind.is_none() { self.flush(py) } else { Ok(()) };
         self.worker.close()?;
         flushed

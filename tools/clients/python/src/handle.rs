@@ -45,7 +45,7 @@ impl<T: Send> Handle<T> {
             }
             Err(TryLockError::WouldBlock) => {
                 return Err(bad_input(format!(
-                    "another call uses this {kind}: each thread needs its own {kind}"
+                    "another call uses this {kind}: each thread needs its own {kind}, and must end before it is closed"
                 )));
             }
         };

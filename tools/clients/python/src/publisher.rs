@@ -3,9 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 
 use client::SharedPublisher;
-use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyString};
 
 use crate::call::{call, release};
 use crate::error::bad_input;
@@ -77,13 +75,8 @@ impl Publisher {
         options.with_event(topic, &body, |event| call(py, || publisher.send(event)))
     }
 
-    /// Sends an event for each body, and returns their number. Faster than `send`, and otherwise like it.
-    ///
-    /// After an error, `next_sequence` shows how many were sent before it.
-    fn send_many(&self, py: Python<'_>, topic: &str, bodies: &Bound<'_, PyAny>) -> PyResult<usize> {
-        if bodies.is_instance_of::<PyString>() || bodies.is_instance_of::<PyBytes>() {
-            return Err(PyTypeError::new_err("bodies must be a list, for example; use `send` for one event"));
-        }
+    /// `send_many` for a list or a tuple. `_loops.py` has the rest.
+    fn _send_list(&self, py: Python<'_>, topic: &str, bodies: &Bound<'_, PyAny>) -> PyResult<usize> {
         let publisher = self.get()?;
         let (mut rest, mut count) = (bodies.try_iter()?, 0);
         loop {
@@ -99,6 +92,7 @@ impl Publisher {
                     .try_for_each(|body| publisher.send(client::Event::new(topic, &body.0)).map(drop))
             })?;
             count += bodies.len();
+            py.check_signals()?;
         }
     }
 

@@ -3,7 +3,7 @@
 use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
 
-use client::{Client, StoredEvent};
+use client::{Client, Error, StoredEvent};
 use pyo3::prelude::*;
 
 use crate::arrow::{Batch, Columns};
@@ -23,12 +23,24 @@ struct Reader {
     texts: Texts,
     /// The last offset that the program wants.
     end: Option<u64>,
+    /// `to_arrow` has taken events, and has not returned them.
+    has_unfinished_table: bool,
+}
+
+impl Reader {
+    fn is_over(&self) -> bool {
+        self.end.is_some_and(|end| self.subscriber.position().offset > end)
+    }
 }
 
 impl Subscriber {
     pub fn new(subscriber: client::Subscriber, end: Option<u64>) -> Self {
         let waker = subscriber.waker();
-        Self(Handle::new("subscriber", waker, Reader { subscriber, texts: Texts::default(), end }))
+        Self(Handle::new(
+            "subscriber",
+            waker,
+            Reader { subscriber, texts: Texts::default(), end, has_unfinished_table: false },
+        ))
     }
 }
 
@@ -45,8 +57,7 @@ impl Subscriber {
         reader: &mut Reader,
         copy: impl FnOnce(&StoredEvent<'_>, &mut Texts) -> PyResult<T>,
     ) -> PyResult<Found<T>> {
-        let is_over = reader.end.is_some_and(|end| reader.subscriber.position().offset > end);
-        if is_over || self.0.take_stop() {
+        if reader.is_over() || self.0.take_stop() {
             return Ok(Found::End);
         }
         match reader.subscriber.next(Duration::ZERO).map_err(to_exception)? {
@@ -71,9 +82,12 @@ impl Subscriber {
     /// and the package pyarrow.
     ///
     /// It has the columns `offset`, `topic`, `body`, `producer`, `sequence`, `priority`, `timestamp`,
-    /// `written` and `attributes`.
+    /// `written` and `attributes`. After an error, subscribe again.
     fn to_arrow<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
         slf.get().0.with(|reader| match reader.end {
+            Some(_) if reader.has_unfinished_table => Err(bad_input(
+                "an earlier `to_arrow` has failed, so this table would lack events; subscribe again",
+            )),
             Some(_) => Ok(()),
             None => Err(bad_input("a table needs an end; subscribe with `until_end=True`")),
         })?;
@@ -115,7 +129,8 @@ impl Subscriber {
     fn _read_columns(&self, py: Python<'_>) -> PyResult<(bool, Batch)> {
         let mut columns = Columns::new();
         let full = self.0.with(|reader| {
-            wait_for(py, reader, &Timeout::FOREVER, |reader| {
+            reader.has_unfinished_table = true;
+            let full = wait_for(py, reader, &Timeout::FOREVER, |reader| {
                 while !columns.is_full() {
                     let found = self.find(reader, |event, _| {
                         columns.push(event);
@@ -127,7 +142,13 @@ impl Subscriber {
                     }
                 }
                 Ok(Found::Some(()))
-            })
+            })?;
+            reader.has_unfinished_table = full.is_some() || !reader.is_over();
+            match full {
+                // The program has called `stop`.
+                None if reader.has_unfinished_table => Err(to_exception(Error::Interrupted)),
+                full => Ok(full),
+            }
         })?;
         Ok((full.is_some(), columns.into_batch()))
     }

@@ -1,5 +1,6 @@
 """A client of the Tercet event log. The calls that wait let other threads run, and Ctrl-C ends them."""
 
+from . import _loops
 from ._errors import (
     BadInput,
     Conflict,
@@ -15,6 +16,9 @@ from ._errors import (
     Unavailable,
 )
 from ._tercet import Ack, Cluster, Consumer, ConsumerStatus, Event, NodeStatus, Outputs, Publisher, Subscriber
+
+Consumer.run = _loops.run
+Publisher.send_many = _loops.send_many
 
 __all__ = [
     "Ack",

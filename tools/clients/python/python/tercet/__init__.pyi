@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterat
 from datetime import datetime, timedelta
 from os import PathLike
 from types import TracebackType
-from typing import Any, Self, TypeAlias, final
+from typing import Any, Self, SupportsIndex, TypeAlias, final
 
 import pyarrow  # type: ignore[import-untyped]
 
@@ -32,8 +32,8 @@ __all__ = [
     "Unavailable",
 ]
 
-_Start: TypeAlias = str | int | datetime
-_Data: TypeAlias = bytes | str
+_Start: TypeAlias = str | SupportsIndex | datetime
+_Data: TypeAlias = bytes | bytearray | memoryview | str
 _Attributes: TypeAlias = Mapping[str, _Data] | Iterable[tuple[str, _Data]]
 
 class Error(Exception):
@@ -129,7 +129,7 @@ class Ack:
 class Cluster:
     """A cluster: where its nodes are, and how long to wait for them. Creating it connects to nothing.
 
-    `servers` is a list such as "10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001". Without `servers` and `tls_cert`,
+    `servers` is a text such as "10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001". Without `servers` and `tls_cert`,
     the environment variables TERCET_SERVERS and TERCET_TLS_CERT count, as for the command `tercet`. After
     `timeout` seconds without any progress, a call raises `Unavailable`. The nodes log `client_name`.
 
@@ -223,9 +223,10 @@ class Publisher:
         use `with`. Waits while too many events aren't acknowledged.
         """
     def send_many(self, topic: str, bodies: Iterable[_Data]) -> int:
-        """Sends an event for each body, and returns their number. Faster than `send`, and otherwise like it.
+        """Sends an event for each body, and returns their number. For a list or a tuple, this is faster than
+        `send`, and otherwise like it.
 
-        After an error, `next_sequence` shows how many were sent before it.
+        After an error, `next_sequence` shows how many were sent before it, until the publisher is closed.
         """
     def flush(self) -> None:
         """Waits until every event that was sent before this call is durable."""
@@ -240,6 +241,8 @@ class Publisher:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None: ...
+    # For the package itself.
+    def _send_list(self, topic: str, bodies: Iterable[_Data]) -> int: ...
 
 @final
 class Subscriber(Iterator[Event], AsyncIterator[Event]):
@@ -256,7 +259,7 @@ class Subscriber(Iterator[Event], AsyncIterator[Event]):
         and the package pyarrow.
 
         It has the columns `offset`, `topic`, `body`, `producer`, `sequence`, `priority`, `timestamp`,
-        `written` and `attributes`.
+        `written` and `attributes`. After an error, subscribe again.
         """
     @property
     def position(self) -> str:
@@ -294,8 +297,8 @@ class Consumer(Iterator[Event], AsyncIterator[Event]):
     """Reads events, and continues where it stopped: the cluster stores its position. For one thread at a time.
 
     `run` calls a function for each event, and writes its results exactly once. As an iterator, the consumer
-    marks an event as done when the next one is taken. So after an exception in the loop, the event comes
-    again. Leaving a `with` block marks the last event as done too, but not after an exception.
+    marks an event as done when the next one is taken, or when its `with` block ends without an exception.
+    So an event is repeated only if the exception leaves that block, and the consumer is opened again.
     """
     def run(self, handler: Callable[[Event, Outputs], object]) -> None:
         """Calls `handler(event, outputs)` for each event, until `stop` or an exception such as
@@ -344,6 +347,7 @@ class Consumer(Iterator[Event], AsyncIterator[Event]):
     def _arm(self) -> bool: ...
     def _fileno(self) -> int: ...
     def _find_attempt(self) -> tuple[Event, Outputs] | None: ...
+    def _wait_for_attempt(self) -> tuple[Event, Outputs] | None: ...
     def _start_run(self, handler: Callable[[Event, Outputs], object]) -> None: ...
     def _end_attempt(self, outputs: Outputs, error: BaseException | None) -> None: ...
     def _end_run(self, error: BaseException | None) -> None: ...

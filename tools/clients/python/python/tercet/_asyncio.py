@@ -5,6 +5,7 @@ import inspect
 from collections.abc import Callable
 
 from . import BadInput, Consumer, Event, Outputs, Subscriber
+from ._loops import check_result
 
 _awaited: set[int] = set()
 
@@ -54,11 +55,12 @@ async def run(consumer: Consumer, handler: Callable[[Event, Outputs], object]) -
 async def _handle(
     consumer: Consumer, handler: Callable[[Event, Outputs], object], event: Event, outputs: Outputs
 ) -> None:
-    failure = None
+    result, failure = None, None
     try:
         result = handler(event, outputs)
         if inspect.isawaitable(result):
             await result
     except Exception as error:  # noqa: BLE001 (the handler's own)
         failure = error
+    check_result(result)
     consumer._end_attempt(outputs, failure)
