@@ -296,6 +296,16 @@ fn append_frame(entries: Vec<Entry>) -> PeerFrame<'static> {
 const NODE_4: PeerAddress<'_> =
     PeerAddress { node_id: NodeId(4), client: "node-4.example:9001", peer: "node-4.example:9101" };
 
+fn reports() -> [Report; 4] {
+    let settings = RetentionSettings { bytes: Some(10 << 30), age_ns: None, slack_bytes: 256 << 20 };
+    [
+        Report::FlushTime { flush_ns: 1_500_000 },
+        Report::ClockTime { unix_ns: 1_797_869_988_000_000_000 },
+        Report::Subscribers { has_subscribers: true },
+        Report::Retention(settings),
+    ]
+}
+
 fn peer_samples() -> Vec<PeerFrame<'static>> {
     let term = Term(3);
     let (last, tail) = (id(2, 41), id(2, 41));
@@ -348,14 +358,7 @@ fn peer_samples() -> Vec<PeerFrame<'static>> {
         prev_chain: 0,
         entries: Vec::new(),
     }));
-    let settings = RetentionSettings { bytes: Some(10 << 30), age_ns: None, slack_bytes: 256 << 20 };
-    let reports = [
-        Report::FlushTime { flush_ns: 1_500_000 },
-        Report::ClockTime { unix_ns: 1_797_869_988_000_000_000 },
-        Report::Subscribers { has_subscribers: true },
-        Report::Retention(settings),
-    ];
-    all.extend(reports.map(|report| PeerFrame::Report { group: GROUP, report }));
+    all.extend(reports().map(|report| PeerFrame::Report { group: GROUP, report }));
     let (first, last) = (LogIndex(42), LogIndex(44));
     let repair_frame = |message, entries| PeerFrame::Repair { group: GROUP, message, entries };
     all.push(repair_frame(RepairMessage::Fetch { question: 7, first, last }, Vec::new()));
