@@ -234,6 +234,10 @@ impl Feed {
 
     fn drop_frame(&mut self) {
         self.frame.clear();
+        // The next large frame arrives in a buffer of its own, so both would need memory.
+        if self.frame.capacity() > super::INBOX_BYTES {
+            self.frame = Vec::new();
+        }
         (self.entry_at, self.current) = (0, None);
     }
 
