@@ -285,13 +285,13 @@ fn last_progress(said: &[LogEvent]) -> Option<(u64, u64)> {
 fn pitfall_53_memory_cluster_flushes_under_load() {
     let mut harness = Harness::of(Durability::Memory);
     let mut flushed_before = 1;
-    for (turn, entry) in run_after_first(60, 1).into_iter().enumerate() {
+    for (turn, entry) in run_after_first(120, 1).into_iter().enumerate() {
         harness.hand(LogCommand::Append(entry));
         let (written, flushed) = last_progress(&harness.turn()).unwrap();
         assert_eq!(written, turn as u64 + 2, "each entry is stable at once");
         flushed_before = flushed;
     }
-    assert!(flushed_before > 40, "{flushed_before}");
+    assert!(flushed_before > 100, "a flush each second, but only up to {flushed_before}");
 }
 
 /// The disk of a `memory` cluster hangs: entries go on for a while, also into a new segment. Then they wait, so that the
@@ -309,7 +309,8 @@ fn pitfall_12_entries_wait_for_a_flush_that_hangs() {
     let written = (0..60).filter_map(|_| append(&mut harness)).last().unwrap().0;
     assert!((20..40).contains(&written), "{written}");
     harness.disk_hangs = false;
-    let said: Vec<LogEvent> = (0..30).flat_map(|_| harness.turn()).collect();
+    // The next flush is due a second after the last one.
+    let said: Vec<LogEvent> = (0..50).flat_map(|_| harness.turn()).collect();
     assert_eq!(last_progress(&said), Some((62, 62)));
 }
 
