@@ -3,8 +3,11 @@
 //! A node checks each limit before it accepts a message or a publish frame. So the bound is the limit plus the size
 //! of one more of those.
 
+use std::collections::BTreeMap;
+
 use super::{Invariant, View};
 use tercet::agent::batcher::{BatcherLimits, Holdings};
+use tercet::base::ids::NodeId;
 
 /// Bytes of entries that one publish frame, or a leader's own entry (a configuration, a trim), can add.
 const ONE_MORE_BYTES: u64 = 64 << 10;
@@ -12,17 +15,21 @@ const ONE_MORE_BYTES: u64 = 64 << 10;
 const ONE_MORE_COUNT: usize = 192;
 /// Replies to the requests and messages of one turn.
 const TURN_COUNT: usize = 4096;
+/// The commit hint on disk can be so many flushes old (rule 11).
+const UNMARKED_FLUSHES: u64 = 8;
 
 pub(super) struct BoundedMemory {
     limits: BatcherLimits,
     /// Entries after the commit hint that a start may find, besides those in flight. In a `memory` cluster the hint
     /// on disk can be two segments old, because nothing else is flushed under load.
     recovered_bytes: u64,
+    /// Each node's start, and how many of the entries that it has found there may still wait.
+    found_bytes: BTreeMap<NodeId, (u64, u64)>,
 }
 
 impl BoundedMemory {
     pub(super) fn new(limits: BatcherLimits, recovered_bytes: u64) -> Self {
-        Self { limits, recovered_bytes }
+        Self { limits, recovered_bytes, found_bytes: BTreeMap::new() }
     }
 }
 
@@ -36,7 +43,15 @@ impl Invariant for BoundedMemory {
         let in_flight = self.limits.unsettled_bytes_limit
             + (self.limits.append_bytes_limit as u64).max(ONE_MORE_BYTES)
             + ONE_MORE_BYTES;
-        let unapplied = 2 * in_flight + self.recovered_bytes;
+        let usual = 2 * in_flight + self.recovered_bytes;
+        let at_start = (view.start_count, UNMARKED_FLUSHES * in_flight);
+        let found = self.found_bytes.entry(view.node).or_insert(at_start);
+        if found.0 != view.start_count {
+            *found = at_start;
+        }
+        // Only a start may exceed the usual bound, and only until it has applied these entries.
+        found.1 = if unsettled_bytes > usual { found.1 } else { 0 };
+        let unapplied = usual + found.1;
         // Includes openings of producers, and the runs of the next batch.
         let waiters = (self.limits.waiters_limit + ONE_MORE_COUNT) as u64;
         let bounds = [
