@@ -79,6 +79,17 @@ impl SharedPublisher {
         Ok(sequence.0)
     }
 
+    /// Like [`send`](Self::send), but never waits for the cluster. `None`: the window is full, and the event was not taken.
+    ///
+    /// # Errors
+    /// Those of [`Publisher::try_send`](super::Publisher::try_send).
+    pub fn try_send(&self, event: Event<'_>) -> Result<Option<u64>, Error> {
+        let mut engine = self.0.lock()?;
+        let sequence = engine.try_send(&event, 0)?;
+        self.0.hand_over(&mut engine);
+        Ok(sequence.map(|sequence| sequence.0))
+    }
+
     /// Waits until every event that was sent before this call is acknowledged, also those of other threads.
     ///
     /// # Errors

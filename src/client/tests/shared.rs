@@ -74,6 +74,22 @@ fn threads_send_in_order_through_a_small_window() {
 }
 
 #[test]
+fn try_send_takes_nothing_into_a_full_window() {
+    let cluster = FakeCluster::start(1);
+    let publisher = cluster.client().publisher("web").unwrap().with_window(1).into_shared();
+    {
+        // The node answers nothing meanwhile.
+        let _state = cluster.state();
+        assert_eq!(
+            [b"1", b"2"].map(|body| publisher.try_send(Event::new("t", body))),
+            [Ok(Some(1)), Ok(None)]
+        );
+    }
+    publisher.flush().unwrap();
+    assert_eq!(cluster.state().log.len(), 1);
+}
+
+#[test]
 fn last_clone_delivers_the_events() {
     let cluster = FakeCluster::start(1);
     let publisher = cluster.client().anonymous_publisher().unwrap().into_shared();

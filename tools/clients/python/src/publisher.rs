@@ -6,8 +6,9 @@ use client::SharedPublisher;
 use pyo3::prelude::*;
 
 use crate::call::{call, release};
-use crate::error::bad_input;
+use crate::error::{bad_input, to_exception};
 use crate::event::{Ack, Data, Options};
+use crate::log::pass_on;
 
 /// `send_many` takes so many events from Python at a time.
 const EVENTS_AT_A_TIME: usize = 256;
@@ -72,7 +73,12 @@ impl Publisher {
     ) -> PyResult<u64> {
         let publisher = self.get()?;
         let options = Options { attributes, priority, timestamp_ns };
-        options.with_event(topic, &body, |event| call(py, || publisher.send(event)))
+        pass_on(py, None)?;
+        // Beside a busy thread, it takes milliseconds to get the global lock again. So only a call that waits releases it.
+        options.with_event(topic, &body, |event| match publisher.try_send(event).map_err(to_exception)? {
+            Some(sequence) => Ok(sequence),
+            None => call(py, || publisher.send(event)),
+        })
     }
 
     /// `send_many` for a list or a tuple. `_loops.py` has the rest.
