@@ -7,10 +7,11 @@
 use std::io::IoSlice;
 
 use super::disk::{DiskError, DiskFile};
-use super::layout::{ENTRIES_POSITION, SegmentHeader};
+use super::layout::{BLOCK_BYTES, ENTRIES_POSITION, SegmentHeader};
 use super::published::Published;
 use super::scanner::Tail;
 use super::segment::{Segment, SegmentStart};
+use super::zeros::ZEROS;
 use crate::base::ids::LogIndex;
 use crate::entry::{Entry, LogStart};
 
@@ -107,16 +108,27 @@ impl Ends {
     }
 
     /// Writes the staged entries and publishes them to readers. After an error, they stay staged.
-    pub fn write_staged<F: DiskFile>(&mut self, active: &Segment<F>) -> Result<(), DiskError> {
+    ///
+    /// With `fills_block`, zeros follow them up to the end of a block that they have begun. Before the kernel changes a part
+    /// of a block that is not in its cache, it reads the block, and this read waits for all writes of the device.
+    pub fn write_staged<F: DiskFile>(
+        &mut self,
+        active: &Segment<F>,
+        fills_block: bool,
+    ) -> Result<(), DiskError> {
         if self.staged.is_empty() {
             return Ok(());
         }
         let mut position = self.written.end_position;
         for chunk in self.staged.chunks(PARTS_MAX) {
-            let mut parts = [IoSlice::new(&[]); PARTS_MAX];
+            let mut parts = [IoSlice::new(&[]); PARTS_MAX + 1];
             parts.iter_mut().zip(chunk).for_each(|(part, entry)| *part = IoSlice::new(entry.bytes()));
-            active.file().write_at(&parts[..chunk.len()], position)?;
-            position += chunk.iter().map(|entry| entry.len_bytes() as u64).sum::<u64>();
+            let end = position + chunk.iter().map(|entry| entry.len_bytes() as u64).sum::<u64>();
+            let block_end = end.next_multiple_of(BLOCK_BYTES).min(active.header().segment_bytes);
+            let has_zeros = fills_block && end < block_end && position + BLOCK_BYTES <= block_end;
+            parts[chunk.len()] = IoSlice::new(&ZEROS[..block_end.saturating_sub(end) as usize]);
+            active.file().write_at(&parts[..chunk.len() + usize::from(has_zeros)], position)?;
+            position = end;
         }
         for entry in self.staged.drain(..) {
             active.note(entry.header(), self.written.end_position);

@@ -8,7 +8,7 @@ use super::disk::{DiskError, DiskFile};
 pub const PREPARE_SLICE_BYTES: u64 = 256 << 10;
 
 const ZEROS_BYTES: usize = 64 << 10;
-static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
+pub(super) static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
 const ZEROS_COUNT: usize = PREPARE_SLICE_BYTES as usize / ZEROS_BYTES;
 
 /// Writes one slice of zeros, at most [`PREPARE_SLICE_BYTES`], and starts its writeback.
