@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tercet::base::ids::LogIndex;
 use tercet::entry::{Entry, EntryHeader, EntryView, LogBase, SealContext, encode_noop};
-use tercet::log::layout::{ENTRIES_POSITION, HeaderFound, SegmentHeader};
+use tercet::log::layout::{BLOCK_BYTES, ENTRIES_POSITION, HeaderFound, SegmentHeader};
 use tercet::log::{
     CatalogChange, CheckpointRequest, Disk, LogError, LogOptions, LogReader, LogRepair, LogStore, Recovered,
     RecoveryVisitor, Segment, StoredCheckpoint, lost_runs, verify,
@@ -256,6 +256,32 @@ fn pitfall_59_recycled_entries_never_return() {
         drop(store);
         assert_eq!(open(disk.clone(), dir(), small()).unwrap().2.last(), log.last());
     }
+}
+
+#[test]
+fn memory_cluster_writes_whole_blocks_into_recycled_files() {
+    let disk = SimDisk::new(3);
+    let (mut store, mut log) = recycled(&disk);
+    store.leave_syncs_to_reader();
+    let path = dir().join("group-0").join(names(&disk, "seg-").into_iter().max().unwrap());
+    let last_block = (SEGMENT_BYTES - BLOCK_BYTES) as usize;
+    let before = disk.bytes(&path);
+    let entry = loop {
+        let entry = entry_after(log.last().unwrap(), 2, 1, 500);
+        store.append(entry.clone()).unwrap();
+        store.write_staged().unwrap();
+        log.push(entry.clone());
+        if disk.bytes(&path)[last_block..] != before[last_block..] {
+            break entry;
+        }
+    };
+    let after_entry = last_block + entry.len_bytes();
+    assert!(before[after_entry..].iter().any(|byte| *byte != 0), "the file had old entries there");
+    assert!(disk.bytes(&path)[after_entry..].iter().all(|byte| *byte == 0));
+    drop(store);
+    disk.kill();
+    let (_, recovered, _) = open(disk.clone(), dir(), small()).unwrap();
+    assert_eq!((recovered.last, recovered.report.cut), (entry.id(), None));
 }
 
 /// Renames to `free-…` and `spare` are not synced. After a crash one file can have two names. The simulator found this
