@@ -42,8 +42,28 @@ fn assert_complete(cluster: &FakeCluster) {
 fn threads_publish_together() {
     let cluster = FakeCluster::start(3);
     let publisher = cluster.client().publisher("web").unwrap().into_shared();
-    let acks = in_threads(&publisher, |thread, publisher| {
-        (0..EVENTS).map(|n| publisher.publish(Event::new("t", &[thread, n])).unwrap()).collect::<Vec<_>>()
+    // The threads begin each round together, while the node is busy. Otherwise each could finish before the next one runs.
+    let [begin, end] = [(); 2].map(|()| Barrier::new(usize::from(THREADS) + 1));
+    let acks = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for _ in 0..EVENTS {
+                let busy = cluster.state();
+                begin.wait();
+                std::thread::sleep(Duration::from_millis(3));
+                drop(busy);
+                end.wait();
+            }
+        });
+        in_threads(&publisher, |thread, publisher| {
+            let publish = |n| {
+                begin.wait();
+                let ack = publisher.publish(Event::new("t", &[thread, n]));
+                end.wait();
+                ack
+            };
+            let acks: Vec<_> = (0..EVENTS).map(publish).collect();
+            acks.into_iter().map(Result::unwrap).collect::<Vec<_>>()
+        })
     });
     assert_complete(&cluster);
     let state = cluster.state();
