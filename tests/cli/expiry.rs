@@ -27,13 +27,11 @@ fn start(files: &Files, nodes: u16, clients: &str, client: PathBuf) -> TestClust
     })
 }
 
-fn check_ready(cluster: &TestCluster, position: usize) -> (u16, String) {
-    http_get(cluster.nodes[position].http.expect("an address"), "/readyz").expect("an answer")
-}
-
 fn wait_ready(cluster: &TestCluster, position: usize, reason: &str) {
     let expected = if reason.is_empty() { (200, "ok\n".to_owned()) } else { (503, format!("{reason}\n")) };
-    wait_for("/readyz", || (check_ready(cluster, position) == expected).then_some(()));
+    // A node that was just started has not opened its port yet.
+    let http = cluster.nodes[position].http.expect("an address");
+    wait_for("/readyz", || http_get(http, "/readyz").ok().filter(|answer| *answer == expected));
 }
 
 /// Installs certificates for these nodes that end soon, and waits until they have ended.
