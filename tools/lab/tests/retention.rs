@@ -14,6 +14,7 @@ use cluster::{TestCluster, run, run_with, wait_for};
 use serde_json::Value;
 use tercet::base::clock::NS_PER_S;
 use tercet::config::Settings;
+use tercet::log::FREE_FILES_MAX;
 
 const SEGMENT_BYTES: u64 = 8 << 20;
 
@@ -49,11 +50,15 @@ fn names(data_dir: &Path) -> Vec<String> {
     files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect()
 }
 
-/// Limit: two retained segments, the current and the next one, one partly trimmed, one for members that are behind, and
-/// two to recycle. Small files need less than one more.
+/// Limit: two retained segments, the current and the next one, one partly trimmed, and one for members that are behind.
+/// Small files need less than one more. Files to recycle have a limit of their own.
 fn assert_within_bound(cluster: &TestCluster) {
     for node in &cluster.nodes {
-        wait_for("limited disk usage", || (log_bytes(&node.data_dir) <= 9 * SEGMENT_BYTES).then_some(()));
+        wait_for("limited disk usage", || {
+            let free = names(&node.data_dir).iter().filter(|name| name.starts_with("free-")).count();
+            let limit = (7 + free.min(FREE_FILES_MAX) as u64) * SEGMENT_BYTES;
+            (log_bytes(&node.data_dir) <= limit).then_some(())
+        });
     }
 }
 
