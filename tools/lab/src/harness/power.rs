@@ -72,7 +72,9 @@ impl LossyDisk {
         File::create(&image)?.set_len(bytes)?;
         // Initialize everything now, so that the kernel writes nothing in the background later.
         let lazy = "lazy_itable_init=0,lazy_journal_init=0,nodiscard";
-        run("mkfs.ext4", [OsStr::new("-q"), "-F".as_ref(), "-E".as_ref(), lazy.as_ref(), image.as_os_str()])?;
+        // Small file systems would get blocks of 1 KiB. Then `make_thin` could take away the end of a file's data.
+        let options = ["-q", "-F", "-b", "4096", "-E", lazy].map(OsStr::new);
+        run("mkfs.ext4", options.into_iter().chain([image.as_os_str()]))?;
         let mut disk = Self { image, mount_point: mount_point.to_owned(), is_mounted: false };
         disk.mount()?;
         // `format` needs an empty data directory.
