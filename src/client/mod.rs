@@ -1,9 +1,10 @@
 //! The client library. Its public items are at the crate's root.
 //!
 //! ```text
-//!   Cluster ─▶ Publisher:  publisher/core (leader, requests, retries) ── publisher/outbox (unacknowledged events)
+//!   Cluster ─▶ Publisher:  publisher/core (its requests) ── publisher/outbox (unacknowledged events)
 //!           ─▶ Subscriber: subscriber/feed (position, verification)
 //!           ─▶ Consumer: a Subscriber, and consumer/storage (requests that store its position and outputs)
+//!                Publishers and consumers each have a queue: order, failover and timeouts of their requests.
 //!           ─▶ admin (requests to the leader): query, transfer, members, latency
 //!                          │
 //!                          ▼
@@ -34,6 +35,7 @@ mod position;
 mod process;
 mod publisher;
 mod query;
+mod queue;
 mod subscriber;
 mod transfer;
 mod wait;

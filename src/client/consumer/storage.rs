@@ -1,14 +1,12 @@
 //! The requests that store a consumer's position and its outputs.
 //!
-//! 1. They go to the leader in order. Many can be in flight.
-//! 2. After a change of leader or a lost connection, all unanswered ones are sent again, in order. This changes nothing that is
-//!    stored already: outputs have sequences, and a position is an absolute value.
-//! 3. Positions and sequences only grow, so an answer also covers all earlier requests.
-//! 4. While a request is in flight, the outputs of the next events share one. A request never changes once it was sent.
+//! 1. A repeated request changes nothing that is stored already: outputs have sequences, and a position is an absolute value.
+//! 2. Positions and sequences only grow, so an answer also covers all earlier requests.
+//! 3. While a request is in flight, the outputs of the next events share one. A request never changes once it was sent.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::Limit;
 use super::outputs::Outputs;
@@ -18,20 +16,16 @@ use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
 use crate::client::admin::Admin;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::client::leader_link::LeaderLink;
-use crate::client::links::{Flow, Handler, LinkRef, Links, Waker, ns};
+use crate::client::links::{LinkRef, Links, Waker};
+use crate::client::queue::{Answer, Queue, Requests};
 use crate::protocol::client::{
-    Advance, AdvanceOutcome, ClientMessage, ConsumerOpened, Leader, Purpose, RequestErrorCode, ServerMessage,
+    Advance, AdvanceOutcome, ClientMessage, ConsumerOpened, Purpose, RequestErrorCode, ServerMessage,
 };
 
 /// Most bytes of unanswered outputs, before those of one more event.
 const BYTES_MAX: usize = 8 << 20;
 /// A busy caller sends and receives at least this often.
 const TURN_INTERVAL_NS: u64 = NS_PER_MS;
-/// How long dropping a consumer waits for the last answers.
-const DROP_LIMIT: Duration = Duration::from_secs(1);
-/// So many times in a row, an old leader may lack outputs that were acknowledged.
-const GAPS_MAX: u32 = 3;
 
 struct Request {
     position: Offset,
@@ -62,10 +56,10 @@ impl Request {
 }
 
 /// The unanswered requests, without the connections.
-struct Requests {
+struct Advances {
     name: String,
     opened: ConsumerOpened,
-    queue: VecDeque<Request>,
+    list: VecDeque<Request>,
     /// The id of the first one. The others have the next ids.
     first_id: u64,
     /// How many of them were sent on the current connection.
@@ -77,32 +71,29 @@ struct Requests {
     /// Encoded outputs.
     bytes: usize,
     next_sequence: Sequence,
-    leader_link: LeaderLink,
-    /// When the last answer came, or the first request was added, in the time of [`Links::active_ns`].
-    progress_ns: u64,
-    gaps: u32,
     /// The cluster has refused outputs. This ends the consumer, after a last request.
     refusal: Option<Error>,
-    /// The error that ended this consumer.
-    fatal: Option<Error>,
 }
 
-impl Requests {
-    fn step(&mut self, links: &mut Links) {
-        if self.fatal.is_some() {
-            return;
-        }
-        if self.leader_link.follow(links, self.sent > 0) {
-            self.sent = 0;
-        }
-        if let Some(link) = self.leader_link.leading(links) {
-            self.send(links, link);
-        }
-        self.leader_link.watch(links, self.sent > 0);
+impl Requests for Advances {
+    fn is_empty(&self) -> bool {
+        self.list.is_empty()
+    }
+
+    fn waiting_events(&self) -> usize {
+        self.done
+    }
+
+    fn expects_answer(&self) -> bool {
+        self.sent > 0
+    }
+
+    fn rewind(&mut self) {
+        self.sent = 0;
     }
 
     fn send(&mut self, links: &mut Links, link: LinkRef) {
-        for (request_id, request) in (self.first_id..).zip(&self.queue).skip(self.sent) {
+        for (request_id, request) in (self.first_id..).zip(&self.list).skip(self.sent) {
             let advance = Advance {
                 request_id,
                 producer_id: self.opened.producer_id,
@@ -115,77 +106,88 @@ impl Requests {
             };
             links.send(link, &ClientMessage::Advance(advance));
         }
-        self.sent = self.queue.len();
+        self.sent = self.list.len();
         self.first_new_id = self.first_id + self.sent as u64;
         links.flush(link);
     }
 
-    fn on_advanced(
+    fn on_answer<'a>(
         &mut self,
         links: &mut Links,
         link: LinkRef,
+        message: &ServerMessage<'a>,
+    ) -> Result<Answer<'a>, Error> {
+        match *message {
+            // A later answer has covered it, or it was sent after a refused one.
+            ServerMessage::Advanced { request_id, .. }
+            | ServerMessage::RequestError { request_id, code: RequestErrorCode::NotAllowed, .. }
+                if request_id < self.first_id =>
+            {
+                Ok(Answer::Nothing)
+            }
+            ServerMessage::Advanced { request_id, ref outcome } => {
+                self.on_advanced(links, link, request_id, outcome)
+            }
+            ServerMessage::RequestError { request_id, code: RequestErrorCode::NotAllowed, text } => self
+                .take_back(
+                    request_id,
+                    Error::Refused { server: links.address_of(link), text: text.to_owned() },
+                ),
+            ServerMessage::RequestError { text, .. } => Ok(Answer::NotReady(text)),
+            // A late answer to a request that was repeated.
+            ServerMessage::ConsumerOpened(_) => Ok(Answer::Nothing),
+            _ => Ok(Answer::Unexpected),
+        }
+    }
+}
+
+impl Advances {
+    fn on_advanced(
+        &mut self,
+        links: &Links,
+        link: LinkRef,
         id: u64,
         outcome: &AdvanceOutcome,
-    ) -> Result<(), Error> {
-        if id < self.first_id {
-            return Ok(());
-        }
-        if matches!(outcome, AdvanceOutcome::Done { .. }) {
-            self.on_done(links, link, id);
-            return Ok(());
-        }
-        let name = self.name.clone();
-        let error = match outcome {
-            AdvanceOutcome::SequenceGap { expected } if self.may_fill_gap(*expected) => {
-                links.disconnect(link, "it lacks an earlier output");
-                return Ok(());
-            }
+    ) -> Result<Answer<'static>, Error> {
+        let name = || self.name.clone();
+        Err(match *outcome {
+            AdvanceOutcome::Done { .. } => return Ok(self.on_done(id)),
             AdvanceOutcome::SequenceGap { expected } => {
-                Error::SequenceGap { expected: expected.0, sent: self.next_sequence.0 }
+                let first = self.list.front().map_or(self.next_sequence, |request| request.next_sequence);
+                let error = Error::SequenceGap { expected: expected.0, sent: self.next_sequence.0 };
+                return Ok(Answer::Gap { was_acknowledged: expected < first, error });
             }
-            AdvanceOutcome::Fenced { is_reset: true, .. } => Error::ConsumerReset { name },
-            AdvanceOutcome::Fenced { epoch, .. } => Error::ConsumerFenced { name, epoch: epoch.0 },
-            AdvanceOutcome::UnknownConsumer => Error::UnknownConsumer { name, is_deleted: true },
-            AdvanceOutcome::Done { .. } | AdvanceOutcome::BadOutputs => {
+            AdvanceOutcome::Fenced { is_reset: true, .. } => Error::ConsumerReset { name: name() },
+            AdvanceOutcome::Fenced { epoch, .. } => Error::ConsumerFenced { name: name(), epoch: epoch.0 },
+            AdvanceOutcome::UnknownConsumer => Error::UnknownConsumer { name: name(), is_deleted: true },
+            AdvanceOutcome::BadOutputs => {
                 let text = "the outputs are invalid; update this program".to_owned();
                 Error::Refused { server: links.address_of(link), text }
             }
-        };
-        Err(self.end(error))
+        })
     }
 
-    fn on_done(&mut self, links: &mut Links, link: LinkRef, id: u64) {
-        let Some(count) = (id + 1).checked_sub(self.first_id).map(|count| count as usize) else { return };
-        if count > self.sent {
-            return links.disconnect(link, "it answered a request that was not sent");
+    fn on_done(&mut self, id: u64) -> Answer<'static> {
+        let last = (id - self.first_id) as usize;
+        if last >= self.sent {
+            return Answer::Unexpected;
         }
-        for request in self.queue.drain(..count) {
+        for request in self.list.drain(..=last) {
             self.done -= request.done;
             self.bytes -= request.outputs.len();
         }
-        (self.sent, self.first_id) = (self.sent - count, id + 1);
-        (self.progress_ns, self.gaps) = (links.active_ns(), 0);
-        self.leader_link.note_progress(links, link);
-    }
-
-    /// If the missing output isn't acknowledged yet, a change of leadership has lost it. Otherwise the node can be an old leader,
-    /// which is tried a few more times.
-    fn may_fill_gap(&mut self, expected: Sequence) -> bool {
-        let first = self.queue.front().map_or(self.next_sequence, |request| request.next_sequence);
-        self.gaps += u32::from(expected < first);
-        expected >= first || self.gaps <= GAPS_MAX
+        (self.sent, self.first_id) = (self.sent - last - 1, id + 1);
+        Answer::Progress
     }
 
     /// Outputs were refused, so their event isn't done. But its handler hasn't failed, so the attempt doesn't count.
-    fn take_back(&mut self, id: u64, error: Error) -> Error {
-        let refused = self.queue.get(id.saturating_sub(self.first_id) as usize);
-        let Some(refused) = refused.filter(|request| request.output_count > 0) else {
-            return self.end(error);
-        };
+    fn take_back(&mut self, id: u64, error: Error) -> Result<Answer<'static>, Error> {
+        let refused = self.list.get((id - self.first_id) as usize);
+        let Some(refused) = refused.filter(|request| request.output_count > 0) else { return Err(error) };
         let ((position, attempts), next_sequence) = (refused.before, refused.next_sequence);
-        self.queue.clear();
+        self.list.clear();
         (self.first_id, self.sent, self.done, self.bytes) = (self.first_new_id, 0, 0, 0);
-        self.queue.push_back(Request {
+        self.list.push_back(Request {
             position,
             attempts,
             done: 0,
@@ -194,59 +196,14 @@ impl Requests {
             outputs: Vec::new(),
             before: (position, attempts),
         });
-        self.refusal = Some(error.clone());
-        error
-    }
-
-    /// Ends this consumer.
-    fn end(&mut self, error: Error) -> Error {
-        self.fatal = Some(error.clone());
-        error
+        self.refusal = Some(error);
+        Ok(Answer::Nothing)
     }
 }
 
-impl Handler for Requests {
-    fn on_message(
-        &mut self,
-        links: &mut Links,
-        link: LinkRef,
-        message: &ServerMessage<'_>,
-    ) -> Result<Flow, Error> {
-        match message {
-            ServerMessage::Redirect(leader) => {
-                links.note_refusal(link, leader);
-                links.disconnect(link, "it is not the leader");
-            }
-            ServerMessage::Advanced { request_id, outcome } if self.leader_link.is(link) => {
-                self.on_advanced(links, link, *request_id, outcome)?;
-            }
-            ServerMessage::RequestError { request_id, code: RequestErrorCode::NotAllowed, .. }
-                // It was sent after the first refused one.
-                if *request_id < self.first_id => {}
-            ServerMessage::RequestError { request_id, code: RequestErrorCode::NotAllowed, text } => {
-                let (server, text) = (links.address_of(link), (*text).to_owned());
-                return Err(self.take_back(*request_id, Error::Refused { server, text }));
-            }
-            ServerMessage::RequestError { text, .. } => {
-                links.note_refusal(link, &Leader::default());
-                links.disconnect(link, text);
-            }
-            // A late answer to a request that was repeated.
-            ServerMessage::ConsumerOpened(_) => {}
-            _ => links.disconnect(link, "it sent an unexpected message"),
-        }
-        Ok(Flow::Next)
-    }
-}
-
-/// The requests with their connections. They make progress only during calls.
+/// The consumer's queue. It makes progress only during calls.
 pub(super) struct Storage {
-    links: Links,
-    requests: Requests,
-    timeout: Duration,
-    cluster: Cluster,
-    /// When messages were last received, in the time of [`Links::now_ns`].
-    turned_ns: u64,
+    queue: Queue<Advances>,
     was_woken: bool,
 }
 
@@ -257,46 +214,41 @@ impl Storage {
         let opened = admin.open_consumer(name, Offset::ZERO)?;
         let mut links = admin.into_links();
         links.tolerate_refusals();
-        let requests = Requests {
+        let requests = Advances {
             name: name.to_owned(),
             opened,
-            queue: VecDeque::new(),
+            list: VecDeque::new(),
             first_id: 1,
             sent: 0,
             first_new_id: 1,
             done: 0,
             bytes: 0,
             next_sequence: opened.next_sequence.max(Sequence(1)),
-            leader_link: LeaderLink::new(cluster),
-            progress_ns: 0,
-            gaps: 0,
             refusal: None,
-            fatal: None,
         };
-        let (timeout, cluster) = (cluster.timeout, cluster.clone());
-        Ok((Self { links, requests, timeout, cluster, turned_ns: 0, was_woken: false }, opened))
+        Ok((Self { queue: Queue::new(cluster, links, requests), was_woken: false }, opened))
     }
 
     pub(super) const fn cluster(&self) -> &Cluster {
-        &self.cluster
+        self.queue.cluster()
     }
 
     pub(super) fn cluster_id(&self) -> Option<ClusterId> {
-        self.links.cluster_id()
+        self.queue.links.cluster_id()
     }
 
     pub(super) const fn producer_id(&self) -> ProducerId {
-        self.requests.opened.producer_id
+        self.queue.requests.opened.producer_id
     }
 
     pub(super) fn waker(&self) -> Waker {
-        self.links.waker()
+        self.queue.links.waker()
     }
 
     /// Whether a waker was used since the last call. A signal doesn't count: the program's check reacts to it.
     pub(super) fn take_woken(&mut self) -> bool {
-        self.links.take_signalled();
-        self.was_woken = self.links.take_woken_by_waker();
+        self.queue.links.take_signalled();
+        self.was_woken = self.queue.links.take_woken_by_waker();
         self.was_woken
     }
 
@@ -306,21 +258,21 @@ impl Storage {
     }
 
     pub(super) fn now_ns(&self) -> u64 {
-        self.links.now_ns()
+        self.queue.links.now_ns()
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.requests.queue.is_empty()
+        self.queue.requests.list.is_empty()
     }
 
     /// The outputs of an event, of which there are none yet. It was tried `attempts` times before.
     pub(super) fn outputs_of(&self, event: Offset, attempts: u32) -> Outputs {
-        Outputs::new(event, attempts, self.requests.next_sequence)
+        Outputs::new(event, attempts, self.queue.requests.next_sequence)
     }
 
     /// Whether these are the outputs of this attempt, and no others were stored since it began.
     pub(super) fn can_store(&self, outputs: &Outputs, event: Offset, attempts: u32) -> bool {
-        outputs.before() == (event, attempts) && outputs.first_sequence() == self.requests.next_sequence
+        outputs.before() == (event, attempts) && outputs.first_sequence() == self.queue.requests.next_sequence
     }
 
     /// Stores a position: `done` more events are done, and the next one was started `attempts` times. The outputs are written with it.
@@ -331,30 +283,27 @@ impl Storage {
         done: usize,
         outputs: Option<Outputs>,
     ) -> Result<(), Error> {
-        let requests = &mut self.requests;
-        if requests.queue.is_empty() {
-            requests.progress_ns = self.links.active_ns();
-        }
+        let requests = self.queue.for_adding();
         let before = outputs.as_ref().map_or((position, attempts), Outputs::before);
         let (output_count, outputs) = outputs.map_or((0, Vec::new()), Outputs::into_encoded);
         let next_sequence = requests.next_sequence;
         requests.next_sequence = next_sequence.plus(u64::from(output_count));
         (requests.done, requests.bytes) = (requests.done + done, requests.bytes + outputs.len());
         let request = Request { position, attempts, done, next_sequence, output_count, outputs, before };
-        let is_new = requests.first_id + requests.queue.len() as u64 > requests.first_new_id;
-        let last = requests.queue.back_mut().filter(|_| is_new);
+        let is_new = requests.first_id + requests.list.len() as u64 > requests.first_new_id;
+        let last = requests.list.back_mut().filter(|_| is_new);
         let added = match last {
             Some(last) => last.extend(request),
             None => Some(request),
         };
-        requests.queue.extend(added);
+        requests.list.extend(added);
         // One is in flight, and another one is full.
-        let is_full = requests.queue.len() > requests.sent + 1;
+        let is_full = requests.list.len() > requests.sent + 1;
         if requests.sent == 0 || is_full { self.turn(Duration::ZERO) } else { self.turn_if_due() }
     }
 
     fn is_turn_due(&self) -> bool {
-        self.links.now_ns().saturating_sub(self.turned_ns) >= TURN_INTERVAL_NS
+        self.queue.since_turn_ns() >= TURN_INTERVAL_NS
     }
 
     pub(super) fn turn_if_due(&mut self) -> Result<(), Error> {
@@ -372,30 +321,29 @@ impl Storage {
     /// Sends requests, and receives answers for at most `timeout`.
     pub(super) fn turn(&mut self, timeout: Duration) -> Result<(), Error> {
         self.check()?;
-        self.requests.step(&mut self.links);
-        let result = self.links.run_once(&mut self.requests, timeout);
-        self.requests.step(&mut self.links);
-        self.turned_ns = self.links.now_ns();
-        if let Some(refusal) = self.requests.refusal.take() {
-            self.finish();
-            return Err(self.requests.end(refusal));
-        }
-        result
+        let result = self.queue.turn(timeout);
+        self.end_if_refused().and(result)
+    }
+
+    fn end_if_refused(&mut self) -> Result<(), Error> {
+        let Some(refusal) = self.queue.requests.refusal.take() else { return Ok(()) };
+        self.queue.finish();
+        Err(self.queue.end(refusal))
     }
 
     /// The caller then waits for the descriptor, for at most the returned time.
     pub(super) fn prepare_wait(&mut self) -> Result<Duration, Error> {
-        let has_unsent = self.requests.queue.len() > self.requests.sent;
-        if has_unsent || self.links.prepare_wait().is_zero() {
+        let has_unsent = self.queue.requests.list.len() > self.queue.requests.sent;
+        if has_unsent || self.queue.links.prepare_wait().is_zero() {
             // Otherwise a timer has expired, for example.
             self.turn(Duration::ZERO)?;
         }
-        let limit = self.links.prepare_wait();
-        Ok(if self.links.is_woken() { Duration::ZERO } else { limit })
+        let limit = self.queue.links.prepare_wait();
+        Ok(if self.queue.links.is_woken() { Duration::ZERO } else { limit })
     }
 
     pub(super) fn finish_wait(&mut self) {
-        self.links.finish_wait();
+        self.queue.links.finish_wait();
     }
 
     /// Waits until there is no request.
@@ -423,49 +371,37 @@ impl Storage {
     }
 
     pub(super) fn has_stored(&self, done_max: usize) -> bool {
-        let is_below = self.requests.done <= done_max && self.requests.bytes <= BYTES_MAX;
+        let is_below = self.queue.requests.done <= done_max && self.queue.requests.bytes <= BYTES_MAX;
         is_below && (done_max > 0 || self.is_idle())
     }
 
     /// The time until a wait for answers fails.
     pub(super) fn until_no_progress(&self) -> Duration {
-        let deadline_ns = self.requests.progress_ns.saturating_add(ns(self.timeout));
-        Duration::from_nanos(deadline_ns.saturating_sub(self.links.active_ns()))
+        self.queue.until_no_progress(0)
     }
 
     fn wait_for_answers(&mut self, limit: Duration) -> Result<(), Error> {
-        let left = self.until_no_progress();
-        self.turn(left.min(limit))?;
-        // An answer may have waited while the program was busy.
-        if !left.is_zero() || !self.until_no_progress().is_zero() {
-            return Ok(());
-        }
-        self.requests.progress_ns = self.links.active_ns();
-        let (leader_link, waiting) = (&self.requests.leader_link, self.requests.done);
-        let error = leader_link.explain_timeout(&self.links, waiting, self.timeout);
-        Err(self.cluster.explain(error, self.timeout))
+        self.check()?;
+        let result = self.queue.wait(limit);
+        self.end_if_refused().and(result)
     }
 
     /// Waits a little for the last answers.
     pub(super) fn finish(&mut self) {
-        let started = Instant::now();
-        while !self.is_idle() {
-            let left = DROP_LIMIT.saturating_sub(started.elapsed());
-            if left.is_zero() || self.turn(left).is_err() {
-                break;
-            }
-        }
+        self.queue.finish();
+        // `check` returns the error.
+        let _ = self.end_if_refused();
     }
 
     /// The error that has ended this consumer, if there is one.
     pub(super) fn check(&self) -> Result<(), Error> {
-        self.requests.fatal.clone().map_or(Ok(()), Err)?;
-        self.links.check_process()
+        self.queue.check()?;
+        self.queue.links.check_process()
     }
 }
 
 impl AsFd for Storage {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.links.as_fd()
+        self.queue.links.as_fd()
     }
 }

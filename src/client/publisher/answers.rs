@@ -3,58 +3,18 @@
 use super::core::{Core, Identity};
 use crate::base::ids::Sequence;
 use crate::client::error::Error;
-use crate::client::links::{Flow, Handler, LinkRef, Links};
-use crate::protocol::client::{
-    ClientHelloAccept, Leader, ProducerOpened, PublishAck, PublishError, PublishErrorCode, RequestErrorCode,
-    ServerMessage,
-};
-
-/// So many sequence gaps in a row below the acknowledged events can come from an old leader. One more ends the publisher.
-const GAPS_MAX: u32 = 3;
-
-impl Handler for Core {
-    fn on_connected(
-        &mut self,
-        links: &mut Links,
-        link: LinkRef,
-        _accept: &ClientHelloAccept<'_>,
-    ) -> Result<(), Error> {
-        self.event_bytes_max = self.event_bytes_max.min(links.credit_of(link).event_bytes_max);
-        Ok(())
-    }
-
-    fn on_message(
-        &mut self,
-        links: &mut Links,
-        link: LinkRef,
-        message: &ServerMessage<'_>,
-    ) -> Result<Flow, Error> {
-        let is_leader_link = self.leader_link.is(link);
-        match message {
-            ServerMessage::Redirect(leader) if is_leader_link => {
-                links.note_refusal(link, leader);
-                links.disconnect(link, "it is not the leader");
-            }
-            ServerMessage::ProducerOpened(opened) if is_leader_link => self.on_opened(links, link, opened)?,
-            ServerMessage::RequestError { request_id, code, text } if is_leader_link => {
-                if self.open_request == Some((*request_id, link)) {
-                    self.on_open_error(links, link, *code, text)?;
-                }
-            }
-            ServerMessage::PublishAck(ack) if is_leader_link => self.on_ack(links, link, ack),
-            ServerMessage::PublishError(error) if is_leader_link => {
-                self.on_publish_error(links, link, error)?
-            }
-            _ => links.disconnect(link, "it sent an unexpected message"),
-        }
-        Ok(Flow::Next)
-    }
-}
+use crate::client::links::{LinkRef, Links};
+use crate::client::queue::Answer;
+use crate::protocol::client::{ProducerOpened, PublishAck, PublishError, PublishErrorCode, RequestErrorCode};
 
 impl Core {
-    fn on_opened(&mut self, links: &mut Links, link: LinkRef, opened: &ProducerOpened) -> Result<(), Error> {
+    pub(super) fn on_opened(
+        &mut self,
+        link: LinkRef,
+        opened: &ProducerOpened,
+    ) -> Result<Answer<'static>, Error> {
         if self.identity.is_some() || self.open_request != Some((opened.request_id, link)) {
-            return Ok(());
+            return Ok(Answer::Nothing);
         }
         self.open_request = None;
         self.identity = Some(Identity { producer_id: opened.producer_id, epoch: opened.epoch });
@@ -66,29 +26,28 @@ impl Core {
             self.first_sequence = next_sequence;
         } else if next_sequence > Sequence(1) {
             // Another publisher has used the name since the cluster forgot it.
-            return Err(self.end(Error::Fenced { epoch: opened.epoch.0, waiting: self.outbox.len() }));
+            return Err(Error::Fenced { epoch: opened.epoch.0, waiting: self.outbox.len() });
         }
-        self.note_progress(links, link);
-        Ok(())
+        Ok(self.note_progress())
     }
 
     /// The cluster forgets names without events when it needs their place.
-    fn on_unknown_producer(&mut self) -> Result<(), Error> {
+    fn on_unknown_producer(&mut self) -> Result<Answer<'static>, Error> {
         if !self.may_reopen || self.first_new_sequence > Sequence(1) {
-            return Err(self.end(Error::IdentityExpired { waiting: self.outbox.len() }));
+            return Err(Error::IdentityExpired { waiting: self.outbox.len() });
         }
         (self.identity, self.may_reopen) = (None, false);
         self.outbox.rewind();
-        Ok(())
+        Ok(Answer::Nothing)
     }
 
-    fn on_open_error(
-        &mut self,
-        links: &mut Links,
+    pub(super) fn on_open_error<'a>(
+        &self,
+        links: &Links,
         link: LinkRef,
         code: RequestErrorCode,
-        text: &str,
-    ) -> Result<(), Error> {
+        text: &'a str,
+    ) -> Result<Answer<'a>, Error> {
         let error = match code {
             RequestErrorCode::BadProducerName => {
                 Error::BadName(format!("bad producer name '{}': {text}", self.name))
@@ -102,16 +61,19 @@ impl Core {
                 Error::Refused { server: links.address_of(link), text: text.to_owned() }
             }
             RequestErrorCode::NotReady | RequestErrorCode::StorageFailed | RequestErrorCode::StorageFull => {
-                links.note_refusal(link, &Leader::default());
-                links.disconnect(link, text);
-                return Ok(());
+                return Ok(Answer::NotReady(text));
             }
         };
-        Err(self.end(error))
+        Err(error)
     }
 
-    fn on_ack(&mut self, links: &mut Links, link: LinkRef, ack: &PublishAck<'_>) {
-        let Some(Identity { producer_id, .. }) = self.identity else { return };
+    pub(super) fn on_ack(
+        &mut self,
+        links: &mut Links,
+        link: LinkRef,
+        ack: &PublishAck<'_>,
+    ) -> Answer<'static> {
+        let Some(Identity { producer_id, .. }) = self.identity else { return Answer::Nothing };
         self.may_reopen = false;
         for run in ack.runs.iter().filter(|run| run.producer_id == producer_id) {
             if self.outbox.acknowledge(&run, self.first_new_sequence).is_err() {
@@ -122,24 +84,26 @@ impl Core {
         let first = self.outbox.first();
         self.outbox.take_acknowledged(&mut self.acks);
         self.note_pending();
-        if self.outbox.first() > first {
-            self.note_progress(links, link);
-        }
+        if self.outbox.first() > first { self.note_progress() } else { Answer::Nothing }
     }
 
-    fn on_publish_error(
+    pub(super) fn on_publish_error(
         &mut self,
-        links: &mut Links,
+        links: &Links,
         link: LinkRef,
         refusal: &PublishError<'_>,
-    ) -> Result<(), Error> {
+    ) -> Result<Answer<'static>, Error> {
         if self.identity.is_none_or(|identity| identity.producer_id != refusal.producer_id) {
-            return Ok(());
+            return Ok(Answer::Nothing);
         }
         let waiting = self.outbox.len();
         let error = match refusal.code {
             PublishErrorCode::SequenceGap { expected } => {
-                return self.on_gap(links, link, expected, refusal.sequence);
+                let error = Error::SequenceGap { expected: expected.0, sent: refusal.sequence.0 };
+                if expected >= self.first_sequence {
+                    return Ok(Answer::Gap { was_acknowledged: expected < self.outbox.first(), error });
+                }
+                error
             }
             PublishErrorCode::Fenced { epoch } => Error::Fenced { epoch: epoch.0, waiting },
             PublishErrorCode::UnknownProducer => return self.on_unknown_producer(),
@@ -154,27 +118,6 @@ impl Core {
                 Error::Refused { server: links.address_of(link), text: refusal.text.to_owned() }
             }
         };
-        Err(self.end(error))
-    }
-
-    /// The node lacks an earlier event. If that event isn't acknowledged yet, a change of leadership has lost it, and all are
-    /// sent again. If it is acknowledged, the node can be an old leader, which is tried a few more times.
-    fn on_gap(
-        &mut self,
-        links: &mut Links,
-        link: LinkRef,
-        expected: Sequence,
-        sent: Sequence,
-    ) -> Result<(), Error> {
-        let is_queued = expected >= self.outbox.first();
-        let was_acknowledged = expected >= self.first_sequence && !is_queued;
-        if was_acknowledged {
-            self.gaps += 1;
-        }
-        if !is_queued && (!was_acknowledged || self.gaps > GAPS_MAX) {
-            return Err(self.end(Error::SequenceGap { expected: expected.0, sent: sent.0 }));
-        }
-        links.disconnect(link, "it lacks an earlier event");
-        Ok(())
+        Err(error)
     }
 }

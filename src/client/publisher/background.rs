@@ -76,7 +76,7 @@ pub(super) struct Handle {
 
 impl Handle {
     pub(super) fn new(engine: Engine) -> Self {
-        let (waker, descriptor) = (engine.links.waker(), engine.links.as_fd().as_raw_fd());
+        let (waker, descriptor) = (engine.queue.links.waker(), engine.queue.links.as_fd().as_raw_fd());
         let last_work = engine.last_work.clone();
         let engine = Mutex::new(ManuallyDrop::new(engine));
         let shared = Arc::new(Shared { engine, last_work, descriptor });
@@ -100,12 +100,14 @@ impl Handle {
     }
 
     pub(super) fn next_sequence(&self) -> u64 {
-        self.lock().map_or(1, |engine| engine.core.outbox.next_sequence().0)
+        self.lock().map_or(1, |engine| engine.outbox().next_sequence().0)
     }
 
     pub(super) fn describe(&self, kind: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.lock() {
-            Ok(engine) => write!(f, "{kind}('{}', {} in flight)", engine.core.name, engine.core.outbox.len()),
+            Ok(engine) => {
+                write!(f, "{kind}('{}', {} in flight)", engine.queue.requests.name, engine.outbox().len())
+            }
             Err(error) => write!(f, "{kind}({error})"),
         }
     }
@@ -130,13 +132,13 @@ impl Handle {
         match engine.worker.state {
             State::Pausing if engine.waiters.is_empty() => {}
             State::Unwanted | State::Polling(Left::More) => {}
-            State::Polling(_) if engine.core.outbox.unsent().0 == 0 => {}
+            State::Polling(_) if engine.outbox().unsent().0 == 0 => {}
             State::Polling(Left::Nothing) if engine.waiters.is_empty() => {
-                engine.core.step(&mut engine.links);
+                engine.queue.step();
                 engine.worker.state = State::Polling(Left::One);
             }
             State::Polling(_) => {
-                if engine.links.set_timer(LINGER).is_ok() {
+                if engine.queue.links.set_timer(LINGER).is_ok() {
                     engine.worker.state = State::Polling(Left::More);
                 }
             }
@@ -231,7 +233,7 @@ fn run(shared: &Shared) {
         }
         // A call may have had the lock for long.
         let is_busy = shared.last_work.is_recent();
-        if is_busy && engine.links.now_ns().saturating_sub(engine.turned_ns) < ns(RECEIVE_AFTER) {
+        if is_busy && engine.queue.since_turn_ns() < ns(RECEIVE_AFTER) {
             continue;
         }
         match engine.turn_in_background() {
@@ -248,7 +250,7 @@ fn run(shared: &Shared) {
                 shared.lock().worker.end_polling();
             }
             Err(error) => {
-                tracing::debug!("publisher '{}': {error}", engine.core.name);
+                tracing::debug!("publisher '{}': {error}", engine.queue.requests.name);
                 drop(engine);
                 std::thread::park_timeout(ERROR_PAUSE);
             }

@@ -1,29 +1,24 @@
-//! The publisher's state machine.
+//! The publisher's requests: it opens the producer, and then sends events.
 //!
-//! 1. After a change of leader or a lost connection, all unacknowledged events are sent again, in order. The cluster recognizes
-//!    duplicates by their sequences.
-//! 2. The producer is opened only once: its id and epoch are part of the replicated state. The only exception is a name that
-//!    the cluster has forgotten before its first event.
+//! The producer is opened only once: its id and epoch are part of the replicated state. The only exception is a name that the
+//! cluster has forgotten before its first event.
 
 use std::collections::VecDeque;
 
 use super::event::AckRange;
-use super::outbox::{FRAME_BYTES, FRAME_EVENTS, Frame, Outbox};
+use super::outbox::{Frame, Outbox};
 use super::pending::Pending;
-use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{Epoch, ProducerId, Sequence};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::client::leader_link::LeaderLink;
 use crate::client::links::{LinkRef, Links, PUBLISHES_MAX};
 use crate::client::notice::{Notice, warn};
-use crate::protocol::client::{ClientMessage, Publish};
+use crate::client::queue::{Answer, Requests};
+use crate::protocol::client::{ClientMessage, Publish, ServerMessage};
 use crate::protocol::frame::FEATURE_PRODUCER_NAMES;
 
 /// A write takes no more frames after so many bytes. Those that the socket doesn't accept are copied.
 const WRITE_BYTES: usize = 256 << 10;
-/// Longer pauses between acknowledgements are logged.
-const LONG_PAUSE_NS: u64 = 20 * NS_PER_MS;
 
 /// The cluster's number for this producer, and how often it was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,20 +45,14 @@ pub(super) struct Core {
     /// The frames of the current write.
     frames: Vec<Frame>,
     pending: Pending,
-    pub(super) leader_link: LeaderLink,
     /// The request that opens the producer, until it is answered.
     pub(super) open_request: Option<(u64, LinkRef)>,
     /// Acknowledgements for the caller, in order of sequence.
     pub(super) acks: VecDeque<AckRange>,
-    /// The error that ended this publisher.
-    pub(super) fatal: Option<Error>,
     /// First sequence that this publisher has sent.
     pub(super) first_sequence: Sequence,
-    /// Sequence gaps in a row below the acknowledged events.
-    pub(super) gaps: u32,
     /// The largest encoded event that all nodes accept.
     pub(super) event_bytes_max: usize,
-    pub(super) progress_ns: u64,
     /// Says once that events wait.
     pub(super) notice: Notice,
 }
@@ -79,40 +68,12 @@ impl Core {
             outbox: Outbox::new(Sequence(1)),
             frames: Vec::new(),
             pending: Pending::new(name),
-            leader_link: LeaderLink::new(cluster),
             open_request: None,
             acks: VecDeque::new(),
-            fatal: None,
             first_sequence: Sequence(1),
-            gaps: 0,
             event_bytes_max: usize::MAX,
-            progress_ns: 0,
             notice: Notice::new(cluster.timeout),
         }
-    }
-
-    /// Reacts to lost connections and new leaders, and sends events.
-    pub(super) fn step(&mut self, links: &mut Links) {
-        if self.fatal.is_some() {
-            return;
-        }
-        if self.leader_link.follow(links, self.expects_answer()) {
-            self.may_reopen &= self.outbox.awaiting_ack() == 0;
-            self.open_request = None;
-            self.outbox.rewind();
-        }
-        if let Some(link) = self.leader_link.leading(links) {
-            if self.identity.is_some() {
-                self.send(links, link);
-            } else {
-                self.open_producer(links, link);
-            }
-        }
-        self.leader_link.watch(links, self.expects_answer());
-    }
-
-    fn expects_answer(&self) -> bool {
-        self.outbox.awaiting_ack() > 0 || self.open_request.is_some()
     }
 
     fn open_producer(&mut self, links: &mut Links, link: LinkRef) {
@@ -126,8 +87,7 @@ impl Core {
     }
 
     /// Deletes an anonymous producer. If this message is lost, the cluster deletes it when it needs the space.
-    pub(super) fn release(&mut self, links: &mut Links) {
-        let Some(link) = self.leader_link.open(links) else { return };
+    pub(super) fn release(&mut self, links: &mut Links, link: LinkRef) {
         if self.is_anonymous && self.identity.is_some() && knows_names(links, link) {
             let request_id = links.next_request_id();
             links.send(link, &ClientMessage::DeleteProducer { request_id, name: &self.name });
@@ -136,8 +96,7 @@ impl Core {
     }
 
     /// Sends as much as the credit and the socket allow.
-    fn send(&mut self, links: &mut Links, link: LinkRef) {
-        let Some(Identity { producer_id, epoch }) = self.identity else { return };
+    fn send_events(&mut self, links: &mut Links, link: LinkRef, Identity { producer_id, epoch }: Identity) {
         let credit = links.credit_of(link);
         links.flush(link);
         while links.is_live(link) && links.unsent_bytes(link) == 0 {
@@ -163,42 +122,11 @@ impl Core {
         }
     }
 
-    /// Sends a single event or a full frame at once. Other events wait for the next turn. True: a full frame was sent.
-    pub(super) fn send_if_worthwhile(&mut self, links: &mut Links) -> bool {
-        let (events, bytes) = self.outbox.unsent();
-        let is_full = events >= FRAME_EVENTS || bytes >= FRAME_BYTES;
-        if is_full || self.outbox.awaiting_ack() == 0 {
-            self.step(links);
-        }
-        is_full && self.outbox.unsent().0 < events
-    }
-
-    pub(super) fn note_progress(&mut self, links: &mut Links, link: LinkRef) {
-        self.leader_link.note_progress(links, link);
-        let now_ns = links.active_ns();
-        if now_ns.saturating_sub(self.progress_ns) > LONG_PAUSE_NS {
-            let pause_ms = (now_ns - self.progress_ns) / NS_PER_MS;
-            tracing::debug!(
-                "first acknowledgement for {pause_ms} ms; {} events in flight",
-                self.outbox.len()
-            );
-        }
-        self.progress_ns = now_ns;
+    pub(super) fn note_progress(&mut self) -> Answer<'static> {
         if self.notice.restart() {
             warn(format_args!("publisher '{}' continues: events are acknowledged again", self.name));
         }
-        self.gaps = 0;
-    }
-
-    /// Logs once why events wait.
-    pub(super) fn give_notice(&mut self, links: &Links) {
-        if self.fatal.is_none()
-            && !self.outbox.is_empty()
-            && let Some(waited) = self.notice.take_due()
-        {
-            let reason = self.leader_link.explain_timeout(links, self.outbox.len(), waited);
-            warn(format_args!("publisher '{}' waits, and retries: {reason}", self.name));
-        }
+        Answer::Progress
     }
 
     /// Call this after each change of the outbox.
@@ -212,17 +140,62 @@ impl Core {
     }
 
     /// What to say if the publisher is dropped now. `None`: every event is acknowledged.
-    pub(super) fn describe_loss(&self) -> Option<String> {
-        let advice = match &self.fatal {
+    pub(super) fn describe_loss(&self, fatal: Option<&Error>) -> Option<String> {
+        let advice = match fatal {
             Some(error) => format!("reason: {error}"),
             None => "call `close` or `flush` before".to_owned(),
         };
         self.pending.describe().map(|text| format!("{text}; {advice}"))
     }
+}
 
-    /// Ends this publisher.
-    pub(super) fn end(&mut self, error: Error) -> Error {
-        self.fatal = Some(error.clone());
-        error
+impl Requests for Core {
+    fn is_empty(&self) -> bool {
+        self.outbox.is_empty()
+    }
+
+    fn waiting_events(&self) -> usize {
+        self.outbox.len()
+    }
+
+    fn expects_answer(&self) -> bool {
+        self.outbox.awaiting_ack() > 0 || self.open_request.is_some()
+    }
+
+    fn send(&mut self, links: &mut Links, link: LinkRef) {
+        match self.identity {
+            Some(identity) => self.send_events(links, link, identity),
+            None => self.open_producer(links, link),
+        }
+    }
+
+    fn rewind(&mut self) {
+        self.may_reopen &= self.outbox.awaiting_ack() == 0;
+        self.open_request = None;
+        self.outbox.rewind();
+    }
+
+    fn on_connected(&mut self, links: &Links, link: LinkRef) {
+        self.event_bytes_max = self.event_bytes_max.min(links.credit_of(link).event_bytes_max);
+    }
+
+    fn on_answer<'a>(
+        &mut self,
+        links: &mut Links,
+        link: LinkRef,
+        message: &ServerMessage<'a>,
+    ) -> Result<Answer<'a>, Error> {
+        match message {
+            ServerMessage::ProducerOpened(opened) => self.on_opened(link, opened),
+            ServerMessage::RequestError { request_id, .. }
+                if self.open_request != Some((*request_id, link)) =>
+            {
+                Ok(Answer::Nothing)
+            }
+            ServerMessage::RequestError { code, text, .. } => self.on_open_error(links, link, *code, text),
+            ServerMessage::PublishAck(ack) => Ok(self.on_ack(links, link, ack)),
+            ServerMessage::PublishError(error) => self.on_publish_error(links, link, error),
+            _ => Ok(Answer::Unexpected),
+        }
     }
 }

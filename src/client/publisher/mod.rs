@@ -138,12 +138,12 @@ impl Publisher {
             self.handle.hand_over(&mut engine);
             return Err(Error::NotAcknowledged { sequence: sequence.0, reason: Box::new(reason) });
         }
-        let run = engine.core.acks.back_mut().expect("the newest event was acknowledged last");
+        let run = engine.queue.requests.acks.back_mut().expect("the newest event was acknowledged last");
         assert_eq!(run.last_sequence(), sequence);
         run.count -= 1;
         let (ack, is_empty) = (run.ack(run.count), run.count == 0);
         if is_empty {
-            engine.core.acks.pop_back();
+            engine.queue.requests.acks.pop_back();
         }
         Ok(ack)
     }
@@ -187,24 +187,24 @@ impl Publisher {
         engine.is_polled = true;
         // Otherwise a program that only waits for the end, and takes nothing, would never wait.
         let first = self.acks.front().map(|run| run.first_sequence);
-        let are_ignored = self.offered.take() == first && !engine.core.outbox.is_empty();
+        let are_ignored = self.offered.take() == first && !engine.outbox().is_empty();
         loop {
             // Another call may have noticed a wake.
-            let limit = if engine.links.is_woken() { Duration::ZERO } else { timeout };
+            let limit = if engine.queue.links.is_woken() { Duration::ZERO } else { timeout };
             let left = limit.saturating_sub(started.elapsed());
             let has_old = !self.acks.is_empty() && !are_ignored;
-            let has_acks = has_old || !engine.core.acks.is_empty();
-            let turned = engine.check_alive().and_then(|()| match has_acks {
-                false => engine.turn_towards_progress(left),
+            let has_acks = has_old || !engine.queue.requests.acks.is_empty();
+            let turned = engine.queue.check().and_then(|()| match has_acks {
+                false => engine.wait(left),
                 true => engine.turn(Duration::ZERO),
             });
-            let has_acks = has_old || !engine.core.acks.is_empty();
-            self.acks.append(&mut engine.core.acks);
+            let has_acks = has_old || !engine.queue.requests.acks.is_empty();
+            self.acks.append(&mut engine.queue.requests.acks);
             // Acknowledgements come first. A later call returns the error.
             if !has_acks {
                 turned?;
             }
-            if engine.links.take_woken() || has_acks || started.elapsed() >= timeout {
+            if engine.queue.links.take_woken() || has_acks || started.elapsed() >= timeout {
                 break;
             }
         }
@@ -228,7 +228,7 @@ impl Publisher {
     /// written. If the error [is temporary](Error::is_temporary), call this again.
     pub fn flush(&mut self) -> Result<(), Error> {
         let mut engine = self.handle.lock()?;
-        let end = engine.core.outbox.next_sequence();
+        let end = engine.outbox().next_sequence();
         engine.wait_for_acks_before(end)?;
         engine.unnoticed = 0;
         Ok(())
@@ -259,7 +259,7 @@ impl Publisher {
     #[cfg(feature = "cli")]
     pub(crate) fn has_written_nothing(&self) -> bool {
         let Ok(engine) = self.handle.lock() else { return false };
-        engine.core.may_reopen && matches!(engine.core.fatal, Some(Error::Refused { .. }))
+        engine.queue.requests.may_reopen && matches!(engine.queue.fatal(), Some(Error::Refused { .. }))
     }
 
     /// Makes this publisher usable by several threads at the same time. Acknowledgements that you haven't polled are dropped.
@@ -282,7 +282,7 @@ impl Publisher {
     #[must_use]
     pub fn in_flight(&self) -> usize {
         let Ok(mut engine) = self.handle.lock() else { return 0 };
-        engine.core.outbox.len() + std::mem::take(&mut engine.unnoticed)
+        engine.outbox().len() + std::mem::take(&mut engine.unnoticed)
     }
 
     /// The sequence of the next event. After opening, this is the next one that the cluster expects: 1 for a new
@@ -300,7 +300,7 @@ impl Publisher {
     #[track_caller]
     pub fn set_next_sequence(&mut self, sequence: u64) {
         let Ok(mut engine) = self.handle.lock() else { return };
-        let core = &mut engine.core;
+        let core = &mut engine.queue.requests;
         assert!(core.outbox.is_empty(), "events are in flight: call `flush` before `set_next_sequence`");
         let sequence = Sequence(sequence.max(1));
         let next = core.outbox.next_sequence();
@@ -365,25 +365,24 @@ impl Wait for Publisher {
     fn prepare_wait(&mut self) -> Duration {
         self.handle.leave_to_event_loop();
         let Ok(mut engine) = self.handle.lock() else { return Duration::ZERO };
-        let engine = &mut **engine;
-        engine.core.step(&mut engine.links);
-        let has_acks = !self.acks.is_empty() || !engine.core.acks.is_empty();
-        if has_acks || engine.core.fatal.is_some() || engine.links.is_woken() {
+        engine.queue.step();
+        let has_acks = !self.acks.is_empty() || !engine.queue.requests.acks.is_empty();
+        if has_acks || engine.queue.fatal().is_some() || engine.queue.links.is_woken() {
             return Duration::ZERO;
         }
-        let idle = engine.core.outbox.is_empty();
-        let limit = if idle { Duration::MAX } else { engine.until_no_progress() };
-        engine.links.prepare_wait().min(limit)
+        let idle = engine.outbox().is_empty();
+        let limit = if idle { Duration::MAX } else { engine.queue.until_no_progress(0) };
+        engine.queue.links.prepare_wait().min(limit)
     }
 
     fn finish_wait(&mut self) {
         if let Ok(mut engine) = self.handle.lock() {
-            engine.links.finish_wait();
+            engine.queue.links.finish_wait();
         }
     }
 
     fn set_timer(&mut self, after: Duration) -> Result<(), Error> {
-        self.handle.lock()?.links.set_timer(after).map_err(Error::system("set a timer"))
+        self.handle.lock()?.queue.links.set_timer(after).map_err(Error::system("set a timer"))
     }
 }
 

@@ -46,8 +46,8 @@ impl SharedPublisher {
         {
             let mut engine = handle.stop();
             engine.worker.reset();
-            engine.links.never_idle();
-            engine.core.acks = VecDeque::new();
+            engine.queue.links.never_idle();
+            engine.queue.requests.acks = VecDeque::new();
             engine.waiters = Waiters::of_shared_publisher();
             // The program may be idle for long.
             handle.hand_over(&mut engine);
@@ -63,7 +63,7 @@ impl SharedPublisher {
         let (engine, sequence) = self.take(&event)?;
         let (engine, acked) = self.wait_for_acks_before(engine, sequence.next());
         acked.map_err(|reason| Error::NotAcknowledged { sequence: sequence.0, reason: Box::new(reason) })?;
-        let acks = &engine.core.acks;
+        let acks = &engine.queue.requests.acks;
         let run = &acks[acks.partition_point(|run| run.last_sequence() < sequence)];
         Ok(run.ack((sequence.0 - run.first_sequence.0) as u32))
     }
@@ -96,7 +96,7 @@ impl SharedPublisher {
     /// Those of [`Publisher::flush`](super::Publisher::flush).
     pub fn flush(&self) -> Result<(), Error> {
         let engine = self.0.lock()?;
-        let end = engine.core.outbox.next_sequence();
+        let end = engine.outbox().next_sequence();
         self.wait_for_acks_before(engine, end).1
     }
 
@@ -126,7 +126,7 @@ impl SharedPublisher {
             if let Some(sequence) = engine.try_send(event, 0)? {
                 return Ok((engine, sequence));
             }
-            let first = engine.core.outbox.first();
+            let first = engine.outbox().first();
             let waited;
             (engine, waited) = self.wait_for_acks_before(engine, first.next());
             waited?;
@@ -139,14 +139,15 @@ impl SharedPublisher {
         mut engine: Guard<'a>,
         end: Sequence,
     ) -> (Guard<'a>, Result<(), Error>) {
-        let started_ns = engine.links.active_ns();
-        let check = engine.links.check().cloned();
+        let started_ns = engine.queue.links.active_ns();
+        let check = engine.queue.links.check().cloned();
         let mut result = Ok(());
-        while engine.core.outbox.first() < end && result.is_ok() {
-            let left = engine.until_no_progress_since(started_ns);
-            result = engine.check_alive();
+        while engine.outbox().first() < end && result.is_ok() {
+            let left = engine.queue.until_no_progress(started_ns);
+            result = engine.queue.check();
             if result.is_ok() && left.is_zero() {
-                let (cluster, error) = engine.timeout_error(engine.timeout);
+                let cluster = engine.queue.cluster().clone();
+                let error = engine.queue.explain_timeout(cluster.timeout);
                 drop(engine);
                 // The program's check runs meanwhile, and can use this publisher.
                 result = Err(cluster.explain(error, cluster.timeout));

@@ -5,6 +5,7 @@ use std::thread::Thread;
 use super::core::Core;
 use super::event::AckRange;
 use crate::base::ids::Sequence;
+use crate::client::queue::Queue;
 
 /// The threads that wait for acknowledgements. `None`: the publisher isn't shared, and its owner takes the acknowledgements.
 #[derive(Default)]
@@ -30,11 +31,10 @@ impl Waiters {
     }
 
     /// Wakes the threads whose events are acknowledged, and drops acknowledgements that none of them needs.
-    pub(super) fn wake(&self, core: &mut Core) {
+    pub(super) fn wake(&self, queue: &mut Queue<Core>) {
         let Some(waiters) = &self.0 else { return };
-        for waiter in
-            waiters.iter().filter(|waiter| waiter.end <= core.outbox.first() || core.fatal.is_some())
-        {
+        let (has_ended, core) = (queue.fatal().is_some(), &mut queue.requests);
+        for waiter in waiters.iter().filter(|waiter| waiter.end <= core.outbox.first() || has_ended) {
             waiter.thread.unpark();
         }
         let oldest = waiters.iter().map(|waiter| waiter.end).min();

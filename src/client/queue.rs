@@ -1,0 +1,253 @@
+//! Requests to the leader whose order matters: a publisher's events, and a consumer's positions and outputs.
+//!
+//! 1. They go over one connection, in order. Many can be in flight.
+//! 2. After a change of leader or a lost connection, all unanswered ones are sent again, in order. The cluster recognizes
+//!    those that it has already.
+//! 3. A wait fails if the leader has answered nothing for the cluster's timeout. The requests stay, so it can be repeated.
+//! 4. An error in an answer ends the queue.
+
+use std::time::{Duration, Instant};
+
+use super::cluster::Cluster;
+use super::error::Error;
+use super::leader_link::LeaderLink;
+use super::links::{Flow, Handler, LinkRef, Links, ns};
+use crate::base::clock::NS_PER_MS;
+use crate::protocol::client::{ClientHelloAccept, Leader, ServerMessage};
+
+/// A wait checks so often what it waits for.
+pub(super) const TURN_MAX: Duration = Duration::from_secs(1);
+/// How long dropping a client waits for the last answers.
+const DROP_LIMIT: Duration = Duration::from_secs(1);
+/// So many times in a row, an old leader may lack events that were acknowledged.
+const GAPS_MAX: u32 = 3;
+/// Longer pauses between answers are logged.
+const LONG_PAUSE_NS: u64 = 20 * NS_PER_MS;
+
+/// Keeps and encodes the unanswered requests.
+pub(super) trait Requests {
+    fn is_empty(&self) -> bool;
+
+    /// The number of events that depend on them, for messages.
+    fn waiting_events(&self) -> usize;
+
+    /// Whether a request that was sent on the current connection has no answer.
+    fn expects_answer(&self) -> bool;
+
+    /// Sends those that weren't sent on this connection.
+    fn send(&mut self, links: &mut Links, link: LinkRef);
+
+    /// From now on, none counts as sent.
+    fn rewind(&mut self);
+
+    /// A node has accepted a connection.
+    fn on_connected(&mut self, _: &Links, _: LinkRef) {}
+
+    /// Takes a message of the leader.
+    fn on_answer<'a>(
+        &mut self,
+        links: &mut Links,
+        link: LinkRef,
+        message: &ServerMessage<'a>,
+    ) -> Result<Answer<'a>, Error>;
+}
+
+/// The meaning of a message for the queue.
+pub(super) enum Answer<'a> {
+    Nothing,
+    /// Requests are done.
+    Progress,
+    /// The node lacks an earlier event. If that isn't acknowledged yet, a change of leader has lost it. Otherwise the node can
+    /// be an old leader, which is tried a few more times.
+    Gap {
+        was_acknowledged: bool,
+        error: Error,
+    },
+    /// The node can't take requests now, for this reason.
+    NotReady(&'a str),
+    Unexpected,
+}
+
+struct State {
+    leader_link: LeaderLink,
+    /// When the last answer came, or the first request was added, in the time of [`Links::active_ns`].
+    progress_ns: u64,
+    gaps: u32,
+    /// The error that has ended the queue.
+    fatal: Option<Error>,
+}
+
+/// The requests with their connections.
+pub(super) struct Queue<R> {
+    pub(super) links: Links,
+    pub(super) requests: R,
+    cluster: Cluster,
+    state: State,
+    /// When messages were last received, in the time of [`Links::now_ns`].
+    turned_ns: u64,
+}
+
+impl<R: Requests> Queue<R> {
+    pub(super) fn new(cluster: &Cluster, links: Links, requests: R) -> Self {
+        let state = State { leader_link: LeaderLink::new(cluster), progress_ns: 0, gaps: 0, fatal: None };
+        Self { links, requests, cluster: cluster.clone(), state, turned_ns: 0 }
+    }
+
+    pub(super) const fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// The connection to the leader, if it is open.
+    pub(super) fn open_link(&self) -> Option<LinkRef> {
+        self.state.leader_link.open(&self.links)
+    }
+
+    pub(super) const fn fatal(&self) -> Option<&Error> {
+        self.state.fatal.as_ref()
+    }
+
+    pub(super) fn check(&self) -> Result<(), Error> {
+        self.state.fatal.clone().map_or(Ok(()), Err)
+    }
+
+    pub(super) fn end(&mut self, error: Error) -> Error {
+        self.state.fatal.insert(error).clone()
+    }
+
+    /// Whether requests wait for an answer that can still arrive.
+    pub(super) fn has_work(&self) -> bool {
+        !self.requests.is_empty() && self.state.fatal.is_none()
+    }
+
+    /// The requests, to add one. The timeout begins with the first one.
+    pub(super) fn for_adding(&mut self) -> &mut R {
+        if self.requests.is_empty() {
+            self.state.progress_ns = self.links.active_ns();
+        }
+        &mut self.requests
+    }
+
+    /// Reacts to lost connections and new leaders, and sends requests.
+    pub(super) fn step(&mut self) {
+        let Self { links, requests, state: State { leader_link, fatal: None, .. }, .. } = self else {
+            return;
+        };
+        if leader_link.follow(links, requests.expects_answer()) {
+            requests.rewind();
+        }
+        if let Some(link) = leader_link.leading(links) {
+            requests.send(links, link);
+        }
+        leader_link.watch(links, requests.expects_answer());
+    }
+
+    /// Sends requests, and receives answers for at most `timeout`.
+    pub(super) fn turn(&mut self, timeout: Duration) -> Result<(), Error> {
+        self.step();
+        let result = self.links.run_once(&mut (&mut self.requests, &mut self.state), timeout);
+        self.step();
+        self.turned_ns = self.links.now_ns();
+        result
+    }
+
+    pub(super) fn since_turn_ns(&self) -> u64 {
+        self.links.now_ns().saturating_sub(self.turned_ns)
+    }
+
+    /// The time until a wait fails that has begun at `started_ns`, in the time of [`Links::active_ns`].
+    pub(super) fn until_no_progress(&self, started_ns: u64) -> Duration {
+        let deadline_ns = self.state.progress_ns.max(started_ns).saturating_add(ns(self.cluster.timeout));
+        Duration::from_nanos(deadline_ns.saturating_sub(self.links.active_ns()))
+    }
+
+    /// One turn of a wait. An error if nothing was answered for too long; the nodes are then asked for the reason.
+    pub(super) fn wait(&mut self, limit: Duration) -> Result<(), Error> {
+        if self.requests.is_empty() {
+            return self.turn(limit);
+        }
+        self.turn(limit.min(self.until_no_progress(0)).min(TURN_MAX))?;
+        if self.requests.is_empty() || !self.until_no_progress(0).is_zero() {
+            return Ok(());
+        }
+        self.state.progress_ns = self.links.active_ns();
+        Err(self.cluster.explain(self.explain_timeout(self.cluster.timeout), limit.min(self.cluster.timeout)))
+    }
+
+    /// The error of a call that has waited so long, as far as this client knows the reason.
+    pub(super) fn explain_timeout(&self, waited: Duration) -> Error {
+        self.state.leader_link.explain_timeout(&self.links, self.requests.waiting_events(), waited)
+    }
+
+    /// Waits a little for the last answers.
+    pub(super) fn finish(&mut self) {
+        let started = Instant::now();
+        while self.has_work() {
+            let left = DROP_LIMIT.saturating_sub(started.elapsed());
+            if left.is_zero() || self.turn(left).is_err() {
+                break;
+            }
+        }
+    }
+}
+
+impl<R: Requests> Handler for (&mut R, &mut State) {
+    fn on_connected(
+        &mut self,
+        links: &mut Links,
+        link: LinkRef,
+        _: &ClientHelloAccept<'_>,
+    ) -> Result<(), Error> {
+        self.0.on_connected(links, link);
+        Ok(())
+    }
+
+    fn on_message(
+        &mut self,
+        links: &mut Links,
+        link: LinkRef,
+        message: &ServerMessage<'_>,
+    ) -> Result<Flow, Error> {
+        let (requests, state) = self;
+        let answer = match message {
+            ServerMessage::Redirect(leader) => {
+                links.note_refusal(link, leader);
+                links.disconnect(link, "it is not the leader");
+                Ok(Answer::Nothing)
+            }
+            _ if state.leader_link.is(link) => requests.on_answer(links, link, message),
+            _ => Ok(Answer::Unexpected),
+        };
+        let taken = answer.and_then(|answer| state.take(links, link, answer));
+        taken.map(|()| Flow::Next).map_err(|error| state.fatal.insert(error).clone())
+    }
+}
+
+impl State {
+    fn take(&mut self, links: &mut Links, link: LinkRef, answer: Answer<'_>) -> Result<(), Error> {
+        match answer {
+            Answer::Nothing => {}
+            Answer::Progress => {
+                let now_ns = links.active_ns();
+                let pause_ns = now_ns.saturating_sub(self.progress_ns);
+                if pause_ns > LONG_PAUSE_NS {
+                    tracing::debug!("first answer of the leader for {} ms", pause_ns / NS_PER_MS);
+                }
+                (self.progress_ns, self.gaps) = (now_ns, 0);
+                self.leader_link.note_progress(links, link);
+            }
+            Answer::Gap { was_acknowledged, error } => {
+                self.gaps += u32::from(was_acknowledged);
+                if self.gaps > GAPS_MAX {
+                    return Err(error);
+                }
+                links.disconnect(link, "it lacks an earlier event");
+            }
+            Answer::NotReady(reason) => {
+                links.note_refusal(link, &Leader::default());
+                links.disconnect(link, reason);
+            }
+            Answer::Unexpected => links.disconnect(link, "it sent an unexpected message"),
+        }
+        Ok(())
+    }
+}
