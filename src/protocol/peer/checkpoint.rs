@@ -1,10 +1,9 @@
 //! The transfer of a leader's checkpoint to a follower that needs entries which retention deleted.
 
-use crate::base::bytes::ByteWriter;
-use crate::base::ids::{EntryId, GroupId, LogIndex, Offset, Term};
+use crate::base::ids::{COUNTER_MAX, EntryId, GroupId, LogIndex, Offset, Term};
 use crate::entry::LogBase;
 
-use super::super::frame::{Fields, Frame, FrameWriter, kind};
+use super::super::frame::{Field, Fields, Frame, FrameWriter, kind, wire_struct};
 use super::{PeerError, PeerFrame};
 
 /// Most bytes of a checkpoint in one frame.
@@ -25,6 +24,9 @@ pub struct CheckpointChunk {
     pub position: u64,
 }
 
+wire_struct!(CheckpointChunk { term, id, base, total_bytes, position });
+wire_struct!(LogBase { id, chain, next_offset, log_time_ns });
+
 /// Appends the header and the fixed part. The caller then sends exactly `chunk_bytes` of the checkpoint.
 ///
 /// # Panics
@@ -44,30 +46,19 @@ pub fn encode_checkpoint_header(
         "the chunk goes beyond the end of the checkpoint"
     );
     let mut frame = FrameWriter::begin(out, kind::CHECKPOINT, group);
-    frame.put_u64(chunk.term.0);
-    frame.put_u64(chunk.id.term.0);
-    frame.put_u64(chunk.id.index.0);
-    frame.put_u64(chunk.base.id.term.0);
-    frame.put_u64(chunk.base.id.index.0);
-    frame.put_u64(chunk.base.chain);
-    frame.put_u64(chunk.base.next_offset.0);
-    frame.put_u64(chunk.base.log_time_ns);
-    frame.put_u64(chunk.total_bytes);
-    frame.put_u64(chunk.position);
+    chunk.put(&mut frame);
     frame.finish_before_tail(chunk_bytes);
 }
 
 pub(super) fn decode_checkpoint<'a>(frame: &Frame<'a>) -> Result<PeerFrame<'a>, PeerError> {
     let mut f = Fields::with_tail(frame);
-    let term = Term(f.counter("term")?);
-    let id = EntryId::new(Term(f.counter("entry_term")?), LogIndex(f.counter("entry_index")?));
-    let base = LogBase {
-        id: EntryId::new(Term(f.counter("base_term")?), LogIndex(f.counter("base_index")?)),
-        chain: f.u64("base_chain")?,
-        next_offset: Offset(f.counter("base_next_offset")?),
-        log_time_ns: f.counter("base_log_time_ns")?,
-    };
-    let (total_bytes, position) = (f.counter("total_bytes")?, f.counter("position")?);
+    let chunk = CheckpointChunk::read(&mut f, "chunk")?;
+    let CheckpointChunk { term, id, base, total_bytes, position } = chunk;
+    if let Some(value) =
+        [base.log_time_ns, total_bytes, position].into_iter().find(|value| *value > COUNTER_MAX)
+    {
+        return Err(f.bad_field("chunk", value).into());
+    }
     if id.index == LogIndex::ZERO {
         return Err(f.bad_field("entry_index", 0).into());
     }
@@ -86,6 +77,5 @@ pub(super) fn decode_checkpoint<'a>(frame: &Frame<'a>) -> Result<PeerFrame<'a>, 
         return Err(f.bad_field("position", position).into());
     }
     f.finish()?;
-    let chunk = CheckpointChunk { term, id, base, total_bytes, position };
     Ok(PeerFrame::Checkpoint { group: frame.header.group, chunk, bytes: frame.tail() })
 }

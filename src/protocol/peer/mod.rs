@@ -110,7 +110,7 @@ impl From<FrameError> for PeerError {
 pub fn decode_peer_frame(frame: Frame<'_>) -> Result<PeerFrame<'_>, PeerError> {
     match frame.header.kind {
         kind::APPEND => return raft::decode_append(&frame),
-        kind::FETCHED => return repair::decode_fetched(&frame),
+        kind::FETCH | kind::FETCHED => return repair::decode_repair(&frame),
         kind::CHECKPOINT => return checkpoint::decode_checkpoint(&frame),
         _ => {}
     }
@@ -120,7 +120,6 @@ pub fn decode_peer_frame(frame: Frame<'_>) -> Result<PeerFrame<'_>, PeerError> {
         kind::PEER_HELLO => PeerFrame::Hello(PeerHello::read(&mut f, group)?),
         kind::PEER_HELLO_REPLY => PeerFrame::HelloReply(PeerHelloReply::read_checked(&mut f)?),
         kind::PEER_ADDRESSES => PeerFrame::Addresses(PeerAddresses::read(&mut f, "members")?),
-        kind::FETCH => PeerFrame::Repair { group, message: repair::read_fetch(&mut f)?, entries: Vec::new() },
         kind => match Report::read_fields(kind, &mut f)? {
             Some(report) => PeerFrame::Report { group, report },
             None => PeerFrame::Raft {

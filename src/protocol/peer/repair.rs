@@ -2,9 +2,8 @@
 
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{GroupId, LogIndex};
-use crate::entry::Entry;
 
-use super::super::frame::{Fields, Frame, FrameWriter, ProtocolError, kind, wire_enum};
+use super::super::frame::{Fields, Frame, FrameWriter, Variants, kind, wire_enum, wire_messages};
 use super::raft::{check_entry_count, decode_entries_from};
 use super::{PeerError, PeerFrame};
 
@@ -24,29 +23,25 @@ wire_enum! {
     }
 }
 
-/// A message to repair damaged entries.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
-pub enum RepairMessage {
-    /// Requests the entries from `first` to `last`, whose copies on the sender's disk are damaged. The sender has
-    /// lost all of them.
-    Fetch {
-        /// Number of the request. Only replies to the same request may be combined.
-        question: u64,
-        first: LogIndex,
-        /// Index of the last entry, not below `first`.
-        last: LogIndex,
-    },
-    /// The reply. It may cover only the first part of the request; request the rest again.
-    Fetched {
-        /// Number of the request.
-        question: u64,
-        /// Index of the first entry, as requested.
-        first: LogIndex,
-        /// Last index that this reply covers.
-        last: LogIndex,
-        /// The state of these entries. For [`CopyState::Held`] all of them follow.
-        state: CopyState,
-    },
+wire_messages! {
+    /// A message to repair damaged entries.
+    #[derive(Copy, Hash)]
+    RepairMessage {
+        /// Requests the entries from `first` to `last`, whose copies on the sender's disk are damaged. The sender has
+        /// lost all of them. Only replies to the same `question` may be combined.
+        FETCH => Fetch { question: u64, first: LogIndex, last: LogIndex },
+        /// The reply. It may cover only the first part of the request; request the rest again. For [`CopyState::Held`] all
+        /// of these entries follow.
+        FETCHED => Fetched { question: u64, first: LogIndex, last: LogIndex, state: CopyState },
+    }
+}
+
+impl RepairMessage {
+    /// The number of entries that follow. `None`: the message has no such field.
+    fn entry_count(&self) -> Option<u64> {
+        let Self::Fetched { first, last, state, .. } = *self else { return None };
+        Some(if state == CopyState::Held { last.since(first.prev()) } else { 0 })
+    }
 }
 
 /// Appends the header and the fixed part. The caller then sends exactly `entries_bytes` of entries.
@@ -59,55 +54,31 @@ pub fn encode_repair_header(
     (entry_count, entries_bytes): (usize, usize),
     out: &mut Vec<u8>,
 ) {
-    match *message {
-        RepairMessage::Fetch { question, first, last } => {
-            let mut frame = FrameWriter::begin(out, kind::FETCH, group);
-            frame.put_u64(question);
-            frame.put_u64(first.0);
-            frame.put_u64(last.0);
-            frame.finish();
-        }
-        RepairMessage::Fetched { question, first, last, state } => {
-            let expected = if state == CopyState::Held { last.since(first.prev()) } else { 0 };
-            assert_eq!(entry_count as u64, expected, "{state:?} from {first} to {last}");
-            let mut frame = FrameWriter::begin(out, kind::FETCHED, group);
-            frame.put_u64(question);
-            frame.put_u64(first.0);
-            frame.put_u64(last.0);
-            frame.put_u8(state.code());
-            frame.put_u32(entry_count as u32);
-            frame.finish_before_tail(entries_bytes);
-        }
+    let mut frame = FrameWriter::begin(out, message.wire_code(), group);
+    message.put_fields(&mut frame);
+    if let Some(expected) = message.entry_count() {
+        assert_eq!(entry_count as u64, expected, "{message:?}");
+        frame.put_u32(entry_count as u32);
     }
+    frame.finish_before_tail(entries_bytes);
 }
 
-fn read_range(f: &mut Fields<'_>) -> Result<(LogIndex, LogIndex), ProtocolError> {
-    let (first, last) = (f.index("first")?, f.index("last")?);
-    match first {
-        LogIndex::ZERO => Err(f.bad_field("first", 0)),
-        first if last < first => Err(f.bad_field("last", last.0)),
-        first => Ok((first, last)),
+pub(super) fn decode_repair<'a>(frame: &Frame<'a>) -> Result<PeerFrame<'a>, PeerError> {
+    let kind = frame.header.kind;
+    let mut f = if kind == kind::FETCH { Fields::without_tail(frame)? } else { Fields::with_tail(frame) };
+    let message = RepairMessage::read_fields(kind, &mut f)?.expect("the caller has checked the kind");
+    let (RepairMessage::Fetch { first, last, .. } | RepairMessage::Fetched { first, last, .. }) = message;
+    if first == LogIndex::ZERO {
+        return Err(f.bad_field("first", 0).into());
     }
-}
-
-pub(super) fn read_fetch(f: &mut Fields<'_>) -> Result<RepairMessage, ProtocolError> {
-    let question = f.u64("question")?;
-    let (first, last) = read_range(f)?;
-    Ok(RepairMessage::Fetch { question, first, last })
-}
-
-pub(super) fn decode_fetched<'a>(frame: &Frame<'a>) -> Result<PeerFrame<'a>, PeerError> {
-    let mut f = Fields::with_tail(frame);
-    let question = f.u64("question")?;
-    let (first, last) = read_range(&mut f)?;
-    let state = f.code("state", CopyState::from_code)?;
-    let entry_count = check_entry_count(&mut f, frame.tail().len())?;
-    let expected = if state == CopyState::Held { last.since(first.prev()) } else { 0 };
-    if entry_count as u64 != expected {
-        return Err(f.bad_field("entry_count", entry_count as u64).into());
+    if last < first {
+        return Err(f.bad_field("last", last.0).into());
+    }
+    let count = message.entry_count().map_or(Ok(0), |_| check_entry_count(&mut f, frame.tail().len()))?;
+    if count as u64 != message.entry_count().unwrap_or(0) {
+        return Err(f.bad_field("entry_count", count as u64).into());
     }
     f.finish()?;
-    let entries: Vec<Entry> = decode_entries_from(frame.tail(), entry_count, first)?;
-    let message = RepairMessage::Fetched { question, first, last, state };
+    let entries = decode_entries_from(frame.tail(), count, first)?;
     Ok(PeerFrame::Repair { group: frame.header.group, message, entries })
 }
