@@ -2,10 +2,6 @@
 //!
 //! The test has its own binary, because it counts the allocations of the whole process.
 
-#[allow(dead_code)]
-#[path = "../tools/lab/src/harness/ports.rs"]
-mod ports;
-
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -41,7 +37,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 fn start_nodes(dir: &std::path::Path) -> (Vec<Node>, Cluster) {
-    let addresses = ports::free_addresses_in(PORTS, 6).expect("free ports");
+    let addresses = tercet::cli::node_process::free_addresses(PORTS, 6).expect("free ports");
     let pairs: Vec<_> = addresses.chunks(2).zip(1..).collect();
     let list: String = pairs
         .iter()

@@ -97,11 +97,11 @@ pub fn run(options: &DevOptions) -> Outcome {
 fn wait_for_signal(signals: &mut Signals, cluster: &mut NodeProcesses) -> bool {
     while signals.pending().next().is_none() {
         for node in &mut cluster.nodes {
-            if let Some(how) = node.take_exit_status() {
+            if let Some(how) = node.process.take_exit_status() {
                 print_stderr(format_args!("node {} stopped ({how}); the other nodes keep running", node.id));
             }
         }
-        if cluster.nodes.iter().all(|node| node.pid().is_none()) {
+        if cluster.nodes.iter().all(|node| node.process.pid().is_none()) {
             return false;
         }
         std::thread::sleep(Duration::from_millis(100));

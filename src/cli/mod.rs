@@ -21,6 +21,7 @@ mod machine;
 mod manual;
 mod member;
 mod node;
+pub mod node_process;
 mod notify;
 mod output;
 pub mod pace;

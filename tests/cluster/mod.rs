@@ -4,13 +4,9 @@
 
 #![allow(dead_code)] // Each test binary uses its own part.
 
-#[allow(clippy::duplicate_mod, reason = "tests of the lab contain it twice, with separate port ranges")]
-#[path = "../../tools/lab/src/harness/ports.rs"]
-mod ports;
-
 use std::cell::RefCell;
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -21,6 +17,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::NodeId;
+use tercet::cli::node_process::{self, NodeProcess};
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
 
 pub const LIMIT: Duration = Duration::from_secs(60);
@@ -237,10 +234,9 @@ pub struct TestNode {
     pub open_files_max: Option<u32>,
     /// The same for the size of its files, in the blocks of `ulimit -f`.
     pub file_size_max: Option<u32>,
-    child: Option<Child>,
+    process: NodeProcess,
     /// Lines on stderr since the last start.
     stderr: Arc<Mutex<Vec<String>>>,
-    listener: Option<std::thread::JoinHandle<()>>,
 }
 
 impl TestNode {
@@ -256,9 +252,8 @@ impl TestNode {
             config,
             open_files_max: None,
             file_size_max: None,
-            child: None,
+            process: NodeProcess::default(),
             stderr: Arc::default(),
-            listener: None,
         }
     }
 
@@ -281,32 +276,18 @@ impl TestNode {
             self.open_files_max.map(|limit| format!("ulimit -S -n 64 && ulimit -H -n {limit} && "));
         let file_size = self.file_size_max.map(|limit| format!("ulimit -f {limit} && "));
         let limits: String = open_files.into_iter().chain(file_size).collect();
-        let mut command = if limits.is_empty() {
+        let command = if limits.is_empty() {
             tercet()
         } else {
             let mut shell = Command::new("sh");
             shell.args(["-c", &format!("{limits}exec \"$@\""), "sh"]).args(TERCET);
             shell
         };
-        let mut child = command
-            .args(["node", "--die-with-parent"])
-            .args(arguments)
-            .arg("--config")
-            .arg(&self.config)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the binary starts");
-        let stderr = child.stderr.take().expect("a pipe");
-        self.child = Some(child);
         self.stderr = Arc::default();
         let lines = Arc::clone(&self.stderr);
-        self.listener = Some(std::thread::spawn(move || {
-            for line in BufReader::new(stderr).lines().map_while(Result::ok) {
-                lines.lock().expect("no panic").push(line);
-            }
-        }));
+        let on_line = move |line: &str| lines.lock().expect("no panic").push(line.to_owned());
+        self.process =
+            NodeProcess::start(command, &self.config, arguments, on_line).expect("the binary starts");
     }
 
     pub fn stderr(&self) -> String {
@@ -314,85 +295,50 @@ impl TestNode {
     }
 
     pub fn wait_ready(&mut self) {
-        let deadline = Instant::now() + LIMIT;
-        while !self.stderr().lines().any(|line| line == "node is ready") {
-            let ended = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten());
-            let late = Instant::now() > deadline;
-            assert!(ended.is_none() && !late, "node {} is not ready ({ended:?}): {}", self.id, self.stderr());
-            std::thread::sleep(Duration::from_millis(5));
+        if let Err(end) = self.process.wait_ready(Instant::now() + LIMIT) {
+            panic!("node {} is not ready ({end:?}): {}", self.id, self.stderr());
         }
     }
 
     /// Waits until the node ends by itself, and returns its exit code.
     pub fn wait_end(&mut self) -> Option<i32> {
-        let mut child = self.child.take().expect("a running node");
-        let code = wait_code(&mut child, LIMIT);
-        let _ = child.kill();
-        // The last lines may still be in the pipe.
-        self.listener.take().map(std::thread::JoinHandle::join);
-        code.unwrap_or_else(|| panic!("node {} did not end within {LIMIT:?}: {}", self.id, self.stderr()))
+        let end = self.process.wait_exit(Instant::now() + LIMIT);
+        end.unwrap_or_else(|| panic!("node {} did not end within {LIMIT:?}: {}", self.id, self.stderr()))
+            .code()
     }
 
     pub fn pid(&self) -> u32 {
-        self.child.as_ref().expect("a running node").id()
+        self.process.pid().expect("a running node")
     }
 
     /// Sends SIGKILL and waits for the end.
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.process.kill();
     }
 
     /// Sends a signal. After SIGSTOP, waits until every thread is stopped.
     pub fn signal(&self, signal: rustix::process::Signal) {
-        let pid = self.child.as_ref().expect("a running node").id();
-        signal_pid(pid, signal);
+        signal_pid(self.pid(), signal);
         if signal == rustix::process::Signal::STOP {
-            wait_for("every thread is stopped", || {
-                let stopped = |task: std::io::Result<fs::DirEntry>| {
-                    let stat = task
-                        .and_then(|task| fs::read_to_string(task.path().join("stat")))
-                        .unwrap_or_default();
-                    stat.rsplit_once(')').is_some_and(|(_, rest)| rest.trim_start().starts_with('T'))
-                };
-                let mut tasks = fs::read_dir(format!("/proc/{pid}/task")).expect("a running process");
-                tasks.all(stopped).then_some(())
-            });
+            wait_for("every thread is stopped", || self.process.is_frozen().then_some(()));
         }
     }
 
     pub fn stop(&mut self) -> Option<i32> {
-        let mut child = self.child.take().expect("a running node");
-        signal_pid(child.id(), rustix::process::Signal::TERM);
-        match wait_code(&mut child, LIMIT) {
-            Some(code) => code,
-            None => {
-                let _ = child.kill();
-                let _ = child.wait();
-                panic!("node {} did not stop within {LIMIT:?}", self.id);
-            }
-        }
+        self.signal(rustix::process::Signal::TERM);
+        self.wait_end()
     }
 }
 
 pub struct TestCluster {
+    /// The first field, so that they are killed before their directory is deleted.
     pub nodes: Vec<TestNode>,
     dir: tempfile::TempDir,
 }
 
-impl Drop for TestCluster {
-    fn drop(&mut self) {
-        for node in &mut self.nodes {
-            node.kill();
-        }
-    }
-}
-
 fn free_addresses(count: usize) -> Vec<SocketAddr> {
     let ports = if env!("CARGO_CRATE_NAME") == "programs" { 25_000..26_000 } else { 14_000..23_000 };
-    ports::free_addresses_in(ports, count).expect("free ports")
+    node_process::free_addresses(ports, count).expect("free ports")
 }
 
 /// A loopback address that refuses connections.

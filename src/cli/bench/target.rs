@@ -74,9 +74,9 @@ impl Target {
     pub fn kill_leader(&mut self) -> Result<(u16, Instant, Usage), Failure> {
         let own = self.own.as_mut().ok_or_else(|| Failure::new(FAILED, "not a cluster of this command"))?;
         let leader = own.leader()?;
-        let usage = leader.pid().and_then(processes::usage).unwrap_or_default();
+        let usage = leader.process.pid().and_then(processes::usage).unwrap_or_default();
         let at = Instant::now();
-        leader.kill();
+        leader.process.kill();
         Ok((leader.id.0, at, usage))
     }
 
@@ -86,7 +86,7 @@ impl Target {
         let Some(node) = nodes.find(|node| node.id.0 == id) else { return Ok(None) };
         node.start()?;
         node.wait_ready(Instant::now() + NO_PROGRESS_TIMEOUT)?;
-        Ok(node.pid())
+        Ok(node.process.pid())
     }
 }
 

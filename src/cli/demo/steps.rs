@@ -208,7 +208,7 @@ impl<'a> Demo<'a> {
         let victim = node.id;
         let at = start.elapsed();
         killed.store(true, Ordering::SeqCst);
-        node.kill();
+        node.process.kill();
         pause(self.load.duration.mul_f64(0.7))?;
         let restarted = Instant::now();
         node.start()?;

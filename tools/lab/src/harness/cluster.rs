@@ -1,22 +1,18 @@
 //! A cluster of real node processes in a temporary directory.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Write};
+use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStderr, Command, Stdio};
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::TempDir;
 use tercet::NodeError;
 use tercet::base::address::Address;
 use tercet::base::ids::NodeId;
+use tercet::cli::node_process::{NodeProcess, append_to};
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
 use tercet::entry::Durability;
 use tercet::log::hard_state::HardStateFile;
@@ -106,14 +102,12 @@ pub struct Node {
     bug: Option<&'static str>,
     /// A command that starts the node's process, for example in a namespace.
     prefix: Vec<OsString>,
-    child: Option<Child>,
-    ready: Option<Receiver<()>>,
-    last_line: Arc<Mutex<String>>,
+    process: NodeProcess,
 }
 
 /// A running cluster. Dropping it kills all nodes.
 pub struct Cluster {
-    /// In the order of their ids, from 1.
+    /// In the order of their ids, from 1. The first field, so that they are killed first.
     pub nodes: Vec<Node>,
     /// The proxies, if the plan has any.
     pub network: Option<Network>,
@@ -124,14 +118,6 @@ pub struct Cluster {
     /// The certificate of the clients, if the plan has any.
     pub certificate: Option<PathBuf>,
     dir: TempDir,
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in &mut self.nodes {
-            node.kill();
-        }
-    }
 }
 
 impl Cluster {
@@ -289,7 +275,7 @@ impl Cluster {
             // Existing connections end with the process.
             network.refuse_node(id, false)?;
         }
-        self.node_mut(id).kill();
+        self.node_mut(id).process.kill();
         Ok(())
     }
 
@@ -465,10 +451,8 @@ impl Cluster {
             if let Some(panic) = panic_message(&node.log) {
                 return Err(LabError::Violation(format!("node {}: {panic}", node.id)));
             }
-            let Some(child) = &mut node.child else { continue };
-            if let Some(status) = child.try_wait()? {
-                node.child = None;
-                let said = node.last_line.lock().clone();
+            if let Some(status) = node.process.take_exit_status() {
+                let said = node.process.last_line();
                 return Err(LabError::Violation(format!(
                     "node {} ended unexpectedly ({status}): {said}",
                     node.id
@@ -482,7 +466,7 @@ impl Cluster {
         let last = self
             .nodes
             .iter()
-            .map(|node| format!("last log line of node {}: {}", node.id, node.last_line.lock()));
+            .map(|node| format!("last log line of node {}: {}", node.id, node.process.last_line()));
         last.collect::<Vec<_>>().join("; ")
     }
 }
@@ -576,9 +560,7 @@ fn prepare(
         has_faulty_disk: plan.has_faulty_disks,
         bug: plan.bug,
         prefix: Vec::new(),
-        child: None,
-        ready: None,
-        last_line: Arc::default(),
+        process: NodeProcess::default(),
     };
     Ok((node, settings))
 }
@@ -621,39 +603,23 @@ impl Node {
         if let Some(bug) = self.bug {
             command.env(BUG_VARIABLE, bug);
         }
-        command.arg("node").arg("--config").arg(&self.config).arg("--die-with-parent");
-        command.args(flags);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        // So that Ctrl-C in a terminal signals only the tool.
-        command.process_group(0);
-        let mut child = command.spawn()?;
-        let (sender, receiver) = channel();
-        if let Some(stderr) = child.stderr.take() {
-            let (log, last_line) = (self.log.clone(), Arc::clone(&self.last_line));
-            std::thread::spawn(move || follow(stderr, &log, &sender, &last_line));
-        }
-        self.child = Some(child);
-        self.ready = Some(receiver);
+        self.process = NodeProcess::start(command, &self.config, flags, append_to(&self.log))?;
         Ok(())
     }
 
     fn wait_ready(&mut self, interrupt: &Interrupt) -> LabResult<()> {
-        let Some(ready) = self.ready.take() else { return Ok(()) };
         let deadline = Instant::now() + TIMEOUT;
-        loop {
+        while let Err(end) = self.process.wait_ready(Instant::now() + 10 * LOOK) {
             interrupt.check()?;
-            match ready.recv_timeout(Duration::from_millis(50)) {
-                Ok(()) => return Ok(()),
-                Err(std::sync::mpsc::RecvTimeoutError::Timeout) if Instant::now() < deadline => {}
-                Err(_) => {
-                    let said = self.last_line.lock().clone();
-                    return Err(LabError::Failed(format!(
-                        "node {} did not start; its last log line: {said}",
-                        self.id
-                    )));
-                }
+            if end.is_some() || Instant::now() >= deadline {
+                let said = self.process.last_line();
+                return Err(LabError::Failed(format!(
+                    "node {} did not start; its last log line: {said}",
+                    self.id
+                )));
             }
         }
+        Ok(())
     }
 
     /// The node's next process is started by this command.
@@ -664,66 +630,40 @@ impl Node {
     /// Whether the node has a process, which may be frozen.
     #[must_use]
     pub fn is_running(&self) -> bool {
-        self.child.is_some()
+        self.pid().is_some()
     }
 
     /// The node's process.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
-        self.child.as_ref().map(Child::id)
-    }
-
-    fn signal(&self, signal: Signal) {
-        let pid = self.child.as_ref().and_then(|child| Pid::from_raw(child.id() as i32));
-        if let Some(pid) = pid {
-            let _ = kill_process(pid, signal);
-        }
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.process.pid()
     }
 
     /// Freezes the process with SIGSTOP, and waits until it has stopped.
     pub fn freeze(&self) {
-        self.signal(Signal::STOP);
-        let Some(child) = &self.child else { return };
-        let stat = format!("/proc/{}/stat", child.id());
-        let stopped = || {
-            let text = fs::read_to_string(&stat).unwrap_or_default();
-            text.rsplit_once(')').is_none_or(|(_, rest)| rest.trim_start().starts_with(['T', 't', 'Z']))
-        };
+        self.process.signal(Signal::STOP);
         let deadline = Instant::now() + Duration::from_secs(1);
-        while !stopped() && Instant::now() < deadline {
+        while !self.process.is_frozen() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_micros(200));
         }
     }
 
     pub fn resume(&self) {
-        self.signal(Signal::CONT);
+        self.process.signal(Signal::CONT);
     }
 
     fn terminate(&mut self) -> LabResult<Option<i32>> {
-        self.signal(Signal::TERM);
-        let deadline = Instant::now() + TIMEOUT;
-        while let Some(child) = &mut self.child {
-            if let Some(status) = child.try_wait()? {
-                self.child = None;
-                return Ok(status.code());
-            }
-            if Instant::now() >= deadline {
-                self.kill();
-                return Err(LabError::Failed(format!(
-                    "node {} did not stop within {TIMEOUT:?} of SIGTERM and was killed",
-                    self.id
-                )));
-            }
-            std::thread::sleep(LOOK);
+        if !self.is_running() {
+            return Ok(None);
         }
-        Ok(None)
+        self.process.signal(Signal::TERM);
+        let late = || {
+            LabError::Failed(format!(
+                "node {} did not stop within {TIMEOUT:?} of SIGTERM and was killed",
+                self.id
+            ))
+        };
+        Ok(self.process.wait_exit(Instant::now() + TIMEOUT).ok_or_else(late)?.code())
     }
 
     /// Changes the boot id in the hard state of a stopped node, so that its next start looks like one after a reboot.
@@ -781,20 +721,5 @@ impl Node {
         let mut settings = Settings::from_file(&self.config)?;
         change(&mut settings);
         Ok(fs::write(&self.config, settings.render())?)
-    }
-}
-
-/// Copies a node's stderr to its log file, and reports when the node is ready.
-fn follow(stderr: ChildStderr, log: &Path, ready: &Sender<()>, last_line: &Mutex<String>) {
-    let mut file = File::options().create(true).append(true).open(log).ok();
-    for line in BufReader::new(stderr).split(b'\n').map_while(Result::ok) {
-        let line = String::from_utf8_lossy(&line).into_owned();
-        if line == "node is ready" {
-            let _ = ready.send(());
-        }
-        if let Some(file) = &mut file {
-            let _ = writeln!(file, "{line}");
-        }
-        *last_line.lock() = line;
     }
 }

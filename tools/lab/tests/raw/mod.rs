@@ -2,9 +2,6 @@
 
 #![allow(dead_code, reason = "each test binary uses its own part")]
 
-#[path = "../../src/harness/ports.rs"]
-mod ports;
-
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
@@ -58,7 +55,8 @@ pub struct RawCluster {
 /// machine.
 pub fn start_cluster(nodes: u16, mode: ThreadingMode) -> RawCluster {
     let dir = tempfile::tempdir().expect("a directory");
-    let free = ports::free_addresses_in(23_000..31_000, 2 * usize::from(nodes)).expect("free ports");
+    let free = tercet::cli::node_process::free_addresses(23_000..31_000, 2 * usize::from(nodes))
+        .expect("free ports");
     let addresses: Vec<NodeAddresses> = free
         .chunks_exact(2)
         .zip(1..)

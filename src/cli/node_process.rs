@@ -1,0 +1,165 @@
+//! A node as a child process. `dev`, `demo` and `bench` use it, and so do the tests and `tercet-lab`.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::ops::Range;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rustix::process::{Pid, Signal, kill_process};
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Counts the ports that this process has tried, so that its clusters never share one.
+static TRIED_PORTS: AtomicU32 = AtomicU32::new(0);
+
+/// Finds free loopback addresses. Choose `ports` below the system's range for outgoing connections: one of those could take
+/// the port of a node between its kill and its restart.
+pub fn free_addresses(ports: Range<u16>, count: usize) -> io::Result<Vec<SocketAddr>> {
+    // Processes that start at the same time have similar ids. They must not choose the same ports.
+    let (first, span) = (std::process::id().wrapping_mul(97), ports.len() as u32);
+    let next =
+        |_| ports.start + (first.wrapping_add(TRIED_PORTS.fetch_add(1, Ordering::Relaxed)) % span) as u16;
+    let mut held = Vec::new();
+    for port in (0..span).map(next) {
+        match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            bound => held.push(bound?),
+        }
+        if held.len() == count {
+            return held.iter().map(TcpListener::local_addr).collect();
+        }
+    }
+    Err(io::Error::new(io::ErrorKind::AddrInUse, format!("fewer than {count} free ports in {ports:?}")))
+}
+
+/// Returns a function that appends lines to a log file. Errors are ignored.
+pub fn append_to(log: &Path) -> impl FnMut(&str) + Send + use<> {
+    let file = File::options().create(true).append(true).open(log).ok();
+    move |line| drop(file.as_ref().map(|mut file| writeln!(file, "{line}")))
+}
+
+#[derive(Default)]
+struct Output {
+    is_ready: bool,
+    last_line: String,
+}
+
+/// Dropping it kills the process. The default has none.
+#[derive(Default)]
+pub struct NodeProcess {
+    /// With the thread that reads its stderr.
+    child: Option<(Child, JoinHandle<()>)>,
+    output: Arc<Mutex<Output>>,
+}
+
+impl NodeProcess {
+    /// `tercet` is the program, without a command. `on_line` gets the node's log.
+    pub fn start(
+        mut tercet: Command,
+        config: &Path,
+        flags: &[&str],
+        mut on_line: impl FnMut(&str) + Send + 'static,
+    ) -> io::Result<Self> {
+        tercet.args(["node", "--die-with-parent"]).args(flags).arg("--config").arg(config);
+        // Ctrl-C in a terminal must reach only this process, which then stops the nodes.
+        let mut child = tercet
+            .process_group(0)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        let stderr = child.stderr.take().expect("stderr is a pipe");
+        let output = Arc::<Mutex<Output>>::default();
+        let shared = Arc::clone(&output);
+        let reader = std::thread::spawn(move || {
+            // Reads bytes, because a line that is not UTF-8 must not close the pipe.
+            for line in BufReader::new(stderr).split(b'\n').map_while(Result::ok) {
+                let line = String::from_utf8_lossy(&line).into_owned();
+                on_line(&line);
+                let mut output = shared.lock();
+                output.is_ready |= line == "node is ready";
+                output.last_line = line;
+            }
+        });
+        Ok(Self { child: Some((child, reader)), output })
+    }
+
+    /// # Errors
+    /// How the process has ended, or `None` if the time is over.
+    pub fn wait_ready(&mut self, deadline: Instant) -> Result<(), Option<ExitStatus>> {
+        while !self.output.lock().is_ready {
+            let end = self.take_exit_status();
+            if end.is_some() || Instant::now() >= deadline {
+                return Err(end);
+            }
+            std::thread::sleep(LOOK_INTERVAL);
+        }
+        Ok(())
+    }
+
+    pub fn last_line(&self) -> String {
+        self.output.lock().last_line.clone()
+    }
+
+    pub fn pid(&self) -> Option<u32> {
+        self.child.as_ref().map(|(child, _)| child.id())
+    }
+
+    /// How the process has ended, if it has. Returned once, after the last line of its log.
+    pub fn take_exit_status(&mut self) -> Option<ExitStatus> {
+        let status = self.child.as_mut()?.0.try_wait().ok()??;
+        let _ = self.child.take()?.1.join();
+        Some(status)
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        if let Some((child, _)) = &self.child {
+            let _ = kill_process(Pid::from_child(child), signal);
+        }
+    }
+
+    /// Whether no thread runs any more, after SIGSTOP.
+    pub fn is_frozen(&self) -> bool {
+        let tasks = self.pid().and_then(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok());
+        let mut stats = tasks
+            .into_iter()
+            .flatten()
+            .flatten()
+            .flat_map(|task| fs::read_to_string(task.path().join("stat")));
+        stats.all(|stat| stat.rsplit_once(") ").is_none_or(|(_, state)| state.starts_with(['T', 't', 'Z'])))
+    }
+
+    /// Sends SIGKILL and waits for the end.
+    pub fn kill(&mut self) {
+        if let Some((mut child, _)) = self.child.take() {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+
+    /// `None`: there is no process, or it was killed at the deadline.
+    pub fn wait_exit(&mut self, deadline: Instant) -> Option<ExitStatus> {
+        while self.child.is_some() && Instant::now() < deadline {
+            if let Some(status) = self.take_exit_status() {
+                return Some(status);
+            }
+            std::thread::sleep(LOOK_INTERVAL);
+        }
+        self.kill();
+        None
+    }
+}
+
+impl Drop for NodeProcess {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
