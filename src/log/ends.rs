@@ -109,13 +109,9 @@ impl Ends {
 
     /// Writes the staged entries and publishes them to readers. After an error, they stay staged.
     ///
-    /// With `fills_block`, zeros follow them up to the end of a block that they have begun. Before the kernel changes a part
-    /// of a block that is not in its cache, it reads the block, and this read waits for all writes of the device.
-    pub fn write_staged<F: DiskFile>(
-        &mut self,
-        active: &Segment<F>,
-        fills_block: bool,
-    ) -> Result<(), DiskError> {
+    /// In a recycled file, zeros follow them up to the end of a block that they have begun. The file may have left the cache.
+    /// Then the kernel reads a block before it changes a part of it, and this read waits for all writes of the device.
+    pub fn write_staged<F: DiskFile>(&mut self, active: &Segment<F>) -> Result<(), DiskError> {
         if self.staged.is_empty() {
             return Ok(());
         }
@@ -125,7 +121,8 @@ impl Ends {
             parts.iter_mut().zip(chunk).for_each(|(part, entry)| *part = IoSlice::new(entry.bytes()));
             let end = position + chunk.iter().map(|entry| entry.len_bytes() as u64).sum::<u64>();
             let block_end = end.next_multiple_of(BLOCK_BYTES).min(active.header().segment_bytes);
-            let has_zeros = fills_block && end < block_end && position + BLOCK_BYTES <= block_end;
+            let has_zeros =
+                active.header().recycled && end < block_end && position + BLOCK_BYTES <= block_end;
             parts[chunk.len()] = IoSlice::new(&ZEROS[..block_end.saturating_sub(end) as usize]);
             active.file().write_at(&parts[..chunk.len() + usize::from(has_zeros)], position)?;
             position = end;

@@ -173,9 +173,7 @@ impl<D: Disk> LogStore<D> {
     pub fn write_staged(&mut self) -> Result<Written, LogError> {
         self.files.check()?;
         let active = &self.segments.active().segment;
-        // A recycled file may have left the cache. In a `memory` cluster, entries must not wait for the disk.
-        let fills_block = self.files.is_memory() && active.header().recycled;
-        self.ends.write_staged(active, fills_block).map_err(|error| self.files.fail(error))?;
+        self.ends.write_staged(active).map_err(|error| self.files.fail(error))?;
         let last = self.ends.written().id;
         self.end_record.write(self.files.disk(), last, self.files.hard_state_number());
         Ok(Written { generation: self.generation(), last: last.index })
