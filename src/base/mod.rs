@@ -10,6 +10,7 @@ pub mod clock;
 pub mod document;
 pub mod files;
 pub mod ids;
+pub mod layout;
 pub mod limits;
 pub mod net;
 pub mod pem;

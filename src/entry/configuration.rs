@@ -1,24 +1,5 @@
 //! The body of a configuration entry: the members and the settings that all nodes of a cluster must share.
 //!
-//! ```text
-//! offset size field
-//!      0   16 cluster_id
-//!     16    4 cluster_version
-//!     20    1 durability, 1 disk, 2 memory
-//!     21    1 voter_count
-//!     22    1 learner_count
-//!     23    1 reserved, zero
-//!     24    8 producers_window_ns
-//!     32    4 producers_max
-//!     36    1 cluster_name_bytes, 1 to 255
-//!     37    3 reserved, zero
-//!     40 24 n members, voters first: node_id u16, reserved 6 bytes (zero), incarnation u128
-//!        and  cluster_name, UTF-8
-//!        and  producers_names_max u32; only in entries of versions 2 (not zero) to 4
-//!        and  for each member its client and its peer address; only in entries of versions 3 and 4.
-//!             An address is a length u16 and a UTF-8 text; empty where not known
-//! ```
-//!
 //! Version 1 has no `producers_names_max`; it counts as zero. Entries have version 3 in cluster version 2, and version 4
 //! from cluster version 3 on. Builds without support for a version halt at such an entry. So they never apply the log with
 //! the wrong rules (decisions 0003 and 0006).
@@ -31,23 +12,40 @@ use super::names::{decode_name, validate_name};
 use crate::base::address::Address;
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, ClusterId, Incarnation, NodeId};
+use crate::base::layout::layout;
 use crate::base::limits::NODES_MAX;
 use crate::base::settings::Durability;
-
-const FIXED_BYTES: usize = 40;
-const MEMBER_BYTES: usize = 24;
 
 /// The first cluster version whose configurations contain addresses.
 const ADDRESSES_SINCE: u32 = 2;
 /// The first cluster version with consumers.
 pub const CONSUMERS_SINCE: u32 = 3;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Member {
-    /// The node's id; not zero.
-    pub node_id: NodeId,
-    /// The accepted incarnation of its data directory. Zero: peers accept and pin the first one that connects.
-    pub incarnation: Incarnation,
+layout! {
+    pub(super) struct ConfigurationHeader {
+        /// The first leader of a new cluster makes the second half random.
+        cluster_id: ClusterId;
+        /// The formats that the log may contain.
+        cluster_version: u32;
+        /// When an entry is stable on a node. 1: `disk`, after fdatasync; 2: `memory`, after the write to the page cache.
+        durability: Durability;
+        voter_count: u8, to NODES_MAX;
+        learner_count: u8, to NODES_MAX, reserved 1;
+        /// A producer expires if it is idle for longer, in log time.
+        producers_window_ns: u64;
+        /// Most active producers.
+        producers_max: u32;
+        cluster_name_bytes: u8, reserved 3;
+    }
+}
+
+layout! {
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+    pub struct Member {
+        pub node_id: NodeId, from 1, reserved 6;
+        /// The accepted incarnation of its data directory. 0: peers accept and pin the first one that connects.
+        pub incarnation: Incarnation;
+    }
 }
 
 /// Where others reach a member.
@@ -166,26 +164,23 @@ impl Configuration {
 
     /// The size of the encoded body without addresses, at most.
     pub(super) fn body_bytes(&self) -> usize {
-        FIXED_BYTES + MEMBER_BYTES * (self.voters.len() + self.learners.len()) + self.cluster_name.len() + 4
+        ConfigurationHeader::BYTES + Member::BYTES * self.members().count() + self.cluster_name.len() + 4
     }
 
     pub(super) fn encode_body(&self, out: &mut Vec<u8>) {
         assert!(self.check().is_ok(), "only a valid configuration can be encoded");
-        out.put_u128(self.cluster_id.0);
-        out.put_u32(self.cluster_version);
-        out.put_u8(self.durability.code());
-        out.put_u8(self.voters.len() as u8);
-        out.put_u8(self.learners.len() as u8);
-        out.put_u8(0);
-        out.put_u64(self.producers_window_ns);
-        out.put_u32(self.producers_max);
-        out.put_u8(self.cluster_name.len() as u8);
-        out.put(&[0; 3]);
-        for member in self.voters.iter().chain(&self.learners) {
-            out.put_u16(member.node_id.0);
-            out.put(&[0; 6]);
-            out.put_u128(member.incarnation.0);
-        }
+        let header = ConfigurationHeader {
+            cluster_id: self.cluster_id,
+            cluster_version: self.cluster_version,
+            durability: self.durability,
+            voter_count: self.voters.len() as u8,
+            learner_count: self.learners.len() as u8,
+            producers_window_ns: self.producers_window_ns,
+            producers_max: self.producers_max,
+            cluster_name_bytes: self.cluster_name.len() as u8,
+        };
+        out.put(&header.encode());
+        out.extend(self.members().flat_map(Member::encode));
         out.put(self.cluster_name.as_bytes());
         if self.entry_version() >= ENTRY_VERSION_NAMES {
             out.put_u32(self.producers_names_max);
@@ -200,34 +195,11 @@ impl Configuration {
     }
 
     pub(super) fn decode_body(version: u8, body: &[u8]) -> Result<Self, EntryError> {
-        const RESERVED: EntryError = EntryError::Malformed("a reserved field of a configuration is not zero");
         let mut reader = ByteReader::new(body);
-        let cluster_id = ClusterId(reader.u128()?);
-        let cluster_version = reader.u32()?;
-        let durability =
-            Durability::from_code(reader.u8()?).ok_or(EntryError::Malformed("unknown durability"))?;
-        let voter_count = usize::from(reader.u8()?);
-        let learner_count = usize::from(reader.u8()?);
-        if voter_count + learner_count > NODES_MAX {
-            return Err(EntryError::Malformed("a configuration has more than seven nodes"));
-        }
-        let mut reserved = reader.u8()?;
-        let producers_window_ns = reader.u64()?;
-        let producers_max = reader.u32()?;
-        let name_bytes = usize::from(reader.u8()?);
-        reserved |= reader.array::<3>()?.into_iter().fold(0, |all, byte| all | byte);
-        if reserved != 0 {
-            return Err(RESERVED);
-        }
-        let mut members = Vec::with_capacity(voter_count + learner_count);
-        for _ in 0..voter_count + learner_count {
-            let node_id = NodeId(reader.u16()?);
-            if reader.array::<6>()? != [0; 6] {
-                return Err(RESERVED);
-            }
-            members.push(Member { node_id, incarnation: Incarnation(reader.u128()?) });
-        }
-        let cluster_name = decode_name(reader.take(name_bytes)?)?.to_owned();
+        let header = ConfigurationHeader::parse(&mut reader)?;
+        let members = (0..header.voter_count + header.learner_count).map(|_| Member::parse(&mut reader));
+        let mut members = members.collect::<Result<Vec<_>, _>>()?;
+        let cluster_name = decode_name(reader.take(usize::from(header.cluster_name_bytes))?)?.to_owned();
         let producers_names_max = if version == ENTRY_VERSION { 0 } else { reader.u32()? };
         let mut addresses = BTreeMap::new();
         if version >= ENTRY_VERSION_ADDRESSES {
@@ -244,14 +216,14 @@ impl Configuration {
         if reader.left() != 0 {
             return Err(EntryError::Malformed("bytes follow the last field of a configuration"));
         }
-        let learners = members.split_off(voter_count);
+        let learners = members.split_off(usize::from(header.voter_count));
         let configuration = Self {
-            cluster_id,
-            cluster_version,
+            cluster_id: header.cluster_id,
+            cluster_version: header.cluster_version,
             cluster_name,
-            durability,
-            producers_window_ns,
-            producers_max,
+            durability: header.durability,
+            producers_window_ns: header.producers_window_ns,
+            producers_max: header.producers_max,
             producers_names_max,
             voters: members,
             learners,

@@ -1,6 +1,7 @@
 //! Errors of decoding and encoding entries and events.
 
 use crate::base::bytes::ShortInput;
+use crate::base::layout::LayoutError;
 
 /// The reason why bytes can't be decoded or a value can't be encoded. `Copy`, so that an error never allocates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -78,6 +79,17 @@ impl EntryError {
         match self {
             Self::Truncated { .. } => Self::Malformed(what),
             other => other,
+        }
+    }
+}
+
+impl From<LayoutError> for EntryError {
+    fn from(error: LayoutError) -> Self {
+        match error {
+            LayoutError::Short(short) => short.into(),
+            LayoutError::OutOfRange(field) => Self::OutOfRange(field),
+            // Bodies have no magic and no version of their own.
+            _ => Self::Malformed("a reserved field is not zero"),
         }
     }
 }

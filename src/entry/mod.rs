@@ -2,40 +2,7 @@
 //!
 //! An *entry* is one Raft log entry. The leader encodes it once. Every node stores the same bytes, and subscribers
 //! receive them. All integers are little-endian; all parts start at multiples of eight bytes. `docs/PROTOCOL.md` has
-//! the same layouts as tables, with hex dumps that a test decodes.
-//!
-//! ```text
-//! entry
-//!   0        80                      80+padded body    total_bytes
-//!   ├─ header ┼─ body ─┬─ zero padding ┼─ trailer (16) ─┤
-//!
-//! header (80)                                          trailer (16)
-//!   0  4 magic "TCE1"                                    0  8 chain
-//!   4  1 version, 1 to 4                                 8  4 total_bytes, again
-//!   5  1 kind                                           12  4 magic "TCE\0"
-//!   6  2 flags, 0
-//!   8  4 total_bytes                                   body of an events entry
-//!  12  4 body_bytes (without padding)                    0  2 producer_count, 1 to 64
-//!  16  8 term                                            2  2 reserved, 0
-//!  24  8 index                                           4  4 events_bytes
-//!  32  8 prev_chain                                      8  . events, back to back
-//!  40  8 base_offset                              8+events  . producers, back to back
-//!  48  8 log_time_ns
-//!  56  8 timestamp_unix_ns                             producer (padded to 8)
-//!  64  4 event_count                                     0  8 producer id
-//!  68  2 group, 0                                        8  4 epoch
-//!  70  2 reserved, 0                                    12  1 name_bytes
-//!  72  4 body_crc: body and padding                     13  3 reserved, 0
-//!  76  4 header_crc: bytes 0 to 75                      16  n name
-//!
-//! event (padded to 8)
-//!   0  4 event_bytes, padding included                  24  2 producer_slot
-//!   4  4 body_bytes                                     26  2 attributes_bytes
-//!   8  8 sequence                                       28  1 topic_bytes
-//!  16  8 timestamp_unix_ns                              29  1 priority
-//!                                                       30  2 flags, 0
-//!  32  topic, attributes, body, zero padding
-//! ```
+//! the layouts, and hex dumps that a test decodes.
 //!
 //! The producers follow the events because they become known only while events arrive. So [`BatchAccumulator`] can
 //! copy each event directly to its final position.
@@ -91,6 +58,16 @@ pub use seal::{
 };
 pub use trim::{LogBase, LogStart};
 pub use view::EntryView;
+
+/// For the tables of `docs/PROTOCOL.md`.
+pub const LAYOUTS: &[crate::base::layout::Layout] = &[
+    configuration::ConfigurationHeader::LAYOUT,
+    Member::LAYOUT,
+    open_producer::OpenProducerHeader::LAYOUT,
+    open_producer::DeletedProducer::LAYOUT,
+    LogStart::LAYOUT,
+    ConsumerPosition::LAYOUT,
+];
 
 pub use crate::base::limits::{CLUSTER_VERSION_FIRST, CLUSTER_VERSION_MAX};
 pub use crate::base::settings::{BatchLimits, Durability};

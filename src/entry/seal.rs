@@ -1,12 +1,12 @@
 //! Encodes the leader's new entries.
 
-use super::advance::{self, ConsumerPosition, POSITIONS_MAX};
+use super::advance::{ConsumerPosition, POSITIONS_MAX};
 use super::configuration::Configuration;
 use super::error::EntryError;
 use super::header::{ENTRY_VERSION, EntryHeader, EntryKind, TRAILER_BYTES, encode_trailer, pad8};
-use super::open_producer::{self, OpenProducer};
+use super::open_producer::{self, DeletedProducer, OpenProducer};
 use super::owned::Entry;
-use super::trim::{self, LogStart};
+use super::trim::LogStart;
 use crate::base::bytes::ByteWriter;
 use crate::base::checksum::crc32;
 use crate::base::ids::{GroupId, LogIndex, Offset, ProducerId, Term};
@@ -135,8 +135,8 @@ pub fn encode_open_producer<'a>(
 /// # Panics
 /// If the context is out of range (see [`SealContext`]).
 pub fn encode_delete_producer(context: &SealContext, id: ProducerId) -> Entry {
-    let mut buffer = start(8);
-    buffer.put_u64(id.0);
+    let mut buffer = start(DeletedProducer::BYTES);
+    buffer.put(&DeletedProducer { producer_id: id }.encode());
     finish(buffer, EntryKind::DeleteProducer, 0, context)
 }
 
@@ -149,8 +149,8 @@ pub fn encode_advance(
     positions: impl ExactSizeIterator<Item = ConsumerPosition>,
 ) -> Entry {
     assert!((1..=POSITIONS_MAX).contains(&positions.len()), "an entry has 1 to {POSITIONS_MAX} positions");
-    let mut buffer = start(advance::POSITION_BYTES * positions.len());
-    advance::encode_positions(&mut buffer, positions);
+    let mut buffer = start(ConsumerPosition::BYTES * positions.len());
+    positions.for_each(|position| buffer.put(&position.encode()));
     finish(buffer, EntryKind::Advance, 0, context)
 }
 
@@ -160,7 +160,7 @@ pub fn encode_advance(
 /// If the context is out of range (see [`SealContext`]), or `log_start` is after the entry itself.
 pub fn encode_trim(context: &SealContext, log_start: LogStart) -> Entry {
     assert!(log_start.fits(context.index, context.base_offset), "the log can't be trimmed beyond its end");
-    let mut buffer = start(trim::BODY_BYTES);
-    log_start.encode_body(&mut buffer);
+    let mut buffer = start(LogStart::BYTES);
+    buffer.put(&log_start.encode());
     finish(buffer, EntryKind::Trim, 0, context)
 }

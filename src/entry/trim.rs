@@ -1,24 +1,21 @@
 //! The body of a `trim` entry: the new start of the log (retention).
 //!
-//! ```text
-//! offset size field
-//!      0    8 first_index, of the first entry that is kept; at most the index of this entry
-//!      8    8 first_offset, of the first event at or after it
-//! ```
-//!
 //! All nodes delete the earlier entries when they apply this entry, so they agree on the start of the log.
 
 use super::error::EntryError;
-use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::ids::{COUNTER_MAX, EntryId, LogIndex, Offset};
+use crate::base::bytes::ByteReader;
+use crate::base::ids::{EntryId, LogIndex, Offset};
+use crate::base::layout::layout;
 
-pub(super) const BODY_BYTES: usize = 16;
-
-/// The start of a log: the first entry and the first event that are kept.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct LogStart {
-    pub index: LogIndex,
-    pub offset: Offset,
+layout! {
+    /// The start of a log.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+    pub struct LogStart {
+        /// Of the first entry that is kept.
+        pub index: LogIndex, from 1;
+        /// Of the first event from there on.
+        pub offset: Offset, from 1;
+    }
 }
 
 /// The entry before the first one of a log. The log continues from these values; it doesn't need the entry itself.
@@ -44,22 +41,10 @@ impl LogStart {
 
     pub(super) fn decode_body(body: &[u8]) -> Result<Self, EntryError> {
         let mut reader = ByteReader::new(body);
-        let (index, offset) = (reader.u64()?, reader.u64()?);
-        if reader.left() != 0 {
-            return Err(EntryError::Malformed("bytes follow the last field of trim"));
-        }
-        if !(1..=COUNTER_MAX).contains(&index) {
-            return Err(EntryError::OutOfRange("first_index"));
-        }
-        if !(1..=COUNTER_MAX).contains(&offset) {
-            return Err(EntryError::OutOfRange("first_offset"));
-        }
-        Ok(Self { index: LogIndex(index), offset: Offset(offset) })
-    }
-
-    pub(super) fn encode_body(&self, out: &mut Vec<u8>) {
-        out.put_u64(self.index.0);
-        out.put_u64(self.offset.0);
+        let start = Self::parse(&mut reader)?;
+        (reader.left() == 0)
+            .then_some(start)
+            .ok_or(EntryError::Malformed("bytes follow the last field of trim"))
     }
 
     /// Whether this start is valid in an entry with this index and `base_offset`: it can't be after the end of the

@@ -1,29 +1,7 @@
 //! Checkpoints: the state up to an entry. A restart reads the newest checkpoint and the log after it. A follower that
-//! needs trimmed entries continues from its leader's checkpoint. All integers are little-endian.
+//! needs trimmed entries continues from its leader's checkpoint.
 //!
-//! The *image* is the same on disk and on the wire:
-//!
-//! ```text
-//! offset size field
-//!      0    8 magic "TERCCKPT" | 8 version u32: that of the configuration's entry | 12 group u16 | 14 zero u16 | 16 cluster id u128
-//!     32    8 index, of the last entry that the state contains | 40 term u64 | 48 chain u64 | 56 next_offset u64
-//!     64    8 log_time_ns | 72 configuration_bytes u32 | 76 zero u32 | 80 producers_bytes u64
-//!     88    4 body_crc: what follows | 92 header_crc: bytes 0 to 91
-//!     96      the entry with the configuration in force, then the producers' table (src/stream/state.rs)
-//! ```
-//!
-//! A *file* also records where this node's own log starts:
-//!
-//! ```text
-//! offset size field
-//!      0    8 magic "TERCCKF\0" | 8 version u32 | 12 run_count u32 | 16 number u64
-//!     24    8 first_index, of the first entry that the log here must have | 32 first_offset u64
-//!     40    8 base_term, of the entry before | 48 image_bytes u64
-//!     56   96 header of the segment that holds first_index (layout.rs); files with lower numbers are void
-//!    152    4 flags: 1 = ahead | 156 4 runs_crc: the runs | 160 4 zero | 164 4 crc: bytes 0 to 163
-//!    168      the terms of the log from first_index up to the image's index, as runs: term u64, first index u64
-//!             the image
-//! ```
+//! The *image* is the same on disk and on the wire. A *file* also records where this node's own log starts.
 //!
 //! A checkpoint is *ahead* if it was received from a leader and the log does not reach its index yet. Then the log
 //! starts at first_index, at the start of a segment, and the file has no runs. The entries up to the image's index are
@@ -35,25 +13,72 @@
 
 use std::sync::Arc;
 
-use super::layout::{ENTRIES_POSITION, HeaderFound, SegmentHeader};
+use super::layout::{ENTRIES_POSITION, HEADER_BYTES, HeaderFound, SegmentHeader};
 use super::scanner::Tail;
 use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
 use crate::base::checksum::crc32;
 use crate::base::ids::{COUNTER_MAX, ClusterId, EntryId, GroupId, LogIndex, Offset, Term};
+use crate::base::layout::{LayoutError, layout};
 use crate::entry::{Configuration, ENTRY_VERSION, ENTRY_VERSION_MAX, Entry, EntryKind, LogStart};
 use crate::raft::TermRuns;
 
 /// Maximum size of an image. 100,000 producers with the longest names and 32 runs each take a twentieth of it.
 pub const CHECKPOINT_BYTES_MAX: u64 = 2 << 30;
 
-const IMAGE_MAGIC: [u8; 8] = *b"TERCCKPT";
-const FILE_MAGIC: [u8; 8] = *b"TERCCKF\0";
-/// Version of the file. An image has the version of its configuration entry, so a build can read both or neither.
-const VERSION: u32 = 1;
-const IMAGE_HEADER_BYTES: usize = 96;
-const FILE_HEADER_BYTES: usize = 168;
-const RUN_BYTES: usize = 16;
-const FLAG_AHEAD: u32 = 1;
+layout! {
+    pub(super) struct ImageHeader [magic b"TERCCKPT"] {
+        /// That of the configuration's entry, so a build can read both or neither.
+        version: u32, from ENTRY_VERSION, to ENTRY_VERSION_MAX;
+        group: GroupId, reserved 2;
+        cluster_id: ClusterId;
+        /// Of the last entry that the state contains.
+        index: LogIndex, from 1;
+        /// Its term.
+        term: Term;
+        /// Its chain value.
+        chain: u64;
+        /// Of the next event.
+        next_offset: Offset, from 1;
+        /// The log's time there.
+        log_time_ns: u64, to COUNTER_MAX;
+        /// Length of the entry that follows.
+        configuration_bytes: u32, reserved 4;
+        /// Length of the producers' table.
+        producers_bytes: u64;
+        /// CRC32 of everything after the header.
+        body_crc: u32;
+    }
+}
+
+layout! {
+    pub(super) struct CheckpointFileHeader [magic b"TERCCKF\0", version 1] {
+        /// Number of runs after the header.
+        run_count: u32;
+        /// Counts this directory's checkpoints.
+        number: u64, to COUNTER_MAX;
+        /// Of the first entry that the log here must have.
+        first_index: LogIndex, from 1;
+        /// Of that entry's first event.
+        first_offset: Offset;
+        /// Of the entry before.
+        base_term: Term;
+        /// Length of the image.
+        image_bytes: u64;
+        /// Header of the segment that holds `first_index`. Files with lower numbers are obsolete.
+        first_segment: [u8; HEADER_BYTES];
+        is_ahead: bool, reserved 3;
+        /// CRC32 of the runs.
+        runs_crc: u32, reserved 4;
+    }
+}
+
+layout! {
+    pub(super) struct TermRun {
+        term: Term;
+        /// Of the term's first entry in the log.
+        first_index: LogIndex;
+    }
+}
 
 /// Why bytes cannot be used as a checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -62,6 +87,17 @@ pub enum CheckpointError {
     Damaged(&'static str),
     #[error("checkpoint version {0} is unknown to this build")]
     UnknownVersion(u32),
+}
+
+impl From<LayoutError> for CheckpointError {
+    fn from(error: LayoutError) -> Self {
+        match error {
+            LayoutError::Short(short) => short.into(),
+            LayoutError::Damaged => Self::Damaged("wrong magic or checksum of a header"),
+            LayoutError::UnknownVersion(version) => Self::UnknownVersion(version),
+            LayoutError::Reserved | LayoutError::OutOfRange(_) => Self::Damaged("a field is out of range"),
+        }
+    }
 }
 
 impl From<ShortInput> for CheckpointError {
@@ -96,84 +132,52 @@ impl Checkpoint {
             self.configuration.header().kind == EntryKind::Configuration,
             "the entry is not a configuration"
         );
-        let body = configuration.len() + self.producers.len();
+        let mut out = [&[0; ImageHeader::BYTES], configuration, &self.producers].concat();
         assert!(
-            (IMAGE_HEADER_BYTES + body) as u64 <= CHECKPOINT_BYTES_MAX,
+            out.len() as u64 <= CHECKPOINT_BYTES_MAX,
             "the checkpoint exceeds {CHECKPOINT_BYTES_MAX} bytes"
         );
-        let mut out = Vec::with_capacity(IMAGE_HEADER_BYTES + body);
-        out.put(&IMAGE_MAGIC);
-        out.put_u32(u32::from(self.configuration.header().version));
-        out.put_u16(self.group.0);
-        out.put_u16(0);
-        out.put_u128(self.cluster_id.0);
-        for value in [self.id.index.0, self.id.term.0, self.chain, self.next_offset.0, self.log_time_ns] {
-            out.put_u64(value);
-        }
-        out.put_u32(configuration.len() as u32);
-        out.put_u32(0);
-        out.put_u64(self.producers.len() as u64);
-        out.put_u64(0);
-        out.put(configuration);
-        out.put(&self.producers);
-        let body_crc = crc32(&out[IMAGE_HEADER_BYTES..]);
-        out[88..92].copy_from_slice(&body_crc.to_le_bytes());
-        let header_crc = crc32(&out[..92]);
-        out[92..96].copy_from_slice(&header_crc.to_le_bytes());
+        let header = ImageHeader {
+            version: u32::from(self.configuration.header().version),
+            group: self.group,
+            cluster_id: self.cluster_id,
+            index: self.id.index,
+            term: self.id.term,
+            chain: self.chain,
+            next_offset: self.next_offset,
+            log_time_ns: self.log_time_ns,
+            configuration_bytes: configuration.len() as u32,
+            producers_bytes: self.producers.len() as u64,
+            body_crc: crc32(&out[ImageHeader::BYTES..]),
+        };
+        out[..ImageHeader::BYTES].copy_from_slice(&header.encode());
         out
     }
 
     /// Decodes an image. Accepts any input, and allocates no more than the image's size.
     pub fn decode(image: &[u8]) -> Result<Self, CheckpointError> {
-        use CheckpointError::{Damaged, UnknownVersion};
+        use CheckpointError::Damaged;
         let mut reader = ByteReader::new(image);
-        if reader.array::<8>()? != IMAGE_MAGIC {
-            return Err(Damaged("no magic"));
-        }
-        let version = reader.u32()?;
-        let (group, zero) = (GroupId(reader.u16()?), reader.u16()?);
-        let cluster_id = ClusterId(reader.u128()?);
-        let (index, term, chain) = (reader.u64()?, reader.u64()?, reader.u64()?);
-        let (next_offset, log_time_ns) = (reader.u64()?, reader.u64()?);
-        let (configuration_bytes, zero2) = (reader.u32()? as usize, reader.u32()?);
-        let producers_bytes = usize::try_from(reader.u64()?).unwrap_or(usize::MAX);
-        let (body_crc, header_crc) = (reader.u32()?, reader.u32()?);
-        if crc32(&image[..92]) != header_crc {
-            return Err(Damaged("wrong checksum of the header"));
-        }
-        if !(u32::from(ENTRY_VERSION)..=u32::from(ENTRY_VERSION_MAX)).contains(&version) {
-            return Err(UnknownVersion(version));
-        }
-        let body = &image[IMAGE_HEADER_BYTES..];
-        if configuration_bytes.checked_add(producers_bytes) != Some(body.len()) || crc32(body) != body_crc {
+        let raw = ImageHeader::parse(&mut reader)?;
+        let ImageHeader { version, group, cluster_id, index, term, chain, next_offset, log_time_ns, .. } =
+            raw;
+        let body_bytes = raw.producers_bytes.checked_add(u64::from(raw.configuration_bytes));
+        if body_bytes != Some(reader.left() as u64) || crc32(&image[ImageHeader::BYTES..]) != raw.body_crc {
             return Err(Damaged("wrong checksum or length of the body"));
         }
-        let counters = [index, term, next_offset, log_time_ns];
-        let sane = counters.iter().all(|value| *value <= COUNTER_MAX) && index > 0 && next_offset > 0;
-        if !sane || zero != 0 || zero2 != 0 {
-            return Err(Damaged("a field is out of range"));
-        }
-        let configuration = Entry::decode(reader.take(configuration_bytes)?).ok();
+        let configuration = Entry::decode(reader.take(raw.configuration_bytes as usize)?).ok();
         let configuration = configuration.filter(|entry| {
             let header = entry.header();
             header.kind == EntryKind::Configuration
                 && u32::from(header.version) == version
-                && header.index.0 <= index
-                && header.term.0 <= term
-                && entry.len_bytes() == configuration_bytes
+                && header.index <= index
+                && header.term <= term
+                && header.total_bytes == raw.configuration_bytes
                 && entry.view().configuration().is_ok()
         });
         let configuration = configuration.ok_or(Damaged("invalid configuration"))?;
-        Ok(Self {
-            cluster_id,
-            group,
-            id: EntryId::new(Term(term), LogIndex(index)),
-            chain,
-            next_offset: Offset(next_offset),
-            log_time_ns,
-            configuration,
-            producers: reader.take(producers_bytes)?.to_vec(),
-        })
+        let (id, producers) = (EntryId::new(term, index), reader.rest().to_vec());
+        Ok(Self { cluster_id, group, id, chain, next_offset, log_time_ns, configuration, producers })
     }
 
     /// The configuration in force at this checkpoint.
@@ -250,41 +254,29 @@ pub(super) fn encode_prefix(
     } else {
         request.runs.term_at(floor_before).expect("the log's start must lie within the log")
     };
-    let mut runs = Vec::new();
+    let mut runs: Vec<TermRun> = Vec::new();
     for (term, first) in request.runs.runs() {
-        let first = first.max(request.log_start.index);
-        if first > request.id.index {
+        let first_index = first.max(request.log_start.index);
+        if first_index > request.id.index {
             break;
         }
         // The previous run ends before the log's start.
-        let replaced = runs.len() >= RUN_BYTES && runs[runs.len() - 8..] == first.0.to_le_bytes();
-        if replaced {
-            runs.truncate(runs.len() - RUN_BYTES);
-        }
-        runs.put_u64(term.0);
-        runs.put_u64(first.0);
+        runs.pop_if(|run| run.first_index == first_index);
+        runs.push(TermRun { term, first_index });
     }
-    let mut out = Vec::with_capacity(FILE_HEADER_BYTES + runs.len());
-    out.put(&FILE_MAGIC);
-    out.put_u32(VERSION);
-    out.put_u32((runs.len() / RUN_BYTES) as u32);
-    for value in [
+    let bytes: Vec<u8> = runs.iter().flat_map(TermRun::encode).collect();
+    let header = CheckpointFileHeader {
+        run_count: runs.len() as u32,
         number,
-        request.log_start.index.0,
-        request.log_start.offset.0,
-        base_term.0,
-        request.image.len() as u64,
-    ] {
-        out.put_u64(value);
-    }
-    out.put(&first_segment.encode());
-    out.put_u32(if is_ahead { FLAG_AHEAD } else { 0 });
-    out.put_u32(crc32(&runs));
-    out.put_u32(0);
-    let crc = crc32(&out);
-    out.put_u32(crc);
-    out.put(&runs);
-    out
+        first_index: request.log_start.index,
+        first_offset: request.log_start.offset,
+        base_term,
+        image_bytes: request.image.len() as u64,
+        first_segment: first_segment.encode(),
+        is_ahead,
+        runs_crc: crc32(&bytes),
+    };
+    [&header.encode()[..], &bytes].concat()
 }
 
 impl StoredCheckpoint {
@@ -303,42 +295,20 @@ impl StoredCheckpoint {
 
     /// Decodes a file. Accepts any input.
     pub fn decode(bytes: &[u8]) -> Result<Self, CheckpointError> {
-        use CheckpointError::{Damaged, UnknownVersion};
+        use CheckpointError::Damaged;
         let mut reader = ByteReader::new(bytes);
-        if reader.array::<8>()? != FILE_MAGIC {
-            return Err(Damaged("no magic"));
-        }
-        let (version, run_count) = (reader.u32()?, reader.u32()? as usize);
-        let (number, first_index, first_offset) = (reader.u64()?, reader.u64()?, reader.u64()?);
-        let (base_term, image_bytes) = (reader.u64()?, reader.u64()?);
-        let header = reader.array::<96>()?;
-        let (flags, runs_crc, zero, crc) = (reader.u32()?, reader.u32()?, reader.u32()?, reader.u32()?);
-        if crc32(&bytes[..FILE_HEADER_BYTES - 4]) != crc {
-            return Err(Damaged("wrong checksum of the file header"));
-        }
-        if version != VERSION {
-            return Err(UnknownVersion(version));
-        }
-        let HeaderFound::Good(first_segment) = SegmentHeader::decode(&header) else {
+        let header = CheckpointFileHeader::parse(&mut reader)?;
+        let HeaderFound::Good(first_segment) = SegmentHeader::decode(&header.first_segment) else {
             return Err(Damaged("invalid header of the first segment"));
         };
-        let counters = [number, first_index, first_offset, base_term];
-        if counters.iter().any(|value| *value > COUNTER_MAX)
-            || first_index == 0
-            || flags > FLAG_AHEAD
-            || zero != 0
-        {
-            return Err(Damaged("a field is out of range"));
-        }
-        let runs = reader.take(run_count.saturating_mul(RUN_BYTES))?;
-        let image = reader.take(reader.left())?;
-        if crc32(runs) != runs_crc || image.len() as u64 != image_bytes {
+        let (runs, image) = (reader.take(header.run_count as usize * TermRun::BYTES)?, reader.rest());
+        if crc32(runs) != header.runs_crc || image.len() as u64 != header.image_bytes {
             return Err(Damaged("wrong checksum of the terms, or wrong length of the image"));
         }
         let checkpoint = Checkpoint::decode(image)?;
-        let log_start = LogStart { index: LogIndex(first_index), offset: Offset(first_offset) };
-        let is_ahead = flags == FLAG_AHEAD;
-        let base = EntryId::new(Term(base_term), log_start.index.prev());
+        let log_start = LogStart { index: header.first_index, offset: header.first_offset };
+        let CheckpointFileHeader { number, is_ahead, base_term, .. } = header;
+        let base = EntryId::new(base_term, log_start.index.prev());
         let restored = match is_ahead {
             true => runs.is_empty().then(|| TermRuns::after(base)),
             false => restore_runs(runs, base, checkpoint.id),
@@ -361,11 +331,8 @@ impl StoredCheckpoint {
 
 /// Decodes the terms after `base` up to `last`; `None` if they do not fit.
 fn restore_runs(bytes: &[u8], base: EntryId, last: EntryId) -> Option<TermRuns> {
-    let pair = |run: &[u8]| {
-        let mut reader = ByteReader::new(run);
-        Some((Term(reader.u64().ok()?), LogIndex(reader.u64().ok()?)))
-    };
-    let pairs: Option<Vec<_>> = bytes.chunks(RUN_BYTES).map(pair).collect();
+    let pair = |run| TermRun::parse(&mut ByteReader::new(run)).ok().map(|run| (run.term, run.first_index));
+    let pairs: Option<Vec<_>> = bytes.chunks(TermRun::BYTES).map(pair).collect();
     let runs = TermRuns::from_runs(base, &pairs?, last.index)?;
     (runs.last_id() == last).then_some(runs)
 }

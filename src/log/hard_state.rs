@@ -6,14 +6,6 @@
 //! goes to the block that may not be durable yet, and is synced before the call returns. Then it is copied into the
 //! other block; that copy is synced later. So a vote waits for one sync, and a torn write loses only state that was
 //! never sent.
-//!
-//! ```text
-//! slot (512 B at 0 and at 4096): 0 magic "TERCHST\0" | 8 version u32 | 12 pin count u32 | 16 number u64 | 24 term u64
-//!   32 voted for u16 (0 none) | 34 flags u8 (1: closed, 2: start seen, 4: rolled back) | 35 zero 5 B
-//!   40 unconfirmed term u64 | 48 unconfirmed index u64 (0 none) | 56 boot id hash u64 | 64 start count u64 | 72 start nonce u64
-//!   80 pins, 7 x (node u16, zero 6 B, incarnation u128, start count u64, start nonce u64), ascending
-//!   zeros | 508 CRC32 of bytes 0..508
-//! ```
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -21,13 +13,14 @@ use std::path::Path;
 
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::error::{LogError, REPLACE_NODE};
-use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
-use crate::base::checksum::{crc32, hash64};
+use crate::base::bytes::{ByteReader, ByteWriter};
+use crate::base::checksum::hash64;
 use crate::base::ids::{COUNTER_MAX, EntryId, Incarnation, LogIndex, NodeId, StartId, Term};
+use crate::base::layout::{LayoutError, layout};
 use crate::base::limits::NODES_MAX;
+use crate::entry::Member;
 use crate::raft::is_unknown_tail;
 
-const MAGIC: [u8; 8] = *b"TERCHST\0";
 /// The version that is written. Versions 1 and 2 can be read: version 2 has no starts, version 1 has no flags either. A
 /// record of version 1 counts as closed.
 pub const HARD_STATE_VERSION: u32 = 3;
@@ -36,12 +29,45 @@ const VERSION_WITHOUT_FLAGS: u32 = 1;
 const FLAG_CLOSED: u8 = 1;
 const FLAG_START_SEEN: u8 = 2;
 const FLAG_ROLLED_BACK: u8 = 4;
-const SLOT_BYTES: usize = 512;
+const SLOT_BYTES: usize = HardStateSlot::BYTES;
 const BLOCK_BYTES: u64 = 4096;
 /// Each copy has a number of its own.
 pub const NUMBERS_PER_WRITE: u64 = 2;
-const CRC_AT: usize = SLOT_BYTES - 4;
-const _: () = assert!(80 + NODES_MAX * 40 <= CRC_AT, "all pins fit the slot");
+const PINS_BYTES: usize = StoredStart::BYTES + NODES_MAX * (Member::BYTES + StoredStart::BYTES);
+
+layout! {
+    pub(super) struct HardStateSlot [magic b"TERCHST\0"] {
+        /// 3 is written. Version 2 has no starts, and version 1 has no flags either.
+        version: u32, from VERSION_WITHOUT_FLAGS, to HARD_STATE_VERSION;
+        pin_count: u32, to NODES_MAX;
+        /// Counts the slots written.
+        number: u64, to COUNTER_MAX;
+        /// The latest term seen.
+        term: Term;
+        /// Who got the vote in it; 0: nobody.
+        voted_for: u16;
+        /// 1: the node was stopped cleanly; 2: a peer has seen its latest start; 4: a peer has found that the data directory is an
+        /// older copy.
+        flags: u8, reserved 5;
+        /// Term of the unconfirmed tail, the last entry that this node may have acknowledged and lost; 0: none.
+        unconfirmed_term: Term;
+        /// Its index; 0: none.
+        unconfirmed_index: LogIndex;
+        /// Of the operating system's boot id, and of the mount; 0: none.
+        boot_id_hash: u64;
+        /// This node's latest start, then the pins in the order of their node ids, then zeros.
+        pins: [u8; PINS_BYTES], reserved 148;
+    }
+}
+
+layout! {
+    pub(super) struct StoredStart {
+        /// Starts of the node so far.
+        count: u64;
+        /// A random number of the latest one.
+        nonce: u64;
+    }
+}
 
 /// What a node stores about a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -127,33 +153,26 @@ impl StoredHardState {
     fn encode_as(&self, number: u64, version: u32) -> Vec<u8> {
         assert!(self.pins.len() <= NODES_MAX, "at most {NODES_MAX} pins");
         let unconfirmed = self.unconfirmed_tail.unwrap_or(EntryId::ZERO);
-        let mut out = Vec::with_capacity(SLOT_BYTES);
-        out.put(&MAGIC);
-        out.put_u32(version);
-        out.put_u32(self.pins.len() as u32);
-        out.put_u64(number);
-        out.put_u64(self.term.0);
-        out.put_u16(NodeId::to_wire(self.voted_for));
-        out.put(&[self.flags(version), 0, 0, 0, 0, 0]);
-        out.put_u64(unconfirmed.term.0);
-        out.put_u64(unconfirmed.index.0);
-        out.put_u64(self.boot_id_hash);
-        let put_start = |out: &mut Vec<u8>, start: StartId| {
-            if version > VERSION_WITHOUT_STARTS {
-                out.put_u64(start.count);
-                out.put_u64(start.nonce);
-            }
-        };
-        put_start(&mut out, self.start);
-        for (node, pin) in &self.pins {
-            out.put_u16(node.0);
-            out.put(&[0; 6]);
-            out.put_u128(pin.incarnation.0);
-            put_start(&mut out, pin.start);
+        let start_bytes = if version > VERSION_WITHOUT_STARTS { StoredStart::BYTES } else { 0 };
+        let encode_start = |StartId { count, nonce }| StoredStart { count, nonce }.encode();
+        let mut pins = encode_start(self.start)[..start_bytes].to_vec();
+        for (&node_id, &Pin { incarnation, start }) in &self.pins {
+            pins.put(&Member { node_id, incarnation }.encode());
+            pins.put(&encode_start(start)[..start_bytes]);
         }
-        out.resize(CRC_AT, 0);
-        out.put_u32(crc32(&out));
-        out
+        let slot = HardStateSlot {
+            version,
+            pin_count: self.pins.len() as u32,
+            number,
+            term: self.term,
+            voted_for: NodeId::to_wire(self.voted_for),
+            flags: self.flags(version),
+            unconfirmed_term: unconfirmed.term,
+            unconfirmed_index: unconfirmed.index,
+            boot_id_hash: self.boot_id_hash,
+            pins: std::array::from_fn(|at| pins.get(at).copied().unwrap_or(0)),
+        };
+        slot.encode().to_vec()
     }
 
     fn flags(&self, version: u32) -> u8 {
@@ -165,71 +184,40 @@ impl StoredHardState {
 
     /// Decodes one slot. Accepts any input.
     pub fn decode(bytes: &[u8]) -> SlotFound {
-        let Some(bytes) = bytes.get(..SLOT_BYTES).filter(|bytes| bytes[..8] == MAGIC) else {
-            return SlotFound::Damaged;
-        };
-        // The checksum comes first: a damaged version number is damage, not a newer build. Later versions keep the CRC
-        // there.
-        if bytes[CRC_AT..] != crc32(&bytes[..CRC_AT]).to_le_bytes() {
-            return SlotFound::Damaged;
-        }
-        let mut reader = ByteReader::new(&bytes[8..]);
-        let version = match reader.u32() {
-            Ok(version @ VERSION_WITHOUT_FLAGS..=HARD_STATE_VERSION) => version,
-            Ok(version) => return SlotFound::UnknownVersion(version),
-            Err(_) => return SlotFound::Damaged,
-        };
-        match Self::fields(&mut reader, version) {
-            // Each state has exactly one encoding: pins in order without duplicates, reserved bytes zero.
-            Ok(Some((number, state))) if state.encode_as(number, version) == bytes => {
-                SlotFound::Good(number, state)
+        let read = HardStateSlot::parse(&mut ByteReader::new(bytes));
+        match read.and_then(|slot| Ok((Self::of_slot(&slot)?, slot))) {
+            // Each state has exactly one encoding: pins in order without duplicates, and no unknown flags.
+            Ok((state, slot)) if bytes.starts_with(&state.encode_as(slot.number, slot.version)) => {
+                SlotFound::Good(slot.number, state)
             }
+            Err(LayoutError::UnknownVersion(version)) => SlotFound::UnknownVersion(version),
             Ok(_) | Err(_) => SlotFound::Damaged,
         }
     }
 
-    fn fields(reader: &mut ByteReader<'_>, version: u32) -> Result<Option<(u64, Self)>, ShortInput> {
-        let pin_count = reader.u32()? as usize;
-        let number = reader.u64()?;
-        let term = Term(reader.u64()?);
-        let voted_for = NodeId::from_wire(reader.u16()?);
-        let flags = reader.take(6)?[0];
-        let closed = version == VERSION_WITHOUT_FLAGS || flags & FLAG_CLOSED != 0;
-        let unconfirmed = EntryId::new(Term(reader.u64()?), LogIndex(reader.u64()?));
-        let boot_id_hash = reader.u64()?;
-        let has_starts = version > VERSION_WITHOUT_STARTS;
-        let read_start = |reader: &mut ByteReader<'_>| match has_starts {
-            true => Ok(StartId { count: reader.u64()?, nonce: reader.u64()? }),
+    fn of_slot(slot: &HardStateSlot) -> Result<Self, LayoutError> {
+        let mut reader = ByteReader::new(&slot.pins);
+        let read_start = |reader: &mut ByteReader<'_>| match slot.version > VERSION_WITHOUT_STARTS {
+            true => StoredStart::parse(reader).map(|StoredStart { count, nonce }| StartId { count, nonce }),
             false => Ok(StartId::default()),
         };
-        let start = read_start(reader)?;
-        let in_range = [number, term.0, unconfirmed.term.0, unconfirmed.index.0]
-            .iter()
-            .all(|&value| value <= COUNTER_MAX);
-        if pin_count > NODES_MAX || !in_range {
-            return Ok(None);
+        let (start, mut pins) = (read_start(&mut reader)?, BTreeMap::new());
+        for _ in 0..slot.pin_count {
+            let Member { node_id, incarnation } = Member::parse(&mut reader)?;
+            pins.insert(node_id, Pin { incarnation, start: read_start(&mut reader)? });
         }
-        let mut pins = BTreeMap::new();
-        for _ in 0..pin_count {
-            let Some(node) = NodeId::from_wire(reader.u16()?) else { return Ok(None) };
-            reader.take(6)?;
-            let incarnation = Incarnation(reader.u128()?);
-            pins.insert(node, Pin { incarnation, start: read_start(reader)? });
-        }
-        let unconfirmed_tail = (unconfirmed.index != LogIndex::ZERO).then_some(unconfirmed);
-        let (start_seen, rolled_back) = (flags & FLAG_START_SEEN != 0, flags & FLAG_ROLLED_BACK != 0);
-        let state = Self {
-            term,
-            voted_for,
-            unconfirmed_tail,
+        let unconfirmed = EntryId::new(slot.unconfirmed_term, slot.unconfirmed_index);
+        Ok(Self {
+            term: slot.term,
+            voted_for: NodeId::from_wire(slot.voted_for),
+            unconfirmed_tail: (unconfirmed.index != LogIndex::ZERO).then_some(unconfirmed),
             pins,
-            boot_id_hash,
-            closed,
+            boot_id_hash: slot.boot_id_hash,
+            closed: slot.version == VERSION_WITHOUT_FLAGS || slot.flags & FLAG_CLOSED != 0,
             start,
-            start_seen,
-            rolled_back,
-        };
-        Ok(Some((number, state)))
+            start_seen: slot.flags & FLAG_START_SEEN != 0,
+            rolled_back: slot.flags & FLAG_ROLLED_BACK != 0,
+        })
     }
 }
 
@@ -363,12 +351,12 @@ mod tests {
     use std::path::Path;
     use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-    use super::{
-        BLOCK_BYTES, CRC_AT, HardStateFile, Pin, SlotFound, StoredHardState, boot_id_hash, choose_slot,
-    };
+    use super::{BLOCK_BYTES, HardStateFile, Pin, SlotFound, StoredHardState, boot_id_hash, choose_slot};
     use crate::base::checksum::crc32;
     use crate::base::ids::{EntryId, Incarnation, LogIndex, NodeId, StartId, Term};
     use crate::log::disk::{DiskError, DiskFile, Mapping};
+
+    const CRC_AT: usize = 508;
 
     fn sample() -> StoredHardState {
         StoredHardState {

@@ -1,14 +1,10 @@
 //! Identity of a data directory (rule 13), and `format`.
 //!
-//! `identity`, 64 bytes: magic "TERCIDN\0", version u32, node id u16, zero u16, cluster id u128, incarnation u128,
-//! zeros, CRC32 of bytes 0..60. `format` writes `identity.tmp` first and renames it to `identity` last. So a directory
-//! with only `identity.tmp` contains an unfinished `format`.
+//! `format` writes `identity.tmp` first and renames it to `identity` last. So a directory with only `identity.tmp` contains an
+//! unfinished `format`.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
-
-use zerocopy::little_endian::{U16, U32, U128};
-use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::LogOptions;
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
@@ -20,39 +16,26 @@ use super::layout::{
 };
 use super::scanner::Tail;
 use super::zeros::fill_with_zeros;
-use crate::base::checksum::crc32;
+use crate::base::bytes::ByteReader;
 use crate::base::ids::{ClusterId, Incarnation, LogIndex, NodeId, Offset};
+use crate::base::layout::{LayoutError, layout};
 use crate::entry::Entry;
 
 /// The version of the data directory's format.
 pub const FORMAT_VERSION: u32 = 1;
-const MAGIC: [u8; 8] = *b"TERCIDN\0";
-const IDENTITY_BYTES: usize = 64;
 /// `mkfs` creates this directory, so a new mount point contains it.
 const LOST_AND_FOUND: &str = "lost+found";
 
-#[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
-#[repr(C)]
-struct RawIdentity {
-    magic: [u8; 8],
-    version: U32,
-    node_id: U16,
-    zero: U16,
-    cluster_id: U128,
-    incarnation: U128,
-    zeros: [u8; 12],
-    crc: U32,
-}
-
-const _: () = assert!(size_of::<RawIdentity>() == IDENTITY_BYTES);
-
-/// The cluster, node and incarnation of a data directory.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Identity {
-    pub cluster_id: ClusterId,
-    pub node_id: NodeId,
-    /// A random id that each `format` creates.
-    pub incarnation: Incarnation,
+layout! {
+    /// The cluster, node and incarnation of a data directory.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub struct Identity [magic b"TERCIDN\0", version FORMAT_VERSION] {
+        pub node_id: NodeId, from 1, reserved 2;
+        /// Follows from the cluster's name, token and node ids. A restored cluster gets another one.
+        pub cluster_id: ClusterId;
+        /// A random id that each `format` creates.
+        pub incarnation: Incarnation, reserved 12;
+    }
 }
 
 fn explain_files(names: &[String]) -> String {
@@ -67,41 +50,15 @@ fn explain_files(names: &[String]) -> String {
 }
 
 impl Identity {
-    fn encode(&self) -> [u8; IDENTITY_BYTES] {
-        let mut raw = RawIdentity {
-            magic: MAGIC,
-            version: U32::new(FORMAT_VERSION),
-            node_id: U16::new(self.node_id.0),
-            zero: U16::ZERO,
-            cluster_id: U128::new(self.cluster_id.0),
-            incarnation: U128::new(self.incarnation.0),
-            zeros: [0; 12],
-            crc: U32::ZERO,
-        };
-        raw.crc = U32::new(crc32(&raw.as_bytes()[..IDENTITY_BYTES - 4]));
-        zerocopy::transmute!(raw)
-    }
-
     fn decode(bytes: &[u8], file: &Path) -> Result<Self, IdentityError> {
-        let corrupt = || IdentityError::Corrupt { file: file.to_owned() };
-        let raw = RawIdentity::ref_from_bytes(bytes).map_err(|_| corrupt())?;
-        if raw.magic != MAGIC {
-            return Err(corrupt());
+        let (read, file) = (Self::parse(&mut ByteReader::new(bytes)), file.to_owned());
+        match (read, bytes.len()) {
+            (Ok(identity), Self::BYTES) => Ok(identity),
+            (Err(LayoutError::UnknownVersion(version)), Self::BYTES) => {
+                Err(IdentityError::UnknownVersion { file, version })
+            }
+            _ => Err(IdentityError::Corrupt { file }),
         }
-        // The checksum comes first: a damaged version number is damage, not a newer build. Later versions keep the CRC
-        // there.
-        if raw.crc.get() != crc32(&bytes[..IDENTITY_BYTES - 4]) {
-            return Err(corrupt());
-        }
-        if raw.version.get() != FORMAT_VERSION {
-            return Err(IdentityError::UnknownVersion { file: file.to_owned(), version: raw.version.get() });
-        }
-        if raw.zero.get() != 0 || raw.zeros != [0; 12] {
-            return Err(corrupt());
-        }
-        let node_id = NodeId::from_wire(raw.node_id.get()).ok_or_else(corrupt)?;
-        let (cluster_id, incarnation) = (ClusterId(raw.cluster_id.get()), Incarnation(raw.incarnation.get()));
-        Ok(Self { cluster_id, node_id, incarnation })
     }
 
     /// Reads the identity of a data directory.
@@ -308,9 +265,11 @@ fn write_first_segment<D: Disk>(
 mod tests {
     use std::path::Path;
 
-    use super::{IDENTITY_BYTES, Identity, IdentityError};
+    use super::{Identity, IdentityError};
     use crate::base::checksum::crc32;
     use crate::base::ids::{ClusterId, Incarnation, NodeId};
+
+    const IDENTITY_BYTES: usize = 64;
 
     #[test]
     fn identity_has_one_encoding() {

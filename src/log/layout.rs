@@ -1,35 +1,10 @@
-//! The header and the watermark slots of a segment file. All integers are little-endian.
-//!
-//! ```text
-//! position
-//!      0  header block, 4096 B, written once, synced before the file gets its name
-//!         0 magic "TERCSEG\0" | 8 version u32 | 12 group u16 | 14 flags u16 (1 recycled)
-//!         16 cluster id u128 | 32 seq u64 | 40 generation u64 | 48 base index u64 | 56 base offset u64
-//!         64 base chain u64 | 72 base term u64 | 80 segment bytes u64 | 88 zero u32 | 92 CRC32 of bytes 0..92 u32 | zeros
-//!   4096  watermark slot of even numbers, 64 B in a block of its own
-//!   8192  watermark slot of odd numbers
-//!         0 magic "TCWM" | 4 flags u32 (1 sealed, 2 clean) | 8 number u64 | 16 flushed index u64
-//!         24 end position u64 | 32 chain u64 | 40 commit hint u64 | 48 next seq u64 | 56 zero u32 | 60 CRC32 u32
-//!  12288  entries, back to back, each a multiple of 8 bytes; after the last zeros, or in a recycled file what it held
-//!         before
-//! ```
-//!
-//! *Base* values describe the log before the file's first entry. `base_index` is the index of the first entry here, and
-//! `base_offset` the offset of its first event. `base_chain` and `base_term` belong to the entry at `base_index - 1`.
-//!
-//! A slot says: everything up to `flushed_index`, which ends at `end_position`, was durable before the slot was
-//! written. Slots alternate between the two blocks, so a torn write never damages both.
-//!
-//! Later versions must keep magic, version and CRC32 of the header in place, or use another magic. So a reader can
-//! verify the version before it interprets the rest.
+//! The header and the watermark slots of a segment file, and the names of all files. `docs/PROTOCOL.md` has their positions.
 
 use std::path::{Path, PathBuf};
 
-use zerocopy::little_endian::{U16, U32, U64, U128};
-use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
-
-use crate::base::checksum::crc32;
+use crate::base::bytes::ByteReader;
 use crate::base::ids::{COUNTER_MAX, ClusterId, EntryId, GroupId, LogIndex, Offset, Term};
+use crate::base::layout::{LayoutError, layout};
 use crate::entry::ENTRY_BYTES_MIN;
 
 /// Size of the header's block, and of each slot's block.
@@ -37,72 +12,57 @@ pub const BLOCK_BYTES: u64 = 4096;
 pub const ENTRIES_POSITION: u64 = 3 * BLOCK_BYTES;
 pub const SEGMENT_VERSION: u32 = 1;
 
-const SEGMENT_MAGIC: [u8; 8] = *b"TERCSEG\0";
-const SLOT_MAGIC: [u8; 4] = *b"TCWM";
-const FLAG_RECYCLED: u16 = 1;
 const FLAG_SEALED: u32 = 1;
 const FLAG_CLEAN: u32 = 2;
 
-#[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
-#[repr(C)]
-struct RawHeader {
-    magic: [u8; 8],
-    version: U32,
-    group: U16,
-    flags: U16,
-    cluster: U128,
-    seq: U64,
-    generation: U64,
-    base_index: U64,
-    base_offset: U64,
-    base_chain: U64,
-    base_term: U64,
-    segment_bytes: U64,
-    zero2: U32,
-    crc: U32,
-}
-
-#[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
-#[repr(C)]
-struct RawSlot {
-    magic: [u8; 4],
-    flags: U32,
-    number: U64,
-    flushed_index: U64,
-    end_position: U64,
-    chain: U64,
-    commit_hint: U64,
-    next_seq: U64,
-    zero: U32,
-    crc: U32,
-}
-
-/// Length of an encoded [`SegmentHeader`].
-pub const HEADER_BYTES: usize = size_of::<RawHeader>();
-pub const SLOT_BYTES: usize = size_of::<RawSlot>();
-const _: () = assert!(HEADER_BYTES == 96 && SLOT_BYTES == 64);
+pub const HEADER_BYTES: usize = SegmentHeader::BYTES;
+pub const SLOT_BYTES: usize = WatermarkSlot::BYTES;
 const _: () = assert!(ENTRIES_POSITION.is_multiple_of(8));
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SegmentHeader {
-    pub cluster_id: ClusterId,
-    pub group: GroupId,
-    /// Number of the file. Later segments supersede earlier ones.
-    pub seq: u64,
-    /// Number of truncations before this file. Only informative.
-    pub generation: u64,
-    /// Index of the first entry in this file.
-    pub base_index: LogIndex,
-    /// Offset of the first event at or after `base_index`.
-    pub base_offset: Offset,
-    /// Chain value of the entry before `base_index`.
-    pub base_chain: u64,
-    /// Term of that entry.
-    pub base_term: Term,
-    pub segment_bytes: u64,
-    /// The file held an older, trimmed segment. Then old entries may follow the last one; all of them have lower
-    /// indexes.
-    pub recycled: bool,
+layout! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub struct SegmentHeader [magic b"TERCSEG\0", version SEGMENT_VERSION] {
+        /// Always 0.
+        pub group: GroupId;
+        /// The file held an older, trimmed segment. Then old entries may follow the last one; all of them have lower indexes.
+        pub recycled: bool, reserved 1;
+        /// As in the identity.
+        pub cluster_id: ClusterId;
+        /// Number of the file, as in its name. Later segments supersede earlier ones from their `base_index` on.
+        pub seq: u64, to COUNTER_MAX;
+        /// Number of truncations before this file. Only for diagnosis.
+        pub generation: u64;
+        /// Index of the first entry in this file.
+        pub base_index: LogIndex, from 1;
+        /// Offset of the first event at or after `base_index`.
+        pub base_offset: Offset;
+        /// Chain value of the entry before `base_index`.
+        pub base_chain: u64;
+        /// Term of that entry.
+        pub base_term: Term;
+        /// Length of the file.
+        pub segment_bytes: u64, from ENTRIES_POSITION, reserved 4;
+    }
+}
+
+layout! {
+    /// The bytes of a [`Slot`].
+    pub(super) struct WatermarkSlot [magic b"TCWM"] {
+        /// 1: sealed, it takes no more entries; 2: clean, the log was closed and nothing was written after `end_position`.
+        flags: u32, to FLAG_SEALED | FLAG_CLEAN;
+        /// Its parity chooses the block.
+        number: u64, to COUNTER_MAX;
+        /// Last durable index; `base_index` - 1 if there is none in this file.
+        flushed_index: LogIndex;
+        /// Where that entry ends.
+        end_position: u64;
+        /// Its chain value.
+        chain: u64;
+        /// A lower bound of the commit index.
+        commit_hint: LogIndex;
+        /// Number of the next segment if this one is sealed, otherwise 0.
+        next_seq: u64, to COUNTER_MAX, reserved 4;
+    }
 }
 
 /// The result of decoding a header.
@@ -120,63 +80,13 @@ impl SegmentHeader {
         EntryId::new(self.base_term, self.base_index.prev())
     }
 
-    /// Encodes the header, without the zeros that fill its block.
-    pub fn encode(&self) -> [u8; HEADER_BYTES] {
-        let mut raw = RawHeader {
-            magic: SEGMENT_MAGIC,
-            version: U32::new(SEGMENT_VERSION),
-            group: U16::new(self.group.0),
-            flags: U16::new(if self.recycled { FLAG_RECYCLED } else { 0 }),
-            cluster: U128::new(self.cluster_id.0),
-            seq: U64::new(self.seq),
-            generation: U64::new(self.generation),
-            base_index: U64::new(self.base_index.0),
-            base_offset: U64::new(self.base_offset.0),
-            base_chain: U64::new(self.base_chain),
-            base_term: U64::new(self.base_term.0),
-            segment_bytes: U64::new(self.segment_bytes),
-            zero2: U32::ZERO,
-            crc: U32::ZERO,
-        };
-        raw.crc = U32::new(crc32(&raw.as_bytes()[..HEADER_BYTES - 4]));
-        zerocopy::transmute!(raw)
-    }
-
     /// Decodes a header. Accepts any input.
     pub fn decode(bytes: &[u8]) -> HeaderFound {
-        let Ok((raw, _)) = RawHeader::ref_from_prefix(bytes) else { return HeaderFound::Damaged };
-        if raw.magic != SEGMENT_MAGIC {
-            return HeaderFound::Damaged;
+        match Self::parse(&mut ByteReader::new(bytes)) {
+            Ok(header) => HeaderFound::Good(header),
+            Err(LayoutError::UnknownVersion(version)) => HeaderFound::UnknownVersion(version),
+            Err(_) => HeaderFound::Damaged,
         }
-        // The checksum comes first: a damaged version number is damage, not a newer build.
-        if raw.crc.get() != crc32(&bytes[..HEADER_BYTES - 4]) {
-            return HeaderFound::Damaged;
-        }
-        if raw.version.get() != SEGMENT_VERSION {
-            return HeaderFound::UnknownVersion(raw.version.get());
-        }
-        let counters = [raw.seq, raw.base_index, raw.base_offset, raw.base_term];
-        let ranges = counters.iter().all(|value| value.get() <= COUNTER_MAX);
-        let sane = ranges
-            && raw.base_index.get() >= 1
-            && raw.segment_bytes.get() >= ENTRIES_POSITION
-            && raw.flags.get() <= FLAG_RECYCLED
-            && raw.zero2.get() == 0;
-        if !sane {
-            return HeaderFound::Damaged;
-        }
-        HeaderFound::Good(Self {
-            cluster_id: ClusterId(raw.cluster.get()),
-            group: GroupId(raw.group.get()),
-            seq: raw.seq.get(),
-            generation: raw.generation.get(),
-            base_index: LogIndex(raw.base_index.get()),
-            base_offset: Offset(raw.base_offset.get()),
-            base_chain: raw.base_chain.get(),
-            base_term: Term(raw.base_term.get()),
-            segment_bytes: raw.segment_bytes.get(),
-            recycled: raw.flags.get() == FLAG_RECYCLED,
-        })
     }
 }
 
@@ -205,46 +115,20 @@ impl Slot {
     }
 
     pub fn encode(&self) -> [u8; SLOT_BYTES] {
-        let sealed = if self.next_seq.is_some() { FLAG_SEALED } else { 0 };
-        let clean = if self.clean { FLAG_CLEAN } else { 0 };
-        let mut raw = RawSlot {
-            magic: SLOT_MAGIC,
-            flags: U32::new(sealed | clean),
-            number: U64::new(self.number),
-            flushed_index: U64::new(self.flushed_index.0),
-            end_position: U64::new(self.end_position),
-            chain: U64::new(self.chain),
-            commit_hint: U64::new(self.commit_hint.0),
-            next_seq: U64::new(self.next_seq.unwrap_or(0)),
-            zero: U32::ZERO,
-            crc: U32::ZERO,
-        };
-        raw.crc = U32::new(crc32(&raw.as_bytes()[..SLOT_BYTES - 4]));
-        zerocopy::transmute!(raw)
+        let Self { number, flushed_index, end_position, chain, commit_hint, next_seq, clean } = *self;
+        let flags = next_seq.map_or(0, |_| FLAG_SEALED) | if clean { FLAG_CLEAN } else { 0 };
+        let next_seq = next_seq.unwrap_or(0);
+        WatermarkSlot { flags, number, flushed_index, end_position, chain, commit_hint, next_seq }.encode()
     }
 
     /// Decodes a slot; `None` if it is damaged.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (raw, _) = RawSlot::ref_from_prefix(bytes).ok()?;
-        let flags = raw.flags.get();
-        let intact = raw.magic == SLOT_MAGIC && raw.crc.get() == crc32(&bytes[..SLOT_BYTES - 4]);
-        let counters = [raw.flushed_index, raw.commit_hint, raw.next_seq, raw.number];
-        if !intact || flags > 3 || counters.iter().any(|value| value.get() > COUNTER_MAX) {
-            return None;
-        }
-        let sealed = flags & FLAG_SEALED != 0;
-        if raw.zero.get() != 0 || (!sealed && raw.next_seq.get() != 0) {
-            return None;
-        }
-        Some(Self {
-            number: raw.number.get(),
-            flushed_index: LogIndex(raw.flushed_index.get()),
-            end_position: raw.end_position.get(),
-            chain: raw.chain.get(),
-            commit_hint: LogIndex(raw.commit_hint.get()),
-            next_seq: sealed.then_some(raw.next_seq.get()),
-            clean: flags & FLAG_CLEAN != 0,
-        })
+        let WatermarkSlot { flags, number, flushed_index, end_position, chain, commit_hint, next_seq } =
+            WatermarkSlot::parse(&mut ByteReader::new(bytes)).ok()?;
+        let (is_sealed, clean) = (flags & FLAG_SEALED != 0, flags & FLAG_CLEAN != 0);
+        let is_valid = is_sealed || next_seq == 0;
+        let next_seq = is_sealed.then_some(next_seq);
+        is_valid.then_some(Self { number, flushed_index, end_position, chain, commit_hint, next_seq, clean })
     }
 
     /// Whether the slot is possible in a segment with this header. Its end must lie inside the file, and its entries

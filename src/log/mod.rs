@@ -80,6 +80,18 @@ pub use verify::{SegmentReport, VerifyReport, find_last_row, read_checkpoint, re
 pub use watermark::IDLE_WATERMARK_NS;
 pub use zeros::PREPARE_SLICE_BYTES;
 
+/// For the tables of `docs/PROTOCOL.md`.
+pub const LAYOUTS: &[crate::base::layout::Layout] = &[
+    Identity::LAYOUT,
+    hard_state::HardStateSlot::LAYOUT,
+    hard_state::StoredStart::LAYOUT,
+    layout::SegmentHeader::LAYOUT,
+    layout::WatermarkSlot::LAYOUT,
+    checkpoint::ImageHeader::LAYOUT,
+    checkpoint::CheckpointFileHeader::LAYOUT,
+    checkpoint::TermRun::LAYOUT,
+];
+
 use crate::base::ids::GroupId;
 use crate::base::limits::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 

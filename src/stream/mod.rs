@@ -40,6 +40,6 @@ mod tests_state;
 pub use cursor::{Cursor, Matches};
 pub use permissions::{ClientPermissions, Clients};
 pub use producers::{Admit, Applied, ApplyError, KnownProducer, OpenError, OpenPlan, Opened, Producers};
-pub use state::StateError;
+pub use state::{LAYOUTS, StateError};
 pub use table::{BrokenRule, ConsumerState, EXPIRED_PER_ENTRY_MAX};
 pub use topics::{FilterError, TopicFilter};

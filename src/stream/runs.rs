@@ -3,16 +3,18 @@
 use std::collections::VecDeque;
 
 use crate::base::checksum::fold64;
-use crate::base::ids::{Offset, Sequence};
+use crate::base::ids::{COUNTER_MAX, Offset, Sequence};
+use crate::base::layout::layout;
 use crate::base::limits::PRODUCER_RUNS_MAX;
 
-/// `count` events with consecutive sequences and consecutive offsets.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Run {
-    pub(super) first_sequence: Sequence,
-    pub(super) first_offset: Offset,
-    /// At least 1.
-    pub(super) count: u64,
+layout! {
+    /// Events with consecutive sequences and consecutive offsets.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+    pub(super) struct Run {
+        pub(super) first_sequence: Sequence, from 1;
+        pub(super) first_offset: Offset;
+        pub(super) count: u64, from 1, to COUNTER_MAX;
+    }
 }
 
 impl Run {

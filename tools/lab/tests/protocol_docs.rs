@@ -1,11 +1,13 @@
-//! Compares the hex dumps in `docs/PROTOCOL.md` with the bytes that the code writes.
+//! Compares the tables and hex dumps in `docs/PROTOCOL.md` with the code. With `TERCET_WRITE_DOCS=1`, it writes the tables.
 
 mod docs;
 
 use tercet::base::checksum::fold64;
 use tercet::base::ids::{
-    ClusterId, Epoch, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term,
+    COUNTER_MAX, ClusterId, Epoch, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term,
 };
+use tercet::base::layout::{Field, Layout};
+use tercet::base::limits;
 use tercet::entry::{
     BatchAccumulator, BatchLimits, Configuration, ConsumerPosition, Durability, Entry, EventParts, Member,
     MemberAddresses, OpenProducer, ProducerRef, SealContext, chain64, encode_advance, encode_configuration,
@@ -126,6 +128,99 @@ fn entries() -> [(&'static str, Entry); 11] {
         ("entry-open-consumer", consumer),
         ("entry-advance", advance),
     ]
+}
+
+/// With commas between thousands.
+fn grouped(number: u64) -> String {
+    if number < 1000 {
+        number.to_string()
+    } else {
+        format!("{},{:03}", grouped(number / 1000), number % 1000)
+    }
+}
+
+fn describe_values(field: &Field) -> String {
+    let text = |value| if value == COUNTER_MAX { "2^62".to_owned() } else { grouped(value) };
+    match (field.least, field.most) {
+        (None, None) => String::new(),
+        (Some(least), None) => format!("from {}", text(least)),
+        (least, Some(most)) => format!("{} to {}", least.unwrap_or(0), text(most)),
+    }
+}
+
+fn layout_table(layout: &Layout) -> String {
+    let (mut table, mut at) =
+        ("| offset | size | field | values | meaning |\n|---|---|---|---|---|".to_owned(), 0);
+    let mut add = |bytes: usize, name: &str, values: &str, meaning: &str| {
+        if bytes > 0 {
+            table += &format!("\n| {at} | {bytes} | {name} | {values} | {meaning} |")
+                .replace("|  |", "| |")
+                .replace("|  |", "| |");
+            at += bytes;
+        }
+    };
+    add(layout.magic.len(), "magic", &format!("`{}`", layout.magic.escape_ascii()), "");
+    if let Some(version) = layout.version {
+        add(4, "version", &version.to_string(), "");
+    }
+    for field in layout.fields {
+        add(field.bytes, field.name, &describe_values(field), field.comment.trim());
+        add(field.reserved_bytes, "reserved", "", "");
+    }
+    if !layout.magic.is_empty() {
+        add(4, "crc", "", &format!("CRC32 of bytes 0 to {}.", layout.bytes() - 5));
+    }
+    table
+}
+
+fn limits_table() -> String {
+    let [body, attributes, attribute_bytes, topic, name, event, batch, entry, nodes] = [
+        limits::EVENT_BODY_BYTES_MAX,
+        limits::ATTRIBUTES_COUNT_MAX,
+        limits::ATTRIBUTES_BYTES_MAX,
+        limits::TOPIC_BYTES_MAX,
+        limits::PRODUCER_NAME_BYTES_MAX,
+        limits::EVENT_BYTES_MAX,
+        limits::BATCH_EVENTS_MAX,
+        limits::ENTRY_BYTES_MAX,
+        limits::NODES_MAX,
+    ]
+    .map(|limit| grouped(limit as u64));
+    let bits = COUNTER_MAX.ilog2();
+    format!(
+        "| item | limit |
+|---|---|
+| body of an event | 0 to {body} bytes |
+| attributes of an event | {attributes}; {attribute_bytes} bytes encoded, names and values together |
+| topic | 1 to {topic} bytes; no control character, no whitespace, no `*` |
+| names (producer, cluster, attribute) | 1 to {name} bytes; no control character |
+| encoded event | {event} bytes |
+| events in an entry, producers in an entry | 1 to {batch} each |
+| entry, all parts | {entry} bytes |
+| nodes in a configuration | 1 to {nodes}, at least one of them a voter |
+| term, log time, producer window | 0 to 2^{bits} |
+| index, offset, sequence, producer id | 1 to 2^{bits} |
+| epoch | 1 to 2^32 - 1 |"
+    )
+}
+
+#[test]
+fn tables_follow_from_the_code() {
+    let layouts =
+        [tercet::entry::LAYOUTS, tercet::stream::LAYOUTS, tercet::log::LAYOUTS].into_iter().flatten();
+    let tables =
+        layouts.map(|layout| (layout.name, layout_table(layout))).chain([("limits", limits_table())]);
+    let page = docs::read(PAGE);
+    let written = tables.fold(page.clone(), |page, (name, table)| {
+        let marker = format!("<!-- {name} -->\n");
+        let (before, rest) = page.split_once(&marker).unwrap_or_else(|| panic!("docs/{PAGE} lacks {marker}"));
+        [before, &marker, &table, &rest[rest.find("\n\n").expect("text after the table")..]].concat()
+    });
+    if std::env::var_os("TERCET_WRITE_DOCS").is_some() {
+        std::fs::write(docs::path(PAGE), written).expect("a writable page");
+    } else {
+        assert!(page == written, "docs/{PAGE} is outdated; run this test with TERCET_WRITE_DOCS=1");
+    }
 }
 
 #[test]
