@@ -99,6 +99,12 @@ fn events(cluster: &TestCluster, position: usize) -> String {
     events.json_lines().into_iter().map(line).collect()
 }
 
+/// Reads orders as a consumer.
+fn consume(cluster: &TestCluster, count: &str) -> String {
+    let options = ["--consumer", "mailer", "--topic", "orders", "--count", count];
+    run(&[&["subscribe", "--servers", &cluster.servers()], &options[..]].concat()).expect_code(0).text()
+}
+
 /// Fills about this many MiB of the log with large events.
 fn fill(cluster: &TestCluster, mib: usize) {
     // Not UTF-8, so that it is printed in Base64 and not as a million escaped characters.
@@ -107,7 +113,7 @@ fn fill(cluster: &TestCluster, mib: usize) {
 }
 
 /// Runs a cluster of this program, and packs what it leaves: several segments and a trimmed log, named and unnamed
-/// producers, a replaced node, and a node that was killed before the last events.
+/// producers, a consumer, a replaced node, and a node that was killed before the last events.
 fn write_release(dir: &Path) {
     let mut cluster = TestCluster::start_with(3, |settings| {
         settings.log.retention_bytes = Some(SEGMENT_BYTES);
@@ -135,6 +141,7 @@ fn write_release(dir: &Path) {
     let events = events(&cluster, leader);
     let (mut packed, root) = (Vec::new(), cluster.path(""));
     pack("events", events.as_bytes(), &mut packed);
+    pack("consumed", consume(&cluster, "12").as_bytes(), &mut packed);
     pack("orders", orders.concat().as_bytes(), &mut packed);
     for node in &mut cluster.nodes {
         if node.id.to_string() != id {
@@ -154,7 +161,7 @@ fn released_data_is_read_and_continued() {
         write_release(&dir);
     }
     let releases: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).collect();
-    assert!(releases.len() >= 2);
+    assert!(releases.len() >= 3);
     for release in releases {
         println!("{}", release.display());
         let mut cluster = TestCluster::start(3);
@@ -174,6 +181,11 @@ fn released_data_is_read_and_continued() {
             assert_eq!(events(&cluster, position), recorded);
         }
         let orders = fs::read(cluster.path("orders")).unwrap();
+        // The first releases have no consumers.
+        if let Ok(consumed) = fs::read_to_string(cluster.path("consumed")) {
+            let read = consumed + &consume(&cluster, "1");
+            assert!(read.lines().count() == 13 && String::from_utf8_lossy(&orders).contains(&read), "{read}");
+        }
         let again = publish(&cluster, "orders", "shop", &orders);
         assert_eq!((&again["published"], &again["duplicates"]), (&30.into(), &30.into()));
         let more = publish(&cluster, "orders", "shop", &[&orders, &b"order 31\n"[..]].concat());
