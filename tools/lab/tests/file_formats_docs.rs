@@ -173,10 +173,10 @@ fn tables_match_the_dumps() {
         let Some(lines) = of_dump.get(heading.as_str()).map(|name| &dumps[*name]) else { continue };
         let (last, bytes) = lines.last().unwrap();
         if end != last + bytes.len() {
-            // The table of a pin, and the fixed part of a checkpoint file.
-            let known = [("`hard_state`", 40), ("File", 168)];
+            // The tables of a start and of a run, and the fixed part of a checkpoint file.
+            let known = [("`hard_state`", 16), ("File", 16), ("File", 168)];
             assert!(known.contains(&(heading.as_str(), end)), "{heading}: table and dump differ in length");
-            if heading != "File" {
+            if end == 16 {
                 continue;
             }
         }
