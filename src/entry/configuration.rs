@@ -29,13 +29,13 @@ layout! {
         cluster_version: u32;
         /// When an entry is stable on a node. 1: `disk`, after fdatasync; 2: `memory`, after the write to the page cache.
         durability: Durability;
-        voter_count: u8, to NODES_MAX;
+        voter_count: u8, from 1, to NODES_MAX;
         learner_count: u8, to NODES_MAX, reserved 1;
         /// A producer expires if it is idle for longer, in log time.
         producers_window_ns: u64;
         /// Most active producers.
         producers_max: u32;
-        cluster_name_bytes: u8, reserved 3;
+        cluster_name_bytes: u8, from 1, reserved 3;
     }
 }
 

@@ -14,7 +14,7 @@ const CONSUMER: u8 = 2;
 
 layout! {
     pub(super) struct OpenProducerHeader {
-        name_bytes: u8;
+        name_bytes: u8, from 1;
         /// 0: publisher; 1: anonymous publisher, whose name is used only once; 2: consumer.
         kind: u8, to CONSUMER, reserved 6;
     }

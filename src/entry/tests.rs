@@ -257,20 +257,15 @@ fn invalid_configurations_are_rejected() {
         assert!(encode_configuration(&context(), configuration).is_err(), "{configuration:?}");
     }
     let entry = encode_configuration(&context(), &good).unwrap();
-    // Durability; counts; reserved bytes; a second voter with the first one's id; a learner with a voter's id.
-    let bad_bytes: [(usize, &[u8]); 9] = [
-        (20, &[0]),
-        (20, &[3]),
-        (21, &[0, 4]),
-        (21, &[8]),
-        (23, &[1]),
-        (39, &[1]),
-        (64, &[1]),
-        (112, &[3]),
-        (42, &[1]),
-    ];
+    // Reserved bytes; a second voter with the first one's id; a learner with a voter's id.
+    let bad_bytes: [(usize, &[u8]); 5] = [(23, &[1]), (39, &[1]), (64, &[1]), (112, &[3]), (42, &[1])];
     for (at, value) in bad_bytes {
         assert!(matches!(patched(&entry, 80 + at, value), Err(EntryError::Malformed(_))), "byte {at}");
+    }
+    for (at, value, field) in
+        [(20, 0, "durability"), (20, 3, "durability"), (21, 0, "voter_count"), (21, 8, "voter_count")]
+    {
+        assert_eq!(patched(&entry, 80 + at, &[value]), Err(EntryError::OutOfRange(field)));
     }
     // With too many voters the name is decoded as a member, and the body is too short.
     assert_eq!(patched(&entry, 80 + 21, &[5]), Err(EntryError::Malformed("a configuration ends early")));

@@ -147,15 +147,16 @@ impl StoredHardState {
     /// # Panics
     /// With more than [`NODES_MAX`] pins.
     pub fn encode(&self, number: u64) -> Vec<u8> {
-        self.encode_as(number, HARD_STATE_VERSION)
+        self.encode_as(number, HARD_STATE_VERSION).to_vec()
     }
 
-    fn encode_as(&self, number: u64, version: u32) -> Vec<u8> {
+    fn encode_as(&self, number: u64, version: u32) -> [u8; SLOT_BYTES] {
         assert!(self.pins.len() <= NODES_MAX, "at most {NODES_MAX} pins");
         let unconfirmed = self.unconfirmed_tail.unwrap_or(EntryId::ZERO);
         let start_bytes = if version > VERSION_WITHOUT_STARTS { StoredStart::BYTES } else { 0 };
         let encode_start = |StartId { count, nonce }| StoredStart { count, nonce }.encode();
-        let mut pins = encode_start(self.start)[..start_bytes].to_vec();
+        let mut pins = Vec::with_capacity(PINS_BYTES);
+        pins.put(&encode_start(self.start)[..start_bytes]);
         for (&node_id, &Pin { incarnation, start }) in &self.pins {
             pins.put(&Member { node_id, incarnation }.encode());
             pins.put(&encode_start(start)[..start_bytes]);
@@ -172,7 +173,7 @@ impl StoredHardState {
             boot_id_hash: self.boot_id_hash,
             pins: std::array::from_fn(|at| pins.get(at).copied().unwrap_or(0)),
         };
-        slot.encode().to_vec()
+        slot.encode()
     }
 
     fn flags(&self, version: u32) -> u8 {

@@ -45,7 +45,7 @@ layout! {
     struct ProducerRow {
         id: ProducerId;
         epoch: Epoch, from 1;
-        name_bytes: u8;
+        name_bytes: u8, from 1;
         run_count: u8, to PRODUCER_RUNS_MAX;
         /// 1: anonymous; 2: expired; 4: consumer; 8: consumer whose last opening was a reset. 0 where names are not remembered.
         flags: u8, reserved 1;

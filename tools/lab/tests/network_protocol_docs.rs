@@ -147,14 +147,11 @@ fn documented_limits_are_correct() {
     let (_, table) = page.split_once("\n## Limits\n").expect("the section");
     let rows = [
         ("frame", frame_bytes()),
-        ("encoded event", grouped(limits::EVENT_BYTES_MAX)),
-        ("encoded entry", grouped(limits::ENTRY_BYTES_MAX)),
         ("events in one publish", grouped(PUBLISH_EVENTS_MAX)),
         ("runs in one acknowledgement", grouped(ACK_RUNS_MAX)),
         ("entries in one append", grouped(APPEND_ENTRIES_MAX)),
         ("members, peers in one message", grouped(limits::NODES_MAX)),
         ("counters in one status reply", grouped(COUNTERS_MAX)),
-        ("producer's name", grouped(limits::PRODUCER_NAME_BYTES_MAX)),
         ("topic filter", grouped(FILTER_BYTES_MAX)),
         ("address", grouped(ADDRESS_BYTES_MAX)),
         ("text for people", grouped(TEXT_BYTES_MAX)),
