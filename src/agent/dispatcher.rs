@@ -92,6 +92,8 @@ struct Answers {
     runs: Vec<AckRun>,
     /// Events received and not yet answered. Credits limit them.
     uncommitted: Uncommitted,
+    /// The same for requests with outputs of a consumer. Each has one answer, so it counts as one event.
+    outputs: Uncommitted,
     /// It has sent positions of this consumer.
     consumer: Option<ProducerId>,
 }
@@ -128,7 +130,8 @@ impl<N: Net> Agent for Dispatcher<N> {
         }
         work += self.take_replies();
         if self.shares.is_update_due(now_ns) {
-            self.shares.update(self.clients.iter().map(|client| &client.state.uncommitted), now_ns);
+            let answers = self.clients.iter().map(|client| &client.state);
+            self.shares.update(answers.flat_map(|state| [&state.uncommitted, &state.outputs]), now_ns);
         }
         if now_ns >= self.shares.stall_ns() {
             self.wake_full_clients();
@@ -223,6 +226,8 @@ impl<N: Net> Dispatcher<N> {
                 self.send(connection, |group, out| ServerMessage::PublishError(error).encode(group, out));
             }
             BatcherReply::Message { connection, frame } => {
+                // If it answers a request without outputs, some bytes are released a little early.
+                self.release_outputs(connection, 1);
                 self.send(connection, |_, out| out.extend_from_slice(&frame));
             }
             BatcherReply::NotLeader { connection } => self.redirect(connection),
@@ -238,6 +243,7 @@ impl<N: Net> Dispatcher<N> {
     fn redirect(&mut self, connection: ConnectionId) {
         // The client resends its events to the new leader.
         self.release(connection, u64::MAX);
+        self.release_outputs(connection, u64::MAX);
         let redirect = ServerMessage::Redirect(self.clients.greeter().other_leader());
         self.send(connection, |group, out| redirect.encode(group, out));
     }
@@ -248,6 +254,13 @@ impl<N: Net> Dispatcher<N> {
             self.shares.release(&mut client.state.uncommitted, events, self.now_ns);
         }
         self.wake_full_clients();
+    }
+
+    fn release_outputs(&mut self, id: ConnectionId, requests: u64) {
+        if let Some(client) = self.clients.find(id).filter(|client| client.state.outputs.events > 0) {
+            self.shares.release(&mut client.state.outputs, requests, self.now_ns);
+            self.wake_full_clients();
+        }
     }
 
     /// Clients at their limit may continue.
@@ -374,7 +387,9 @@ impl<N: Net> Dispatcher<N> {
     }
 
     fn is_full(&self, client: &Client<N::Stream>) -> bool {
-        self.shares.is_full(&client.state.uncommitted, self.now_ns)
+        [&client.state.uncommitted, &client.state.outputs]
+            .iter()
+            .any(|own| self.shares.is_full(own, self.now_ns))
     }
 
     fn may_read(&self, client: &Client<N::Stream>) -> bool {
@@ -389,8 +404,9 @@ impl<N: Net> Dispatcher<N> {
 
     fn close(&mut self, client: Client<N::Stream>) {
         let connection = client.id;
-        let Answers { mut uncommitted, consumer, .. } = self.clients.close(client);
+        let Answers { mut uncommitted, mut outputs, consumer, .. } = self.clients.close(client);
         self.shares.release(&mut uncommitted, u64::MAX, self.now_ns);
+        self.shares.release(&mut outputs, u64::MAX, self.now_ns);
         self.wake_full_clients();
         if let Some(consumer) = consumer {
             // After its requests, and before those of the program that continues. No publisher is read while this is held.
@@ -413,6 +429,15 @@ impl<N: Net> Dispatcher<N> {
                 None => {
                     if let ClientMessage::Advance(advance) = &message {
                         client.state.consumer = Some(advance.producer_id);
+                        // A position alone doesn't count, or each idle consumer would slow down an import.
+                        if advance.event_count > 0 {
+                            self.shares.add(
+                                &mut client.state.outputs,
+                                1,
+                                advance.bytes.len() as u64,
+                                self.now_ns,
+                            );
+                        }
                     }
                     let limited = client.user.limited().cloned();
                     self.handle(

@@ -9,7 +9,9 @@ use tercet::agent::rings::make_rings;
 use tercet::base::ids::{ClusterId, Epoch, GroupId, Offset, ProducerId, Sequence};
 use tercet::entry::{Durability, EventParts, encode_event};
 use tercet::metrics::Counters;
-use tercet::protocol::client::{AckKind, AckRun, Advance, ClientMessage, Publish, Purpose};
+use tercet::protocol::client::{
+    AckKind, AckRun, Advance, AdvanceOutcome, ClientMessage, Publish, Purpose, ServerMessage,
+};
 use tercet_lab::sim::disk::SimFile;
 
 use crate::bench::n;
@@ -27,7 +29,7 @@ fn server_info() -> ServerInfo {
     }
 }
 
-fn publish_frame(event_count: u16) -> Vec<u8> {
+fn events(event_count: u16) -> Vec<u8> {
     let mut bytes = Vec::new();
     for sequence in 1..=u64::from(event_count) {
         let event = EventParts {
@@ -40,7 +42,11 @@ fn publish_frame(event_count: u16) -> Vec<u8> {
         };
         encode_event(&mut bytes, &event).unwrap();
     }
-    let mut frame = Vec::new();
+    bytes
+}
+
+fn publish_frame(event_count: u16) -> Vec<u8> {
+    let (mut frame, bytes) = (Vec::new(), events(event_count));
     let publish = Publish { producer_id: ProducerId(1), epoch: Epoch(1), event_count, bytes: &bytes };
     ClientMessage::Publish(publish).encode(GroupId(0), &mut frame);
     frame
@@ -170,5 +176,67 @@ fn import_continues_only_after_commits_while_others_publish() {
         };
         assert!(rings.batcher.to_dispatcher.push(BatcherReply::Ack { connection: import, run }).is_ok());
         assert_eq!(take(&mut agent), [import], "each commit lets one more event in");
+    }
+}
+
+#[test]
+fn outputs_of_consumers_count_as_published() {
+    let advance = |event_count| {
+        let (mut frame, bytes) = (Vec::new(), events(event_count));
+        let advance = Advance {
+            request_id: 1,
+            producer_id: ProducerId(7),
+            epoch: Epoch(1),
+            next_sequence: Sequence(1),
+            position: Offset(1),
+            attempts: 0,
+            event_count,
+            bytes: &bytes,
+        };
+        ClientMessage::Advance(advance).encode(GroupId(0), &mut frame);
+        frame
+    };
+    // A small client, the frame of an import, and how many frames of both pass before and after an answer to a consumer.
+    let cases = [
+        (advance(0), publish_frame(1), [11, 0]),
+        (advance(1), publish_frame(1), [4, 1]),
+        (publish_frame(1), advance(1), [4, 1]),
+    ];
+    for (small, import, expected) in cases {
+        let counters = Counters::new();
+        let mut rings = make_rings::<PipeStream, SimFile>(&[n(2)], |_| WakeHandle::none(), &counters);
+        let limits = DispatcherLimits { shared_bytes_min: 4_000, ..DispatcherLimits::default() };
+        let mut agent = Dispatcher::new(PipeNet, server_info(), limits, rings.dispatcher, counters);
+        let _ends = [small, import.repeat(10)].map(|leftover| {
+            let ((stream, end), purpose) = (pipe(1 << 20), Purpose::Publisher);
+            let new = NewClient {
+                stream,
+                purpose,
+                protocol: 1,
+                features: 0,
+                cluster_id: ClusterId(0xc1),
+                leftover,
+            };
+            assert!(rings.conductor.gauge.try_enter(100) && rings.conductor.to_dispatcher.push(new).is_ok());
+            agent.do_work(1, &[]);
+            end
+        });
+        let mut take = || {
+            (0..4).for_each(|_| {
+                agent.do_work(1, &[]);
+            });
+            std::iter::from_fn(|| rings.batcher.from_dispatcher.pop()).collect::<Vec<_>>()
+        };
+        let first = take();
+        let consumer = first.iter().find_map(|request| match request {
+            BatcherRequest::Advance(frame) => Some(frame.outputs.connection),
+            _ => None,
+        });
+        let done = ServerMessage::Advanced {
+            request_id: 1,
+            outcome: AdvanceOutcome::Done { first_offset: Offset(1) },
+        };
+        assert!(rings.batcher.to_dispatcher.push(BatcherReply::message(consumer.unwrap(), &done)).is_ok());
+        assert_eq!([first.len(), take().len()], expected);
     }
 }
