@@ -209,11 +209,12 @@ impl LocalNode {
     pub fn wait_ready(&mut self, deadline: Instant) -> Result<(), Failure> {
         self.process.wait_ready(deadline).map_err(|end| {
             let (id, last_line) = (self.id, self.process.last_line());
-            match end.and_then(|status| status.code()) {
-                Some(code) => {
+            match (end.and_then(|status| status.code()), end) {
+                (Some(code), _) => {
                     Failure::new(code as u8, format!("node {id} exited with code {code}: {last_line}"))
                 }
-                None => Failure::new(
+                (None, Some(status)) => Failure::new(FAILED, format!("node {id} ended with {status}")),
+                (None, None) => Failure::new(
                     FAILED,
                     format!("node {id} did not start in time; last log line: {last_line}"),
                 ),

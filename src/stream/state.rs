@@ -70,13 +70,16 @@ pub enum StateError {
     Short,
     #[error("the producers' table is damaged: {0}")]
     Malformed(&'static str),
+    #[error("the producers' table is damaged: {0} is out of range")]
+    OutOfRange(&'static str),
 }
 
 impl From<LayoutError> for StateError {
     fn from(error: LayoutError) -> Self {
         match error {
             LayoutError::Short(_) => Self::Short,
-            _ => Self::Malformed("a field is out of range"),
+            LayoutError::OutOfRange(field) => Self::OutOfRange(field),
+            _ => Self::Malformed("a reserved field is not zero"),
         }
     }
 }
