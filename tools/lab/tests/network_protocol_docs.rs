@@ -5,6 +5,7 @@
 
 mod docs;
 
+use docs::grouped;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
@@ -126,19 +127,6 @@ fn every_message_kind_is_documented() {
         let heading = format!("`{kind:#04x}` {name}");
         assert!(page.contains(&heading), "no heading '{heading}'");
     }
-}
-
-/// Formats a number like the page: 1,278,976.
-fn grouped(number: usize) -> String {
-    let digits = number.to_string();
-    let mut out = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
-            out.push(',');
-        }
-        out.push(digit);
-    }
-    out
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod docs;
 
+use docs::grouped;
 use tercet::base::checksum::fold64;
 use tercet::base::ids::{
     COUNTER_MAX, ClusterId, Epoch, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term,
@@ -130,17 +131,8 @@ fn entries() -> [(&'static str, Entry); 11] {
     ]
 }
 
-/// With commas between thousands.
-fn grouped(number: u64) -> String {
-    if number < 1000 {
-        number.to_string()
-    } else {
-        format!("{},{:03}", grouped(number / 1000), number % 1000)
-    }
-}
-
 fn describe_values(field: &Field) -> String {
-    let text = |value| if value == COUNTER_MAX { "2^62".to_owned() } else { grouped(value) };
+    let text = |value| if value == COUNTER_MAX { "2^62".to_owned() } else { grouped(value as usize) };
     match (field.least, field.most) {
         (None, None) => String::new(),
         (Some(least), None) => format!("from {}", text(least)),
@@ -185,7 +177,7 @@ fn limits_table() -> String {
         limits::ENTRY_BYTES_MAX,
         limits::NODES_MAX,
     ]
-    .map(|limit| grouped(limit as u64));
+    .map(grouped);
     let bits = COUNTER_MAX.ilog2();
     format!(
         "| item | limit |

@@ -12,6 +12,15 @@ pub fn read(page: &str) -> String {
     std::fs::read_to_string(path(page)).expect("the page is readable")
 }
 
+/// Formats a number like the pages: 1,278,976.
+pub fn grouped(number: usize) -> String {
+    if number < 1000 {
+        number.to_string()
+    } else {
+        format!("{},{:03}", grouped(number / 1000), number % 1000)
+    }
+}
+
 /// Name and bytes of each block that starts with "```hex NAME". Text before `:` and after `#` is a comment.
 pub fn hex_dumps(page: &str) -> Vec<(String, Vec<u8>)> {
     let text = read(page);
