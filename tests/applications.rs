@@ -24,7 +24,7 @@ use tiny_http::{Response, Server};
 
 const CUSTOMERS: usize = 4;
 /// Number of different disturbances.
-const STEPS: usize = 9;
+const STEPS: usize = 11;
 /// So long without an event, the worker has nothing to do.
 const QUIET: Duration = Duration::from_secs(20);
 const PRODUCTS: [&str; 3] = ["coffee", "cups", "tea"];
@@ -208,6 +208,12 @@ struct Books {
     paid: Totals,
     reported: Totals,
     dead_letters: Vec<String>,
+    /// The topics of each order's events, and the subjects of its mails.
+    steps: HashMap<String, Vec<String>>,
+    mails: HashMap<String, Vec<String>>,
+    /// The paid orders, and those of the invoices.
+    payments: Vec<String>,
+    invoices: Vec<String>,
 }
 
 impl Books {
@@ -224,7 +230,16 @@ impl Books {
         let body: Value = serde_json::from_slice(event.body).expect("JSON");
         let text = |name: &str| body[name].as_str().unwrap_or_default().to_owned();
         let (id, product, cents) = (text("id"), text("product"), body["cents"].as_u64().expect("a sum"));
+        if event.topic.starts_with("orders.") {
+            self.steps.entry(id.clone()).or_default().push(event.topic.to_owned());
+        }
+        self.payments.extend((event.topic == "orders.paid").then(|| id.clone()));
         match event.topic {
+            "mails" => self.mails.entry(id).or_default().push(text("subject")),
+            "invoices" => {
+                self.invoices.push(id);
+                assert_eq!(body["number"], self.invoices.len(), "the numbers have no gaps");
+            }
             "orders.new" => drop(self.accepted.insert(id)),
             "totals" => {
                 let orders = body["orders"].as_u64().expect("a number");
@@ -246,7 +261,10 @@ impl Books {
     }
 
     fn is_complete(&self, orders: usize) -> bool {
-        self.results.len() >= orders && self.paid == self.reported
+        self.results.len() >= orders
+            && self.paid == self.reported
+            && self.mails == self.steps
+            && self.invoices == self.payments
     }
 
     fn check(&self, orders: &[String], charges: &HashMap<String, u32>) {
@@ -262,6 +280,8 @@ impl Books {
             assert!(is_right, "order {id} has the results {results:?} and was charged {charges} times");
         }
         assert_eq!(self.reported, self.paid, "the totals are wrong");
+        assert_eq!(self.mails, self.steps, "each step of an order has a mail, in order");
+        assert_eq!(self.invoices, self.payments, "each payment has an invoice, in order");
     }
 }
 
@@ -271,6 +291,8 @@ struct Shop {
     web: Program,
     worker: Program,
     report: Program,
+    mailers: [Program; 3],
+    invoices: [Program; 2],
 }
 
 impl Shop {
@@ -280,12 +302,15 @@ impl Shop {
             web: Program::start(&cluster, "orders_web", address),
             worker: Program::start(&cluster, "orders_worker", payments),
             report: Program::start(&cluster, "orders_report", "totals"),
+            mailers: [(); 3].map(|()| Program::start(&cluster, "mailer", "")),
+            invoices: [(); 2].map(|()| Program::start(&cluster, "invoices", "")),
             cluster,
         }
     }
 
     fn restart_programs(&mut self) {
-        for program in [&mut self.web, &mut self.worker, &mut self.report] {
+        let copies = self.mailers.iter_mut().chain(&mut self.invoices);
+        for program in copies.chain([&mut self.web, &mut self.worker, &mut self.report]) {
             program.restart();
         }
     }
@@ -306,6 +331,11 @@ impl Shop {
             5 => self.report.kill(),
             6 => self.run_two_workers(),
             7 => self.report.terminate(),
+            8 | 9 => {
+                self.mailers[step % 3].kill();
+                self.mailers[(step + 1) % 3].terminate();
+                self.invoices[step % 2].kill();
+            }
             _ => {
                 for node in &mut self.cluster.nodes {
                     node.kill();
@@ -321,14 +351,11 @@ impl Shop {
         self.restart_programs();
     }
 
-    /// Each of them ends the other one, and is started again.
+    /// A second copy stands by, and then takes over.
     fn run_two_workers(&mut self) {
-        let mut second = Program::start(&self.cluster, self.worker.name, &self.worker.argument);
-        for _ in 0..10 {
-            std::thread::sleep(Duration::from_millis(100));
-            self.worker.restart();
-            second.restart();
-        }
+        let second = Program::start(&self.cluster, self.worker.name, &self.worker.argument);
+        std::thread::sleep(Duration::from_secs(1));
+        std::mem::replace(&mut self.worker, second).terminate();
     }
 }
 
@@ -395,7 +422,8 @@ fn page_shows_the_tested_programs() {
         let text = std::fs::read_to_string(root().join(path)).expect("a file");
         text.lines().map(str::trim).collect::<Vec<_>>().join("\n")
     };
-    let programs = ["web", "worker", "report"].map(|name| read(&format!("tools/examples/orders_{name}.rs")));
+    let programs = ["orders_web", "orders_worker", "orders_report", "mailer", "invoices"];
+    let programs = programs.map(|name| read(&format!("tools/examples/{name}.rs")));
     for part in read("docs/BUILD_AN_APPLICATION.md").split("```rust\n").skip(1) {
         let code = part.split("```").next().expect("the end of the code");
         assert!(programs.iter().any(|program| program.contains(code)), "no example contains this:\n{code}");

@@ -110,6 +110,7 @@ cases! {
         cases:
             any_bytes_arrive_intact,
             certificates_are_checked,
+            copies_share_the_events_of_a_slow_one,
             deleted_events_are_reported,
             errors_are_those_of_the_rust_client,
             failing_event_becomes_a_dead_letter,

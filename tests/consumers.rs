@@ -3,11 +3,16 @@
 mod certificates;
 mod cluster;
 
+use std::io::Write;
+use std::net::TcpStream;
 use std::panic::AssertUnwindSafe;
 use std::process::{Command, Stdio};
 
 use certificates::Authority;
-use cluster::{LIMIT, TestCluster, run, use_certificate};
+use cluster::{LIMIT, TestCluster, run, use_certificate, wait_for};
+use tercet::base::ids::{ClusterId, GroupId, Offset};
+use tercet::protocol::client::{ClientHello, ClientMessage, Purpose};
+use tercet::protocol::frame::ProtocolOffer;
 use tercet::{Cluster, Consumer, Error, Event, StartAt};
 
 /// Most programs that a test starts one after the other.
@@ -44,21 +49,32 @@ fn open(client: &Cluster) -> Consumer {
     client.consumer("worker", StartAt::Earliest, "jobs").expect("a leader")
 }
 
+/// Opens the name without asking for work, as release 0.2 does. It stores nothing.
+fn replace(cluster: &TestCluster) {
+    let (offer, purpose) = (ProtocolOffer::OURS, Purpose::Publisher);
+    let mut frames = Vec::new();
+    ClientMessage::Hello(ClientHello { offer, purpose, cluster_id: ClusterId(0), name: "old" })
+        .encode(GroupId(0), &mut frames);
+    ClientMessage::OpenConsumer { request_id: 1, name: "worker", reset_to: Offset::ZERO }
+        .encode(GroupId(0), &mut frames);
+    let epoch = || client(cluster).consumer_status("worker").expect("a leader").epoch;
+    let (before, mut stream) = (epoch(), TcpStream::connect(cluster.server(0)).expect("a node"));
+    stream.write_all(&frames).expect("a node");
+    wait_for("a new epoch", || (epoch() > before).then_some(()));
+}
+
 #[test]
 fn replaced_programs_give_up_no_event() {
-    let cluster = TestCluster::start(3);
+    let cluster = TestCluster::start(1);
     let client = client(&cluster);
     publish(&client, "p", "jobs", &["1", "2"]);
-    let mut consumer = open(&client);
     for _ in 0..PROGRAMS_MAX {
-        let mut next = None;
-        let ended = consumer.run(|job, _| {
+        let ended = open(&client).run(|job, _| {
             assert_eq!(job.body, b"1");
-            next = Some(open(&client));
+            replace(&cluster);
             Ok(())
         });
         assert!(matches!(ended, Err(Error::ConsumerFenced { .. })), "{ended:?}");
-        consumer = next.expect("the handler was called");
     }
     assert_eq!(read(&client, "worker.dead-letter"), [""; 0]);
 }
@@ -164,6 +180,27 @@ fn refused_outputs_are_no_failure() {
     });
     assert_eq!(ended.into_iter().find(Result::is_ok), Some(Ok(())), "the nodes have read the file");
     assert_eq!(read(&admin, "*"), ["1", "2", "1", "2"]);
+}
+
+#[test]
+fn permission_for_a_name_covers_its_partitions() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = start_with_clients(dir.path(), "producers = ['mailer']");
+    let with = |name: &str| client(&cluster).with_tls_cert(dir.path().join(name)).expect("a certificate");
+    let (admin, billing) = (with("admin.pem"), with("billing.pem"));
+    publish(&admin, "p", "jobs", &["1"]);
+    for name in ["billing", "mailer"] {
+        let mut consumer = billing.shared_consumer(name, StartAt::Earliest, "jobs").expect("its name");
+        consumer.begin(LIMIT).expect("a leader").expect("a job");
+        consumer.fail(tercet::Reject::new("bad")).and_then(|()| consumer.flush()).expect("its dead letter");
+        assert_eq!(read(&admin, &format!("{name}.dead-letter")), ["1"]);
+        assert_eq!(billing.consumer_workers(name).expect("its name").len(), 1);
+    }
+    assert!(matches!(
+        billing.shared_consumer("other", StartAt::Earliest, "jobs"),
+        Err(Error::Refused { .. })
+    ));
+    assert!(matches!(billing.consumer_workers("other"), Err(Error::Refused { .. })));
 }
 
 #[test]

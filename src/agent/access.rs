@@ -208,6 +208,11 @@ impl User {
         Ok(())
     }
 
+    /// Where it connects from.
+    pub(super) fn address(&self) -> &str {
+        self.label.split(' ').next().unwrap_or_default()
+    }
+
     /// Logs what somebody changes in the cluster.
     pub(super) fn log_act(&self, message: &ClientMessage<'_>) {
         let act = match message {

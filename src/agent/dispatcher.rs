@@ -12,22 +12,23 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::Agent;
-use super::access::LimitedClient;
+use super::access::{LimitedClient, User};
 use super::clients::Clients;
 use super::commands::{AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId, PublishFrame};
 use super::fair_share::{FairShare, Uncommitted};
 use super::greeter::{ClientGreeter, Credits, Received, ServerInfo};
 use super::rings::DispatcherRings;
 use super::stage_recorder::StageRecorder;
-use crate::base::ids::{GroupId, Offset, ProducerId, Sequence};
+use super::workers::Workers;
+use crate::base::ids::{GroupId, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness};
-use crate::entry::{Durability, check_event};
+use crate::entry::{Durability, PARTITIONS, check_event};
 use crate::metrics::{Counter, CounterKey, Counters};
 use crate::net::SharedBytes;
 use crate::protocol::client::{
     AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Publish, PublishAck, PublishError,
-    PublishErrorCode, Purpose, ServerMessage, TimeCount, TimeHistogram,
+    PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, TimeCount, TimeHistogram, Work,
 };
 use crate::protocol::frame::Frame;
 
@@ -94,8 +95,17 @@ struct Answers {
     uncommitted: Uncommitted,
     /// The same for requests with outputs of a consumer. Each has one answer, so it counts as one event.
     outputs: Uncommitted,
-    /// It has sent positions of this consumer.
-    consumer: Option<ProducerId>,
+    /// It has sent positions of this consumer, or of these partitions. The newest ones count.
+    consumers: VecDeque<ProducerId>,
+}
+
+impl Answers {
+    fn note_consumer(&mut self, consumer: ProducerId) {
+        if !self.consumers.contains(&consumer) {
+            self.consumers.truncate(PARTITIONS - 1);
+            self.consumers.push_front(consumer);
+        }
+    }
 }
 
 pub struct Dispatcher<N: Net> {
@@ -107,6 +117,9 @@ pub struct Dispatcher<N: Net> {
     /// Clients that wait for a commit before they are read again.
     full: Vec<u32>,
     shares: FairShare,
+    workers: Workers,
+    /// While this member has an older release, `work` is refused.
+    old_node: Option<NodeId>,
     publish_bytes: usize,
     /// Requests that did not fit in the batcher's ring: at most one, and the ends of connections.
     held: VecDeque<BatcherRequest>,
@@ -142,11 +155,14 @@ impl<N: Net> Agent for Dispatcher<N> {
             }
         }
         work += self.retry_held_requests();
-        work + self.serve_active()
+        work += self.serve_active();
+        // After the requests: if this node has paused, its workers were not silent.
+        work + self.answer_workers()
     }
 
     fn next_deadline_ns(&self) -> Option<u64> {
-        (!self.full.is_empty()).then(|| self.shares.stall_ns())
+        let stall_ns = (!self.full.is_empty()).then(|| self.shares.stall_ns());
+        stall_ns.into_iter().chain(self.workers.next_deadline_ns()).min()
     }
 
     fn is_stalled(&self) -> bool {
@@ -166,6 +182,8 @@ impl<N: Net> Dispatcher<N> {
         let greeter = ClientGreeter::new(server_info, rings.client_addresses.clone(), limits.credits);
         Self {
             clients: Clients::new(net, greeter, rings.gauge.clone()),
+            workers: Workers::new(rings.commit_tail.clone()),
+            old_node: None,
             limits,
             rings,
             active: Vec::new(),
@@ -234,10 +252,45 @@ impl<N: Net> Dispatcher<N> {
             BatcherReply::Leadership { term, leader } => {
                 if self.clients.announce_leader(term, leader) {
                     self.active.extend(self.clients.iter().map(|client| client.id.slot));
+                    self.restart_workers();
                 }
+            }
+            BatcherReply::OldNode(node) => {
+                self.old_node = node;
+                self.restart_workers();
             }
             BatcherReply::Taken { bytes } => self.publish_bytes = self.publish_bytes.saturating_sub(bytes),
         }
+    }
+
+    /// The workers report again, here or at another leader.
+    fn restart_workers(&mut self) {
+        for connection in self.workers.restart(self.now_ns) {
+            self.redirect(connection);
+        }
+    }
+
+    fn answer_workers(&mut self) -> usize {
+        let clients = &mut self.clients;
+        self.workers.tick(self.now_ns, |id| clients.find(id).is_some_and(has_unread));
+        let replies = self.workers.take_replies();
+        let count = replies.len();
+        for (connection, reply) in replies {
+            self.send(connection, |group, out| ServerMessage::Assignment(reply).encode(group, out));
+        }
+        count
+    }
+
+    fn take_work(&mut self, id: ConnectionId, user: &User, work: &Work<'_>) -> Handled {
+        let Some(node) = self.old_node else {
+            self.workers.report(id, work, || user.address().to_owned(), self.now_ns);
+            return Handled::Later;
+        };
+        let text = format!("shared consumers need a newer release on node {node}; upgrade it");
+        let (request_id, code, mut frame) = (work.request_id, RequestErrorCode::NeedsUpgrade, Vec::new());
+        ServerMessage::RequestError { request_id, code, text: &text }
+            .encode(self.clients.greeter().group(), &mut frame);
+        Handled::Refusal(frame)
     }
 
     fn redirect(&mut self, connection: ConnectionId) {
@@ -341,7 +394,7 @@ impl<N: Net> Dispatcher<N> {
         let mut work = 0;
         let mut over = false;
         // A read would have to copy the frames that wait, if the batcher still uses the others.
-        if !client.is_closing && self.may_read(&client) && !self.has_complete_frame(&mut client) {
+        if !client.is_closing && self.may_read(&client) && !has_complete_frame(&mut client) {
             match client.connection.read(self.limits.read_budget) {
                 Ok(result) => {
                     work += result.bytes;
@@ -372,7 +425,7 @@ impl<N: Net> Dispatcher<N> {
             return (work + 1, false);
         }
         let may_write = client.connection.writable && !client.connection.outbox.is_empty();
-        let has_more = client.connection.readable || self.has_complete_frame(&mut client);
+        let has_more = has_unread(&mut client);
         let is_full = has_more && self.is_full(&client);
         if is_full {
             self.full.push(slot);
@@ -380,10 +433,6 @@ impl<N: Net> Dispatcher<N> {
         let again = may_write || (has_more && !is_full);
         self.clients.put_back(client);
         (usize::from(work > 0), again)
-    }
-
-    fn has_complete_frame(&self, client: &mut Client<N::Stream>) -> bool {
-        matches!(client.connection.complete_frame_bytes(FRAME_BYTES_MAX), Ok(Some(_)))
     }
 
     fn is_full(&self, client: &Client<N::Stream>) -> bool {
@@ -404,11 +453,12 @@ impl<N: Net> Dispatcher<N> {
 
     fn close(&mut self, client: Client<N::Stream>) {
         let connection = client.id;
-        let Answers { mut uncommitted, mut outputs, consumer, .. } = self.clients.close(client);
+        let Answers { mut uncommitted, mut outputs, consumers, .. } = self.clients.close(client);
         self.shares.release(&mut uncommitted, u64::MAX, self.now_ns);
         self.shares.release(&mut outputs, u64::MAX, self.now_ns);
         self.wake_full_clients();
-        if let Some(consumer) = consumer {
+        self.workers.close(connection, self.now_ns);
+        for consumer in consumers {
             // After its requests, and before those of the program that continues. No publisher is read while this is held.
             self.held.push_back(BatcherRequest::ConsumerClosed { connection, consumer });
             self.retry_held_requests();
@@ -428,7 +478,7 @@ impl<N: Net> Dispatcher<N> {
                 Some(frame) => Handled::Refusal(frame),
                 None => {
                     if let ClientMessage::Advance(advance) = &message {
-                        client.state.consumer = Some(advance.producer_id);
+                        client.state.note_consumer(advance.producer_id);
                         // A position alone doesn't count, or each idle consumer would slow down an import.
                         if advance.event_count > 0 {
                             self.shares.add(
@@ -439,10 +489,9 @@ impl<N: Net> Dispatcher<N> {
                             );
                         }
                     }
-                    let limited = client.user.limited().cloned();
                     self.handle(
                         client.id,
-                        limited,
+                        &client.user,
                         &mut client.state.uncommitted,
                         &message,
                         frame,
@@ -462,6 +511,7 @@ impl<N: Net> Dispatcher<N> {
                         self.held.push_back(back);
                     }
                 }
+                Handled::Later => {}
                 Handled::Refusal(frame) => client.connection.outbox.push_bytes(&frame),
                 Handled::Answer(answer) => {
                     let group = self.clients.greeter().group();
@@ -475,13 +525,24 @@ impl<N: Net> Dispatcher<N> {
     fn handle(
         &mut self,
         id: ConnectionId,
-        limited: Option<Arc<LimitedClient>>,
+        user: &User,
         uncommitted: &mut Uncommitted,
         message: &ClientMessage<'_>,
         frame: Frame<'_>,
         received: Option<&SharedBytes>,
     ) -> Result<Handled, String> {
+        let limited = user.limited().cloned();
         Ok(match message {
+            ClientMessage::Work(_) | ClientMessage::ListWorkers { .. }
+                if !self.clients.greeter().is_leader() =>
+            {
+                Handled::Answer(ServerMessage::Redirect(self.clients.greeter().other_leader()))
+            }
+            ClientMessage::Work(work) => self.take_work(id, user, work),
+            ClientMessage::ListWorkers { request_id, name } => {
+                let workers = self.workers.list(name, self.now_ns);
+                Handled::Answer(ServerMessage::Workers { request_id: *request_id, workers })
+            }
             ClientMessage::Ping { request_id } => {
                 Handled::Answer(ServerMessage::Pong { request_id: *request_id })
             }
@@ -544,7 +605,17 @@ impl<N: Net> Dispatcher<N> {
     }
 }
 
+fn has_complete_frame<S: NetStream>(client: &mut Client<S>) -> bool {
+    matches!(client.connection.complete_frame_bytes(FRAME_BYTES_MAX), Ok(Some(_)))
+}
+
+fn has_unread<S: NetStream>(client: &mut Client<S>) -> bool {
+    client.connection.readable || has_complete_frame(client)
+}
+
 enum Handled {
+    /// The reply follows when it is due.
+    Later,
     Request(BatcherRequest),
     Refusal(Vec<u8>),
     Answer(ServerMessage<'static>),

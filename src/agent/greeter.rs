@@ -116,6 +116,10 @@ impl ClientGreeter {
         self.server_info.durability
     }
 
+    pub(super) fn is_leader(&self) -> bool {
+        self.leader == Some(self.server_info.node_id)
+    }
+
     /// The leader, if it is known and is another node.
     pub(super) fn other_leader(&self) -> Leader<'static> {
         let leader = self.leader.filter(|leader| *leader != self.server_info.node_id);

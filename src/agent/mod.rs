@@ -41,6 +41,7 @@ mod stage_recorder;
 #[cfg(test)]
 mod tests_ring;
 pub mod wake;
+mod workers;
 
 use crate::base::net::Readiness;
 

@@ -76,6 +76,7 @@ pub struct DispatcherRings<S> {
     /// Open client connections.
     pub gauge: ConnectionGauge,
     pub client_addresses: ClientAddresses,
+    pub commit_tail: CommitTail,
 }
 
 /// The batcher's ends towards one peer.
@@ -353,6 +354,7 @@ pub fn make_rings<S, F>(
             to_batcher: requests_out,
             control_to_batcher: control_out,
             from_batcher: replies_in,
+            commit_tail: commit_tail.clone(),
             gauge: gauge.clone(),
             client_addresses: client_addresses.clone(),
         },

@@ -326,6 +326,9 @@ pub struct PublishOptions {
     /// Format of the input: each line is the body of an event, or an event as `subscribe --json` prints it. Default: lines
     #[arg(long, value_name = "FORMAT")]
     pub input_format: Option<InputFormat>,
+    /// Take the attribute `key` from this field of each body, which is a JSON object. Shared consumers keep the order of each key
+    #[arg(long, value_name = "FIELD")]
+    pub key: Option<String>,
     /// Leave out a last line without a newline, because it may still be written. Repeat the command to publish it later
     #[arg(long)]
     pub complete_lines: bool,
@@ -390,9 +393,12 @@ pub struct SubscribeOptions {
     #[arg(long, allow_hyphen_values = true)]
     pub from: Option<String>,
     /// Continue where the consumer with this name stopped, on whatever machine. The cluster stores its position. A new consumer
-    /// starts at --from
+    /// starts at --from. While another program uses the name, this one waits
     #[arg(long, value_name = "NAME")]
     pub consumer: Option<String>,
+    /// Divide the events with all programs that share this consumer. Events with the same attribute `key` keep their order
+    #[arg(long, requires = "consumer", conflicts_with_all = ["until_end", "until_time"])]
+    pub share: bool,
     /// After each event, wait for a line on stdin. Only then is the event done, and the next one printed
     #[arg(long, requires = "consumer")]
     pub confirm: bool,
@@ -575,14 +581,15 @@ EVENTS BEHIND  events from there to the end of the log, of all topics\n\
 TIME BEHIND    time since the first of them was written; `deleted` if unread events were deleted\n\
 IDLE           time since the position was stored, or the consumer was opened\n\
 ATTEMPTS       how often the consumer's next event was started and not finished\n\n\
-A program that runs also passes events of other topics. One that is stopped does not, so it can be behind without missing anything.";
+A program that runs also passes events of other topics. One that is stopped does not, so it can be behind without missing anything.\n\
+A shared consumer shows its worst partition. `show` and `reset` also take one partition, such as 'mailer*7'.";
 
 #[derive(Subcommand)]
 pub enum ConsumerCommand {
     /// Show all consumers and how far they are behind
     #[command(after_help = CONSUMER_COLUMNS)]
     List(MemberListOptions),
-    /// Show one consumer
+    /// Show one consumer, and the programs that use it
     #[command(after_help = CONSUMER_COLUMNS)]
     Show(ConsumerOptions),
     /// Let a consumer continue somewhere else. A program that uses it gets an error, and must open it again

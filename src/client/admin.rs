@@ -15,7 +15,7 @@ use crate::protocol::client::{
     Purpose, RequestErrorCode, ServerMessage, TransferOutcome,
 };
 use crate::protocol::frame::{
-    FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3, FEATURE_CONSUMER_DETAILS,
+    FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3, FEATURE_CONSUMER_DETAILS, FEATURE_WORKERS,
 };
 
 const INBOX_BYTES: usize = 32 << 10;
@@ -211,7 +211,7 @@ impl Cluster {
     }
 }
 
-fn unix_ns(time: SystemTime) -> u64 {
+pub(super) fn unix_ns(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, ns)
 }
 
@@ -377,6 +377,7 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
         | ClientMessage::DeleteConsumer { .. }
         | ClientMessage::OffsetAt { .. } => FEATURE_CLUSTER_VERSION_3,
         ClientMessage::WindowEnd { .. } | ClientMessage::DescribeConsumers { .. } => FEATURE_CONSUMER_DETAILS,
+        ClientMessage::ListWorkers { .. } => FEATURE_WORKERS,
         _ => 0,
     }
 }
@@ -402,6 +403,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::OffsetFound { request_id, .. }
         | ServerMessage::NotYet { request_id, .. }
         | ServerMessage::ConsumerDetails { request_id, .. }
+        | ServerMessage::Workers { request_id, .. }
         | ServerMessage::RequestError { request_id, .. } => Some(*request_id),
         ServerMessage::ConsumerOpened(opened) => Some(opened.request_id),
         ServerMessage::Status(status) => Some(status.request_id),
@@ -414,6 +416,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::ProducerOpened(_)
         | ServerMessage::PublishAck(_)
         | ServerMessage::Advanced { .. }
+        | ServerMessage::Assignment(_)
         | ServerMessage::PublishError(_)
         | ServerMessage::Subscribed { .. }
         | ServerMessage::Entries(_)

@@ -1,5 +1,6 @@
 //! The consumers that the cluster knows, and requests that change them.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::admin::{Admin, Verdict};
@@ -8,14 +9,15 @@ use super::consumer::check_name;
 use super::error::Error;
 use super::subscriber::StartAt;
 use crate::base::ids::Offset;
+use crate::entry::{consumer_of, partitions_in, split_partition};
 use crate::protocol::client::{
-    ClientMessage, ConsumerDetails, ConsumerOpened, ConsumerRow, RequestErrorCode, ServerMessage,
+    ClientMessage, ConsumerDetails, ConsumerOpened, ConsumerRow, RequestErrorCode, ServerMessage, WorkerRow,
 };
 
 /// How long to wait for an event that only tells the time.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A consumer that the cluster knows, and how far it is behind.
+/// A consumer that the cluster knows, and how far it is behind. For a shared one, each value is that of its worst partition.
 ///
 /// ```no_run
 /// # use tercet::Cluster;
@@ -44,6 +46,49 @@ pub struct ConsumerStatus {
     pub epoch: u32,
     /// Time since its position was stored or it was opened, in the time of the log.
     pub idle: Duration,
+    /// It is a [shared consumer](Cluster::shared_consumer).
+    pub is_shared: bool,
+}
+
+impl ConsumerStatus {
+    /// Adds another partition.
+    fn merge(&mut self, other: &Self) {
+        if other.position.is_some() && self.position.is_none_or(|own| Some(own) > other.position) {
+            (self.position, self.events_behind) = (other.position, other.events_behind);
+            (self.time_behind, self.deleted_unread) = (other.time_behind, other.deleted_unread);
+        }
+        (self.attempts, self.epoch) = (self.attempts.max(other.attempts), self.epoch.max(other.epoch));
+        self.idle = self.idle.min(other.idle);
+    }
+}
+
+/// One row for each consumer, sorted by name.
+fn merge_partitions(rows: Vec<ConsumerStatus>) -> Vec<ConsumerStatus> {
+    let mut all = BTreeMap::new();
+    for row in rows {
+        let name = consumer_of(&row.name).to_owned();
+        let first = || ConsumerStatus { name: name.clone(), ..row.clone() };
+        all.entry((name.clone(), row.is_shared)).or_insert_with(first).merge(&row);
+    }
+    all.into_values().collect()
+}
+
+/// A program that uses a consumer, as it has reported to the leader within the last second.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct WorkerStatus {
+    /// Where it connects from.
+    pub address: String,
+    /// When it opened the consumer, by its own clock.
+    pub started: SystemTime,
+    /// The numbers of its partitions. A consumer that isn't shared has only partition 0. Empty: it stands by.
+    pub partitions: Vec<u8>,
+    /// Number of events from the lowest position of these to the end of the log, whatever their topics.
+    pub events_behind: u64,
+    /// Time since the event at that position was written.
+    pub time_behind: Option<Duration>,
+    /// The offset of the event that it handles, and for how long it has done that.
+    pub event: Option<(u64, Duration)>,
 }
 
 impl Cluster {
@@ -60,28 +105,79 @@ impl Cluster {
                     all.extend(consumers);
                     after = next;
                 }
-                Err(Error::OldClusterVersion) => return self.consumers_of_old_leader(&mut admin),
+                Err(Error::OldClusterVersion) => {
+                    return self.consumers_of_old_leader(&mut admin).map(merge_partitions);
+                }
                 Err(error) => return Err(error),
             }
             if after.is_empty() {
-                return Ok(all);
+                return Ok(merge_partitions(all));
             }
         }
     }
 
-    /// One consumer.
+    /// One consumer, or one partition of a shared one, such as `mailer*7`.
     ///
     /// # Errors
     /// No consumer has this name, a node is too old for consumers, or there is no leader in time.
     pub fn consumer_status(&self, name: &str) -> Result<ConsumerStatus, Error> {
-        check_name(name)?;
+        let mut rows = self.rows_of(&mut Admin::new(self)?, name)?;
+        if split_partition(name).is_none() {
+            rows = merge_partitions(rows);
+        }
+        rows.pop().ok_or_else(|| Error::UnknownConsumer { name: name.to_owned(), is_deleted: false })
+    }
+
+    /// The programs that use a consumer: at most 256, those with partitions first. Programs of release 0.2 are missing, and the list is
+    /// empty while a node has that release.
+    ///
+    /// # Errors
+    /// The name is not allowed, or there is no leader in time.
+    pub fn consumer_workers(&self, name: &str) -> Result<Vec<WorkerStatus>, Error> {
         let mut admin = Admin::new(self)?;
-        let found = match admin.describe_consumers(name, true) {
-            Err(Error::OldClusterVersion) => self.consumers_of_old_leader(&mut admin)?,
-            found => found?.0,
+        let rows = self.rows_of(&mut admin, name)?;
+        let describe = |worker: &WorkerRow<'_>| {
+            let is_own = |row: &&ConsumerStatus| {
+                worker.partitions & 1 << split_partition(&row.name).map_or(0, |it| it.1) != 0
+            };
+            let last = rows.iter().filter(is_own).max_by_key(|row| row.events_behind);
+            WorkerStatus {
+                address: worker.address.to_string(),
+                started: UNIX_EPOCH + Duration::from_nanos(worker.started_unix_ns),
+                partitions: partitions_in(worker.partitions).map(|partition| partition as u8).collect(),
+                events_behind: last.map_or(0, |row| row.events_behind),
+                time_behind: last.and_then(|row| row.time_behind),
+                event: (worker.offset > Offset::ZERO)
+                    .then(|| (worker.offset.0, Duration::from_nanos(worker.running_ns))),
+            }
         };
-        let found = found.into_iter().find(|consumer| consumer.name == name);
-        found.ok_or_else(|| Error::UnknownConsumer { name: name.to_owned(), is_deleted: false })
+        let partition = split_partition(name).map(|(_, partition)| partition);
+        let is_wanted = |worker: &&WorkerRow<'_>| {
+            partition.is_none_or(|partition| worker.partitions & 1 << partition != 0)
+        };
+        let found = admin.ask(
+            |request_id, _| ClientMessage::ListWorkers { request_id, name: consumer_of(name) },
+            |answer| match answer {
+                ServerMessage::Workers { workers, .. } => {
+                    Some(Verdict::Done(workers.iter().filter(is_wanted).map(describe).collect()))
+                }
+                _ => None,
+            },
+        );
+        if found == Err(Error::OldClusterVersion) { Ok(Vec::new()) } else { found }
+    }
+
+    /// The row with this name, or those of its partitions.
+    fn rows_of(&self, admin: &mut Admin, name: &str) -> Result<Vec<ConsumerStatus>, Error> {
+        check_name(consumer_of(name))?;
+        match admin.describe_consumers(name, true) {
+            Err(Error::OldClusterVersion) => {
+                let all = self.consumers_of_old_leader(admin)?.into_iter();
+                Ok(all.filter(|row| row.name == name || consumer_of(&row.name) == name).collect())
+            }
+            Ok((found, _)) if found.is_empty() => admin.partitions_of(name),
+            found => Ok(found?.0),
+        }
     }
 
     /// A leader of release 0.2 doesn't know the times, so this reads an event for each consumer.
@@ -100,11 +196,13 @@ impl Cluster {
     }
 
     /// Lets a consumer continue somewhere else, and returns the offset. A program that uses it gets an error, and must open it again.
+    /// The name can also be that of one partition, such as `mailer*7`.
     ///
     /// # Errors
-    /// No consumer has this name, the log doesn't have that offset, or there is no leader in time.
+    /// No consumer has this name, the log doesn't have that offset, or there is no leader in time. Then only some partitions of a
+    /// shared consumer may have moved, so repeat the call.
     pub fn reset_consumer(&self, name: &str, to: StartAt) -> Result<u64, Error> {
-        check_name(name)?;
+        check_name(consumer_of(name))?;
         let offset = match to {
             StartAt::Offset(offset) => self.check_offset(offset)?,
             // A subscriber's node may not know the latest events.
@@ -113,7 +211,9 @@ impl Cluster {
             StartAt::Earliest => self.offset_at(UNIX_EPOCH)?,
             StartAt::Position(_) => self.subscribe(to, "")?.position().offset,
         };
-        Ok(Admin::new(self)?.open_consumer(name, Offset(offset))?.position.0)
+        let mut admin = Admin::new(self)?;
+        let names = admin.stored_names(name)?;
+        names.iter().try_fold(offset, |_, name| Ok(admin.open_consumer(name, Offset(offset))?.position.0))
     }
 
     /// A consumer can continue at each event that is kept, and at the next one. Beyond that, it would leave out new events. The
@@ -135,12 +235,15 @@ impl Cluster {
     /// # Errors
     /// No consumer has this name, or there is no leader in time.
     pub fn delete_consumer(&self, name: &str) -> Result<ConsumerStatus, Error> {
+        check_name(name)?;
         // An error of the deletion says more.
-        let status = self.consumer_status(name);
-        Admin::new(self)?.ask(
-            |request_id, _| ClientMessage::DeleteConsumer { request_id, name },
-            |answer| judge_rows(name, answer),
-        )?;
+        let (status, mut admin) = (self.consumer_status(name), Admin::new(self)?);
+        for name in &admin.stored_names(name)? {
+            admin.ask(
+                |request_id, _| ClientMessage::DeleteConsumer { request_id, name },
+                |answer| judge_rows(name, answer),
+            )?;
+        }
         status
     }
 
@@ -197,11 +300,29 @@ impl Admin {
         )
     }
 
-    /// Whether a consumer with this name has a position.
-    pub(super) fn has_position(&mut self, name: &str) -> Result<bool, Error> {
+    /// The partitions of a shared consumer. Empty: there is none with this name.
+    pub(super) fn partitions_of(&mut self, name: &str) -> Result<Vec<ConsumerStatus>, Error> {
+        // They follow this name, and fit into one page.
+        let after = format!("{name}*");
+        let mut page = match self.describe_consumers(&after, false) {
+            Err(Error::OldClusterVersion) => self.list_consumers(&after)?,
+            found => found?.0,
+        };
+        page.retain(|row| row.is_shared && consumer_of(&row.name) == name);
+        Ok(page)
+    }
+
+    /// The names of a shared consumer's partitions. For others, only this name.
+    fn stored_names(&mut self, name: &str) -> Result<Vec<String>, Error> {
+        let names: Vec<_> = self.partitions_of(name)?.into_iter().map(|row| row.name).collect();
+        Ok(if names.is_empty() { vec![name.to_owned()] } else { names })
+    }
+
+    /// The position that is stored under exactly this name.
+    pub(super) fn position_of(&mut self, name: &str) -> Result<Option<u64>, Error> {
         match self.describe_consumers(name, true) {
             Err(Error::OldClusterVersion) => {}
-            found => return Ok(found?.0.iter().any(|known| known.position.is_some())),
+            found => return Ok(found?.0.iter().find_map(|known| known.position)),
         }
         // Without its last character, the name is sorted before itself, so the first page can contain it.
         let mut after = name.to_owned();
@@ -210,13 +331,15 @@ impl Admin {
             let page = self.list_consumers(&after)?;
             match page.last() {
                 Some(last) if *last.name < *name => after.clone_from(&last.name),
-                _ => return Ok(page.iter().any(|known| known.name == name && known.position.is_some())),
+                _ => {
+                    return Ok(page.iter().find(|known| known.name == name).and_then(|known| known.position));
+                }
             }
         }
     }
 
-    /// Opens a consumer's name. With a position, an existing consumer continues there, and its program must open it again.
-    pub(super) fn open_consumer(&mut self, name: &str, reset_to: Offset) -> Result<ConsumerOpened, Error> {
+    /// Lets an existing consumer continue at this position. Its program must open it again.
+    fn open_consumer(&mut self, name: &str, reset_to: Offset) -> Result<ConsumerOpened, Error> {
         self.ask(
             |request_id, _| ClientMessage::OpenConsumer { request_id, name, reset_to },
             |answer| match answer {
@@ -237,7 +360,7 @@ fn judge_rows(name: &str, answer: &ServerMessage<'_>) -> Option<Verdict<Vec<Cons
 }
 
 /// `None`: it isn't an error of consumers.
-fn judge_error<T>(name: &str, answer: &ServerMessage<'_>) -> Option<Verdict<T>> {
+pub(super) fn judge_error<T>(name: &str, answer: &ServerMessage<'_>) -> Option<Verdict<T>> {
     let ServerMessage::RequestError { code, text, .. } = answer else { return None };
     let (name, text) = (name.to_owned(), (*text).to_owned());
     let bad_name = || Error::BadName(format!("bad consumer name '{name}': {text}"));
@@ -269,6 +392,7 @@ impl From<&ConsumerDetails<'_>> for ConsumerStatus {
             attempts: details.attempts,
             epoch: details.epoch.0,
             idle: Duration::from_nanos(details.idle_ns),
+            is_shared: split_partition(&details.name).is_some(),
         }
     }
 }
@@ -284,6 +408,7 @@ impl From<&ConsumerRow<'_>> for ConsumerStatus {
             attempts: row.attempts,
             epoch: row.epoch.0,
             idle: Duration::from_nanos(row.idle_ns),
+            is_shared: split_partition(&row.name).is_some(),
         }
     }
 }

@@ -249,8 +249,8 @@ pub enum Error {
         /// The leader's reason.
         text: String,
     },
-    /// Another program has opened this consumer, and has replaced this one. Don't open it again while the other one runs, because
-    /// that would end the other one.
+    /// Another program has opened this consumer, and has replaced this one. It didn't stand by, because its library or a node has
+    /// release 0.2. Don't open it again while the other one runs, because that would end the other one.
     #[error(
         "consumer '{name}' was opened again elsewhere (epoch {epoch}); let only one program use the name"
     )]

@@ -3,7 +3,7 @@
 //! ```text
 //!   Cluster ─▶ Publisher:  publisher/core (its requests) ── publisher/outbox (unacknowledged events)
 //!           ─▶ Subscriber: subscriber/feed (position, verification)
-//!           ─▶ Consumer: a Subscriber, and consumer/storage (requests that store its position and outputs)
+//!           ─▶ Consumer: Subscribers, and requests that store its positions and outputs
 //!                Publishers and consumers each have a queue: order, failover and timeouts of their requests.
 //!           ─▶ admin (requests to the leader): query, transfer, members, latency
 //!                          │
@@ -11,8 +11,8 @@
 //!                        links: one poll, a connection to each node, handshakes, reconnects, timeouts
 //! ```
 //!
-//! Everything happens inside of the caller's calls, except that a publisher has a thread (`publisher/background`) for events that
-//! the caller leaves alone.
+//! Everything happens inside of the caller's calls, except that publishers and consumers have a thread (`background`) for the time
+//! between calls.
 
 mod admin;
 #[cfg(feature = "cli")]
@@ -45,8 +45,10 @@ pub(crate) use self::admin::WindowEnd;
 #[cfg(feature = "cli")]
 pub(crate) use self::backup::LogSource;
 pub use self::cluster::Cluster;
+#[cfg(feature = "internals")]
+pub use self::consumer::Lease;
 pub use self::consumer::{Consumer, Outputs, Reject};
-pub use self::consumers::ConsumerStatus;
+pub use self::consumers::{ConsumerStatus, WorkerStatus};
 pub use self::error::Error;
 pub use self::error_kind::ErrorKind;
 #[cfg(feature = "cli")]

@@ -150,6 +150,10 @@ impl<R: Requests> Queue<R> {
         result
     }
 
+    pub(super) const fn turned_ns(&self) -> u64 {
+        self.turned_ns
+    }
+
     pub(super) fn since_turn_ns(&self) -> u64 {
         self.links.now_ns().saturating_sub(self.turned_ns)
     }

@@ -29,6 +29,7 @@ mod header;
 mod names;
 mod open_producer;
 mod owned;
+mod partition;
 mod probe;
 mod seal;
 mod trim;
@@ -51,6 +52,9 @@ pub use header::{
 pub use names::{find_foreign_wildcard, validate_name, validate_topic};
 pub use open_producer::OpenProducer;
 pub use owned::Entry;
+pub use partition::{
+    KEY_ATTRIBUTE, PARTITIONS, consumer_of, partition_name, partition_of, partitions_in, split_partition,
+};
 pub use probe::{Probe, probe};
 pub use seal::{
     SealContext, encode_advance, encode_configuration, encode_delete_producer, encode_noop,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::topics::TopicFilter;
+use crate::entry::consumer_of;
 
 /// What the clients file says about one client.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -33,9 +34,10 @@ impl ClientPermissions {
     }
 
     /// Whether the client `name` may use this producer: its own name, names that start with it and `/`, and listed ones. A
-    /// client's name contains no `/`, so those of two clients never overlap.
+    /// client's name contains no `/`, so those of two clients never overlap. A consumer's name covers its partitions.
     pub fn may_use(&self, name: &str, producer: &str) -> bool {
-        let is_own = producer.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-        is_own || self.producers.iter().any(|allowed| allowed == producer)
+        let whole = consumer_of(producer);
+        let is_own = whole.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        is_own || self.producers.iter().any(|allowed| allowed == producer || allowed == whole)
     }
 }

@@ -43,7 +43,7 @@ fn consumer_continues_where_its_output_ended() {
     assert!(times.iter().all(|time| time.as_u64().is_some_and(|time| time < 60_000)), "{shown}");
     let expected = json!({
         "name": "mailer", "position": 14, "events_behind": 7, "attempts": 0, "epoch": 3,
-        "time_behind_ms": times[0], "idle_ms": times[1], "deleted_unread": 0,
+        "time_behind_ms": times[0], "idle_ms": times[1], "deleted_unread": 0, "is_shared": false, "workers": [],
     });
     assert_eq!(shown, expected);
     let listed = command("consumer list --json").expect_code(0).json();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use tercet::config::Settings;
+use tercet::{Cluster, StartAt};
 
 use crate::certificates::Authority;
 use crate::cluster::{TestCluster, unused_address, use_certificate, wait_for};
@@ -147,6 +148,29 @@ pub fn forked_child_needs_clients_of_its_own(start: Start) {
     driver.end();
 }
 
+pub fn copies_share_the_events_of_a_slow_one(start: Start) {
+    let cluster = TestCluster::start(1);
+    let [mut slow, mut second] = [(); 2].map(|()| Driver::connect(start, &cluster.servers()));
+    slow.ok("publisher", ["shop"]);
+    let mut job = event("t", "1");
+    job.extend([b"key".to_vec(), b"alice".to_vec()]);
+    slow.ok("publish", &job);
+    slow.ok("shared_consumer", ["mailer", "earliest", "t", "0"]);
+    assert_eq!(
+        (slow.event("begin").text(), slow.ok("is_takeover", NO_FIELDS)),
+        ("1".into(), vec!["1".into()])
+    );
+    second.ok("shared_consumer", ["mailer", "earliest", "t", "0"]);
+    // Longer than a program can be silent.
+    assert_eq!(second.call("begin", ["4000"]), Answer::None, "the first copy still has the event");
+    slow.ok("publish", event("t", "2"));
+    assert_eq!(second.event("begin").text(), "2");
+    for mut driver in [slow, second] {
+        driver.ok("commit", NO_FIELDS);
+        driver.end();
+    }
+}
+
 /// Makes this driver's calls fail in many ways. In the texts, `NAME` stands for the names.
 fn provoke_errors(start: Start, cluster: &TestCluster, name: &str, nobody: &str) -> Vec<(u8, String)> {
     let mut driver = Driver::start(start);
@@ -173,13 +197,15 @@ fn provoke_errors(start: Start, cluster: &TestCluster, name: &str, nobody: &str)
     named.extend([b"a\nb".to_vec(), vec![]]);
     errors.push(driver.error("send", named));
 
-    // A second copy of the program replaces the first one.
+    // A second copy of the program replaces the first publisher.
     let reader = format!("{name}/reader");
     driver.ok("consumer", [&*reader, "earliest", "t", "0"]);
     errors.push(driver.error("fail", ["nothing was begun"]));
     let mut copy = Driver::connect(start, &cluster.servers());
     copy.ok("publisher", [name]);
-    copy.ok("consumer", [&*reader, "earliest", "t", "0"]);
+    Cluster::new(&cluster.servers())
+        .and_then(|it| it.reset_consumer(&reader, StartAt::Earliest))
+        .expect("a leader");
     errors.push(driver.error("publish", event("t", "1")));
     errors.push(driver.error("send", event("t", "2")));
     errors.push(driver.error("close", NO_FIELDS));
@@ -188,8 +214,6 @@ fn provoke_errors(start: Start, cluster: &TestCluster, name: &str, nobody: &str)
     driver.ok("commit", NO_FIELDS);
     errors.push(driver.error("flush_consumer", NO_FIELDS));
     errors.push(driver.error("begin", ["1000"]));
-    copy.event("begin");
-    copy.ok("commit", NO_FIELDS);
     copy.end();
     driver.end();
     errors.into_iter().map(|(kind, text)| (kind, text.replace(name, "NAME"))).collect()

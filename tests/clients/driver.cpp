@@ -136,6 +136,11 @@ static const std::map<std::string, command> commands{
        consumer = cluster->consumer(f.at(1), f.at(2), f.at(3));
        consumer->attempts(static_cast<std::uint32_t>(std::stoul(f.at(4))));
      })},
+    {"shared_consumer", plain([](auto &f) {
+       consumer = cluster->shared_consumer(f.at(1), f.at(2), f.at(3));
+       consumer->attempts(static_cast<std::uint32_t>(std::stoul(f.at(4))));
+     })},
+    {"is_takeover", [](auto &) { return "ok "s + (consumer->outputs().is_takeover() ? "1" : "0"); }},
     {"begin",
      [](auto &f) {
        auto event = consumer->begin(timeout(f.at(1)));

@@ -124,6 +124,14 @@ class Driver:
             name.decode(), filter.decode(), start=start.decode(), attempts=int(attempts)
         )
 
+    def do_shared_consumer(self, name: bytes, start: bytes, filter: bytes, attempts: bytes) -> None:
+        self.consumer = self.cluster.shared_consumer(
+            name.decode(), filter.decode(), start=start.decode(), attempts=int(attempts)
+        )
+
+    def do_is_takeover(self) -> str:
+        return f"ok {self.outputs.is_takeover:d}"
+
     def do_begin(self, timeout: bytes) -> str:
         begun = self.consumer.begin(int(timeout) / 1000)
         if begun is None:

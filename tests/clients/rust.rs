@@ -160,10 +160,10 @@ impl Clients {
     }
 
     fn call_consumer(&mut self, command: &str, fields: &[&[u8]], event: &[Vec<u8>]) -> Result<String, Error> {
-        if let ("consumer", [name, start, filter, attempts]) = (command, fields) {
+        if let ("consumer" | "shared_consumer", [name, start, filter, attempts]) = (command, fields) {
             (self.consumer, self.outputs) = (None, None);
-            let opened =
-                part(self.cluster.as_ref()).consumer(text(name), text(start).parse()?, text(filter))?;
+            let open = if command == "consumer" { Cluster::consumer } else { Cluster::shared_consumer };
+            let opened = open(part(self.cluster.as_ref()), text(name), text(start).parse()?, text(filter))?;
             self.consumer = Some(opened.with_attempts(number(attempts) as u32));
             return Ok("ok".to_owned());
         }
@@ -175,6 +175,9 @@ impl Clients {
                 };
                 self.outputs = Some(outputs);
                 return Ok(show(&event));
+            }
+            ("is_takeover", []) => {
+                return Ok(format!("ok {}", u8::from(part(self.outputs.as_ref()).is_takeover())));
             }
             ("output", _) => with_event(event, |event| part(self.outputs.as_mut()).send(event))?,
             ("commit", []) => consumer.commit(part(self.outputs.take()))?,

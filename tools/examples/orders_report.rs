@@ -29,14 +29,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     let name = std::env::args().nth(1).ok_or("usage: orders_report NAME")?;
     let cluster = Cluster::new(&std::env::var("TERCET_SERVERS")?)?.with_timeout(Duration::from_secs(10));
 
-    // Open the consumer first. This stops an older copy, so no totals are added while the next line reads them.
     let mut payments = cluster.consumer(&name, StartAt::Earliest, "orders.paid")?;
-    let mut totals = read_totals(&cluster, &name)?;
+    let mut totals = HashMap::new();
 
     let (waker, mut signals) = (payments.waker(), Signals::new([SIGTERM, SIGINT])?);
     std::thread::spawn(move || signals.forever().next().map(|_| waker.wake()));
     loop {
         let ended = payments.run(|event, outputs| {
+            if outputs.is_takeover() {
+                totals = read_totals(&cluster, &name)?;
+            }
             let order: Order =
                 serde_json::from_slice(event.body).map_err(|error| Reject::new(error.to_string()))?;
             let mut total = totals.get(&order.product).cloned().unwrap_or_default();
@@ -60,7 +62,7 @@ fn read_totals(cluster: &Cluster, topic: &str) -> Result<HashMap<String, Total>,
     let end = cluster.last_offset()?.unwrap_or(0);
     let mut events = cluster.subscribe(StartAt::Earliest, topic)?;
     while events.position().offset <= end {
-        if let Some(event) = events.next(Duration::from_secs(1))? {
+        if let Some(event) = events.next(Duration::from_millis(20))? {
             match serde_json::from_slice::<Total>(event.body) {
                 Ok(total) => drop(totals.insert(total.product.clone(), total)),
                 // The log keeps it, so an error would end each later start too.

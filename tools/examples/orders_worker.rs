@@ -1,7 +1,7 @@
 //! Charges each order once, through a payment provider:
 //! `TERCET_SERVERS=127.0.0.1:9001 cargo run --example orders_worker -- http://127.0.0.1:8081/charges`
 //!
-//! Run one copy at a time.
+//! If you start several copies, one works and the others stand by.
 
 use std::collections::HashSet;
 use std::error::Error;
@@ -25,14 +25,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     let agent: Agent = config.http_status_as_error(false).build().into();
     let cluster = Cluster::new(&std::env::var("TERCET_SERVERS")?)?.with_timeout(Duration::from_secs(10));
 
-    // Open the consumer first. This stops an older copy, so no results are added while the next lines read them.
     let mut orders = cluster.consumer("orders-worker", StartAt::Earliest, "orders.new")?;
-    let mut done = read_done(&cluster)?;
+    let mut done = HashSet::new();
 
     let (waker, mut signals) = (orders.waker(), Signals::new([SIGTERM, SIGINT])?);
     std::thread::spawn(move || signals.forever().next().map(|_| waker.wake()));
     loop {
         let ended = orders.run(|event, outputs| {
+            if outputs.is_takeover() {
+                done = read_done(&cluster)?; // the results of earlier copies
+            }
             let order: Order =
                 serde_json::from_slice(event.body).map_err(|error| Reject::new(error.to_string()))?;
             if done.contains(&order.id) {
@@ -40,7 +42,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             }
             let is_paid = charge(&agent, &provider, &order)?;
             let topic = if is_paid { "orders.paid" } else { "orders.declined" };
-            outputs.send(Event::new(topic, event.body))?;
+            outputs.send(Event::new(topic, event.body).with_attributes(&[("key", order.id.as_bytes())]))?;
             done.insert(order.id); // last, because the steps before can fail
             Ok(())
         });
@@ -57,7 +59,7 @@ fn read_done(cluster: &Cluster) -> Result<HashSet<String>, Box<dyn Error>> {
     let end = cluster.last_offset()?.unwrap_or(0);
     let mut results = cluster.subscribe(StartAt::Earliest, "orders.*")?;
     while results.position().offset <= end {
-        if let Some(event) = results.next(Duration::from_secs(1))?
+        if let Some(event) = results.next(Duration::from_millis(20))?
             && ["orders.paid", "orders.declined"].contains(&event.topic)
         {
             match serde_json::from_slice::<Order>(event.body) {

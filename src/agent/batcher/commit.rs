@@ -3,13 +3,14 @@
 //!
 //! Every entry is applied once and in order (PITFALLS 38). No subscriber sees an entry that is not committed (29).
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::Batcher;
 use crate::agent::rings::DeliveryNotice;
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, EntryKind};
+use crate::entry::{Entry, EntryKind, consumer_of};
 
 impl<C: Clock> Batcher<C> {
     /// Applies everything up to `commit`. Where an entry cannot be applied, the node stops and sends nothing more.
@@ -62,12 +63,12 @@ impl<C: Clock> Batcher<C> {
 
     /// Consumers that lost events earlier are not named again.
     fn warn_of_unread(&self, deleted: Range<Offset>) {
-        let mut consumers = self.publishing.producers().consumers_in(deleted);
-        if let Some(first) = consumers.next() {
+        let mut consumers = self.publishing.producers().consumers_in(deleted).map(consumer_of).peekable();
+        if let Some(first) = consumers.peek().copied() {
             tracing::warn!(
                 "deleted events that consumer '{first}' had not read (consumers affected: {}); `tercet consumer reset` lets it \
                  continue",
-                1 + consumers.count()
+                consumers.collect::<BTreeSet<_>>().len()
             );
         }
     }

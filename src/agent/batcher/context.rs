@@ -24,6 +24,8 @@ pub struct Context {
     pub control: Control,
     /// The term and its leader, as clients were notified last.
     pub announced_leader: (Term, Option<NodeId>),
+    /// The member that lacks `work` requests, as the dispatcher was notified last.
+    pub announced_old_node: Option<NodeId>,
     pub counters: BatcherCounters,
     /// The counters of all agents.
     pub registry: Counters,

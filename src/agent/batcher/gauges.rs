@@ -153,6 +153,7 @@ impl<C: Clock> Batcher<C> {
 
     pub(super) fn update_gauges_now(&mut self) {
         self.gauges.next_update_ns = self.cx.now_ns + UPDATE_EVERY_NS;
+        self.announce_old_node();
         let (term, leader, applied) =
             (self.cx.raft.term(), self.cx.raft.leader(), self.cx.log.applied().index);
         let known_commit = match self.gauges.leader_commit {

@@ -54,6 +54,15 @@ impl<C: Clock> Batcher<C> {
         self.notify_subscribers();
     }
 
+    /// The dispatcher divides the work of consumers only if each member could continue that.
+    pub(super) fn announce_old_node(&mut self) {
+        let is_old = |peer: &&Peer| peer.lacks_workers && self.cx.raft.membership().contains(peer.id());
+        let old = self.peers.iter().find(is_old).map(Peer::id);
+        if std::mem::replace(&mut self.cx.announced_old_node, old) != old {
+            self.cx.reply(BatcherReply::OldNode(old));
+        }
+    }
+
     /// Subscribers leave a node that knows no leader. While a follower's disk has stalled, it soon gets no new entries, so they
     /// must leave it too.
     pub(super) fn notify_subscribers(&mut self) {

@@ -112,6 +112,8 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::Hello(_)
             | ClientMessage::Ping { .. }
             | ClientMessage::LatencyQuery { .. }
+            | ClientMessage::Work(_)
+            | ClientMessage::ListWorkers { .. }
             | ClientMessage::Publish(_)
             | ClientMessage::Advance(_)
             | ClientMessage::Subscribe(_)

@@ -110,6 +110,7 @@ impl<C: Clock> Batcher<C> {
                 reply_backlog: Backlog::default(),
                 control,
                 announced_leader: (Term::ZERO, None),
+                announced_old_node: None,
                 counters: BatcherCounters::new(counters),
                 registry: counters.clone(),
             },

@@ -1,14 +1,14 @@
 //! Requests about times: which event was written at a time, and how long consumers are behind.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Batcher;
 use crate::agent::access::LimitedClient;
 use crate::agent::commands::{BatcherReply, CatchUpPurpose, CatchUpRequest, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, EntryHeader, encode_noop};
+use crate::entry::{Entry, EntryHeader, consumer_of, encode_noop};
 use crate::log::{ReadError, SegmentStart};
 use crate::metrics::ConsumerGauges;
 use crate::protocol::client::{CONSUMERS_PAGE_MAX, ConsumerDetails, RequestErrorCode, ServerMessage};
@@ -153,16 +153,37 @@ impl<C: Clock> Batcher<C> {
         let is_late = |(_, ConsumerState { position, .. }): &(&str, ConsumerState)| {
             *position < log_start || self.time_behind_ns(*position) >= LATE_NS_MIN
         };
-        let late = producers.consumers_by_position().take(LATE_CONSUMERS_MAX).take_while(is_late);
-        let retrying = producers.retrying_consumers().take(RETRYING_CONSUMERS_MAX);
-        let found: BTreeMap<&str, ConsumerState> = retrying.chain(late).collect();
-        let gauges = found.into_iter().map(|(name, state)| ConsumerGauges {
+        let mut found = BTreeMap::new();
+        merge_partitions(&mut found, producers.retrying_consumers(), RETRYING_CONSUMERS_MAX);
+        merge_partitions(
+            &mut found,
+            producers.consumers_by_position().take_while(is_late),
+            LATE_CONSUMERS_MAX,
+        );
+        let gauges = found.into_iter().map(|(name, (position, attempts))| ConsumerGauges {
             name: name.to_owned(),
-            behind_ms: self.time_behind_ns(state.position) / NS_PER_MS,
-            attempts: state.attempts,
-            deleted_unread: log_start.0.saturating_sub(state.position.0),
+            behind_ms: self.time_behind_ns(position) / NS_PER_MS,
+            attempts,
+            deleted_unread: log_start.0.saturating_sub(position.0),
         });
         gauges.collect()
+    }
+}
+
+/// Adds up to `max` consumers, each with the lowest position and the most attempts of its partitions.
+fn merge_partitions<'a>(
+    found: &mut BTreeMap<&'a str, (Offset, u32)>,
+    rows: impl Iterator<Item = (&'a str, ConsumerState)>,
+    max: usize,
+) {
+    let mut added = BTreeSet::new();
+    for (name, ConsumerState { position, attempts, .. }) in rows {
+        let name = consumer_of(name);
+        if added.insert(name) && added.len() > max {
+            return;
+        }
+        let known = found.entry(name).or_insert((position, attempts));
+        *known = (known.0.min(position), known.1.max(attempts));
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod retry;
 pub mod summary;
+mod workers;
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
@@ -24,10 +25,7 @@ pub fn run(command: &ConsumerCommand) -> Outcome {
             let consumers = cluster(options)?.consumers()?;
             print(options, &consumers, &list_json(&consumers))
         }
-        ConsumerCommand::Show(ConsumerOptions { name, cluster: options }) => {
-            let found = cluster(options)?.consumer_status(name)?;
-            print(options, std::slice::from_ref(&found), &to_json(&found))
-        }
+        ConsumerCommand::Show(options) => show(options),
         ConsumerCommand::Reset(options) => reset(options),
         ConsumerCommand::Delete(options) => delete(options),
         ConsumerCommand::Retry(options) => retry::run(options),
@@ -48,6 +46,18 @@ fn print(options: &MemberListOptions, consumers: &[ConsumerStatus], json: &Value
         output::print_stdout(output::table(&rows))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn show(ConsumerOptions { name, cluster: options }: &ConsumerOptions) -> Outcome {
+    let cluster = cluster(options)?;
+    let (found, workers) = (cluster.consumer_status(name)?, cluster.consumer_workers(name)?);
+    let mut json = to_json(&found);
+    json["workers"] = workers.iter().map(workers::to_json).collect();
+    let printed = print(options, std::slice::from_ref(&found), &json)?;
+    if !options.json && !workers.is_empty() {
+        output::print_stdout(format_args!("\n{}", workers::to_table(&workers, found.is_shared)))?;
+    }
+    Ok(printed)
 }
 
 fn reset(options: &ConsumerResetOptions) -> Outcome {
@@ -94,6 +104,7 @@ fn to_json(consumer: &ConsumerStatus) -> Value {
         "attempts": consumer.attempts,
         "epoch": consumer.epoch,
         "idle_ms": consumer.idle.as_millis() as u64,
+        "is_shared": consumer.is_shared,
     })
 }
 

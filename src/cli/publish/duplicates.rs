@@ -72,6 +72,8 @@ pub struct Duplicates {
     file: String,
     /// The lines contain all parts of an event.
     is_json: bool,
+    /// The field of `--key`.
+    pub key: Option<String>,
     /// The first sequence of this run.
     start: u64,
     /// The first sequence that the cluster lacks.
@@ -95,6 +97,7 @@ impl Duplicates {
             producer: producer.to_owned(),
             file: "FILE".to_owned(),
             is_json: false,
+            key: None,
             start: sequences.0,
             end: sequences.1,
             hasher: RandomState::new(),
@@ -127,6 +130,9 @@ impl Duplicates {
         }
         if self.is_json {
             command += " --input-format json";
+        }
+        if let Some(field) = &self.key {
+            let _ = write!(command, " --key {}", quote(field));
         }
         let _ = write!(command, " --producer {} --first-sequence {first_sequence}", quote(&self.producer));
         command + " --complete-lines"

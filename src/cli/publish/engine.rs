@@ -236,7 +236,7 @@ impl<'a> Engine<'a> {
                 true => InputEvent::parse(self.job.topic, line),
                 false => Ok(InputEvent::plain(self.job.topic, line)),
             };
-            let event = match event {
+            let event = match event.and_then(|event| event.with_key(self.duplicates.key.as_deref())) {
                 Ok(event) => event,
                 Err(reason) => return bad(reason),
             };

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use crate::Event;
-use crate::entry::POSITION_ATTRIBUTE;
+use crate::entry::{KEY_ATTRIBUTE, POSITION_ATTRIBUTE};
 
 /// An event of the input.
 pub struct InputEvent<'a> {
@@ -96,6 +96,26 @@ impl<'a> InputEvent<'a> {
             priority: line.priority,
             timestamp_unix_ns: line.timestamp_unix_ns,
         })
+    }
+
+    /// Sets the attribute `key` to this field of the body. The text "7" and the number 7 are the same key.
+    pub fn with_key(mut self, field: Option<&str>) -> Result<Self, String> {
+        let Some(field) = field else { return Ok(self) };
+        let mut object: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(&self.body)
+            .map_err(|error| format!("--key needs a JSON object: {}", explain(&error)))?;
+        let key = match object.remove(field) {
+            Some(serde_json::Value::String(text)) => text,
+            Some(serde_json::Value::Number(number)) => number.to_string(),
+            _ => {
+                return Err(format!(
+                    "--key needs a text or a number in the field `{}`",
+                    field.escape_debug()
+                ));
+            }
+        };
+        self.attributes.retain(|(name, _)| name != KEY_ATTRIBUTE);
+        self.attributes.push((KEY_ATTRIBUTE.to_owned(), key.into_bytes()));
+        Ok(self)
     }
 
     /// `attributes` are those of [`attributes`](Self::attributes).

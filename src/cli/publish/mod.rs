@@ -67,8 +67,9 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let input = Input::spawn_with(source, rules, wake);
     let (topic, producer) = (options.topic.as_deref().unwrap_or_default(), options.producer.as_deref());
     let sequences = (first_sequence, expected);
-    let duplicates = Duplicates::new(cluster, topic, producer.unwrap_or_default(), sequences)
+    let mut duplicates = Duplicates::new(cluster, topic, producer.unwrap_or_default(), sequences)
         .with_input(&options.input, options.is_json());
+    duplicates.key.clone_from(&options.key);
     let bar = progress_bar();
     let job = Job {
         topic,

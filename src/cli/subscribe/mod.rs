@@ -199,7 +199,7 @@ impl Output {
                 self.print_next(source, until_asked.map_or(wait, |pause| pause.min(wait)))?;
             }
             self.confirm(source, interrupt)?;
-            if source.position() != position {
+            if source.position() != position || position == 0 {
                 (self.last_progress, self.is_noted) = (Instant::now(), false);
             } else if let Some(end) = self.end {
                 self.check_progress(end, source.last_offset().unwrap_or(0))?;

@@ -19,9 +19,9 @@ impl Source {
             return Ok(Self::Subscriber(Box::new(cluster.subscribe(from, &options.topic)?)));
         };
         let ignored = options.from.as_ref().filter(|_| cluster.consumer_status(name).is_ok());
-        let consumer = cluster.consumer(name, from, &options.topic)?;
-        if let Some(from) = ignored {
-            let position = consumer.subscriber().position().offset;
+        let open = if options.share { Cluster::shared_consumer } else { Cluster::consumer };
+        let consumer = open(cluster, name, from, &options.topic)?;
+        if let Some((from, position)) = ignored.zip(consumer.position()) {
             tracing::info!(
                 "consumer '{name}' continues at offset {position}: --from is only for new consumers. To start there, first use \
                  `tercet consumer reset {name} --to {from}`"
@@ -68,19 +68,18 @@ impl Source {
         }
     }
 
-    fn subscriber(&self) -> &Subscriber {
+    /// The offset of the next event. Zero: a consumer stands by.
+    pub fn position(&self) -> u64 {
         match self {
-            Self::Subscriber(subscriber) => subscriber,
-            Self::Consumer(consumer) => consumer.subscriber(),
+            Self::Subscriber(subscriber) => subscriber.position().offset,
+            Self::Consumer(consumer) => consumer.position().unwrap_or(0),
         }
     }
 
-    /// The offset of the next event.
-    pub fn position(&self) -> u64 {
-        self.subscriber().position().offset
-    }
-
     pub fn last_offset(&self) -> Option<u64> {
-        self.subscriber().last_offset()
+        match self {
+            Self::Subscriber(subscriber) => subscriber.last_offset(),
+            Self::Consumer(consumer) => consumer.last_offset(),
+        }
     }
 }

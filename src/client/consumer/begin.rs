@@ -3,24 +3,21 @@
 use std::error::Error as StdError;
 use std::time::{Duration, Instant};
 
+use super::find::Call;
+use super::readers::Found;
 use super::{Consumer, Limit, Outputs};
-use crate::base::ids::Offset;
 use crate::client::error::Error;
 use crate::client::subscriber::StoredEvent;
+use crate::entry::partitions_in;
 
-/// What has happened to the next event.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Stage {
-    /// Nothing that delays its next attempt.
-    New,
-    /// An earlier program may have begun it.
-    Unfinished,
-    /// The leader stores that it begins.
-    Beginning,
-    /// The program has it. It was tried `before` times.
-    Begun { before: u32 },
-    /// It has failed, and was tried `before` times before that.
-    Failed { before: u32, retry_at: Instant },
+/// An event that the program has.
+#[derive(Clone, Copy)]
+pub(super) struct Attempt {
+    found: Found,
+    /// How often it was tried before.
+    before: u32,
+    /// How many partitions were opened before.
+    opens: u64,
 }
 
 impl Consumer {
@@ -54,24 +51,32 @@ impl Consumer {
     /// # Errors
     /// Those of [`next`](Self::next).
     pub fn begin(&mut self, timeout: Duration) -> Result<Option<(StoredEvent<'_>, Outputs)>, Error> {
-        self.finish_event();
-        if matches!(self.stage, Stage::Begun { .. }) {
+        self.finish_before(u64::MAX);
+        if self.attempt.is_some() {
             self.fail("the program has called neither `commit` nor `fail`, for example because of a panic")?;
         }
-        if !self.prepare_attempt(Limit::new(timeout))? {
-            self.receive()?;
+        let mut call =
+            Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
+        let Some(found) = call.prepare_attempt(Limit::new(timeout))? else {
+            call.receive()?;
             return Ok(None);
-        }
-        let before = self.attempts.count;
-        let Some(event) = self.subscriber.event() else { return Ok(None) };
+        };
+        let Call { mut engine, readers, .. } = call;
+        let Some(event) = readers.event(found) else { return Ok(None) };
+        let attempts = engine.attempts(found.partition);
+        engine.start_event(found.partition, found.offset);
         // Now. So a panic counts, even if the program catches it and continues.
-        (self.stage, self.attempts.count) = (Stage::Begun { before }, self.attempts.next());
-        let outputs = self.storage.outputs_of(Offset(event.offset), before);
+        engine.partitions.list[found.partition].attempts = attempts.next();
+        self.attempt = Some(Attempt { found, before: attempts.count, opens: engine.opens.0 });
+        let mut outputs = engine.storage.outputs_of(found.partition, found.offset, attempts.count);
+        outputs.is_takeover = engine.opens.0 != engine.opens.1;
         Ok(Some((event, outputs)))
     }
 
     /// The event is done. The cluster writes its outputs together with the new position, or not at all. Doesn't wait for this:
     /// [`flush`](Self::flush) does.
+    ///
+    /// If another program has taken over meanwhile, the outputs are dropped, and that one handles the event.
     ///
     /// If an output was refused by [`Outputs::send`], the attempt has failed instead, as after [`fail`](Self::fail).
     ///
@@ -79,16 +84,24 @@ impl Consumer {
     /// * [`NotBegun`](Error::NotBegun): these aren't the outputs of the current attempt.
     /// * The consumer has ended, as for [`next`](Self::next), or the cluster refuses earlier outputs.
     pub fn commit(&mut self, outputs: Outputs) -> Result<(), Error> {
-        let (offset, before) = self.begun()?;
-        if !self.storage.can_store(&outputs, Offset(offset), before) {
+        let mut call =
+            Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
+        let Attempt { found, before, opens } = self.attempt.ok_or(Error::NotBegun)?;
+        call.engine.storage.check()?;
+        if !call.engine.storage.can_store(found.partition, &outputs, (found.offset, before)) {
             return Err(Error::NotBegun);
         }
         if let Err(error) = outputs.check() {
+            drop(call);
             return self.fail(error);
         }
-        self.attempts.is_outage = false;
-        self.reports.on_success(&self.name, offset);
-        self.finish_with(outputs)
+        self.attempt = None;
+        if !call.end_attempt(found)? {
+            return Ok(());
+        }
+        (call.engine.policy.is_outage, call.engine.opens.1) = (false, opens);
+        call.reports.on_success(&self.name, found.partition, found.offset.0);
+        call.finish_with(found, outputs)
     }
 
     /// The attempt has failed, and its outputs are dropped. The same event comes again after a pause, or becomes a dead letter: see
@@ -98,106 +111,142 @@ impl Consumer {
     /// * [`NotBegun`](Error::NotBegun): there is no attempt.
     /// * The consumer has ended, as for [`next`](Self::next).
     pub fn fail(&mut self, error: impl Into<Box<dyn StdError>>) -> Result<(), Error> {
-        let (offset, before) = self.begun()?;
+        // It can run code of the program, so the lock comes later.
         let error = error.into();
         let (text, is_rejected) = (super::run::explain(&*error), super::run::has_rejected(&*error));
+        let mut call =
+            Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
+        let Attempt { found, before, .. } = self.attempt.take().ok_or(Error::NotBegun)?;
+        if !call.end_attempt(found)? {
+            return Ok(());
+        }
         if !is_rejected {
-            self.reports.on_failure(self.storage.now_ns(), &self.name, offset, &text);
+            let name = call.engine.storage.requests().name_of(found.partition);
+            call.reports.on_failure(
+                call.engine.storage.now_ns(),
+                &name,
+                found.partition,
+                found.offset.0,
+                &text,
+            );
         }
-        if is_rejected || self.attempts.are_exhausted() {
-            return self.give_up(&text, is_rejected);
+        let attempts = call.engine.attempts(found.partition);
+        if is_rejected || attempts.are_exhausted() {
+            return call.give_up(found, &text, is_rejected);
         }
-        self.stage = Stage::Failed { before, retry_at: Instant::now() + self.attempts.pause() };
-        self.store_position(self.attempts.count)
+        call.retry_later(found, before, attempts.pause());
+        call.engine.store(found.partition, attempts.count);
+        call.engine.storage.send_soon(1 << found.partition)
     }
 
-    /// The offset of the event that the program has, and how often it was tried before.
-    fn begun(&self) -> Result<(u64, u32), Error> {
-        match (self.stage, self.subscriber.event()) {
-            (Stage::Begun { before }, Some(event)) => Ok((event.offset, before)),
-            _ => Err(Error::NotBegun),
+    /// The program ends during an attempt, or during the pause after a failure, which the end may have caused. So this attempt doesn't
+    /// count. For clients in other languages, where an exception can end their loop. Doesn't wait.
+    ///
+    /// # Errors
+    /// The consumer has ended.
+    #[doc(hidden)]
+    pub fn abandon(&mut self) -> Result<(), Error> {
+        let (attempt, mut engine) = (self.attempt.take(), self.engine.lock()?);
+        let failed = partitions_in(engine.partitions.failed);
+        let failed =
+            failed.filter_map(|partition| Some((partition, engine.partitions.list[partition].failure?.0)));
+        let taken_back: Vec<_> = match attempt {
+            Some(Attempt { found, before, .. }) => vec![(found.partition, before)],
+            None => failed.collect(),
+        };
+        if attempt.is_some() {
+            engine.set_running(0);
         }
+        for (partition, before) in taken_back {
+            let state = &mut engine.partitions.list[partition];
+            (state.attempts, state.is_resumed) = (before, false);
+            state.failure = state.failure.map(|_| (before, Instant::now()));
+        }
+        engine.follow()?;
+        engine.store_all(0);
+        engine.storage.turn(Duration::ZERO)
     }
+}
 
-    /// Waits until the next event can begin. False: the time is over, or a waker has ended the wait.
-    fn prepare_attempt(&mut self, limit: Limit) -> Result<bool, Error> {
-        if self.stage == Stage::Unfinished {
-            self.stage = if self.attempts.resume() {
-                let retry_at = Instant::now() + self.attempts.pause();
-                Stage::Failed { before: self.attempts.count, retry_at }
-            } else {
-                Stage::New
-            };
-        }
-        while self.find_event(limit)? {
-            if self.storage.find_wake()? {
-                return Ok(false);
-            }
-            if !self.attempts.are_exhausted() {
-                return Ok(self.end_pause(limit)? && self.store_start(limit)?);
-            }
-            self.give_up("the program ended before the event was done", false)?;
-        }
-        Ok(false)
-    }
-
-    /// Waits until a failed event may be tried again. False: the time is over, or a waker has ended the wait.
-    fn end_pause(&mut self, limit: Limit) -> Result<bool, Error> {
-        while let Stage::Failed { retry_at, .. } = self.stage {
-            let pause = retry_at.saturating_duration_since(Instant::now());
-            if pause.is_zero() {
-                self.stage = Stage::New;
+impl Call<'_> {
+    /// Waits until an event can begin. `None`: the time is over, or a waker has ended the wait.
+    fn prepare_attempt(&mut self, limit: Limit) -> Result<Option<Found>, Error> {
+        while let Some(found) = self.find_event(limit, false)? {
+            if self.engine.storage.take_woken() {
                 break;
             }
-            let left = limit.left();
-            self.storage.turn(pause.min(left))?;
-            if self.storage.take_woken() || left.is_zero() {
-                return Ok(false);
+            let mut attempts = self.engine.attempts(found.partition);
+            let state = &mut self.engine.partitions.list[found.partition];
+            let needs_pause = !std::mem::replace(&mut state.is_resumed, true) && attempts.resume();
+            state.attempts = attempts.count;
+            if attempts.are_exhausted() {
+                self.give_up(found, "the program ended before the event was done", false)?;
+            } else if needs_pause {
+                self.retry_later(found, attempts.count, attempts.pause());
+            } else if self.is_start_stored(found)? {
+                return Ok(Some(found));
             }
         }
-        Ok(true)
+        Ok(None)
     }
 
     /// An event that kills this process must count too. Later events can't have ended the process before: it would have met
     /// them earlier, because the stored position is never much older.
     ///
-    /// False: the time is over, or a waker has ended this.
-    fn store_start(&mut self, limit: Limit) -> Result<bool, Error> {
-        let is_early = self.counted_events > 0 && self.storage.now_ns() < self.counted_until_ns;
-        if !is_early || self.attempts.max == Some(0) {
+    /// False: the attempt is requested now, and `find_event` waits for the answer.
+    fn is_start_stored(&mut self, Found { partition, offset, .. }: Found) -> Result<bool, Error> {
+        let (engine, attempts) = (&*self.engine, self.engine.attempts(partition));
+        let state = &engine.partitions.list[partition];
+        let (until_ns, last) = state.counted_until;
+        let is_early =
+            engine.counted_events > 0 && engine.storage.last_turn_ns() < until_ns && offset <= last;
+        if !is_early || attempts.max == Some(0) || state.requested == (offset, attempts.next()) {
             return Ok(true);
         }
-        self.stage = Stage::Beginning;
-        self.store_position(self.attempts.next())?;
-        self.storage.wait_unless_woken(0, limit)
+        self.engine.store(partition, attempts.next());
+        self.engine.is_draining = true;
+        self.engine.storage.turn(Duration::ZERO).map(|()| false)
+    }
+
+    /// The program gives the event back. False: another program has taken over its partition.
+    fn end_attempt(&mut self, found: Found) -> Result<bool, Error> {
+        let followed = self.engine.follow();
+        self.engine.set_running(0);
+        followed.map(|()| found.is_current(&self.engine.partitions))
+    }
+
+    /// The event comes again after a pause. Meanwhile the other partitions go on.
+    fn retry_later(&mut self, found: Found, before: u32, pause: Duration) {
+        self.engine.partitions.set_failure(found.partition, Some((before, Instant::now() + pause)));
+        self.readers.keep(found, &mut self.engine.partitions);
     }
 
     /// The event becomes a dead letter.
-    fn give_up(&mut self, error: &str, is_rejected: bool) -> Result<(), Error> {
-        let Some(event) = self.subscriber.event() else { return Ok(()) };
-        let mut outputs = self.storage.outputs_of(Offset(event.offset), self.attempts.count);
-        outputs.send_dead_letter(&self.name, &event, error)?;
-        self.reports.on_dead_letter(&self.name, event.offset, error, is_rejected);
-        self.attempts.is_outage |= !is_rejected;
-        self.finish_with(outputs)
+    fn give_up(&mut self, found: Found, error: &str, is_rejected: bool) -> Result<(), Error> {
+        let Some(event) = self.readers.event(found) else { return Ok(()) };
+        let (name, attempts) = (&self.engine.worker().name, self.engine.attempts(found.partition));
+        let mut outputs = self.engine.storage.outputs_of(found.partition, found.offset, attempts.count);
+        outputs.send_dead_letter(name, &event, error)?;
+        self.reports.on_dead_letter(name, found.partition, event.offset, error, is_rejected);
+        self.engine.policy.is_outage |= !is_rejected;
+        self.finish_with(found, outputs)
     }
 
     /// The event is done. Its outputs are written with the new position.
-    fn finish_with(&mut self, outputs: Outputs) -> Result<(), Error> {
-        self.subscriber.take_event();
-        (self.position, self.attempts.count) = (Offset(self.subscriber.position().offset), 0);
-        self.stage = Stage::New;
-        self.returned += 1;
-        self.counted_events = self.counted_events.saturating_sub(1);
-        if outputs.is_empty() { Ok(()) } else { self.request(0, Some(outputs)) }
-    }
-
-    /// The attempts that are stored at the end. If a waker has ended the pause after a failure, the end of the program may have caused
-    /// the error, so it doesn't count.
-    pub(super) const fn final_attempts(&self) -> u32 {
-        match self.stage {
-            Stage::Failed { before, .. } if self.storage.was_woken() => before,
-            _ => self.attempts.count,
+    fn finish_with(&mut self, found: Found, outputs: Outputs) -> Result<(), Error> {
+        let (engine, partition) = (&mut *self.engine, found.partition);
+        self.readers.take_event(found, &mut engine.partitions);
+        engine.partitions.set_failure(partition, None);
+        let state = &mut engine.partitions.list[partition];
+        (state.position, state.attempts) = (found.offset.next(), 0);
+        // Otherwise this attempt would count if an event of another partition kills the process.
+        let has_stored_attempt = state.requested.1 > 0 && engine.worker().is_shared;
+        engine.count_event(partition);
+        engine.counted_events = engine.counted_events.saturating_sub(1);
+        if outputs.is_empty() && !has_stored_attempt {
+            return Ok(());
         }
+        engine.request(partition, 0, Some(outputs).filter(|outputs| !outputs.is_empty()));
+        engine.storage.send_soon(1 << partition)
     }
 }

@@ -28,13 +28,34 @@ pub struct Outputs {
     /// Where the last one starts.
     last_at: usize,
     error: Option<Error>,
+    pub(super) is_takeover: bool,
 }
 
 impl Outputs {
     pub(super) fn new(event: Offset, attempts: u32, first_sequence: Sequence) -> Self {
         let position = event.next().to_string();
         let bytes = Vec::new();
-        Self { event, attempts, first_sequence, position, bytes, count: 0, last_at: 0, error: None }
+        Self {
+            event,
+            attempts,
+            first_sequence,
+            position,
+            bytes,
+            count: 0,
+            last_at: 0,
+            error: None,
+            is_takeover: false,
+        }
+    }
+
+    /// Whether other programs may have handled events since the last one that this program has finished, or before its first one.
+    ///
+    /// A program that keeps state in memory, such as a sum, must read it again then. Reading it once at its start is too early, because
+    /// it may stand by for long. All earlier outputs are in the log by now, and no later ones of others are accepted. In a shared
+    /// consumer, this holds for the partitions that the program has.
+    #[must_use]
+    pub const fn is_takeover(&self) -> bool {
+        self.is_takeover
     }
 
     /// Adds an event. It has at most 63 attributes.

@@ -9,28 +9,36 @@ const INTERVAL_NS: u64 = 60 * NS_PER_S;
 #[derive(Default)]
 pub(super) struct Reports {
     next_ns: u64,
-    /// A failure was reported, and its end was not.
-    is_troubled: bool,
+    /// The partitions for which a failure was reported, and its end was not.
+    troubled: u64,
 }
 
 impl Reports {
-    pub fn on_failure(&mut self, now_ns: u64, consumer: &str, offset: u64, error: &str) {
+    pub fn on_failure(&mut self, now_ns: u64, consumer: &str, partition: usize, offset: u64, error: &str) {
         if now_ns >= self.next_ns {
-            (self.next_ns, self.is_troubled) = (now_ns + INTERVAL_NS, true);
+            (self.next_ns, self.troubled) = (now_ns + INTERVAL_NS, self.troubled | 1 << partition);
             warn(format_args!("consumer '{consumer}' failed at offset {offset}, and will retry: {error}"));
         }
     }
 
     /// A rejected event is no trouble.
-    pub fn on_dead_letter(&mut self, consumer: &str, offset: u64, error: &str, is_rejected: bool) {
-        self.is_troubled |= !is_rejected;
+    pub fn on_dead_letter(
+        &mut self,
+        consumer: &str,
+        partition: usize,
+        offset: u64,
+        error: &str,
+        is_rejected: bool,
+    ) {
+        self.troubled |= u64::from(!is_rejected) << partition;
         warn(format_args!(
             "consumer '{consumer}' gave up the event at offset {offset}; it is in '{consumer}.dead-letter': {error}"
         ));
     }
 
-    pub fn on_success(&mut self, consumer: &str, offset: u64) {
-        if std::mem::take(&mut self.is_troubled) {
+    pub fn on_success(&mut self, consumer: &str, partition: usize, offset: u64) {
+        if self.troubled & 1 << partition != 0 {
+            self.troubled &= !(1 << partition);
             warn(format_args!(
                 "consumer '{consumer}' works again: it has processed the event at offset {offset}"
             ));

@@ -3,7 +3,6 @@
 use std::error::Error as StdError;
 use std::time::Duration;
 
-use super::begin::Stage;
 use super::{Consumer, Outputs};
 use crate::client::error::Error;
 use crate::client::subscriber::StoredEvent;
@@ -56,7 +55,10 @@ impl Consumer {
     ///
     /// An attempt also fails if the handler panics, or if the program ends within a minute of its start: the event may have killed
     /// it. For this, the attempt is stored before each event in the first minute, up to 1,000 times. This takes a round trip to the
-    /// leader each time. If another copy has replaced the program, or if the cluster refuses the outputs, the attempt doesn't count.
+    /// leader each time. If another copy has taken over, or if the cluster refuses the outputs, the attempt doesn't count.
+    ///
+    /// In a shared consumer, an event that fails holds up only its partition. Each partition has its own 10 minutes, so an outage can
+    /// cost 64 times as many events.
     ///
     /// # The end of the program
     ///
@@ -104,28 +106,27 @@ impl Consumer {
     /// The cluster refuses the last outputs, or the consumer has ended.
     #[doc(hidden)]
     pub fn end_run(&mut self) -> Result<(), Error> {
-        self.store_last(self.final_attempts());
-        self.storage.check()
+        let mut engine = self.engine.lock()?;
+        engine.store_last(0);
+        engine.storage.check()
     }
 
-    /// The program ends during an attempt, or during the pause after a failure, which the end may have caused. So this attempt doesn't
-    /// count. For clients in other languages, where an exception can end their loop. Doesn't wait.
-    ///
-    /// # Errors
-    /// The consumer has ended.
+    /// The thread continues after [`wait`](crate::wait) and [`arm`](crate::arm). For clients in other languages, which use these for
+    /// all their waits.
     #[doc(hidden)]
-    pub fn abandon(&mut self) -> Result<(), Error> {
-        if let Stage::Begun { before } | Stage::Failed { before, .. } = self.stage {
-            (self.attempts.count, self.stage) = (before, Stage::Unfinished);
-        }
-        self.store_position(self.attempts.count)
+    #[must_use]
+    pub const fn keep_thread(mut self) -> Self {
+        self.keeps_thread = true;
+        self
     }
 
     /// After so many failed attempts, [`run`](Self::run) gives up an event, in an outage too. 0: never, so one event can stop all
     /// others for ever, and attempts that kill the program aren't counted.
     #[must_use]
-    pub fn with_attempts(mut self, attempts: u32) -> Self {
-        self.attempts.max = Some(attempts);
+    pub fn with_attempts(self, attempts: u32) -> Self {
+        if let Ok(mut engine) = self.engine.lock() {
+            engine.policy.max = Some(attempts);
+        }
         self
     }
 }

@@ -150,6 +150,8 @@ pub(super) struct Links {
     signalled: bool,
     /// The descriptor of [`Links::add_descriptor`] was readable.
     is_other_ready: bool,
+    /// The handler would keep its messages again, so they don't end a wait.
+    is_busy: bool,
     /// Created for the first short wait.
     timer: Option<Timer>,
     net: MioNet,
@@ -193,6 +195,7 @@ impl Links {
             woken: false,
             signalled: false,
             is_other_ready: false,
+            is_busy: false,
             timer: None,
             net: MioNet::new(registry, AGENT_SLOT),
             credentials: None,
@@ -249,6 +252,21 @@ impl Links {
 
     pub(super) const fn connect_only_to(&mut self, slot: usize) {
         self.policy.only = Some(slot);
+    }
+
+    /// Closes all connections, and opens none before [`connect_only_to`](Self::connect_only_to).
+    pub(super) fn close_all(&mut self) {
+        self.policy.only = Some(usize::MAX);
+        for slot in 0..self.links.len() {
+            if self.links[slot].stream.is_some() {
+                self.close(slot, 0);
+            }
+            self.links[slot].failures = 0;
+        }
+    }
+
+    pub(super) const fn set_busy(&mut self, is_busy: bool) {
+        self.is_busy = is_busy;
     }
 
     /// From now on there is always a thread that waits.
@@ -428,7 +446,8 @@ impl Links {
     pub(super) fn run_once(&mut self, handler: &mut impl Handler, timeout: Duration) -> Result<(), Error> {
         self.check_process()?;
         let timeout = if timeout.is_zero() { timeout } else { timeout.min(self.run_check()?) };
-        let timeout = self.prepare_wait().min(timeout);
+        let timeout =
+            if self.is_busy { self.prepare_wait_for_more() } else { self.prepare_wait() }.min(timeout);
         let result = self.wait(timeout).and_then(|()| {
             (0..self.links.len()).try_for_each(|slot| self.process(slot, handler))?;
             self.check_deadlines();

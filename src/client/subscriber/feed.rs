@@ -8,7 +8,9 @@ use std::net::SocketAddr;
 use crate::base::ids::{LogIndex, Offset, ProducerId};
 use crate::client::error::Error;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
-use crate::entry::{AttributesView, EntryKind, EntryView, EventView, next_checked, validate_topic};
+use crate::entry::{
+    AttributesView, EntryKind, EntryView, EventView, next_checked, split_partition, validate_topic,
+};
 use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, EventRun, ServerMessage, Subscribe, SubscribeFrom, SubscriptionError,
     SubscriptionErrorCode,
@@ -153,11 +155,23 @@ impl Current {
     }
 }
 
+/// An event that outlives its frame.
+pub(in super::super) struct KeptEvent {
+    entry: Current,
+    encoded: Vec<u8>,
+}
+
+impl KeptEvent {
+    pub(in super::super) fn event(&self) -> Option<StoredEvent<'_>> {
+        next_checked(&self.encoded).map(|(event, _)| self.entry.stored(event, self.entry.next_offset))
+    }
+}
+
 /// A subscription, across connections.
 pub(super) struct Feed {
     pub(super) filter: Filter,
-    /// A consumer, whose outputs don't match.
-    pub(super) excluded: Option<(String, ProducerId)>,
+    /// A consumer, whose outputs don't match. A shared one has no id.
+    pub(super) excluded: Option<(String, Option<ProducerId>)>,
     /// Where the first connection starts.
     from: SubscribeFrom,
     /// The next offset, once the first node has reported it.
@@ -232,6 +246,12 @@ impl Feed {
         links.set_silence_limit(link, Some(SILENCE_LIMIT_NS));
     }
 
+    /// The connection is closed, and the next one may begin anywhere.
+    pub(super) fn unsubscribe(&mut self) {
+        self.drop_frame();
+        (self.link, self.is_subscribed, self.last) = (None, false, None);
+    }
+
     fn drop_frame(&mut self) {
         self.frame.clear();
         // The next large frame arrives in a buffer of its own, so both would need memory.
@@ -259,10 +279,14 @@ impl Feed {
             if let Some(current) = &mut self.current {
                 while let Some((event, rest)) = next_checked(&self.frame[current.at..current.end]) {
                     if current.next_offset >= self.position.unwrap_or(Offset(1)) {
-                        let excluded =
-                            self.excluded.as_ref().filter(|(name, _)| name == current.producer(&event));
-                        let is_excluded =
-                            excluded.is_some_and(|(_, id)| current.is_output(*id, &event, rest));
+                        let is_excluded = self.excluded.as_ref().is_some_and(|(name, id)| match id {
+                            Some(id) => {
+                                name == current.producer(&event) && current.is_output(*id, &event, rest)
+                            }
+                            None => {
+                                split_partition(current.producer(&event)).is_some_and(|(of, _)| of == name)
+                            }
+                        });
                         if self.filter.matches(event.topic) && !is_excluded {
                             return Ok(true);
                         }
@@ -296,6 +320,13 @@ impl Feed {
         let current = self.current.as_ref()?;
         let (event, _) = next_checked(&self.frame[current.at..current.end])?;
         Some(current.stored(event, current.next_offset))
+    }
+
+    pub(super) fn copy_event(&self) -> Option<KeptEvent> {
+        let current = self.current.as_ref()?;
+        let (event, _) = next_checked(&self.frame[current.at..current.end])?;
+        let entry = Current { producers: vec![current.producer(&event).into()], ..*current };
+        Some(KeptEvent { entry, encoded: event.encoded.to_vec() })
     }
 
     /// Returns the same event, and moves behind it.

@@ -7,8 +7,8 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::{Duration, Instant};
 
 use self::feed::Feed;
-pub(super) use self::feed::Filter;
 pub use self::feed::StoredEvent;
+pub(super) use self::feed::{Filter, KeptEvent};
 use super::cluster::Cluster;
 use super::error::Error;
 use super::links::{Links, Waker, ns};
@@ -91,10 +91,12 @@ pub struct Subscriber {
     chosen_ns: u64,
     connected_ns: u64,
     timeout: Duration,
+    /// It has no connection, and opens none.
+    is_paused: bool,
 }
 
 impl Subscriber {
-    pub(super) fn open(cluster: &Cluster, start: StartAt, filter: &str) -> Result<Self, Error> {
+    fn new(cluster: &Cluster, start: StartAt, filter: &str) -> Result<Self, Error> {
         let filter = Filter::parse(filter)?;
         let mut expected = cluster.clone();
         if let StartAt::Position(position) = start {
@@ -109,7 +111,7 @@ impl Subscriber {
         };
         let mut links = Links::new(&expected, Purpose::Subscriber, INBOX_BYTES, false)?;
         links.connect_only_to(0);
-        let mut subscriber = Self {
+        Ok(Self {
             servers: cluster.servers.len(),
             server: 0,
             closed_count: links.closed_count(0),
@@ -118,7 +120,44 @@ impl Subscriber {
             links,
             feed: Feed::new(filter, from),
             timeout: cluster.timeout,
-        };
+            is_paused: false,
+        })
+    }
+
+    /// A subscriber that begins with [`seek`](Self::seek).
+    pub(super) fn paused(cluster: &Cluster, filter: &str) -> Result<Self, Error> {
+        let mut subscriber = Self::new(cluster, StartAt::Latest, filter)?;
+        subscriber.links.tolerate_refusals();
+        subscriber.pause();
+        Ok(subscriber)
+    }
+
+    /// Ends the subscription. Waits still notice the descriptors that were added.
+    pub(super) fn pause(&mut self) {
+        self.links.close_all();
+        self.feed.unsubscribe();
+        self.is_paused = true;
+    }
+
+    pub(super) const fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    /// Continues at another event. Doesn't wait.
+    pub(super) fn seek(&mut self, offset: Offset) {
+        self.pause();
+        (self.feed.position, self.is_paused, self.connected_ns) =
+            (Some(offset), false, self.links.active_ns());
+        self.use_server(self.server);
+    }
+
+    /// Whether no node has accepted the subscription yet.
+    pub(super) const fn is_subscribing(&self) -> bool {
+        !self.is_paused && !self.feed.is_subscribed
+    }
+
+    pub(super) fn open(cluster: &Cluster, start: StartAt, filter: &str) -> Result<Self, Error> {
+        let mut subscriber = Self::new(cluster, start, filter)?;
         let mut notice = Notice::new(cluster.timeout);
         while subscriber.feed.position.is_none() {
             if subscriber.feed.link.is_none() {
@@ -174,18 +213,15 @@ impl Subscriber {
         Ok(self.feed.take_event())
     }
 
-    /// Moves to the next event. Without one, it waits once for the network. False: no event has arrived.
-    pub(super) fn find_event(&mut self, limit: Duration) -> Result<bool, Error> {
-        if self.feed.has_event(&mut self.links)? {
-            return Ok(true);
-        }
-        self.receive(limit)?;
+    /// Moves to the next event. False: none has arrived.
+    pub(super) fn has_event(&mut self) -> Result<bool, Error> {
         self.feed.has_event(&mut self.links)
     }
 
     /// Waits once for the network, even if an event is there.
     pub(super) fn receive(&mut self, limit: Duration) -> Result<(), Error> {
-        let received = self.turn(limit);
+        let received =
+            if self.is_paused { self.links.run_once(&mut self.feed, limit) } else { self.turn(limit) };
         // A consumer waits for its other connections too, and notices signals there.
         self.links.take_signalled();
         received
@@ -196,12 +232,12 @@ impl Subscriber {
         self.links.prepare_wait_for_more().min(self.until_next_server())
     }
 
-    /// Whether entries wait for the caller.
-    pub(super) const fn has_entries(&self) -> bool {
-        self.feed.has_entries()
+    /// A copy of the event that [`has_event`](Self::has_event) has found.
+    pub(super) fn copy_event(&self) -> Option<KeptEvent> {
+        self.feed.copy_event()
     }
 
-    /// The event that [`find_event`](Self::find_event) has found.
+    /// The event that [`has_event`](Self::has_event) has found.
     pub(super) fn event(&self) -> Option<StoredEvent<'_>> {
         self.feed.event()
     }
@@ -211,8 +247,8 @@ impl Subscriber {
         self.feed.take_event()
     }
 
-    /// Leaves out what a consumer with this name publishes, or has published.
-    pub(super) fn exclude_outputs(&mut self, name: &str, consumer: ProducerId) {
+    /// Leaves out what a consumer with this name publishes, or has published. Without an id, it is a shared one.
+    pub(super) fn exclude_outputs(&mut self, name: &str, consumer: Option<ProducerId>) {
         self.feed.excluded = Some((name.to_owned(), consumer));
     }
 
@@ -251,6 +287,7 @@ impl Subscriber {
             self.feed.is_subscribed && self.feed.link.is_some_and(|link| self.links.is_live(link));
         let timeout = if is_connected { timeout } else { timeout.min(self.until_no_connection()) };
         let timeout = timeout.min(self.until_next_server());
+        self.links.set_busy(self.feed.has_entries());
         let turned = self.links.run_once(&mut self.feed, timeout);
         if self.servers > 1 {
             self.feed.leave_if_leaderless(&mut self.links);
@@ -276,7 +313,7 @@ impl Subscriber {
 
     /// The time until another server is tried too.
     fn until_next_server(&self) -> Duration {
-        if self.feed.link.is_some() || self.servers == 1 {
+        if self.feed.link.is_some() || self.servers == 1 || self.is_paused {
             return Duration::MAX;
         }
         let waited_ns = self.links.now_ns() - self.chosen_ns;
@@ -295,10 +332,14 @@ impl Subscriber {
         };
         if is_lost || self.until_next_server().is_zero() {
             self.feed.link = None;
-            self.server = (self.server + 1) % self.servers;
-            (self.closed_count, self.chosen_ns) = (self.links.closed_count(self.server), self.links.now_ns());
-            self.links.connect_only_to(self.server);
+            self.use_server((self.server + 1) % self.servers);
         }
+    }
+
+    fn use_server(&mut self, server: usize) {
+        (self.server, self.closed_count, self.chosen_ns) =
+            (server, self.links.closed_count(server), self.links.now_ns());
+        self.links.connect_only_to(server);
     }
 }
 

@@ -411,7 +411,7 @@ fn panic_long_after_the_start_counts() {
         let ended = std::panic::catch_unwind(move || {
             let mut consumer = consumer;
             if is_late {
-                consumer.counted_until_ns = 0;
+                consumer.end_counting();
             }
             consumer.run(|_, _| panic!("a bad event"))
         });

@@ -386,6 +386,8 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         | ClientMessage::DeleteConsumer { .. }
         | ClientMessage::DescribeConsumers { .. }
         | ClientMessage::WindowEnd { .. }
+        | ClientMessage::Work(_)
+        | ClientMessage::ListWorkers { .. }
         | ClientMessage::LatencyQuery { .. }
         | ClientMessage::Copy { .. } => close(stream),
         ClientMessage::ListMembers { request_id } => {

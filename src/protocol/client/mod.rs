@@ -15,6 +15,7 @@ mod producers;
 mod publish;
 mod status;
 mod subscribe;
+mod work;
 
 pub use consumers::{
     Advance, AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerDetails, ConsumerOpened, ConsumerRow,
@@ -39,6 +40,7 @@ pub use subscribe::{
     Entries, EntriesError, EventRun, Events, Subscribe, SubscribeFrom, SubscriptionError,
     SubscriptionErrorCode,
 };
+pub use work::{Assignment, WORKER_SILENCE_NS, WORKERS_MAX, Work, WorkerRow};
 
 use std::borrow::Cow;
 
@@ -242,6 +244,14 @@ wire_messages! {
             is_single: bool,
             name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
         },
+        /// Reports what a program works on. Leader only. The reply is [`ServerMessage::Assignment`]. Requires the feature
+        /// `FEATURE_WORKERS`.
+        WORK => Work(work: Work<'a>),
+        /// Requests the programs that use a consumer. Leader only. Requires the feature `FEATURE_WORKERS`.
+        LIST_WORKERS => ListWorkers {
+            request_id: u64,
+            name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
+        },
     }
 }
 
@@ -393,6 +403,13 @@ wire_messages! {
             /// The consumers, ordered by name.
             consumers: Vec<ConsumerDetails<'a>> as list(CONSUMERS_PAGE_MAX),
         },
+        /// The reply to `Work`.
+        ASSIGNMENT => Assignment(assignment: Assignment<'a>),
+        /// The reply to `ListWorkers`.
+        WORKERS => Workers {
+            request_id: u64,
+            workers: Vec<WorkerRow<'a>> as list(WORKERS_MAX),
+        },
     }
 }
 
@@ -425,7 +442,10 @@ impl<'a> ClientMessage<'a> {
             Self::Subscribe(subscribe) => (&[Subscriber], Permission::Read(subscribe.filter)),
             // Its events come from a subscription.
             Self::OpenConsumer { name, .. } => (&[Publisher, Control], Permission::UseConsumer(name)),
-            Self::DeleteConsumer { name, .. } => (&[Control], Permission::UseConsumer(name)),
+            Self::DeleteConsumer { name, .. } | Self::ListWorkers { name, .. } => {
+                (&[Control], Permission::UseConsumer(name))
+            }
+            Self::Work(work) => (&[Publisher], Permission::UseConsumer(work.name)),
             Self::Advance(advance) => (&[Publisher], Permission::PublishOutputs(advance.outputs())),
             // The batcher leaves out consumers of others.
             Self::ListConsumers { .. } | Self::DescribeConsumers { .. } => (&[Control], Permission::None),
@@ -457,7 +477,9 @@ impl<'a> ClientMessage<'a> {
             | Self::OffsetAt { request_id, .. }
             | Self::WindowEnd { request_id, .. }
             | Self::DescribeConsumers { request_id, .. }
+            | Self::ListWorkers { request_id, .. }
             | Self::LatencyQuery { request_id } => *request_id,
+            Self::Work(work) => work.request_id,
             Self::Advance(advance) => advance.request_id,
             Self::Hello(_) | Self::Publish(_) | Self::Subscribe(_) | Self::SubscribeCredit { .. } => 0,
         }

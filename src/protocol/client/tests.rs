@@ -3,14 +3,14 @@ use proptest::option;
 use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 
 use super::{
-    ACK_RUNS_MAX, AckKind, AckRun, Advance, AdvanceOutcome, ChangeKind, ChangeOutcome, ClientHello,
-    ClientHelloAccept, ClientHelloReply, ClientMessage, CommitAnswer, ConsumerDetails, ConsumerOpened,
-    ConsumerRow, CopyKind, Counter, Entries, EntriesError, EventTimes, Events, EventsError, GoodbyeReason,
-    LatencyReply, Leader, LeaderMembers, List, MemberAddress, MemberChange, MemberRow, MembersAnswer,
-    NodeRole, PUBLISH_EVENTS_MAX, PeerState, PeerStatus, ProducerOpened, ProducerRow, Publish, PublishAck,
-    PublishError, PublishErrorCode, Purpose, RequestErrorCode, SLOWEST_MAX, ServerMessage, StatusReply,
-    Subscribe, SubscribeFrom, SubscriptionError, SubscriptionErrorCode, TimeCount, TimeHistogram,
-    TransferOutcome,
+    ACK_RUNS_MAX, AckKind, AckRun, Advance, AdvanceOutcome, Assignment, ChangeKind, ChangeOutcome,
+    ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, CommitAnswer, ConsumerDetails,
+    ConsumerOpened, ConsumerRow, CopyKind, Counter, Entries, EntriesError, EventTimes, Events, EventsError,
+    GoodbyeReason, LatencyReply, Leader, LeaderMembers, List, MemberAddress, MemberChange, MemberRow,
+    MembersAnswer, NodeRole, PUBLISH_EVENTS_MAX, PeerState, PeerStatus, ProducerOpened, ProducerRow, Publish,
+    PublishAck, PublishError, PublishErrorCode, Purpose, RequestErrorCode, SLOWEST_MAX, ServerMessage,
+    StatusReply, Subscribe, SubscribeFrom, SubscriptionError, SubscriptionErrorCode, TimeCount,
+    TimeHistogram, TransferOutcome, Work, WorkerRow,
 };
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{
@@ -130,6 +130,17 @@ fn consumer_request() -> impl Strategy<Value = ClientMessage<'static>> {
             ClientMessage::DescribeConsumers { request_id, is_single, name }
         }),
         (any::<u64>(), text(255))
+            .prop_map(|(request_id, name)| ClientMessage::ListWorkers { request_id, name }),
+        (text(255), [any::<u64>(); 6], [any::<bool>(); 4], counter()).prop_map(
+            |(name, numbers, flags, offset)| {
+                let [request_id, worker, started_unix_ns, assigned, held, running] = numbers;
+                let ([is_shared, is_new, is_free, can_wait], offset) = (flags, Offset(offset));
+                let work =
+                    Work { request_id, name, is_shared, is_new, worker, started_unix_ns, ..Work::default() };
+                ClientMessage::Work(Work { assigned, held, running, offset, is_free, can_wait, ..work })
+            }
+        ),
+        (any::<u64>(), text(255))
             .prop_map(|(request_id, after)| ClientMessage::ListConsumers { request_id, after }),
         (any::<u64>(), text(255))
             .prop_map(|(request_id, name)| ClientMessage::DeleteConsumer { request_id, name }),
@@ -147,6 +158,31 @@ fn consumer_request() -> impl Strategy<Value = ClientMessage<'static>> {
                 })
             }
         ),
+    ]
+}
+
+fn worker_message() -> impl Strategy<Value = ServerMessage<'static>> {
+    let fields = || (text(60), [any::<u64>(); 3], counter());
+    let row = fields().prop_map(|(address, [started_unix_ns, partitions, running_ns], offset)| WorkerRow {
+        address: address.into(),
+        started_unix_ns,
+        partitions,
+        offset: Offset(offset),
+        running_ns,
+    });
+    prop_oneof![
+        (any::<u64>(), vec(row, 0..3))
+            .prop_map(|(request_id, workers)| ServerMessage::Workers { request_id, workers }),
+        fields().prop_map(|(other, [request_id, partitions, other_started_unix_ns], offset)| {
+            let (last_offset, other) = (Offset(offset), other.into());
+            ServerMessage::Assignment(Assignment {
+                request_id,
+                partitions,
+                last_offset,
+                other,
+                other_started_unix_ns,
+            })
+        }),
     ]
 }
 
@@ -182,6 +218,7 @@ fn consumer_message() -> impl Strategy<Value = ServerMessage<'static>> {
         },
     );
     prop_oneof![
+        worker_message(),
         (any::<u64>(), any::<u64>())
             .prop_map(|(request_id, wait_ns)| ServerMessage::NotYet { request_id, wait_ns }),
         (any::<u64>(), text(255), vec(details, 0..3)).prop_map(|(request_id, next, consumers)| {

@@ -29,6 +29,8 @@ pub const FEATURE_SUBSCRIBERS: u64 = 64;
 pub const FEATURE_CLUSTER_VERSION_3: u64 = 128;
 /// Feature bit: clients may send the node `window_end` and `describe_consumers`.
 pub const FEATURE_CONSUMER_DETAILS: u64 = 256;
+/// Feature bit: clients may send the node `work` and `list_workers`.
+pub const FEATURE_WORKERS: u64 = 512;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {
@@ -47,7 +49,8 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_RANDOM_ID
     | FEATURE_SUBSCRIBERS
     | FEATURE_CLUSTER_VERSION_3
-    | FEATURE_CONSUMER_DETAILS;
+    | FEATURE_CONSUMER_DETAILS
+    | FEATURE_WORKERS;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.

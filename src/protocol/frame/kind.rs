@@ -7,10 +7,10 @@
 //! | `0x20-0x21` | repair of damaged entries |
 //! | `0x22-0x27` | checkpoint transfer |
 //! | `0x28-0x3f` | reserved for nodes: membership, catch-up, leases |
-//! | `0x40-0x57`, `0x60-0x66` | client to node |
-//! | `0x58-0x5f`, `0x67-0x7f` | reserved for clients: transactions `0x58`, sessions `0x68`, administration `0x70` |
-//! | `0x80-0x9f` | node to client |
-//! | `0xa0-0xbf` | reserved for replies, in the same order |
+//! | `0x40-0x57`, `0x60-0x68` | client to node |
+//! | `0x58-0x5f`, `0x69-0x7f` | reserved for clients |
+//! | `0x80-0xa1` | node to client |
+//! | `0xa2-0xbf` | reserved for replies |
 //! | `0x00`, `0xc0-0xff` | never used |
 
 macro_rules! kinds {
@@ -26,7 +26,7 @@ macro_rules! kinds {
                 $($code => $name,)*
                 0x23..=0x3f => "reserved for nodes",
                 0x58..=0x7f => "reserved for clients",
-                0xa0..=0xbf => "reserved for answers",
+                0xa2..=0xbf => "reserved for answers",
                 _ => "unknown",
             }
         }
@@ -103,6 +103,8 @@ kinds! {
     OFFSET_AT = 0x64, "offset_at";
     WINDOW_END = 0x65, "window_end";
     DESCRIBE_CONSUMERS = 0x66, "describe_consumers";
+    WORK = 0x67, "work";
+    LIST_WORKERS = 0x68, "list_workers";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";
@@ -132,6 +134,8 @@ kinds! {
     EVENTS = 0x9d, "events";
     NOT_YET = 0x9e, "not_yet";
     CONSUMER_DETAILS = 0x9f, "consumer_details";
+    ASSIGNMENT = 0xa0, "assignment";
+    WORKERS = 0xa1, "workers";
 }
 
 #[cfg(test)]
@@ -141,7 +145,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x27 | 0x40..=0x57 | 0x60..=0x66 | 0x80..=0x9f), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x27 | 0x40..=0x57 | 0x60..=0x68 | 0x80..=0xa1), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

@@ -18,14 +18,14 @@ use tercet::entry::{
     Durability, Entry, EventParts, LogBase, POSITION_ATTRIBUTE, SealContext, encode_event, encode_noop,
 };
 use tercet::protocol::client::{
-    ACK_RUNS_MAX, ADDRESS_BYTES_MAX, AckKind, AckRun, Advance, AdvanceOutcome, COUNTERS_MAX, ChangeKind,
-    ChangeOutcome, ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, CommitAnswer,
+    ACK_RUNS_MAX, ADDRESS_BYTES_MAX, AckKind, AckRun, Advance, AdvanceOutcome, Assignment, COUNTERS_MAX,
+    ChangeKind, ChangeOutcome, ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, CommitAnswer,
     ConsumerDetails, ConsumerOpened, ConsumerRow, CopyKind, Counter, Entries, EventRun, EventTimes, Events,
     FILTER_BYTES_MAX, GoodbyeReason, LatencyReply, Leader, LeaderMembers, List, MemberAddress, MemberChange,
     MemberRow, MembersAnswer, NodeRole, PUBLISH_EVENTS_MAX, PeerState, PeerStatus, ProducerOpened,
     ProducerRow, Publish, PublishAck, PublishError, PublishErrorCode, Purpose, RequestErrorCode,
     ServerMessage, StatusReply, Subscribe, SubscribeFrom, SubscriptionError, SubscriptionErrorCode,
-    TimeCount, TimeHistogram, TransferOutcome,
+    TimeCount, TimeHistogram, TransferOutcome, Work, WorkerRow,
 };
 use tercet::protocol::frame::{
     Frame, HELLO_FRAME_BYTES_MAX, ProtocolOffer, RefuseCode, TEXT_BYTES_MAX, kind, split_frame,
@@ -393,6 +393,8 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::OffsetAt { request_id: 5, unix_ns: 1_700_000_000_000_000_000 }),
         ("", ClientMessage::WindowEnd { request_id: 5, unix_ns: 1_700_000_000_000_000_000 }),
         ("", ClientMessage::DescribeConsumers { request_id: 5, is_single: true, name: "mailer" }),
+        ("", ClientMessage::Work(WORK)),
+        ("", ClientMessage::ListWorkers { request_id: 5, name: "mailer" }),
         ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
         (
             "",
@@ -406,6 +408,34 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
     ]
 }
 
+const WORK: Work<'_> = Work {
+    request_id: 5,
+    name: "mailer",
+    is_shared: true,
+    is_new: false,
+    worker: 0x1122_3344_5566_7788,
+    started_unix_ns: 1_700_000_000_000_000_000,
+    assigned: 0xffff,
+    held: 0xffff,
+    running: 4,
+    offset: Offset(1000),
+    is_free: false,
+    can_wait: true,
+};
+const ASSIGNMENT: Assignment<'_> = Assignment {
+    request_id: 5,
+    partitions: 0xff,
+    last_offset: Offset(1707),
+    other: std::borrow::Cow::Borrowed(""),
+    other_started_unix_ns: 0,
+};
+const WORKER: WorkerRow<'_> = WorkerRow {
+    address: std::borrow::Cow::Borrowed("10.0.0.5:40312"),
+    started_unix_ns: WORK.started_unix_ns,
+    partitions: WORK.held,
+    offset: WORK.offset,
+    running_ns: 2_000_000_000,
+};
 const CHANGE: MemberChange =
     MemberChange { kind: ChangeKind::Replace, node: NodeId(3), incarnation: Incarnation(0) };
 
@@ -654,6 +684,8 @@ fn publish_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
         ("", ServerMessage::Consumers { request_id: 5, consumers: vec![consumer_row] }),
         ("", ServerMessage::NotYet { request_id: 5, wait_ns: 250_000_000 }),
         ("", ServerMessage::ConsumerDetails { request_id: 5, next: "".into(), consumers: vec![details] }),
+        ("", ServerMessage::Assignment(ASSIGNMENT)),
+        ("", ServerMessage::Workers { request_id: 5, workers: vec![WORKER] }),
         ("", ServerMessage::ProducerOpened(opened)),
         ("", ServerMessage::Producers { request_id: 5, producers: vec![row] }),
         ("", ServerMessage::PublishAck(ack)),

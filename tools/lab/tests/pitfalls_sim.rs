@@ -31,6 +31,7 @@ fn new_cluster(seed: u64, pause_ns: u64) -> Cluster {
         election: ElectionSettings::default(),
         producers_window_ns: 3600 * NS_PER_S,
         remembers_names: true,
+        names_max: 16,
         interleaved: seed.is_multiple_of(2),
         retention: [RetentionSettings::default(); 2],
     };

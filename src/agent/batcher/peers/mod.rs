@@ -17,7 +17,7 @@ use crate::base::ids::{LogIndex, NodeId, StartId};
 use crate::entry::Entry;
 use crate::log::ReadError;
 use crate::metrics::Counters;
-use crate::protocol::frame::FEATURE_SUBSCRIBERS;
+use crate::protocol::frame::{FEATURE_SUBSCRIBERS, FEATURE_WORKERS};
 use crate::protocol::peer::{Report, RetentionSettings};
 
 /// What a peer has sent last.
@@ -33,6 +33,8 @@ pub struct Peer {
     pub rings: BatcherPeerRings,
     /// The outbound stream, while it is connected.
     pub link: Option<PeerIdentity>,
+    /// It lacked `FEATURE_WORKERS` when it was connected last.
+    pub lacks_workers: bool,
     /// When it was connected.
     pub linked_ns: u64,
     /// Why the last dial failed. None once a stream is connected.
@@ -66,6 +68,7 @@ impl Peer {
             gauges: PeerGauges::new(counters, rings.peer),
             rings,
             link: None,
+            lacks_workers: false,
             linked_ns: 0,
             dial_error: None,
             last_message_ns: 0,
@@ -163,7 +166,8 @@ impl Peers {
         peer.catch_up.clear();
         peer.ack_clock.interrupt();
         peer.checkpoint.interrupt();
-        if state.connected.is_some() {
+        if let Some(link) = state.connected {
+            peer.lacks_workers = link.features & FEATURE_WORKERS == 0;
             peer.linked_ns = now_ns;
             peer.dial_error = None;
         }

@@ -8,7 +8,8 @@ use crate::agent::commands::{AdvanceFrame, BatcherReply, ConnectionId, PublishFr
 use crate::base::clock::Clock;
 use crate::base::ids::{Offset, ProducerId};
 use crate::entry::{
-    ConsumerPosition, EntryError, OpenProducer, POSITIONS_MAX, ProducerRef, encode_advance, next_checked,
+    ConsumerPosition, EntryError, OpenProducer, PARTITIONS, POSITIONS_MAX, ProducerRef, consumer_of,
+    encode_advance, next_checked, partition_name, split_partition,
 };
 use crate::protocol::client::{
     AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerRow, RequestErrorCode, ServerMessage,
@@ -53,7 +54,10 @@ impl<C: Clock> Publishing<C> {
             None if reset_to > Offset::ZERO => {
                 Some((RequestErrorCode::UnknownConsumer, "no consumer has this name"))
             }
-            _ => self.obstacle(cx).map(|text| (RequestErrorCode::NotReady, text)),
+            known => match self.find_namesake(name).filter(|_| known.is_none()) {
+                Some(text) => Some((RequestErrorCode::OtherKindOfName, text)),
+                None => self.obstacle(cx).map(|text| (RequestErrorCode::NotReady, text)),
+            },
         };
         match refusal {
             Some((code, text)) => cx.refuse(reply_to, code, text),
@@ -61,6 +65,19 @@ impl<C: Clock> Publishing<C> {
                 let open = OpenProducer { name, is_anonymous: false, consumer: Some(reset_to) };
                 self.open_producer(reply_to, open, cx);
             }
+        }
+    }
+
+    /// A name is either shared or not. Returns the text for the client if the other kind exists.
+    fn find_namesake(&self, name: &str) -> Option<&'static str> {
+        let exists = |name: &str| self.producers.find(name).is_some_and(|known| known.consumer.is_some());
+        match split_partition(name) {
+            Some((consumer, _)) => {
+                exists(consumer).then_some("it is not a shared consumer; choose another name")
+            }
+            None => (0..PARTITIONS)
+                .any(|partition| exists(&partition_name(name, partition)))
+                .then_some("it is a shared consumer; choose another name"),
         }
     }
 
@@ -167,7 +184,9 @@ impl<C: Clock> Publishing<C> {
         cx: &mut Context,
     ) -> Option<AdvanceOutcome> {
         let name = self.producers.name_of(frame.outputs.producer_id).unwrap_or_default();
-        let Some(dead_letters) = check_outputs(frame, name) else { return Some(AdvanceOutcome::BadOutputs) };
+        let Some(dead_letters) = check_outputs(frame, consumer_of(name)) else {
+            return Some(AdvanceOutcome::BadOutputs);
+        };
         let mut added = self.push_outputs(frame, cx);
         if added == Err(EntryError::BatchFull) && !self.batch.events.is_empty() {
             self.seal_batch(cx);

@@ -177,10 +177,14 @@ int tercet_subscriber_arm(tercet_subscriber *subscriber);
 int tercet_subscriber_wake(tercet_subscriber *subscriber);
 void tercet_subscriber_free(tercet_subscriber *subscriber);
 
-/* Consumer: a subscriber whose position the cluster stores. So it continues where it stopped, on any machine. Only
- * one program at a time can use a name. `start` is only for a new name. */
+/* Consumer: a subscriber whose position the cluster stores. So it continues where it stopped, on any machine. While
+ * another program uses the name, this one stands by and gets no events. `start` is only for a new name. */
 int tercet_consumer_open(tercet_cluster *cluster, const char *name, const char *start, const char *filter,
                          tercet_consumer **consumer);
+/* The same, but all programs with this name share the events. Those with the same attribute "key" are handled one
+ * after the other, in order. */
+int tercet_consumer_open_shared(tercet_cluster *cluster, const char *name, const char *start,
+                                const char *filter, tercet_consumer **consumer);
 /* After so many failed attempts, an event goes to the topic NAME.dead-letter. 0: never. Default: 5, and more in an
  * outage. */
 int tercet_consumer_set_attempts(tercet_consumer *consumer, uint32_t attempts);
@@ -191,6 +195,9 @@ int tercet_consumer_set_attempts(tercet_consumer *consumer, uint32_t attempts);
 int tercet_consumer_begin(tercet_consumer *consumer, int64_t timeout_ms, const tercet_stored_event **event);
 int tercet_consumer_send(tercet_consumer *consumer, tercet_bytes topic, tercet_bytes body,
                          const tercet_options *options);
+/* During an attempt. 1: other programs may have handled events since the last one that this program has finished,
+ * or before its first one. So read the state that you keep in memory again. */
+int tercet_consumer_is_takeover(tercet_consumer *consumer);
 /* The cluster writes the outputs together with the new position, or not at all. If a `send` was refused, this is
  * `fail`. */
 int tercet_consumer_commit(tercet_consumer *consumer);

@@ -375,6 +375,10 @@ public:
     });
   }
 
+  /// Other programs may have handled events since the last one that this program has finished, or before its
+  /// first one. So read the state that you keep in memory again.
+  bool is_takeover() const { return detail::check(tercet_consumer_is_takeover(consumer_)) == 1; }
+
 private:
   tercet_consumer *consumer_;
 };
@@ -537,11 +541,21 @@ public:
     return tercet::subscriber(subscriber);
   }
 
-  /// `start` is only for a new name. Only one program at a time can use a name.
+  /// `start` is only for a new name. While another program uses the name, this one stands by.
   tercet::consumer consumer(const std::string &name, const start_at &start, const std::string &filter) const {
     tercet_consumer *consumer = nullptr;
     detail::check(
         tercet_consumer_open(handle_.get(), name.c_str(), start.c_str(), filter.c_str(), &consumer));
+    return tercet::consumer(consumer);
+  }
+
+  /// The same, but all programs with this name share the events. Those with the same attribute "key" are
+  /// handled one after the other, in order.
+  tercet::consumer shared_consumer(const std::string &name, const start_at &start,
+                                   const std::string &filter) const {
+    tercet_consumer *consumer = nullptr;
+    detail::check(
+        tercet_consumer_open_shared(handle_.get(), name.c_str(), start.c_str(), filter.c_str(), &consumer));
     return tercet::consumer(consumer);
   }
 

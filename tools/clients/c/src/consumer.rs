@@ -24,6 +24,13 @@ pub struct Worker {
 }
 
 impl Worker {
+    fn wrap(consumer: client::Consumer) -> Box<Consumer> {
+        Handle::new(
+            consumer.waker(),
+            Self { consumer: Some(consumer), shown: Shown::nothing(), outputs: None },
+        )
+    }
+
     fn consumer(&mut self) -> Result<&mut client::Consumer, Error> {
         self.consumer.as_mut().ok_or_else(none)
     }
@@ -38,9 +45,22 @@ extern "C" fn tercet_consumer_open(
     consumer: Out<Option<Box<Consumer>>>,
 ) -> c_int {
     open(consumer, || {
-        let consumer = Cluster::get(cluster)?.consumer(text(&name)?, start_at(&start)?, text(&filter)?)?;
-        let waker = consumer.waker();
-        Ok(Handle::new(waker, Worker { consumer: Some(consumer), shown: Shown::nothing(), outputs: None }))
+        Cluster::get(cluster)?.consumer(text(&name)?, start_at(&start)?, text(&filter)?).map(Worker::wrap)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_open_shared(
+    cluster: Option<&Cluster>,
+    name: Text,
+    start: Text,
+    filter: Text,
+    consumer: Out<Option<Box<Consumer>>>,
+) -> c_int {
+    open(consumer, || {
+        Cluster::get(cluster)?
+            .shared_consumer(text(&name)?, start_at(&start)?, text(&filter)?)
+            .map(Worker::wrap)
     })
 }
 
@@ -105,6 +125,11 @@ extern "C" fn tercet_consumer_send(
         let outputs = worker.outputs.as_mut().ok_or(Error::NotBegun)?;
         with_event(&topic, &body, options, |event| outputs.send(event)).map(|()| 0)
     })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_is_takeover(consumer: Option<&Consumer>) -> c_int {
+    guard(|| Ok(Handle::lock(consumer)?.outputs.as_ref().ok_or(Error::NotBegun)?.is_takeover().into()))
 }
 
 #[unsafe(no_mangle)]

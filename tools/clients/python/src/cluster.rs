@@ -118,10 +118,10 @@ impl Cluster {
     /// Opens a consumer: it continues where it stopped, on whatever machine, because the cluster stores its
     /// position.
     ///
-    /// Only a new consumer begins at `start`, which is one of those of `subscribe`. Run one program for each
-    /// name: a second one replaces the first. `attempts` says how often an event is tried before it becomes a
-    /// dead letter; 0 is for ever. By default, it is tried five times, or for 10 minutes while all events
-    /// fail.
+    /// Only a new consumer begins at `start`, which is one of those of `subscribe`. While another program uses
+    /// the name, this one stands by and gets no events. `attempts` says how often an event is tried before it
+    /// becomes a dead letter; 0 is for ever. By default, it is tried five times, or for 10 minutes while all
+    /// events fail.
     #[pyo3(signature = (name, filter="", *, start=Start::EARLIEST, attempts=None),
         text_signature = "($self, name, filter='', *, start='earliest', attempts=None)")]
     fn consumer(
@@ -132,14 +132,25 @@ impl Cluster {
         start: Start,
         attempts: Option<u32>,
     ) -> PyResult<Consumer> {
-        let consumer = call(py, || {
-            let consumer = self.cluster.consumer(name, start.find(&self.cluster)?, filter)?;
-            Ok(match attempts {
-                Some(attempts) => consumer.with_attempts(attempts),
-                None => consumer,
-            })
-        })?;
-        Ok(Consumer::new(consumer))
+        let opened = call(py, || self.cluster.consumer(name, start.find(&self.cluster)?, filter))?;
+        Ok(Consumer::new(opened, attempts))
+    }
+
+    /// Like `consumer`, but all programs with this name share the events, and take over from each other.
+    ///
+    /// Events with the same attribute "key" are handled one after the other, in order. Others have no order.
+    #[pyo3(signature = (name, filter="", *, start=Start::EARLIEST, attempts=None),
+        text_signature = "($self, name, filter='', *, start='earliest', attempts=None)")]
+    fn shared_consumer(
+        &self,
+        py: Python<'_>,
+        name: &str,
+        filter: &str,
+        start: Start,
+        attempts: Option<u32>,
+    ) -> PyResult<Consumer> {
+        let opened = call(py, || self.cluster.shared_consumer(name, start.find(&self.cluster)?, filter))?;
+        Ok(Consumer::new(opened, attempts))
     }
 
     /// The offset of the last event, or `None` if there is none.

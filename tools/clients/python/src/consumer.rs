@@ -27,6 +27,14 @@ impl Outputs {
 
 #[pymethods]
 impl Outputs {
+    /// Whether other programs may have handled events since the last one that this program has finished, or
+    /// before its first one. Then read the state that you keep in memory again.
+    #[getter]
+    fn is_takeover(&self) -> PyResult<bool> {
+        let outputs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        outputs.as_ref().map(client::Outputs::is_takeover).ok_or_else(|| to_exception(Error::NotBegun))
+    }
+
     /// Adds an event. All outputs of an event together have at most 64 events and 1 MiB. The arguments are
     /// those of `Publisher.send`.
     #[pyo3(signature = (topic, body, *, attributes=None, priority=0, timestamp_ns=None))]
@@ -74,7 +82,9 @@ impl AsClient for Worker {
 }
 
 impl Consumer {
-    pub fn new(consumer: client::Consumer) -> Self {
+    pub fn new(consumer: client::Consumer, attempts: Option<u32>) -> Self {
+        // Each wait here looks like an event loop, but handlers can take long.
+        let consumer = attempts.into_iter().fold(consumer.keep_thread(), client::Consumer::with_attempts);
         let waker = consumer.waker();
         let worker = Handle::new("consumer", waker, Worker { consumer, texts: Texts::default() });
         Self { worker, is_running: AtomicBool::new(false) }

@@ -17,6 +17,8 @@ pub struct ConsumerStatus {
     time_behind: Option<Duration>,
     /// How often the event at `position` was started and not finished.
     attempts: u32,
+    /// It is a shared consumer. Then each value is that of its worst partition.
+    is_shared: bool,
 }
 
 #[pymethods]
@@ -29,8 +31,10 @@ impl ConsumerStatus {
 
 impl From<client::ConsumerStatus> for ConsumerStatus {
     fn from(status: client::ConsumerStatus) -> Self {
-        let client::ConsumerStatus { name, position, events_behind, time_behind, attempts, .. } = status;
-        Self { name, position, events_behind, time_behind, attempts }
+        let client::ConsumerStatus {
+            name, position, events_behind, time_behind, attempts, is_shared, ..
+        } = status;
+        Self { name, position, events_behind, time_behind, attempts, is_shared }
     }
 }
 

@@ -3,12 +3,14 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use tercet::{NodeStatus, StartAt};
 
 use super::consumers::Results;
 use super::readers::Received;
 use super::watcher::Leaders;
+use super::workers::WorkerFault;
 use crate::harness::check::{self, Comparison};
 use crate::harness::cluster::Cluster;
 use crate::harness::error::LabResult;
@@ -34,6 +36,8 @@ pub struct Record {
     pub statuses: Vec<NodeStatus>,
     /// By term.
     pub leaders: Leaders,
+    pub has_workers: bool,
+    pub worker_faults: Vec<WorkerFault>,
 }
 
 #[derive(Default)]
@@ -45,6 +49,8 @@ pub struct Checked {
     /// Exit codes of `tercet log verify`, by node.
     pub verify_exit_codes: Vec<i32>,
     pub violations: Vec<String>,
+    /// How long others took to continue after each fault of a worker.
+    pub takeovers: Vec<(WorkerFault, Duration)>,
 }
 
 pub fn writer_name(writer: u16) -> String {
@@ -87,17 +93,16 @@ pub fn check(
         }
         acknowledged.push(offsets);
     }
-    let end = record.statuses[0].last_offset.unwrap_or(0);
     let mut log: Option<Vec<Seen>> = None;
     for node in &cluster.nodes {
         let seen = read_node(
             cluster.client_at(&[node.direct])?,
             node.id,
-            end,
+            record,
             &acknowledged,
             size,
             interrupt,
-            &mut checked.violations,
+            &mut checked,
         )?;
         match &log {
             None => log = Some(seen),
@@ -135,15 +140,17 @@ fn find_two_leaders(leaders: &Leaders) -> Vec<String> {
 fn read_node(
     client: tercet::Cluster,
     id: u16,
-    end: u64,
+    record: &Record,
     acknowledged: &[Vec<Option<u64>>],
     size: usize,
     interrupt: &Interrupt,
-    violations: &mut Vec<String>,
+    checked: &mut Checked,
 ) -> LabResult<Vec<Seen>> {
+    let (end, violations) = (record.statuses[0].last_offset.unwrap_or(0), &mut checked.violations);
     let mut comparisons: Vec<Comparison<'_>> =
         acknowledged.iter().map(|offsets| Comparison::new(offsets, size)).collect();
-    let (mut seen, mut unknown, mut results) = (Vec::new(), 0, Results::default());
+    let (mut seen, mut unknown, mut results) =
+        (Vec::new(), 0, Results::new(record.has_workers, &record.worker_faults));
     check::read_from(client, "", StartAt::Earliest, end, interrupt, |event| {
         let writer = writer_number(event.producer);
         seen.push(Seen { offset: event.offset, writer, sequence: event.sequence });
@@ -156,6 +163,7 @@ fn read_node(
         }
     })?;
     violations.extend(results.finish().map(|difference| format!("node {id}: {difference}")));
+    checked.takeovers = results.takeovers;
     if unknown > 0 {
         violations.push(format!("node {id}: {unknown} events of unknown producers"));
     }

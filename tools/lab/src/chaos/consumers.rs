@@ -8,19 +8,24 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::process::Signal;
+use tercet::base::ids::Offset;
 use tercet::base::prng::Prng;
+use tercet::entry::{AttributesView, PARTITIONS, partition_of, split_partition};
 use tercet::{Cluster as Client, Event, StartAt, StoredEvent};
 
 use super::TOPIC;
+use super::workers::{Supervisor, WorkerFault};
 use crate::harness::cluster::Cluster;
 use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
 
 const CONSUMERS: u64 = 2;
 const PREFIX: &str = "consumer-";
+/// The name of the shared consumer.
+const SHARED: &str = "workers";
 /// Exit codes that faults can cause: the cluster was not available, or a late request has opened the name again.
 const EXPECTED_CODES: [Option<i32>; 3] = [None, Some(1), Some(3)];
 
@@ -32,6 +37,8 @@ pub struct ConsumerArgs {
     name: String,
     #[arg(long)]
     tls_cert: Option<PathBuf>,
+    #[arg(long)]
+    share: bool,
 }
 
 /// Runs one consumer.
@@ -45,12 +52,14 @@ pub fn run(args: &ConsumerArgs) -> LabResult<ExitCode> {
         Some(file) => cluster.with_tls_cert(file)?,
         None => cluster,
     };
-    let mut consumer = cluster.consumer(&args.name, StartAt::Earliest, TOPIC)?.with_attempts(0);
-    let ended = consumer.run(|event, outputs| {
-        for result in results(&event) {
-            outputs.send(Event::new("results", &result))?;
-        }
-        Ok(())
+    let open = if args.share { Client::shared_consumer } else { Client::consumer };
+    let ended = open(&cluster, &args.name, StartAt::Earliest, TOPIC).and_then(|consumer| {
+        consumer.with_attempts(0).run(|event, outputs| {
+            for result in results(&event) {
+                outputs.send(Event::new("results", &result))?;
+            }
+            Ok(())
+        })
     });
     match ended {
         Ok(()) => Ok(ExitCode::SUCCESS),
@@ -71,40 +80,54 @@ fn results(event: &StoredEvent<'_>) -> impl Iterator<Item = String> {
 pub struct Consumers {
     client: Client,
     stop: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<LabResult<()>>>,
+    threads: Vec<JoinHandle<LabResult<Vec<WorkerFault>>>>,
+    /// Number of names.
+    count: usize,
 }
 
 impl Consumers {
     /// # Errors
     /// A thread can't be started.
-    pub fn start(lab: &Path, cluster: &Cluster, seed: u64) -> LabResult<Self> {
+    pub fn start(lab: &Path, cluster: &Cluster, workers: usize, seed: u64) -> LabResult<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let servers = cluster.servers().iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
         let mut arguments = vec!["chaos-consumer".into(), servers.into()];
         if let Some(file) = &cluster.certificate {
             arguments.extend(["--tls-cert".into(), file.into()]);
         }
-        let threads = (0..CONSUMERS).map(|number| {
-            let name = format!("{PREFIX}{number}");
+        // The last name has two programs, so one stands by.
+        let threads = (0..=CONSUMERS).map(|number| {
+            let name = format!("{PREFIX}{}", number.min(CONSUMERS - 1));
             let arguments = [&arguments[..], &[name.into()]].concat();
             let work = Work { lab: lab.to_owned(), arguments, stop: Arc::clone(&stop) };
             let prng = Prng::new(seed.wrapping_add(number));
             std::thread::Builder::new().name("consumer".to_owned()).spawn(move || work.run(prng))
         });
-        let threads = threads.collect::<std::io::Result<_>>()?;
-        Ok(Self { client: cluster.client()?, stop, threads })
+        let mut threads = threads.collect::<std::io::Result<Vec<_>>>()?;
+        if workers > 0 {
+            arguments.extend([SHARED.into(), "--share".into()]);
+            let (supervisor, stop) = (Supervisor::new(lab.to_owned(), arguments), Arc::clone(&stop));
+            let thread = std::thread::Builder::new().name("workers".to_owned());
+            threads.push(thread.spawn(move || supervisor.run(workers, Prng::new(!seed), &stop))?);
+        }
+        Ok(Self { client: cluster.client()?, stop, threads, count: CONSUMERS as usize + workers.min(1) })
     }
 
-    /// Waits until they have processed everything up to `end`, and stops them.
+    #[must_use]
+    pub const fn has_workers(&self) -> bool {
+        self.count > CONSUMERS as usize
+    }
+
+    /// Waits until they have processed everything up to `end`, and stops them. Returns the faults of the workers.
     ///
     /// # Errors
     /// This takes longer than `limit`, or a consumer has found an error that no fault can cause.
-    pub fn finish(self, end: u64, limit: Duration, interrupt: &Interrupt) -> LabResult<()> {
+    pub fn finish(self, end: u64, limit: Duration, interrupt: &Interrupt) -> LabResult<Vec<WorkerFault>> {
         let started = Instant::now();
         let is_behind = || -> LabResult<bool> {
             let consumers = self.client.consumers()?;
             let done = consumers.iter().filter(|consumer| consumer.position > Some(end)).count();
-            Ok(done < CONSUMERS as usize)
+            Ok(done < self.count)
         };
         while !self.threads.iter().any(JoinHandle::is_finished) && is_behind()? {
             interrupt.check()?;
@@ -114,11 +137,14 @@ impl Consumers {
             std::thread::sleep(Duration::from_millis(100));
         }
         self.stop.store(true, Ordering::Release);
+        let mut faults = Vec::new();
         for thread in self.threads {
             let joined = thread.join();
-            joined.map_err(|_| LabError::Failed("the thread of a consumer panicked".to_owned()))??;
+            faults.extend(
+                joined.map_err(|_| LabError::Failed("the thread of a consumer panicked".to_owned()))??,
+            );
         }
-        Ok(())
+        Ok(faults)
     }
 }
 
@@ -130,7 +156,7 @@ struct Work {
 
 impl Work {
     /// Starts a process, kills it after a while, and starts the next one.
-    fn run(self, mut prng: Prng) -> LabResult<()> {
+    fn run(self, mut prng: Prng) -> LabResult<Vec<WorkerFault>> {
         while !self.stop.load(Ordering::Acquire) {
             let mut command = Command::new(&self.lab);
             command.args(&self.arguments).stderr(Stdio::piped());
@@ -145,12 +171,12 @@ impl Work {
             }
             end(child)?;
         }
-        Ok(())
+        Ok(Vec::new())
     }
 }
 
 /// Kills a consumer that still runs.
-fn end(mut child: Child) -> LabResult<()> {
+pub(super) fn end(mut child: Child) -> LabResult<()> {
     child.kill()?;
     let output = child.wait_with_output()?;
     if EXPECTED_CODES.contains(&output.status.code()) {
@@ -161,29 +187,70 @@ fn end(mut child: Child) -> LabResult<()> {
 }
 
 /// Compares the results in the log with the expected ones.
-#[derive(Default)]
-pub struct Results([VecDeque<String>; CONSUMERS as usize], Option<String>);
+pub struct Results {
+    /// For each consumer, then for each partition of the workers: the missing results, and when their events were written.
+    expected: Vec<VecDeque<(String, SystemTime)>>,
+    difference: Option<String>,
+    /// For each fault of a worker, the longest time until a partition had a result for a later event.
+    pub takeovers: Vec<(WorkerFault, Duration)>,
+    /// For each partition, the number of faults for which this is known.
+    measured: [usize; PARTITIONS],
+}
 
 impl Results {
+    pub fn new(has_workers: bool, faults: &[WorkerFault]) -> Self {
+        Self {
+            expected: vec![VecDeque::new(); CONSUMERS as usize + if has_workers { PARTITIONS } else { 0 }],
+            difference: None,
+            takeovers: faults.iter().map(|fault| (*fault, Duration::ZERO)).collect(),
+            measured: [0; PARTITIONS],
+        }
+    }
+
     /// Takes the next event of the log. True: it is an event of a consumer.
     pub fn see(&mut self, event: &StoredEvent<'_>) -> bool {
-        let Some(number) = event.producer.strip_prefix(PREFIX) else {
-            self.0.iter_mut().for_each(|expected| expected.extend(results(event)));
+        let written = UNIX_EPOCH + Duration::from_nanos(event.written_unix_ns);
+        let partition = split_partition(event.producer).map(|(_, partition)| partition);
+        let number = event.producer.strip_prefix(PREFIX).and_then(|number| number.parse().ok());
+        let Some(place) = number.or(partition.map(|partition| CONSUMERS as usize + partition)) else {
+            let own = CONSUMERS as usize + partition_of(Offset(event.offset), AttributesView::default());
+            for place in (0..CONSUMERS as usize).chain([own]) {
+                let results = results(event).map(|result| (result, written));
+                if let Some(expected) = self.expected.get_mut(place) {
+                    expected.extend(results);
+                }
+            }
             return false;
         };
-        let expected = number.parse().ok().and_then(|number: usize| self.0.get_mut(number)?.pop_front());
-        if expected.as_ref().is_none_or(|expected| expected.as_bytes() != event.body) {
-            let found = String::from_utf8_lossy(event.body);
-            self.1.get_or_insert_with(|| {
-                format!("{} has published '{found}' instead of {expected:?}", event.producer)
-            });
+        match self.expected.get_mut(place).and_then(VecDeque::pop_front) {
+            Some((expected, input_written)) if expected.as_bytes() == event.body => {
+                partition.into_iter().for_each(|partition| self.measure(partition, input_written, written));
+            }
+            expected => {
+                let (found, expected) = (String::from_utf8_lossy(event.body), expected.map(|(text, _)| text));
+                let difference =
+                    format!("{} has published '{found}' instead of {expected:?}", event.producer);
+                self.difference.get_or_insert(difference);
+            }
         }
         true
     }
 
+    fn measure(&mut self, partition: usize, input_written: SystemTime, written: SystemTime) {
+        // The worker may still handle events for a moment after the signal was sent.
+        let is_before =
+            |(fault, _): &&mut (WorkerFault, _)| fault.at + Duration::from_millis(50) < input_written;
+        for (fault, took) in self.takeovers[self.measured[partition]..].iter_mut().take_while(is_before) {
+            *took = written.duration_since(fault.at).unwrap_or_default().max(*took);
+            self.measured[partition] += 1;
+        }
+    }
+
     /// The first difference.
-    pub fn finish(self) -> Option<String> {
-        let missing = || self.0.iter().find_map(|expected| expected.front());
-        self.1.or_else(|| missing().map(|missing| format!("a consumer has not published '{missing}'")))
+    pub fn finish(&mut self) -> Option<String> {
+        self.takeovers.truncate(self.measured.into_iter().min().unwrap_or(0));
+        let missing = || self.expected.iter().find_map(|expected| expected.front());
+        let missing = || missing().map(|(missing, _)| format!("a consumer has not published '{missing}'"));
+        self.difference.clone().or_else(missing)
     }
 }

@@ -1,7 +1,8 @@
 //! The faults and their schedule.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::ops::Range;
+use std::time::{Duration, Instant, SystemTime};
 
 use tercet::base::prng::Prng;
 
@@ -57,11 +58,22 @@ pub struct Injector {
     pub counts: BTreeMap<&'static str, u64>,
     /// One line per fault.
     pub log: Vec<String>,
+    /// When there were faults.
+    pub times: Vec<Range<SystemTime>>,
+    /// The longest time between two.
+    calm_max: Duration,
 }
 
 impl Injector {
-    pub fn new(prng: Prng) -> Self {
-        Self { prng, begun: Instant::now(), counts: BTreeMap::new(), log: Vec::new() }
+    pub fn new(prng: Prng, calm_max: Duration) -> Self {
+        Self {
+            prng,
+            begun: Instant::now(),
+            counts: BTreeMap::new(),
+            log: Vec::new(),
+            times: Vec::new(),
+            calm_max,
+        }
     }
 
     fn chance(&mut self, percent: u64) -> bool {
@@ -85,8 +97,9 @@ impl Injector {
     ) -> LabResult<()> {
         self.begun = Instant::now();
         while self.begun.elapsed() < length {
-            let calm = self.ms(100, 600);
+            let calm = self.ms(100, self.calm_max.as_millis() as u64);
             pause(calm, loads, interrupt)?;
+            let started = SystemTime::now();
             // Draw everything before the cluster's state has any influence, so that a seed repeats its faults.
             let (mut first, mut second) = (self.draw(cluster)?, self.draw(cluster)?);
             if matches!(second, Fault::Delay(_)) {
@@ -104,6 +117,7 @@ impl Injector {
             if wait_caught_up {
                 cluster.wait_caught_up(TIMEOUT)?;
             }
+            self.times.push(started..SystemTime::now());
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ pub mod consumers;
 mod faults;
 mod readers;
 mod watcher;
+mod workers;
 
 use std::fmt::Write as _;
 use std::fs;
@@ -39,6 +40,7 @@ use crate::harness::load::{Load, LoadPlan};
 const NODES: u16 = 3;
 /// The topic of the writers.
 const TOPIC: &str = "chaos";
+const CALM_MAX: Duration = Duration::from_millis(600);
 
 /// Injects faults into a real cluster and checks its guarantees.
 #[derive(clap::Args, Debug)]
@@ -55,6 +57,12 @@ pub struct Args {
     /// Number of readers; each reads all events
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
     readers: u16,
+    /// Number of workers that share a consumer. They are killed, frozen and restarted
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(0..=64))]
+    workers: u16,
+    /// Longest time between two faults of nodes. How soon workers take over is measured only between them [default: 600ms]
+    #[arg(long, value_parser = duration)]
+    calm: Option<Duration>,
     /// Events per second of each writer
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
@@ -102,7 +110,7 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
     let seed = args.seed.unwrap_or_else(|| RandomState::new().hash_one(0) >> 32);
     eprintln!("seed {seed}");
     let mut setup = set_up(args, lab, seed, &interrupt)?;
-    let mut injector = Injector::new(Prng::new(seed));
+    let mut injector = Injector::new(Prng::new(seed), args.calm.unwrap_or(CALM_MAX));
     let begun = Instant::now();
     let injected = injector.inject_faults(&mut setup.cluster, &setup.loads, args.duration, &interrupt);
     let injected = injected.and_then(|()| injector.heal(&mut setup.cluster));
@@ -171,7 +179,7 @@ fn set_up(args: &Args, lab: PathBuf, seed: u64, interrupt: &Interrupt) -> LabRes
         Reader::start(&cluster.client_at(&servers)?, args.size as usize)
     });
     let readers = readers.collect::<LabResult<Vec<Reader>>>()?;
-    let consumers = Consumers::start(&lab, &cluster, seed)?;
+    let consumers = Consumers::start(&lab, &cluster, args.workers.into(), seed)?;
     Ok(Setup { cluster, loads, readers, consumers, watcher })
 }
 
@@ -204,7 +212,8 @@ fn gather(setup: Setup, interrupt: &Interrupt) -> Result<(Cluster, Record), (Lab
             record.writers.push(load.finish(TIMEOUT)?);
         }
         let end = cluster.client()?.last_offset()?.unwrap_or(0);
-        consumers.finish(end, TIMEOUT, interrupt)?;
+        record.has_workers = consumers.has_workers();
+        record.worker_faults = consumers.finish(end, TIMEOUT, interrupt)?;
         record.statuses = cluster.settled(TIMEOUT)?;
         let end = record.statuses[0].last_offset.unwrap_or(0);
         for reader in readers {
@@ -224,6 +233,12 @@ fn gather(setup: Setup, interrupt: &Interrupt) -> Result<(Cluster, Record), (Lab
 fn show(args: &Args, seed: u64, elapsed: Duration, injector: &Injector, record: &Record, checked: &Checked) {
     let faults: u64 = injector.counts.values().sum();
     let terms = record.leaders.keys().next_back().copied().unwrap_or(0);
+    let takeovers = workers::sort_takeovers(&checked.takeovers, &injector.times).map(|times| {
+        let ms = |percent: usize| {
+            times.get((times.len() * percent).div_ceil(100).saturating_sub(1)).map(Duration::as_millis)
+        };
+        json!({ "count": times.len(), "p50_ms": ms(50), "p99_ms": ms(99) })
+    });
     if args.json {
         let counts: Value =
             injector.counts.iter().map(|(name, count)| ((*name).to_owned(), json!(count))).collect();
@@ -235,6 +250,8 @@ fn show(args: &Args, seed: u64, elapsed: Duration, injector: &Injector, record: 
             "events_acknowledged": checked.acknowledged,
             "events_in_log": checked.events,
             "events_read": checked.events_read,
+            "takeover_after_kill": takeovers[0],
+            "takeover_after_freeze": takeovers[1],
             "terms": terms,
             "terms_with_a_leader_seen": record.leaders.len(),
             "verify_exit_codes": checked.verify_exit_codes,
@@ -255,6 +272,10 @@ fn show(args: &Args, seed: u64, elapsed: Duration, injector: &Injector, record: 
         record.readers.len(),
         terms
     );
+    for (times, what) in takeovers.iter().zip(["killed", "frozen"]).filter(|(times, _)| times["count"] != 0) {
+        let (count, p50, p99) = (&times["count"], &times["p50_ms"], &times["p99_ms"]);
+        let _ = writeln!(text, "others continued for {count} {what} workers: p50 {p50} ms, p99 {p99} ms");
+    }
     let _ = writeln!(
         text,
         "exit codes of log verify: {:?}; violations: {}",

@@ -125,13 +125,16 @@ impl Operator<'_> {
             // A cluster that uses new formats can't be downgraded.
             let delay = |settings: &mut Settings| settings.cluster_version_max = CLUSTER_VERSION_MAX - 1;
             let undo = |settings: &mut Settings| settings.cluster_version_max = CLUSTER_VERSION_MAX;
-            clients = Some(PreviousClients::start(previous, &self.cluster)?);
-            let had_consumers = self.run_consumer().is_ok();
+            let had_consumers = self.run_consumer(false).is_ok();
+            clients = Some(PreviousClients::start(previous, &self.cluster, had_consumers)?);
             self.step("upgrade", |all| all.restart_each(&newer, delay))?;
+            if had_consumers {
+                self.step("run a shared consumer", |all| all.run_consumer(true))?;
+            }
             self.step("downgrade", |all| all.restart_each(&older, undo))?;
             self.step("upgrade again", |all| all.restart_each(&newer, delay))?;
             // Only all nodes together get new functions.
-            match self.run_consumer() {
+            match self.run_consumer(false) {
                 Ok(()) if had_consumers => {}
                 Err(LabError::Client(Error::NeedsUpgrade { .. })) if !had_consumers => {}
                 result => {
@@ -144,7 +147,7 @@ impl Operator<'_> {
         let program = self.plan.program.clone();
         self.step("restart each node", |all| all.restart_each(&program, names))?;
         // Clients of the previous release go on meanwhile.
-        self.step("run a consumer", |all| all.run_consumer())?;
+        self.step("run consumers", |all| all.run_consumer(false).and_then(|()| all.run_consumer(true)))?;
         for id in FIRST_NODES + 1..=ALL_NODES {
             self.step(&format!("add node {id}"), |all| all.cluster.add_node(&all.plan, &all.hosts, id))?;
         }
@@ -190,8 +193,12 @@ impl Operator<'_> {
     }
 
     /// Publishes a result for each of some events.
-    fn run_consumer(&self) -> LabResult<()> {
-        let consumer = self.cluster.client()?.consumer("consumer", StartAt::Earliest, TOPIC)?;
+    fn run_consumer(&self, is_shared: bool) -> LabResult<()> {
+        let client = self.cluster.client()?;
+        let consumer = match is_shared {
+            true => client.shared_consumer("workers", StartAt::Earliest, TOPIC)?,
+            false => client.consumer("consumer", StartAt::Earliest, TOPIC)?,
+        };
         let (mut consumer, mut left) = (consumer.with_attempts(0), CONSUMED_EVENTS);
         let waker = consumer.waker();
         consumer.run(|event, outputs| {

@@ -15,12 +15,11 @@ use crate::harness::error::{LabError, LabResult};
 const TOPIC: &str = "previous";
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// `tercet publish` and `tercet subscribe`. Dropping them ends both.
+/// `tercet publish` and `tercet subscribe`. Dropping them ends all.
 pub struct PreviousClients {
     publisher: Child,
-    subscriber: Child,
-    /// What the subscriber has printed.
-    output: PathBuf,
+    /// Each one with the file of what it has printed. The second one is a consumer.
+    subscribers: Vec<(Child, PathBuf)>,
     is_over: Arc<AtomicBool>,
     /// Writes lines into the publisher's input, and returns them.
     writer: Option<JoinHandle<io::Result<String>>>,
@@ -29,7 +28,7 @@ pub struct PreviousClients {
 impl Drop for PreviousClients {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
-        for client in [&mut self.publisher, &mut self.subscriber] {
+        for client in self.subscribers.iter_mut().map(|(child, _)| child).chain([&mut self.publisher]) {
             let _ = client.kill();
             let _ = client.wait();
         }
@@ -37,15 +36,23 @@ impl Drop for PreviousClients {
 }
 
 impl PreviousClients {
-    pub fn start(program: &Path, cluster: &Cluster) -> LabResult<Self> {
+    pub fn start(program: &Path, cluster: &Cluster, has_consumers: bool) -> LabResult<Self> {
         let servers: Vec<String> = cluster.servers().iter().map(ToString::to_string).collect();
         let client = |command: &str| {
             let mut client = Command::new(program);
             client.args([command, "--servers", &servers.join(","), "--topic", TOPIC]);
             client
         };
-        let output = cluster.dir().join("previous-subscriber");
-        let subscriber = client("subscribe").stdin(Stdio::null()).stdout(File::create(&output)?).spawn()?;
+        let mut subscribers = Vec::new();
+        for flags in [&[][..], &["--consumer", TOPIC]].into_iter().take(1 + usize::from(has_consumers)) {
+            let output = cluster.dir().join(format!("previous-subscriber-{}", subscribers.len()));
+            let child = client("subscribe")
+                .args(flags)
+                .stdin(Stdio::null())
+                .stdout(File::create(&output)?)
+                .spawn()?;
+            subscribers.push((child, output));
+        }
         let mut publisher = client("publish").stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
         let mut input = publisher.stdin.take().expect("a pipe");
         let is_over = Arc::new(AtomicBool::new(false));
@@ -63,7 +70,7 @@ impl PreviousClients {
             }
             Ok(lines)
         });
-        Ok(Self { publisher, subscriber, output, is_over, writer: Some(writer) })
+        Ok(Self { publisher, subscribers, is_over, writer: Some(writer) })
     }
 
     /// Ends the input. Every event must be acknowledged, and read once and in order. Returns their number.
@@ -76,15 +83,19 @@ impl PreviousClients {
         }
         let lines = self.writer.take().map(JoinHandle::join).expect("finished once");
         let lines = lines.map_err(|_| LabError::Failed("the writer panicked".to_owned()))??;
-        let read = cluster.until("the old subscriber has read all events", TIMEOUT, |_| {
-            if let Some(status) = self.subscriber.try_wait()? {
-                return Err(LabError::Violation(format!("`subscribe` of the previous release: {status}")));
+        for (subscriber, output) in &mut self.subscribers {
+            let read = cluster.until("the old subscriber has read all events", TIMEOUT, |_| {
+                if let Some(status) = subscriber.try_wait()? {
+                    return Err(LabError::Violation(format!(
+                        "`subscribe` of the previous release: {status}"
+                    )));
+                }
+                let read = fs::read_to_string(&*output)?;
+                Ok((read.len() >= lines.len()).then_some(read))
+            })?;
+            if read != lines {
+                return Err(LabError::Violation("the old subscriber has read other events".to_owned()));
             }
-            let read = fs::read_to_string(&self.output)?;
-            Ok((read.len() >= lines.len()).then_some(read))
-        })?;
-        if read != lines {
-            return Err(LabError::Violation("the old subscriber has read other events".to_owned()));
         }
         Ok(lines.lines().count())
     }

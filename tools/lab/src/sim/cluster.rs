@@ -9,6 +9,7 @@ use super::invariants::{Invariants, View};
 use super::net::{Host, SharedWorld, SimNet, World};
 use super::node::{Crash, Outcome, Serving, Shape, SimNode, client_owner};
 use super::report::Violation;
+use super::workers::Workers;
 use super::workload::{
     Backup, CommitReader, Consumer, Delivered, Fact, Inputs, Job, Operator, Publisher, PublisherPlan,
     ShortSubscriber, Subscriber,
@@ -51,7 +52,8 @@ pub struct Cluster {
     pub commit_readers: Vec<CommitReader>,
     /// Two programs for each name; none in some runs.
     pub consumers: Vec<Consumer>,
-    inputs: Inputs,
+    pub workers: Option<Workers>,
+    pub inputs: Inputs,
     pub operator: Operator,
     /// After the run, the cluster is restored from it.
     pub backup: Option<Backup>,
@@ -125,6 +127,7 @@ impl Cluster {
             short_subscribers,
             commit_readers,
             consumers: Vec::new(),
+            workers: None,
             inputs: Inputs::default(),
             operator,
             backup: None,
@@ -231,6 +234,7 @@ impl Cluster {
             .chain(self.short_subscribers.iter().map(ShortSubscriber::next_due_ns))
             .chain(self.commit_readers.iter().map(CommitReader::next_due_ns))
             .chain(self.consumers.iter().map(Consumer::next_due_ns))
+            .chain(self.workers.as_ref().map(Workers::next_due_ns))
             .chain([self.operator.next_due_ns()])
             .chain(self.backup.as_ref().map(Backup::next_due_ns));
         nodes
@@ -498,7 +502,7 @@ impl Cluster {
     }
 
     fn step_consumers(&mut self, now_ns: u64, facts: &mut Vec<Fact>) -> Result<(), Violation> {
-        if self.consumers.is_empty() {
+        if self.consumers.is_empty() && self.workers.is_none() {
             return Ok(());
         }
         for fact in &*facts {
@@ -512,7 +516,7 @@ impl Cluster {
                 consumer.turn(now_ns, &self.inputs, facts)?;
             }
         }
-        Ok(())
+        self.workers.iter_mut().try_for_each(|workers| workers.step(now_ns, &self.inputs, facts))
     }
 
     fn step_readers(&mut self, now_ns: u64, facts: &mut Vec<Fact>) -> Result<(), Violation> {
@@ -634,6 +638,7 @@ impl Cluster {
         self.adversary.end_faults(now_ns, &self.world, &mut self.nodes);
         self.publishers.iter_mut().for_each(Publisher::stop_new_events);
         self.consumers.iter_mut().for_each(|consumer| consumer.set_stopping(true));
+        self.workers.iter_mut().for_each(Workers::kill_all);
         self.subscribers.iter_mut().for_each(Subscriber::stop_disconnects);
         self.operator.stop_transfers();
     }

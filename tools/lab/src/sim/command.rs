@@ -30,6 +30,9 @@ pub struct Args {
     /// Number of threads; each runs its own seeds [default: one per core].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: Option<u16>,
+    /// Give every run workers that share a consumer [default: every eighth].
+    #[arg(long)]
+    workers: bool,
     /// Run each seed twice and compare the reports.
     #[arg(long)]
     twice: bool,
@@ -46,7 +49,7 @@ pub struct Args {
 
 impl Args {
     fn options(&self) -> Options {
-        Options { nodes: self.nodes, narrate: self.narrate, ..Options::default() }
+        Options { nodes: self.nodes, workers: self.workers, narrate: self.narrate, ..Options::default() }
     }
 
     fn threads(&self) -> usize {

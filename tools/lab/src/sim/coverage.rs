@@ -43,6 +43,8 @@ pub mod rare {
     pub const RECYCLED: &str = "segment_recycled";
     /// A consumer's name was opened again, and continues at a stored position.
     pub const CONSUMER_CONTINUED: &str = "consumer_continued";
+    /// Workers have shared a consumer during faults of their own, and have handled all events.
+    pub const WORKERS_DONE: &str = "workers_done";
 
     /// The leader refused new clients and was replaced. Then all nodes refused them, and the new leader went on.
     pub const CLIENTS_REFUSED: &str = "clients_refused";
@@ -63,6 +65,7 @@ pub mod rare {
         RESTORED,
         RECYCLED,
         CONSUMER_CONTINUED,
+        WORKERS_DONE,
         CLIENTS_REFUSED,
         "conflict_truncation",
         "torn_tail_cut",

@@ -21,6 +21,7 @@ pub mod report;
 mod restore;
 mod run;
 mod totals;
+pub mod workers;
 pub mod workload;
 
 pub use report::{Report, Violation};

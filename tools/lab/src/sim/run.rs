@@ -10,6 +10,7 @@ use super::faults::fault;
 use super::invariants::End;
 use super::node::{CLUSTER, DATA_DIR, Shape};
 use super::report::{Report, Violation};
+use super::workers::Workers;
 use super::workload::PublisherPlan;
 use tercet::agent::batcher::{BatcherLimits, RetentionSettings};
 use tercet::agent::delivery::DeliveryLimits;
@@ -17,7 +18,7 @@ use tercet::agent::dispatcher::DispatcherLimits;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::prng::Prng;
 use tercet::base::settings::ElectionSettings;
-use tercet::entry::{BatchLimits, Durability, Entry};
+use tercet::entry::{BatchLimits, Durability, Entry, PARTITIONS};
 use tercet::log;
 
 /// The options of a simulation; everything else is drawn from the seed.
@@ -30,6 +31,8 @@ pub struct Options {
     /// After the faults, the cluster must commit everything and converge within this time.
     pub liveness_limit_ns: u64,
     pub faults: bool,
+    /// Every run has workers, not only some.
+    pub workers: bool,
     /// Logs the changes of each node to stderr.
     pub narrate: bool,
 }
@@ -41,6 +44,7 @@ impl Default for Options {
             safety_ns: 6 * NS_PER_S,
             liveness_limit_ns: 30 * NS_PER_S,
             faults: true,
+            workers: false,
             narrate: false,
         }
     }
@@ -71,6 +75,10 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
         shape.dispatcher.shared_bytes_min = 1 << 10;
         shape.delivery.turn_bytes = 1;
     }
+    let has_workers = options.workers || seed % 8 == 2;
+    if has_workers {
+        shape.names_max += PARTITIONS as u32;
+    }
     let plans = draw_publishers(&mut prng, &shape);
     (report.nodes, report.durability) = (shape.nodes, shape.durability.as_str());
     let mut cluster = Cluster::new(shape, &plans, &mut prng);
@@ -92,6 +100,9 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
         let mut consumers = Prng::new(seed.rotate_left(32));
         cluster.begin_consumers(consumers.between(1, 2) as u16, &mut consumers);
     }
+    let workers =
+        || Workers::new(cluster.world.clone(), cluster.shape.nodes, Prng::new(seed.rotate_left(16)));
+    cluster.workers = has_workers.then(workers);
     let outcome = run_phases(&mut cluster, options);
     fill_report(report, &cluster);
     outcome?;
@@ -139,7 +150,8 @@ fn run_phases(cluster: &mut Cluster, options: Options) -> Result<(), Violation> 
         cluster.refuse_clients()?;
         advance_until(cluster, options, "while all nodes refuse new clients", Cluster::is_converged)?;
     }
-    cluster.lose_and_restore(options)
+    cluster.lose_and_restore(options)?;
+    cluster.disturb_workers(options)
 }
 
 pub(super) fn advance_until(
@@ -281,6 +293,8 @@ fn draw_shape(prng: &mut Prng, options: Options) -> Shape {
         retention: draw_retention(prng, segment_bytes),
         // Publishers cannot continue after their producer expires, unless the log keeps the producers' names.
         remembers_names,
+        // More than the named publishers of a run, so that unused names fill the rest.
+        names_max: 16,
         producers_window_ns: if remembers_names {
             prng.between(100, 1500) * NS_PER_MS
         } else {

@@ -163,10 +163,17 @@ class Cluster:
         """Opens a consumer: it continues where it stopped, on whatever machine, because the cluster stores its
         position.
 
-        Only a new consumer begins at `start`, which is one of those of `subscribe`. Run one program for each
-        name: a second one replaces the first. `attempts` says how often an event is tried before it becomes a
-        dead letter; 0 is for ever. By default, it is tried five times, or for 10 minutes while all events
-        fail.
+        Only a new consumer begins at `start`, which is one of those of `subscribe`. While another program uses
+        the name, this one stands by and gets no events. `attempts` says how often an event is tried before it
+        becomes a dead letter; 0 is for ever. By default, it is tried five times, or for 10 minutes while all
+        events fail.
+        """
+    def shared_consumer(
+        self, name: str, filter: str = "", *, start: _Start = "earliest", attempts: int | None = None
+    ) -> Consumer:
+        """Like `consumer`, but all programs with this name share the events, and take over from each other.
+
+        Events with the same attribute "key" are handled one after the other, in order. Others have no order.
         """
     def last_offset(self) -> int | None:
         """The offset of the last event, or `None` if there is none."""
@@ -279,6 +286,11 @@ class Outputs:
     """The events that a consumer publishes for one event. They are written together with its position, or not at
     all.
     """
+    @property
+    def is_takeover(self) -> bool:
+        """Whether other programs may have handled events since the last one that this program has finished, or
+        before its first one. Then read the state that you keep in memory again.
+        """
     def send(
         self,
         topic: str,
@@ -370,6 +382,9 @@ class ConsumerStatus:
     @property
     def attempts(self) -> int:
         """How often the event at `position` was started and not finished."""
+    @property
+    def is_shared(self) -> bool:
+        """It is a shared consumer. Then each value is that of its worst partition."""
 
 @final
 class NodeStatus:

@@ -37,7 +37,8 @@ impl Cluster {
         Ok(())
     }
 
-    fn leading_place(&self) -> Option<usize> {
+    #[must_use]
+    pub fn leading_place(&self) -> Option<usize> {
         let leads = |node: &SimNode| node.serving().is_some_and(|serving| serving.batcher.raft().is_leader());
         self.nodes.iter().position(leads)
     }

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::{End, Invariant};
-use crate::sim::workload::{Output, has_outputs};
+use crate::sim::workload::{Output, has_outputs, partition_of_input};
 use tercet::base::ids::{Epoch, Offset, ProducerId};
-use tercet::entry::{Entry, EntryKind};
+use tercet::entry::{Entry, EntryKind, split_partition};
 
 /// A consumer, as of an entry of the log.
 #[derive(Clone, Copy, Default)]
@@ -14,6 +14,8 @@ struct Known {
     id: ProducerId,
     epoch: Epoch,
     position: Offset,
+    /// `None`: it handles all inputs.
+    partition: Option<usize>,
 }
 
 #[derive(Default)]
@@ -64,7 +66,8 @@ impl Log {
             EntryKind::OpenProducer => {
                 let open = entry.open_producer().map_err(|error| error.to_string())?;
                 if open.consumer.is_some() {
-                    let first = Known { id: ProducerId(entry.index().0), ..Known::default() };
+                    let partition = split_partition(open.name).map(|(_, partition)| partition);
+                    let first = Known { id: ProducerId(entry.index().0), partition, ..Known::default() };
                     self.consumers.entry(open.name.to_owned()).or_insert(first).epoch.0 += 1;
                 }
             }
@@ -123,7 +126,9 @@ fn check_epoch(known: &Known, epoch: Epoch) -> Result<(), String> {
 /// Moves the position over events that need no outputs.
 fn move_position(known: &mut Known, position: Offset, inputs: &[Offset]) -> Result<(), String> {
     let next = inputs.partition_point(|input| *input < known.position);
-    match inputs.get(next) {
+    let is_own =
+        |input: &&Offset| known.partition.is_none_or(|partition| partition_of_input(**input) == partition);
+    match inputs[next..].iter().find(is_own) {
         Some(input) if *input < position => {
             Err(format!("the position moves to {position}, without outputs for {input}"))
         }

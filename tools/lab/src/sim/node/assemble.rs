@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use super::clock::LocalClock;
 use super::running::{CONDUCTOR, Core, DELIVERY, DISPATCHER, RECEIVERS, Running, SENDERS, Serving};
-use super::shape::{GROUP, NAMES_MAX, Shape, client_address, peer_address};
+use super::shape::{GROUP, Shape, client_address, peer_address};
 use crate::sim::disk::{SimDisk, SimFile};
 use crate::sim::net::{SharedWorld, SimClock, SimNet, SimStream};
 use tercet::agent::access::Access;
@@ -87,7 +87,7 @@ impl Site<'_> {
             batch: self.shape.batch,
             election: self.shape.election,
             retention: self.retention,
-            producers_names_max: NAMES_MAX,
+            producers_names_max: self.shape.names_max,
             cluster_version_max: self.cluster_version_max,
             listed: self.shape.addresses(),
             seed: self.seed,

@@ -18,10 +18,6 @@ pub const CLUSTER: ClusterId = ClusterId(0x7465_7263_6574);
 /// The data directory of every node, on its own disk.
 pub const DATA_DIR: &str = "/data";
 
-/// Producer names that the log keeps; no run opens more producers.
-/// More than the named publishers of a run, so that unused names fill the rest.
-pub const NAMES_MAX: u32 = 16;
-
 #[derive(Clone, Debug)]
 pub struct Shape {
     /// Differs from [`CLUSTER`] after a restore.
@@ -45,6 +41,8 @@ pub struct Shape {
     pub producers_window_ns: u64,
     /// Whether the log keeps producer names from its first entry on. Otherwise the first leader that can enables it.
     pub remembers_names: bool,
+    /// How many it keeps then.
+    pub names_max: u32,
     /// Invoke the agents in a random order, as if each had its own thread.
     pub interleaved: bool,
 }
@@ -103,7 +101,7 @@ impl Shape {
             durability: self.durability,
             producers_window_ns: self.producers_window_ns,
             producers_max: 1000,
-            producers_names_max: if self.remembers_names { NAMES_MAX } else { 0 },
+            producers_names_max: if self.remembers_names { self.names_max } else { 0 },
             voters,
             learners: Vec::new(),
             addresses: BTreeMap::new(),

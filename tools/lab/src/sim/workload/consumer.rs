@@ -1,10 +1,10 @@
 //! A program with a consumer's name. It processes every event of the publishers, and stores its position together with
 //! random outputs. It crashes often. Two programs use each name, so they also replace each other.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::link::Link;
-use super::{Fact, Output, has_outputs};
+use super::{Fact, Output, has_outputs, partition_of_input};
 use crate::sim::net::SimNet;
 use crate::sim::node::client_address;
 use crate::sim::report::Violation;
@@ -27,6 +27,8 @@ pub struct Inputs {
     is_input: Vec<Option<bool>>,
     /// All events before it are known.
     known_to: usize,
+    /// Those of publishers, by partition.
+    partitions: BTreeMap<usize, Vec<Offset>>,
 }
 
 impl Inputs {
@@ -36,9 +38,19 @@ impl Inputs {
             self.is_input.resize(place + 1, None);
         }
         self.is_input[place] = Some(is_input);
-        while self.is_input.get(self.known_to).is_some_and(Option::is_some) {
+        while let Some(&Some(is_input)) = self.is_input.get(self.known_to) {
             self.known_to += 1;
+            let offset = Offset(self.known_to as u64);
+            self.partitions.entry(partition_of_input(offset)).or_default().extend(is_input.then_some(offset));
         }
+    }
+
+    /// Like [`next`](Self::next), for one partition or all.
+    #[must_use]
+    pub fn next_of(&self, partition: Option<usize>, position: Offset) -> Option<Offset> {
+        let Some(partition) = partition else { return self.next(position) };
+        let inputs = self.partitions.get(&partition)?;
+        inputs.get(inputs.partition_point(|input| *input < position)).copied()
     }
 
     /// The first event of a publisher from `position` on.
@@ -319,32 +331,12 @@ impl Consumer {
             }
             self.position = input.next();
             if has_outputs(input) {
-                let outputs = self.choose_outputs(now_ns, input);
+                let outputs = choose_outputs(&mut self.prng, now_ns, input, self.next_sequence);
                 self.request(now_ns, self.position, 0, outputs);
             } else if self.prng.chance(200_000) {
                 self.request(now_ns, self.position, 0, (Vec::new(), 0));
             }
         }
-    }
-
-    /// Another attempt chooses others.
-    fn choose_outputs(&mut self, now_ns: u64, input: Offset) -> (Vec<u8>, u16) {
-        let count = if self.prng.chance(20_000) { self.prng.between(1, 64) } else { self.prng.between(1, 3) };
-        let (attempt, position) = (self.prng.next_u64(), input.next().to_string());
-        let mut bytes = Vec::new();
-        for number in 0..count {
-            let position = [(POSITION_ATTRIBUTE, position.as_bytes())];
-            let parts = EventParts {
-                sequence: self.next_sequence.plus(number),
-                timestamp_unix_ns: now_ns,
-                priority: 0,
-                topic: "outputs",
-                attributes: if number + 1 == count { &position } else { &[] },
-                body: &Output { input, attempt, number, count }.encode(),
-            };
-            encode_event(&mut bytes, &parts).expect("the event is valid");
-        }
-        (bytes, count as u16)
     }
 
     fn request(&mut self, now_ns: u64, position: Offset, attempts: u32, (outputs, count): (Vec<u8>, u16)) {
@@ -374,4 +366,24 @@ impl Consumer {
             bytes: &request.outputs,
         }));
     }
+}
+
+/// Another attempt chooses others.
+pub(super) fn choose_outputs(prng: &mut Prng, now_ns: u64, input: Offset, first: Sequence) -> (Vec<u8>, u16) {
+    let count = if prng.chance(20_000) { prng.between(1, 64) } else { prng.between(1, 3) };
+    let (attempt, position) = (prng.next_u64(), input.next().to_string());
+    let mut bytes = Vec::new();
+    for number in 0..count {
+        let position = [(POSITION_ATTRIBUTE, position.as_bytes())];
+        let parts = EventParts {
+            sequence: first.plus(number),
+            timestamp_unix_ns: now_ns,
+            priority: 0,
+            topic: "outputs",
+            attributes: if number + 1 == count { &position } else { &[] },
+            body: &Output { input, attempt, number, count }.encode(),
+        };
+        encode_event(&mut bytes, &parts).expect("the event is valid");
+    }
+    (bytes, count as u16)
 }

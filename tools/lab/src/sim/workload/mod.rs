@@ -4,6 +4,7 @@
 //! - one subscriber per node, which reads everything
 //! - one short subscriber per node, which opens brief subscriptions of all kinds
 //! - in some runs consumers, whose programs crash and replace each other
+//! - in some runs workers, which share a consumer or stand by
 //! - one commit reader per node, which asks for the commit position
 //! - in some runs a backup
 //! - an operator, which transfers leadership and replaces members
@@ -18,6 +19,7 @@ mod operator;
 mod publisher;
 mod short_subscriber;
 mod subscriber;
+mod worker;
 
 pub use backup::Backup;
 pub use commit_reader::CommitReader;
@@ -26,6 +28,7 @@ pub use operator::{Job, Operator, OperatorCounts};
 pub use publisher::{Publisher, PublisherPlan};
 pub use short_subscriber::ShortSubscriber;
 pub use subscriber::Subscriber;
+pub use worker::{FIRST_PARTITION, Worker};
 
 use std::hash::BuildHasher;
 
@@ -35,6 +38,7 @@ use tercet::base::bytes::{ByteReader, ByteWriter};
 use tercet::base::checksum::fold64;
 use tercet::base::ids::{EntryId, Epoch, LogIndex, NodeId, Offset, Sequence, Term};
 use tercet::base::prng::Prng;
+use tercet::entry::{AttributesView, partition_of};
 use tercet::protocol::client::{AckKind, SubscribeFrom};
 
 /// Something that a client has learned.
@@ -166,6 +170,12 @@ impl Output {
 #[must_use]
 pub const fn has_outputs(input: Offset) -> bool {
     !input.0.is_multiple_of(4)
+}
+
+/// The events of publishers have no key.
+#[must_use]
+pub fn partition_of_input(input: Offset) -> usize {
+    partition_of(input, AttributesView::default())
 }
 
 #[must_use]

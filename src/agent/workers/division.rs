@@ -1,0 +1,188 @@
+//! Which worker of a consumer should work on which partitions (decision 0020).
+//!
+//! Each partition is in the *share* of at most one worker. The worker is offered it only when no other one *holds* it.
+
+use crate::base::clock::{NS_PER_MS, NS_PER_S};
+use crate::entry::partitions_in;
+
+/// The partitions of a closed connection wait so long for the restarted program.
+const RESTART_NS: u64 = NS_PER_S;
+/// A free worker helps at most so often. It reports a little more than once a second.
+const HELP_INTERVAL_NS: u64 = 800 * NS_PER_MS;
+
+/// What a worker says about itself. The sets are those of [`Work`](crate::protocol::client::Work).
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Report {
+    pub assigned: u64,
+    pub held: u64,
+    pub running: u64,
+    pub is_free: bool,
+    /// The offset of its event, if that is over a second old.
+    pub late_at: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Worker {
+    id: u64,
+    report: Report,
+    share: u64,
+    /// What it has reported, and what it was offered since.
+    held: u64,
+    /// It came without partitions, and hasn't got its equal part yet.
+    is_joining: bool,
+    next_help_ns: u64,
+}
+
+impl Worker {
+    const fn count(&self) -> u32 {
+        self.share.count_ones()
+    }
+
+    /// The partitions that can move without waiting for an event.
+    const fn movable(&self) -> u64 {
+        self.share & !self.report.running
+    }
+}
+
+#[derive(Debug)]
+pub struct Division {
+    all: u64,
+    /// In the order of their arrival.
+    workers: Vec<Worker>,
+    /// Partitions that a worker may have from an earlier leader, without having reported them yet,
+    unknown: u64,
+    /// until this time.
+    unknown_until_ns: u64,
+    /// The shares of closed connections, and until when they are kept together.
+    left: Vec<(u64, u64)>,
+}
+
+impl Division {
+    pub const fn new(all: u64, unknown_until_ns: u64) -> Self {
+        Self { all, workers: Vec::new(), unknown: all, unknown_until_ns, left: Vec::new() }
+    }
+
+    /// No earlier leader has given out this consumer.
+    pub const fn mark_new(&mut self) {
+        self.unknown = 0;
+    }
+
+    /// Whether a new `Division` would do the same.
+    pub const fn is_unused(&self, now_ns: u64) -> bool {
+        self.workers.is_empty() && now_ns >= self.unknown_until_ns
+    }
+
+    fn shares(&self) -> u64 {
+        self.workers.iter().fold(0, |all, worker| all | worker.share)
+    }
+
+    fn place_of(&self, id: u64) -> Option<usize> {
+        self.workers.iter().position(|worker| worker.id == id)
+    }
+
+    pub fn report(&mut self, id: u64, report: Report, now_ns: u64) {
+        let place = self.place_of(id).unwrap_or_else(|| {
+            // It keeps what it has, unless that belongs to another one by now.
+            let share = report.assigned & report.held & self.all & !self.shares();
+            self.workers.push(Worker { id, report, share, held: 0, is_joining: share == 0, next_help_ns: 0 });
+            self.workers.len() - 1
+        });
+        let worker = &mut self.workers[place];
+        // It has found that another one had opened them, which may still have to report.
+        let lost = worker.share & worker.report.held & !report.held;
+        (worker.share, worker.report, worker.held) = (worker.share & !lost, report, report.held & self.all);
+        self.unknown = self.unknown & !report.held | lost;
+        self.update(now_ns);
+        if report.is_free {
+            self.help(place, now_ns);
+        }
+    }
+
+    /// Its connection is closed.
+    pub fn close(&mut self, id: u64, now_ns: u64) {
+        if let Some(place) = self.place_of(id) {
+            self.left.push((self.workers.remove(place).share, now_ns + RESTART_NS));
+            self.update(now_ns);
+        }
+    }
+
+    /// It was silent for too long.
+    pub fn expire(&mut self, id: u64) {
+        self.workers.retain(|worker| worker.id != id);
+    }
+
+    /// Gives out the partitions that nobody has.
+    pub fn update(&mut self, now_ns: u64) {
+        if now_ns >= self.unknown_until_ns {
+            self.unknown = 0;
+        }
+        let shares = self.shares();
+        self.left.retain_mut(|(partitions, until_ns)| {
+            *partitions &= !shares;
+            *partitions != 0 && now_ns < *until_ns
+        });
+        for worker in self.workers.iter_mut().filter(|worker| worker.share == 0) {
+            if self.left.is_empty() {
+                break;
+            }
+            worker.share = self.left.remove(0).0;
+        }
+        let kept = self.left.iter().fold(self.unknown, |kept, (partitions, _)| kept | partitions);
+        for partition in partitions_in(self.all & !self.shares() & !kept) {
+            // A worker that hangs has the fewest, but would delay them.
+            let fewest = self.workers.iter_mut().min_by_key(|it| (it.report.late_at.is_some(), it.count()));
+            fewest.into_iter().for_each(|worker| worker.share |= 1 << partition);
+        }
+        // Before that, the number of workers isn't known.
+        if self.unknown == 0 {
+            for place in 0..self.workers.len() {
+                if std::mem::take(&mut self.workers[place].is_joining) {
+                    self.give_equal_part(place);
+                }
+            }
+        }
+    }
+
+    fn give_equal_part(&mut self, to: usize) {
+        let part = self.all.count_ones() / self.workers.len() as u32;
+        while self.workers[to].count() < part.max(1) {
+            let least = self.workers[to].count() + 2;
+            let givers =
+                self.workers.iter().enumerate().filter(|(_, it)| it.count() >= least && it.movable() != 0);
+            let Some((from, _)) = givers.max_by_key(|(_, it)| it.count()) else { return };
+            self.transfer(from, to, 1);
+        }
+    }
+
+    /// A free worker gets half of the partitions that wait behind the oldest event.
+    fn help(&mut self, to: usize, now_ns: u64) {
+        let is_late = |worker: &Worker| worker.report.late_at.is_some() && worker.movable() != 0;
+        let late = self.workers.iter().enumerate().filter(|(place, worker)| *place != to && is_late(worker));
+        if let Some((from, worker)) = late.min_by_key(|(_, worker)| worker.report.late_at)
+            && now_ns >= self.workers[to].next_help_ns
+        {
+            self.transfer(from, to, (worker.count() / 2).max(1));
+            self.workers[to].next_help_ns = now_ns + HELP_INTERVAL_NS;
+        }
+    }
+
+    fn transfer(&mut self, from: usize, to: usize, count: u32) {
+        let moved = partitions_in(self.workers[from].movable()).take(count as usize);
+        let moved = moved.fold(0, |set, partition| set | 1 << partition);
+        self.workers[from].share &= !moved;
+        self.workers[to].share |= moved;
+    }
+
+    /// What each worker should work on now.
+    pub fn offers(&self) -> impl Iterator<Item = (u64, u64)> {
+        let held = self.workers.iter().fold(0, |all, worker| all | worker.held);
+        self.workers.iter().map(move |worker| (worker.id, worker.share & (worker.held | !held)))
+    }
+
+    /// The worker was sent this offer.
+    pub fn note_offer(&mut self, id: u64, partitions: u64) {
+        if let Some(place) = self.place_of(id) {
+            self.workers[place].held |= partitions;
+        }
+    }
+}

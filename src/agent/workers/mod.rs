@@ -1,0 +1,215 @@
+//! The programs that use the consumers' names, and the replies to their `work` requests. Only the leader's dispatcher knows them.
+
+mod division;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use self::division::{Division, Report};
+use super::commands::ConnectionId;
+use super::control::CommitTail;
+use crate::base::clock::{NS_PER_MS, NS_PER_S};
+use crate::base::ids::Offset;
+use crate::protocol::client::{Assignment, WORKER_SILENCE_NS, WORKERS_MAX, Work, WorkerRow};
+
+/// While there are workers, their times are checked so often. So many share one wake-up.
+const TICK_NS: u64 = 100 * NS_PER_MS;
+/// A reply without a change is sent at the first tick after this time.
+const REPLY_AFTER_NS: u64 = NS_PER_S - TICK_NS;
+/// A worker with an older event gets help.
+const LATE_NS: u64 = NS_PER_S;
+
+/// A consumer's name, and whether it is shared.
+type Key = (String, bool);
+
+struct Program {
+    connection: ConnectionId,
+    address: String,
+    /// Its last request, without the name.
+    work: Work<'static>,
+    received_ns: u64,
+    is_answered: bool,
+    /// When it reported its current event first.
+    running_since_ns: u64,
+}
+
+/// The programs of one consumer.
+struct Group {
+    division: Division,
+    programs: BTreeMap<u64, Program>,
+}
+
+pub struct Workers {
+    groups: BTreeMap<Key, Group>,
+    /// The worker on each connection.
+    connections: BTreeMap<ConnectionId, (Key, u64)>,
+    /// Until then, programs may use what an earlier leader has given them.
+    unknown_until_ns: u64,
+    commit_tail: CommitTail,
+    /// The last committed offset at each tick of the last second.
+    offsets: VecDeque<(u64, u64)>,
+    tick_ns: u64,
+    /// Replies that the dispatcher must send.
+    replies: Vec<(ConnectionId, Assignment<'static>)>,
+}
+
+impl Workers {
+    pub const fn new(commit_tail: CommitTail) -> Self {
+        Self {
+            groups: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            unknown_until_ns: 0,
+            commit_tail,
+            offsets: VecDeque::new(),
+            tick_ns: 0,
+            replies: Vec::new(),
+        }
+    }
+
+    /// Forgets everything, because this node begins or ends to divide the work. Returns the connections of the workers.
+    pub fn restart(&mut self, now_ns: u64) -> Vec<ConnectionId> {
+        let new =
+            Self { unknown_until_ns: now_ns + WORKER_SILENCE_NS, ..Self::new(self.commit_tail.clone()) };
+        std::mem::replace(self, new).connections.into_keys().collect()
+    }
+
+    /// Takes a request. `address` is called for a new worker.
+    pub fn report(
+        &mut self,
+        connection: ConnectionId,
+        work: &Work<'_>,
+        address: impl FnOnce() -> String,
+        now_ns: u64,
+    ) {
+        let key = (work.name.to_owned(), work.is_shared);
+        if self.connections.get(&connection).is_none_or(|(known, id)| (known, *id) != (&key, work.worker)) {
+            self.close(connection, now_ns);
+            self.connections.insert(connection, (key.clone(), work.worker));
+        }
+        let is_late = !work.is_free && (1..=self.last_offset_before(now_ns)).contains(&work.offset.0);
+        let all = if work.is_shared { u64::MAX } else { 1 };
+        let new = || Group { division: Division::new(all, self.unknown_until_ns), programs: BTreeMap::new() };
+        let group = self.groups.entry(key).or_insert_with(new);
+        if work.is_new {
+            group.division.mark_new();
+        }
+        let Work { assigned, held, running, is_free, .. } = *work;
+        let report = Report { assigned, held, running, is_free, late_at: is_late.then_some(work.offset.0) };
+        group.division.report(work.worker, report, now_ns);
+        let known = group.programs.remove(&work.worker).filter(|known| known.connection == connection);
+        let same_event = known.as_ref().filter(|it| it.work.running != 0 && it.work.offset == work.offset);
+        let program = Program {
+            connection,
+            running_since_ns: same_event.map_or(now_ns, |known| known.running_since_ns),
+            address: known.map_or_else(address, |known| known.address),
+            work: Work { name: "", ..*work },
+            received_ns: now_ns,
+            is_answered: false,
+        };
+        group.programs.insert(work.worker, program);
+        group.answer(now_ns, &self.commit_tail, &mut self.replies);
+    }
+
+    /// The last event that is over a second old, or zero.
+    fn last_offset_before(&self, now_ns: u64) -> u64 {
+        let old = self.offsets.iter().take_while(|(at_ns, _)| at_ns + LATE_NS <= now_ns);
+        old.last().map_or(0, |(_, offset)| *offset)
+    }
+
+    pub fn close(&mut self, connection: ConnectionId, now_ns: u64) {
+        let Some((key, id)) = self.connections.remove(&connection) else { return };
+        // The worker may have another connection by now.
+        if let Some(group) = self.groups.get_mut(&key)
+            && group.programs.get(&id).is_some_and(|program| program.connection == connection)
+        {
+            group.programs.remove(&id);
+            group.division.close(id, now_ns);
+            group.answer(now_ns, &self.commit_tail, &mut self.replies);
+        }
+    }
+
+    pub fn next_deadline_ns(&self) -> Option<u64> {
+        (!self.groups.is_empty()).then_some(self.tick_ns)
+    }
+
+    /// Does what is due. `is_unread` says whether back pressure holds up the requests of a connection: then it isn't silent.
+    pub fn tick(&mut self, now_ns: u64, mut is_unread: impl FnMut(ConnectionId) -> bool) {
+        if self.next_deadline_ns().is_none_or(|due_ns| now_ns < due_ns) {
+            return;
+        }
+        self.tick_ns = now_ns + TICK_NS;
+        while self.offsets.get(1).is_some_and(|(at_ns, _)| at_ns + LATE_NS <= now_ns) {
+            self.offsets.pop_front();
+        }
+        self.offsets.push_back((now_ns, self.commit_tail.last_offset()));
+        self.groups.retain(|_, group| {
+            group.programs.retain(|id, program| {
+                let is_gone =
+                    now_ns >= program.received_ns + WORKER_SILENCE_NS && !is_unread(program.connection);
+                if is_gone {
+                    group.division.expire(*id);
+                }
+                !is_gone
+            });
+            group.division.update(now_ns);
+            group.answer(now_ns, &self.commit_tail, &mut self.replies);
+            !group.division.is_unused(now_ns)
+        });
+    }
+
+    pub fn take_replies(&mut self) -> Vec<(ConnectionId, Assignment<'static>)> {
+        std::mem::take(&mut self.replies)
+    }
+
+    /// The workers of a consumer: first those with partitions, and the oldest first.
+    pub fn list(&self, name: &str, now_ns: u64) -> Vec<WorkerRow<'static>> {
+        let groups =
+            [false, true].into_iter().filter_map(|is_shared| self.groups.get(&(name.to_owned(), is_shared)));
+        let row = |Program { work, address, running_since_ns, .. }: &Program| WorkerRow {
+            address: address.clone().into(),
+            started_unix_ns: work.started_unix_ns,
+            partitions: work.held,
+            offset: if work.running == 0 { Offset::ZERO } else { work.offset },
+            running_ns: if work.running == 0 { 0 } else { now_ns - running_since_ns },
+        };
+        let mut rows: Vec<_> = groups.flat_map(|group| group.programs.values()).map(row).collect();
+        rows.sort_by_key(|row| (row.partitions == 0, row.started_unix_ns));
+        rows.truncate(WORKERS_MAX);
+        rows
+    }
+}
+
+impl Group {
+    /// Answers the requests that are due.
+    fn answer(
+        &mut self,
+        now_ns: u64,
+        commit_tail: &CommitTail,
+        replies: &mut Vec<(ConnectionId, Assignment<'static>)>,
+    ) {
+        let is_due = |(id, partitions): &(u64, u64)| {
+            self.programs.get(id).is_some_and(|Program { work, received_ns, is_answered, .. }| {
+                !is_answered
+                    && (!work.can_wait
+                        || *partitions != work.assigned
+                        || now_ns >= received_ns + REPLY_AFTER_NS)
+            })
+        };
+        let due: Vec<_> = self.division.offers().filter(is_due).collect();
+        for (id, partitions) in due {
+            self.division.note_offer(id, partitions);
+            let mut offers = self.division.offers().filter(|(_, offer)| *offer != 0);
+            let other =
+                if partitions == 0 { offers.next().and_then(|(id, _)| self.programs.get(&id)) } else { None };
+            let (other, other_started_unix_ns) = other.map_or_else(Default::default, |other| {
+                (other.address.clone().into(), other.work.started_unix_ns)
+            });
+            let Some(program) = self.programs.get_mut(&id) else { continue };
+            program.is_answered = true;
+            let (request_id, last_offset) = (program.work.request_id, Offset(commit_tail.last_offset()));
+            let reply = Assignment { request_id, partitions, last_offset, other, other_started_unix_ns };
+            replies.push((program.connection, reply));
+        }
+    }
+}

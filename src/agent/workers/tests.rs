@@ -1,0 +1,221 @@
+//! The division of partitions, with workers that do at once what they are told.
+
+use std::collections::BTreeMap;
+
+use super::Workers;
+use crate::agent::commands::ConnectionId;
+use crate::agent::control::CommitTail;
+use crate::base::clock::NS_PER_MS;
+use crate::base::ids::Offset;
+use crate::base::prng::Prng;
+use crate::protocol::client::Work;
+
+struct Bench {
+    workers: Workers,
+    programs: BTreeMap<u32, Work<'static>>,
+    /// These send nothing.
+    frozen: Vec<u32>,
+    is_shared: bool,
+    now_ms: u64,
+}
+
+const fn connection(number: u32) -> ConnectionId {
+    ConnectionId { slot: number, generation: number }
+}
+
+impl Bench {
+    fn with(count: u32, is_shared: bool) -> Self {
+        let tail = CommitTail::default();
+        tail.set_committed(1, 100);
+        let workers = Workers::new(tail);
+        let mut bench = Self { workers, programs: BTreeMap::new(), frozen: Vec::new(), is_shared, now_ms: 0 };
+        (1..=count).for_each(|number| bench.join(number));
+        bench
+    }
+
+    fn join(&mut self, number: u32) {
+        let work = Work { name: "c", is_shared: self.is_shared, worker: number.into(), ..Work::default() };
+        self.programs.insert(number, work);
+        self.send(number);
+    }
+
+    fn close(&mut self, number: u32) {
+        self.programs.remove(&number);
+        self.workers.close(connection(number), self.now_ms * NS_PER_MS);
+        self.deliver();
+    }
+
+    fn send(&mut self, number: u32) {
+        let address = || format!("host-{number}");
+        self.workers.report(connection(number), &self.programs[&number], address, self.now_ms * NS_PER_MS);
+        self.deliver();
+    }
+
+    fn deliver(&mut self) {
+        for (ConnectionId { slot, .. }, reply) in self.workers.take_replies() {
+            if self.frozen.contains(&slot) {
+                continue;
+            }
+            let is_other = |(number, _): &(&u32, _)| **number != slot && !self.frozen.contains(number);
+            let others = self.programs.iter().filter(is_other).fold(0, |all, (_, work)| all | work.held);
+            let work = self.programs.get_mut(&slot).unwrap();
+            assert_eq!(reply.partitions & others, 0, "another worker holds it");
+            (work.assigned, work.held, work.can_wait) =
+                (reply.partitions, reply.partitions | work.running, true);
+            self.send(slot);
+        }
+    }
+
+    fn pass(&mut self, ms: u64) {
+        for _ in 0..ms / 100 {
+            self.now_ms += 100;
+            self.workers.tick(self.now_ms * NS_PER_MS, |_| false);
+            self.deliver();
+        }
+    }
+
+    /// The worker begins an event of its lowest partition.
+    fn begin(&mut self, number: u32, offset: u64) {
+        let work = self.programs.get_mut(&number).unwrap();
+        (work.running, work.offset) = (work.held & work.held.wrapping_neg(), Offset(offset));
+        self.send(number);
+    }
+
+    fn counts(&self) -> Vec<u32> {
+        self.programs.values().map(|work| work.held.count_ones()).collect()
+    }
+
+    fn sets(&self) -> Vec<u64> {
+        self.programs.values().map(|work| work.held).collect()
+    }
+}
+
+#[test]
+fn new_worker_gets_its_part_and_nothing_else_moves() {
+    let mut bench = Bench::with(1, true);
+    for number in 2..=70 {
+        let before = bench.sets();
+        bench.join(number);
+        assert!(before.iter().zip(bench.sets()).all(|(before, now)| now & !before == 0));
+        let (counts, part) = (bench.counts(), 64 / number);
+        assert!(counts.iter().all(|count| (part..=part + 1).contains(count)), "{counts:?}");
+        assert_eq!(counts.iter().sum::<u32>(), 64);
+    }
+}
+
+#[test]
+fn restarted_program_gets_the_same_partitions() {
+    let mut bench = Bench::with(4, true);
+    let before = bench.sets();
+    bench.close(4);
+    bench.pass(900);
+    assert_eq!(bench.counts(), [16; 3]);
+    bench.join(5);
+    assert_eq!(bench.sets(), before);
+    bench.close(5);
+    bench.pass(1000);
+    assert_eq!(bench.counts(), [22, 21, 21]);
+}
+
+#[test]
+fn standby_takes_over_from_a_closed_or_silent_program() {
+    let mut bench = Bench::with(3, false);
+    bench.pass(10_000);
+    assert_eq!(bench.counts(), [1, 0, 0]);
+    bench.close(1);
+    assert_eq!(bench.counts(), [1, 0]);
+    bench.frozen.push(2);
+    bench.pass(2900);
+    assert_eq!(bench.counts(), [1, 0]);
+    bench.now_ms += 100;
+    bench.workers.tick(bench.now_ms * NS_PER_MS, |_| true);
+    assert!(bench.workers.take_replies().iter().all(|(_, reply)| reply.other == "host-2"), "it isn't read");
+    bench.pass(100);
+    bench.frozen.clear();
+    bench.send(2);
+    assert_eq!(bench.counts(), [0, 1]);
+}
+
+#[test]
+fn partition_moves_after_its_event() {
+    let mut bench = Bench::with(1, true);
+    // The leader doesn't know of this event yet.
+    bench.programs.get_mut(&1).unwrap().running = 1;
+    bench.join(2);
+    assert_eq!(bench.counts(), [33, 31]);
+    bench.programs.get_mut(&1).unwrap().running = 0;
+    bench.pass(1000);
+    assert_eq!(bench.counts(), [32, 32]);
+}
+
+#[test]
+fn new_leader_waits_for_reports() {
+    let mut bench = Bench::with(3, true);
+    let before = bench.sets();
+    assert_eq!(bench.workers.restart(0).len(), 3);
+    bench.frozen.extend([2, 3]);
+    bench.join(4);
+    bench.send(1);
+    bench.pass(2900);
+    bench.frozen.retain(|number| *number != 2);
+    bench.send(2);
+    assert_eq!(bench.sets(), [before[0], before[1], before[2], 0]);
+    bench.pass(100);
+    assert_eq!(bench.sets(), [before[0], before[1], before[2], before[2]]);
+
+    for (is_new, count) in [(false, 0), (true, 1)] {
+        let mut bench = Bench::with(0, false);
+        bench.workers.restart(0);
+        bench.programs.insert(1, Work { is_new, ..Work::default() });
+        bench.send(1);
+        assert_eq!(bench.counts(), [count]);
+    }
+}
+
+#[test]
+fn free_worker_helps_with_the_oldest_event() {
+    let mut bench = Bench::with(4, true);
+    bench.pass(2000);
+    // The last one is too new.
+    [(1, 50), (2, 20), (3, 101)].into_iter().for_each(|(number, offset)| bench.begin(number, offset));
+    bench.programs.get_mut(&4).unwrap().is_free = true;
+    bench.send(4);
+    assert_eq!(bench.counts(), [16, 8, 16, 24]);
+    bench.pass(7000);
+    assert_eq!(bench.counts(), [1, 1, 16, 46]);
+    let rows = bench.workers.list("c", bench.now_ms * NS_PER_MS);
+    assert_eq!(
+        (&*rows[1].address, rows[1].offset, rows[1].running_ns),
+        ("host-2", Offset(20), 7000 * NS_PER_MS)
+    );
+    bench.close(3);
+    bench.pass(1000);
+    assert_eq!(bench.counts(), [1, 1, 62], "not to those that hang");
+}
+
+#[test]
+fn every_partition_gets_a_worker_in_the_end() {
+    for seed in 0..200 {
+        let (mut prng, mut bench) = (Prng::new(seed), Bench::with(0, seed % 4 > 0));
+        for step in 1..60 {
+            let some = bench.programs.keys().nth(prng.below(6) as usize).copied();
+            match (prng.below(5), some) {
+                (0, Some(number)) => bench.close(number),
+                (1, Some(number)) if bench.programs[&number].running == 0 => bench.begin(number, step.into()),
+                (1 | 2, Some(number)) => {
+                    let work = bench.programs.get_mut(&number).unwrap();
+                    (work.running, work.is_free) = (0, prng.below(2) == 0);
+                }
+                (3, _) => bench.pass(prng.below(2000)),
+                _ => bench.join(step),
+            }
+        }
+        bench.join(100);
+        bench.programs.values_mut().for_each(|work| work.running = 0);
+        bench.pass(3000);
+        assert_eq!(bench.counts().iter().sum::<u32>(), if bench.is_shared { 64 } else { 1 }, "{seed}");
+        bench.programs.clone().into_keys().for_each(|number| bench.close(number));
+        bench.pass(100);
+        assert!(bench.workers.next_deadline_ns().is_none() && bench.workers.connections.is_empty());
+    }
+}

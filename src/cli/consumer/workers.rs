@@ -1,0 +1,51 @@
+//! The programs in the output of `tercet consumer show`.
+
+use std::time::UNIX_EPOCH;
+
+use serde_json::{Value, json};
+
+use crate::WorkerStatus;
+use crate::base::units::age_text;
+use crate::cli::output;
+
+pub fn to_json(worker: &WorkerStatus) -> Value {
+    json!({
+        "address": worker.address,
+        "started_unix_ms": worker.started.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64,
+        "partitions": worker.partitions,
+        "events_behind": worker.events_behind,
+        "time_behind_ms": worker.time_behind.map(|time| time.as_millis() as u64),
+        "event_offset": worker.event.map(|(offset, _)| offset),
+        "event_running_ms": worker.event.map(|(_, time)| time.as_millis() as u64),
+    })
+}
+
+pub fn to_table(workers: &[WorkerStatus], is_shared: bool) -> String {
+    let none = || "-".to_owned();
+    let to_cells = |worker: &WorkerStatus| {
+        let has_partitions = !worker.partitions.is_empty();
+        vec![
+            worker.address.clone(),
+            if has_partitions { worker.events_behind.to_string() } else { none() },
+            worker.time_behind.map_or_else(none, age_text),
+            worker.event.map_or_else(none, |(offset, time)| format!("{offset} for {}", age_text(time))),
+            match (has_partitions, is_shared) {
+                (false, _) => "none (stands by)".to_owned(),
+                (true, false) => "all".to_owned(),
+                (true, true) => ranges(&worker.partitions),
+            },
+        ]
+    };
+    let head =
+        ["WORKER", "EVENTS BEHIND", "TIME BEHIND", "HANDLES EVENT", "PARTITIONS"].map(str::to_owned).to_vec();
+    output::table(&std::iter::once(head).chain(workers.iter().map(to_cells)).collect::<Vec<_>>())
+}
+
+/// Such as `0-7,12`.
+fn ranges(partitions: &[u8]) -> String {
+    let text = |range: &[u8]| match range {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => range[0].to_string(),
+    };
+    partitions.chunk_by(|one, next| one + 1 == *next).map(text).collect::<Vec<_>>().join(",")
+}

@@ -1,0 +1,172 @@
+//! The requests that store the position and the outputs of one partition.
+//!
+//! 1. A repeated request changes nothing that is stored already: outputs have sequences, and a position is an absolute value.
+//! 2. Positions and sequences only grow, so an answer also covers all earlier requests.
+//! 3. While a request is in flight, the outputs of the next events share one. A request never changes once it was sent.
+
+use std::collections::VecDeque;
+
+use super::outputs::Outputs;
+use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
+use crate::client::error::Error;
+use crate::client::links::{LinkRef, Links};
+use crate::client::queue::Answer;
+use crate::entry::PARTITIONS;
+use crate::protocol::client::{Advance, ClientMessage, ConsumerOpened};
+
+struct Request {
+    position: Offset,
+    attempts: u32,
+    /// Number of events that it marks as done.
+    done: usize,
+    /// The sequence of its first output, or of the next one.
+    next_sequence: Sequence,
+    output_count: u16,
+    outputs: Vec<u8>,
+    /// The position and attempts that remain if its outputs are refused.
+    before: (Offset, u32),
+}
+
+impl Request {
+    /// Adds the outputs of a later event. Gives them back if they don't fit.
+    fn extend(&mut self, later: Self) -> Option<Self> {
+        let (count, bytes) =
+            (self.output_count + later.output_count, self.outputs.len() + later.outputs.len());
+        let has_both = self.output_count > 0 && later.output_count > 0;
+        if !has_both || usize::from(count) > BATCH_EVENTS_MAX || bytes > EVENT_BYTES_MAX {
+            return Some(later);
+        }
+        (self.position, self.done, self.output_count) = (later.position, self.done + later.done, count);
+        self.outputs.extend(later.outputs);
+        None
+    }
+}
+
+/// What waits for an answer.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Load {
+    /// Events that are done.
+    pub done: usize,
+    /// Encoded outputs.
+    pub bytes: usize,
+}
+
+/// The unanswered requests. They are numbered, also across epochs.
+#[derive(Default)]
+pub(super) struct Advances {
+    pub producer_id: ProducerId,
+    epoch: Epoch,
+    pub next_sequence: Sequence,
+    /// Those of the lease when the partition was opened.
+    pub renewals: u32,
+    list: VecDeque<Request>,
+    first_number: u64,
+    /// How many of them were sent on the current connection.
+    pub sent: usize,
+    /// The first one that was never sent.
+    first_new_number: u64,
+}
+
+/// The partition and the number in the id of a request.
+pub(super) const fn split_id(request_id: u64) -> (usize, u64) {
+    ((request_id % PARTITIONS as u64) as usize, request_id / PARTITIONS as u64)
+}
+
+impl Advances {
+    pub fn open(&mut self, opened: &ConsumerOpened, renewals: u32) {
+        (self.producer_id, self.epoch, self.renewals) = (opened.producer_id, opened.epoch, renewals);
+        self.next_sequence = opened.next_sequence.max(Sequence(1));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.list.is_empty()
+    }
+
+    pub fn unsent(&self) -> usize {
+        self.list.len() - self.sent
+    }
+
+    /// A later answer has covered it, or it was sent after a refused one.
+    pub const fn is_settled(&self, number: u64) -> bool {
+        number < self.first_number
+    }
+
+    /// `done` more events are done, and the next one was started `attempts` times.
+    pub fn add(
+        &mut self,
+        (position, attempts): (Offset, u32),
+        done: usize,
+        outputs: Option<Outputs>,
+        load: &mut Load,
+    ) {
+        let before = outputs.as_ref().map_or((position, attempts), Outputs::before);
+        let (output_count, outputs) = outputs.map_or((0, Vec::new()), Outputs::into_encoded);
+        let next_sequence = self.next_sequence;
+        self.next_sequence = next_sequence.plus(u64::from(output_count));
+        (load.done, load.bytes) = (load.done + done, load.bytes + outputs.len());
+        let request = Request { position, attempts, done, next_sequence, output_count, outputs, before };
+        let is_new = self.first_number + self.list.len() as u64 > self.first_new_number;
+        let added = match self.list.back_mut().filter(|_| is_new) {
+            Some(last) => last.extend(request),
+            None => Some(request),
+        };
+        self.list.extend(added);
+    }
+
+    pub fn send(&mut self, partition: usize, links: &mut Links, link: LinkRef) {
+        for (number, request) in (self.first_number..).zip(&self.list).skip(self.sent) {
+            let advance = Advance {
+                request_id: number * PARTITIONS as u64 + partition as u64,
+                producer_id: self.producer_id,
+                epoch: self.epoch,
+                next_sequence: request.next_sequence,
+                position: request.position,
+                attempts: request.attempts,
+                event_count: request.output_count,
+                bytes: &request.outputs,
+            };
+            links.send(link, &ClientMessage::Advance(advance));
+        }
+        self.sent = self.list.len();
+        self.first_new_number = self.first_number + self.sent as u64;
+    }
+
+    pub fn on_done(&mut self, number: u64, load: &mut Load) -> Answer<'static> {
+        let last = (number - self.first_number) as usize;
+        if last >= self.sent {
+            return Answer::Unexpected;
+        }
+        self.remove(last + 1, load);
+        Answer::Progress
+    }
+
+    pub fn on_gap(&self, expected: Sequence) -> Answer<'static> {
+        let first = self.list.front().map_or(self.next_sequence, |request| request.next_sequence);
+        let error = Error::SequenceGap { expected: expected.0, sent: self.next_sequence.0 };
+        Answer::Gap { was_acknowledged: expected < first, error }
+    }
+
+    fn remove(&mut self, count: usize, load: &mut Load) {
+        for request in self.list.drain(..count) {
+            (load.done, load.bytes) = (load.done - request.done, load.bytes - request.outputs.len());
+        }
+        (self.sent, self.first_number) = (self.sent.saturating_sub(count), self.first_number + count as u64);
+    }
+
+    pub fn clear(&mut self, load: &mut Load) {
+        self.remove(self.list.len(), load);
+    }
+
+    /// Outputs were refused, so their event isn't done. But its handler hasn't failed, so the attempt doesn't count. False: this
+    /// request has no outputs.
+    pub fn take_back(&mut self, number: u64, load: &mut Load) -> bool {
+        let refused = self.list.get((number - self.first_number) as usize);
+        let Some(refused) = refused.filter(|request| request.output_count > 0) else { return false };
+        let before = refused.before;
+        self.next_sequence = refused.next_sequence;
+        self.clear(load);
+        self.add(before, 0, None, load);
+        true
+    }
+}

@@ -1,0 +1,88 @@
+//! The thread that talks to the leader while the program handles an event.
+//!
+//! It reports that the program is alive, sends outputs and positions, and gives up the partitions that others are to get. It never
+//! touches the readers, whose event the program borrows. Calls do all this themselves, and hold the lock while they wait.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use super::engine::Engine;
+use crate::client::error::Error;
+use crate::client::notice::warn;
+use crate::client::process::Process;
+
+const INTERVAL: Duration = Duration::from_millis(100);
+
+struct Shared {
+    engine: Mutex<Engine>,
+    is_thread_wanted: AtomicBool,
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Engine> {
+        // Only the program's own functions panic under the lock, and they change nothing.
+        self.engine.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Owns an engine and its thread.
+pub(super) struct Handle {
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+    process: Process,
+}
+
+impl Handle {
+    pub fn new(engine: Engine) -> Self {
+        let shared = Arc::new(Shared { engine: Mutex::new(engine), is_thread_wanted: AtomicBool::new(true) });
+        Self { shared, thread: None, process: Process::current() }
+    }
+
+    pub fn start_thread(&mut self) {
+        // So a forked child, where the thread doesn't exist, still closes its descriptors.
+        let shared = Arc::downgrade(&self.shared);
+        let spawned = std::thread::Builder::new().name("consumer".to_owned()).spawn(move || run(&shared));
+        let explain = |error: &_| {
+            warn(format_args!("cannot start a thread, so each event must be done within 3s: {error}"))
+        };
+        self.thread = spawned.inspect_err(explain).ok();
+    }
+
+    /// An error in a forked child: there the lock may be held by a thread that doesn't exist.
+    pub fn lock(&self) -> Result<MutexGuard<'_, Engine>, Error> {
+        self.process.check()?;
+        let mut engine = self.shared.lock();
+        engine.is_armed = false;
+        Ok(engine)
+    }
+
+    /// The caller must not have the lock.
+    pub fn end_thread(&mut self) {
+        let Some(thread) = self.thread.take() else { return };
+        if !self.process.is_current() {
+            return std::mem::forget(thread);
+        }
+        self.shared.is_thread_wanted.store(false, Ordering::Relaxed);
+        thread.thread().unpark();
+        let _ = thread.join();
+    }
+}
+
+fn run(shared: &Weak<Shared>) {
+    loop {
+        std::thread::park_timeout(INTERVAL);
+        let Some(shared) = shared.upgrade().filter(|shared| shared.is_thread_wanted.load(Ordering::Relaxed))
+        else {
+            return;
+        };
+        let mut engine = shared.lock();
+        // If an error has ended the consumer, the next call returns it.
+        if !engine.is_armed
+            && let Err(error) = engine.update()
+        {
+            tracing::debug!("consumer '{}': {error}", engine.worker().name);
+        }
+    }
+}

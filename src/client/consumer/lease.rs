@@ -1,0 +1,117 @@
+//! The partitions that the leader has assigned to this program, and for how long it may rely on that (decision 0020).
+
+use crate::base::clock::{NS_PER_MS, NS_PER_S};
+use crate::protocol::client::WORKER_SILENCE_NS;
+
+/// No event starts later than this after the last reply.
+const AFTER_REPLY_NS: u64 = 2 * NS_PER_S;
+/// Nor after the request: a frozen program reads its reply late. The margin is for clocks of different speeds.
+const AFTER_REQUEST_NS: u64 = WORKER_SILENCE_NS - 100 * NS_PER_MS;
+
+/// The `work` request that waits for its reply.
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    id: u64,
+    at_ns: u64,
+    held: u64,
+}
+
+/// Decides when to send `work`, and whether events may start. It has no clock and no connection, so the simulator uses it too.
+#[derive(Default, Debug)]
+pub struct Lease {
+    assigned: u64,
+    sent: Option<Sent>,
+    last_id: u64,
+    valid_until_ns: u64,
+    /// The last request was answered, so the next reply can wait.
+    can_wait: bool,
+    renewals: u32,
+}
+
+impl Lease {
+    pub const fn assigned(&self) -> u64 {
+        self.assigned
+    }
+
+    pub const fn is_valid(&self, now_ns: u64) -> bool {
+        now_ns < self.valid_until_ns
+    }
+
+    /// How often it became valid. In between, another program may have had the partitions.
+    pub const fn renewals(&self) -> u32 {
+        self.renewals
+    }
+
+    /// When the leader counts as silent.
+    pub fn deadline_ns(&self) -> Option<u64> {
+        self.sent.map(|sent| sent.at_ns + WORKER_SILENCE_NS)
+    }
+
+    /// The id of the request to send now, and whether its reply can wait. `held` contains the assigned partitions.
+    pub fn next_request(&mut self, held: u64, now_ns: u64) -> Option<(u64, bool)> {
+        if self.sent.is_some_and(|sent| sent.held == held) {
+            return None;
+        }
+        self.last_id += 1;
+        self.sent = Some(Sent { id: self.last_id, at_ns: now_ns, held });
+        Some((self.last_id, std::mem::take(&mut self.can_wait) && self.is_valid(now_ns)))
+    }
+
+    /// False: it answers an earlier request. The leader may have given these partitions to others since.
+    pub fn on_reply(&mut self, id: u64, partitions: u64, now_ns: u64) -> bool {
+        let Some(sent) = self.sent.take_if(|sent| sent.id == id) else { return false };
+        self.renewals += u32::from(!self.is_valid(now_ns));
+        self.valid_until_ns = (now_ns + AFTER_REPLY_NS).min(sent.at_ns + AFTER_REQUEST_NS);
+        (self.assigned, self.can_wait) = (partitions, true);
+        true
+    }
+
+    /// The connection is lost.
+    pub const fn interrupt(&mut self) {
+        (self.sent, self.valid_until_ns, self.can_wait) = (None, 0, false);
+    }
+
+    /// Another program has opened these partitions, so the leader must assign them again.
+    pub const fn forget(&mut self, partitions: u64) {
+        (self.assigned, self.sent, self.can_wait) = (self.assigned & !partitions, None, false);
+    }
+
+    /// The leader divides no work, so this program takes it.
+    pub const fn take_unasked(&mut self, partitions: u64) {
+        self.interrupt();
+        self.assigned = partitions;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Lease;
+    use crate::base::clock::NS_PER_MS;
+
+    const fn ms(ms: u64) -> u64 {
+        ms * NS_PER_MS
+    }
+
+    #[test]
+    fn late_reply_starts_no_event() {
+        let mut lease = Lease::default();
+        assert_eq!((lease.next_request(0, 0), lease.next_request(0, 0)), (Some((1, false)), None));
+        assert!(lease.on_reply(1, 6, ms(10)) && lease.is_valid(ms(2009)) && !lease.is_valid(ms(2010)));
+        assert_eq!(lease.next_request(6, ms(10)), Some((2, true)));
+        // The program was frozen.
+        assert!(lease.on_reply(2, 6, ms(3000)) && !lease.is_valid(ms(3000)));
+        assert_eq!(lease.next_request(6, ms(3000)), Some((3, false)));
+        assert!(lease.on_reply(3, 6, ms(3001)) && lease.is_valid(ms(3001)) && lease.renewals() > 1);
+        lease.interrupt();
+        assert_eq!((lease.is_valid(ms(3001)), lease.assigned()), (false, 6));
+    }
+
+    #[test]
+    fn only_the_last_request_counts() {
+        let mut lease = Lease::default();
+        lease.next_request(3, 0);
+        assert_eq!(lease.next_request(1, 0), Some((2, false)));
+        assert!(!lease.on_reply(1, 3, 0) && lease.on_reply(2, 1, 0));
+        assert_eq!(lease.assigned(), 1);
+    }
+}

@@ -1,0 +1,167 @@
+//! Where the events of a consumer come from: one or two subscriptions, and copies of events that have failed.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::partitions::{BEHIND, FRONT, NEAR, Partitions};
+use crate::base::ids::Offset;
+use crate::client::error::Error;
+use crate::client::subscriber::{KeptEvent, StoredEvent, Subscriber};
+use crate::client::wait::sealed::Wait;
+use crate::entry::partition_of;
+
+/// The next event of a partition.
+#[derive(Clone, Copy)]
+pub(super) struct Found {
+    pub partition: usize,
+    pub offset: Offset,
+    /// `None`: it is a copy.
+    reader: Option<usize>,
+}
+
+impl Found {
+    /// False: the program has lost the partition meanwhile.
+    pub const fn is_current(self, partitions: &Partitions) -> bool {
+        let set = match self.reader {
+            Some(reader) => partitions.read_by[reader],
+            None => partitions.failed,
+        };
+        set & 1 << self.partition != 0
+    }
+}
+
+pub(super) struct Readers {
+    /// Only a shared consumer has the second one. The descriptor of the first one is readable if any connection has something.
+    list: Vec<Subscriber>,
+    /// The failed event of each partition. So its reader can go on with the others.
+    kept: BTreeMap<usize, KeptEvent>,
+    /// The readers take turns.
+    first: usize,
+    /// Unread events are deleted. The leader has not confirmed the positions since then.
+    pub gap: Option<Error>,
+}
+
+impl Readers {
+    pub const fn new(list: Vec<Subscriber>) -> Self {
+        Self { list, kept: BTreeMap::new(), first: FRONT, gap: None }
+    }
+
+    pub fn front(&self) -> &Subscriber {
+        &self.list[FRONT]
+    }
+
+    pub fn front_mut(&mut self) -> &mut Subscriber {
+        &mut self.list[FRONT]
+    }
+
+    /// Lets the readers subscribe where their partitions are.
+    pub fn arrange(&mut self, partitions: &mut Partitions) {
+        self.kept.retain(|partition, _| partitions.failed & 1 << partition != 0);
+        for (number, (reader, lowest)) in self.list.iter_mut().zip(partitions.plan()).enumerate() {
+            let at = reader.position().offset;
+            match lowest {
+                Some(lowest) if reader.is_paused() || !(at..=at + NEAR).contains(&lowest.0) => {
+                    reader.seek(lowest)
+                }
+                // After a failed event, it continues there.
+                None if number == BEHIND || partitions.open == 0 => reader.pause(),
+                _ => {}
+            }
+            partitions.read_at[number] = Offset(reader.position().offset);
+        }
+    }
+
+    /// The next event, without waiting. `is_hurried`: a failed event comes again without its pause.
+    pub fn search(&mut self, partitions: &mut Partitions, is_hurried: bool) -> Result<Option<Found>, Error> {
+        if let Some((retry_at, partition)) = partitions.next_retry()
+            && (is_hurried || retry_at <= Instant::now())
+        {
+            return Ok(Some(Found { partition, offset: partitions.list[partition].position, reader: None }));
+        }
+        for reader in [self.first, 1 - self.first] {
+            if partitions.read_by[reader] != 0 {
+                let found = self.scan(reader, partitions);
+                partitions.read_at[reader] = Offset(self.list[reader].position().offset);
+                if !matches!(found, Ok(None)) {
+                    return found;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Skips the events of other partitions, and receives at most once.
+    fn scan(&mut self, reader: usize, partitions: &Partitions) -> Result<Option<Found>, Error> {
+        let (is_shared, mut has_received) = (self.list.len() > 1, false);
+        let subscriber = &mut self.list[reader];
+        loop {
+            if !subscriber.has_event()? {
+                if std::mem::replace(&mut has_received, true) {
+                    return Ok(None);
+                }
+                subscriber.receive(Duration::ZERO)?;
+                continue;
+            }
+            let offset = Offset(subscriber.position().offset);
+            let event = if is_shared { subscriber.event() } else { None };
+            let partition = event.map_or(0, |event| partition_of(Offset(event.offset), event.attributes));
+            if partitions.read_by[reader] & 1 << partition != 0
+                && offset >= partitions.list[partition].position
+            {
+                return Ok(Some(Found { partition, offset, reader: Some(reader) }));
+            }
+            subscriber.take_event();
+        }
+    }
+
+    pub fn event(&self, found: Found) -> Option<StoredEvent<'_>> {
+        match found.reader {
+            Some(reader) => self.list[reader].event(),
+            None => self.kept.get(&found.partition)?.event(),
+        }
+    }
+
+    /// Returns the same event, and moves behind it.
+    pub fn take_event(&mut self, found: Found, partitions: &mut Partitions) -> Option<StoredEvent<'_>> {
+        let Some(reader) = found.reader else { return self.event(found) };
+        (partitions.read_at[reader], self.first) = (found.offset.next(), 1 - reader);
+        self.list[reader].take_event()
+    }
+
+    /// Copies an event that comes again later.
+    pub fn keep(&mut self, found: Found, partitions: &mut Partitions) {
+        if let Some(kept) = found.reader.and_then(|reader| self.list[reader].copy_event()) {
+            self.kept.insert(found.partition, kept);
+            self.take_event(found, partitions);
+        }
+    }
+
+    /// The time until a reader needs a call. `are_wanted`: an event that has arrived counts.
+    pub fn prepare_wait(&mut self, partitions: &Partitions, are_wanted: bool) -> Duration {
+        let limits =
+            self.list.iter_mut().zip(partitions.read_by).map(|(reader, set)| match are_wanted && set != 0 {
+                true => reader.prepare_wait(),
+                false => reader.prepare_wait_for_more(),
+            });
+        limits.fold(Duration::MAX, Duration::min)
+    }
+
+    pub fn finish_wait(&mut self) {
+        self.list.iter_mut().for_each(Wait::finish_wait);
+    }
+
+    /// Waits once for any connection of the consumer.
+    pub fn receive(&mut self, limit: Duration) -> Result<(), Error> {
+        self.list[FRONT].receive(limit)?;
+        match self.list.get_mut(BEHIND) {
+            Some(behind) if !behind.is_paused() => behind.receive(Duration::ZERO),
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends both subscriptions. The next plan begins them at the positions of their partitions.
+    pub fn pause(&mut self, partitions: &mut Partitions) {
+        partitions.detach(partitions.open);
+        self.list.iter_mut().for_each(Subscriber::pause);
+    }
+}

@@ -1,0 +1,207 @@
+//! All requests of a consumer to the leader, without the connections: `work`, opening partitions, and their positions.
+
+use super::advances::{Advances, Load, split_id};
+use super::worker::{WORK_ID, Worker};
+use crate::base::ids::Offset;
+use crate::client::admin::Verdict;
+use crate::client::consumers::judge_error;
+use crate::client::error::Error;
+use crate::client::links::{LinkRef, Links};
+use crate::client::queue::{Answer, Requests};
+use crate::entry::{PARTITIONS, partition_name, partitions_in};
+use crate::protocol::client::{
+    AdvanceOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
+};
+
+/// Marks the ids of requests that open a partition.
+const OPEN_ID: u64 = 1 << 62;
+
+/// Each set has a bit for each partition.
+pub(super) struct ConsumerRequests {
+    pub worker: Worker,
+    /// One for each partition.
+    pub advances: Vec<Advances>,
+    /// Those that aren't empty.
+    pub storing: u64,
+    pub load: Load,
+    /// Partitions to open,
+    pub opening: u64,
+    /// and those of them whose request was sent on this connection.
+    pub opening_sent: u64,
+    /// Answers that the engine hasn't seen yet.
+    pub opened: Vec<(usize, ConsumerOpened)>,
+    /// Other programs have opened these, and the engine hasn't seen it yet.
+    pub lost: u64,
+    /// Why the leader has not opened a partition yet.
+    pub obstacle: Option<Error>,
+    /// The cluster has refused outputs. This ends the consumer, after a last request.
+    pub refusal: Option<Error>,
+}
+
+impl Requests for ConsumerRequests {
+    fn is_empty(&self) -> bool {
+        self.storing | self.opening == 0
+    }
+
+    fn waiting_events(&self) -> usize {
+        self.load.done
+    }
+
+    fn expects_answer(&self) -> bool {
+        self.opening_sent != 0
+            || partitions_in(self.storing).any(|partition| self.advances[partition].sent > 0)
+    }
+
+    fn rewind(&mut self) {
+        partitions_in(self.storing).for_each(|partition| self.advances[partition].sent = 0);
+        self.opening_sent = 0;
+        self.worker.lease.interrupt();
+    }
+
+    fn send(&mut self, links: &mut Links, link: LinkRef) {
+        self.worker.send(links, link);
+        // Opening a name takes it from the program that has it.
+        let unsent = self.opening & !self.opening_sent & self.worker.lease.assigned();
+        if unsent != 0 && self.worker.is_allowed(links.now_ns()) {
+            for partition in partitions_in(unsent) {
+                let (request_id, name) = (OPEN_ID | partition as u64, &self.name_of(partition));
+                links.send(link, &ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO });
+            }
+            self.opening_sent |= unsent;
+        }
+        partitions_in(self.storing)
+            .for_each(|partition| self.advances[partition].send(partition, links, link));
+        links.flush(link);
+    }
+
+    fn on_answer<'a>(
+        &mut self,
+        links: &mut Links,
+        link: LinkRef,
+        message: &ServerMessage<'a>,
+    ) -> Result<Answer<'a>, Error> {
+        let refused = |text: &str| Error::Refused { server: links.address_of(link), text: text.to_owned() };
+        match *message {
+            // It is no progress of the other requests.
+            ServerMessage::Assignment(ref reply) => self.worker.on_reply(reply, links.now_ns()),
+            ServerMessage::ConsumerOpened(opened) => return Ok(self.on_opened(opened)),
+            ServerMessage::Advanced { request_id, outcome } => {
+                return self.on_advanced(request_id, outcome, links.now_ns(), refused);
+            }
+            ServerMessage::RequestError { request_id, code: RequestErrorCode::NotAllowed, text } => {
+                self.on_refusal(request_id, refused(text))?;
+            }
+            ServerMessage::RequestError { request_id, code: RequestErrorCode::NeedsUpgrade, text }
+                if request_id & WORK_ID != 0 =>
+            {
+                self.worker.on_refusal(text, links.now_ns());
+            }
+            ServerMessage::RequestError { text, .. } => {
+                match judge_error::<()>(&self.worker.name, message) {
+                    Some(Verdict::Failed(error)) => return Err(error),
+                    Some(Verdict::Retry(obstacle)) => self.obstacle = obstacle,
+                    _ => {}
+                }
+                return Ok(Answer::NotReady(text));
+            }
+            _ => return Ok(Answer::Unexpected),
+        }
+        Ok(Answer::Nothing)
+    }
+}
+
+impl ConsumerRequests {
+    pub fn new(worker: Worker) -> Self {
+        let count = if worker.is_shared { PARTITIONS } else { 1 };
+        Self {
+            worker,
+            advances: (0..count).map(|_| Advances::default()).collect(),
+            storing: 0,
+            load: Load::default(),
+            opening: 0,
+            opening_sent: 0,
+            opened: Vec::new(),
+            lost: 0,
+            obstacle: None,
+            refusal: None,
+        }
+    }
+
+    /// The name under which the cluster stores a partition.
+    pub fn name_of(&self, partition: usize) -> String {
+        let Worker { name, is_shared, .. } = &self.worker;
+        if *is_shared { partition_name(name, partition) } else { name.clone() }
+    }
+
+    fn on_opened(&mut self, opened: ConsumerOpened) -> Answer<'static> {
+        let (partition, _) = split_id(opened.request_id);
+        if self.opening_sent & 1 << partition == 0 {
+            return Answer::Unexpected;
+        }
+        self.opening &= !(1 << partition);
+        self.opening_sent &= !(1 << partition);
+        self.advances[partition].open(&opened, self.worker.lease.renewals());
+        self.opened.push((partition, opened));
+        self.obstacle = None;
+        Answer::Progress
+    }
+
+    fn on_advanced(
+        &mut self,
+        request_id: u64,
+        outcome: AdvanceOutcome,
+        now_ns: u64,
+        refused: impl Fn(&str) -> Error,
+    ) -> Result<Answer<'static>, Error> {
+        let (partition, number) = split_id(request_id);
+        let Some(advances) = self.advances.get_mut(partition) else { return Ok(Answer::Unexpected) };
+        let worker = &mut self.worker;
+        let was_always_allowed =
+            worker.lease.is_valid(now_ns) && worker.lease.renewals() == advances.renewals;
+        let name = || worker.name.clone();
+        let answer = match outcome {
+            _ if advances.is_settled(number) => Answer::Nothing,
+            AdvanceOutcome::Done { .. } => advances.on_done(number, &mut self.load),
+            AdvanceOutcome::SequenceGap { expected } => advances.on_gap(expected),
+            AdvanceOutcome::Fenced { is_reset: true, .. } => {
+                return Err(Error::ConsumerReset { name: name() });
+            }
+            // The other program doesn't ask the leader, so the two would take the name from each other for ever.
+            AdvanceOutcome::Fenced { epoch, .. }
+                if !worker.is_shared && (was_always_allowed || worker.refusal.is_some()) =>
+            {
+                return Err(Error::ConsumerFenced { name: name(), epoch: epoch.0 });
+            }
+            AdvanceOutcome::Fenced { .. } => {
+                advances.clear(&mut self.load);
+                worker.lease.forget(1 << partition);
+                worker.held &= worker.running | !(1 << partition);
+                self.lost |= 1 << partition;
+                Answer::Progress
+            }
+            AdvanceOutcome::UnknownConsumer => {
+                return Err(Error::UnknownConsumer { name: name(), is_deleted: true });
+            }
+            AdvanceOutcome::BadOutputs => {
+                return Err(refused("the outputs are invalid; update this program"));
+            }
+        };
+        if advances.is_empty() {
+            self.storing &= !(1 << partition);
+        }
+        Ok(answer)
+    }
+
+    fn on_refusal(&mut self, request_id: u64, error: Error) -> Result<(), Error> {
+        let (partition, number) = split_id(request_id);
+        let advances = self.advances.get_mut(partition).filter(|_| request_id & (WORK_ID | OPEN_ID) == 0);
+        let Some(advances) = advances else { return Err(error) };
+        if !advances.is_settled(number) {
+            if !advances.take_back(number, &mut self.load) {
+                return Err(error);
+            }
+            self.refusal = Some(error);
+        }
+        Ok(())
+    }
+}

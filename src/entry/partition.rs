@@ -1,0 +1,81 @@
+//! The partitions of a shared consumer: their names, and which one an event belongs to.
+
+use super::AttributesView;
+use crate::base::ids::Offset;
+
+/// Number of partitions of a shared consumer. A set of them is a `u64`.
+pub const PARTITIONS: usize = 64;
+/// Events with the same value of this attribute belong to the same partition.
+pub const KEY_ATTRIBUTE: &str = "key";
+
+/// The partition of an event.
+pub fn partition_of(offset: Offset, attributes: AttributesView<'_>) -> usize {
+    let hash = match attributes.iter().find(|(name, _)| *name == KEY_ATTRIBUTE) {
+        Some((_, key)) => crc32fast::hash(key),
+        None => crc32fast::hash(&offset.0.to_le_bytes()),
+    };
+    hash as usize % PARTITIONS
+}
+
+/// The name under which the cluster stores a partition. No other consumer has a `*` in its name.
+pub fn partition_name(consumer: &str, partition: usize) -> String {
+    format!("{consumer}*{partition}")
+}
+
+/// The consumer and the number, if this is the name of a partition.
+pub fn split_partition(name: &str) -> Option<(&str, usize)> {
+    let (consumer, number) = name.rsplit_once('*')?;
+    let is_plain = number == "0" || number.starts_with(|first| matches!(first, '1'..='9'));
+    let partition = number.parse().ok().filter(|partition| is_plain && *partition < PARTITIONS)?;
+    Some((consumer, partition))
+}
+
+/// The name that users know: for a partition, that of its consumer.
+pub fn consumer_of(name: &str) -> &str {
+    split_partition(name).map_or(name, |(consumer, _)| consumer)
+}
+
+/// The numbers in a set of partitions, the lowest first.
+pub fn partitions_in(set: u64) -> impl Iterator<Item = usize> + Clone {
+    let sets = std::iter::successors(Some(set), |rest| Some(rest & rest.wrapping_sub(1)));
+    sets.take_while(|rest| *rest != 0).map(|rest| rest.trailing_zeros() as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{PARTITIONS, consumer_of, partition_name, partition_of, partitions_in, split_partition};
+    use crate::base::ids::{Offset, Sequence};
+    use crate::entry::{EventParts, encode_event, next_checked};
+
+    fn partition(offset: u64, attributes: &[(&str, &[u8])]) -> usize {
+        let (sequence, mut bytes) = (Sequence(1), Vec::new());
+        let parts =
+            EventParts { sequence, timestamp_unix_ns: 0, priority: 0, topic: "t", attributes, body: b"" };
+        encode_event(&mut bytes, &parts).unwrap();
+        partition_of(Offset(offset), next_checked(&bytes).unwrap().0.attributes)
+    }
+
+    /// Stored positions depend on these values. They are those of Python's `zlib.crc32`.
+    #[test]
+    fn key_or_offset_decides() {
+        assert_eq!(partition(1, &[("key", b"alice")]), 7);
+        assert_eq!(partition(2, &[("keys", b"bob"), ("key", b"alice"), ("key", b"bob")]), 7);
+        assert_eq!([partition(1, &[]), partition(2, &[("Key", b"alice")])], [55, 20]);
+        for step in [1, 2, 3, 64, 1000] {
+            let mut counts = [0; PARTITIONS];
+            (1..=6400).for_each(|number| counts[partition(number * step, &[])] += 1);
+            assert!(counts.iter().all(|count| (60..140).contains(count)), "{step}: {counts:?}");
+        }
+    }
+
+    #[test]
+    fn each_partition_has_one_name() {
+        for partition in 0..PARTITIONS {
+            assert_eq!(split_partition(&partition_name("a/b", partition)), Some(("a/b", partition)));
+        }
+        for name in ["a", "a*", "a*64", "a*07", "a*+7", "a*7x"] {
+            assert_eq!((split_partition(name), consumer_of(name)), (None, name));
+        }
+        assert!(partitions_in(1 << 63 | 5).eq([0, 2, 63]) && partitions_in(0).next().is_none());
+    }
+}

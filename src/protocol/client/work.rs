@@ -1,0 +1,76 @@
+//! Messages of workers: the programs that use a consumer's name at the same time.
+
+use std::borrow::Cow;
+
+use super::super::frame::{TEXT_BYTES_MAX, wire_struct};
+use crate::base::clock::NS_PER_S;
+use crate::base::ids::Offset;
+use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
+
+/// The leader takes a worker's partitions away so long after its last request.
+pub const WORKER_SILENCE_NS: u64 = 3 * NS_PER_S;
+/// Most workers in one reply.
+pub const WORKERS_MAX: usize = 256;
+
+/// A worker's report. Each set has a bit for each partition. A consumer that isn't shared has only the lowest one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Work<'a> {
+    pub request_id: u64,
+    /// The consumer.
+    pub name: &'a str,
+    pub is_shared: bool,
+    /// The consumer has no positions yet, so nobody can have got it from an earlier leader.
+    pub is_new: bool,
+    /// A random number, the same on all connections of this worker.
+    pub worker: u64,
+    /// When the worker was started, by its own clock.
+    pub started_unix_ns: u64,
+    /// The partitions of the last reply that it has used. It ignores replies to earlier requests.
+    pub assigned: u64,
+    /// Those, and the ones whose event or position it still has to finish.
+    pub held: u64,
+    /// Those whose event the program has now.
+    pub running: u64,
+    /// The event that the program has now, or has had last.
+    pub offset: Offset,
+    /// It has nothing to do.
+    pub is_free: bool,
+    /// The reply can wait until there is a change, for up to a second.
+    pub can_wait: bool,
+}
+
+/// The reply to [`Work`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Assignment<'a> {
+    pub request_id: u64,
+    /// The partitions that it should work on.
+    pub partitions: u64,
+    /// The last committed event.
+    pub last_offset: Offset,
+    /// For a worker without partitions: the address of one that has some. Empty: the leader knows none.
+    pub other: Cow<'a, str>,
+    /// When that one was started.
+    pub other_started_unix_ns: u64,
+}
+
+/// A worker, as it has reported last.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WorkerRow<'a> {
+    pub address: Cow<'a, str>,
+    pub started_unix_ns: u64,
+    /// The partitions that it has.
+    pub partitions: u64,
+    /// The event that its program has. Zero: none.
+    pub offset: Offset,
+    /// Time since it reported this event first.
+    pub running_ns: u64,
+}
+
+wire_struct!(Work<'a> {
+    request_id, name: name(PRODUCER_NAME_BYTES_MAX), is_shared, is_new, worker, started_unix_ns, assigned, held, running,
+    offset, is_free, can_wait
+});
+
+wire_struct!(Assignment<'a> { request_id, partitions, last_offset, other: text(TEXT_BYTES_MAX), other_started_unix_ns });
+
+wire_struct!(WorkerRow<'a> { address: text(TEXT_BYTES_MAX), started_unix_ns, partitions, offset, running_ns });

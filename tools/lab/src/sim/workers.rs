@@ -1,0 +1,241 @@
+//! Some runs have workers that share a consumer. They work during the usual faults, where only their outputs are checked. At the
+//! end they get a phase of their own, in which they join, leave, crash, freeze and lose the leader, and leaders are killed. There the
+//! simulator knows who was frozen or cut off, so it also checks who works on which partition, and when.
+
+use std::rc::Rc;
+
+use super::cluster::Cluster;
+use super::coverage::rare;
+use super::net::{Host, SharedWorld, SimNet};
+use super::node::{Crash, client_owner};
+use super::report::Violation;
+use super::run::{Options, advance_until};
+use super::workload::{FIRST_PARTITION, Fact, Inputs, Worker};
+use tercet::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet::base::ids::Offset;
+use tercet::base::prng::Prng;
+use tercet::entry::{CONSUMERS_SINCE, PARTITIONS};
+
+const HOSTS: Host = 600;
+/// Number of faults in the workers' phase.
+const FAULTS: usize = 14;
+/// No partition waits longer while a worker is free.
+const WAIT_NS_MAX: u64 = 10 * NS_PER_S;
+
+pub struct Workers {
+    world: SharedWorld,
+    prng: Prng,
+    nodes: u16,
+    is_shared: bool,
+    /// One for each host. `None`: no program runs there.
+    list: Vec<Option<Worker>>,
+    is_checked: bool,
+    /// For each partition: the highest position that is known to be stored,
+    stored: [Offset; PARTITIONS],
+    /// and since when it has an event that a free worker could begin.
+    waiting_since_ns: [u64; PARTITIONS],
+    next_check_ns: u64,
+}
+
+impl Workers {
+    #[must_use]
+    pub fn new(world: SharedWorld, nodes: u16, mut prng: Prng) -> Self {
+        let (is_shared, list) = (prng.chance(800_000), (0..prng.between(2, 4)).map(|_| None).collect());
+        let (stored, waiting_since_ns) = ([Offset(1); PARTITIONS], [0; PARTITIONS]);
+        let mut workers = Self {
+            world,
+            prng,
+            nodes,
+            is_shared,
+            list,
+            is_checked: false,
+            stored,
+            waiting_since_ns,
+            next_check_ns: 0,
+        };
+        workers.start_all();
+        workers
+    }
+
+    fn start(&mut self, place: usize) {
+        let net = SimNet::new(Rc::clone(&self.world), client_owner(HOSTS + place as Host));
+        let (prng, now_ns) = (Prng::new(self.prng.next_u64()), self.world.borrow().now_ns());
+        self.list[place] = Some(Worker::new(net, prng, self.nodes, self.is_shared, now_ns));
+    }
+
+    fn start_all(&mut self) {
+        for place in 0..self.list.len() {
+            if self.list[place].is_none() {
+                self.start(place);
+            }
+        }
+    }
+
+    pub fn kill_all(&mut self) {
+        self.list.fill_with(|| None);
+    }
+
+    #[must_use]
+    pub fn next_due_ns(&self) -> u64 {
+        self.list.iter().flatten().map(Worker::next_due_ns).min().unwrap_or(u64::MAX)
+    }
+
+    /// # Errors
+    /// A node sent an invalid reply, or the partitions are not divided as promised.
+    pub fn step(&mut self, now_ns: u64, inputs: &Inputs, facts: &mut Vec<Fact>) -> Result<(), Violation> {
+        for place in 0..self.list.len() {
+            let events = self.world.borrow_mut().take_ready(client_owner(HOSTS + place as Host));
+            let Some(worker) = &mut self.list[place] else { continue };
+            if now_ns < worker.frozen_until_ns || (events.is_empty() && now_ns < worker.next_due_ns()) {
+                continue;
+            }
+            let mut started = Vec::new();
+            worker.turn(now_ns, inputs, facts, &mut started)?;
+            self.list[place].take_if(|worker| worker.is_stopping && worker.is_done());
+            started.into_iter().try_for_each(|event| self.check_start(place, event, now_ns))?;
+        }
+        for fact in facts {
+            if let Fact::PositionStored { consumer, position, .. }
+            | Fact::ConsumerOpened { consumer, position, .. } = fact
+                && let Some(partition) = consumer.checked_sub(FIRST_PARTITION).map(usize::from)
+            {
+                self.stored[partition] = self.stored[partition].max(*position);
+            }
+        }
+        self.check_waits(now_ns, inputs)
+    }
+
+    fn check_start(
+        &mut self,
+        place: usize,
+        (partition, offset): (usize, Offset),
+        now_ns: u64,
+    ) -> Result<(), Violation> {
+        self.waiting_since_ns[partition] = now_ns;
+        if !self.is_checked {
+            return Ok(());
+        }
+        let others = self.list.iter().enumerate().filter(|(other, _)| *other != place);
+        let mut running = others.filter_map(|(other, worker)| Some((other, worker.as_ref()?.running?)));
+        if let Some((other, running)) = running.find(|(_, it)| it.partition == partition && !it.is_excused) {
+            let what = format!("worker {place} begins event {offset} while worker {other} has {running:?}");
+            return Err(Violation::new("one worker for each partition", what));
+        }
+        let stored = self.stored[partition];
+        if offset < stored {
+            let what =
+                format!("worker {place} begins event {offset}, but partition {partition} is at {stored}");
+            return Err(Violation::new("workers continue at the stored position", what));
+        }
+        Ok(())
+    }
+
+    /// The partitions that have events to handle.
+    fn pending(&self, inputs: &Inputs) -> Vec<usize> {
+        let has_event = |partition: &usize| {
+            inputs.next_of(self.is_shared.then_some(*partition), self.stored[*partition]).is_some()
+        };
+        (0..if self.is_shared { PARTITIONS } else { 1 }).filter(has_event).collect()
+    }
+
+    fn check_waits(&mut self, now_ns: u64, inputs: &Inputs) -> Result<(), Violation> {
+        if !self.is_checked || now_ns < self.next_check_ns {
+            return Ok(());
+        }
+        self.next_check_ns = now_ns + 100 * NS_PER_MS;
+        let able =
+            || self.list.iter().flatten().filter(|it| now_ns >= it.frozen_until_ns.max(it.cut_until_ns));
+        let has_free = able().any(|worker| worker.running.is_none() && !worker.is_stopping);
+        let mut waiting = if has_free { self.pending(inputs) } else { Vec::new() };
+        waiting.retain(|partition| !able().any(|it| it.running.is_some_and(|it| it.partition == *partition)));
+        for (partition, since_ns) in self.waiting_since_ns.iter_mut().enumerate() {
+            if !waiting.contains(&partition) {
+                *since_ns = now_ns;
+            } else if now_ns > *since_ns + WAIT_NS_MAX {
+                let what = format!(
+                    "partition {partition} has waited since {since_ns} ns, although a worker is free"
+                );
+                return Err(Violation::new("free workers get work", what));
+            }
+        }
+        Ok(())
+    }
+
+    /// One fault of a worker, or its start. `leader` is the host that it can lose.
+    fn disturb(&mut self, leader: Option<Host>, now_ns: u64) {
+        let place = self.prng.below(self.list.len() as u64) as usize;
+        let Some(worker) = &mut self.list[place] else { return self.start(place) };
+        let until_ns = now_ns + [1500, 3500, 5000, 16_000][self.prng.below(4) as usize] * NS_PER_MS;
+        match (self.prng.below(5), leader) {
+            (0, _) => return worker.is_stopping = true,
+            (1, _) => worker.frozen_until_ns = until_ns,
+            (2, Some(leader)) if now_ns >= worker.cut_until_ns => {
+                worker.cut_until_ns = until_ns;
+                let (mut world, host) = (self.world.borrow_mut(), HOSTS + place as Host);
+                [(host, leader), (leader, host)]
+                    .into_iter()
+                    .for_each(|(from, to)| world.clog(from, to, until_ns));
+            }
+            // The next program on this host would be cut off too.
+            _ if now_ns < worker.cut_until_ns => return,
+            (3, _) => return self.start(place),
+            _ => return self.list[place] = None,
+        }
+        worker.running.iter_mut().for_each(|running| running.is_excused = true);
+    }
+}
+
+impl Cluster {
+    /// The workers' phase.
+    pub(super) fn disturb_workers(&mut self, options: Options) -> Result<(), Violation> {
+        let leader = self.leading_place().and_then(|place| self.nodes[place].serving());
+        let version = leader.map(|leader| leader.batcher.configurations().committed().cluster_version);
+        let now_ns = self.now_ns();
+        let Some(workers) = self.workers.as_mut().filter(|_| version >= Some(CONSUMERS_SINCE)) else {
+            return Ok(());
+        };
+        (workers.is_checked, workers.waiting_since_ns) = (true, [now_ns; PARTITIONS]);
+        workers.start_all();
+        let (mut prng, mut elections) = (workers.prng.fork(1), 0);
+        for _ in 0..FAULTS {
+            self.publishers.iter_mut().for_each(|publisher| publisher.publish_more(prng.below(30)));
+            self.advance(self.now_ns() + prng.below(1200) * NS_PER_MS, |_| false)?;
+            let (now_ns, leader) = (self.now_ns(), self.leading_place().map(|place| &mut self.nodes[place]));
+            match (leader, &mut self.workers) {
+                (Some(leader), _) if elections < 2 && prng.chance(150_000) => {
+                    leader.crash(Crash::Killed);
+                    (leader.restart_at_ns, elections) = (Some(now_ns + 200 * NS_PER_MS), elections + 1);
+                }
+                (leader, Some(workers)) => workers.disturb(leader.map(|leader| leader.host()), now_ns),
+                _ => {}
+            }
+        }
+        self.workers.iter_mut().for_each(Workers::start_all);
+        let is_done = |cluster: &Self| {
+            let is_idle = |workers: &Workers| workers.pending(&cluster.inputs).is_empty();
+            cluster.is_converged() && cluster.workers.as_ref().is_some_and(is_idle)
+        };
+        // Long events can follow each other, and all workers can have left.
+        for _ in 0..120 {
+            self.advance(self.now_ns() + NS_PER_S, is_done)?;
+            if is_done(self) {
+                self.coverage.count(rare::WORKERS_DONE);
+                return self.end_workers(options);
+            }
+            self.workers.iter_mut().for_each(Workers::start_all);
+        }
+        let pending = self.workers.as_ref().map(|workers| workers.pending(&self.inputs));
+        Err(Violation::new(
+            "liveness",
+            format!("partitions {pending:?} have events; {:?}", self.unfinished()),
+        ))
+    }
+
+    fn end_workers(&mut self, options: Options) -> Result<(), Violation> {
+        // Requests of a worker that was cut off can still arrive.
+        let cut = self.workers.take().into_iter().flat_map(|workers| workers.list).flatten();
+        let end_ns = cut.map(|worker| worker.cut_until_ns).fold(self.now_ns(), u64::max);
+        self.advance(end_ns + 300 * NS_PER_MS, |_| false)?;
+        advance_until(self, options, "after the workers have ended", Self::is_converged)
+    }
+}
