@@ -197,6 +197,9 @@ impl Cluster {
         (workers.is_checked, workers.waiting_since_ns) = (true, [now_ns; PARTITIONS]);
         workers.start_all();
         let (mut prng, mut elections) = (workers.prng.fork(1), 0);
+        // They would take most of the time of this long phase.
+        self.short_subscribers.clear();
+        self.commit_readers.clear();
         for _ in 0..FAULTS {
             self.publishers.iter_mut().for_each(|publisher| publisher.publish_more(prng.below(30)));
             self.advance(self.now_ns() + prng.below(1200) * NS_PER_MS, |_| false)?;

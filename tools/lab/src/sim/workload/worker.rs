@@ -133,7 +133,11 @@ impl Worker {
             self.link = Link::dial(&mut self.net, client_address(self.server), Purpose::Publisher);
             self.progress_ns = now_ns;
         }
+        let was_greeted = self.is_greeted;
         self.receive(now_ns, facts)?;
+        if self.is_greeted && !was_greeted {
+            (0..self.requests.len()).for_each(|place| self.send(place));
+        }
         if is_due {
             self.finish_event(now_ns);
         }
@@ -239,8 +243,6 @@ impl Worker {
             return;
         }
         if std::mem::replace(&mut self.renewals, self.lease.renewals()) != self.renewals {
-            // The requests may have been sent on another connection.
-            (0..self.requests.len()).for_each(|place| self.send(place));
             partitions_in(self.open_set()).for_each(|partition| self.request(partition, (Vec::new(), 0)));
             self.is_confirming = true;
         }
@@ -280,10 +282,10 @@ impl Worker {
         let next = next.min();
         self.is_free = next.is_none();
         let (offset, partition) = next?;
-        let ms = match self.prng.below(1000) {
+        let ms = match self.prng.below(3000) {
             0 => 15_000,
-            1..=5 => self.prng.below(2500),
-            6..=30 => self.prng.below(200),
+            1..=10 => self.prng.below(2500),
+            11..=70 => self.prng.below(200),
             _ => 0,
         };
         let is_excused = now_ns < self.cut_until_ns;
@@ -317,7 +319,7 @@ impl Worker {
         let Request { id, partition, next_sequence, position, outputs: (ref bytes, event_count) } =
             self.requests[place];
         if let (Some(link), Some(&ConsumerOpened { producer_id, epoch, .. })) =
-            (&mut self.link, self.open.get(&partition))
+            (self.link.as_mut().filter(|_| self.is_greeted), self.open.get(&partition))
         {
             let advance = Advance {
                 request_id: id,
