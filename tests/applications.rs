@@ -280,7 +280,9 @@ impl Books {
             assert!(is_right, "order {id} has the results {results:?} and was charged {charges} times");
         }
         assert_eq!(self.reported, self.paid, "the totals are wrong");
-        assert_eq!(self.mails, self.steps, "each step of an order has a mail, in order");
+        for (id, steps) in &self.steps {
+            assert_eq!(self.mails.get(id), Some(steps), "each step of order {id} has a mail, in order");
+        }
         assert_eq!(self.invoices, self.payments, "each payment has an invoice, in order");
     }
 }

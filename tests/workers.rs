@@ -109,6 +109,23 @@ fn standby_waits_for_a_slow_event_and_then_continues() {
     }
 }
 
+/// The node leaves out entries of other topics, so the reader jumps.
+#[test]
+fn outputs_have_the_position_behind_their_event() {
+    let (_cluster, client) = start(1);
+    let mut publisher = client.publisher("shop").expect("a leader");
+    for topic in ["other", "other", "jobs"] {
+        publisher.publish(Event::new(topic, "")).expect("a leader");
+    }
+    let mut worker = share(&client);
+    let (_, mut outputs) = worker.begin(LIMIT).expect("a leader").expect("a job");
+    outputs.send(Event::new("results", "")).expect("a valid event");
+    worker.commit(outputs).and_then(|()| worker.flush()).expect("a leader");
+    let mut results = client.subscribe(StartAt::Earliest, "results").expect("a node");
+    let result = results.next(LIMIT).expect("a node").expect("a result");
+    assert!(result.attributes().eq([("tercet.position", &b"4"[..])]));
+}
+
 #[test]
 fn frozen_program_loses_its_event_and_stands_by() {
     let (_cluster, client) = start(1);

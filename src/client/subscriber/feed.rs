@@ -288,6 +288,8 @@ impl Feed {
                             }
                         });
                         if self.filter.matches(event.topic) && !is_excluded {
+                            // The node may have left out entries before it.
+                            self.position = Some(current.next_offset);
                             return Ok(true);
                         }
                         self.position = Some(current.next_offset.next());
