@@ -143,6 +143,9 @@ fn frozen_program_loses_its_event_and_stands_by() {
     publish(&client, 400..401);
     let (job, outputs) = frozen.begin(LIMIT).expect("a leader").expect("a job");
     assert_eq!((text(&job), outputs.is_takeover()), ("0 400".to_owned(), true));
+    // Its thread is back, so the next slow event isn't repeated.
+    tercet::wait(&mut [&mut frozen], Duration::ZERO).expect("a poll");
+    assert_eq!(open().next(Duration::from_secs(4)), Ok(None));
     check_results(&client, 400);
 }
 
@@ -247,6 +250,21 @@ fn workers_that_start_together_agree_on_the_start() {
 }
 
 #[test]
+fn deleted_consumer_stays_deleted() {
+    let (_cluster, client) = start(1);
+    for open in [Cluster::consumer, Cluster::shared_consumer] {
+        open(&client, "mailer", StartAt::Earliest, "jobs").expect("a leader");
+        let workers = [(); 2].map(|()| open(&client, "mailer", StartAt::Earliest, "jobs").expect("a leader"));
+        wait_for("all parts", || matches!(counts(&client)[..], [1, 0] | [32, 32]).then_some(()));
+        client.delete_consumer("mailer").expect("a leader");
+        for mut worker in workers {
+            assert!(matches!(worker.next(LIMIT), Err(Error::UnknownConsumer { .. })));
+        }
+        assert_eq!(client.consumers(), Ok(Vec::new()));
+    }
+}
+
+#[test]
 fn commands_treat_the_partitions_as_one() {
     let (cluster, client) = start(1);
     let servers = cluster.servers();
@@ -258,7 +276,7 @@ fn commands_treat_the_partitions_as_one() {
     };
     publish("{\"id\":7}\n{\"id\":\"alice\"}\n{\"ID\":1}\n")
         .expect_code(2)
-        .expect_line("a text or a number in the field `id`");
+        .expect_line("a text or an integer in the field `id`");
     let events = command("subscribe --consumer mailer --share --count 2 --json").expect_code(0).json_lines();
     assert_eq!(events[0]["attributes"], json!([["key", {"text": "7"}]]));
     let listed = command("consumer list --json").expect_code(0).json();
@@ -272,8 +290,8 @@ fn commands_treat_the_partitions_as_one() {
     wait_for("its report", || (counts(&client) == [64]).then_some(()));
     assert!(command("consumer show mailer").expect_code(0).text().ends_with(" 0-63\n"));
     command("consumer reset mailer --to 2").expect_code(0);
+    let error = worker.next(LIMIT).expect_err("it notices that without an event");
     publish("{\"id\":8}\n").expect_code(0);
-    let error = (0..).find_map(|_| worker.next(LIMIT).err()).expect("an error");
     assert_eq!(error.to_string(), "consumer 'mailer' was reset; open it again");
     drop(worker);
     // The partition of the key 7.

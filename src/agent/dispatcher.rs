@@ -532,6 +532,11 @@ impl<N: Net> Dispatcher<N> {
         received: Option<&SharedBytes>,
     ) -> Result<Handled, String> {
         let limited = user.limited().cloned();
+        if let ClientMessage::OpenConsumer { name, reset_to: Offset(1..), .. }
+        | ClientMessage::DeleteConsumer { name, .. } = message
+        {
+            self.workers.note_reset(name);
+        }
         Ok(match message {
             ClientMessage::Work(_) | ClientMessage::ListWorkers { .. }
                 if !self.clients.greeter().is_leader() =>

@@ -326,7 +326,7 @@ pub struct PublishOptions {
     /// Format of the input: each line is the body of an event, or an event as `subscribe --json` prints it. Default: lines
     #[arg(long, value_name = "FORMAT")]
     pub input_format: Option<InputFormat>,
-    /// Take the attribute `key` from this field of each body, which is a JSON object. Shared consumers keep the order of each key
+    /// Take the attribute `key` from this top-level field of each body, which is a JSON object. Shared consumers keep the order of each key
     #[arg(long, value_name = "FIELD")]
     pub key: Option<String>,
     /// Leave out a last line without a newline, because it may still be written. Repeat the command to publish it later
@@ -396,7 +396,8 @@ pub struct SubscribeOptions {
     /// starts at --from. While another program uses the name, this one waits
     #[arg(long, value_name = "NAME")]
     pub consumer: Option<String>,
-    /// Divide the events with all programs that share this consumer. Events with the same attribute `key` keep their order
+    /// Divide the events with all programs that share this consumer. Events with the same attribute `key` keep their order.
+    /// Not with --until-end or --until-time: a worker can always get more partitions
     #[arg(long, requires = "consumer", conflicts_with_all = ["until_end", "until_time"])]
     pub share: bool,
     /// After each event, wait for a line on stdin. Only then is the event done, and the next one printed

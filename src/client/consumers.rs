@@ -83,7 +83,9 @@ pub struct WorkerStatus {
     pub started: SystemTime,
     /// The numbers of its partitions. A consumer that isn't shared has only partition 0. Empty: it stands by.
     pub partitions: Vec<u8>,
-    /// Number of events from the lowest position of these to the end of the log, whatever their topics.
+    /// The one with the lowest position.
+    pub last_partition: Option<u8>,
+    /// Number of events from there to the end of the log, whatever their topics.
     pub events_behind: u64,
     /// Time since the event at that position was written.
     pub time_behind: Option<Duration>,
@@ -145,6 +147,7 @@ impl Cluster {
                 address: worker.address.to_string(),
                 started: UNIX_EPOCH + Duration::from_nanos(worker.started_unix_ns),
                 partitions: partitions_in(worker.partitions).map(|partition| partition as u8).collect(),
+                last_partition: last.map(|row| split_partition(&row.name).map_or(0, |it| it.1 as u8)),
                 events_behind: last.map_or(0, |row| row.events_behind),
                 time_behind: last.and_then(|row| row.time_behind),
                 event: (worker.offset > Offset::ZERO)
@@ -239,10 +242,7 @@ impl Cluster {
         // An error of the deletion says more.
         let (status, mut admin) = (self.consumer_status(name), Admin::new(self)?);
         for name in &admin.stored_names(name)? {
-            admin.ask(
-                |request_id, _| ClientMessage::DeleteConsumer { request_id, name },
-                |answer| judge_rows(name, answer),
-            )?;
+            admin.delete_consumer(name)?;
         }
         status
     }
@@ -336,6 +336,12 @@ impl Admin {
                 }
             }
         }
+    }
+
+    /// Deletes exactly this name.
+    pub(super) fn delete_consumer(&mut self, name: &str) -> Result<(), Error> {
+        let request = |request_id, _| ClientMessage::DeleteConsumer { request_id, name };
+        self.ask(request, |answer| judge_rows(name, answer)).map(drop)
     }
 
     /// Lets an existing consumer continue at this position. Its program must open it again.

@@ -30,6 +30,8 @@ struct Worker {
     held: u64,
     /// It came without partitions, and hasn't got its equal part yet.
     is_joining: bool,
+    /// Its last two reports had the same late event.
+    is_stuck: bool,
     next_help_ns: u64,
 }
 
@@ -84,16 +86,26 @@ impl Division {
         let place = self.place_of(id).unwrap_or_else(|| {
             // It keeps what it has, unless that belongs to another one by now.
             let share = report.assigned & report.held & self.all & !self.shares();
-            self.workers.push(Worker { id, report, share, held: 0, is_joining: share == 0, next_help_ns: 0 });
+            self.workers.push(Worker {
+                id,
+                report,
+                share,
+                held: 0,
+                is_joining: share == 0,
+                is_stuck: false,
+                next_help_ns: 0,
+            });
             self.workers.len() - 1
         });
         let worker = &mut self.workers[place];
+        worker.is_stuck = worker.report.late_at == report.late_at;
         // It has found that another one had opened them, which may still have to report.
         let lost = worker.share & worker.report.held & !report.held;
         (worker.share, worker.report, worker.held) = (worker.share & !lost, report, report.held & self.all);
         self.unknown = self.unknown & !report.held | lost;
         self.update(now_ns);
-        if report.is_free {
+        // A program that stands by waits until the other one has gone.
+        if report.is_free && self.all > 1 {
             self.help(place, now_ns);
         }
     }
@@ -156,7 +168,9 @@ impl Division {
 
     /// A free worker gets half of the partitions that wait behind the oldest event.
     fn help(&mut self, to: usize, now_ns: u64) {
-        let is_late = |worker: &Worker| worker.report.late_at.is_some() && worker.movable() != 0;
+        // Another worker would be no faster with the last partition of one that makes progress.
+        let is_late =
+            |it: &Worker| it.report.late_at.is_some() && it.movable() != 0 && (it.count() > 1 || it.is_stuck);
         let late = self.workers.iter().enumerate().filter(|(place, worker)| *place != to && is_late(worker));
         if let Some((from, worker)) = late.min_by_key(|(_, worker)| worker.report.late_at)
             && now_ns >= self.workers[to].next_help_ns

@@ -11,6 +11,7 @@ use super::commands::ConnectionId;
 use super::control::CommitTail;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::Offset;
+use crate::entry::{consumer_of, split_partition};
 use crate::protocol::client::{Assignment, WORKER_SILENCE_NS, WORKERS_MAX, Work, WorkerRow};
 
 /// While there are workers, their times are checked so often. So many share one wake-up.
@@ -38,6 +39,7 @@ struct Program {
 struct Group {
     division: Division,
     programs: BTreeMap<u64, Program>,
+    resets: u32,
 }
 
 pub struct Workers {
@@ -89,7 +91,11 @@ impl Workers {
         }
         let is_late = !work.is_free && (1..=self.last_offset_before(now_ns)).contains(&work.offset.0);
         let all = if work.is_shared { u64::MAX } else { 1 };
-        let new = || Group { division: Division::new(all, self.unknown_until_ns), programs: BTreeMap::new() };
+        let new = || Group {
+            division: Division::new(all, self.unknown_until_ns),
+            programs: BTreeMap::new(),
+            resets: 0,
+        };
         let group = self.groups.entry(key).or_insert_with(new);
         if work.is_new {
             group.division.mark_new();
@@ -126,6 +132,14 @@ impl Workers {
             group.programs.remove(&id);
             group.division.close(id, now_ns);
             group.answer(now_ns, &self.commit_tail, &mut self.replies);
+        }
+    }
+
+    /// Somebody resets or deletes this name. Programs without events would not notice that, because they store nothing.
+    pub fn note_reset(&mut self, name: &str) {
+        let key = (consumer_of(name).to_owned(), split_partition(name).is_some());
+        if let Some(group) = self.groups.get_mut(&key) {
+            group.resets = group.resets.wrapping_add(1);
         }
     }
 
@@ -205,10 +219,21 @@ impl Group {
             let (other, other_started_unix_ns) = other.map_or_else(Default::default, |other| {
                 (other.address.clone().into(), other.work.started_unix_ns)
             });
+            let mut filters = self.programs.values().map(|program| program.work.filter_crc);
+            let (resets, filters_differ) =
+                (self.resets, filters.next().is_some_and(|first| filters.any(|other| other != first)));
             let Some(program) = self.programs.get_mut(&id) else { continue };
             program.is_answered = true;
             let (request_id, last_offset) = (program.work.request_id, Offset(commit_tail.last_offset()));
-            let reply = Assignment { request_id, partitions, last_offset, other, other_started_unix_ns };
+            let reply = Assignment {
+                request_id,
+                partitions,
+                last_offset,
+                resets,
+                filters_differ,
+                other,
+                other_started_unix_ns,
+            };
             replies.push((program.connection, reply));
         }
     }

@@ -120,6 +120,11 @@ fn restarted_program_gets_the_same_partitions() {
 #[test]
 fn standby_takes_over_from_a_closed_or_silent_program() {
     let mut bench = Bench::with(3, false);
+    // The first one is far behind, and between two events.
+    bench
+        .programs
+        .iter_mut()
+        .for_each(|(number, work)| (work.offset, work.is_free) = (Offset(1), *number > 1));
     bench.pass(10_000);
     assert_eq!(bench.counts(), [1, 0, 0]);
     bench.close(1);
@@ -191,6 +196,29 @@ fn free_worker_helps_with_the_oldest_event() {
     bench.close(3);
     bench.pass(1000);
     assert_eq!(bench.counts(), [1, 1, 62], "not to those that hang");
+}
+
+#[test]
+fn last_partition_moves_only_from_a_worker_that_hangs() {
+    let mut bench = Bench::with(64, true);
+    bench.programs.get_mut(&64).unwrap().is_free = true;
+    for offset in 1..50 {
+        bench.programs.get_mut(&1).unwrap().offset = Offset(offset);
+        bench.pass(100);
+    }
+    assert_eq!(bench.counts(), [1; 64]);
+    bench.pass(3000);
+    assert_eq!((bench.counts()[0], bench.counts()[63]), (0, 2));
+}
+
+#[test]
+fn workers_learn_that_their_filters_differ() {
+    let mut bench = Bench::with(1, true);
+    for (filter_crc, differ) in [(0, false), (7, true)] {
+        let work = Work { name: "c", is_shared: true, worker: 2, filter_crc, ..Work::default() };
+        bench.workers.report(connection(2), &work, String::new, 0);
+        assert_eq!(bench.workers.take_replies().pop().map(|(_, reply)| reply.filters_differ), Some(differ));
+    }
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::base::units::counted;
 use crate::cli::args::{ConsumerOptions, ConsumerRetryOptions};
 use crate::cli::exit::{FAILED, Failure, Outcome, UNAVAILABLE};
 use crate::cli::output;
-use crate::entry::validate_topic;
+use crate::entry::{consumer_of, validate_topic};
 use crate::{Cluster, Error, ErrorKind, Event, Publisher, StartAt, StoredEvent};
 
 /// An event that was published again has this attribute: the offset of its dead letter, in decimal digits.
@@ -64,6 +64,8 @@ impl Retried {
 
 /// Publishes all dead letters of a consumer again, or the one at `offset`.
 pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retried, Failure> {
+    // All partitions have one topic for them.
+    let name = consumer_of(name);
     // The letters of a deleted consumer are still there.
     let unknown = match cluster.consumer_status(name) {
         Err(error @ Error::UnknownConsumer { .. }) => Some(error),

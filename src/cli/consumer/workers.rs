@@ -13,6 +13,7 @@ pub fn to_json(worker: &WorkerStatus) -> Value {
         "address": worker.address,
         "started_unix_ms": worker.started.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64,
         "partitions": worker.partitions,
+        "last_partition": worker.last_partition,
         "events_behind": worker.events_behind,
         "time_behind_ms": worker.time_behind.map(|time| time.as_millis() as u64),
         "event_offset": worker.event.map(|(offset, _)| offset),
@@ -26,7 +27,13 @@ pub fn to_table(workers: &[WorkerStatus], is_shared: bool) -> String {
         let has_partitions = !worker.partitions.is_empty();
         vec![
             worker.address.clone(),
-            if has_partitions { worker.events_behind.to_string() } else { none() },
+            match worker.last_partition {
+                Some(last) if is_shared && worker.events_behind > 0 => {
+                    format!("{} (partition {last})", worker.events_behind)
+                }
+                Some(_) => worker.events_behind.to_string(),
+                None => none(),
+            },
             worker.time_behind.map_or_else(none, age_text),
             worker.event.map_or_else(none, |(offset, time)| format!("{offset} for {}", age_text(time))),
             match (has_partitions, is_shared) {

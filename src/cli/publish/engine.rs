@@ -236,8 +236,11 @@ impl<'a> Engine<'a> {
                 true => InputEvent::parse(self.job.topic, line),
                 false => Ok(InputEvent::plain(self.job.topic, line)),
             };
-            let event = match event.and_then(|event| event.with_key(self.duplicates.key.as_deref())) {
-                Ok(event) => event,
+            let event = match event.map(|event| event.with_key(self.duplicates.key.as_deref())) {
+                Ok(Ok(event)) => event,
+                Ok(Err(reason)) => {
+                    return Ok(Pause::End(InputEnd::NoKey { line: self.tally.published + 1, reason }));
+                }
                 Err(reason) => return bad(reason),
             };
             if event.body.len() > EVENT_BODY_BYTES_MAX {

@@ -105,10 +105,10 @@ impl<'a> InputEvent<'a> {
             .map_err(|error| format!("--key needs a JSON object: {}", explain(&error)))?;
         let key = match object.remove(field) {
             Some(serde_json::Value::String(text)) => text,
-            Some(serde_json::Value::Number(number)) => number.to_string(),
+            Some(serde_json::Value::Number(number)) if !number.is_f64() => number.to_string(),
             _ => {
                 return Err(format!(
-                    "--key needs a text or a number in the field `{}`",
+                    "--key needs a text or an integer in the field `{}`",
                     field.escape_debug()
                 ));
             }

@@ -61,6 +61,11 @@ pub enum InputEnd {
         line: u64,
         reason: String,
     },
+    /// A line lacks the field of `--key`.
+    NoKey {
+        line: u64,
+        reason: String,
+    },
     /// The input is no text that can be split into lines.
     Foreign(ForeignFormat),
 }
@@ -71,6 +76,7 @@ impl fmt::Display for InputEnd {
             Self::Complete => f.write_str("the input is complete"),
             Self::Unfinished => f.write_str("the last line has no newline"),
             Self::Unreadable(text) => write!(f, "cannot read the input: {text}"),
+            Self::NoKey { line, reason } => write!(f, "line {line} has no key: {reason}"),
             Self::TooLong { line } => {
                 write!(f, "line {line} is too long for an event (maximum: {EVENT_BODY_BYTES_MAX} bytes)")
             }

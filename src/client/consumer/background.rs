@@ -41,6 +41,7 @@ impl Handle {
     }
 
     pub fn start_thread(&mut self) {
+        self.shared.is_thread_wanted.store(true, Ordering::Relaxed);
         // So a forked child, where the thread doesn't exist, still closes its descriptors.
         let shared = Arc::downgrade(&self.shared);
         let spawned = std::thread::Builder::new().name("consumer".to_owned()).spawn(move || run(&shared));
@@ -48,6 +49,10 @@ impl Handle {
             warn(format_args!("cannot start a thread, so each event must be done within 3s: {error}"))
         };
         self.thread = spawned.inspect_err(explain).ok();
+    }
+
+    pub const fn has_thread(&self) -> bool {
+        self.thread.is_some()
     }
 
     /// An error in a forked child: there the lock may be held by a thread that doesn't exist.

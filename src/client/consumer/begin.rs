@@ -84,6 +84,7 @@ impl Consumer {
     /// * [`NotBegun`](Error::NotBegun): these aren't the outputs of the current attempt.
     /// * The consumer has ended, as for [`next`](Self::next), or the cluster refuses earlier outputs.
     pub fn commit(&mut self, outputs: Outputs) -> Result<(), Error> {
+        self.watch_event_time();
         let mut call =
             Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
         let Attempt { found, before, opens } = self.attempt.ok_or(Error::NotBegun)?;
@@ -111,6 +112,7 @@ impl Consumer {
     /// * [`NotBegun`](Error::NotBegun): there is no attempt.
     /// * The consumer has ended, as for [`next`](Self::next).
     pub fn fail(&mut self, error: impl Into<Box<dyn StdError>>) -> Result<(), Error> {
+        self.watch_event_time();
         // It can run code of the program, so the lock comes later.
         let error = error.into();
         let (text, is_rejected) = (super::run::explain(&*error), super::run::has_rejected(&*error));

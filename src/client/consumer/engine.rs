@@ -10,6 +10,7 @@ use super::storage::Storage;
 use super::worker::Worker;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::Offset;
+use crate::client::admin::Admin;
 use crate::client::error::Error;
 use crate::client::notice::warn;
 use crate::entry::partitions_in;
@@ -32,6 +33,8 @@ const COUNTED_PER_PARTITION: usize = 100;
 const FREE_NS: u64 = 2 * NS_PER_S;
 /// Then it still does for so long, so that many short events don't hide its spare time.
 const BUSY_AFTER_NS: u64 = 20 * NS_PER_MS;
+/// How long a program that has ended tries to delete a name.
+const DELETE_LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) struct Engine {
     pub storage: Storage,
@@ -52,8 +55,8 @@ pub(super) struct Engine {
     returned: usize,
     stored_ns: u64,
     event_ns: u64,
-    /// Those of the lease, when the positions were last confirmed.
-    renewals: u32,
+    /// Those of the worker, when the positions were last confirmed.
+    changes: (u32, u32),
     /// The program knows that it waits for another one.
     has_warned: bool,
 }
@@ -72,7 +75,7 @@ impl Engine {
             returned: 0,
             stored_ns: 0,
             event_ns: 0,
-            renewals: 0,
+            changes: (0, 0),
             has_warned: false,
         }
     }
@@ -130,7 +133,7 @@ impl Engine {
             lost | leaving & !storing | unwanted | assigned & !self.held() | (worker.held ^ self.held());
         changed != 0
             || !opened.is_empty()
-            || worker.lease.renewals() != self.renewals
+            || worker.changes() != self.changes
             || (worker.is_shared && worker.refusal.is_some())
     }
 
@@ -147,13 +150,29 @@ impl Engine {
             ));
         }
         self.close(lost);
-        let renewals = self.worker().lease.renewals();
-        if std::mem::replace(&mut self.renewals, renewals) != renewals {
-            // Another program may have had them meanwhile, and only the leader's answer shows that.
+        let changes = self.worker().changes();
+        if std::mem::replace(&mut self.changes, changes) != changes {
             self.confirm_positions();
         }
         let opened = std::mem::take(&mut self.storage.requests_mut().opened);
-        opened.iter().try_for_each(|(partition, opened)| self.on_opened(*partition, opened))
+        if self.start.is_none() && opened.iter().any(|(_, opened)| opened.position == Offset::ZERO) {
+            return Err(self.end_deleted(opened));
+        }
+        opened.iter().for_each(|(partition, opened)| self.on_opened(*partition, opened));
+        Ok(())
+    }
+
+    /// The consumer was deleted while this program waited for it. Opening has created its names again, so they are deleted once more.
+    fn end_deleted(&mut self, mut opened: Vec<(usize, ConsumerOpened)>) -> Error {
+        self.storage.finish();
+        opened.append(&mut self.storage.requests_mut().opened);
+        let created = opened.iter().filter(|(_, opened)| opened.position == Offset::ZERO);
+        let mut names = created.map(|(partition, _)| self.storage.requests().name_of(*partition));
+        let cluster = self.storage.cluster().clone().with_timeout(DELETE_LIMIT);
+        // If this fails, names without a position remain. They hold up nothing.
+        let _ = Admin::new(&cluster)
+            .and_then(|mut admin| names.try_for_each(|name| admin.delete_consumer(&name)));
+        self.storage.end(Error::UnknownConsumer { name: self.worker().name.clone(), is_deleted: true })
     }
 
     fn close(&mut self, set: u64) {
@@ -165,12 +184,9 @@ impl Engine {
         }
     }
 
-    fn on_opened(&mut self, partition: usize, opened: &ConsumerOpened) -> Result<(), Error> {
+    fn on_opened(&mut self, partition: usize, opened: &ConsumerOpened) {
         let Worker { ref name, is_shared, last_offset, .. } = *self.worker();
-        let Some(position) = Some(opened.position).filter(|stored| *stored > Offset::ZERO).or(self.start)
-        else {
-            return Err(self.storage.end(Error::UnknownConsumer { name: name.clone(), is_deleted: true }));
-        };
+        let position = self.start.filter(|_| opened.position == Offset::ZERO).unwrap_or(opened.position);
         if self.has_warned {
             warn(format_args!("this program continues consumer '{name}' at offset {position}"));
         }
@@ -197,7 +213,6 @@ impl Engine {
         worker.offset = if worker.offset == Offset::ZERO { position } else { worker.offset };
         // Otherwise a restart could begin elsewhere.
         self.store(partition, opened.attempts);
-        Ok(())
     }
 
     fn warn_of_standby(&mut self) {

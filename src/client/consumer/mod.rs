@@ -39,10 +39,16 @@ pub use self::outputs::Outputs;
 use self::readers::{Found, Readers};
 use self::reports::Reports;
 pub use self::run::Reject;
+use self::storage::Storage;
 use super::error::Error;
 use super::links::Waker;
+use super::notice::warn;
 use super::subscriber::StoredEvent;
+use crate::base::clock::NS_PER_S;
 use crate::entry::partitions_in;
+
+/// With a pause of this length, a program can be silent for 3 s: its last request can be a second older.
+const SLOW_EVENT_NS: u64 = 2 * NS_PER_S;
 
 /// Reads events like a [`Subscriber`](crate::Subscriber), and continues where it stopped, on whatever machine: the cluster stores its position.
 ///
@@ -56,7 +62,8 @@ use crate::entry::partitions_in;
 /// A program with state in memory must read it when it takes over, not when it starts: see [`Outputs::is_takeover`].
 ///
 /// A thread of the consumer reports to the leader, so an event can take as long as it needs. The thread ends when the program uses
-/// [`wait`](crate::wait) or [`arm`](crate::arm). From then on, a program that makes no call for 3 seconds counts as frozen.
+/// [`wait`](crate::wait) or [`arm`](crate::arm). From then on, a program that makes no call for over 2 seconds can count as
+/// frozen. If that happens during an event, another program can repeat it, and the thread starts again.
 ///
 /// # At least once
 ///
@@ -125,7 +132,7 @@ pub struct Consumer {
     attempt: Option<Attempt>,
     /// The event that `next` has returned last, until it is done.
     returned_last: Option<Found>,
-    /// `wait` and `arm` don't end the thread.
+    /// `wait` and `arm` don't end the thread, because events can be slow.
     keeps_thread: bool,
     reports: Reports,
 }
@@ -152,6 +159,24 @@ impl Consumer {
         Ok(Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports })
     }
 
+    /// Without a thread, each program would lose a slow event to the next one, for ever. So the first such event starts it again.
+    fn watch_event_time(&mut self) {
+        let has_event = self.attempt.is_some() || self.returned_last.is_some();
+        if self.engine.has_thread() || self.keeps_thread || !has_event {
+            return;
+        }
+        let is_slow = |storage: &Storage| storage.now_ns() >= storage.last_turn_ns() + SLOW_EVENT_NS;
+        if self.engine.lock().is_ok_and(|engine| is_slow(&engine.storage)) {
+            warn(format_args!(
+                "consumer '{}' had no call for over 2s during an event, so another program may repeat it; from now on, a thread \
+                 reports that this one is alive",
+                self.name
+            ));
+            self.keeps_thread = true;
+            self.engine.start_thread();
+        }
+    }
+
     /// The next event. Marks the one before it as done. `None`: none has arrived within `timeout`, or a [`Waker`] has ended the call.
     /// The node may still be searching the log, or this program stands by. No event is returned while there is no leader.
     ///
@@ -169,6 +194,7 @@ impl Consumer {
     }
 
     fn take_next(&mut self, timeout: Duration, is_last_done: bool) -> Result<Option<StoredEvent<'_>>, Error> {
+        self.watch_event_time();
         let mut call =
             Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
         if self.attempt.take().is_some() {

@@ -68,6 +68,13 @@ impl Cluster {
 
 /// The name is also a part of a topic.
 pub(in super::super) fn check_name(name: &str) -> Result<(), Error> {
+    if let Some((consumer, _)) = name.rsplit_once('*').filter(|(_, number)| number.parse::<u32>().is_ok()) {
+        return Err(Error::BadName(format!(
+            "bad consumer name '{}': use '{}'. Its partitions 0 to 63 can only be shown and reset one by one",
+            name.escape_debug(),
+            consumer.escape_debug()
+        )));
+    }
     let is_valid = !name.is_empty() && validate_topic(&dead_letter_topic(name)).is_ok();
     is_valid.then_some(()).ok_or_else(|| {
         Error::BadName(format!(
@@ -99,13 +106,13 @@ fn open(
     }
     let mut list = vec![Subscriber::open(cluster, start.unwrap_or(StartAt::Latest), filter)?];
     let position = list[0].position();
-    let cluster = Cluster { cluster_id: Some(position.cluster_id), ..cluster.clone() };
+    let expected = Cluster { cluster_id: Some(position.cluster_id), ..cluster.clone() };
     if is_shared {
-        list.push(Subscriber::paused(&cluster, filter)?);
+        list.push(Subscriber::paused(&expected, filter)?);
         list[0].add_descriptor(list[1].as_fd())?;
         list.iter_mut().for_each(|reader| reader.exclude_outputs(name, None));
     }
-    let storage = Storage::new(&cluster, Worker::new(name, is_shared, start.is_some()))?;
+    let storage = Storage::new(cluster, &expected, Worker::new(name, filter, is_shared, start.is_some()))?;
     list[0].add_descriptor(storage.as_fd())?;
     let mut consumer = Consumer {
         name: name.to_owned(),

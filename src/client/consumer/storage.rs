@@ -30,8 +30,9 @@ pub(super) struct Storage {
 }
 
 impl Storage {
-    pub(super) fn new(cluster: &Cluster, worker: Worker) -> Result<Self, Error> {
-        let links = Admin::with_purpose(cluster, Purpose::Publisher)?.into_links();
+    /// `expected` has the id of the readers' cluster. Requests for the status need `cluster`, because they get another id.
+    pub(super) fn new(cluster: &Cluster, expected: &Cluster, worker: Worker) -> Result<Self, Error> {
+        let links = Admin::with_purpose(expected, Purpose::Publisher)?.into_links();
         Ok(Self {
             queue: Queue::new(cluster, links, ConsumerRequests::new(worker)),
             was_woken: false,

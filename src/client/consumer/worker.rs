@@ -8,6 +8,7 @@ use crate::base::ids::Offset;
 use crate::client::admin::unix_ns;
 use crate::client::cluster::random_u64;
 use crate::client::links::{LinkRef, Links};
+use crate::client::notice::warn;
 use crate::protocol::client::{Assignment, ClientMessage, Work};
 use crate::protocol::frame::FEATURE_WORKERS;
 
@@ -22,6 +23,9 @@ pub(super) struct Worker {
     /// The consumer may lack positions.
     pub is_new: bool,
     id: u64,
+    filter_crc: u32,
+    /// The program knows that another one has another filter.
+    has_warned: bool,
     started_unix_ns: u64,
     pub lease: Lease,
     /// The partitions that are open, or whose event the program has.
@@ -34,17 +38,22 @@ pub(super) struct Worker {
     pub refusal: Option<(String, u64)>,
     /// From the last reply: the end of the log,
     pub last_offset: Offset,
+    /// a number that changes with each reset,
+    pub resets: u32,
     /// and the address and start of a program that has partitions, if this one has none.
     pub other: Option<(String, u64)>,
 }
 
 impl Worker {
-    pub fn new(name: &str, is_shared: bool, is_new: bool) -> Self {
+    pub fn new(name: &str, filter: &str, is_shared: bool, is_new: bool) -> Self {
         Self {
             name: name.to_owned(),
             is_shared,
             is_new,
             id: random_u64(),
+            filter_crc: crc32fast::hash(if filter.is_empty() { b"*" } else { filter.as_bytes() }),
+            has_warned: false,
+            resets: 0,
             started_unix_ns: unix_ns(SystemTime::now()),
             lease: Lease::default(),
             held: 0,
@@ -60,6 +69,11 @@ impl Worker {
     /// Whether the assigned partitions belong to this program now.
     pub const fn is_allowed(&self, now_ns: u64) -> bool {
         if self.refusal.is_some() { !self.is_shared } else { self.lease.is_valid(now_ns) }
+    }
+
+    /// If this changes, another program or an operator may have changed the positions.
+    pub const fn changes(&self) -> (u32, u32) {
+        (self.lease.renewals(), self.resets)
     }
 
     /// Sends a request if one is due.
@@ -79,13 +93,14 @@ impl Worker {
         }
         let (assigned, held) = (self.lease.assigned(), self.held | self.lease.assigned());
         let Some((id, can_wait)) = self.lease.next_request(held, now_ns) else { return };
-        let Self { is_shared, is_new, id: worker, started_unix_ns, running, offset, .. } = *self;
+        let Self { is_shared, is_new, filter_crc, id: worker, started_unix_ns, running, offset, .. } = *self;
         let (request_id, name, is_free) = (WORK_ID | id, &*self.name, now_ns < self.free_until_ns);
         let work = Work {
             request_id,
             name,
             is_shared,
             is_new,
+            filter_crc,
             worker,
             started_unix_ns,
             assigned,
@@ -101,7 +116,14 @@ impl Worker {
     pub fn on_reply(&mut self, reply: &Assignment<'_>, now_ns: u64) {
         let all = if self.is_shared { u64::MAX } else { 1 };
         if self.lease.on_reply(reply.request_id & !WORK_ID, reply.partitions & all, now_ns) {
-            (self.refusal, self.last_offset) = (None, reply.last_offset);
+            if reply.filters_differ && !std::mem::replace(&mut self.has_warned, true) {
+                warn(format_args!(
+                    "the programs of consumer '{}' have different filters, so each one skips events that only others want; use one \
+                     filter, or two names",
+                    self.name
+                ));
+            }
+            (self.refusal, self.last_offset, self.resets) = (None, reply.last_offset, reply.resets);
             self.other =
                 (!reply.other.is_empty()).then(|| (reply.other.to_string(), reply.other_started_unix_ns));
         }

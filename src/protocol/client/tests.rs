@@ -174,11 +174,13 @@ fn worker_message() -> impl Strategy<Value = ServerMessage<'static>> {
         (any::<u64>(), vec(row, 0..3))
             .prop_map(|(request_id, workers)| ServerMessage::Workers { request_id, workers }),
         fields().prop_map(|(other, [request_id, partitions, other_started_unix_ns], offset)| {
-            let (last_offset, other) = (Offset(offset), other.into());
+            let (last_offset, other, filters_differ) = (Offset(offset), other.into(), offset % 2 == 0);
             ServerMessage::Assignment(Assignment {
                 request_id,
                 partitions,
                 last_offset,
+                resets: partitions as u32,
+                filters_differ,
                 other,
                 other_started_unix_ns,
             })

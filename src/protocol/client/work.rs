@@ -21,6 +21,8 @@ pub struct Work<'a> {
     pub is_shared: bool,
     /// The consumer has no positions yet, so nobody can have got it from an earlier leader.
     pub is_new: bool,
+    /// The CRC32 of its filter.
+    pub filter_crc: u32,
     /// A random number, the same on all connections of this worker.
     pub worker: u64,
     /// When the worker was started, by its own clock.
@@ -47,6 +49,10 @@ pub struct Assignment<'a> {
     pub partitions: u64,
     /// The last committed event.
     pub last_offset: Offset,
+    /// Changes when somebody resets or deletes the consumer.
+    pub resets: u32,
+    /// Another worker has another filter.
+    pub filters_differ: bool,
     /// For a worker without partitions: the address of one that has some. Empty: the leader knows none.
     pub other: Cow<'a, str>,
     /// When that one was started.
@@ -67,10 +73,12 @@ pub struct WorkerRow<'a> {
 }
 
 wire_struct!(Work<'a> {
-    request_id, name: name(PRODUCER_NAME_BYTES_MAX), is_shared, is_new, worker, started_unix_ns, assigned, held, running,
-    offset, is_free, can_wait
+    request_id, name: name(PRODUCER_NAME_BYTES_MAX), is_shared, is_new, filter_crc, worker, started_unix_ns, assigned, held,
+    running, offset, is_free, can_wait
 });
 
-wire_struct!(Assignment<'a> { request_id, partitions, last_offset, other: text(TEXT_BYTES_MAX), other_started_unix_ns });
+wire_struct!(Assignment<'a> {
+    request_id, partitions, last_offset, resets, filters_differ, other: text(TEXT_BYTES_MAX), other_started_unix_ns
+});
 
 wire_struct!(WorkerRow<'a> { address: text(TEXT_BYTES_MAX), started_unix_ns, partitions, offset, running_ns });

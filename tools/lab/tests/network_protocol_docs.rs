@@ -413,6 +413,7 @@ const WORK: Work<'_> = Work {
     name: "mailer",
     is_shared: true,
     is_new: false,
+    filter_crc: 0x5566_7788,
     worker: 0x1122_3344_5566_7788,
     started_unix_ns: 1_700_000_000_000_000_000,
     assigned: 0xffff,
@@ -426,6 +427,8 @@ const ASSIGNMENT: Assignment<'_> = Assignment {
     request_id: 5,
     partitions: 0xff,
     last_offset: Offset(1707),
+    resets: 0,
+    filters_differ: false,
     other: std::borrow::Cow::Borrowed(""),
     other_started_unix_ns: 0,
 };

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::cluster::Cluster;
 use super::coverage::rare;
-use super::faults::fault;
+use super::faults::{Focus, fault};
 use super::invariants::End;
 use super::node::{CLUSTER, DATA_DIR, Shape};
 use super::report::{Report, Violation};
@@ -75,6 +75,8 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
         shape.dispatcher.shared_bytes_min = 1 << 10;
         shape.delivery.turn_bytes = 1;
     }
+    let focus = Focus::of(seed).filter(|_| options.faults && options.nodes.is_none());
+    focus.into_iter().for_each(|focus| focus.adjust(&mut shape));
     let has_workers = options.workers || seed % 8 == 2;
     if has_workers {
         shape.names_max += PARTITIONS as u32;
@@ -94,6 +96,7 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
     }
     // Only some runs, for the same reason as below.
     cluster.adversary.stops_nodes = options.faults && seed.is_multiple_of(11);
+    focus.into_iter().for_each(|focus| cluster.adversary.focus_on(focus));
     cluster.refuses_clients = options.faults && cluster.shape.nodes > 2 && seed.is_multiple_of(17);
     // Only some runs have consumers. So most seeds that find an injected bug stay valid.
     if seed.is_multiple_of(5) {

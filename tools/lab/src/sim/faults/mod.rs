@@ -4,6 +4,7 @@
 mod corner;
 mod damaged_disks;
 mod disk;
+mod focus;
 mod minority;
 mod network;
 mod reading_leader;
@@ -15,6 +16,7 @@ mod stop;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use damaged_disks::{Damage, DamagedDisks};
+pub use focus::Focus;
 
 use super::disk::Fault;
 use super::net::{Host, NetFaults, SharedWorld};
@@ -166,6 +168,7 @@ pub struct Adversary {
     pub damaged_disks: DamagedDisks,
     /// Asks nodes to stop, and does not kill them. After a disk error, their file system is read-only.
     pub stops_nodes: bool,
+    focus: Option<Focus>,
     /// The node that was stopped last.
     stopped: Option<usize>,
     /// Time of the next fault.
@@ -196,6 +199,7 @@ impl Adversary {
             profile,
             damaged_disks: DamagedDisks::new(shape.founders),
             stops_nodes: false,
+            focus: None,
             stopped: None,
             next_ns: 300 * NS_PER_MS,
             heal_at_ns: None,
@@ -235,6 +239,9 @@ impl Adversary {
             return;
         }
         self.damaged_disks.refresh(nodes, shape);
+        if let Some(focus) = self.focus {
+            return self.inject_focused(focus, now_ns, world, nodes);
+        }
         if let Some(corner) = self.corner.take() {
             self.finish_corner(now_ns, world, nodes, &corner);
             return;

@@ -1,0 +1,87 @@
+//! Some runs repeat one sequence of faults. Random faults form each of these only once in thousands of runs.
+
+use super::corner::isolate;
+use super::{Adversary, Crash, fault};
+use crate::sim::net::SharedWorld;
+use crate::sim::node::{Shape, SimNode};
+use tercet::agent::batcher::RetentionSettings;
+use tercet::base::clock::NS_PER_MS;
+use tercet::entry::Durability;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Focus {
+    /// The power fails when a new segment begins.
+    NewSegments,
+    /// The first entries after a clean stop are damaged.
+    CleanStops,
+    /// A disk is rolled back, and all other nodes restart before they meet that node.
+    Rollbacks,
+    /// The leader is cut off with uncommitted entries, and the next one soon deletes its own at these places.
+    Checkpoints,
+}
+
+impl Focus {
+    #[must_use]
+    pub const fn of(seed: u64) -> Option<Self> {
+        let all = [Self::NewSegments, Self::CleanStops, Self::Rollbacks, Self::Checkpoints];
+        if seed % 37 == 7 { Some(all[(seed / 37) as usize % all.len()]) } else { None }
+    }
+
+    /// Makes the cluster one in which this can happen.
+    pub const fn adjust(self, shape: &mut Shape) {
+        (shape.nodes, shape.founders, shape.has_upgrades) = (3, 3, false);
+        (shape.durability, shape.segment_bytes) = (Durability::Disk, 64 << 10);
+        if matches!(self, Self::Checkpoints) {
+            shape.retention = [RetentionSettings { bytes: Some(0), age_ns: None, slack_bytes: 0 }; 2];
+        }
+    }
+}
+
+impl Adversary {
+    pub fn focus_on(&mut self, focus: Focus) {
+        (self.focus, self.stops_nodes) = (Some(focus), focus == Focus::CleanStops);
+        let needed = if focus == Focus::Rollbacks { fault::ROLLED_BACK } else { fault::TAIL_ROT };
+        self.profile.disabled = fault::INJECTED.iter().copied().filter(|name| *name != needed).collect();
+    }
+
+    pub(super) fn inject_focused(
+        &mut self,
+        focus: Focus,
+        now_ns: u64,
+        world: &SharedWorld,
+        nodes: &mut [SimNode],
+    ) {
+        let place = self.prng.below(nodes.len() as u64) as usize;
+        let soon_ns = now_ns + self.prng.between(NS_PER_MS, 30 * NS_PER_MS);
+        self.next_ns = now_ns + self.prng.between(100 * NS_PER_MS, 300 * NS_PER_MS);
+        match focus {
+            Focus::NewSegments => nodes[place].disk.crash_after_rename(),
+            Focus::CleanStops => {
+                self.stop_node(now_ns, nodes, place);
+                nodes[place].restart_at_ns = Some(soon_ns);
+            }
+            Focus::Rollbacks => {
+                let before = self.counts.get(fault::ROLLED_BACK).copied();
+                self.roll_back_disk(now_ns, nodes);
+                let is_rolled_back = self.counts.get(fault::ROLLED_BACK).copied() != before;
+                for (at, node) in nodes.iter_mut().enumerate() {
+                    if node.running.is_some() && (is_rolled_back || at == place) {
+                        self.crash_node(now_ns, node, Crash::Killed);
+                        node.restart_at_ns = Some(soon_ns);
+                        self.count(fault::KILL);
+                    }
+                }
+            }
+            Focus::Checkpoints => {
+                let leads =
+                    |node: &SimNode| node.serving().is_some_and(|serving| serving.batcher.raft().is_leader());
+                let Some(leader) = nodes.iter().position(leads).filter(|_| self.heal_at_ns.is_none()) else {
+                    return;
+                };
+                isolate(world, nodes, &[leader]);
+                self.heal_at_ns = Some(now_ns + self.prng.between(300 * NS_PER_MS, 1200 * NS_PER_MS));
+                self.count(fault::PARTITION_FULL);
+            }
+        }
+    }
+}
