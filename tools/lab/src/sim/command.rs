@@ -109,10 +109,11 @@ fn run_all(args: &Args, mut take: impl FnMut(&Outcome)) {
 }
 
 pub fn run_seeds(args: &Args) -> ExitCode {
+    let replay = if args.workers { "replay: tercet-lab sim --workers" } else { "replay: tercet-lab sim" };
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         usual(info);
-        eprintln!("seed {} panicked; replay: tercet-lab sim --seeds 1 --seed {0}", SEED.get());
+        eprintln!("seed {} panicked; {replay} --seeds 1 --seed {0}", SEED.get());
         if cfg!(panic = "abort") {
             std::process::exit(4);
         }
@@ -122,11 +123,11 @@ pub fn run_seeds(args: &Args) -> ExitCode {
         totals.add(report, *repeated);
         let seed = report.seed;
         if let Some(violation) = &report.violation {
-            eprintln!("seed {seed}: {violation}\nreplay: tercet-lab sim --seeds 1 --seed {seed}");
+            eprintln!("seed {seed}: {violation}\n{replay} --seeds 1 --seed {seed}");
         }
         if !repeated {
             eprintln!(
-                "seed {seed}: not reproducible, the second run gave another report\nreplay: tercet-lab sim --seeds 1 --seed {seed} --twice"
+                "seed {seed}: not reproducible, the second run gave another report\n{replay} --seeds 1 --seed {seed} --twice"
             );
         }
         if args.verbose {

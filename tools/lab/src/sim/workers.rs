@@ -218,13 +218,18 @@ impl Cluster {
             let is_idle = |workers: &Workers| workers.pending(&cluster.inputs).is_empty();
             cluster.is_converged() && cluster.workers.as_ref().is_some_and(is_idle)
         };
-        // Long events can follow each other, and all workers can have left.
-        for _ in 0..120 {
+        let stored = |cluster: &Self| cluster.workers.as_ref().map(|workers| workers.stored);
+        let mut progress = (stored(self), self.now_ns());
+        while self.now_ns() < progress.1 + options.liveness_limit_ns {
             self.advance(self.now_ns() + NS_PER_S, is_done)?;
             if is_done(self) {
                 self.coverage.count(rare::WORKERS_DONE);
                 return self.end_workers(options);
             }
+            if stored(self) != progress.0 {
+                progress = (stored(self), self.now_ns());
+            }
+            // All of them can have left.
             self.workers.iter_mut().for_each(Workers::start_all);
         }
         let pending = self.workers.as_ref().map(|workers| workers.pending(&self.inputs));

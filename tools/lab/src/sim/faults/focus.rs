@@ -10,7 +10,7 @@ use tercet::entry::Durability;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Focus {
-    /// The power fails when a new segment begins.
+    /// In a `memory` cluster, the power fails when a new segment begins. The disks are too slow to prepare its file before.
     NewSegments,
     /// The first entries after a clean stop are damaged.
     CleanStops,
@@ -30,7 +30,9 @@ impl Focus {
     /// Makes the cluster one in which this can happen.
     pub const fn adjust(self, shape: &mut Shape) {
         (shape.nodes, shape.founders, shape.has_upgrades) = (3, 3, false);
-        (shape.durability, shape.segment_bytes) = (Durability::Disk, 64 << 10);
+        shape.durability =
+            if matches!(self, Self::NewSegments) { Durability::Memory } else { Durability::Disk };
+        shape.segment_bytes = 64 << 10;
         if matches!(self, Self::Checkpoints) {
             shape.retention = [RetentionSettings { bytes: Some(0), age_ns: None, slack_bytes: 0 }; 2];
         }
@@ -55,7 +57,13 @@ impl Adversary {
         let soon_ns = now_ns + self.prng.between(NS_PER_MS, 30 * NS_PER_MS);
         self.next_ns = now_ns + self.prng.between(100 * NS_PER_MS, 300 * NS_PER_MS);
         match focus {
-            Focus::NewSegments => nodes[place].disk.crash_after_rename(),
+            Focus::NewSegments => {
+                let most_ns = self.prng.between(5 * NS_PER_MS, 200 * NS_PER_MS);
+                nodes[place].disk_delay_ns = (most_ns / 10, most_ns);
+                if self.damaged_disks.can_damage(nodes, place, true) {
+                    nodes[place].disk.crash_after_rename();
+                }
+            }
             Focus::CleanStops => {
                 self.stop_node(now_ns, nodes, place);
                 nodes[place].restart_at_ns = Some(soon_ns);

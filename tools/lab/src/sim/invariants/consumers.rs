@@ -22,6 +22,8 @@ struct Known {
 pub(super) struct Consumers {
     /// The last position that each epoch of a consumer has stored, as its program knows.
     stored: BTreeMap<(u16, Epoch), Offset>,
+    /// The position at which each epoch has begun.
+    begun: BTreeMap<(u16, Epoch), Offset>,
 }
 
 impl Invariant for Consumers {
@@ -32,10 +34,17 @@ impl Invariant for Consumers {
     fn note_position(&mut self, consumer: u16, epoch: Epoch, position: Offset) -> Result<(), String> {
         let stored = self.stored.entry((consumer, epoch)).or_default();
         *stored = position.max(*stored);
-        Ok(())
+        let mut later = self.begun.range((consumer, Epoch(epoch.0 + 1))..(consumer + 1, Epoch(0)));
+        match later.find(|(_, begun)| position > **begun) {
+            Some(((_, later), begun)) => Err(format!(
+                "{epoch:?} of c{consumer} has stored position {position}, but {later:?} began at {begun}"
+            )),
+            None => Ok(()),
+        }
     }
 
     fn check_consumer(&mut self, consumer: u16, epoch: Epoch, position: Offset) -> Result<(), String> {
+        self.begun.insert((consumer, epoch), position);
         let earlier = self.stored.range((consumer, Epoch(0))..(consumer, epoch));
         match earlier.map(|(_, stored)| *stored).max() {
             Some(stored) if stored > position => Err(format!(
