@@ -1,5 +1,7 @@
 //! Some runs repeat one sequence of faults. Random faults form each of these only once in thousands of runs.
 
+use rustix::io::Errno;
+
 use super::corner::isolate;
 use super::{Adversary, Crash, fault};
 use crate::sim::net::SharedWorld;
@@ -10,7 +12,7 @@ use tercet::entry::Durability;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Focus {
-    /// In a `memory` cluster, the power fails when a new segment begins. The disks are too slow to prepare its file before.
+    /// In a `memory` cluster, the power fails when a new segment begins. The node could not prepare its file before.
     NewSegments,
     /// The first entries after a clean stop are damaged.
     CleanStops,
@@ -58,10 +60,16 @@ impl Adversary {
         self.next_ns = now_ns + self.prng.between(100 * NS_PER_MS, 300 * NS_PER_MS);
         match focus {
             Focus::NewSegments => {
-                let most_ns = self.prng.between(5 * NS_PER_MS, 200 * NS_PER_MS);
-                nodes[place].disk_delay_ns = (most_ns / 10, most_ns);
-                if self.damaged_disks.can_damage(nodes, place, true) {
-                    nodes[place].disk.crash_after_rename();
+                let may_lose_power = self.damaged_disks.can_damage(nodes, 0, true);
+                let node = &mut nodes[0];
+                if node.space_at_ns.take().is_none() {
+                    node.disk.refuse_files(Some(Errno::MFILE));
+                    node.space_at_ns = Some(self.next_ns + NS_PER_MS);
+                    return self.count(fault::FILES_REFUSED);
+                }
+                node.disk.refuse_files(None);
+                if may_lose_power {
+                    node.disk.crash_after_rename();
                 }
             }
             Focus::CleanStops => {
