@@ -105,18 +105,22 @@ fn lines_before_their_events_confirm_nothing() {
 }
 
 #[test]
-fn replaced_program_ends_after_its_next_line() {
+fn second_program_stands_by_and_ends_after_a_reset() {
     let cluster = TestCluster::start(1);
     let servers = cluster.servers();
-    cluster.publish("1\n2\n");
-    let mut first = Reader::start(&servers, &[]);
+    cluster.publish("1\n2\n3\n");
+    let mut first = Reader::start(&servers, &["--count", "1"]);
     first.expect_event("1");
-    let mut second = Reader::start(&servers, &["--count", "1"]);
-    second.expect_event("1");
+    let mut second = Reader::start(&servers, &[]);
+    let show = || run(&["consumer", "show", "c", "--servers", &servers]).text();
+    wait_for("the second program", || show().contains("stands by").then_some(()));
     first.write("\n");
-    first.wait().expect_code(1).expect_line("opened again elsewhere");
+    first.wait().expect_code(0);
+    second.expect_event("2");
+    run(&["consumer", "reset", "c", "--to", "1", "--servers", &servers]).expect_code(0);
     second.write("\n");
-    second.wait().expect_code(0);
+    let ended = second.wait().expect_code(1);
+    assert!(ended.stderr.contains("was reset") && ended.stdout.is_empty(), "{}", ended.stderr);
 }
 
 #[test]
