@@ -142,7 +142,7 @@ fn standby_takes_over_from_a_closed_or_silent_program() {
 }
 
 #[test]
-fn partition_moves_after_its_event() {
+fn pitfall_66_partition_moves_after_its_event() {
     let mut bench = Bench::with(1, true);
     // The leader doesn't know of this event yet.
     bench.programs.get_mut(&1).unwrap().running = 1;
