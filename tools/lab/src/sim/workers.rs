@@ -35,6 +35,7 @@ pub struct Workers {
     /// and since when it has an event that a free worker could begin.
     waiting_since_ns: [u64; PARTITIONS],
     next_check_ns: u64,
+    wait_max_ns: u64,
 }
 
 impl Workers {
@@ -52,6 +53,7 @@ impl Workers {
             stored,
             waiting_since_ns,
             next_check_ns: 0,
+            wait_max_ns: WAIT_NS_MAX,
         };
         workers.start_all();
         workers
@@ -151,7 +153,7 @@ impl Workers {
         for (partition, since_ns) in self.waiting_since_ns.iter_mut().enumerate() {
             if !waiting.contains(&partition) {
                 *since_ns = now_ns;
-            } else if now_ns > *since_ns + WAIT_NS_MAX {
+            } else if now_ns > *since_ns + self.wait_max_ns {
                 let what = format!(
                     "partition {partition} has waited since {since_ns} ns, although a worker is free"
                 );
@@ -195,6 +197,10 @@ impl Cluster {
             return Ok(());
         };
         (workers.is_checked, workers.waiting_since_ns) = (true, [now_ns; PARTITIONS]);
+        // With slow links or disks, a partition needs seconds to open, and each fault can move it again.
+        if self.world.borrow().peer_delay_ns > 0 || self.nodes.iter().any(|node| node.flush_ns > 0) {
+            workers.wait_max_ns = 3 * WAIT_NS_MAX;
+        }
         workers.start_all();
         let (mut prng, mut elections) = (workers.prng.fork(1), 0);
         // They would take most of the time of this long phase.
