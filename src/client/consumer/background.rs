@@ -46,7 +46,7 @@ impl Handle {
         let shared = Arc::downgrade(&self.shared);
         let spawned = std::thread::Builder::new().name("consumer".to_owned()).spawn(move || run(&shared));
         let explain = |error: &_| {
-            warn(format_args!("cannot start a thread, so each event must be done within 3s: {error}"))
+            warn(format_args!("cannot start a thread, so each event must be done within 2s: {error}"))
         };
         self.thread = spawned.inspect_err(explain).ok();
     }

@@ -26,12 +26,12 @@ const STORE_EVENTS: usize = 500;
 const REPEATED_EVENTS_MAX: usize = 1000;
 /// An event that has ended the program before ends it again within this time.
 const COUNTED_NS: u64 = 60 * NS_PER_S;
-/// For each partition that a worker gets, it stores the attempts of so many events. If the one that ends programs comes later, the
-/// next worker starts nearer to it.
+/// For each partition that a worker gets, it stores the attempts of so many events. If a later event crashes the worker, the
+/// next worker starts nearer to that event.
 const COUNTED_PER_PARTITION: usize = 100;
 /// A worker that has found no event counts as free for so long, unless one arrives.
 const FREE_NS: u64 = 2 * NS_PER_S;
-/// Then it still does for so long, so that many short events don't hide its spare time.
+/// After an event it still counts as free for so long, so that many short events don't hide its spare time.
 const BUSY_AFTER_NS: u64 = 20 * NS_PER_MS;
 /// How long a program that has ended tries to delete a name.
 const DELETE_LIMIT: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ pub(super) struct Engine {
     returned: usize,
     stored_ns: u64,
     event_ns: u64,
-    /// Those of the worker, when the positions were last confirmed.
+    /// The value of [`Worker::changes`] when the positions were last confirmed.
     changes: (u32, u32),
     /// The program knows that it waits for another one.
     has_warned: bool,

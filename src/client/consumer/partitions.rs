@@ -1,7 +1,7 @@
 //! How far this program is in each of its partitions, and which of its readers serves them.
 //!
 //! ```text
-//!   closed ─assigned─▶ opening ─▶ open ─no longer assigned, and its event is done─▶ leaving ─position stored─▶ closed
+//!   closed ─assigned─▶ opening ─▶ open ─unassigned, and its event is done─▶ leaving ─position stored─▶ closed
 //! ```
 //!
 //! A consumer that isn't shared has one partition. A reader passes no event of its partitions that the program hasn't had. So the
