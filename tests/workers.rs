@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, set_long_timeouts, wait_for};
 use serde_json::json;
-use tercet::{Cluster, Consumer, Error, Event, Outputs, StartAt, StoredEvent, Waker};
+use tercet::{Cluster, Consumer, ConsumerStatus, Error, Event, Outputs, StartAt, StoredEvent, Waker};
 
 const SHORT: Duration = Duration::from_millis(100);
 
@@ -206,8 +206,9 @@ fn slow_and_failing_events_hold_up_only_their_partitions() {
             .collect::<BTreeSet<_>>()
     };
     wait_for("all other partitions", || (late() == [8, 9].into()).then_some(()));
-    let whole = client.consumer_status("mailer").expect("a leader");
-    assert!(whole.is_shared && whole.position == Some(8) && whole.attempts > 1, "{whole:?}");
+    let is_repeating = |whole: &ConsumerStatus| whole.attempts > 1;
+    let whole = wait_for("a second attempt", || client.consumer_status("mailer").ok().filter(is_repeating));
+    assert!(whole.is_shared && whole.position == Some(8), "{whole:?}");
     is_healed.store(true, Ordering::Relaxed);
     check_results(&client, 2000);
     assert_eq!(workers.map(Worker::stop).iter().sum::<usize>(), 2000);

@@ -28,6 +28,8 @@ struct Worker {
     share: u64,
     /// What it has reported, and what it was offered since.
     held: u64,
+    /// The part of that which no other worker held when it got it. A worker that was cut off can hold more.
+    granted: u64,
     /// It came without partitions, and hasn't got its equal part yet.
     is_joining: bool,
     /// Its last two reports had the same late event.
@@ -78,6 +80,10 @@ impl Division {
         self.workers.iter().fold(0, |all, worker| all | worker.share)
     }
 
+    fn held(&self) -> u64 {
+        self.workers.iter().fold(0, |all, worker| all | worker.held)
+    }
+
     fn place_of(&self, id: u64) -> Option<usize> {
         self.workers.iter().position(|worker| worker.id == id)
     }
@@ -86,11 +92,13 @@ impl Division {
         let place = self.place_of(id).unwrap_or_else(|| {
             // It keeps what it has, unless that belongs to another one by now.
             let share = report.assigned & report.held & self.all & !self.shares();
+            let granted = share & !self.held();
             self.workers.push(Worker {
                 id,
                 report,
                 share,
                 held: 0,
+                granted,
                 is_joining: share == 0,
                 is_stuck: false,
                 next_help_ns: 0,
@@ -102,6 +110,7 @@ impl Division {
         // It has found that another one had opened them, which may still have to report.
         let lost = worker.share & worker.report.held & !report.held;
         (worker.share, worker.report, worker.held) = (worker.share & !lost, report, report.held & self.all);
+        worker.granted &= report.held;
         self.unknown = self.unknown & !report.held | lost;
         self.update(now_ns);
         // A program that stands by waits until the other one has gone.
@@ -189,14 +198,19 @@ impl Division {
 
     /// What each worker should work on now.
     pub fn offers(&self) -> impl Iterator<Item = (u64, u64)> {
-        let held = self.workers.iter().fold(0, |all, worker| all | worker.held);
-        self.workers.iter().map(move |worker| (worker.id, worker.share & (worker.held | !held)))
+        let (held, held_twice) =
+            self.workers.iter().fold((0, 0), |(held, twice), it| (held | it.held, twice | held & it.held));
+        self.workers.iter().map(move |worker| {
+            let of_others = held & !worker.held | held_twice;
+            (worker.id, worker.share & (worker.granted | !of_others))
+        })
     }
 
     /// The worker was sent this offer.
     pub fn note_offer(&mut self, id: u64, partitions: u64) {
         if let Some(place) = self.place_of(id) {
             self.workers[place].held |= partitions;
+            self.workers[place].granted |= partitions;
         }
     }
 }

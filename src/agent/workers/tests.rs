@@ -118,6 +118,20 @@ fn restarted_program_gets_the_same_partitions() {
 }
 
 #[test]
+fn returning_worker_waits_for_the_event_of_another() {
+    let mut bench = Bench::with(2, true);
+    bench.frozen.push(2);
+    bench.pass(3100);
+    bench.begin(1, 50);
+    let (returning, running) = (bench.programs[&2], bench.programs[&1].running);
+    assert_eq!((bench.counts(), returning.held & running), (vec![64, 32], running));
+    bench.workers.report(connection(2), &returning, String::new, bench.now_ms * NS_PER_MS);
+    let replies = bench.workers.take_replies();
+    let (_, reply) = replies.iter().find(|(to, _)| *to == connection(2)).unwrap();
+    assert_eq!(reply.partitions, 0, "the first one has not reported that it has given any up");
+}
+
+#[test]
 fn standby_takes_over_from_a_closed_or_silent_program() {
     let mut bench = Bench::with(3, false);
     // The first one is far behind, and between two events.

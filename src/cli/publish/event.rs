@@ -9,6 +9,9 @@ use serde::de::IgnoredAny;
 use crate::Event;
 use crate::entry::{KEY_ATTRIBUTE, POSITION_ATTRIBUTE};
 
+/// Other attributes need space too.
+const KEY_BYTES_MAX: usize = crate::base::limits::ATTRIBUTES_BYTES_MAX / 2;
+
 /// An event of the input.
 pub struct InputEvent<'a> {
     pub topic: Cow<'a, str>,
@@ -113,6 +116,13 @@ impl<'a> InputEvent<'a> {
                 ));
             }
         };
+        if key.len() > KEY_BYTES_MAX {
+            let field = field.escape_debug();
+            return Err(format!(
+                "the field `{field}` has {} bytes; choose a shorter one for --key",
+                key.len()
+            ));
+        }
         self.attributes.retain(|(name, _)| name != KEY_ATTRIBUTE);
         self.attributes.push((KEY_ATTRIBUTE.to_owned(), key.into_bytes()));
         Ok(self)

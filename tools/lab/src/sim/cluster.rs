@@ -516,7 +516,8 @@ impl Cluster {
                 consumer.turn(now_ns, &self.inputs, facts)?;
             }
         }
-        self.workers.iter_mut().try_for_each(|workers| workers.step(now_ns, &self.inputs, facts))
+        let now = (now_ns, self.workers.is_some() && self.leading_place().is_some());
+        self.workers.iter_mut().try_for_each(|workers| workers.step(now, &self.inputs, facts))
     }
 
     fn step_readers(&mut self, now_ns: u64, facts: &mut Vec<Fact>) -> Result<(), Violation> {

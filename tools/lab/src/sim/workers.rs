@@ -29,31 +29,32 @@ pub struct Workers {
     is_shared: bool,
     /// One for each host. `None`: no program runs there.
     list: Vec<Option<Worker>>,
+    /// Until then, each host can't reach a node.
+    cut_until_ns: Vec<u64>,
     is_checked: bool,
     /// For each partition: the highest position that is known to be stored,
     stored: [Offset; PARTITIONS],
     /// and since when it has an event that a free worker could begin.
     waiting_since_ns: [u64; PARTITIONS],
-    next_check_ns: u64,
-    wait_max_ns: u64,
+    checked_ns: u64,
 }
 
 impl Workers {
     #[must_use]
     pub fn new(world: SharedWorld, nodes: u16, mut prng: Prng) -> Self {
-        let (is_shared, list) = (prng.chance(800_000), (0..prng.between(2, 4)).map(|_| None).collect());
+        let (is_shared, hosts) = (prng.chance(800_000), prng.between(2, 4) as usize);
         let (stored, waiting_since_ns) = ([Offset(1); PARTITIONS], [0; PARTITIONS]);
         let mut workers = Self {
             world,
             prng,
             nodes,
             is_shared,
-            list,
+            list: (0..hosts).map(|_| None).collect(),
+            cut_until_ns: vec![0; hosts],
             is_checked: false,
             stored,
             waiting_since_ns,
-            next_check_ns: 0,
-            wait_max_ns: WAIT_NS_MAX,
+            checked_ns: 0,
         };
         workers.start_all();
         workers
@@ -84,7 +85,12 @@ impl Workers {
 
     /// # Errors
     /// A node sent an invalid reply, or the partitions are not divided as promised.
-    pub fn step(&mut self, now_ns: u64, inputs: &Inputs, facts: &mut Vec<Fact>) -> Result<(), Violation> {
+    pub fn step(
+        &mut self,
+        (now_ns, has_leader): (u64, bool),
+        inputs: &Inputs,
+        facts: &mut Vec<Fact>,
+    ) -> Result<(), Violation> {
         for place in 0..self.list.len() {
             let events = self.world.borrow_mut().take_ready(client_owner(HOSTS + place as Host));
             let Some(worker) = &mut self.list[place] else { continue };
@@ -93,6 +99,8 @@ impl Workers {
             }
             let mut started = Vec::new();
             worker.turn(now_ns, inputs, facts, &mut started)?;
+            let is_cut = now_ns < self.cut_until_ns[place];
+            worker.running.iter_mut().for_each(|running| running.is_excused |= is_cut);
             self.list[place].take_if(|worker| worker.is_stopping && worker.is_done());
             started.into_iter().try_for_each(|event| self.check_start(place, event, now_ns))?;
         }
@@ -104,7 +112,7 @@ impl Workers {
                 self.stored[partition] = self.stored[partition].max(*position);
             }
         }
-        self.check_waits(now_ns, inputs)
+        self.check_waits(now_ns, has_leader, inputs)
     }
 
     fn check_start(
@@ -140,20 +148,23 @@ impl Workers {
         (0..if self.is_shared { PARTITIONS } else { 1 }).filter(has_event).collect()
     }
 
-    fn check_waits(&mut self, now_ns: u64, inputs: &Inputs) -> Result<(), Violation> {
-        if !self.is_checked || now_ns < self.next_check_ns {
+    fn check_waits(&mut self, now_ns: u64, has_leader: bool, inputs: &Inputs) -> Result<(), Violation> {
+        if !self.is_checked || now_ns < self.checked_ns + 100 * NS_PER_MS {
             return Ok(());
         }
-        self.next_check_ns = now_ns + 100 * NS_PER_MS;
-        let able =
-            || self.list.iter().flatten().filter(|it| now_ns >= it.frozen_until_ns.max(it.cut_until_ns));
-        let has_free = able().any(|worker| worker.running.is_none() && !worker.is_stopping);
+        let passed_ns = now_ns - std::mem::replace(&mut self.checked_ns, now_ns);
+        let connected = || self.list.iter().zip(&self.cut_until_ns).filter(|(_, cut_ns)| now_ns >= **cut_ns);
+        let able = || connected().filter_map(|(it, _)| it.as_ref()).filter(|it| now_ns >= it.frozen_until_ns);
+        let has_free = able().any(|worker| worker.is_free && !worker.is_stopping);
         let mut waiting = if has_free { self.pending(inputs) } else { Vec::new() };
         waiting.retain(|partition| !able().any(|it| it.running.is_some_and(|it| it.partition == *partition)));
         for (partition, since_ns) in self.waiting_since_ns.iter_mut().enumerate() {
             if !waiting.contains(&partition) {
                 *since_ns = now_ns;
-            } else if now_ns > *since_ns + self.wait_max_ns {
+            } else if !has_leader {
+                // No event can start, so this time doesn't count.
+                *since_ns += passed_ns;
+            } else if now_ns > *since_ns + WAIT_NS_MAX {
                 let what = format!(
                     "partition {partition} has waited since {since_ns} ns, although a worker is free"
                 );
@@ -171,15 +182,13 @@ impl Workers {
         match (self.prng.below(5), leader) {
             (0, _) => return worker.is_stopping = true,
             (1, _) => worker.frozen_until_ns = until_ns,
-            (2, Some(leader)) if now_ns >= worker.cut_until_ns => {
-                worker.cut_until_ns = until_ns;
+            (2, Some(leader)) if now_ns >= self.cut_until_ns[place] => {
+                self.cut_until_ns[place] = until_ns;
                 let (mut world, host) = (self.world.borrow_mut(), HOSTS + place as Host);
                 [(host, leader), (leader, host)]
                     .into_iter()
                     .for_each(|(from, to)| world.clog(from, to, until_ns));
             }
-            // The next program on this host would be cut off too.
-            _ if now_ns < worker.cut_until_ns => return,
             (3, _) => return self.start(place),
             _ => return self.list[place] = None,
         }
@@ -197,10 +206,7 @@ impl Cluster {
             return Ok(());
         };
         (workers.is_checked, workers.waiting_since_ns) = (true, [now_ns; PARTITIONS]);
-        // With slow links or disks, a partition needs seconds to open, and each fault can move it again.
-        if self.world.borrow().peer_delay_ns > 0 || self.nodes.iter().any(|node| node.flush_ns > 0) {
-            workers.wait_max_ns = 3 * WAIT_NS_MAX;
-        }
+        workers.checked_ns = now_ns;
         workers.start_all();
         let (mut prng, mut elections) = (workers.prng.fork(1), 0);
         // They would take most of the time of this long phase.
@@ -247,8 +253,8 @@ impl Cluster {
 
     fn end_workers(&mut self, options: Options) -> Result<(), Violation> {
         // Requests of a worker that was cut off can still arrive.
-        let cut = self.workers.take().into_iter().flat_map(|workers| workers.list).flatten();
-        let end_ns = cut.map(|worker| worker.cut_until_ns).fold(self.now_ns(), u64::max);
+        let cut = self.workers.take().into_iter().flat_map(|workers| workers.cut_until_ns);
+        let end_ns = cut.fold(self.now_ns(), u64::max);
         self.advance(end_ns + 300 * NS_PER_MS, |_| false)?;
         advance_until(self, options, "after the workers have ended", Self::is_converged)
     }

@@ -64,11 +64,11 @@ pub struct Worker {
     last_id: u64,
     pub running: Option<Running>,
     last_offset: Offset,
-    is_free: bool,
+    /// Its partitions have no events.
+    pub is_free: bool,
     /// It starts no more events.
     pub is_stopping: bool,
     pub frozen_until_ns: u64,
-    pub cut_until_ns: u64,
     due_ns: u64,
     /// When the last answer came, or the first request was sent.
     progress_ns: u64,
@@ -98,7 +98,6 @@ impl Worker {
             is_free: false,
             is_stopping: false,
             frozen_until_ns: 0,
-            cut_until_ns: 0,
             due_ns: now_ns,
             progress_ns: now_ns,
         }
@@ -288,8 +287,8 @@ impl Worker {
             11..=70 => self.prng.below(200),
             _ => 0,
         };
-        let is_excused = now_ns < self.cut_until_ns;
-        self.running = Some(Running { partition, offset, until_ns: now_ns + ms * NS_PER_MS, is_excused });
+        let until_ns = now_ns + ms * NS_PER_MS;
+        self.running = Some(Running { partition, offset, until_ns, is_excused: false });
         self.last_offset = offset;
         Some((partition, offset))
     }
