@@ -86,7 +86,7 @@ pub use base::ids::{ClusterId, Incarnation};
 pub use client::{
     Ack, Client, Cluster, Consumer, ConsumerStatus, Error, ErrorKind, Event, Member, MemberStep, Members,
     NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher, Readable, Reject, SharedPublisher,
-    StartAt, StoredEvent, Subscriber, Waker, WorkerStatus, arm, wait,
+    StartAt, StoredEvent, Subscriber, TopicStatus, Waker, WorkerStatus, arm, wait,
 };
 #[cfg(feature = "node")]
 pub use config::{Settings, SettingsBuilder};

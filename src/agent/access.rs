@@ -73,6 +73,10 @@ impl LimitedClient {
         self.permissions.may_use(&self.name, producer)
     }
 
+    pub fn may_read(&self, topic: &str) -> bool {
+        self.permissions.read.iter().any(|allowed| allowed.matches(topic))
+    }
+
     /// Whether its subscriptions get whole entries.
     pub fn may_read_all(&self) -> bool {
         self.permissions.may_read(&TopicFilter::All)

@@ -10,7 +10,7 @@ use crate::base::ids::{
     Term,
 };
 use crate::entry::{Configuration, Entry, LogBase, Member};
-use crate::log::{CheckpointRequest, DiskErrorKind, ReadError, SegmentStart, StoredHardState};
+use crate::log::{CheckpointRequest, Corruption, DiskErrorKind, ReadError, SegmentStart, StoredHardState};
 use crate::metrics::Counters;
 use crate::net::SharedBytes;
 use crate::protocol::client::{
@@ -19,6 +19,7 @@ use crate::protocol::client::{
 use crate::protocol::frame::{Frame, FrameHeader};
 use crate::protocol::peer::{CheckpointChunk, PeerHello, RepairMessage, Report};
 use crate::raft::Message;
+use crate::stream::TopicFilter;
 
 /// A client connection in the dispatcher's table. The generation changes when a slot is reused, so a late reply never
 /// reaches another client.
@@ -493,17 +494,28 @@ pub struct CatchUpReply {
     pub entries: Result<Vec<Entry>, ReadError>,
 }
 
-/// Delivery to reader: committed entries for a subscriber that is behind.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// Delivery to reader: search the committed log.
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ColdReadRequest {
-    /// Delivery's key for the subscription.
+    /// Delivery's key for the request.
     pub key: u64,
-    /// Offset of the first event to read.
+    pub wanted: Wanted,
+    pub filter: TopicFilter,
+    /// Offset of the first event to look at. Zero: the log's start.
     pub offset: Offset,
     /// Last index to read. It is committed.
     pub upto: LogIndex,
-    /// Approximate limit of the answer.
+    /// Approximate limit of the entries in the answer.
     pub bytes_max: usize,
+}
+
+/// What a search is for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Wanted {
+    /// The entries with matching events, for a subscriber that is behind.
+    Entries,
+    /// A row for each matching topic that this client may read.
+    Topics(Option<Arc<LimitedClient>>),
 }
 
 /// Reader to delivery.
@@ -512,6 +524,39 @@ pub struct ColdReadReply {
     pub key: u64,
     /// Copied from the request.
     pub offset: Offset,
-    /// Contiguous entries, or the error. The first entry contains `offset` or follows it.
-    pub entries: Result<Vec<Entry>, ReadError>,
+    pub found: Result<Found, ColdReadError>,
+}
+
+/// All that a part of the log has for a request. The part can be empty.
+#[derive(Default, Debug)]
+pub struct Found {
+    /// The first event of the part.
+    pub first_offset: Offset,
+    /// The event after it.
+    pub next_offset: Offset,
+    /// The entry before that event. Only for [`Wanted::Entries`].
+    pub last_index: LogIndex,
+    pub entries: Vec<Entry>,
+    /// Encoded [`TopicRow`](crate::entry::TopicRow)s.
+    pub topic_rows: Vec<u8>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ColdReadError {
+    #[error("a deleted event matches, or no topic list says that none does")]
+    Trimmed,
+    #[error(transparent)]
+    Corrupt(Corruption),
+    /// A later request may succeed.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<ReadError> for ColdReadError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Trimmed { .. } => Self::Trimmed,
+            ReadError::Corrupt(damage) => Self::Corrupt(damage),
+        }
+    }
 }

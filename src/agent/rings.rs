@@ -144,6 +144,8 @@ pub struct ReaderRings<F> {
     pub from_delivery: RingReceiver<ColdReadRequest>,
     /// Entries for subscribers.
     pub to_delivery: RingSender<ColdReadReply>,
+    /// The log's start, and how far the files are committed.
+    pub commit_tail: CommitTail,
 }
 
 pub struct DeliveryRings<S> {
@@ -388,6 +390,7 @@ pub fn make_rings<S, F>(
             to_batcher: caught_out,
             from_delivery: cold_in,
             to_delivery: cold_reply_out,
+            commit_tail: commit_tail.clone(),
         },
         delivery: DeliveryRings {
             from_conductor: subscribers_in,

@@ -35,6 +35,7 @@ mod slowest;
 mod status;
 mod subscribe;
 mod top;
+mod topic;
 mod transfer;
 mod web;
 
@@ -98,6 +99,7 @@ fn run_command<D: Disk + Clone + 'static>(disk: &D, command: Command) -> exit::O
         Command::Web(options) => web::run(&options),
         Command::Transfer(options) => transfer::run(&options),
         Command::Member { command } => member::run(&command),
+        Command::Topic { command } => topic::run(&command),
         Command::Producer { command } => producer::run(&command),
         Command::Consumer { command } => consumer::run(&command),
         Command::Backup(options) => backup::run_backup(&options),

@@ -476,7 +476,8 @@ fn check_consumers(status: &NodeStatus) -> Vec<Finding> {
     let stopped = value(names::CONSUMERS_DELETED_UNREAD);
     if stopped > 0 {
         let note = format!("consumers whose unread events were deleted: {stopped}");
-        let advice = "They get no more events until `tercet consumer reset`. `tercet consumer list` shows them as `deleted`";
+        let advice = "The events can be of any topic. If a consumer wanted one, it gets no more until `tercet consumer reset`. `tercet \
+                      consumer list` shows them as `deleted`";
         found.push(finding(note, advice, "dead-letters.md"));
     }
     found

@@ -15,7 +15,8 @@ use crate::protocol::client::{
     Purpose, RequestErrorCode, ServerMessage, TransferOutcome,
 };
 use crate::protocol::frame::{
-    FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3, FEATURE_CONSUMER_DETAILS, FEATURE_WORKERS,
+    FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3, FEATURE_CONSUMER_DETAILS, FEATURE_TOPICS,
+    FEATURE_WORKERS,
 };
 
 const INBOX_BYTES: usize = 32 << 10;
@@ -256,6 +257,11 @@ where
             let follower = links.ready().find(|ready| links.node_of(*ready) != Some(leader));
             link = follower.or(link);
         }
+        if matches!(message, ClientMessage::Topics { .. }) && !self.is_repeated {
+            // Every node can count, unless it is behind.
+            link =
+                links.ready().find(|ready| links.credit_of(*ready).features & FEATURE_TOPICS != 0).or(link);
+        }
         if link.is_none() && matches!(message, ClientMessage::StatusQuery { .. }) {
             // Every node can report who leads.
             link = links.ready().next();
@@ -265,6 +271,9 @@ where
         if lacking != 0 {
             self.result = Some(Err(match lacking {
                 FEATURE_CLUSTER_VERSION_3 => Error::NeedsUpgrade { text: explain_old_node(&message, leader) },
+                FEATURE_TOPICS => Error::NeedsUpgrade {
+                    text: format!("a list of topics needs a newer release on node {leader}; upgrade it"),
+                },
                 _ => Error::OldClusterVersion,
             }));
             return;
@@ -378,6 +387,7 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
         | ClientMessage::OffsetAt { .. } => FEATURE_CLUSTER_VERSION_3,
         ClientMessage::WindowEnd { .. } | ClientMessage::DescribeConsumers { .. } => FEATURE_CONSUMER_DETAILS,
         ClientMessage::ListWorkers { .. } => FEATURE_WORKERS,
+        ClientMessage::Topics { .. } => FEATURE_TOPICS,
         _ => 0,
     }
 }
@@ -404,6 +414,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::NotYet { request_id, .. }
         | ServerMessage::ConsumerDetails { request_id, .. }
         | ServerMessage::Workers { request_id, .. }
+        | ServerMessage::TopicRows { request_id, .. }
         | ServerMessage::RequestError { request_id, .. } => Some(*request_id),
         ServerMessage::ConsumerOpened(opened) => Some(opened.request_id),
         ServerMessage::Status(status) => Some(status.request_id),

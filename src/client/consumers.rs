@@ -381,6 +381,7 @@ pub(super) fn judge_error<T>(name: &str, answer: &ServerMessage<'_>) -> Option<V
         RequestErrorCode::WrongPurpose
         | RequestErrorCode::NotAllowed
         | RequestErrorCode::StorageFailed
+        | RequestErrorCode::BadFilter
         | RequestErrorCode::StorageFull => return None,
     })
 }

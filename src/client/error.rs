@@ -277,12 +277,11 @@ pub enum Error {
         /// It was deleted while this program used it.
         is_deleted: bool,
     },
-    /// Retention has deleted events that the consumer had not read. They can be of any topic, so perhaps none of them matched its
-    /// filter.
+    /// Retention has deleted events that the consumer had not read. One of them matched its filter, or no node can rule that out.
     #[error(
-        "consumer '{name}' is at offset {position}, but the log starts at {first_offset}: {} deleted unread, perhaps of \
-         other topics; continue with 'tercet consumer reset {name} --to earliest'",
-        counted(first_offset.saturating_sub(*position), "event was", "events were")
+        "consumer '{name}' is at offset {position}, but the log starts at {first_offset}: {}; continue with 'tercet consumer \
+         reset {name} --to earliest'",
+        describe_deleted(first_offset.saturating_sub(*position), filter, *matching)
     )]
     #[non_exhaustive]
     DeletedUnread {
@@ -292,6 +291,10 @@ pub enum Error {
         position: u64,
         /// The oldest offset that is kept.
         first_offset: u64,
+        /// The consumer's filter.
+        filter: String,
+        /// At most so many of the events matched it. `None`: not known.
+        matching: Option<u64>,
     },
     /// A handler has published too much for one event.
     #[error(
@@ -607,6 +610,16 @@ impl Error {
 
     pub(super) fn system(what: &'static str) -> impl FnOnce(std::io::Error) -> Self {
         move |error| Self::System { what, text: error.to_string() }
+    }
+}
+
+fn describe_deleted(events: u64, filter: &str, matching: Option<u64>) -> String {
+    let all = counted(events, "event was", "events were");
+    match matching {
+        _ if matches!(filter, "" | "*") => format!("{all} deleted unread"),
+        Some(1) => format!("1 event of '{filter}' was deleted unread"),
+        Some(events) => format!("up to {events} events of '{filter}' were deleted unread"),
+        None => format!("{all} deleted unread, perhaps some of '{filter}'"),
     }
 }
 

@@ -5,7 +5,7 @@
 //!           ─▶ Subscriber: subscriber/feed (position, verification)
 //!           ─▶ Consumer: Subscribers, and requests that store its positions and outputs
 //!                Publishers and consumers each have a queue: order, failover and timeouts of their requests.
-//!           ─▶ admin (requests to the leader): query, transfer, members, latency
+//!           ─▶ admin (requests to the leader): query, transfer, members, topics, latency
 //!                          │
 //!                          ▼
 //!                        links: one poll, a connection to each node, handshakes, reconnects, timeouts
@@ -37,6 +37,7 @@ mod publisher;
 mod query;
 mod queue;
 mod subscriber;
+mod topics;
 mod transfer;
 mod wait;
 
@@ -59,6 +60,7 @@ pub use self::position::Position;
 pub use self::publisher::{Ack, Event, Publisher, SharedPublisher};
 pub use self::query::{NodeStatus, PeerStatus};
 pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
+pub use self::topics::TopicStatus;
 pub use self::wait::{Client, Readable, arm, wait};
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ mod owned;
 mod partition;
 mod probe;
 mod seal;
+mod topic_counts;
 mod trim;
 mod view;
 
@@ -60,6 +61,7 @@ pub use seal::{
     SealContext, encode_advance, encode_configuration, encode_delete_producer, encode_noop,
     encode_open_producer, encode_trim,
 };
+pub use topic_counts::{TopicCounts, TopicRow};
 pub use trim::{LogBase, LogStart};
 pub use view::EntryView;
 
@@ -71,6 +73,7 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     open_producer::DeletedProducer::LAYOUT,
     LogStart::LAYOUT,
     ConsumerPosition::LAYOUT,
+    TopicRow::LAYOUT,
 ];
 
 pub use crate::base::limits::{CLUSTER_VERSION_FIRST, CLUSTER_VERSION_MAX};

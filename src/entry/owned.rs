@@ -37,8 +37,14 @@ impl Entry {
         if consumed != bytes.len() {
             return Err(EntryError::TrailingBytes(bytes.len() - consumed));
         }
-        view.check_contents()?;
-        Ok(Self::assume_checked(*view.header(), bytes.to_vec()))
+        Ok(Self::copy_of(&view.checked()?))
+    }
+
+    /// # Panics
+    /// If the view is not [checked](EntryView::checked).
+    pub fn copy_of(view: &EntryView<'_>) -> Self {
+        assert!(view.is_checked, "an entry has valid contents");
+        Self::assume_checked(*view.header(), view.bytes().to_vec())
     }
 
     /// Decodes entries that follow each other without a gap.

@@ -19,7 +19,7 @@ pub struct EntryView<'a> {
     header: EntryHeader,
     bytes: &'a [u8],
     /// [`EntryView::check_contents`] has accepted it.
-    is_checked: bool,
+    pub(super) is_checked: bool,
     /// See [`EventsView::single_run`].
     single_run: Option<Sequence>,
 }
@@ -139,6 +139,11 @@ impl<'a> EntryView<'a> {
             EntryKind::Advance => self.positions().map(|_| ()),
             EntryKind::DeleteProducer => self.deleted_producer().map(|_| ()),
         }
+    }
+
+    /// The same entry, after [`EntryView::check_contents`]. Its contents are not checked again.
+    pub fn checked(self) -> Result<Self, EntryError> {
+        self.check_contents().map(|()| Self { is_checked: true, ..self })
     }
 
     fn expect(&self, kind: EntryKind) -> Result<(), EntryError> {

@@ -16,9 +16,10 @@
 //! hard_state   term, vote, unconfirmed tail, pinned incarnations of the peers
 //! addresses    last known IP addresses of the peers' host names
 //! group-0/     segments, checkpoints, and files in preparation
+//!   topics/    which topics each part of the log contains
 //! ```
 //!
-//! [`LogStore`] belongs to the log writer's thread, and only it writes. Each [`LogReader`] belongs to its own thread
+//! [`LogStore`] belongs to the log writer's thread, and only it writes the log. Each [`LogReader`] belongs to its own thread
 //! and learns about segments from [`CatalogChange`]s. [`HotTail`] belongs to the batcher. They share only [`Segment`]s.
 //! Bytes at or below a segment's published tail never change (rule 9).
 //!
@@ -54,6 +55,7 @@ mod spares;
 mod store;
 mod syncs;
 pub mod table;
+mod topics;
 mod verify;
 mod watermark;
 mod zeros;
@@ -76,6 +78,7 @@ pub use segment::{CatalogChange, Segment, SegmentStart};
 pub use spares::FREE_FILES_MAX;
 pub use store::{Flushed, IdleWork, LogStore, Recovered, Written};
 pub use syncs::SyncTask;
+pub use topics::{ListError, ListHeader, ListLimits, ListStep, TOPICS_NAME, TopicLists};
 pub use verify::{SegmentReport, VerifyReport, find_last_row, read_checkpoint, read_configuration, verify};
 pub use watermark::IDLE_WATERMARK_NS;
 pub use zeros::PREPARE_SLICE_BYTES;
@@ -90,6 +93,7 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     checkpoint::ImageHeader::LAYOUT,
     checkpoint::CheckpointFileHeader::LAYOUT,
     checkpoint::TermRun::LAYOUT,
+    ListHeader::LAYOUT,
 ];
 
 use crate::base::ids::GroupId;

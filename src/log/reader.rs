@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use super::disk::DiskFile;
 use super::error::Corruption;
+use super::layout::SegmentHeader;
 use super::published::{Point, SparseIndex};
 use super::scanner::Tail;
 use super::segment::{CatalogChange, Segment, point_at};
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, EntryError, EntryHeader};
+use crate::entry::{Entry, EntryError, EntryHeader, EntryView};
 
 /// Minimum size of a read, so that the next entries are in memory.
 const WINDOW_BYTES: u64 = 64 << 10;
@@ -122,6 +123,15 @@ impl<F: DiskFile> LogReader<F> {
         self.views.first().map(|view| view.segment.base_index())
     }
 
+    /// Offset of the first event in the files; zero before the first segment is known.
+    pub fn first_offset(&self) -> Offset {
+        self.segments().next().map_or(Offset::ZERO, |segment| segment.base_offset)
+    }
+
+    pub(super) fn segments(&self) -> impl Iterator<Item = &SegmentHeader> {
+        self.views.iter().map(|view| view.segment.header())
+    }
+
     /// First and last index of the entries that the start did not verify; `None` if all were verified.
     pub fn unread(&self) -> Option<(LogIndex, LogIndex)> {
         let mut unread = self.views.iter().filter(|view| view.own_points.is_some());
@@ -146,11 +156,25 @@ impl<F: DiskFile> LogReader<F> {
         upto: LogIndex,
         bytes_max: u64,
     ) -> Result<Vec<Entry>, ReadError> {
-        self.populated = Span::default();
         let mut entries = Vec::new();
-        let mut next = first;
-        let mut left = bytes_max;
-        while next <= upto && (left > 0 || entries.is_empty()) {
+        self.visit(first, upto, bytes_max, |entry| {
+            entries.push(Entry::copy_of(entry));
+            true
+        })?;
+        Ok(entries)
+    }
+
+    /// As [`LogReader::read_from_index`], but passes each checked entry to `take`, without a copy. It stops if that returns false.
+    pub fn visit(
+        &mut self,
+        first: LogIndex,
+        upto: LogIndex,
+        bytes_max: u64,
+        mut take: impl FnMut(&EntryView<'_>) -> bool,
+    ) -> Result<(), ReadError> {
+        self.populated = Span::default();
+        let (mut next, mut left) = (first, bytes_max.max(1));
+        while next <= upto && left > 0 {
             let Some(at) = self.view_of(|segment| segment.base_index() <= next) else {
                 match self.first_index() {
                     Some(first) => return Err(ReadError::Trimmed { index: next, first }),
@@ -162,29 +186,15 @@ impl<F: DiskFile> LogReader<F> {
                 break;
             }
             let mut tail = self.seek(at, next)?;
-            while tail.id.index < last && (left > 0 || entries.is_empty()) {
-                let (after, entry) = self.step(at, tail, left)?;
-                left = left.saturating_sub(entry.len_bytes() as u64);
-                tail = after;
-                entries.push(entry);
+            while tail.id.index < last && left > 0 {
+                let (header, wants_more) = self.step(at, tail, left, &mut take)?;
+                left = if wants_more { left.saturating_sub(header.total_bytes.into()) } else { 0 };
+                tail = tail.after(&header);
             }
             next = tail.id.index.next();
             self.remember(at, tail);
         }
-        Ok(entries)
-    }
-
-    /// As [`LogReader::read_from_index`], but starts at the entry that contains `offset`.
-    pub fn read_from_offset(
-        &mut self,
-        offset: Offset,
-        upto: LogIndex,
-        bytes_max: u64,
-    ) -> Result<Vec<Entry>, ReadError> {
-        match self.find_index_of_offset(offset)? {
-            Some(first) => self.read_from_index(first, upto, bytes_max),
-            None => Ok(Vec::new()),
-        }
+        Ok(())
     }
 
     /// The first entry with events that a leader wrote at this Unix time or later, up to `upto`. It compares the first entries
@@ -234,25 +244,39 @@ impl<F: DiskFile> LogReader<F> {
     /// # Errors
     /// The offset was trimmed, or an entry on the way is damaged or unreadable.
     pub fn find_index_of_offset(&mut self, offset: Offset) -> Result<Option<LogIndex>, ReadError> {
+        self.walk_to(offset, u64::MAX).map(Option::flatten)
+    }
+
+    /// A segment that the start did not read has no points, so the way to an offset can be long. This goes a part of it. True:
+    /// [`LogReader::find_index_of_offset`] is fast now.
+    pub fn approach(&mut self, offset: Offset) -> Result<bool, ReadError> {
+        self.walk_to(offset, WINDOW_BYTES_MAX).map(|found| found.is_some())
+    }
+
+    /// `None`: it has stopped after `bytes_max`.
+    #[expect(clippy::option_option, reason = "only the two functions above see it")]
+    fn walk_to(&mut self, offset: Offset, bytes_max: u64) -> Result<Option<Option<LogIndex>>, ReadError> {
         self.populated = Span::default();
         let offset = offset.max(Offset(1));
         let Some(at) = self.view_of(|segment| segment.header().base_offset <= offset) else {
             return match self.first_index() {
                 Some(first) => Err(ReadError::Trimmed { index: LogIndex::ZERO, first }),
-                None => Ok(None),
+                None => Ok(Some(None)),
             };
         };
         let last = self.views[at].last();
         let mut tail = self.last_known(at, |tail| tail.next_offset <= offset);
+        let start = tail.end_position;
         while tail.id.index < last {
             let header = self.header_at(at, tail)?;
-            if (header.base_offset..header.next_offset()).contains(&offset) {
+            let is_found = (header.base_offset..header.next_offset()).contains(&offset);
+            if is_found || tail.end_position - start > bytes_max {
                 self.remember(at, tail);
-                return Ok(Some(header.index));
+                return Ok(is_found.then_some(Some(header.index)));
             }
             tail = tail.after(&header);
         }
-        Ok(None)
+        Ok(Some(None))
     }
 
     /// The last view for which `starts_before` holds. It must hold for a prefix of the views.
@@ -314,14 +338,21 @@ impl<F: DiskFile> LogReader<F> {
         }
     }
 
-    fn step(&mut self, at: usize, tail: Tail, want: u64) -> Result<(Tail, Entry), ReadError> {
+    /// Passes the entry after `tail` to `take`, and returns its result.
+    fn step(
+        &mut self,
+        at: usize,
+        tail: Tail,
+        want: u64,
+        take: &mut impl FnMut(&EntryView<'_>) -> bool,
+    ) -> Result<(EntryHeader, bool), ReadError> {
         let want = want.clamp(WINDOW_BYTES, WINDOW_BYTES_MAX);
         let header = EntryHeader::decode(self.window(at, tail, HEADER_BYTES, want)?);
         let header = self.checked(at, tail, header)?;
         let total = header.total_bytes as usize;
         let bytes = self.window(at, tail, header.total_bytes.into(), want)?;
-        match bytes.get(..total).map(Entry::decode) {
-            Some(Ok(entry)) => Ok((tail.after(&header), entry)),
+        match bytes.get(..total).map(|bytes| EntryView::parse(bytes)?.0.checked()) {
+            Some(Ok(entry)) => Ok((header, take(&entry))),
             Some(Err(error)) => Err(self.damage(at, tail, &error.to_string())),
             None => Err(self.damage(at, tail, "the entry is longer than the published part of the file")),
         }

@@ -35,7 +35,7 @@ use crate::agent::rings::{
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
 use crate::entry::Durability;
-use crate::log::{Disk, LogReader, LogRepair, LogStore, SyncTask};
+use crate::log::{Disk, ListLimits, LogRepair, LogStore, SyncTask};
 use crate::metrics::Counters;
 use crate::net::{MioNet, MioStream};
 
@@ -220,7 +220,10 @@ impl ThreadingMode {
 
 impl NodeThreads {
     /// Creates the rings, agents and threads, and starts them.
-    pub fn start<D: Disk + 'static>(parts: NodeParts<D>, control: Control) -> Result<Self, StartError> {
+    pub fn start<D: Disk + Clone + 'static>(
+        parts: NodeParts<D>,
+        control: Control,
+    ) -> Result<Self, StartError> {
         let (threading, peers) = (parts.threading.clone(), parts.conductor.peers());
         let nodes = (&peers[..], parts.conductor.access.is_secure());
         Self::start_with::<D>(&threading, nodes, control, |plan, rings, threads, counters| {
@@ -463,7 +466,7 @@ fn place_common_agents<D: Disk + 'static>(
     Ok((rings.log_writer, rings.reader))
 }
 
-fn place_agents<D: Disk + 'static>(
+fn place_agents<D: Disk + Clone + 'static>(
     plan: &mut Plan,
     parts: NodeParts<D>,
     rings: NodeRings<MioStream, D::File>,
@@ -479,11 +482,12 @@ fn place_agents<D: Disk + 'static>(
             plan.add_agent_without_sockets(AgentRole::Batcher, batcher);
         })?;
     let (store, durability) = (parts.store, parts.durability);
+    let lists = store.topic_lists(ListLimits::default());
     let writer = LogWriter::new(store, durability, OsClock, writer, control.clone(), counters);
     plan.add_agent_without_sockets(AgentRole::LogWriter, writer);
     plan.add_agent_without_sockets(
         AgentRole::Reader,
-        Reader::<D>::new(LogReader::new(), SyncTask::run_elsewhere, reader, control.clone()),
+        Reader::new(lists, SyncTask::run_elsewhere, OsClock, reader, control.clone(), counters),
     );
     Ok(())
 }

@@ -25,6 +25,10 @@ impl Cursor {
         self.next_offset
     }
 
+    pub const fn filter(&self) -> &TopicFilter {
+        &self.filter
+    }
+
     /// True if the entry contains no events, or only events before the cursor.
     pub fn can_skip(&self, header: &EntryHeader) -> bool {
         header.kind != EntryKind::Events || header.next_offset() <= self.next_offset
@@ -47,9 +51,9 @@ impl Cursor {
         Ok(Matches { cursor: self, events })
     }
 
-    /// Moves the cursor to the end of a delivered or skipped entry. It never moves back.
-    pub fn advance_past(&mut self, header: &EntryHeader) {
-        self.next_offset = self.next_offset.max(header.next_offset());
+    /// Moves the cursor behind events that were delivered or skipped. It never moves back.
+    pub fn advance_to(&mut self, offset: Offset) {
+        self.next_offset = self.next_offset.max(offset);
     }
 }
 

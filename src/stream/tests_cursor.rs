@@ -58,7 +58,7 @@ fn cursor_selects_matching_events() {
     assert_eq!(offsets(&all, &entries[1]), [0; 0]);
     let mut orders = Cursor::new(Offset(2), TopicFilter::parse("orders*").unwrap());
     assert_eq!(offsets(&orders, &entries[0]), [2, 4]);
-    orders.advance_past(entries[0].header());
+    orders.advance_to(entries[0].header().next_offset());
     assert_eq!(orders.next_offset(), Offset(5));
     assert_eq!(offsets(&orders, &entries[0]), [0; 0], "delivered once");
     assert_eq!(offsets(&orders, &entries[2]), [5, 6, 8]);

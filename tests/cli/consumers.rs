@@ -117,7 +117,7 @@ fn deletion_of_unread_events_is_reported() {
         run(&["subscribe", "--consumer", name, "--until-end", "--servers", &servers]).expect_code(0);
     }
     cluster.publish(lines(1..=3));
-    let warning = "deleted events that consumer 'late' had not read (consumers affected: 2)";
+    let warning = "deleted events that consumer 'late' had not read, perhaps only of other topics (consumers affected: 2)";
     wait_for(warning, || cluster.nodes[0].stderr().contains(warning).then_some(()));
     let command = |name| run(&["consumer", name, "--servers", &servers, "--json"]).expect_code(0).json();
     assert_eq!(command("list")["consumers"][0]["deleted_unread"], 3);

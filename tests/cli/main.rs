@@ -27,4 +27,5 @@ mod releases;
 mod security;
 mod start;
 mod time_windows;
+mod topics;
 mod web;

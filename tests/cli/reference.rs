@@ -155,6 +155,7 @@ fn every_json_field_is_documented() {
         ("transfer", &format!("transfer --to {leader}")),
         ("member list", "member list"),
         ("member promote", &format!("member promote --node {leader}")),
+        ("topic list", "topic list"),
         ("producer list", "producer list"),
         ("producer delete", "producer delete me"),
         ("consumer list", "consumer list"),

@@ -122,7 +122,7 @@ fn web_shows_what_the_commands_print() {
     let shown: Vec<String> = names(&status).into_iter().filter(|name| name != "allows_publish").collect();
     assert_eq!(shown, names(&printed));
     assert_eq!(names(&status["nodes"][0]), names(&printed["nodes"][0]));
-    for list in ["consumer", "producer"] {
+    for list in ["consumer", "producer", "topic"] {
         let mut printed = run(&[list, "list", "--json", "--servers", &servers]).expect_code(0).json();
         let mut shown = web.get_json(&format!("/v1/{list}s"));
         for value in [&mut printed, &mut shown] {
@@ -134,8 +134,18 @@ fn web_shows_what_the_commands_print() {
                 row["time_behind_ms"] = Value::Null;
             }
         }
-        assert_eq!(shown, printed);
+        assert_eq!(shown[format!("{list}s")], printed[format!("{list}s")]);
     }
+    run_with(&["publish", "--servers", &servers, "--topic", "offers"], b"1\n");
+    let page = |query: &str| {
+        let page = web.get_json(&format!("/v1/topics?topic=o*&count=1{query}"));
+        (page["topics"][0]["name"].clone(), page["has_more"] == true)
+    };
+    assert_eq!([page(""), page("&after=offers")], [("offers".into(), true), ("orders".into(), false)]);
+    assert_eq!(
+        ["count=0", "topic=a*b", "x=1"].map(|query| web.get(&format!("/v1/topics?{query}")).0),
+        [400; 3]
+    );
     let history = wait_for("two samples", || {
         let history = web.get_json("/v1/history");
         (history["samples"].as_array()?.len() > 1).then_some(history)

@@ -146,5 +146,5 @@ groups:
         expr: max by (job, consumer) (max_over_time(tercet_consumer_deleted_events[5m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "Consumer {{ $labels.consumer }} gets no events, because retention has deleted events that it had not read"
+          summary: "Consumer {{ $labels.consumer }} may get no more events, because retention has deleted events that it had not read"
           playbook: docs/playbooks/dead-letters.md

@@ -66,8 +66,8 @@ impl<C: Clock> Batcher<C> {
         let mut consumers = self.publishing.producers().consumers_in(deleted).map(consumer_of).peekable();
         if let Some(first) = consumers.peek().copied() {
             tracing::warn!(
-                "deleted events that consumer '{first}' had not read (consumers affected: {}); `tercet consumer reset` lets it \
-                 continue",
+                "deleted events that consumer '{first}' had not read, perhaps only of other topics (consumers affected: {}); if it \
+                 stops, `tercet consumer reset` lets it continue",
                 consumers.collect::<BTreeSet<_>>().len()
             );
         }

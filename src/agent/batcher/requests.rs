@@ -116,6 +116,7 @@ impl<C: Clock> Batcher<C> {
             | ClientMessage::ListWorkers { .. }
             | ClientMessage::Publish(_)
             | ClientMessage::Advance(_)
+            | ClientMessage::Topics { .. }
             | ClientMessage::Subscribe(_)
             | ClientMessage::SubscribeCredit { .. } => {}
         }

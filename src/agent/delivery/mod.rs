@@ -4,22 +4,19 @@
 //! A subscriber never gets an uncommitted entry. The batcher sends entries after their commit, and reads of the log
 //! end at the published commit index (PITFALLS 29).
 
+mod reads;
 mod subscription;
 mod window;
 
-use std::collections::BTreeMap;
-
 use super::Agent;
 use super::clients::{Client, Clients};
-use super::commands::{ColdReadReply, ColdReadRequest};
+use super::commands::Wanted;
 use super::counter_set::counter_set;
 use super::greeter::{ClientGreeter, Credits, Received, ServerInfo};
 use super::rings::{DeliveryNotice, DeliveryRings};
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::{GroupId, LogIndex, Offset};
+use crate::base::ids::{LogIndex, Offset};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, Readiness};
-use crate::log::ReadError;
 use crate::metrics::Counters;
 use crate::protocol::client::{
     ClientMessage, CommitAnswer, Purpose, RequestErrorCode, ServerMessage, Subscribe, SubscribeFrom,
@@ -27,9 +24,11 @@ use crate::protocol::client::{
 };
 use crate::stream::TopicFilter;
 
-use self::subscription::{Subscription, queue_frames};
+use self::reads::{Asker, Reads};
+use self::subscription::{Subscription, Target, queue_frames};
 use self::window::Window;
 
+const BAD_FILTER: &str = "invalid filter: use a topic, or a prefix that ends with '*'";
 const BELOW_LOG_START: &str = "retention has removed the next events of this subscription";
 
 #[derive(Clone, Copy, Debug)]
@@ -83,14 +82,12 @@ pub struct Delivery<N: Net> {
     clients: Clients<N, Vec<Subscription>>,
     limits: DeliveryLimits,
     rings: DeliveryRings<N::Stream>,
-    /// The subscriber whose turn comes first, because the last turn was too short for it.
-    first: u32,
+    /// The subscriber whose turn comes first, because the last turn had no time or no read left for it.
+    first: Option<u32>,
     /// What is left of [`DeliveryLimits::turn_bytes`].
     turn_bytes: usize,
     window: Window,
-    /// Open reads of the log: key → (connection's slot, subscription).
-    reads: BTreeMap<u64, (u32, u32)>,
-    next_key: u64,
+    reads: Reads,
     seen_commit: u64,
     deadline_ns: Option<u64>,
     /// A subscriber needs another turn, and no event will announce it.
@@ -122,7 +119,7 @@ impl<N: Net> Agent for Delivery<N> {
         }
         self.seen_commit = commit;
         self.deadline_ns = None;
-        let (first, count) = (self.first, self.clients.slots());
+        let (first, count) = (self.first.take().unwrap_or(0), self.clients.slots());
         self.turn_bytes = self.limits.turn_bytes;
         for slot in (first..count).chain(0..first) {
             work += self.serve(slot, now_ns);
@@ -150,10 +147,9 @@ impl<N: Net> Delivery<N> {
             window: Window::new(limits.window_bytes_limit),
             limits,
             rings,
-            first: 0,
+            first: None,
             turn_bytes: 0,
-            reads: BTreeMap::new(),
-            next_key: 1,
+            reads: Reads::default(),
             seen_commit: 0,
             deadline_ns: None,
             again: false,
@@ -187,48 +183,6 @@ impl<N: Net> Delivery<N> {
         work
     }
 
-    fn take_cold_reads(&mut self) -> usize {
-        let mut work = 0;
-        while let Some(reply) = self.rings.from_reader.pop() {
-            work += 1;
-            self.take_cold_read(reply);
-        }
-        work
-    }
-
-    fn take_cold_read(&mut self, reply: ColdReadReply) {
-        let Some((slot, id)) = self.reads.remove(&reply.key) else { return };
-        let group = self.clients.greeter().group();
-        let Some(subscriber) = self.clients.in_slot(slot) else { return };
-        let Some(place) = subscriber.state.iter().position(|s| s.id == id && s.cold == Some(reply.key))
-        else {
-            return;
-        };
-        match reply.entries {
-            Ok(entries) => {
-                let subscription = &mut subscriber.state[place];
-                subscription.cold = None;
-                subscription.fetched = entries.into();
-            }
-            Err(ReadError::Trimmed { .. }) => {
-                // Retention has trimmed the entries meanwhile. The next turn ends the subscription.
-                subscriber.state[place].cold = None;
-                self.again = true;
-            }
-            Err(error) => {
-                tracing::error!("cannot read the log for a subscriber: {error}");
-                let code = SubscriptionErrorCode::ReadFailed;
-                let text = "disk error or damaged entries";
-                let error = SubscriptionError { subscription: id, code, text };
-                subscriber
-                    .connection
-                    .outbox
-                    .push_with(|out| ServerMessage::SubscriptionError(error).encode(group, out));
-                subscriber.state.swap_remove(place);
-            }
-        }
-    }
-
     fn serve(&mut self, slot: u32, now_ns: u64) -> usize {
         let Some(mut subscriber) = self.clients.take(slot) else { return 0 };
         let mut work = 0;
@@ -248,7 +202,7 @@ impl<N: Net> Delivery<N> {
             self.clients.refuse(&mut subscriber, &reason);
         }
         if !subscriber.is_closing {
-            work += self.queue_entries(slot, &mut subscriber, now_ns);
+            work += self.queue_entries(&mut subscriber, now_ns);
         }
         let was_full = subscriber.connection.outbox.len_bytes() >= outbox_limit;
         match subscriber.connection.write() {
@@ -312,8 +266,23 @@ impl<N: Net> Delivery<N> {
                 }
                 ClientMessage::Subscribe(request) => {
                     let gets_entries = user.limited().is_none_or(|client| client.may_read_all());
-                    Some(self.subscribe(&mut subscriber.state, &request, gets_entries, now_ns))
+                    self.subscribe(&mut subscriber.state, &request, gets_entries, now_ns)
                 }
+                ClientMessage::Topics { request_id, offset, filter } => match parse_filter(filter) {
+                    Some(filter) => {
+                        let asker = (subscriber.id, Asker::Topics(request_id));
+                        let wanted = Wanted::Topics(user.limited().cloned());
+                        if self.request_read(asker, wanted, &filter, offset, now_ns).is_none() {
+                            // The frame stays for a later turn.
+                            break;
+                        }
+                        None
+                    }
+                    None => {
+                        let code = RequestErrorCode::BadFilter;
+                        Some(ServerMessage::RequestError { request_id, code, text: BAD_FILTER })
+                    }
+                },
                 // Subscribers may send no others.
                 _ => None,
             };
@@ -327,16 +296,18 @@ impl<N: Net> Delivery<N> {
         Ok(())
     }
 
+    /// Returns the answer, unless the reader must search deleted events first.
     fn subscribe<'a>(
         &self,
         subscriptions: &mut Vec<Subscription>,
         request: &Subscribe<'a>,
         gets_entries: bool,
         now_ns: u64,
-    ) -> ServerMessage<'a> {
+    ) -> Option<ServerMessage<'a>> {
         let id = request.subscription;
-        let refuse =
-            |code, text| ServerMessage::SubscriptionError(SubscriptionError { subscription: id, code, text });
+        let refuse = |code, text| {
+            Some(ServerMessage::SubscriptionError(SubscriptionError { subscription: id, code, text }))
+        };
         if subscriptions.iter().any(|s| s.id == id) {
             return refuse(
                 SubscriptionErrorCode::DuplicateSubscription,
@@ -349,91 +320,78 @@ impl<N: Net> Delivery<N> {
                 "too many subscriptions on this connection; open another one",
             );
         }
-        let filter = if request.filter.is_empty() { "*" } else { request.filter };
-        let Ok(filter) = TopicFilter::parse(filter) else {
-            return refuse(
-                SubscriptionErrorCode::BadFilter,
-                "invalid filter: use a topic, or a prefix that ends with '*'",
-            );
+        let Some(filter) = parse_filter(request.filter) else {
+            return refuse(SubscriptionErrorCode::BadFilter, BAD_FILTER);
         };
-        let commit_index = self.rings.commit_tail.commit_index();
-        let last_offset = Offset(self.rings.commit_tail.last_offset());
+        let target = self.target(now_ns);
         let start_offset = match request.from {
-            SubscribeFrom::Earliest => self.log_start(),
-            SubscribeFrom::Latest => last_offset.next(),
+            SubscribeFrom::Earliest => target.log_start,
+            SubscribeFrom::Latest => target.last_offset.next(),
             SubscribeFrom::Offset(offset) => offset.max(Offset(1)),
         };
-        if start_offset < self.log_start() {
-            let first_offset = self.log_start();
+        let is_deleted = start_offset < target.log_start;
+        if is_deleted && filter == TopicFilter::All {
+            let first_offset = target.log_start;
             return refuse(SubscriptionErrorCode::BelowLogStart { first_offset }, BELOW_LOG_START);
         }
         self.counters.subscriptions.increment();
         let credit_bytes = i64::from(request.credit_bytes);
         let mut subscription = Subscription::new(id, start_offset, filter, credit_bytes, now_ns);
         subscription.gets_entries = gets_entries;
+        let answer = if is_deleted { None } else { subscription.confirm(&target) };
         subscriptions.push(subscription);
-        ServerMessage::Subscribed {
-            subscription: id,
-            start_offset,
-            commit_index: LogIndex(commit_index),
-            last_offset,
-        }
+        answer
     }
 
     fn log_start(&self) -> Offset {
         Offset(self.rings.commit_tail.log_start_offset()).max(Offset(1))
     }
 
-    fn end_trimmed_subscriptions(&mut self, subscriber: &mut Subscriber<N::Stream>) {
-        let (first_offset, group) = (self.log_start(), self.clients.greeter().group());
-        subscriber.state.retain(|subscription| {
-            if subscription.next_offset() >= first_offset {
-                return true;
-            }
-            let code = SubscriptionErrorCode::BelowLogStart { first_offset };
-            let error = SubscriptionError { subscription: subscription.id, code, text: BELOW_LOG_START };
-            subscriber
-                .connection
-                .outbox
-                .push_with(|out| ServerMessage::SubscriptionError(error).encode(group, out));
-            false
-        });
+    fn target(&self, now_ns: u64) -> Target {
+        // The index is read first. So the offset is at least as new as the index.
+        let commit = LogIndex(self.rings.commit_tail.commit_index());
+        let last_offset = Offset(self.rings.commit_tail.last_offset());
+        Target {
+            commit,
+            last_offset,
+            log_start: self.log_start(),
+            group: self.clients.greeter().group(),
+            now_ns,
+        }
     }
 
     fn set_deadline(&mut self, at_ns: u64) {
         self.deadline_ns = Some(self.deadline_ns.map_or(at_ns, |earlier| earlier.min(at_ns)));
     }
 
-    fn queue_entries(&mut self, slot: u32, subscriber: &mut Subscriber<N::Stream>, now_ns: u64) -> usize {
-        let mut work = 0;
-        self.end_trimmed_subscriptions(subscriber);
-        let group: GroupId = self.clients.greeter().group();
-        // The index is read first. So the offset is at least as new as the index.
-        let commit = LogIndex(self.rings.commit_tail.commit_index());
-        let last_offset = Offset(self.rings.commit_tail.last_offset());
-        let readable = LogIndex(self.rings.commit_tail.readable_index());
-        let readable_offset = Offset(self.rings.commit_tail.readable_offset());
+    fn queue_entries(&mut self, subscriber: &mut Subscriber<N::Stream>, now_ns: u64) -> usize {
+        let (mut work, target) = (0, self.target(now_ns));
+        let outbox = &mut subscriber.connection.outbox;
+        // With another filter, the reader decides whether a deleted event matches.
+        let is_trimmed =
+            |it: &mut Subscription| it.next_offset() < target.log_start && *it.filter() == TopicFilter::All;
+        for subscription in subscriber.state.extract_if(.., is_trimmed) {
+            outbox.push_with(|out| {
+                below_log_start(subscription.id, target.log_start).encode(target.group, out)
+            });
+        }
+        let DeliveryLimits { outbox_bytes_limit, frame_bytes_limit, .. } = self.limits;
         for subscription in &mut subscriber.state {
             if self.turn_bytes == 0 {
                 self.again = true;
                 return work + 1;
             }
-            let outbox_limit = self.limits.outbox_bytes_limit;
-            let outbox = &mut subscriber.connection.outbox;
-            let target = subscription::Target { commit, last_offset, group, now_ns };
-            let frame_limit = self.limits.frame_bytes_limit;
-            let turn_bytes = &mut self.turn_bytes;
             let queued = queue_frames(
                 subscription,
                 &self.window,
                 outbox,
-                outbox_limit,
-                frame_limit,
-                turn_bytes,
+                outbox_bytes_limit,
+                frame_bytes_limit,
+                &mut self.turn_bytes,
                 &target,
             );
             if self.turn_bytes == 0 {
-                (self.first, self.again) = (slot + 1, true);
+                (self.first, self.again) = (Some(subscriber.id.slot + 1), true);
                 work += 1;
             }
             self.counters.entries_delivered.add(queued.delivered);
@@ -442,30 +400,24 @@ impl<N: Net> Delivery<N> {
                 self.set_deadline(wake_ns);
             }
             if queued.is_cold {
-                let request = ColdReadRequest {
-                    key: self.next_key,
-                    offset: subscription.next_offset(),
-                    upto: readable,
-                    bytes_max: self.limits.cold_read_bytes,
-                };
-                // Committed entries may not be in this node's files yet, and no event announces when they are.
-                let may_read = subscription.next_offset() <= readable_offset
-                    && self.reads.len() < self.limits.cold_reads_limit;
-                if may_read && self.rings.to_reader.push(request).is_ok() {
-                    subscription.cold = Some(self.next_key);
-                    self.reads.insert(self.next_key, (slot, subscription.id));
-                    self.next_key += 1;
-                    self.counters.cold_reads.increment();
-                    work += 1;
-                } else {
-                    self.set_deadline(now_ns + NS_PER_MS);
-                }
+                let asker = (subscriber.id, Asker::Subscription(subscription.id));
+                let (filter, offset) = (subscription.filter(), subscription.next_offset());
+                subscription.cold = self.request_read(asker, Wanted::Entries, filter, offset, now_ns);
+                work += usize::from(subscription.cold.is_some());
             }
-            if outbox.len_bytes() >= outbox_limit {
-                // Frees the memory that a slow subscriber would hold. The entries are read again later.
-                subscription.fetched.clear();
+            if outbox.len_bytes() >= outbox_bytes_limit {
+                subscription.drop_fetched();
             }
         }
         work
     }
+}
+
+fn parse_filter(text: &str) -> Option<TopicFilter> {
+    if text.is_empty() { Some(TopicFilter::All) } else { TopicFilter::parse(text).ok() }
+}
+
+const fn below_log_start(subscription: u32, first_offset: Offset) -> ServerMessage<'static> {
+    let code = SubscriptionErrorCode::BelowLogStart { first_offset };
+    ServerMessage::SubscriptionError(SubscriptionError { subscription, code, text: BELOW_LOG_START })
 }

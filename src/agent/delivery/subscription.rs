@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::window::Window;
+use crate::agent::commands::Found;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::entry::{Entry, EntryError, EntryView};
@@ -29,7 +30,12 @@ pub(super) struct Subscription {
     /// Key of the open read of the log.
     pub cold: Option<u64>,
     /// Entries from the reader.
-    pub fetched: VecDeque<Entry>,
+    fetched: VecDeque<Entry>,
+    /// The reader has found no others up to this entry, and before this event.
+    searched_to: Option<(LogIndex, Offset)>,
+    /// Its start, until `subscribed` is sent. That waits while the reader searches deleted events, so that the client gets either
+    /// a subscription or the error.
+    unconfirmed: Option<Offset>,
     /// The last entry that was filtered, and its last event.
     filtered_to: (LogIndex, Offset),
     /// The client knows that everything up to this event was filtered.
@@ -45,6 +51,8 @@ pub(super) struct Target {
     pub commit: LogIndex,
     /// The last event of that entry.
     pub last_offset: Offset,
+    /// The first event that is kept.
+    pub log_start: Offset,
     pub group: GroupId,
     pub now_ns: u64,
 }
@@ -66,6 +74,8 @@ impl Subscription {
             credit_bytes,
             cold: None,
             fetched: VecDeque::new(),
+            searched_to: None,
+            unconfirmed: Some(start),
             filtered_to: (LogIndex::ZERO, Offset::ZERO),
             reported_offset: Offset::ZERO,
             reported_at_ns: now_ns.saturating_sub(PROGRESS_AFTER_FRAME_NS),
@@ -75,6 +85,40 @@ impl Subscription {
 
     pub(super) const fn next_offset(&self) -> Offset {
         self.cursor.next_offset()
+    }
+
+    pub(super) const fn filter(&self) -> &TopicFilter {
+        self.cursor.filter()
+    }
+
+    /// Takes the reader's answer.
+    pub(super) fn set_fetched(&mut self, found: Found) {
+        self.searched_to = Some((found.last_index, found.next_offset));
+        self.fetched = found.entries.into();
+    }
+
+    /// Frees the memory that a slow subscriber would hold. The entries are read again later.
+    pub(super) fn drop_fetched(&mut self) {
+        if !self.fetched.is_empty() {
+            (self.fetched, self.searched_to) = (VecDeque::new(), None);
+        }
+    }
+
+    /// Everything up to this entry, and before this event, was sent or doesn't match. False: that was known.
+    fn advance(&mut self, index: LogIndex, next_offset: Offset) -> bool {
+        let is_new = next_offset > self.cursor.next_offset();
+        self.cursor.advance_to(next_offset);
+        if is_new {
+            self.filtered_to = (index, next_offset.prev());
+        }
+        is_new
+    }
+
+    /// The message `subscribed`, unless the client has it.
+    pub(super) fn confirm(&mut self, target: &Target) -> Option<ServerMessage<'static>> {
+        let (subscription, commit_index, last_offset) = (self.id, target.commit, target.last_offset);
+        let start_offset = self.unconfirmed.take()?;
+        Some(ServerMessage::Subscribed { subscription, start_offset, commit_index, last_offset })
     }
 
     const fn note_report(&mut self, last_offset: Offset, now_ns: u64, progress_pause_ns: u64) {
@@ -108,8 +152,7 @@ impl Gathered {
             self.bytes += entry.len_bytes();
             self.entries.push(entry.clone());
         }
-        subscription.cursor.advance_past(entry.header());
-        subscription.filtered_to = (entry.index(), entry.header().next_offset().prev());
+        subscription.advance(entry.index(), entry.header().next_offset());
         self.has_advanced = true;
         true
     }
@@ -157,7 +200,7 @@ pub(super) fn queue_frames(
 ) -> Queued {
     let (mut delivered, mut is_cold) = (0, false);
     while *turn_bytes > 0
-        && subscription.credit_bytes > 0
+        && (subscription.credit_bytes > 0 || subscription.unconfirmed.is_some())
         && outbox.len_bytes() < outbox_limit
         && subscription.next_offset() <= target.last_offset
     {
@@ -170,6 +213,11 @@ pub(super) fn queue_frames(
                 break;
             }
             *turn_bytes = turn_bytes.saturating_sub(entry.len_bytes());
+        }
+        if subscription.fetched.is_empty()
+            && let Some((index, next_offset)) = subscription.searched_to.take()
+        {
+            gathered.has_advanced |= subscription.advance(index, next_offset);
         }
         if !gathered.has_advanced {
             match window.starting_at(subscription.next_offset()) {
@@ -187,10 +235,17 @@ pub(super) fn queue_frames(
                 }
             }
         }
+        let has_matches = !(gathered.entries.is_empty() && gathered.events.is_empty());
+        if (has_matches || subscription.next_offset() >= target.log_start)
+            && let Some(reply) = subscription.confirm(target)
+        {
+            outbox.push_with(|out| reply.encode(target.group, out));
+        }
         delivered += gathered.entries.len() as u64;
         queue_frame(subscription, gathered, outbox, target);
     }
-    let wake_ns = (outbox.len_bytes() < outbox_limit).then(|| queue_progress(subscription, outbox, target));
+    let can_report = outbox.len_bytes() < outbox_limit && subscription.unconfirmed.is_none();
+    let wake_ns = can_report.then(|| queue_progress(subscription, outbox, target));
     Queued { delivered, is_cold, wake_ns }
 }
 

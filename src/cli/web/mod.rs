@@ -9,6 +9,7 @@ mod publish;
 mod publishers;
 mod read;
 mod search;
+mod topics;
 
 use std::io;
 use std::process::ExitCode;
@@ -25,6 +26,7 @@ use self::parameters::Parameters;
 use self::publish::publish;
 use self::publishers::Publishers;
 use self::read::{Streams, read};
+use self::topics::Topics;
 use crate::cli::args::WebOptions;
 use crate::cli::consumer::retry::retry;
 use crate::cli::exit::{Failure, Outcome};
@@ -67,6 +69,7 @@ struct Web {
     allows_publish: bool,
     consumers: Shared,
     producers: Shared,
+    topics: Topics,
     streams: Arc<Streams>,
 }
 
@@ -82,6 +85,7 @@ pub fn run(options: &WebOptions) -> Outcome {
         allows_publish: options.allow_publish,
         consumers: Shared::new(|cluster| Ok(consumer::list_json(&cluster.consumers()?))),
         producers: Shared::new(|cluster| Ok(producer::list_json(&cluster.producers()?))),
+        topics: Topics::default(),
         streams: Arc::clone(&streams),
     };
     let server = HttpServer::start(options.listen, LIMITS, move |exchange| web.serve(exchange));
@@ -114,7 +118,9 @@ impl Web {
         let (method, path) = (exchange.request.method.clone(), exchange.request.path.clone());
         let page = PAGE.iter().find(|(name, ..)| *name == path);
         let methods: &[&str] = match path.as_str() {
-            "/v1/status" | "/v1/history" | "/v1/consumers" | "/v1/producers" => &["GET", "HEAD"],
+            "/v1/status" | "/v1/history" | "/v1/consumers" | "/v1/producers" | "/v1/topics" => {
+                &["GET", "HEAD"]
+            }
             "/v1/events" => &["GET", "HEAD", "POST"],
             "/v1/consumers/retry" => &["POST"],
             _ if page.is_some() => &["GET", "HEAD"],
@@ -134,6 +140,7 @@ impl Web {
             "/v1/events" => {
                 return read(exchange, parameters, &self.publishers.cluster, &self.streams);
             }
+            "/v1/topics" => self.topics.list(parameters, &self.publishers.cluster)?,
             path => self.show(path, parameters)?,
         };
         Ok(exchange.answer("200 OK", JSON, format!("{answer}\n").as_bytes())?)

@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pages that ask within this time get the same answer. The page asks so often, so many cause no more requests than one.
-const SHARED_FOR: Duration = Duration::from_secs(5);
+pub const SHARED_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct Overview {

@@ -316,7 +316,7 @@ const isLate = consumer => consumer.deleted_unread > 0 || consumer.attempts > 1 
   consumer.time_behind_ms > 1e4 && consumer.idle_ms < 6e4;
 const consumerRow = consumer => {
   const style = isLate(consumer) ? "late" : "", { attempts, deleted_unread: deleted, time_behind_ms: behind } = consumer;
-  const note = deleted > 0 ? `${count(deleted)} unread events deleted` : attempts > 1 ? `attempt ${attempts}` : "";
+  const note = deleted > 0 ? `${count(deleted)} unread events of all topics deleted` : attempts > 1 ? `attempt ${attempts}` : "";
   return [
     named(consumer.name), mark(style, count(consumer.events_behind)),
     mark(style, [behind === null ? "" : duration(behind), note].filter(Boolean).join(" · ")),
@@ -453,6 +453,17 @@ const showEvents = () => {
 
 const readForm = () => Object.fromEntries(new FormData($("search")));
 $("search").onchange = () => location.hash = select({ ...readForm(), live: readForm().at ? "" : selection.live, event: "" });
+const suggestTopics = async ({ target }) => {
+  const typed = target.value;
+  try {
+    const { topics } = await (await ask("topics", { topic: typed.replace(/\*$/, "") + "*", count: 50 })).json();
+    if (target.value === typed) show($("topics"), ...topics.map(({ name }) => make("option", { value: name })));
+  } catch { /* The search reports the same error. */ }
+};
+$("search").elements.topic.onfocus = $("search").elements.topic.oninput = event => {
+  clearTimeout(suggestTopics.timer);
+  suggestTopics.timer = setTimeout(suggestTopics, 200, event);
+};
 $("search").onsubmit = event => event.preventDefault();
 $("newest").onclick = () => {
   found.key = null;

@@ -7,7 +7,7 @@ use super::Limit;
 use super::engine::Engine;
 use super::readers::{Found, Readers};
 use super::reports::Reports;
-use crate::client::cluster::Cluster;
+use crate::base::ids::Offset;
 use crate::client::error::Error;
 use crate::entry::partitions_in;
 
@@ -161,15 +161,16 @@ impl Call<'_> {
         } else {
             requests.name_of(lowest)
         };
-        let first_offset = first_offset.max(ask_first_offset(self.engine.storage.cluster(), limit));
-        Err(Error::DeletedUnread { name, position: position.0, first_offset })
+        let cluster = self.engine.storage.cluster();
+        let cluster = (!limit.is_zero()).then(|| cluster.clone().with_timeout(limit.min(cluster.timeout)));
+        // The reader's node may be behind, and its answer comes only after the events that were sent before it.
+        let newest = cluster.as_ref().and_then(|cluster| cluster.offset_at(UNIX_EPOCH).ok());
+        let (first_offset, filter) = (first_offset.max(newest.unwrap_or(0)), self.readers.front().filter());
+        let matching = cluster
+            .filter(|_| newest.is_some() && !filter.matches_all())
+            .and_then(|cluster| cluster.count_deleted(&filter.0, position, Offset(first_offset)))
+            .filter(|events| *events > 0);
+        let (position, filter) = (position.0, filter.0.clone());
+        Err(Error::DeletedUnread { name, position, first_offset, filter, matching })
     }
-}
-
-/// The reader's node may be behind, and its answer comes only after the events that were sent before it. Zero: not known.
-fn ask_first_offset(cluster: &Cluster, limit: Duration) -> u64 {
-    if limit.is_zero() {
-        return 0;
-    }
-    cluster.clone().with_timeout(limit.min(cluster.timeout)).offset_at(UNIX_EPOCH).unwrap_or(0)
 }

@@ -112,7 +112,7 @@ const SLOW_EVENT_NS: u64 = 2 * NS_PER_S;
 /// a consumer stores the position before the event that was returned last, and waits for this for at most a second.
 ///
 /// Positions never expire. Retention waits for consumers, up to `log.retention_slack_bytes` (a setting of the nodes). If it has
-/// deleted events that were not read, each call returns [`DeletedUnread`](Error::DeletedUnread) until somebody resets the
+/// deleted unread events that may match the filter, each call returns [`DeletedUnread`](Error::DeletedUnread) until somebody resets the
 /// consumer.
 ///
 /// After a [reset](crate::Cluster::reset_consumer), or with a new name, a program gets events that it has handled before. If it adds

@@ -54,7 +54,8 @@ impl Core {
             }
             RequestErrorCode::OtherKindOfName => Error::BadName(text.to_owned()),
             RequestErrorCode::TooManyProducers => Error::TooManyProducers { text: text.to_owned() },
-            RequestErrorCode::WrongPurpose
+            RequestErrorCode::BadFilter
+            | RequestErrorCode::WrongPurpose
             | RequestErrorCode::NotAllowed
             | RequestErrorCode::NeedsUpgrade
             | RequestErrorCode::UnknownConsumer => {

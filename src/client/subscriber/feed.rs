@@ -72,7 +72,7 @@ impl<'a> StoredEvent<'a> {
 
 /// A topic, a prefix that ends in `*`, or empty for everything.
 #[derive(Clone, Debug)]
-pub(in super::super) struct Filter(pub(super) String);
+pub(in super::super) struct Filter(pub(in super::super) String);
 
 impl Filter {
     pub(in super::super) fn parse(text: &str) -> Result<Self, Error> {
@@ -88,7 +88,7 @@ impl Filter {
         Error::BadName(format!("bad filter '{text}': use a topic, or a prefix that ends in '*'"))
     }
 
-    fn matches_all(&self) -> bool {
+    pub(in super::super) fn matches_all(&self) -> bool {
         matches!(self.0.as_str(), "" | "*")
     }
 
@@ -195,7 +195,7 @@ pub(super) struct Feed {
     current: Option<Current>,
     /// The node that sent the frame.
     source: SocketAddr,
-    /// How many nodes in a row couldn't read their log, and the latest error.
+    /// How many nodes in a row couldn't continue at `position`, and the latest error.
     pub(super) unable: (usize, Option<Error>),
 }
 
@@ -249,7 +249,7 @@ impl Feed {
     /// The connection is closed, and the next one may begin anywhere.
     pub(super) fn unsubscribe(&mut self) {
         self.drop_frame();
-        (self.link, self.is_subscribed, self.last) = (None, false, None);
+        (self.link, self.is_subscribed, self.last, self.unable) = (None, false, None, (0, None));
     }
 
     fn drop_frame(&mut self) {
@@ -432,7 +432,7 @@ impl Feed {
         self.last_offset = self.last_offset.max(last_offset);
         let next = last_offset.next();
         if self.position.is_some_and(|position| position < next) && !self.filter.matches_all() {
-            self.position = Some(next);
+            (self.position, self.unable) = (Some(next), (0, None));
         }
     }
 
@@ -448,7 +448,12 @@ impl Feed {
         links.disconnect(link, error.text);
         match error.code {
             SubscriptionErrorCode::BelowLogStart { first_offset } => {
-                return Err(Error::Trimmed { asked: offset, first_offset: first_offset.0 });
+                let error = Error::Trimmed { asked: offset, first_offset: first_offset.0 };
+                if self.filter.matches_all() {
+                    return Err(error);
+                }
+                // Another node may have the topic lists which show that no deleted event matches.
+                self.unable = (self.unable.0 + 1, Some(error));
             }
             SubscriptionErrorCode::BadFilter => return Err(Filter::error(&self.filter.0)),
             SubscriptionErrorCode::ReadFailed => {

@@ -151,6 +151,10 @@ impl Subscriber {
         self.use_server(self.server);
     }
 
+    pub(super) const fn filter(&self) -> &Filter {
+        &self.feed.filter
+    }
+
     /// Whether no node has accepted the subscription yet.
     pub(super) const fn is_subscribing(&self) -> bool {
         !self.is_paused && !self.feed.is_subscribed
@@ -348,7 +352,7 @@ impl Cluster {
     /// `*`; an empty one selects everything.
     ///
     /// # Errors
-    /// The filter is not allowed, the events at that offset are deleted, or no node answers in time.
+    /// The filter is not allowed, deleted events from that offset on may have matched it, or no node answers in time.
     pub fn subscribe(&self, from: StartAt, filter: &str) -> Result<Subscriber, Error> {
         Subscriber::open(self, from, filter)
     }

@@ -388,6 +388,7 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         | ClientMessage::WindowEnd { .. }
         | ClientMessage::Work(_)
         | ClientMessage::ListWorkers { .. }
+        | ClientMessage::Topics { .. }
         | ClientMessage::LatencyQuery { .. }
         | ClientMessage::Copy { .. } => close(stream),
         ClientMessage::ListMembers { request_id } => {

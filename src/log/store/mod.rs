@@ -1,4 +1,4 @@
-//! Writes the log. The log writer's thread owns the only [`LogStore`], and only that writes files.
+//! Writes the log. The log writer's thread owns the only [`LogStore`], and only that writes its files.
 //!
 //! Call [`LogStore::open`] first and `close` last. After each other call, pass [`LogStore::catalog_changes`] to the
 //! readers.
@@ -34,6 +34,7 @@ use super::segment::{CatalogChange, SegmentStart};
 use super::segments::Segments;
 use super::spares::Spares;
 use super::syncs::Syncs;
+use super::topics::{ListLimits, TOPICS_NAME, TopicLists};
 use super::watermark::Watermark;
 use crate::base::ids::{EntryId, LogIndex};
 use crate::entry::Entry;
@@ -72,6 +73,14 @@ impl<D: Disk> LogStore<D> {
     /// Returns the changes for readers since the last call, in order.
     pub fn catalog_changes(&mut self) -> Drain<'_, CatalogChange<D::File>> {
         self.segments.take_changes()
+    }
+
+    /// The topic lists of this log, for the reader.
+    pub fn topic_lists(&self, limits: ListLimits) -> TopicLists<D>
+    where
+        D: Clone,
+    {
+        TopicLists::new(self.files.disk().clone(), self.files.path(TOPICS_NAME), limits)
     }
 
     /// Returns the segments started since the last call, in order.

@@ -275,7 +275,7 @@ pub static FAMILIES: &[Family] = &[
     ),
     gauge(
         "consumer_deleted_events",
-        "Events that were deleted before the same consumers had read them",
+        "Events of all topics that were deleted before the same consumers had passed them",
         Source::Consumers(|consumer| consumer.deleted_unread as f64),
     ),
 ];

@@ -58,6 +58,8 @@ use super::frame::{
 pub const ADDRESS_BYTES_MAX: usize = 262;
 /// Approximate size of a part of a backup. A single larger entry is allowed.
 pub const COPY_BYTES_MAX: usize = 256 << 10;
+/// Approximate size of the rows in one reply to `Topics`.
+pub const TOPIC_ROWS_BYTES: usize = 1 << 20;
 /// Most events in one publish frame.
 pub const PUBLISH_EVENTS_MAX: usize = 1024;
 /// Most runs in one acknowledgement.
@@ -92,6 +94,8 @@ wire_enum! {
         OtherKindOfName = 9,
         /// No consumer has this name.
         UnknownConsumer = 10,
+        /// The filter is neither a topic nor a prefix that ends in `*`.
+        BadFilter = 11,
     }
 }
 
@@ -252,6 +256,15 @@ wire_messages! {
             request_id: u64,
             name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
         },
+        /// Requests the topics in a part of this node's log. The reply is [`ServerMessage::TopicRows`]. Requires the feature
+        /// `FEATURE_TOPICS`.
+        TOPICS => Topics {
+            request_id: u64,
+            /// The first event to count. Zero: the oldest one that is kept.
+            offset: Offset,
+            /// As for a subscription.
+            filter: &'a str as name(FILTER_BYTES_MAX),
+        },
     }
 }
 
@@ -410,6 +423,16 @@ wire_messages! {
             request_id: u64,
             workers: Vec<WorkerRow<'a>> as list(WORKERS_MAX),
         },
+        /// The reply to `Topics`.
+        TOPIC_ROWS => TopicRows {
+            request_id: u64,
+            /// The first event that it covers. It is later than requested if deleted events can't be counted.
+            first_offset: Offset,
+            /// The event after its last one. Repeat the request with this offset.
+            next_offset: Offset,
+            /// Encoded [`TopicRow`](crate::entry::TopicRow)s.
+            bytes: &'a [u8] as absent(&[]),
+        },
     }
 }
 
@@ -431,7 +454,8 @@ impl<'a> ClientMessage<'a> {
             Self::Ping { .. } | Self::StatusQuery { .. } | Self::CommitQuery { .. } => {
                 (&[Publisher, Subscriber, Control], Permission::None)
             }
-            Self::SubscribeCredit { .. } => (&[Subscriber], Permission::None),
+            // The reader leaves out topics that the client may not read.
+            Self::SubscribeCredit { .. } | Self::Topics { .. } => (&[Subscriber], Permission::None),
             Self::ListMembers { .. }
             | Self::LatencyQuery { .. }
             | Self::OffsetAt { .. }
@@ -478,6 +502,7 @@ impl<'a> ClientMessage<'a> {
             | Self::WindowEnd { request_id, .. }
             | Self::DescribeConsumers { request_id, .. }
             | Self::ListWorkers { request_id, .. }
+            | Self::Topics { request_id, .. }
             | Self::LatencyQuery { request_id } => *request_id,
             Self::Work(work) => work.request_id,
             Self::Advance(advance) => advance.request_id,
@@ -532,7 +557,7 @@ impl<'a> ServerMessage<'a> {
         }
         let mut frame = FrameWriter::begin(out, self.kind(), group);
         self.put_fields(&mut frame);
-        if let Self::Copied { bytes, .. } = self {
+        if let Self::Copied { bytes, .. } | Self::TopicRows { bytes, .. } = self {
             frame.finish_before_tail(bytes.len());
             out.put(bytes);
         } else {
@@ -543,12 +568,13 @@ impl<'a> ServerMessage<'a> {
     /// Decodes a node's message. It doesn't check the entries; [`Entries::iter`] does.
     pub fn decode(frame: Frame<'a>) -> Result<Self, ProtocolError> {
         let kind = frame.header.kind;
-        let has_tail = matches!(kind, kind::ENTRIES | kind::EVENTS | kind::COPIED);
+        let has_tail = matches!(kind, kind::ENTRIES | kind::EVENTS | kind::COPIED | kind::TOPIC_ROWS);
         let mut f = if has_tail { Fields::with_tail(&frame) } else { Fields::without_tail(&frame)? };
         let mut message = Self::read_fields(kind, &mut f)?
             .ok_or(ProtocolError::UnexpectedKind { what: "a client", kind })?;
         if let Self::Entries(Entries { bytes, .. })
         | Self::Events(Events { bytes, .. })
+        | Self::TopicRows { bytes, .. }
         | Self::Copied { bytes, .. } = &mut message
         {
             *bytes = frame.tail();

@@ -131,6 +131,9 @@ fn consumer_request() -> impl Strategy<Value = ClientMessage<'static>> {
         }),
         (any::<u64>(), text(255))
             .prop_map(|(request_id, name)| ClientMessage::ListWorkers { request_id, name }),
+        (any::<u64>(), counter(), text(256)).prop_map(|(request_id, offset, filter)| {
+            ClientMessage::Topics { request_id, offset: Offset(offset), filter }
+        }),
         (text(255), [any::<u64>(); 6], [any::<bool>(); 4], counter()).prop_map(
             |(name, numbers, flags, offset)| {
                 let [request_id, worker, started_unix_ns, assigned, held, running] = numbers;
@@ -497,6 +500,10 @@ fn member_message() -> impl Strategy<Value = ServerMessage<'static>> {
             .prop_map(|(request_id, outcome)| ServerMessage::ChangeMemberReply { request_id, outcome }),
         (any::<u64>(), any::<u64>(), vec(any::<u8>(), 0..99)).prop_map(|(request_id, end, bytes)| {
             ServerMessage::Copied { request_id, end, bytes: bytes.leak() }
+        }),
+        (any::<u64>(), counter().prop_map(Offset), text(99)).prop_map(|(request_id, offset, rows)| {
+            let (first_offset, next_offset, bytes) = (Offset(offset.0 / 2), offset, rows.as_bytes());
+            ServerMessage::TopicRows { request_id, first_offset, next_offset, bytes }
         }),
     ]
 }

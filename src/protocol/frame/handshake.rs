@@ -31,6 +31,8 @@ pub const FEATURE_CLUSTER_VERSION_3: u64 = 128;
 pub const FEATURE_CONSUMER_DETAILS: u64 = 256;
 /// Feature bit: clients may send the node `work` and `list_workers`.
 pub const FEATURE_WORKERS: u64 = 512;
+/// Feature bit: clients may send the node `topics`.
+pub const FEATURE_TOPICS: u64 = 1024;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {
@@ -50,7 +52,8 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_SUBSCRIBERS
     | FEATURE_CLUSTER_VERSION_3
     | FEATURE_CONSUMER_DETAILS
-    | FEATURE_WORKERS;
+    | FEATURE_WORKERS
+    | FEATURE_TOPICS;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.

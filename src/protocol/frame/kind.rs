@@ -105,6 +105,7 @@ kinds! {
     DESCRIBE_CONSUMERS = 0x66, "describe_consumers";
     WORK = 0x67, "work";
     LIST_WORKERS = 0x68, "list_workers";
+    TOPICS = 0x69, "topics";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";
@@ -136,6 +137,7 @@ kinds! {
     CONSUMER_DETAILS = 0x9f, "consumer_details";
     ASSIGNMENT = 0xa0, "assignment";
     WORKERS = 0xa1, "workers";
+    TOPIC_ROWS = 0xa2, "topic_rows";
 }
 
 #[cfg(test)]
@@ -145,7 +147,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x27 | 0x40..=0x57 | 0x60..=0x68 | 0x80..=0xa1), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x27 | 0x40..=0x57 | 0x60..=0x69 | 0x80..=0xa2), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

@@ -93,6 +93,11 @@ fn page_shows_a_cluster() {
     let offsets =
         "return [...document.querySelectorAll('#list > button')].map(row => row.dataset.offset).join()";
     assert_eq!(browser.run(offsets), "5,4,3,2,1");
+    browser.run("const input = document.querySelector('[name=topic]'); input.value = 'o'; input.oninput({ target: input })");
+    let suggested =
+        "return [...document.querySelector('[name=topic]').list.options].map(it => it.value).join()";
+    wait_for("suggestions", || (browser.run(suggested) == "orders,other").then_some(()));
+    browser.run("document.querySelector('[name=topic]').value = ''");
     browser.click("button", "other");
     browser.wait_for_text(&["Show all 68.4 KiB"]);
     let length = "return document.querySelector('#body').textContent.length";

@@ -15,7 +15,8 @@ use tercet::base::ids::{
 };
 use tercet::base::limits;
 use tercet::entry::{
-    Durability, Entry, EventParts, LogBase, POSITION_ATTRIBUTE, SealContext, encode_event, encode_noop,
+    Durability, Entry, EventParts, LogBase, POSITION_ATTRIBUTE, SealContext, TopicCounts, TopicRow,
+    encode_event, encode_noop,
 };
 use tercet::protocol::client::{
     ACK_RUNS_MAX, ADDRESS_BYTES_MAX, AckKind, AckRun, Advance, AdvanceOutcome, Assignment, COUNTERS_MAX,
@@ -395,6 +396,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::DescribeConsumers { request_id: 5, is_single: true, name: "mailer" }),
         ("", ClientMessage::Work(WORK)),
         ("", ClientMessage::ListWorkers { request_id: 5, name: "mailer" }),
+        ("", ClientMessage::Topics { request_id: 5, offset: Offset::ZERO, filter: "orders.*" }),
         ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
         (
             "",
@@ -689,10 +691,21 @@ fn publish_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
         ("", ServerMessage::ConsumerDetails { request_id: 5, next: "".into(), consumers: vec![details] }),
         ("", ServerMessage::Assignment(ASSIGNMENT)),
         ("", ServerMessage::Workers { request_id: 5, workers: vec![WORKER] }),
+        ("", topic_rows()),
         ("", ServerMessage::ProducerOpened(opened)),
         ("", ServerMessage::Producers { request_id: 5, producers: vec![row] }),
         ("", ServerMessage::PublishAck(ack)),
         ("", ServerMessage::PublishError(gap)),
         ("", ServerMessage::RequestError { request_id: 5, code, text }),
     ]
+}
+
+fn topic_rows() -> ServerMessage<'static> {
+    let (first_offset, last_offset) = (Offset(17), Offset(900));
+    let row =
+        TopicRow { events: 3, first_offset, last_offset, last_written_unix_ns: 1_700_000_000_000_000_000 };
+    let mut counts = TopicCounts::default();
+    counts.add_row("orders.eu", row);
+    let (first_offset, next_offset, bytes) = (Offset(1), Offset(1001), counts.encode().leak());
+    ServerMessage::TopicRows { request_id: 5, first_offset, next_offset, bytes }
 }

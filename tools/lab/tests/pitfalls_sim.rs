@@ -27,6 +27,7 @@ fn new_cluster(seed: u64, pause_ns: u64) -> Cluster {
         batch: BatchLimits { events_max: 64, bytes_max: 24 << 10, delay_max_ns: NS_PER_MS },
         batcher: BatcherLimits::default(),
         delivery: DeliveryLimits::default(),
+        lists: tercet::log::ListLimits::default(),
         dispatcher: DispatcherLimits::default(),
         election: ElectionSettings::default(),
         producers_window_ns: 3600 * NS_PER_S,

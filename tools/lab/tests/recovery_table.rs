@@ -15,5 +15,7 @@ mod repair;
 mod store;
 #[path = "log/table.rs"]
 mod table;
+#[path = "log/topics.rs"]
+mod topics;
 #[path = "log/torture.rs"]
 mod torture;

@@ -377,6 +377,7 @@ impl Cluster {
             flushed: serving.writer.store().flushed_index(),
             flushed_generation: serving.writer.store().generation(),
             started_after_repair: node.started_after_repair,
+            listed: serving.reader.lists().last_index(),
             holdings: serving.batcher.holdings(),
             trim: serving.batcher.trim_in_progress().map(|id| (id, self.find_largest_retention(place))),
         };

@@ -480,6 +480,17 @@ impl SimDisk {
         self.poke(path, position, &[byte ^ (1 << (bit % 8))]);
     }
 
+    /// Creates a file durably without counting an operation.
+    pub fn put(&self, path: &Path, bytes: &[u8]) {
+        let mut state = self.state.lock();
+        let inode = Node::File(state.inodes.len());
+        state.inodes.push(Inode::default());
+        state.names.insert(path.to_owned(), inode);
+        state.durable_names.insert(path.to_owned(), inode);
+        drop(state);
+        self.poke(path, 0, bytes);
+    }
+
     /// Removes a file durably without counting an operation.
     pub fn remove_durably(&self, path: &Path) {
         let mut state = self.state.lock();

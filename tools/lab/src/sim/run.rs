@@ -19,7 +19,7 @@ use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::prng::Prng;
 use tercet::base::settings::ElectionSettings;
 use tercet::entry::{BatchLimits, Durability, Entry, PARTITIONS};
-use tercet::log;
+use tercet::log::{self, ListLimits};
 
 /// The options of a simulation; everything else is drawn from the seed.
 #[derive(Clone, Copy, Debug)]
@@ -286,6 +286,11 @@ fn draw_shape(prng: &mut Prng, options: Options) -> Shape {
             frame_bytes_limit: prng.between(1 << 10, 32 << 10) as usize,
             cold_read_bytes: prng.between(1 << 10, 64 << 10) as usize,
             ..DeliveryLimits::default()
+        },
+        lists: ListLimits {
+            list_bytes: [180, 1 << 20][prng.below(2) as usize],
+            deleted_bytes: prng.between(4 << 10, 256 << 10),
+            step_bytes: prng.between(8 << 10, 256 << 10),
         },
         dispatcher: DispatcherLimits::default(),
         interleaved: prng.chance(500_000),

@@ -246,6 +246,18 @@ pub fn server_message(bytes: &[u8]) {
         match &message {
             ServerMessage::Entries(entries) => entries_of(entries),
             ServerMessage::Events(events) => runs_of(events.bytes),
+            ServerMessage::TopicRows { bytes, .. } => {
+                if let Ok(rows) = tercet::entry::TopicRow::parse_all(bytes) {
+                    let encode = |(topic, row): &(&str, tercet::entry::TopicRow)| {
+                        [&row.encode()[..], &[topic.len() as u8], topic.as_bytes()].concat()
+                    };
+                    assert_eq!(
+                        rows.iter().flat_map(encode).collect::<Vec<u8>>(),
+                        *bytes,
+                        "rows have one encoding"
+                    );
+                }
+            }
             _ => {}
         }
     });

@@ -542,7 +542,10 @@ fn count_reads<D: Disk>(store: &mut LogStore<D>, log: &[Entry]) -> [u64; 4] {
         reader
     };
     let by_offset = |reader: &mut LogReader<D::File>, entry: &Entry| {
-        reader.read_from_offset(entry.header().base_offset, end, PIECE_BYTES).unwrap()
+        let offset = entry.header().base_offset;
+        while !reader.approach(offset).unwrap() {}
+        let first = reader.find_index_of_offset(offset).unwrap().unwrap();
+        reader.read_from_index(first, end, PIECE_BYTES).unwrap()
     };
     let mut subscriber = reader();
     let mut next = 0;

@@ -430,7 +430,7 @@ fn reads_return_every_entry_within_bounds() {
     let few = reader.read_from_index(LogIndex(5), LogIndex(300), 4000).unwrap();
     assert_eq!(few, log[4..4 + few.len()]);
     assert!((1..=3).contains(&few.len()), "{}", few.len());
-    assert_eq!(reader.read_from_offset(Offset(7), LogIndex(6), 1 << 20).unwrap(), log[4..6]);
+    assert_eq!(reader.find_index_of_offset(Offset(7)), Ok(Some(log[4].index())));
     assert!(matches!(reader.read_from_index(LogIndex(0), LogIndex(5), 1), Err(ReadError::Trimmed { .. })));
 }
 

@@ -2,7 +2,7 @@
 //! sockets are full, and committed entries may be missing from the window.
 
 use tercet::agent::Agent;
-use tercet::agent::commands::{ColdReadReply, ColdReadRequest, NewClient};
+use tercet::agent::commands::{ColdReadError, ColdReadReply, ColdReadRequest, Found, NewClient};
 use tercet::agent::delivery::{Delivery, DeliveryLimits};
 use tercet::agent::greeter::ServerInfo;
 use tercet::agent::ring::WakeHandle;
@@ -14,7 +14,9 @@ use tercet::entry::{
     BatchAccumulator, BatchLimits, Durability, Entry, EventParts, ProducerRef, encode_event,
 };
 use tercet::metrics::Counters;
-use tercet::protocol::client::{ClientMessage, Purpose, ServerMessage, Subscribe, SubscribeFrom};
+use tercet::protocol::client::{
+    ClientMessage, Purpose, ServerMessage, Subscribe, SubscribeFrom, SubscriptionErrorCode,
+};
 use tercet::protocol::frame::split_frame;
 use tercet_lab::sim::disk::SimFile;
 
@@ -126,8 +128,10 @@ impl Harness {
 
     fn return_entries(&mut self, requested: &ColdReadRequest, events: std::ops::RangeInclusive<usize>) {
         // `log[n]` holds event n. The first entry holds none.
-        let entries = Ok(self.log[events].to_vec());
-        let reply = ColdReadReply { key: requested.key, offset: requested.offset, entries };
+        let (entries, last) = (self.log[events.clone()].to_vec(), self.log[*events.end()].header());
+        let found =
+            Found { entries, last_index: last.index, next_offset: last.next_offset(), ..Found::default() };
+        let reply = ColdReadReply { key: requested.key, offset: requested.offset, found: Ok(found) };
         assert!(self.reader.to_delivery.push(reply).is_ok());
         self.turn(&[]);
     }
@@ -145,6 +149,7 @@ struct Subscriber {
 struct Received {
     start: Option<Offset>,
     offsets: Vec<u64>,
+    error: Option<SubscriptionErrorCode>,
 }
 
 impl Subscriber {
@@ -168,6 +173,7 @@ impl Subscriber {
                         received.offsets.push(offset.0);
                     }
                 }
+                ServerMessage::SubscriptionError(error) => received.error = Some(error.code),
                 other => panic!("{other:?}"),
             }
             bytes.drain(..consumed);
@@ -184,7 +190,7 @@ impl Subscriber {
 }
 
 fn offsets(from: u64, to: u64) -> Received {
-    Received { start: None, offsets: (from..=to).collect() }
+    Received { offsets: (from..=to).collect(), ..Received::default() }
 }
 
 /// Both subscriptions have the number 1, and the subscribers use the same slot one after the other.
@@ -358,4 +364,46 @@ fn progress_is_sent_every_second_while_nothing_matches() {
         assert!(wait_ns <= NS_PER_S, "{wait_ns}");
         assert_eq!(progress_after(&mut harness, wait_ns), (1, 3));
     }
+}
+
+/// So `subscribe` of a client still fails at once if its events are deleted.
+#[test]
+fn subscription_begins_after_the_search_of_deleted_events() {
+    let skip_to = |offset| Ok(Found { next_offset: Offset(offset), ..Found::default() });
+    let error = Some(SubscriptionErrorCode::BelowLogStart { first_offset: Offset(5) });
+    for (last, expected) in [
+        (skip_to(5), Received { start: Some(Offset(1)), ..offsets(6, 6) }),
+        (Err(ColdReadError::Trimmed), Received { error, ..Received::default() }),
+    ] {
+        let mut harness = Harness::new(DeliveryLimits::default());
+        (1..=5).for_each(|offset| harness.commit("other", offset == 5));
+        harness.commit("wanted", true);
+        harness.batcher.commit_tail.set_log_start(5);
+        let mut reader = harness.connect_subscriber(usize::MAX);
+        harness.subscribe(&reader, SubscribeFrom::Offset(Offset(1)), "wanted", MUCH);
+        for found in [skip_to(3), last] {
+            assert_eq!((reader.receive(), reader.progress_frames), (Received::default(), 0));
+            let ColdReadRequest { key, offset, .. } = harness.requested().unwrap();
+            assert!(harness.reader.to_delivery.push(ColdReadReply { key, offset, found }).is_ok());
+            harness.turn(&[]);
+        }
+        assert_eq!(reader.receive(), expected);
+    }
+}
+
+#[test]
+fn long_searches_take_turns() {
+    let mut harness = Harness::new(DeliveryLimits { cold_reads_limit: 1, ..Default::default() });
+    (0..6).for_each(|_| harness.commit("other", false));
+    let readers = ["a", "b", "c"].map(|filter| (harness.connect_subscriber(usize::MAX), filter));
+    readers
+        .iter()
+        .for_each(|(reader, filter)| harness.subscribe(reader, SubscribeFrom::Earliest, filter, MUCH));
+    let mut filters = String::new();
+    for _ in 0..6 {
+        let requested = harness.requested().unwrap();
+        filters += &requested.filter.to_string();
+        harness.return_entries(&requested, requested.offset.0 as usize..=requested.offset.0 as usize);
+    }
+    assert_eq!(filters, "abcabc");
 }

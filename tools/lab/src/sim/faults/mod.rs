@@ -12,6 +12,7 @@ mod refused_clients;
 mod rollback;
 mod slow;
 mod stop;
+mod topic_lists;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,6 +60,8 @@ pub mod fault {
     /// A page has the contents of another page.
     pub const MISDIRECTED_WRITE: &str = "misdirected_write";
     pub const READ_ERROR: &str = "read_error";
+    /// A topic list is deleted, damaged, or replaced by one of another log with the same offsets.
+    pub const TOPIC_LIST: &str = "topic_list_damaged";
     /// A disk is replaced by an empty one.
     pub const DISK_LOST: &str = "disk_lost";
     /// The disk of the node that began the cluster is replaced. It joins again, and dies when its log has only the first
@@ -116,6 +119,7 @@ pub mod fault {
         LOST_WRITE,
         MISDIRECTED_WRITE,
         READ_ERROR,
+        TOPIC_LIST,
         DISK_LOST,
         FOUNDER_LOST,
         ROLLED_BACK,
@@ -251,6 +255,7 @@ impl Adversary {
             self.begin_corner(now_ns, world, nodes);
             return;
         }
+        self.damage_topic_list(nodes);
         let [net, node, disk, storage] = self.profile.weights;
         let draw = self.prng.below(net + node + disk + storage);
         if draw < net {

@@ -22,10 +22,11 @@ mod readers;
 mod retention;
 mod state_machine_safety;
 mod subscriptions;
+mod topics;
 mod votes;
 
 use super::report::Violation;
-use super::workload::{Ack, Delivered, Fact, SubscriptionStart};
+use super::workload::{Ack, Delivered, Fact, SubscriptionStart, TopicsCounted};
 use tercet::agent::batcher::{BatcherLimits, Configurations, Holdings, RetentionSettings};
 use tercet::base::ids::{EntryId, Epoch, Incarnation, LogIndex, NodeId, Offset, Term};
 use tercet::entry::{Entry, Member};
@@ -55,6 +56,8 @@ pub struct View<'a> {
     pub flushed_generation: u64,
     /// The log was repaired before this start, or its unconfirmed tail was given up.
     pub started_after_repair: bool,
+    /// The last entry that a topic list contains.
+    pub listed: LogIndex,
     pub holdings: Holdings,
     /// As leader: the trim that is not applied yet, and for each retention setting the largest value of this node and the
     /// voters that it is connected to.
@@ -122,6 +125,9 @@ trait Invariant {
     fn check_ack(&mut self, _ack: &Ack) -> Result<(), String> {
         Ok(())
     }
+
+    /// A node has counted the topics in a part of its log.
+    fn note_topics(&mut self, _counted: &TopicsCounted) {}
 
     /// A subscriber received an event.
     fn check_delivery(&mut self, _event: &Delivered) -> Result<(), String> {
@@ -225,6 +231,7 @@ impl Invariants {
             Box::new(attempts::Attempts::default()),
             Box::new(readers::Readers::default()),
             Box::new(subscriptions::Subscriptions::default()),
+            Box::new(topics::Topics::default()),
             Box::new(linearizable::Linearizable::default()),
             Box::new(retention::Retention::new(retention)),
         ];
@@ -292,6 +299,10 @@ impl Invariants {
             }
             Fact::SubscriptionProgress { subscription_id, offset } => {
                 invariant.note_subscription_progress(*subscription_id, *offset)
+            }
+            Fact::TopicsCounted(counted) => {
+                invariant.note_topics(counted);
+                Ok(())
             }
             Fact::ReadRequested { request_id } => invariant.note_read(*request_id),
             Fact::ReadAnswered { request_id, last_offset } => {

@@ -4,10 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::{End, Invariant};
-use crate::sim::workload::SubscriptionStart;
+use crate::sim::workload::{SubscriptionStart, parse_filter};
 use tercet::base::ids::Offset;
 use tercet::protocol::client::SubscribeFrom;
-use tercet::stream::TopicFilter;
 
 /// The events of one subscription.
 struct Subscription {
@@ -80,8 +79,7 @@ impl Invariant for Subscriptions {
             wanted.entry(subscription.filter).or_default();
         }
         for (text, offsets) in &mut wanted {
-            let filter = if text.is_empty() { "*" } else { text };
-            let filter = TopicFilter::parse(filter).map_err(|error| error.to_string())?;
+            let filter = parse_filter(text);
             for entry in end.log() {
                 let Ok(events) = entry.events() else { continue };
                 offsets.extend(

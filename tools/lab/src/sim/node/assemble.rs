@@ -24,7 +24,7 @@ use tercet::agent::ring::{WakeHandle, ring};
 use tercet::agent::rings::{BatcherRings, LogWriterRings, NodeRings, ReaderRings, make_rings};
 use tercet::base::ids::{Incarnation, LogIndex, NodeId, StartId};
 use tercet::entry::Configuration;
-use tercet::log::{KnownAddresses, LogReader, LogRepair};
+use tercet::log::{KnownAddresses, LogRepair};
 use tercet::metrics::{Counter, Counters};
 
 /// Capacity of the rings that delay the log writer's reports and the reader's replies.
@@ -169,6 +169,7 @@ impl Site<'_> {
             let (to_answers, answers_in) = ring(REPORTS, WakeHandle::none(), Counter::detached());
             let answers_out = std::mem::replace(&mut reader.to_delivery, to_answers);
             let clock = SimClock::new(Rc::clone(self.world), self.clock.clone());
+            let lists = booted.store.topic_lists(self.shape.lists);
             Core::Serving(Box::new(Serving {
                 writer: LogWriter::new(
                     booted.store,
@@ -181,16 +182,18 @@ impl Site<'_> {
                 batcher: Batcher::new(
                     self.batcher_settings(),
                     booted.start,
-                    clock,
+                    clock.clone(),
                     batcher,
                     control.clone(),
                     counters,
                 ),
                 reader: Reader::new(
-                    LogReader::new(),
+                    lists,
                     |task| drop(task.run().clone()),
+                    clock,
                     reader,
                     control.clone(),
+                    counters,
                 ),
                 reports: (reports_in, reports_out),
                 commands: (commands_in, to_writer),

@@ -40,7 +40,7 @@ use tercet::node::{NewNode, NodeFailure, Restored, restore_to};
 use tercet::raft::is_unknown_tail;
 
 /// Rare states, with the agents' counters that count them.
-const COUNTED: [(&str, &str); 18] = [
+const COUNTED: [(&str, &str); 21] = [
     ("trim", "batcher_trims"),
     ("checkpoint", "log_writer_checkpoints"),
     ("checkpoint_installed", "batcher_checkpoints_installed"),
@@ -53,6 +53,9 @@ const COUNTED: [(&str, &str); 18] = [
     ("self_suspicion", "batcher_self_suspicions"),
     ("false_election", "batcher_false_elections"),
     ("cold_read", "delivery_cold_reads"),
+    ("topic_list_written", "reader_lists_written"),
+    ("topic_list_unusable", "reader_lists_damaged"),
+    ("deleted_events_skipped", "reader_deleted_lists_skipped"),
     ("handshake_timed_out", "conductor_timed_out"),
     ("entry_mended", "mending_entries_mended"),
     ("mending_answer", "mending_answers"),
@@ -646,6 +649,8 @@ impl SimNode {
     fn outcome(&mut self) -> Result<Outcome, Violation> {
         let Some(running) = &self.running else { return Ok(Outcome::Alive) };
         match running.control.fatal() {
+            // The power was lost while the reader wrote a topic list.
+            None if self.disk.is_down() => return Ok(Outcome::DiskFailed),
             None => {}
             Some(Fatal::Disk(_) | Fatal::DiskFull(_)) => return Ok(Outcome::DiskFailed),
             Some(Fatal::Divergence(text)) if running.serving().is_none() => {

@@ -37,7 +37,7 @@ pub(super) const SENDERS: u32 = 20;
 pub struct Serving {
     pub batcher: Batcher<SimClock>,
     pub writer: LogWriter<SimDisk, SimClock>,
-    pub(super) reader: Reader<SimDisk>,
+    pub reader: Reader<SimDisk, SimClock>,
     /// Reports of the log writer that are delayed, and the ring that they go to.
     pub(super) reports: (RingReceiver<LogEvent>, RingSender<LogEvent>),
     /// Commands for the log writer, which [`Serving::forward_commands`] archives on the way.

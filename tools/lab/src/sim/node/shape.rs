@@ -11,7 +11,7 @@ use tercet::base::settings::ElectionSettings;
 use tercet::entry::{
     BatchLimits, Configuration, Durability, Entry, Member, MemberAddresses, SealContext, encode_configuration,
 };
-use tercet::log::LogOptions;
+use tercet::log::{ListLimits, LogOptions};
 
 pub const GROUP: GroupId = GroupId(0);
 pub const CLUSTER: ClusterId = ClusterId(0x7465_7263_6574);
@@ -34,6 +34,8 @@ pub struct Shape {
     pub batcher: BatcherLimits,
     /// Small, so that subscribers are served from the log's files too.
     pub delivery: DeliveryLimits,
+    /// Small, so that a segment has several topic lists, and old ones are deleted.
+    pub lists: ListLimits,
     pub dispatcher: DispatcherLimits,
     pub election: ElectionSettings,
     /// Each start of a node has one of these. They may be equal.

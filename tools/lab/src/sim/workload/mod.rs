@@ -38,8 +38,9 @@ use tercet::base::bytes::{ByteReader, ByteWriter};
 use tercet::base::checksum::fold64;
 use tercet::base::ids::{EntryId, Epoch, LogIndex, NodeId, Offset, Sequence, Term};
 use tercet::base::prng::Prng;
-use tercet::entry::{AttributesView, partition_of};
+use tercet::entry::{AttributesView, TopicRow, partition_of};
 use tercet::protocol::client::{AckKind, SubscribeFrom};
+use tercet::stream::TopicFilter;
 
 /// Something that a client has learned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,6 +67,7 @@ pub enum Fact {
         subscription_id: u64,
         offset: Offset,
     },
+    TopicsCounted(TopicsCounted),
     /// A commit reader sends a request.
     ReadRequested {
         request_id: u64,
@@ -98,6 +100,28 @@ pub enum Fact {
         epoch: Epoch,
         position: Offset,
     },
+}
+
+/// An answer to `topics`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TopicsCounted {
+    pub filter: &'static str,
+    pub first: Offset,
+    pub next: Offset,
+    pub events: u64,
+    /// Of all rows. `None`: it may begin in the middle of a deleted list, so `events` is only a limit.
+    pub hash: Option<u64>,
+}
+
+pub fn hash_topics<'a>(rows: impl Iterator<Item = (&'a str, TopicRow)>) -> u64 {
+    rows.fold(0, |hash, (topic, row)| FixedState::with_seed(hash).hash_one((topic, row.encode())))
+}
+
+/// # Panics
+/// If it is not valid.
+#[must_use]
+pub fn parse_filter(text: &str) -> TopicFilter {
+    TopicFilter::parse(if text.is_empty() { "*" } else { text }).expect("the simulator's filters are valid")
 }
 
 /// The start of a short subscription.
@@ -193,6 +217,9 @@ const TOPICS: [&str; 4] = ["quakes", "flights", "t/a", "t/b"];
 /// Topic of an event. Some producers keep a topic for so long that whole batches match no other filter.
 #[must_use]
 pub fn topic_of(producer: u16, sequence: Sequence) -> &'static str {
+    if fold64(u64::from(producer), sequence.0).is_multiple_of(499) {
+        return "t/rare";
+    }
     let stretch = [1, 5, 20, 80][usize::from(producer % 4)];
     TOPICS[(fold64(u64::from(producer), sequence.0 / stretch) % TOPICS.len() as u64) as usize]
 }

@@ -2,25 +2,26 @@
 //! still reads its log for one of them, and then comes back with others.
 
 use super::link::Link;
-use super::{Delivered, Fact, SubscriptionStart, event_hash, is_consumer};
+use super::{
+    Delivered, Fact, SubscriptionStart, TopicsCounted, event_hash, hash_topics, is_consumer, parse_filter,
+};
 use crate::sim::net::SimNet;
 use crate::sim::node::client_address;
 use crate::sim::report::Violation;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{NodeId, Offset};
 use tercet::base::prng::Prng;
-use tercet::entry::EntryView;
+use tercet::entry::{EntryView, TopicRow};
 use tercet::protocol::client::{
     ClientHelloReply, ClientMessage, Entries, Purpose, ServerMessage, Subscribe, SubscribeFrom,
     SubscriptionError, SubscriptionErrorCode,
 };
-use tercet::stream::TopicFilter;
 
 const CREDIT_BYTES_MAX: u64 = 48 << 10;
 /// Every connection uses the same numbers, so that late replies for an earlier subscription are noticed.
 const FIRST_NUMBER: u32 = 7;
 const SUBSCRIPTIONS_MAX: u64 = 4;
-const FILTERS: [&str; 6] = ["", "quakes", "flights", "t/*", "t/a", "q*"];
+const FILTERS: [&str; 8] = ["", "quakes", "flights", "t/*", "t/a", "q*", "t/rare", "unused"];
 
 enum Step {
     Continue,
@@ -101,6 +102,9 @@ impl ShortSubscriber {
                     for _ in 0..self.prng.between(1, 3) {
                         self.subscribe();
                     }
+                    if self.prng.chance(200_000) {
+                        self.ask_for_topics();
+                    }
                 }
                 Ok(Some(Step::Leave)) => leave = true,
                 Ok(Some(Step::Fail(what))) | Err(what) => {
@@ -170,6 +174,16 @@ impl ShortSubscriber {
         self.subscriptions.push(subscription);
     }
 
+    /// The request's id contains the filter, and whether it begins at the log's start.
+    fn ask_for_topics(&mut self) {
+        let request_id = self.prng.below(2 * FILTERS.len() as u64);
+        let offset = Offset(request_id % 2 * (1 + self.prng.below(self.last_received.0 + 1)));
+        let filter = FILTERS[request_id as usize / 2];
+        self.link
+            .iter_mut()
+            .for_each(|link| link.send(&ClientMessage::Topics { request_id, offset, filter }));
+    }
+
     fn return_credit(&mut self) {
         let Some(link) = &mut self.link else { return };
         for subscription in &mut self.subscriptions {
@@ -189,6 +203,14 @@ impl ShortSubscriber {
             ServerMessage::SubscriptionError(error) => self.ended(error),
             ServerMessage::Subscribed { subscription, start_offset, last_offset, .. } => {
                 self.began(*subscription, *start_offset, *last_offset, facts)
+            }
+            ServerMessage::TopicRows { request_id, first_offset: first, next_offset: next, bytes } => {
+                TopicRow::parse_all(bytes).map_err(|error| error.to_string()).map(|rows| {
+                    let (filter, first, next) = (FILTERS[*request_id as usize / 2], *first, *next);
+                    let events = rows.iter().map(|(_, row)| row.events).sum();
+                    let hash = (request_id % 2 == 0).then(|| hash_topics(rows.into_iter()));
+                    facts.push(Fact::TopicsCounted(TopicsCounted { filter, first, next, events, hash }));
+                })
             }
             ServerMessage::Entries(entries) => self.take_entries(entries, facts),
             ServerMessage::Progress { subscription, last_offset, .. } => {
@@ -283,8 +305,7 @@ impl ShortSubscriber {
                 header.base_offset, subscription.next_offset
             ));
         }
-        let filter = if subscription.filter.is_empty() { "*" } else { subscription.filter };
-        let filter = TopicFilter::parse(filter).map_err(|error| error.to_string())?;
+        let filter = parse_filter(subscription.filter);
         let events = entry.events().map_err(|error| error.to_string())?;
         for (offset, event) in &events {
             let producer = events.producers().get(event.producer_slot).ok_or("an event has no producer")?;

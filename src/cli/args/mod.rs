@@ -1,9 +1,12 @@
 //! The arguments of every command.
 
+mod bench;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+pub use self::bench::{BenchCommand, BenchOptions, CompareOptions, Rate};
 use crate::base::limits::NODE_ID_MAX;
 use crate::base::units::{parse_duration_ns, parse_size_bytes};
 use crate::cli::place::parse_end_time;
@@ -44,6 +47,11 @@ pub enum Command {
     Member {
         #[command(subcommand)]
         command: MemberCommand,
+    },
+    /// Show the topics
+    Topic {
+        #[command(subcommand)]
+        command: TopicCommand,
     },
     /// Show the producers, or delete one
     Producer {
@@ -562,6 +570,21 @@ pub struct MemberReplaceOptions {
 }
 
 #[derive(Subcommand)]
+pub enum TopicCommand {
+    /// Show each topic that has events in the log. IDLE is the time since its last event
+    List(TopicListOptions),
+}
+
+#[derive(Args)]
+pub struct TopicListOptions {
+    /// A topic, or a prefix that ends in *. Put it in quotes, such as 'orders.*'
+    #[arg(default_value = "*")]
+    pub filter: String,
+    #[command(flatten)]
+    pub cluster: MemberListOptions,
+}
+
+#[derive(Subcommand)]
 pub enum ProducerCommand {
     /// Show all producers with their next sequence numbers
     List(MemberListOptions),
@@ -579,7 +602,7 @@ pub struct ProducerDeleteOptions {
 
 const CONSUMER_COLUMNS: &str = "POSITION       first event that is not done\n\
 EVENTS BEHIND  events from there to the end of the log, of all topics\n\
-TIME BEHIND    time since the first of them was written; `deleted` if unread events were deleted\n\
+TIME BEHIND    time since the first of them was written; `deleted` if some of them were deleted, of any topic\n\
 IDLE           time since the position was stored, or the consumer was opened\n\
 ATTEMPTS       how often the consumer's next event was started and not finished\n\n\
 A program that runs also passes events of other topics. One that is stopped does not, so it can be behind without missing anything.\n\
@@ -639,83 +662,6 @@ fn parse_incarnation(text: &str) -> Result<u128, String> {
     }
 }
 
-/// How fast `bench` publishes.
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Rate {
-    /// Open loop: events per second, over all connections.
-    PerSecond(f64),
-    /// Closed loop: as fast as the cluster acknowledges.
-    Max,
-    /// First the maximum, then parts of it.
-    Ladder,
-}
-
-#[derive(Args)]
-#[command(
-    args_conflicts_with_subcommands = true,
-    after_help = "Latency counts from the scheduled send time of an event to its acknowledgement.\n\
-The exit code is 1 if the result is not valid:\n\
-- a connection failed,\n\
-- more than 1 % of the events were not acknowledged in time, or\n\
-- this machine was too busy to send the events in time.\n\
-With --rate ladder, it is 1 only if no rate below the maximum gave a valid result.\n\
-If nodes run on this machine, the command first measures its disk and its network for about 2 seconds."
-)]
-pub struct BenchOptions {
-    #[command(subcommand)]
-    pub command: Option<BenchCommand>,
-    /// Events per second; max for as many as possible; ladder to measure the maximum, then 10 %, 20 %, … 90 % of it
-    #[arg(long, default_value = "10000", value_parser = parse_bench_rate)]
-    pub rate: Rate,
-    /// Size of each event, for example 512 or 4KiB
-    #[arg(long, default_value = "512", value_parser = parse_size)]
-    pub size: u64,
-    /// Duration of the measurement, without the warm-up. With --rate ladder: of each step
-    #[arg(long, default_value = "10s", value_parser = parse_duration)]
-    pub duration: Duration,
-    /// Directory for the results: report.html to read, result.json, and the histograms latency.hgrm and latency.hlog
-    #[arg(long)]
-    pub output: Option<PathBuf>,
-    /// Client addresses, comma-separated. The events stay in the log of this cluster, with the topic `bench`. Default: start
-    /// three nodes on this machine, in a temporary directory
-    #[arg(long)]
-    pub servers: Option<String>,
-    #[command(flatten)]
-    pub tls: TlsOptions,
-    /// Also measure the time until a subscriber has the event. It reads from a follower
-    #[arg(long)]
-    pub end_to_end: bool,
-    /// Kill the leader in the middle of the measurement and restart it. Only without --servers
-    #[arg(long)]
-    pub kill_leader: bool,
-    /// Number of connections. Each uses its own producer
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
-    pub connections: u16,
-    /// Duration of the load before the measurement
-    #[arg(long, default_value = "2s", value_parser = parse_duration)]
-    pub warmup: Duration,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
-}
-
-#[derive(Subcommand)]
-pub enum BenchCommand {
-    /// Compare two results: directories of --output, or their result.json files
-    Compare(CompareOptions),
-}
-
-#[derive(Args)]
-pub struct CompareOptions {
-    /// The first result
-    pub before: PathBuf,
-    /// The second result
-    pub after: PathBuf,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
-}
-
 #[derive(Args)]
 pub struct LogOptions {
     /// Data directory of a stopped node
@@ -766,14 +712,6 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
 
 fn parse_size(text: &str) -> Result<u64, String> {
     parse_size_bytes(text).map_err(|error| error.to_string())
-}
-
-fn parse_bench_rate(text: &str) -> Result<Rate, String> {
-    match text {
-        "max" => Ok(Rate::Max),
-        "ladder" => Ok(Rate::Ladder),
-        _ => parse_rate(text).map(Rate::PerSecond).map_err(|error| format!("{error}, max, or ladder")),
-    }
 }
 
 fn parse_first_sequence(text: &str) -> Result<FirstSequence, String> {

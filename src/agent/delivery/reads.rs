@@ -1,0 +1,120 @@
+//! Delivery's requests to the reader, and their answers.
+
+use std::collections::BTreeMap;
+
+use super::{Delivery, below_log_start};
+use crate::agent::commands::{ColdReadError, ColdReadReply, ColdReadRequest, ConnectionId, Found, Wanted};
+use crate::base::clock::NS_PER_MS;
+use crate::base::ids::{LogIndex, Offset};
+use crate::base::net::Net;
+use crate::protocol::client::{RequestErrorCode, ServerMessage, SubscriptionError, SubscriptionErrorCode};
+use crate::stream::TopicFilter;
+
+const READ_FAILED: &str = "disk error or damaged entries";
+
+/// Who waits for a read, on a connection.
+#[derive(Clone, Copy)]
+pub(super) enum Asker {
+    Subscription(u32),
+    /// The request with this id.
+    Topics(u64),
+}
+
+/// The open reads, by their keys.
+#[derive(Default)]
+pub(super) struct Reads {
+    open: BTreeMap<u64, (ConnectionId, Asker)>,
+    last_key: u64,
+}
+
+impl<N: Net> Delivery<N> {
+    /// Returns the key of the read. `None`: try again in a later turn.
+    pub(super) fn request_read(
+        &mut self,
+        (connection, asker): (ConnectionId, Asker),
+        wanted: Wanted,
+        filter: &TopicFilter,
+        offset: Offset,
+        now_ns: u64,
+    ) -> Option<u64> {
+        let upto = LogIndex(self.rings.commit_tail.readable_index());
+        // Committed entries may not be in this node's files yet, and no event announces when they are.
+        let is_stored = wanted != Wanted::Entries || offset.0 <= self.rings.commit_tail.readable_offset();
+        let (key, bytes_max) = (self.reads.last_key + 1, self.limits.cold_read_bytes);
+        if self.reads.open.len() >= self.limits.cold_reads_limit {
+            // Otherwise long searches would keep all reads for themselves.
+            self.first.get_or_insert(connection.slot);
+        } else if is_stored {
+            let request = ColdReadRequest { key, wanted, filter: filter.clone(), offset, upto, bytes_max };
+            if self.rings.to_reader.push(request).is_ok() {
+                self.reads.open.insert(key, (connection, asker));
+                self.reads.last_key = key;
+                self.counters.cold_reads.increment();
+                return Some(key);
+            }
+        }
+        self.set_deadline(now_ns + NS_PER_MS);
+        None
+    }
+
+    pub(super) fn take_cold_reads(&mut self) -> usize {
+        let mut work = 0;
+        while let Some(reply) = self.rings.from_reader.pop() {
+            work += 1;
+            if let Err(error @ (ColdReadError::Corrupt(_) | ColdReadError::Failed(_))) = &reply.found {
+                tracing::error!("cannot read the log for a subscriber: {error}");
+            }
+            match self.reads.open.remove(&reply.key) {
+                Some((connection, Asker::Subscription(id))) => self.take_entries(connection, id, reply),
+                Some((connection, Asker::Topics(id))) => self.take_topics(connection, id, &reply),
+                None => {}
+            }
+        }
+        work
+    }
+
+    fn take_entries(&mut self, connection: ConnectionId, id: u32, reply: ColdReadReply) {
+        let (group, log_start) = (self.clients.greeter().group(), self.log_start());
+        let Some(subscriber) = self.clients.find(connection) else { return };
+        let Some(place) = subscriber.state.iter().position(|s| s.id == id && s.cold == Some(reply.key))
+        else {
+            return;
+        };
+        let subscription = &mut subscriber.state[place];
+        subscription.cold = None;
+        // The window may have served the subscription meanwhile.
+        let is_trimmed = reply.offset == subscription.next_offset() && reply.offset < log_start;
+        let error = match reply.found {
+            Ok(found) => return subscription.set_fetched(found),
+            Err(ColdReadError::Trimmed) if is_trimmed => below_log_start(id, log_start),
+            Err(ColdReadError::Trimmed) => return,
+            Err(ColdReadError::Corrupt(_) | ColdReadError::Failed(_)) => {
+                let code = SubscriptionErrorCode::ReadFailed;
+                ServerMessage::SubscriptionError(SubscriptionError {
+                    subscription: id,
+                    code,
+                    text: READ_FAILED,
+                })
+            }
+        };
+        subscriber.connection.outbox.push_with(|out| error.encode(group, out));
+        subscriber.state.swap_remove(place);
+    }
+
+    fn take_topics(&mut self, connection: ConnectionId, request_id: u64, reply: &ColdReadReply) {
+        let answer = match reply.found {
+            Ok(Found { first_offset, next_offset, topic_rows: ref bytes, .. }) => {
+                ServerMessage::TopicRows { request_id, first_offset, next_offset, bytes }
+            }
+            Err(_) => ServerMessage::RequestError {
+                request_id,
+                code: RequestErrorCode::NotReady,
+                text: READ_FAILED,
+            },
+        };
+        let group = self.clients.greeter().group();
+        if let Some(subscriber) = self.clients.find(connection) {
+            subscriber.connection.outbox.push_with(|out| answer.encode(group, out));
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! The reader: reads entries that are no longer in the hot tail, for peers and subscribers that are far behind. A
+//! page fault or a bad sector stops this thread and never Raft (rule 9). While nobody waits, it writes the topic lists.
+
+mod search;
+
+use std::sync::Arc;
+
+use self::search::{Matches, Search};
+use super::Agent;
+use super::commands::{CatchUpPurpose, CatchUpReply, ColdReadError, ColdReadReply, ColdReadRequest};
+use super::control::Control;
+use super::counter_set::counter_set;
+use super::rings::ReaderRings;
+use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
+use crate::base::ids::{LogIndex, Offset};
+use crate::base::net::Readiness;
+use crate::log::{CatalogChange, Corruption, Disk, ListStep, LogReader, ReadError, SyncTask, TopicLists};
+use crate::metrics::Counters;
+
+/// Size and interval of the background reads: at most 100 MB a second.
+const SCRUB_BYTES: u64 = 1 << 20;
+const SCRUB_EVERY_NS: u64 = 10 * NS_PER_MS;
+/// Nothing wakes the reader when a segment is committed.
+const COMMIT_CHECK_NS: u64 = 50 * NS_PER_MS;
+/// The pause after a list could not be written.
+const LIST_RETRY_NS: u64 = 5 * NS_PER_S;
+/// A search stops after this time, because followers wait for the reader too.
+const SEARCH_NS: u64 = 5 * NS_PER_MS;
+const REQUESTS_LIMIT: usize = 16;
+
+counter_set!(ReaderCounters {
+    lists_written = "reader_lists_written",
+    lists_damaged = "reader_lists_damaged",
+    deleted_lists_skipped = "reader_deleted_lists_skipped",
+});
+
+/// The agent.
+pub struct Reader<D: Disk, C> {
+    log: LogReader<D::File>,
+    lists: TopicLists<D>,
+    matches: Matches,
+    /// When the next step for the lists may run.
+    lists_due_ns: u64,
+    /// The last list could not be written, and the log says so.
+    is_failing: bool,
+    /// Runs the syncs that the log writer does not wait for.
+    run_sync: fn(Arc<SyncTask>),
+    clock: C,
+    rings: ReaderRings<D::File>,
+    control: Control,
+    caught_up: Option<CatchUpReply>,
+    cold: Option<ColdReadReply>,
+    scrub: Scrub,
+    counters: ReaderCounters,
+}
+
+/// Reads once, in the background, the parts of the log that recovery did not read. So damage is repaired while the
+/// other nodes still have intact copies.
+#[derive(Clone, Copy, Debug)]
+enum Scrub {
+    /// The log writer has not sent the segments yet.
+    Waiting,
+    /// Reads from `next` to `last`.
+    Under {
+        next: LogIndex,
+        last: LogIndex,
+        at_ns: u64,
+    },
+    Done,
+}
+
+impl<D: Disk, C: Clock> Agent for Reader<D, C> {
+    fn name(&self) -> &'static str {
+        "reader"
+    }
+
+    fn do_work(&mut self, now_ns: u64, _readiness: &[Readiness]) -> usize {
+        let changes = self.apply_segment_changes();
+        let work = changes + self.serve_peers() + self.serve_delivery();
+        if work == 0 { self.write_lists(now_ns) + self.scrub(now_ns) } else { work }
+    }
+
+    fn next_deadline_ns(&self) -> Option<u64> {
+        let scrub = match self.scrub {
+            Scrub::Under { at_ns, .. } => Some(at_ns),
+            Scrub::Waiting | Scrub::Done => None,
+        };
+        scrub.into_iter().chain(self.lists.has_work().then_some(self.lists_due_ns)).min()
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.caught_up.is_some() || self.cold.is_some()
+    }
+}
+
+impl<D: Disk, C: Clock> Reader<D, C> {
+    /// It begins without segments. The log writer sends them.
+    #[must_use]
+    pub fn new(
+        lists: TopicLists<D>,
+        run_sync: fn(Arc<SyncTask>),
+        clock: C,
+        rings: ReaderRings<D::File>,
+        control: Control,
+        counters: &Counters,
+    ) -> Self {
+        Self {
+            log: LogReader::new(),
+            lists,
+            matches: Matches::default(),
+            lists_due_ns: 0,
+            is_failing: false,
+            run_sync,
+            clock,
+            rings,
+            control,
+            caught_up: None,
+            cold: None,
+            scrub: Scrub::Waiting,
+            counters: ReaderCounters::new(counters),
+        }
+    }
+
+    pub const fn lists(&self) -> &TopicLists<D> {
+        &self.lists
+    }
+
+    /// Applies changes of the segments. Called again after each request, because the log writer may have sent a
+    /// segment that the request needs.
+    fn apply_segment_changes(&mut self) -> usize {
+        let (mut work, mut has_changed) = (0, false);
+        while let Some(change) = self.rings.from_writer.pop() {
+            match change {
+                CatalogChange::Sync(task) => (self.run_sync)(task),
+                change => {
+                    self.log.apply(change);
+                    has_changed = true;
+                }
+            }
+            work += 1;
+        }
+        if has_changed {
+            self.lists.follow(&self.log);
+        }
+        work
+    }
+
+    fn check<T>(&self, result: &Result<T, ReadError>) {
+        if let Err(ReadError::Corrupt(damage)) = result {
+            self.report(damage);
+        }
+    }
+
+    /// Reports damage. The node must repair it before it takes part again (PITFALLS 61).
+    fn report(&self, damage: &Corruption) {
+        if self.control.damage().is_none() {
+            tracing::error!("{damage}; this node stops serving until the log is repaired");
+            self.control.report_damage(damage.to_string());
+        }
+    }
+
+    fn write_lists(&mut self, now_ns: u64) -> usize {
+        if !self.lists.has_work() || now_ns < self.lists_due_ns {
+            return 0;
+        }
+        // In this order: an index is readable only after the log writer has sent the changes before it.
+        let committed = LogIndex(self.rings.commit_tail.readable_index());
+        self.apply_segment_changes();
+        let step = self.lists.step(&mut self.log, committed);
+        self.check(&step);
+        let pause_ns = match step {
+            Ok(ListStep::Waiting) => COMMIT_CHECK_NS,
+            Ok(ListStep::Failed(error)) => {
+                if !std::mem::replace(&mut self.is_failing, true) {
+                    tracing::warn!(
+                        "{error}; until this node can write topic lists, it searches the log instead"
+                    );
+                }
+                LIST_RETRY_NS
+            }
+            Ok(ListStep::Wrote) => {
+                self.is_failing = false;
+                self.counters.lists_written.increment();
+                SCRUB_EVERY_NS
+            }
+            Ok(ListStep::Worked) | Err(_) => SCRUB_EVERY_NS,
+        };
+        self.lists_due_ns = self.clock.now_ns().max(now_ns) + pause_ns;
+        1
+    }
+
+    /// Reads the next piece of the log that recovery did not read.
+    fn scrub(&mut self, now_ns: u64) -> usize {
+        if matches!(self.scrub, Scrub::Waiting) && self.log.first_index().is_some() {
+            self.scrub = match self.log.unread() {
+                Some((next, last)) => Scrub::Under { next, last, at_ns: now_ns + SCRUB_EVERY_NS },
+                None => Scrub::Done,
+            };
+        }
+        let Scrub::Under { next, last, at_ns } = self.scrub else { return 0 };
+        if now_ns < at_ns {
+            return 0;
+        }
+        let entries = self.log.read_from_index(next, last, SCRUB_BYTES);
+        self.check(&entries);
+        let next = match entries {
+            Ok(entries) => entries.last().map(|entry| entry.index().next()),
+            Err(ReadError::Trimmed { first, .. }) => Some(first),
+            Err(ReadError::Corrupt(_)) => None,
+        };
+        self.scrub = match next.filter(|next| *next <= last) {
+            Some(next) => Scrub::Under { next, last, at_ns: now_ns + SCRUB_EVERY_NS },
+            None => Scrub::Done,
+        };
+        1
+    }
+
+    /// Peers come first, because a follower that is behind weakens redundancy.
+    fn serve_peers(&mut self) -> usize {
+        let mut work = 0;
+        while work < REQUESTS_LIMIT {
+            let reply = match self.caught_up.take() {
+                Some(reply) => reply,
+                None => {
+                    let Some(request) = self.rings.from_batcher.pop() else { break };
+                    work += self.apply_segment_changes();
+                    let entries = match request.purpose {
+                        CatchUpPurpose::Time { unix_ns, .. } => self
+                            .log
+                            .read_from_time(unix_ns, request.upto)
+                            .map(|entry| entry.into_iter().collect()),
+                        _ => self.log.read_from_index(request.first, request.upto, request.bytes_max as u64),
+                    };
+                    self.check(&entries);
+                    CatchUpReply {
+                        purpose: request.purpose,
+                        peer: request.peer,
+                        first: request.first,
+                        entries,
+                    }
+                }
+            };
+            if let Err(back) = self.rings.to_batcher.push(reply) {
+                self.caught_up = Some(back);
+                break;
+            }
+            work += 1;
+        }
+        work
+    }
+
+    /// Only one request, so that a peer waits for at most one search.
+    fn serve_delivery(&mut self) -> usize {
+        let waiting = self.cold.take();
+        let is_new = waiting.is_none();
+        let reply = waiting.or_else(|| self.rings.from_delivery.pop().map(|request| self.search(&request)));
+        let Some(reply) = reply else { return 0 };
+        self.cold = self.rings.to_delivery.push(reply).err();
+        usize::from(is_new || self.cold.is_none())
+    }
+
+    fn search(&mut self, request: &ColdReadRequest) -> ColdReadReply {
+        self.apply_segment_changes();
+        let log_start = Offset(self.rings.commit_tail.log_start_offset().max(1));
+        let Self { log, lists, matches, counters, clock, .. } = self;
+        let end_ns = clock.now_ns() + SEARCH_NS;
+        let mut search = Search { log, lists, matches, counters, request, log_start };
+        let found = search.run(|| clock.now_ns() >= end_ns);
+        if let Err(ColdReadError::Corrupt(damage)) = &found {
+            self.report(damage);
+        }
+        ColdReadReply { key: request.key, offset: request.offset, found }
+    }
+}

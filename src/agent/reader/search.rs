@@ -1,0 +1,196 @@
+//! The reader's work for delivery: it finds the entries that match a filter, or counts the events of each topic. Both use the
+//! topic lists where they can, and the log elsewhere.
+
+use std::collections::VecDeque;
+
+use super::ReaderCounters;
+use crate::agent::commands::{ColdReadError, ColdReadRequest, Found, Wanted};
+use crate::base::ids::{COUNTER_MAX, Offset};
+use crate::entry::{Entry, EntryView, TopicCounts, TopicRow};
+use crate::log::{Disk, ListError, ListHeader, LogReader, TopicLists};
+use crate::protocol::client::TOPIC_ROWS_BYTES;
+use crate::stream::{Cursor, TopicFilter};
+
+/// Most lists and pieces of the log for one request. In a real node, the time usually ends first.
+const STEPS_MAX: usize = 64;
+const MATCHES_MAX: usize = 16;
+
+/// The first and the last event of a list that match a filter.
+type Span = Option<(Offset, Offset)>;
+
+/// The latest results. A subscriber of a common topic needs the same one for each piece of a segment.
+#[derive(Default)]
+pub(super) struct Matches(VecDeque<(ListHeader, TopicFilter, Span)>);
+
+/// The work on one request.
+pub(super) struct Search<'a, D: Disk> {
+    pub log: &'a mut LogReader<D::File>,
+    pub lists: &'a mut TopicLists<D>,
+    pub matches: &'a mut Matches,
+    pub counters: &'a ReaderCounters,
+    pub request: &'a ColdReadRequest,
+    /// The first offset that retention keeps. Files can be older.
+    pub log_start: Offset,
+}
+
+impl<D: Disk> Search<'_, D> {
+    /// Works until the answer is full, the log ends, or `is_over` holds.
+    pub fn run(&mut self, is_over: impl Fn() -> bool) -> Result<Found, ColdReadError> {
+        let (offset, mut steps) = (self.request.offset, 0..STEPS_MAX);
+        let mut has_time = || steps.next().is_some_and(|step| step == 0 || !is_over());
+        let offset = if offset == Offset::ZERO { self.log_start } else { offset };
+        let mut found = Found { first_offset: offset, next_offset: offset, ..Found::default() };
+        let Wanted::Topics(limited) = &self.request.wanted else {
+            while has_time() && self.find_entries(&mut found)? {}
+            return Ok(found);
+        };
+        let filter = &self.request.filter;
+        let is_wanted = |topic: &str| {
+            filter.matches(topic) && limited.as_ref().is_none_or(|client| client.may_read(topic))
+        };
+        // An answer is about deleted events, or about kept ones.
+        let end = if offset < self.log_start { self.log_start } else { Offset(COUNTER_MAX) };
+        let mut counts = TopicCounts::default();
+        while found.next_offset < end && has_time() {
+            match self.count_topics(&mut found, &mut counts, end, &is_wanted) {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(ColdReadError::Trimmed) => {
+                    let first_offset = self.log_start.max(self.log.first_offset());
+                    return Ok(Found { first_offset, next_offset: first_offset, ..Found::default() });
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Found { topic_rows: counts.encode(), ..found })
+    }
+
+    /// One step. False: the answer is complete.
+    fn find_entries(&mut self, found: &mut Found) -> Result<bool, ColdReadError> {
+        let ColdReadRequest { filter, upto, bytes_max, .. } = self.request;
+        let (mut first, mut last) = (found.next_offset, Offset(COUNTER_MAX));
+        let list = self.lists.find(first, *upto).filter(|list| list.first_offset <= first);
+        if let Some(list) = list.filter(|_| *filter != TopicFilter::All)
+            && let Some(span) = self.find_span(&list)?
+        {
+            let Some(span) = span.filter(|(_, last)| *last >= first) else {
+                self.counters.deleted_lists_skipped.add(u64::from(first < self.log.first_offset()));
+                found.skip(&list);
+                return Ok(true);
+            };
+            (first, last) = (first.max(span.0), span.1);
+        }
+        let cursor = Cursor::new(first, filter.clone());
+        let mut bytes: usize = found.entries.iter().map(Entry::len_bytes).sum();
+        let has_more = self.read_piece(first, |entry| {
+            // Decoding cannot fail: the log has checked the entry.
+            if cursor.wants(entry).unwrap_or(false) {
+                bytes += entry.bytes().len();
+                found.entries.push(Entry::copy_of(entry));
+            }
+            (found.last_index, found.next_offset) = (entry.header().index, entry.header().next_offset());
+            found.next_offset <= last && bytes < *bytes_max
+        })?;
+        Ok(has_more && bytes < bytes_max / 2)
+    }
+
+    /// `None`: the list can't be used.
+    fn find_span(&mut self, list: &ListHeader) -> Result<Option<Span>, ColdReadError> {
+        let filter = &self.request.filter;
+        if let Some((.., span)) = self.matches.0.iter().find(|known| (&known.0, &known.1) == (list, filter)) {
+            return Ok(Some(*span));
+        }
+        let mut span: Span = None;
+        let is_read = self.read_list(list, |topic, row| {
+            if filter.matches(topic) {
+                let (first, last) = span.unwrap_or((row.first_offset, row.last_offset));
+                span = Some((first.min(row.first_offset), last.max(row.last_offset)));
+            }
+        })?;
+        if is_read {
+            self.matches.0.truncate(MATCHES_MAX - 1);
+            self.matches.0.push_front((*list, filter.clone(), span));
+        }
+        Ok(is_read.then_some(span))
+    }
+
+    /// One step, for the events before `end`. False: the answer is complete.
+    fn count_topics(
+        &mut self,
+        found: &mut Found,
+        counts: &mut TopicCounts,
+        end: Offset,
+        is_wanted: &impl Fn(&str) -> bool,
+    ) -> Result<bool, ColdReadError> {
+        let (first, mut end) = (found.next_offset, end);
+        if let Some(list) = self.lists.find(first, self.request.upto) {
+            let is_deleted = (list.first_offset..self.log.first_offset()).contains(&first);
+            if is_deleted || (list.first_offset == first && list.next_offset <= end) {
+                let bytes = counts.encoded_bytes();
+                if bytes > 0 && bytes + list.rows_bytes as usize > TOPIC_ROWS_BYTES {
+                    return Ok(false);
+                }
+                let is_read = self.read_list(&list, |topic, row| {
+                    if row.last_offset >= first && is_wanted(topic) {
+                        // In the middle of a deleted list, only a limit is known.
+                        let events = row.events.min(row.last_offset.0 - first.0 + 1);
+                        counts.add_row(topic, TopicRow { events, ..row });
+                    }
+                })?;
+                if is_read {
+                    found.skip(&list);
+                    return Ok(counts.encoded_bytes() < TOPIC_ROWS_BYTES);
+                }
+            }
+            end = end.min(if list.first_offset > first { list.first_offset } else { list.next_offset });
+        }
+        let has_more = self.read_piece(first, |entry| {
+            counts.add_entry(entry, |offset, topic| offset >= first && is_wanted(topic));
+            found.next_offset = entry.header().next_offset();
+            found.next_offset < end && counts.encoded_bytes() < TOPIC_ROWS_BYTES
+        })?;
+        Ok(has_more && counts.encoded_bytes() < TOPIC_ROWS_BYTES)
+    }
+
+    /// False: the log must be read instead.
+    fn read_list(
+        &mut self,
+        list: &ListHeader,
+        take: impl FnMut(&str, TopicRow),
+    ) -> Result<bool, ColdReadError> {
+        match self.lists.read(list, take) {
+            Ok(()) => Ok(true),
+            // That would report deleted events, although the list may be readable soon.
+            Err(ListError::Refused(error)) if list.first_offset < self.log.first_offset() => {
+                Err(ColdReadError::Failed(error.to_string()))
+            }
+            Err(ListError::Refused(_)) => Ok(false),
+            Err(ListError::Damaged) => {
+                self.counters.lists_damaged.increment();
+                Ok(false)
+            }
+        }
+    }
+
+    /// Passes entries to `take`, from the one that contains `offset`, or only comes closer to it. False: the log ends before.
+    fn read_piece(
+        &mut self,
+        offset: Offset,
+        take: impl FnMut(&EntryView<'_>) -> bool,
+    ) -> Result<bool, ColdReadError> {
+        let (upto, bytes_max) = (self.request.upto, self.request.bytes_max as u64);
+        if !self.log.approach(offset)? {
+            return Ok(true);
+        }
+        let first = self.log.find_index_of_offset(offset)?;
+        let Some(first) = first.filter(|first| *first <= upto) else { return Ok(false) };
+        self.log.visit(first, upto, bytes_max, take)?;
+        Ok(true)
+    }
+}
+
+impl Found {
+    const fn skip(&mut self, list: &ListHeader) {
+        (self.last_index, self.next_offset) = (list.next_index.prev(), list.next_offset);
+    }
+}

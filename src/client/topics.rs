@@ -1,0 +1,97 @@
+//! Which topics the log has.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::admin::{Admin, Verdict};
+use super::cluster::Cluster;
+use super::error::Error;
+use super::subscriber::Filter;
+use crate::base::ids::Offset;
+use crate::entry::{TopicCounts, TopicRow};
+use crate::protocol::client::{ClientMessage, Purpose, RequestErrorCode, ServerMessage};
+
+/// The events of a topic that the log keeps.
+///
+/// ```no_run
+/// for topic in tercet::Cluster::new("127.0.0.1:9001")?.topics("orders.*")? {
+///     println!("{}: {} events", topic.name, topic.events);
+/// }
+/// # Ok::<(), tercet::Error>(())
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct TopicStatus {
+    /// The topic.
+    pub name: String,
+    /// Number of its events.
+    pub events: u64,
+    /// Offset of the first one.
+    pub first_offset: u64,
+    /// Offset of the last one.
+    pub last_offset: u64,
+    /// When the leader wrote the last one, by its clock.
+    pub last_written: SystemTime,
+}
+
+impl Cluster {
+    /// The topics that match `filter` and have events in the log, ordered by name. `filter` is a topic, or a prefix that ends
+    /// in `*`; an empty one selects everything. Topics that this client may not read are left out.
+    ///
+    /// It counts every event that was acknowledged before this call, and may count later ones. The result needs about 150 bytes
+    /// for each topic, so use a filter if there are millions.
+    ///
+    /// # Errors
+    /// The filter is not valid, the nodes are too old for this, or there is no leader in time.
+    pub fn topics(&self, filter: &str) -> Result<Vec<TopicStatus>, Error> {
+        Filter::parse(filter)?;
+        let end = Offset(self.last_offset()?.unwrap_or(0)).next();
+        let (counts, _) = self.count_topics(filter, Offset::ZERO, end)?;
+        let to_status = |(name, row): (Box<str>, TopicRow)| TopicStatus {
+            name: name.into(),
+            events: row.events,
+            first_offset: row.first_offset.0,
+            last_offset: row.last_offset.0,
+            last_written: UNIX_EPOCH + Duration::from_nanos(row.last_written_unix_ns),
+        };
+        Ok(counts.into_rows().into_iter().map(to_status).collect())
+    }
+
+    /// At most so many deleted events from `offset` up to `log_start` have matched the filter. `None`: the node can't say.
+    pub(super) fn count_deleted(&self, filter: &str, offset: Offset, log_start: Offset) -> Option<u64> {
+        let (counts, is_complete) = self.count_topics(filter, offset, log_start).ok()?;
+        let events = counts.into_rows().iter().fold(0, |sum: u64, (_, row)| sum.saturating_add(row.events));
+        is_complete.then_some(events.min(log_start.0 - offset.0))
+    }
+
+    /// Counts from `offset` until at least `end`. Also returns whether no deleted events were left out.
+    fn count_topics(&self, filter: &str, offset: Offset, end: Offset) -> Result<(TopicCounts, bool), Error> {
+        let mut admin = Admin::with_purpose(self, Purpose::Subscriber)?;
+        let (mut counts, mut is_complete, mut offset) = (TopicCounts::default(), true, offset);
+        let not_ready = |text: &str| {
+            let text = format!("cannot count the topics: {text}; try again, and check `tercet status`");
+            Verdict::Retry(Some(Error::NotReady { text }))
+        };
+        while offset < end {
+            let (first_offset, next_offset, rows) = admin.ask(
+                |request_id, _| ClientMessage::Topics { request_id, offset, filter },
+                |answer| match *answer {
+                    ServerMessage::TopicRows { next_offset, .. } if next_offset <= offset => {
+                        Some(not_ready("the node has not read or stored the next events"))
+                    }
+                    ServerMessage::TopicRows { first_offset, next_offset, bytes, .. } => {
+                        let rows = TopicRow::parse_all(bytes).ok()?.into_iter();
+                        let rows: Vec<_> = rows.map(|(topic, row)| (topic.to_owned(), row)).collect();
+                        Some(Verdict::Done((first_offset, next_offset, rows)))
+                    }
+                    ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {
+                        Some(not_ready(text))
+                    }
+                    _ => None,
+                },
+            )?;
+            rows.into_iter().for_each(|(topic, row)| counts.add_row(&topic, row));
+            (is_complete, offset) = (is_complete && first_offset == offset, next_offset);
+        }
+        Ok((counts, is_complete))
+    }
+}

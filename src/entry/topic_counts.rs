@@ -1,0 +1,99 @@
+//! How many events each topic has in a part of the log. Topic lists and the replies to `topics` contain these rows.
+
+use std::collections::HashMap;
+
+use super::error::EntryError;
+use super::names::validate_topic;
+use super::view::EntryView;
+use crate::base::bytes::ByteReader;
+use crate::base::ids::{COUNTER_MAX, Offset};
+use crate::base::layout::layout;
+
+layout! {
+    /// The topic's length (one byte) and the topic follow.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub struct TopicRow {
+        /// Number of events.
+        pub events: u64, from 1, to COUNTER_MAX;
+        /// Offset of the first one.
+        pub first_offset: Offset, from 1;
+        /// Offset of the last one.
+        pub last_offset: Offset, from 1;
+        /// When the leader wrote the last one, by its clock.
+        pub last_written_unix_ns: u64;
+    }
+}
+
+impl TopicRow {
+    /// Decodes rows with their topics.
+    pub fn parse_all(bytes: &[u8]) -> Result<Vec<(&str, Self)>, EntryError> {
+        let (mut reader, mut rows) = (ByteReader::new(bytes), Vec::new());
+        while reader.left() > 0 {
+            let row = Self::parse(&mut reader).ok().filter(|row| row.first_offset <= row.last_offset);
+            let row = row.ok_or(EntryError::Malformed("the numbers of a topic"))?;
+            let topic_bytes = reader.u8()?;
+            let topic = std::str::from_utf8(reader.take(topic_bytes.into())?);
+            let topic = topic.map_err(|_| EntryError::Malformed("a topic is not UTF-8"))?;
+            validate_topic(topic)?;
+            rows.push((topic, row));
+        }
+        Ok(rows)
+    }
+}
+
+/// One row for each topic. Events and rows must be added in the order of the log.
+#[derive(Default, Debug)]
+pub struct TopicCounts {
+    rows: HashMap<Box<str>, TopicRow>,
+    encoded_bytes: usize,
+}
+
+impl TopicCounts {
+    pub const fn encoded_bytes(&self) -> usize {
+        self.encoded_bytes
+    }
+
+    pub fn add_row(&mut self, topic: &str, row: TopicRow) {
+        if let Some(known) = self.rows.get_mut(topic) {
+            let events = known.events.saturating_add(row.events);
+            *known = TopicRow { events, first_offset: known.first_offset, ..row };
+        } else {
+            self.encoded_bytes += TopicRow::BYTES + 1 + topic.len();
+            self.rows.insert(topic.into(), row);
+        }
+    }
+
+    /// Counts the events of an entry for which `is_wanted` holds.
+    pub fn add_entry(&mut self, entry: &EntryView<'_>, is_wanted: impl Fn(Offset, &str) -> bool) {
+        let Ok(events) = entry.events() else { return };
+        let last_written_unix_ns = entry.header().timestamp_unix_ns;
+        let topics = events.iter().map(|(offset, event)| (offset, event.topic));
+        let mut topics = topics.filter(|(offset, topic)| is_wanted(*offset, topic)).peekable();
+        while let Some((offset, topic)) = topics.next() {
+            let mut row =
+                TopicRow { events: 1, first_offset: offset, last_offset: offset, last_written_unix_ns };
+            // Neighbours often have the same topic, and need only one lookup.
+            while let Some((offset, _)) = topics.next_if(|(_, next)| *next == topic) {
+                (row.events, row.last_offset) = (row.events + 1, offset);
+            }
+            self.add_row(topic, row);
+        }
+    }
+
+    /// The rows, ordered by topic.
+    pub fn into_rows(self) -> Vec<(Box<str>, TopicRow)> {
+        let mut rows: Vec<_> = self.rows.into_iter().collect();
+        rows.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        rows
+    }
+
+    pub fn encode(self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.encoded_bytes);
+        for (topic, row) in self.into_rows() {
+            bytes.extend_from_slice(&row.encode());
+            bytes.push(topic.len() as u8);
+            bytes.extend_from_slice(topic.as_bytes());
+        }
+        bytes
+    }
+}

@@ -1,0 +1,374 @@
+//! Topic lists: files that say which topics a part of the log contains (decision 0021). The reader writes and reads them.
+//!
+//! A list only repeats the log. So it is never synced, and one that is missing or damaged is made again. Its name contains
+//! its whole header, so a start opens no list.
+
+use std::io::IoSlice;
+use std::path::PathBuf;
+
+use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
+use super::layout::{BLOCK_BYTES, SegmentHeader};
+use super::reader::{LogReader, ReadError};
+use crate::base::checksum::crc32;
+use crate::base::ids::{LogIndex, Offset};
+use crate::base::layout::layout;
+use crate::entry::{EntryHeader, TopicCounts, TopicRow};
+
+/// The directory of the lists, beside the segments.
+pub const TOPICS_NAME: &str = "topics";
+/// Files that are deleted in one step.
+const REMOVALS_MAX: usize = 64;
+
+#[derive(Clone, Copy, Debug)]
+pub struct ListLimits {
+    /// After so many bytes of rows, the next list begins.
+    pub list_bytes: usize,
+    /// Space for the lists of deleted segments, in whole blocks.
+    pub deleted_bytes: u64,
+    /// Bytes of the log that one step reads.
+    pub step_bytes: u64,
+}
+
+impl Default for ListLimits {
+    fn default() -> Self {
+        Self { list_bytes: 1 << 20, deleted_bytes: 64 << 20, step_bytes: 1 << 20 }
+    }
+}
+
+/// The place between two entries. Because of the chain value, only one log has it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Place {
+    index: LogIndex,
+    offset: Offset,
+    chain: u64,
+}
+
+impl Place {
+    const fn before(segment: &SegmentHeader) -> Self {
+        Self { index: segment.base_index, offset: segment.base_offset, chain: segment.base_chain }
+    }
+
+    const fn after(entry: &EntryHeader) -> Self {
+        Self { index: entry.index.next(), offset: entry.next_offset(), chain: entry.chain() }
+    }
+}
+
+layout! {
+    /// The rows follow, ordered by topic.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub struct ListHeader [magic b"TERCTOP\0", version 1] {
+        /// Its first entry.
+        pub first_index: LogIndex;
+        /// Offset of the first event at or after that entry.
+        pub first_offset: Offset;
+        /// Chain value of the entry before.
+        pub prev_chain: u64;
+        /// The entry after its last one.
+        pub next_index: LogIndex;
+        /// Offset of the first event at or after that entry.
+        pub next_offset: Offset;
+        /// Chain value of its last entry.
+        pub chain: u64;
+        /// Size of the rows.
+        pub rows_bytes: u32;
+        /// Their CRC32.
+        pub rows_crc: u32;
+    }
+}
+
+impl ListHeader {
+    const fn start(&self) -> Place {
+        Place { index: self.first_index, offset: self.first_offset, chain: self.prev_chain }
+    }
+
+    const fn end(&self) -> Place {
+        Place { index: self.next_index, offset: self.next_offset, chain: self.chain }
+    }
+
+    const fn file_bytes(&self) -> u64 {
+        Self::BYTES as u64 + self.rows_bytes as u64
+    }
+
+    /// The name of its file: the fields as hexadecimal numbers.
+    pub fn name(&self) -> String {
+        let Self { first_index, first_offset, prev_chain, next_index, next_offset, chain, .. } = *self;
+        let places = [first_offset.0, prev_chain, next_index.0, next_offset.0, chain];
+        let rest = places.into_iter().chain([self.rows_bytes, self.rows_crc].map(u64::from));
+        rest.fold(format!("{:016x}", first_index.0), |name, number| format!("{name}-{number:x}"))
+    }
+
+    pub fn from_name(name: &str) -> Option<Self> {
+        let mut numbers = name.split('-').map(|digits| u64::from_str_radix(digits, 16).ok());
+        let mut next = || numbers.next().flatten();
+        let list = Self {
+            first_index: LogIndex(next()?),
+            first_offset: Offset(next()?),
+            prev_chain: next()?,
+            next_index: LogIndex(next()?),
+            next_offset: Offset(next()?),
+            chain: next()?,
+            rows_bytes: next()? as u32,
+            rows_crc: next()? as u32,
+        };
+        let is_possible = list.first_index < list.next_index && list.first_offset <= list.next_offset;
+        (is_possible && list.name() == name).then_some(list)
+    }
+}
+
+/// Why a list can't be used.
+#[derive(Debug)]
+pub enum ListError {
+    /// It is deleted now, and made again if its segment exists.
+    Damaged,
+    /// The system refuses to open files for now.
+    Refused(DiskError),
+}
+
+/// What a step has done.
+#[derive(Debug)]
+pub enum ListStep {
+    Worked,
+    Wrote,
+    /// The next segment is not committed yet.
+    Waiting,
+    /// The step can be repeated later.
+    Failed(DiskError),
+}
+
+/// A list that is being made.
+struct Draft {
+    start: Place,
+    /// The next entry to count.
+    at: Place,
+    counts: TopicCounts,
+}
+
+pub struct TopicLists<D> {
+    disk: D,
+    dir: PathBuf,
+    limits: ListLimits,
+    is_loaded: bool,
+    /// Where the segments begin.
+    starts: Vec<Place>,
+    /// Lists that fit the log, in its order. There can be gaps.
+    valid: Vec<ListHeader>,
+    /// Lists that end after the start of the last known segment, so they can't be checked yet.
+    later: Vec<ListHeader>,
+    /// Files to delete.
+    obsolete: Vec<ListHeader>,
+    /// The lists that the start has found, if their segments exist. A power loss may have damaged them.
+    unread: Vec<ListHeader>,
+    draft: Option<Draft>,
+    has_work: bool,
+}
+
+impl<D: Disk> TopicLists<D> {
+    pub(super) const fn new(disk: D, dir: PathBuf, limits: ListLimits) -> Self {
+        Self {
+            disk,
+            dir,
+            limits,
+            is_loaded: false,
+            starts: Vec::new(),
+            valid: Vec::new(),
+            later: Vec::new(),
+            obsolete: Vec::new(),
+            unread: Vec::new(),
+            draft: None,
+            has_work: false,
+        }
+    }
+
+    pub const fn has_work(&self) -> bool {
+        self.has_work
+    }
+
+    /// The last entry that a list contains.
+    pub fn last_index(&self) -> LogIndex {
+        self.valid.last().map_or(LogIndex::ZERO, |list| list.next_index.prev())
+    }
+
+    /// The first list that has events at or after this offset, if it ends at or before the entry `upto`.
+    pub fn find(&self, offset: Offset, upto: LogIndex) -> Option<ListHeader> {
+        let list = self.valid.get(self.valid.partition_point(|list| list.next_offset <= offset));
+        list.copied().filter(|list| list.next_index.prev() <= upto)
+    }
+
+    /// Must be called after the segments have changed.
+    pub fn follow(&mut self, log: &LogReader<D::File>) {
+        self.starts = log.segments().map(Place::before).collect();
+        // A later step repeats this, and reports the error.
+        let _ = self.load();
+        self.check_chain();
+    }
+
+    fn load(&mut self) -> Result<(), DiskError> {
+        if !self.is_loaded {
+            let names = match self.disk.list(&self.dir) {
+                Err(error) if error.kind() == DiskErrorKind::NotFound => Vec::new(),
+                names => names?,
+            };
+            self.later = names.iter().filter_map(|name| ListHeader::from_name(name)).collect();
+            (self.unread, self.is_loaded) = (self.later.clone(), true);
+            self.check_chain();
+        }
+        Ok(())
+    }
+
+    /// Keeps each list that ends where a segment or a kept list begins. Its last chain value then proves that it has counted
+    /// the entries of this log.
+    fn check_chain(&mut self) {
+        let mut lists = std::mem::take(&mut self.valid);
+        lists.append(&mut self.later);
+        lists.sort_by_key(|list| list.next_index);
+        let index_of = |start: Option<&Place>| start.map_or(LogIndex::ZERO, |start| start.index);
+        let (first_index, last_index) = (index_of(self.starts.first()), index_of(self.starts.last()));
+        let mut space_bytes = Some(self.limits.deleted_bytes);
+        for list in lists.into_iter().rev() {
+            if list.next_index > last_index {
+                self.later.push(list);
+                continue;
+            }
+            let next = self.valid.last().map(ListHeader::start);
+            let segment = self.starts.get(self.starts.partition_point(|start| start.index < list.next_index));
+            let is_deleted = list.next_index <= first_index;
+            let draft = self.draft.as_ref().filter(|_| !is_deleted).map(|draft| draft.start);
+            let mut fits = [next, segment.copied(), draft].contains(&Some(list.end()))
+                && next.is_none_or(|next| list.next_index <= next.index);
+            if fits && is_deleted {
+                let bytes = list.file_bytes().next_multiple_of(BLOCK_BYTES);
+                space_bytes = space_bytes.and_then(|space_bytes| space_bytes.checked_sub(bytes));
+                fits = space_bytes.is_some();
+            }
+            if fits { self.valid.push(list) } else { self.obsolete.push(list) }
+        }
+        self.valid.reverse();
+        self.has_work = true;
+    }
+
+    /// Passes the rows of a list to `take`.
+    pub fn read(&mut self, list: &ListHeader, mut take: impl FnMut(&str, TopicRow)) -> Result<(), ListError> {
+        let path = self.dir.join(list.name());
+        let bytes = match self.disk.read_file(&path, list.file_bytes()) {
+            Err(error) if error.kind() == DiskErrorKind::TooManyOpenFiles => {
+                return Err(ListError::Refused(error));
+            }
+            bytes => bytes.unwrap_or_default(),
+        };
+        let rows = bytes.strip_prefix(&list.encode()[..]).filter(|rows| crc32(rows) == list.rows_crc);
+        let is_inside = |(_, row): &(&str, TopicRow)| {
+            list.first_offset <= row.first_offset && row.last_offset < list.next_offset
+        };
+        let rows = rows.and_then(|rows| TopicRow::parse_all(rows).ok());
+        let Some(rows) = rows.filter(|rows| rows.iter().all(is_inside)) else {
+            tracing::warn!(
+                "the topic list {} is damaged or missing; this node uses the log instead",
+                path.display()
+            );
+            self.valid.retain(|other| other != list);
+            self.obsolete.push(*list);
+            self.check_chain();
+            return Err(ListError::Damaged);
+        };
+        rows.into_iter().for_each(|(topic, row)| take(topic, row));
+        Ok(())
+    }
+
+    /// Does a small part of the work. Entries up to `committed` never change.
+    ///
+    /// # Errors
+    /// The log is damaged. Then the work ends.
+    pub fn step(&mut self, log: &mut LogReader<D::File>, committed: LogIndex) -> Result<ListStep, ReadError> {
+        if let Err(error) = self.load() {
+            return Ok(ListStep::Failed(error));
+        }
+        // First, because a new list can have the same name.
+        if !self.obsolete.is_empty() {
+            for list in self.obsolete.drain(self.obsolete.len().saturating_sub(REMOVALS_MAX)..) {
+                // A file that stays is found again at the next start.
+                let _ = self.disk.remove(&self.dir.join(list.name()));
+            }
+            return Ok(ListStep::Worked);
+        }
+        match self.find_gap() {
+            Some((_, end)) if end.prev() > committed => Ok(ListStep::Waiting),
+            Some((start, end)) => self.count(log, start, end).inspect_err(|_| self.has_work = false),
+            None => {
+                (self.draft, self.has_work) = (None, !self.unread.is_empty());
+                self.read_unread();
+                Ok(ListStep::Worked)
+            }
+        }
+    }
+
+    /// A damaged list must be found while its segment exists.
+    fn read_unread(&mut self) {
+        let first_index = self.starts.first().map_or(LogIndex::ZERO, |start| start.index);
+        self.unread.retain(|list| list.next_index > first_index);
+        if let Some(list) = self.unread.pop().filter(|list| self.valid.contains(list)) {
+            let _ = self.read(&list, |_, _| {});
+        }
+    }
+
+    /// The oldest entries without a list, in a segment that has ended: the place before them, and the index after them.
+    fn find_gap(&self) -> Option<(Place, LogIndex)> {
+        let mut at = *self.starts.first()?;
+        let mut lists = self.valid.iter().peekable();
+        while let Some(list) = lists.next_if(|list| list.first_index <= at.index) {
+            at = if list.next_index > at.index { list.end() } else { at };
+        }
+        let segment_end = self.starts.iter().find(|start| start.index > at.index)?.index;
+        Some((at, lists.peek().map_or(segment_end, |list| list.first_index.min(segment_end))))
+    }
+
+    fn count(
+        &mut self,
+        log: &mut LogReader<D::File>,
+        start: Place,
+        end: LogIndex,
+    ) -> Result<ListStep, ReadError> {
+        let draft = self.draft.take().filter(|draft| draft.start == start && draft.at.index <= end);
+        let Draft { mut at, mut counts, .. } = draft.unwrap_or_else(|| Draft::new(start));
+        let ListLimits { list_bytes, step_bytes, .. } = self.limits;
+        log.visit(at.index, end.prev(), step_bytes, |entry| {
+            counts.add_entry(entry, |_, _| true);
+            at = Place::after(entry.header());
+            counts.encoded_bytes() < list_bytes
+        })?;
+        if at.index < end && counts.encoded_bytes() < list_bytes {
+            self.draft = Some(Draft { start, at, counts });
+            return Ok(ListStep::Worked);
+        }
+        let written = self.write(start, at, &counts.encode());
+        self.draft = Some(Draft::new(if written.is_ok() { at } else { start }));
+        Ok(written.map_or_else(ListStep::Failed, |()| ListStep::Wrote))
+    }
+
+    fn write(&mut self, start: Place, end: Place, rows: &[u8]) -> Result<(), DiskError> {
+        let list = ListHeader {
+            first_index: start.index,
+            first_offset: start.offset,
+            prev_chain: start.chain,
+            next_index: end.index,
+            next_offset: end.offset,
+            chain: end.chain,
+            rows_bytes: rows.len() as u32,
+            rows_crc: crc32(rows),
+        };
+        let path = self.dir.join(list.name());
+        if !self.disk.exists(&self.dir)? {
+            self.disk.create_dir_all(&self.dir)?;
+        }
+        let file = self.disk.recreate(&path, list.file_bytes())?;
+        let written = file.write_at(&[IoSlice::new(&list.encode()), IoSlice::new(rows)], 0);
+        written.inspect_err(|_| drop(self.disk.remove(&path)))?;
+        self.valid.insert(self.valid.partition_point(|other| other.next_index < end.index), list);
+        Ok(())
+    }
+}
+
+impl Draft {
+    fn new(start: Place) -> Self {
+        Self { start, at: start, counts: TopicCounts::default() }
+    }
+}
