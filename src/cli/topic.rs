@@ -13,10 +13,10 @@ use crate::cli::interrupt::Interrupt;
 use crate::cli::{connect, output};
 
 pub fn run(command: &TopicCommand) -> Outcome {
-    let TopicCommand::List(TopicListOptions { filter, cluster: options }) = command;
+    let TopicCommand::List(TopicListOptions { filter, topic, cluster: options }) = command;
     let _interrupt = Interrupt::install(Duration::ZERO)?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet topic", options.timeout)?;
-    let topics = cluster.topics(filter)?;
+    let topics = cluster.topics(topic.as_ref().unwrap_or(filter))?;
     if options.json {
         output::print_json(&list_json(&topics))?;
     } else {

@@ -258,9 +258,8 @@ where
             link = follower.or(link);
         }
         if matches!(message, ClientMessage::Topics { .. }) && !self.is_repeated {
-            // Every node can count, unless it is behind.
-            link =
-                links.ready().find(|ready| links.credit_of(*ready).features & FEATURE_TOPICS != 0).or(link);
+            // Logs can start at different events, so the answer should not depend on which node is fastest.
+            link = links.only_server().or(link);
         }
         if link.is_none() && matches!(message, ClientMessage::StatusQuery { .. }) {
             // Every node can report who leads.
@@ -272,7 +271,10 @@ where
             self.result = Some(Err(match lacking {
                 FEATURE_CLUSTER_VERSION_3 => Error::NeedsUpgrade { text: explain_old_node(&message, leader) },
                 FEATURE_TOPICS => Error::NeedsUpgrade {
-                    text: format!("a list of topics needs a newer release on node {leader}; upgrade it"),
+                    text: format!(
+                        "a list of topics needs a newer release on node {}; upgrade it",
+                        links.node_of(link).unwrap_or(leader)
+                    ),
                 },
                 _ => Error::OldClusterVersion,
             }));

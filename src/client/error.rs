@@ -279,7 +279,7 @@ pub enum Error {
     },
     /// Retention has deleted events that the consumer had not read. One of them matched its filter, or no node can rule that out.
     #[error(
-        "consumer '{name}' is at offset {position}, but the log starts at {first_offset}: {}; continue with 'tercet consumer \
+        "consumer '{name}' is at offset {position}, but the log starts at {first_offset}: {} continue with 'tercet consumer \
          reset {name} --to earliest'",
         describe_deleted(first_offset.saturating_sub(*position), filter, *matching)
     )]
@@ -613,13 +613,16 @@ impl Error {
     }
 }
 
+/// The middle of the message. Without topic lists, another node may know more.
 fn describe_deleted(events: u64, filter: &str, matching: Option<u64>) -> String {
     let all = counted(events, "event was", "events were");
     match matching {
-        _ if matches!(filter, "" | "*") => format!("{all} deleted unread"),
-        Some(1) => format!("1 event of '{filter}' was deleted unread"),
-        Some(events) => format!("up to {events} events of '{filter}' were deleted unread"),
-        None => format!("{all} deleted unread, perhaps some of '{filter}'"),
+        _ if matches!(filter, "" | "*") => format!("{all} deleted unread;"),
+        Some(1) => format!("1 event of '{filter}' was deleted unread;"),
+        Some(events) => format!("up to {events} events of '{filter}' were deleted unread;"),
+        None => {
+            format!("{all} deleted unread, perhaps some of '{filter}'; use the addresses of all nodes, or")
+        }
     }
 }
 

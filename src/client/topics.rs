@@ -37,6 +37,7 @@ impl Cluster {
     /// The topics that match `filter` and have events in the log, ordered by name. `filter` is a topic, or a prefix that ends
     /// in `*`; an empty one selects everything. Topics that this client may not read are left out.
     ///
+    /// The leader counts them, or the listed node if there is only one.
     /// It counts every event that was acknowledged before this call, and may count later ones. The result needs about 150 bytes
     /// for each topic, so use a filter if there are millions.
     ///

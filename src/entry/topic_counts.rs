@@ -27,10 +27,15 @@ layout! {
 impl TopicRow {
     /// Decodes rows with their topics.
     pub fn parse_all(bytes: &[u8]) -> Result<Vec<(&str, Self)>, EntryError> {
-        let (mut reader, mut rows) = (ByteReader::new(bytes), Vec::new());
+        let (mut reader, mut rows) = (ByteReader::new(bytes), Vec::with_capacity(bytes.len() / Self::BYTES));
         while reader.left() > 0 {
-            let row = Self::parse(&mut reader).ok().filter(|row| row.first_offset <= row.last_offset);
-            let row = row.ok_or(EntryError::Malformed("the numbers of a topic"))?;
+            // A search reads millions of rows, and this is much faster than `parse`.
+            let (events, first, last) = (reader.u64()?, reader.u64()?, reader.u64()?);
+            if !(1..=COUNTER_MAX).contains(&events) || !(1..=last).contains(&first) || last > COUNTER_MAX {
+                return Err(EntryError::Malformed("the numbers of a topic"));
+            }
+            let (first_offset, last_offset) = (Offset(first), Offset(last));
+            let row = Self { events, first_offset, last_offset, last_written_unix_ns: reader.u64()? };
             let topic_bytes = reader.u8()?;
             let topic = std::str::from_utf8(reader.take(topic_bytes.into())?);
             let topic = topic.map_err(|_| EntryError::Malformed("a topic is not UTF-8"))?;

@@ -262,7 +262,7 @@ impl<D: Disk> TopicLists<D> {
         let rows = rows.and_then(|rows| TopicRow::parse_all(rows).ok());
         let Some(rows) = rows.filter(|rows| rows.iter().all(is_inside)) else {
             tracing::warn!(
-                "the topic list {} is damaged or missing; this node uses the log instead",
+                "the topic list {} is damaged or missing; this node makes it again, unless its events are deleted",
                 path.display()
             );
             self.valid.retain(|other| other != list);

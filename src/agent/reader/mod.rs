@@ -1,5 +1,5 @@
 //! The reader: reads entries that are no longer in the hot tail, for peers and subscribers that are far behind. A
-//! page fault or a bad sector stops this thread and never Raft (rule 9). While nobody waits, it writes the topic lists.
+//! page fault or a bad sector stops this thread and never Raft (rule 9). In between, it writes the topic lists.
 
 mod search;
 
@@ -75,9 +75,11 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
     }
 
     fn do_work(&mut self, now_ns: u64, _readiness: &[Readiness]) -> usize {
-        let changes = self.apply_segment_changes();
-        let work = changes + self.serve_peers() + self.serve_delivery();
-        if work == 0 { self.write_lists(now_ns) + self.scrub(now_ns) } else { work }
+        let urgent = self.apply_segment_changes() + self.serve_peers();
+        let searched = self.serve_delivery();
+        // Searches don't delay the lists. Without lists they would take even longer, and deletions would stop consumers.
+        let work = searched + if urgent == 0 { self.write_lists(now_ns) } else { urgent };
+        if work == 0 { self.scrub(now_ns) } else { work }
     }
 
     fn next_deadline_ns(&self) -> Option<u64> {

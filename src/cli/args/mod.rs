@@ -571,7 +571,11 @@ pub struct MemberReplaceOptions {
 
 #[derive(Subcommand)]
 pub enum TopicCommand {
-    /// Show each topic that has events in the log. IDLE is the time since its last event
+    /// Show the topics, ordered by name
+    #[command(
+        after_help = "Deleted events don't count. IDLE is the time since the last event. The cluster must have a leader.\n\
+The leader counts the events, or the node in --servers if there is only one."
+    )]
     List(TopicListOptions),
 }
 
@@ -580,6 +584,9 @@ pub struct TopicListOptions {
     /// A topic, or a prefix that ends in *. Put it in quotes, such as 'orders.*'
     #[arg(default_value = "*")]
     pub filter: String,
+    /// The same, as for other commands
+    #[arg(long, conflicts_with = "filter", hide = true)]
+    pub topic: Option<String>,
     #[command(flatten)]
     pub cluster: MemberListOptions,
 }

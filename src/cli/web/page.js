@@ -316,7 +316,7 @@ const isLate = consumer => consumer.deleted_unread > 0 || consumer.attempts > 1 
   consumer.time_behind_ms > 1e4 && consumer.idle_ms < 6e4;
 const consumerRow = consumer => {
   const style = isLate(consumer) ? "late" : "", { attempts, deleted_unread: deleted, time_behind_ms: behind } = consumer;
-  const note = deleted > 0 ? `${count(deleted)} unread events of all topics deleted` : attempts > 1 ? `attempt ${attempts}` : "";
+  const note = deleted > 0 ? `${count(deleted)} unread events deleted, perhaps of other topics` : attempts > 1 ? `attempt ${attempts}` : "";
   return [
     named(consumer.name), mark(style, count(consumer.events_behind)),
     mark(style, [behind === null ? "" : duration(behind), note].filter(Boolean).join(" · ")),

@@ -20,6 +20,11 @@ const LINKS_MAX: usize = 2 * NODES_MAX;
 const RESTART_NS: u64 = 200 * NS_PER_MS;
 
 impl Links {
+    /// The connection to the listed server, if the list has only one.
+    pub(in super::super) fn only_server(&self) -> Option<LinkRef> {
+        self.ready().find(|link| link.server() == 0 && self.policy.given == 1)
+    }
+
     /// The addresses that this client may use for its work.
     pub(super) fn servers(&self) -> impl Iterator<Item = &Link> {
         let count = if self.policy.follow_members { self.links.len() } else { self.policy.given };

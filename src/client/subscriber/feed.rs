@@ -3,6 +3,7 @@
 //! Invariant: every event below `position` was returned or doesn't match the filter, and no event from there on was. A new
 //! subscription from `position`, at any node, leaves nothing out and repeats nothing.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use crate::base::ids::{LogIndex, Offset, ProducerId};
@@ -23,6 +24,8 @@ const SILENCE_LIMIT_NS: u64 = 1_000_000_000;
 /// A node that knows no leader for this long may be disconnected from the others, and then it has nothing new. Elections
 /// take a small part of this time.
 const LEADERLESS_LIMIT_NS: u64 = 1_000_000_000;
+/// If a node can't continue a subscription, the client waits so long for those that are slow or restart.
+const OTHER_NODES_NS: u64 = 2_000_000_000;
 
 /// A committed event, borrowed from its [`Subscriber`](crate::Subscriber). To keep it or pass it to another thread, copy the parts that you need,
 /// for example `event.body.to_vec()`.
@@ -195,8 +198,10 @@ pub(super) struct Feed {
     current: Option<Current>,
     /// The node that sent the frame.
     source: SocketAddr,
-    /// How many nodes in a row couldn't continue at `position`, and the latest error.
-    pub(super) unable: (usize, Option<Error>),
+    /// The servers that couldn't continue at `position`, each with the time of its first answer,
+    unable: BTreeMap<usize, u64>,
+    /// and the latest error.
+    error: Option<Error>,
 }
 
 impl Feed {
@@ -218,7 +223,8 @@ impl Feed {
             entry_at: 0,
             current: None,
             source: SocketAddr::from(([0, 0, 0, 0], 0)),
-            unable: (0, None),
+            unable: BTreeMap::new(),
+            error: None,
         }
     }
 
@@ -249,7 +255,8 @@ impl Feed {
     /// The connection is closed, and the next one may begin anywhere.
     pub(super) fn unsubscribe(&mut self) {
         self.drop_frame();
-        (self.link, self.is_subscribed, self.last, self.unable) = (None, false, None, (0, None));
+        (self.link, self.is_subscribed, self.last, self.error) = (None, false, None, None);
+        self.unable.clear();
     }
 
     fn drop_frame(&mut self) {
@@ -344,7 +351,7 @@ impl Feed {
 
     fn finish_frame(&mut self, links: &mut Links) {
         if let Some(link) = self.link.filter(|_| self.has_entries()) {
-            self.unable = (0, None);
+            self.unable.clear();
             links.reset_pauses(link);
             self.owed_bytes = self.owed_bytes.saturating_add(self.frame.len() as u32);
             if self.owed_bytes >= CREDIT_BYTES / 4 {
@@ -432,7 +439,10 @@ impl Feed {
         self.last_offset = self.last_offset.max(last_offset);
         let next = last_offset.next();
         if self.position.is_some_and(|position| position < next) && !self.filter.matches_all() {
-            (self.position, self.unable) = (Some(next), (0, None));
+            self.position = Some(next);
+        }
+        if last_offset > Offset::ZERO && self.position <= Some(next) {
+            self.unable.clear();
         }
     }
 
@@ -453,12 +463,12 @@ impl Feed {
                     return Err(error);
                 }
                 // Another node may have the topic lists which show that no deleted event matches.
-                self.unable = (self.unable.0 + 1, Some(error));
+                self.note_unable(links, link, error);
             }
             SubscriptionErrorCode::BadFilter => return Err(Filter::error(&self.filter.0)),
             SubscriptionErrorCode::ReadFailed => {
                 let text = error.text.to_owned();
-                self.unable = (self.unable.0 + 1, Some(Error::ReadFailed { server, offset, text }));
+                self.note_unable(links, link, Error::ReadFailed { server, offset, text });
             }
             SubscriptionErrorCode::NotAllowed => {
                 return Err(Error::Refused { server, text: error.text.to_owned() });
@@ -469,6 +479,17 @@ impl Feed {
             | SubscriptionErrorCode::UnknownSubscription => {}
         }
         Ok(())
+    }
+
+    fn note_unable(&mut self, links: &Links, link: LinkRef, error: Error) {
+        self.unable.entry(link.server()).or_insert_with(|| links.now_ns());
+        self.error = Some(error);
+    }
+
+    /// The latest error, once no server is left to try, or the others have not answered for a while.
+    pub(super) fn take_error(&mut self, servers: usize, now_ns: u64) -> Option<Error> {
+        let is_late = |since_ns: &u64| now_ns >= since_ns + OTHER_NODES_NS;
+        self.error.take().filter(|_| self.unable.len() >= servers || self.unable.values().any(is_late))
     }
 
     /// Takes a frame. One at a time: the next one waits in the connection's buffer.

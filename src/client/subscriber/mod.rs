@@ -304,10 +304,7 @@ impl Subscriber {
             self.connected_ns = self.links.active_ns();
             return Err(self.links.explain_no_connection(self.timeout));
         }
-        match self.feed.unable.1.take() {
-            Some(error) if self.feed.unable.0 >= self.servers => Err(error),
-            _ => Ok(()),
-        }
+        self.feed.take_error(self.servers, self.links.now_ns()).map_or(Ok(()), Err)
     }
 
     fn until_no_connection(&self) -> Duration {

@@ -445,6 +445,22 @@ fn deleted_events_are_an_error_each_time() {
 }
 
 #[test]
+fn slow_node_is_asked_before_events_count_as_deleted() {
+    let cluster = FakeCluster::start(3);
+    fill(&cluster, 4, 5);
+    // Only node 3 can continue at 14.
+    (cluster.state().first_offset, cluster.state().behind) = (15, vec![(3, 4)]);
+    cluster.state().frozen = vec![3];
+    let client = cluster.client();
+    let refused = Error::Trimmed { asked: 14, first_offset: 15 };
+    assert_eq!(client.subscribe(StartAt::Offset(14), "t*").unwrap_err(), refused);
+    assert!(cluster.state().subscribes.len() > 4, "it goes on while node 3 doesn't answer");
+    cluster.state().frozen.clear();
+    assert_eq!(client.subscribe(StartAt::Offset(14), "").unwrap_err(), refused);
+    assert_eq!(client.subscribe(StartAt::Offset(14), "t*").unwrap().position().offset, 14);
+}
+
+#[test]
 fn time_between_calls_is_no_timeout() {
     let cluster = FakeCluster::start(1);
     fill(&cluster, 2, 5);
