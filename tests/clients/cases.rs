@@ -242,7 +242,10 @@ pub fn deleted_events_are_reported(start: Start) {
     });
     assert!(text.contains("start there, or at the earliest"), "{text}");
     let (kind, text) = driver.error("consumer", ["mailer", "earliest", "t", "0"]);
-    assert_eq!((kind, text.contains("1 event was deleted unread")), (7, true), "{text}");
+    // The second form: the segment was deleted before it had a topic list.
+    let forms =
+        [": 1 event of 't' was deleted unread;", ": 1 event was deleted unread, perhaps some of 't';"];
+    assert_eq!((kind, forms.iter().any(|form| text.contains(form))), (7, true), "{text}");
     driver.ok("subscriber", ["earliest", "t"]);
     driver.ok("publish", event("t", "2"));
     assert_eq!(driver.event("next").text(), "2");

@@ -220,7 +220,9 @@ pub(super) fn queue_frames(
             gathered.has_advanced |= subscription.advance(index, next_offset);
         }
         if !gathered.has_advanced {
-            match window.starting_at(subscription.next_offset()) {
+            // In a quiet log, the window would keep deleted events readable for ever.
+            let offset = subscription.next_offset();
+            match window.starting_at(offset).filter(|_| offset >= target.log_start) {
                 Some(entries) => {
                     for entry in entries {
                         if *turn_bytes == 0 || !gathered.take(subscription, entry, frame_limit) {

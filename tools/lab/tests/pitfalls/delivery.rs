@@ -376,7 +376,8 @@ fn subscription_begins_after_the_search_of_deleted_events() {
         (Err(ColdReadError::Trimmed), Received { error, ..Received::default() }),
     ] {
         let mut harness = Harness::new(DeliveryLimits::default());
-        (1..=5).for_each(|offset| harness.commit("other", offset == 5));
+        // The window has the deleted events too.
+        (0..5).for_each(|_| harness.commit("other", true));
         harness.commit("wanted", true);
         harness.batcher.commit_tail.set_log_start(5);
         let mut reader = harness.connect_subscriber(usize::MAX);
