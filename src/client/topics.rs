@@ -38,8 +38,8 @@ impl Cluster {
     /// in `*`; an empty one selects everything. Topics that this client may not read are left out.
     ///
     /// The leader counts them, or the listed node if there is only one.
-    /// It counts every event that was acknowledged before this call, and may count later ones. The result needs about 150 bytes
-    /// for each topic, so use a filter if there are millions.
+    /// It counts every event that was acknowledged before this call, and may count later ones. The whole result is in memory,
+    /// so use a filter if there are millions.
     ///
     /// # Errors
     /// The filter is not valid, the nodes are too old for this, or there is no leader in time.

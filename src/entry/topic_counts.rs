@@ -29,7 +29,7 @@ impl TopicRow {
     pub fn parse_all(bytes: &[u8]) -> Result<Vec<(&str, Self)>, EntryError> {
         let (mut reader, mut rows) = (ByteReader::new(bytes), Vec::with_capacity(bytes.len() / Self::BYTES));
         while reader.left() > 0 {
-            // A search reads millions of rows, and this is much faster than `parse`.
+            // A search reads millions of rows, so this avoids the general checks of `parse`.
             let (events, first, last) = (reader.u64()?, reader.u64()?, reader.u64()?);
             if !(1..=COUNTER_MAX).contains(&events) || !(1..=last).contains(&first) || last > COUNTER_MAX {
                 return Err(EntryError::Malformed("the numbers of a topic"));

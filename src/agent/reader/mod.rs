@@ -1,4 +1,4 @@
-//! The reader: reads entries that are no longer in the hot tail, for peers and subscribers that are far behind. A
+//! The reader: reads older entries from the files, for peers and subscribers that are far behind. A
 //! page fault or a bad sector stops this thread and never Raft (rule 9). In between, it writes the topic lists.
 
 mod search;
