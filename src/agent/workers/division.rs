@@ -28,7 +28,7 @@ struct Worker {
     share: u64,
     /// What it has reported, and what it was offered since.
     held: u64,
-    /// The part of that which no other worker held when it got it. A worker that was cut off can hold more.
+    /// The held partitions that it may keep. A worker that was cut off can report more.
     granted: u64,
     /// It came without partitions, and hasn't got its equal part yet.
     is_joining: bool,

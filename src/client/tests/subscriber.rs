@@ -454,7 +454,7 @@ fn slow_node_is_asked_before_events_count_as_deleted() {
     let client = cluster.client();
     let refused = Error::Trimmed { asked: 14, first_offset: 15 };
     assert_eq!(client.subscribe(StartAt::Offset(14), "t*").unwrap_err(), refused);
-    assert!(cluster.state().subscribes.len() > 4, "it retries until node 3 answers");
+    assert!(cluster.state().subscribes.len() > 4, "it retries while node 3 is frozen");
     cluster.state().frozen.clear();
     assert_eq!(client.subscribe(StartAt::Offset(14), "").unwrap_err(), refused);
     assert_eq!(client.subscribe(StartAt::Offset(14), "t*").unwrap().position().offset, 14);
