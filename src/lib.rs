@@ -8,7 +8,8 @@
 //! * [`wait`] lets one thread serve several of them, and [`arm`] adds them to any event loop.
 #![cfg_attr(
     feature = "node",
-    doc = "* A [`Node`] runs in your own process. Usually you start nodes with the command `tercet node`."
+    doc = "* A [`Node`] runs in your own process. Usually you start nodes with the command `tercet node`.\n\
+           * A [`Service`] is your state machine in every node. A [`ServiceClient`] asks it."
 )]
 //!
 //! ```no_run
@@ -73,6 +74,8 @@ mod modules {
     #[cfg(feature = "node")]
     pub mod runtime;
     #[cfg(feature = "node")]
+    pub mod service;
+    #[cfg(feature = "node")]
     pub mod stream;
 }
 
@@ -85,8 +88,8 @@ use modules::*;
 pub use base::ids::{ClusterId, Incarnation};
 pub use client::{
     Ack, Client, Cluster, Consumer, ConsumerStatus, Error, ErrorKind, Event, Member, MemberStep, Members,
-    NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher, Readable, Reject, SharedPublisher,
-    StartAt, StoredEvent, Subscriber, TopicStatus, Waker, WorkerStatus, arm, wait,
+    NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher, Readable, Reject, ServiceClient,
+    SharedPublisher, StartAt, StoredEvent, Subscriber, TopicStatus, Waker, WorkerStatus, arm, wait,
 };
 #[cfg(feature = "node")]
 pub use config::{Settings, SettingsBuilder};
@@ -94,6 +97,8 @@ pub use entry::Durability;
 #[cfg(feature = "node")]
 pub use node::{Node, NodeBuilder, NodeError};
 pub use protocol::client::NodeRole;
+#[cfg(feature = "node")]
+pub use service::Service;
 
 #[cfg(feature = "cli")]
 #[doc(hidden)]

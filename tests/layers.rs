@@ -31,6 +31,7 @@ const RULES: &[(&str, &[&str])] = &[
             "runtime", "config",
         ],
     ),
+    ("service", &["base", "agent", "client", "node"]),
     ("cli", &["base", "entry", "metrics", "http", "log", "client", "config", "node"]),
 ];
 

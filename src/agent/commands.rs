@@ -11,7 +11,6 @@ use crate::base::ids::{
 };
 use crate::entry::{Configuration, Entry, LogBase, Member};
 use crate::log::{CheckpointRequest, Corruption, DiskErrorKind, ReadError, SegmentStart, StoredHardState};
-use crate::metrics::Counters;
 use crate::net::SharedBytes;
 use crate::protocol::client::{
     AckRun, COUNTERS_MAX, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage, StatusReply,
@@ -299,8 +298,7 @@ impl BatcherReply {
     }
 
     /// A status with the counters of all agents.
-    pub fn status(connection: ConnectionId, status: StatusReply<'_>, counters: &Counters) -> Self {
-        let snapshot = counters.snapshot();
+    pub fn status(connection: ConnectionId, status: StatusReply<'_>, snapshot: &[(String, u64)]) -> Self {
         let counters =
             snapshot.iter().take(COUNTERS_MAX).map(|(name, value)| Counter { name, value: *value });
         let status = StatusReply { counters: counters.collect(), ..status };

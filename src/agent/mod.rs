@@ -37,6 +37,7 @@ pub mod reader;
 pub mod repair;
 pub mod ring;
 pub mod rings;
+pub mod service;
 mod stage_recorder;
 #[cfg(test)]
 mod tests_ring;

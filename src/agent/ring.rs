@@ -73,7 +73,7 @@ impl<T> RingReceiver<T> {
 }
 
 /// Makes a ring of `capacity` items. A push wakes the consumer through `wake`; a push to a full ring increments
-/// `stalls`. Only [`super::rings`] calls this.
+/// `stalls`.
 pub fn ring<T>(capacity: usize, wake: WakeHandle, stalls: Counter) -> (RingSender<T>, RingReceiver<T>) {
     let (producer, consumer) = rtrb::RingBuffer::new(capacity);
     (RingSender { ring: producer, wake, stalls }, RingReceiver { ring: consumer })

@@ -15,6 +15,7 @@ pub mod limits;
 pub mod net;
 pub mod pem;
 pub mod prng;
+pub mod service;
 pub mod settings;
 pub mod sync;
 pub mod text;

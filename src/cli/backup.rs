@@ -53,8 +53,8 @@ fn copy_log(source: &mut LogSource, dir: &Path, interrupt: &Interrupt) -> Result
     let mut checkpoint = None;
     if entries[0].index() > LogIndex(1) {
         let read = read_checkpoint(source, entries[0].index())?;
-        // The log must reach the checkpoint.
-        end = end.max(read.id.index);
+        // The log must reach the checkpoint. It must also have the service's state for which its start was deleted.
+        end = source.commit_index()?.max(read.id.index);
         checkpoint = Some(read);
     }
     let cluster_id = source.cluster_id().expect("a node has answered");

@@ -31,6 +31,7 @@ pub mod processes;
 mod producer;
 mod publish;
 mod security;
+mod service;
 mod slowest;
 mod status;
 mod subscribe;

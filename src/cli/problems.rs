@@ -5,6 +5,7 @@ use std::fmt;
 use serde_json::{Value, json};
 
 use super::security::check_security;
+use super::service::check_service;
 use crate::base::document::Document;
 use crate::base::units::{duration_text, show_ns, size_text};
 use crate::entry::Durability;
@@ -188,6 +189,7 @@ impl<'a> ClusterView<'a> {
         let mut found = Vec::new();
         found.extend(check_disk(status));
         found.extend(check_security(status));
+        found.extend(check_service(status, &self.answers));
         found.extend(self.check_clients(status));
         found.extend(self.check_authorities(status));
         found.extend(check_damage(status));

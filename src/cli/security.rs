@@ -6,7 +6,7 @@ use super::problems::{Finding, counter, finding};
 use crate::NodeStatus;
 use crate::base::tls::{ClientRefusal, Validity};
 use crate::base::units::age_text;
-use crate::metrics::names;
+use crate::metrics::{join_text, names};
 
 /// Certificates, and who connects without them.
 pub(super) fn check_security(status: &NodeStatus) -> Vec<Finding> {
@@ -16,11 +16,7 @@ pub(super) fn check_security(status: &NodeStatus) -> Vec<Finding> {
         let advice = "Anyone who reaches this node can read and change everything. Create certificates with `tercet certs`";
         found.push(finding("no certificates", advice, page));
     }
-    let of_problem = |(key, _): &'_ (String, u64)| {
-        let (_, part) = key.strip_prefix(names::SECURITY_PROBLEM)?.strip_prefix('.')?.split_once('.')?;
-        Some(part.to_owned())
-    };
-    let problem: String = status.counters.iter().filter_map(of_problem).collect();
+    let problem = join_text(names::SECURITY_PROBLEM, &status.counters);
     if !problem.is_empty() {
         let advice = format!("The old content stays in force. Reason: {problem}");
         found.push(finding("a file of [security] is invalid", advice, page));

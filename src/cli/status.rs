@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use super::service::{describe_services, service_to_json};
 use crate::base::document::Document;
 use crate::cli::args::StatusOptions;
 use crate::cli::connect;
@@ -43,7 +44,9 @@ pub fn run(options: &StatusOptions) -> Outcome {
             let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
             output::print_stdout(format_args!("\n{}\n", lines.join("\n")))?;
         }
-        let lines = [Vec::from_iter(describe_versions(&rows)), consumers.to_lines()].concat();
+        let lines =
+            [Vec::from_iter(describe_versions(&rows)), describe_services(&rows), consumers.to_lines()]
+                .concat();
         if !lines.is_empty() {
             output::print_stdout(format_args!("\n{}\n", lines.join("\n")))?;
         }
@@ -217,6 +220,7 @@ fn node_to_json((server, row): &Row) -> Value {
         "in_doubt": is_recovering(status),
         "rolled_back": is_rolled_back(status),
         "storage": storage(status),
+        "service": service_to_json(status),
         "counters": counters,
     })
 }

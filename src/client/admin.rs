@@ -10,6 +10,7 @@ use super::links::{Flow, Handler, LinkRef, Links, ns};
 use super::notice::{Notice, warn};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
+use crate::entry::CONSUMERS_SINCE;
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, ClientHelloAccept, ClientMessage, CommitAnswer, Leader, MembersAnswer,
     Purpose, RequestErrorCode, ServerMessage, TransferOutcome,
@@ -51,6 +52,10 @@ impl Admin {
     pub(super) fn with_purpose(cluster: &Cluster, purpose: Purpose) -> Result<Self, Error> {
         let links = Links::new(&cluster.for_control(), purpose, INBOX_BYTES, true)?;
         Ok(Self { links, cluster: cluster.clone(), timeout: cluster.timeout })
+    }
+
+    pub(super) const fn links(&mut self) -> &mut Links {
+        &mut self.links
     }
 
     pub(super) fn into_links(self) -> Links {
@@ -269,7 +274,11 @@ where
         let lacking = required_feature(&message) & !links.credit_of(link).features;
         if lacking != 0 {
             self.result = Some(Err(match lacking {
-                FEATURE_CLUSTER_VERSION_3 => Error::NeedsUpgrade { text: explain_old_node(&message, leader) },
+                FEATURE_CLUSTER_VERSION_3 => {
+                    let what =
+                        if matches!(message, ClientMessage::OffsetAt { .. }) { "times" } else { "consumers" };
+                    Error::NeedsUpgrade { text: explain_old_node(what, CONSUMERS_SINCE, leader) }
+                }
                 FEATURE_TOPICS => Error::NeedsUpgrade {
                     text: format!(
                         "a list of topics needs a newer release on node {}; upgrade it",
@@ -394,10 +403,9 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
     }
 }
 
-fn explain_old_node(message: &ClientMessage<'_>, node: NodeId) -> String {
-    let what = if matches!(message, ClientMessage::OffsetAt { .. }) { "times" } else { "consumers" };
+pub(super) fn explain_old_node(what: &str, version: u32, node: NodeId) -> String {
     format!(
-        "{what} need cluster version 3, which node {node} does not support; upgrade it, or remove cluster_version_max \
+        "{what} need cluster version {version}, which node {node} does not support; upgrade it, or remove cluster_version_max \
          from its settings"
     )
 }
@@ -417,6 +425,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::ConsumerDetails { request_id, .. }
         | ServerMessage::Workers { request_id, .. }
         | ServerMessage::TopicRows { request_id, .. }
+        | ServerMessage::QueryReply { request_id, .. }
         | ServerMessage::RequestError { request_id, .. } => Some(*request_id),
         ServerMessage::ConsumerOpened(opened) => Some(opened.request_id),
         ServerMessage::Status(status) => Some(status.request_id),

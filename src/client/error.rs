@@ -323,6 +323,13 @@ pub enum Error {
         /// The reason, and what to do.
         text: String,
     },
+    /// A query of a service or its answer is too large, or the service has panicked at it.
+    #[error("{text}")]
+    #[non_exhaustive]
+    QueryFailed {
+        /// The reason, and what to do.
+        text: String,
+    },
     /// Too many acknowledgements wait. The event wasn't sent.
     #[error("{held} acknowledgements wait; take them from the iterator of `poll` between sending")]
     AcksNotTaken {
@@ -591,6 +598,7 @@ impl Error {
             | Self::UnknownConsumer { .. }
             | Self::DeletedUnread { .. }
             | Self::NeedsUpgrade { .. }
+            | Self::QueryFailed { .. }
             | Self::AcksNotTaken { .. }
             | Self::Trimmed { .. }
             | Self::ReadFailed { .. }

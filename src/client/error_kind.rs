@@ -64,6 +64,7 @@ impl Error {
             | Self::BadAddress { .. }
             | Self::EventTooLarge { .. }
             | Self::TooManyOutputs { .. }
+            | Self::QueryFailed { .. }
             | Self::NotBegun
             | Self::OffsetBeyondEnd { .. }
             | Self::WrongPosition { .. } => ErrorKind::BadInput,

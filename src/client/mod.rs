@@ -5,6 +5,7 @@
 //!           ─▶ Subscriber: subscriber/feed (position, verification)
 //!           ─▶ Consumer: Subscribers, and requests that store its positions and outputs
 //!                Publishers and consumers each have a queue: order, failover and timeouts of their requests.
+//!           ─▶ ServiceClient: queries, at any node
 //!           ─▶ admin (requests to the leader): query, transfer, members, topics, latency
 //!                          │
 //!                          ▼
@@ -36,6 +37,7 @@ mod process;
 mod publisher;
 mod query;
 mod queue;
+mod service;
 mod subscriber;
 mod topics;
 mod transfer;
@@ -59,6 +61,9 @@ pub use self::members::{Member, MemberStep, Members, Producer};
 pub use self::position::Position;
 pub use self::publisher::{Ack, Event, Publisher, SharedPublisher};
 pub use self::query::{NodeStatus, PeerStatus};
+pub use self::service::ServiceClient;
+#[cfg(feature = "node")]
+pub(crate) use self::service::check_service_name;
 pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
 pub use self::topics::TopicStatus;
 pub use self::wait::{Client, Readable, arm, wait};

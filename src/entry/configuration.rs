@@ -20,6 +20,8 @@ use crate::base::settings::Durability;
 const ADDRESSES_SINCE: u32 = 2;
 /// The first cluster version with consumers.
 pub const CONSUMERS_SINCE: u32 = 3;
+/// The first cluster version with services.
+pub const SERVICES_SINCE: u32 = 4;
 
 layout! {
     pub(super) struct ConfigurationHeader {

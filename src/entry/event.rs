@@ -160,6 +160,11 @@ pub fn next_checked(bytes: &[u8]) -> Option<(EventView<'_>, &[u8])> {
     Some((raw.split(encoded), rest))
 }
 
+/// All events of `bytes`, which [`parse_event`] accepted.
+pub fn checked_events(bytes: &[u8]) -> impl Iterator<Item = EventView<'_>> {
+    std::iter::successors(next_checked(bytes), |(_, rest)| next_checked(rest)).map(|(event, _)| event)
+}
+
 /// Like [`next_checked`], but only reads the event's `producer_slot` and sequence.
 pub(super) fn next_identity(bytes: &[u8]) -> Option<(u16, Sequence, &[u8])> {
     let (raw, _) = RawEvent::ref_from_prefix(bytes).ok()?;

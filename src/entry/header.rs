@@ -52,6 +52,8 @@ pub enum EntryKind {
     OpenProducer = 4,
     /// Moves the start of the log forward (retention).
     Trim = 5,
+    /// A part of a service's saved state.
+    ServiceState = 6,
     /// Moves the positions of 1 to 64 consumers that have no outputs.
     Advance = 7,
     /// Deletes a producer and its name.
@@ -66,8 +68,7 @@ impl EntryKind {
     /// Decodes a stored code.
     ///
     /// # Errors
-    /// [`EntryError::ReservedKind`] for 6 (checkpoint) and 8 (session); [`EntryError::UnknownKind`] for other unknown
-    /// codes.
+    /// [`EntryError::ReservedKind`] for 8 (session); [`EntryError::UnknownKind`] for other unknown codes.
     pub const fn from_code(code: u8) -> Result<Self, EntryError> {
         match code {
             1 => Ok(Self::Noop),
@@ -75,9 +76,10 @@ impl EntryKind {
             3 => Ok(Self::Configuration),
             4 => Ok(Self::OpenProducer),
             5 => Ok(Self::Trim),
+            6 => Ok(Self::ServiceState),
             7 => Ok(Self::Advance),
             9 => Ok(Self::DeleteProducer),
-            6 | 8 => Err(EntryError::ReservedKind(code)),
+            8 => Err(EntryError::ReservedKind(code)),
             _ => Err(EntryError::UnknownKind(code)),
         }
     }
@@ -226,6 +228,7 @@ impl EntryHeader {
             | EntryKind::Configuration
             | EntryKind::OpenProducer
             | EntryKind::Trim
+            | EntryKind::ServiceState
             | EntryKind::Advance
             | EntryKind::DeleteProducer => self.event_count == 0,
         };

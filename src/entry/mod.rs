@@ -32,6 +32,7 @@ mod owned;
 mod partition;
 mod probe;
 mod seal;
+mod service_state;
 mod topic_counts;
 mod trim;
 mod view;
@@ -39,11 +40,11 @@ mod view;
 pub use advance::{ConsumerPosition, POSITION_ATTRIBUTE, POSITIONS_MAX, PositionsView};
 pub use attributes::{Attributes, AttributesView};
 pub use batch::BatchAccumulator;
-pub use configuration::{CONSUMERS_SINCE, Configuration, Member, MemberAddresses};
+pub use configuration::{CONSUMERS_SINCE, Configuration, Member, MemberAddresses, SERVICES_SINCE};
 pub use error::EntryError;
 pub use event::{
-    EVENT_BYTES_MIN, EventParts, EventView, check_event, encode_event, encoded_event_bytes, next_checked,
-    parse_event,
+    EVENT_BYTES_MIN, EventParts, EventView, check_event, checked_events, encode_event, encoded_event_bytes,
+    next_checked, parse_event,
 };
 pub use events::{Events, EventsView, ProducerRef, ProducersView};
 pub use header::{
@@ -59,8 +60,9 @@ pub use partition::{
 pub use probe::{Probe, probe};
 pub use seal::{
     SealContext, encode_advance, encode_configuration, encode_delete_producer, encode_noop,
-    encode_open_producer, encode_trim,
+    encode_open_producer, encode_state_part, encode_trim,
 };
+pub use service_state::{STATE_PART_BYTES_MAX, StatePart};
 pub use topic_counts::{TopicCounts, TopicRow};
 pub use trim::{LogBase, LogStart};
 pub use view::EntryView;
@@ -73,6 +75,7 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     open_producer::DeletedProducer::LAYOUT,
     LogStart::LAYOUT,
     ConsumerPosition::LAYOUT,
+    StatePart::LAYOUT,
     TopicRow::LAYOUT,
 ];
 

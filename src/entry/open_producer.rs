@@ -5,18 +5,20 @@
 
 use super::error::EntryError;
 use super::names::decode_name;
+use super::trim::LogStart;
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, Offset, ProducerId};
 use crate::base::layout::layout;
 
 const ANONYMOUS: u8 = 1;
 const CONSUMER: u8 = 2;
+const SERVICE: u8 = 3;
 
 layout! {
     pub(super) struct OpenProducerHeader {
         name_bytes: u8, from 1;
-        /// 0: publisher; 1: anonymous publisher, whose name is used only once; 2: consumer.
-        kind: u8, to CONSUMER, reserved 6;
+        /// 0: publisher; 1: anonymous publisher, whose name is used only once; 2: consumer; 3: service.
+        kind: u8, to SERVICE, reserved 6;
     }
 }
 
@@ -34,33 +36,46 @@ pub struct OpenProducer<'a> {
     pub is_anonymous: bool,
     /// For a consumer: its new position. Zero: it continues at the stored one. Only from cluster version 3 on.
     pub consumer: Option<Offset>,
+    /// For a service: where it begins. Only from cluster version 4 on.
+    pub service: Option<LogStart>,
 }
 
 impl<'a> From<&'a str> for OpenProducer<'a> {
     /// A name that will be used again.
     fn from(name: &'a str) -> Self {
-        Self { name, is_anonymous: false, consumer: None }
+        Self { name, is_anonymous: false, consumer: None, service: None }
     }
 }
 
 impl<'a> OpenProducer<'a> {
+    /// Whether the producer has a position: it is a consumer or a service.
+    pub const fn has_position(&self) -> bool {
+        self.consumer.is_some() || self.service.is_some()
+    }
+
     pub(super) fn decode_body(body: &'a [u8]) -> Result<Self, EntryError> {
         let mut reader = ByteReader::new(body);
         let OpenProducerHeader { name_bytes, kind } = OpenProducerHeader::parse(&mut reader)?;
         let name = decode_name(reader.take(usize::from(name_bytes))?)?;
         let consumer = if kind == CONSUMER { Some(Offset(reader.u64()?)) } else { None };
+        let service = if kind == SERVICE { Some(LogStart::parse(&mut reader)?) } else { None };
         if reader.left() != 0 {
             return Err(EntryError::Malformed("bytes follow the last field of open_producer"));
         }
         if consumer.is_some_and(|position| position.0 > COUNTER_MAX) {
             return Err(EntryError::OutOfRange("position"));
         }
-        Ok(Self { name, is_anonymous: kind == ANONYMOUS, consumer })
+        Ok(Self { name, is_anonymous: kind == ANONYMOUS, consumer, service })
     }
 }
 
 pub(super) const fn body_bytes(open: OpenProducer<'_>) -> usize {
-    OpenProducerHeader::BYTES + open.name.len() + if open.consumer.is_some() { 8 } else { 0 }
+    let rest = match (open.consumer, open.service) {
+        (Some(_), _) => 8,
+        (None, Some(_)) => LogStart::BYTES,
+        (None, None) => 0,
+    };
+    OpenProducerHeader::BYTES + open.name.len() + rest
 }
 
 /// Appends the encoded body. The name must be valid.
@@ -68,6 +83,7 @@ pub(super) fn encode_body(out: &mut Vec<u8>, open: OpenProducer<'_>) {
     assert!(open.name.len() <= 255, "the name must be valid");
     let kind = match open.consumer {
         Some(_) => CONSUMER,
+        None if open.service.is_some() => SERVICE,
         None if open.is_anonymous => ANONYMOUS,
         None => 0,
     };
@@ -75,6 +91,8 @@ pub(super) fn encode_body(out: &mut Vec<u8>, open: OpenProducer<'_>) {
     out.put(open.name.as_bytes());
     if let Some(position) = open.consumer {
         out.put_u64(position.0);
+    } else if let Some(start) = open.service {
+        out.put(&start.encode());
     }
 }
 

@@ -6,6 +6,7 @@ use super::error::EntryError;
 use super::header::{ENTRY_VERSION, EntryHeader, EntryKind, TRAILER_BYTES, encode_trailer, pad8};
 use super::open_producer::{self, DeletedProducer, OpenProducer};
 use super::owned::Entry;
+use super::service_state::StatePart;
 use super::trim::LogStart;
 use crate::base::bytes::ByteWriter;
 use crate::base::checksum::crc32;
@@ -163,4 +164,16 @@ pub fn encode_trim(context: &SealContext, log_start: LogStart) -> Entry {
     let mut buffer = start(LogStart::BYTES);
     buffer.put(&log_start.encode());
     finish(buffer, EntryKind::Trim, 0, context)
+}
+
+/// An entry with a part of a service's state.
+///
+/// # Panics
+/// If the context is out of range (see [`SealContext`]), or the part doesn't [fit](StatePart::fits) there.
+pub fn encode_state_part(context: &SealContext, part: &StatePart, bytes: &[u8]) -> Entry {
+    assert!(part.fits(context.index, context.base_offset), "a state contains only earlier entries");
+    let mut buffer = start(StatePart::BYTES + bytes.len());
+    buffer.put(&part.encode());
+    buffer.put(bytes);
+    finish(buffer, EntryKind::ServiceState, 0, context)
 }

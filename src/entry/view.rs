@@ -6,6 +6,7 @@ use super::error::EntryError;
 use super::events::EventsView;
 use super::header::{EntryHeader, EntryKind, check_trailer};
 use super::open_producer::{OpenProducer, decode_deleted};
+use super::service_state::StatePart;
 use super::trim::LogStart;
 use crate::base::checksum::crc32;
 use crate::base::ids::{ProducerId, Sequence};
@@ -128,6 +129,15 @@ impl<'a> EntryView<'a> {
         }
     }
 
+    /// The part in an entry of kind [`EntryKind::ServiceState`], and its bytes.
+    pub fn state_part(&self) -> Result<(StatePart, &'a [u8]), EntryError> {
+        self.expect(EntryKind::ServiceState)?;
+        let (part, bytes) = StatePart::decode_body(self.body())
+            .map_err(|error| error.as_malformed("service_state ends early"))?;
+        let fits = part.fits(self.header.index, self.header.base_offset);
+        fits.then_some((part, bytes)).ok_or(EntryError::Malformed("a state goes beyond its own entry"))
+    }
+
     /// Checks the contents of an entry of any kind.
     pub fn check_contents(&self) -> Result<(), EntryError> {
         match self.header.kind {
@@ -136,6 +146,7 @@ impl<'a> EntryView<'a> {
             EntryKind::Configuration => self.configuration().map(|_| ()),
             EntryKind::OpenProducer => self.open_producer().map(|_| ()),
             EntryKind::Trim => self.trim().map(|_| ()),
+            EntryKind::ServiceState => self.state_part().map(|_| ()),
             EntryKind::Advance => self.positions().map(|_| ()),
             EntryKind::DeleteProducer => self.deleted_producer().map(|_| ()),
         }

@@ -207,6 +207,8 @@ pub const IDENTITY_TEMPORARY: &str = "identity.tmp";
 pub const HARD_STATE_NAME: &str = "hard_state";
 /// The file with the last known addresses in the data directory.
 pub const ADDRESSES_NAME: &str = "addresses";
+/// Shows at which event a service has ended the process.
+pub const SERVICE_NAME: &str = "service";
 
 #[cfg(test)]
 mod tests {

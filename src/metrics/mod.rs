@@ -10,8 +10,10 @@ mod histogram;
 #[cfg(feature = "cli")]
 mod latency;
 pub mod names;
+mod texts;
 
 pub use counters::{ConsumerGauges, Counter, CounterKey, Counters};
 pub use histogram::Histogram;
 #[cfg(feature = "cli")]
 pub use latency::{LATENCY_NS_MAX, LatencyRecorder, LatencySummary};
+pub use texts::{join_text, split_text};

@@ -31,6 +31,16 @@ pub const PRODUCERS_NAMES_MAX: &str = "producers_names_max";
 pub const PRODUCERS_UNNEEDED: &str = "producers_unneeded";
 pub const PRODUCERS_UNUSED: &str = "producers_unused";
 
+// The service. `SERVICE_NAME` and `SERVICE_PROBLEM` are followed by a number and a part of a text.
+pub const SERVICE_CONDITION: &str = "service_condition";
+pub const SERVICE_IS_STARTING: &str = "service_is_starting";
+pub const SERVICE_NAME: &str = "service_name";
+pub const SERVICE_OFFSET: &str = "service_offset";
+pub const SERVICE_PROBLEM: &str = "service_problem";
+pub const SERVICE_SAVED_AT: &str = "service_saved_at";
+pub const SERVICE_SAVED_BYTES: &str = "service_saved_bytes";
+pub const SERVICE_SAVED_OFFSET: &str = "service_saved_offset";
+
 // One for each peer: `peer_is_member.2`.
 pub const PEER_CLOCK_OFFSET_US: &str = "peer_clock_offset_us";
 pub const PEER_DIAL_ERROR: &str = "peer_dial_error";

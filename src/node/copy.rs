@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use super::format::{log_options, random_incarnation};
+use super::service_needs::ServiceNeeds;
 use super::{GROUP, NodeFailure};
 use crate::base::checksum::fold64;
 use crate::base::ids::{ClusterId, EntryId, Incarnation, LogIndex, NodeId, Offset, Term};
@@ -192,7 +193,9 @@ pub fn restore_to<D: Disk + Clone>(
     wanted: Configuration,
 ) -> Result<Restored, NodeFailure> {
     let (mut configuration, mut last) = (None, None);
+    let mut needs = ServiceNeeds::default();
     let report = log::verify(source, input, &place.options, &mut |entry, _| {
+        needs.note(entry);
         if entry.header().kind == EntryKind::Configuration {
             configuration = entry.configuration().ok();
         }
@@ -215,6 +218,11 @@ pub fn restore_to<D: Disk + Clone>(
         return Err(unusable("is incomplete, because `tercet backup` was interrupted; make a new backup"));
     }
     let checkpoint = log::read_checkpoint(source, input, &place.options)?;
+    if !needs.are_met(checkpoint.as_ref()) {
+        return Err(unusable(
+            "lacks the state of the service; use a backup, or the directory of another node",
+        ));
+    }
     let configuration = configuration.or_else(|| checkpoint.as_ref()?.configuration().ok());
     let (Some(configuration), Some(last)) = (configuration, last) else {
         return Err(unusable("contains no complete log"));

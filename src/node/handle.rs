@@ -1,5 +1,6 @@
 //! A node in the caller's process.
 
+use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::monitor::Monitor;
 use super::{NodeFailure, RunningNode, StartReport, UnconfirmedTail, format};
+use crate::agent::service::ServicePlan;
 use crate::config::{ConfigError, Settings, SettingsBuilder};
 use crate::log::{Disk, RealDisk};
 
@@ -101,6 +103,22 @@ pub struct NodeBuilder {
     settings: Settings,
     formats: bool,
     accepts_loss: bool,
+    service: Option<BuiltService>,
+}
+
+/// A service, or why it can't be used. Panics of the program's code are caught on the service's thread.
+struct BuiltService(AssertUnwindSafe<Result<ServicePlan, String>>);
+
+impl Clone for BuiltService {
+    fn clone(&self) -> Self {
+        Self(AssertUnwindSafe(self.0.clone()))
+    }
+}
+
+impl std::fmt::Debug for BuiltService {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.as_ref().map(|plan| &plan.name).fmt(f)
+    }
 }
 
 impl NodeBuilder {
@@ -119,21 +137,31 @@ impl NodeBuilder {
         self
     }
 
+    /// An error is returned by [`start`](Self::start).
+    pub(crate) fn with_service(mut self, plan: Result<ServicePlan, String>) -> Self {
+        let second = "a cluster has only one service; put both state machines into one";
+        let plan = if self.service.is_some() { Err(second.to_owned()) } else { plan };
+        self.service = Some(BuiltService(AssertUnwindSafe(plan)));
+        self
+    }
+
     /// Opens the data directory, recovers the log, and starts the node's threads.
     ///
     /// # Errors
     /// The data directory isn't formatted: use [`format_if_new`](Self::format_if_new) or `tercet format`. Or the directory or a
-    /// port can't be used.
+    /// port can't be used, or the name of the service is not valid.
     pub fn start(self) -> Result<Node, NodeError> {
         self.start_on(RealDisk)
     }
 
     pub(crate) fn start_on<D: Disk + Clone + 'static>(self, disk: D) -> Result<Node, NodeError> {
-        let Self { settings, formats, accepts_loss } = self;
+        let Self { settings, formats, accepts_loss, service } = self;
+        let service = service.map(|BuiltService(plan)| plan.0).transpose();
+        let service = service.map_err(|text| NodeError { text, exit_code: 2 })?;
         if formats && is_new(&settings.data_dir) {
             format(&settings)?;
         }
-        let (running, report) = RunningNode::start(disk, &settings, accepts_loss)?;
+        let (running, report) = RunningNode::start(disk, &settings, accepts_loss, service)?;
         log_start_report(&settings, &report);
         let shared = Arc::new(Shared::default());
         let monitor = running.monitor().clone();
@@ -200,11 +228,12 @@ impl Node {
     /// A node with these settings.
     #[must_use]
     pub const fn builder(settings: Settings) -> NodeBuilder {
-        NodeBuilder { settings, formats: false, accepts_loss: false }
+        NodeBuilder { settings, formats: false, accepts_loss: false, service: None }
     }
 
     /// Whether the node accepts connections. The cluster may have no leader yet. A node with damaged log entries first
-    /// fetches them from the other nodes.
+    /// fetches them from the other nodes. A [service](NodeBuilder::service) first applies what was committed at the start, unless it
+    /// stops.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.shared.is_ready.load(Ordering::SeqCst)

@@ -15,6 +15,7 @@ mod open;
 mod open_files;
 mod repair;
 mod security;
+mod service_needs;
 
 use std::time::{Duration, Instant};
 
@@ -32,6 +33,7 @@ use crate::agent::batcher::{BatcherLimits, BatcherSettings, RetentionSettings};
 use crate::agent::boot::Booted;
 use crate::agent::conductor::ConductorSettings;
 use crate::agent::control::{Control, Fatal};
+use crate::agent::service::ServicePlan;
 use crate::base::checksum::fold64;
 use crate::base::document::Document;
 use crate::base::ids::{EntryId, GroupId, LogIndex, StartId};
@@ -39,12 +41,12 @@ use crate::base::limits::NODES_MAX;
 use crate::config::Settings;
 use crate::entry::Configuration;
 use crate::http::HttpServer;
-use crate::log::layout::LOCK_NAME;
+use crate::log::layout::{LOCK_NAME, SERVICE_NAME};
 use crate::log::{Disk, DiskErrorKind, Identity, KnownAddresses, LogError, RealDisk};
-use crate::metrics::Counters;
+use crate::metrics::{Counters, names};
 use crate::net::bind_listener;
 use crate::raft::is_unknown_tail;
-use crate::runtime::{Listeners, NodeParts, NodeThreads};
+use crate::runtime::{Listeners, NodeParts, NodeThreads, ServiceThread};
 
 /// The id of the only Raft group.
 pub const GROUP: GroupId = GroupId(0);
@@ -74,6 +76,7 @@ pub struct RunningNode<D: Disk + Clone + 'static = RealDisk> {
     gauges: Option<HostGauges>,
     known_addresses: KnownAddresses,
     security: Security,
+    service: Option<ServiceThread>,
     /// Damaged entries that were repaired since the process started.
     repaired_entries: u64,
     _http: Option<HttpServer>,
@@ -124,6 +127,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         disk: D,
         settings: &Settings,
         accept_loss: bool,
+        service: Option<ServicePlan>,
     ) -> Result<(Self, StartReport), NodeFailure> {
         let settings = settings.clone();
         let security = Security::start(&settings).map_err(NodeFailure::Mismatch)?;
@@ -131,6 +135,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         let monitor = Monitor::new();
         let http = settings.http.listen.map(|listen| start_http(listen, monitor.clone()));
         let mut node = Self {
+            service: service.map(|plan| ServiceThread::new(plan, settings.data_dir.join(SERVICE_NAME))),
             known_addresses: KnownAddresses::read(&disk, &settings.data_dir),
             disk,
             settings,
@@ -193,7 +198,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
             is_repairing: false,
             waits: open::describe_wait(settings.node_id, &opened.start),
         };
-        let mut parts = parts(settings, opened, listeners);
+        let mut parts = parts(settings, opened, listeners, self.service.clone());
         self.complete(&mut parts.conductor);
         let manager = NodeThreads::start(parts, Control::new())?;
         self.started(manager, Phase::Running);
@@ -359,11 +364,15 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         manager.is_ending() && !is_repaired && !self.has_full_disk()
     }
 
-    /// True if the node is a member of the cluster and accepts connections on both ports.
+    /// True if the node is a member of the cluster and accepts connections on both ports, and its service has started.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let is_ready = |control: &Control| control.is_ready() && control.damage().is_none();
-        self.repair.is_none() && self.control().is_some_and(is_ready)
+        let has_started =
+            |manager: &NodeThreads| manager.counters().value(names::SERVICE_IS_STARTING) == Some(0);
+        self.repair.is_none()
+            && self.control().is_some_and(is_ready)
+            && self.manager.as_ref().is_some_and(has_started)
     }
 
     /// Refuses new events, waits some seconds for events in flight, flushes the log and ends all threads. Returns the
@@ -391,6 +400,7 @@ impl<D: Disk + Clone + 'static> Drop for RunningNode<D> {
         if let Some(fatal) = self.manager.take().and_then(Self::end) {
             tracing::error!("node {} failed: {}", self.settings.node_id, fatal.line());
         }
+        self.service.iter().for_each(ServiceThread::wait_for_end);
     }
 }
 
@@ -437,7 +447,12 @@ fn seed(identity: &Identity) -> u64 {
     fold64(identity.incarnation.0 as u64, u64::from(std::process::id()))
 }
 
-fn parts<D: Disk>(settings: &Settings, opened: Booted<D>, listeners: Listeners) -> NodeParts<D> {
+fn parts<D: Disk>(
+    settings: &Settings,
+    opened: Booted<D>,
+    listeners: Listeners,
+    service: Option<ServiceThread>,
+) -> NodeParts<D> {
     let identity = opened.identity;
     let seed = seed(&identity);
     let configuration = opened.start.configurations.newest().clone();
@@ -468,6 +483,7 @@ fn parts<D: Disk>(settings: &Settings, opened: Booted<D>, listeners: Listeners) 
         conductor,
         pins: opened.start.hard_state.pins.clone(),
         durability,
+        service,
         store: opened.store,
         start: opened.start,
         listeners,

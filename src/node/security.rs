@@ -13,14 +13,12 @@ use crate::base::ids::NodeId;
 use crate::base::settings::{SecuritySettings, Settings};
 use crate::base::tls::{ANY_NODE, ClientRefusal, node_name};
 use crate::config::parse_clients;
-use crate::metrics::{Counter, Counters, names};
+use crate::metrics::{Counter, Counters, names, split_text};
 use crate::net::{CredentialFiles, Credentials, SharedCredentials};
 use crate::stream::Clients;
 
 /// A changed file counts within a second.
 const READ_INTERVAL: Duration = Duration::from_millis(500);
-/// A counter's name has at most 64 bytes.
-const TEXT_PART_BYTES: usize = 40;
 
 /// What the status shows of the security.
 struct Gauges {
@@ -234,7 +232,7 @@ impl Security {
         let clients = self.files.as_ref().map(|_| checksum(format!("{:?}", self.clients)));
         gauges.clients_checksum.set(clients.unwrap_or(0));
         let mut texts = self.access.plaintext_counters();
-        texts.extend(self.problem.iter().flat_map(|problem| split_text(problem)));
+        texts.extend(self.problem.iter().flat_map(|problem| split_text(names::SECURITY_PROBLEM, problem)));
         gauges.registry.set_texts(texts);
     }
 
@@ -288,17 +286,4 @@ impl Security {
         let text = String::from_utf8(bytes).map_err(|_| problem("it is not UTF-8".to_owned()))?;
         parse_clients(&text).map_err(problem)
     }
-}
-
-/// The names of counters are short, so a text needs several.
-fn split_text(problem: &str) -> Vec<(String, u64)> {
-    let mut parts = vec![String::new()];
-    for letter in problem.chars() {
-        if parts[parts.len() - 1].len() >= TEXT_PART_BYTES {
-            parts.push(String::new());
-        }
-        parts.last_mut().into_iter().for_each(|part| part.push(letter));
-    }
-    let name = |(number, part)| (format!("{}.{number}.{part}", names::SECURITY_PROBLEM), 1);
-    parts.into_iter().enumerate().map(name).collect()
 }

@@ -15,6 +15,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use super::clock::OsClock;
 use super::runner::{AgentSlot, ThreadPlan, WAKER, run};
+use super::service::ServiceThread;
 use crate::agent::Agent;
 use crate::agent::ack_receiver::AckReceiver;
 use crate::agent::batcher::{Batcher, BatcherSettings, BatcherStart, Pins};
@@ -53,6 +54,7 @@ pub struct NodeParts<D: Disk> {
     pub pins: Pins,
     pub store: LogStore<D>,
     pub durability: Durability,
+    pub service: Option<ServiceThread>,
     pub listeners: Listeners,
     pub threading: ThreadSettings,
 }
@@ -262,8 +264,7 @@ impl NodeThreads {
             wakes: Arc::default(),
             running: Arc::default(),
         };
-        place(&mut plan, rings, &threads, &counters)?;
-        let started = threads.start(plan, &cores);
+        let started = place(&mut plan, rings, &threads, &counters).and_then(|()| threads.start(plan, &cores));
         let manager = Self { threads, counters };
         if let Err(error) = started {
             manager.stop();
@@ -476,10 +477,16 @@ fn place_agents<D: Disk + Clone + 'static>(
     let NodeParts { conductor, pins, listeners, batcher, start, .. } = parts;
     let control = &threads.control;
     let common = CommonParts { conductor, pins, listeners };
+    let wakes = [AgentRole::Batcher, AgentRole::Reader].map(|role| plan.wake_handle(role));
+    let commit_tail = rings.batcher.commit_tail.clone();
+    let service =
+        parts.service.map(|service| service.start(batcher.node_id, wakes, commit_tail, control.clone()));
+    let (service, reads) = service.transpose()?.unzip();
+    threads.wakes.lock().extend(service.as_ref().map(|(_, rings)| rings.wake.clone()));
     let (writer, reader) =
         place_common_agents::<D>(plan, common, rings, (threads, counters), |plan, rings| {
             let batcher = Batcher::new(batcher, start, OsClock, rings, control.clone(), counters);
-            plan.add_agent_without_sockets(AgentRole::Batcher, batcher);
+            plan.add_agent_without_sockets(AgentRole::Batcher, batcher.with_service(service));
         })?;
     let (store, durability) = (parts.store, parts.durability);
     let lists = store.topic_lists(ListLimits::default());
@@ -487,7 +494,8 @@ fn place_agents<D: Disk + Clone + 'static>(
     plan.add_agent_without_sockets(AgentRole::LogWriter, writer);
     plan.add_agent_without_sockets(
         AgentRole::Reader,
-        Reader::new(lists, SyncTask::run_elsewhere, OsClock, reader, control.clone(), counters),
+        Reader::new(lists, SyncTask::run_elsewhere, OsClock, reader, control.clone(), counters)
+            .with_service(reads),
     );
     Ok(())
 }

@@ -10,7 +10,8 @@
 //!
 //! - [`Producers`] deduplicates events, so that each is in the log exactly once (rule 14). The *table* contains the
 //!   committed state. The *overlay* contains the changes by entries that the leader has appended but not committed.
-//! - A consumer is a producer with a position, which moves together with its events.
+//! - A consumer is a producer with a position, which moves together with its events. The position of a service moves with its
+//!   saved state.
 //! - [`TopicFilter`] selects topics for a subscriber.
 //! - [`ClientPermissions`] says which topics and producers a client may use.
 //! - [`Cursor`] is the position of a subscriber in the committed events.
@@ -39,7 +40,9 @@ mod tests_state;
 
 pub use cursor::{Cursor, Matches};
 pub use permissions::{ClientPermissions, Clients};
-pub use producers::{Admit, Applied, ApplyError, KnownProducer, OpenError, OpenPlan, Opened, Producers};
+pub use producers::{
+    Admit, Applied, ApplyError, KnownProducer, OpenError, OpenPlan, Opened, Producers, StoredService,
+};
 pub use state::{LAYOUTS, StateError};
-pub use table::{BrokenRule, ConsumerState, EXPIRED_PER_ENTRY_MAX};
+pub use table::{BrokenRule, ConsumerState, EXPIRED_PER_ENTRY_MAX, SavedState};
 pub use topics::{FilterError, TopicFilter};

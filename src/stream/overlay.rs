@@ -28,7 +28,9 @@ pub(super) struct Pending {
     /// Staged events, which follow the appended ones.
     staged_count: u64,
     pub(super) last_active_ns: u64,
+    /// Also true for a service.
     pub(super) is_consumer: bool,
+    pub(super) is_service: bool,
     /// A consumer that was reset since it was last opened.
     pub(super) is_reset: bool,
     /// An uncommitted entry deletes the producer.
@@ -63,6 +65,7 @@ impl From<&Producer> for Pending {
             staged_count: 0,
             last_active_ns: producer.last_active_ns,
             is_consumer: producer.consumer.is_some(),
+            is_service: producer.saved_state().is_some(),
             is_reset: producer.consumer.is_some_and(|consumer| consumer.is_reset),
             is_deleted: false,
             last_index: LogIndex::ZERO,
@@ -213,7 +216,8 @@ impl Overlay {
             next_sequence: Sequence(1),
             staged_count: 0,
             last_active_ns: now_ns,
-            is_consumer: open.consumer.is_some(),
+            is_consumer: open.has_position(),
+            is_service: open.service.is_some(),
             is_reset: false,
             is_deleted: false,
             last_index: index,

@@ -10,7 +10,9 @@ use crate::entry::{EntryError, EntryHeader, EntryKind, EntryView, EventsView, Op
 use super::groups::{Groups, last_positions};
 use super::log_state::LogState;
 use super::overlay::{Overlay, Pending};
-use super::table::{BrokenRule, ConsumerState, EXPIRED_PER_ENTRY_MAX, OpenOutcome, Producer, Table};
+use super::table::{
+    BrokenRule, ConsumerState, EXPIRED_PER_ENTRY_MAX, OpenOutcome, Producer, SavedState, Table,
+};
 
 /// How the leader must handle a published event.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -71,12 +73,26 @@ pub struct KnownProducer<'a> {
     pub next_sequence: Sequence,
     /// For a consumer: its committed position.
     pub consumer: Option<ConsumerState>,
+    /// It is a service, which has a position too.
+    pub is_service: bool,
     /// The name was random and will not be used again.
     pub is_anonymous: bool,
     /// The producer has not expired.
     pub is_active: bool,
     /// The idle time, by log time.
     pub idle_ns: u64,
+}
+
+/// A service, as of the applied entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StoredService<'a> {
+    pub id: ProducerId,
+    pub name: &'a str,
+    pub saved: SavedState,
+    /// The first event that the saved state doesn't contain.
+    pub next_offset: Offset,
+    /// The first output that is not in the log.
+    pub next_output: Sequence,
 }
 
 /// The result of a committed open.
@@ -172,6 +188,12 @@ impl Producers {
                     moved.map_err(|rule| ApplyError::Position { producer: to.id, rule })?;
                 }
             }
+            EntryKind::ServiceState => {
+                let (part, _) = entry.state_part()?;
+                if part.is_last() {
+                    self.table.complete_state(&part, now_ns);
+                }
+            }
             EntryKind::Events => self.apply_events(&header, &entry.events()?, now_ns)?,
             EntryKind::OpenProducer => applied = self.apply_open(&header, entry.open_producer()?, now_ns),
             EntryKind::DeleteProducer => {
@@ -241,7 +263,7 @@ impl Producers {
         let at = (header.index, log_state.log_time_at(&header));
         let mut configuration = None;
         match header.kind {
-            EntryKind::Noop | EntryKind::Trim | EntryKind::Advance => {
+            EntryKind::Noop | EntryKind::Trim | EntryKind::ServiceState | EntryKind::Advance => {
                 self.overlay.end_staging(std::iter::empty());
             }
             EntryKind::Events => self.note_events(&entry.events()?, at),
@@ -304,7 +326,7 @@ impl Producers {
         (id, epoch): (ProducerId, Epoch),
         sequence: Sequence,
     ) -> Admit {
-        let tail = self.tail_view(id).filter(|tail| tail.is_consumer == is_consumer);
+        let tail = self.tail_view(id).filter(|tail| tail.is_consumer == is_consumer && !tail.is_service);
         let Some(tail) = tail else { return Admit::UnknownProducer };
         if epoch < tail.epoch {
             return Admit::Fenced { current: tail.epoch };
@@ -354,7 +376,7 @@ impl Producers {
         let open = open.into();
         let plan = self.plan_open(open.name)?;
         if self.tail().remembers_names() {
-            self.check_limits(plan.existing, open.consumer.is_some())?;
+            self.check_limits(plan.existing, open.has_position())?;
         }
         Ok(plan)
     }
@@ -438,7 +460,23 @@ impl Producers {
 
     /// The position of the consumer that is furthest behind. Consumers without a position don't count.
     pub fn oldest_position(&self) -> Option<Offset> {
-        self.table.positions().map(|(position, _)| position).find(|position| *position > Offset::ZERO)
+        self.table.positions().next().map(|(position, _)| position)
+    }
+
+    /// The service as of the end of the log.
+    pub fn find_service(&self) -> Option<KnownProducer<'_>> {
+        let created = || self.overlay.modified().filter(|(_, pending)| pending.is_service);
+        let committed = self.table.service().and_then(|id| self.describe(id));
+        committed.or_else(|| created().find_map(|(id, _)| self.describe(id)))
+    }
+
+    /// The committed service.
+    pub fn service(&self) -> Option<StoredService<'_>> {
+        let id = self.table.service()?;
+        let producer = self.table.get(id)?;
+        let ConsumerState { position, service, .. } = producer.consumer?;
+        let (name, next_output) = (&producer.name, producer.next_sequence);
+        Some(StoredService { id, name, saved: service?, next_offset: position, next_output })
     }
 
     /// The names of the consumers whose positions are in this range, the one that is furthest behind first.
@@ -463,6 +501,7 @@ impl Producers {
             epoch: tail.epoch,
             next_sequence: tail.next_sequence,
             consumer: tail.is_consumer.then_some(consumer),
+            is_service: tail.is_service,
             is_anonymous: committed.is_some_and(|producer| producer.is_anonymous),
             is_active: self.is_active(id),
             idle_ns: self.tail().log_time_ns.saturating_sub(tail.last_active_ns),
@@ -588,6 +627,7 @@ impl Producers {
                 next_sequence: pending.next_sequence(),
                 last_active_ns: pending.last_active_ns,
                 is_consumer: pending.is_consumer,
+                is_service: pending.is_service,
                 is_reset: pending.is_reset,
                 pending: Some(pending),
             },
@@ -598,6 +638,7 @@ impl Producers {
                     next_sequence: producer.next_sequence,
                     last_active_ns: producer.last_active_ns,
                     is_consumer: producer.consumer.is_some(),
+                    is_service: producer.saved_state().is_some(),
                     is_reset: producer.consumer.is_some_and(|consumer| consumer.is_reset),
                     pending: None,
                 }
@@ -623,6 +664,7 @@ struct TailView<'p> {
     next_sequence: Sequence,
     last_active_ns: u64,
     is_consumer: bool,
+    is_service: bool,
     is_reset: bool,
     pending: Option<&'p Pending>,
 }

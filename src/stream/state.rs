@@ -8,7 +8,7 @@ use super::log_state::LogState;
 use super::overlay::Overlay;
 use super::producers::Producers;
 use super::runs::{Run, Runs};
-use super::table::{ConsumerState, Producer, Table};
+use super::table::{ConsumerState, Producer, SavedState, Table};
 use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
 use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::{Layout, LayoutError, layout};
@@ -19,9 +19,11 @@ const FLAG_ANONYMOUS: u8 = 1;
 const FLAG_EXPIRED: u8 = 2;
 const FLAG_CONSUMER: u8 = 4;
 const FLAG_RESET: u8 = 8;
+const FLAG_SERVICE: u8 = 16;
 
 /// For the tables of `docs/PROTOCOL.md`.
-pub const LAYOUTS: &[Layout] = &[TableHeader::LAYOUT, ProducerRow::LAYOUT, Run::LAYOUT, ConsumerRow::LAYOUT];
+pub const LAYOUTS: &[Layout] =
+    &[TableHeader::LAYOUT, ProducerRow::LAYOUT, Run::LAYOUT, ConsumerRow::LAYOUT, SavedState::LAYOUT];
 
 layout! {
     struct TableHeader {
@@ -47,7 +49,7 @@ layout! {
         epoch: Epoch, from 1;
         name_bytes: u8, from 1;
         run_count: u8, to PRODUCER_RUNS_MAX;
-        /// 1: anonymous; 2: expired; 4: consumer; 8: consumer whose last opening was a reset. 0 where names are not remembered.
+        /// 1: anonymous; 2: expired; 4: consumer; 8: consumer whose last opening was a reset; 16: consumer that is a service. 0 where names are not remembered.
         flags: u8, reserved 1;
         next_sequence: Sequence;
         /// The log time at which it was last active.
@@ -122,8 +124,9 @@ impl Producers {
             for run in producer.runs.iter() {
                 out.put(&run.encode());
             }
-            if let Some(ConsumerState { position, attempts, .. }) = producer.consumer {
+            if let Some(ConsumerState { position, attempts, service, .. }) = producer.consumer {
                 out.put(&ConsumerRow { position, attempts }.encode());
+                service.iter().for_each(|saved| out.put(&saved.encode()));
             }
         }
     }
@@ -172,6 +175,7 @@ fn flags_of(producer: &Producer) -> u8 {
         (producer.is_expired, FLAG_EXPIRED),
         (producer.consumer.is_some(), FLAG_CONSUMER),
         (producer.consumer.is_some_and(|consumer| consumer.is_reset), FLAG_RESET),
+        (producer.saved_state().is_some(), FLAG_SERVICE),
     ];
     flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum()
 }
@@ -181,8 +185,8 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut Table) -> Result<Pro
         ProducerRow::parse(reader)?;
     let is_expired = flags & FLAG_EXPIRED != 0;
     // A consumer is neither anonymous nor expired.
-    let is_valid =
-        flags <= FLAG_ANONYMOUS | FLAG_EXPIRED || [0, FLAG_RESET].contains(&(flags - FLAG_CONSUMER));
+    let is_valid = flags <= FLAG_ANONYMOUS | FLAG_EXPIRED
+        || [0, FLAG_RESET, FLAG_SERVICE].contains(&(flags - FLAG_CONSUMER));
     if !is_valid || (flags != 0 && !table.log_state.remembers_names()) || (is_expired && run_count > 0) {
         return Err(StateError::Malformed("a producer has invalid flags or counts"));
     }
@@ -194,7 +198,9 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut Table) -> Result<Pro
     (producer.is_anonymous, producer.is_expired) = (flags & FLAG_ANONYMOUS != 0, is_expired);
     if flags & FLAG_CONSUMER != 0 {
         let ConsumerRow { position, attempts } = ConsumerRow::parse(reader)?;
-        producer.consumer = Some(ConsumerState { position, attempts, is_reset: flags & FLAG_RESET != 0 });
+        let service = (flags & FLAG_SERVICE != 0).then(|| SavedState::parse(reader)).transpose()?;
+        let is_reset = flags & FLAG_RESET != 0;
+        producer.consumer = Some(ConsumerState { position, attempts, is_reset, service });
     }
     let known = id.0 <= table.log_state.index.0 && last_active_ns <= table.log_state.log_time_ns;
     if !known || !table.insert(id, producer) {

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use crate::base::checksum::{fold64, hash64};
-use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use crate::entry::{ConsumerPosition, OpenProducer};
+use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
+use crate::base::layout::layout;
+use crate::entry::{ConsumerPosition, LogStart, OpenProducer, StatePart};
 
 use super::log_state::LogState;
 use super::producers::Producers;
@@ -31,6 +32,19 @@ pub enum BrokenRule {
     Sequence { found: Sequence, expected: Sequence },
 }
 
+layout! {
+    /// The last valid state of a service. Before its first save, the empty state at its start.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+    pub struct SavedState {
+        /// The first entry that the state doesn't contain. The log is kept from there on.
+        pub next_index: LogIndex, from 1;
+        /// The entry with its first part. Zero: nothing is saved yet.
+        pub first_part: LogIndex;
+        /// Its size.
+        pub bytes: u64, to COUNTER_MAX;
+    }
+}
+
 /// What the table also has for a consumer. Such a producer never expires.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct ConsumerState {
@@ -40,9 +54,16 @@ pub struct ConsumerState {
     pub attempts: u32,
     /// It was reset since it was last opened.
     pub is_reset: bool,
+    /// It is a service. Its position is then the first event that this state doesn't contain.
+    pub service: Option<SavedState>,
 }
 
 impl ConsumerState {
+    fn of_service(start: LogStart) -> Self {
+        let saved = SavedState { next_index: start.index, first_part: LogIndex::ZERO, bytes: 0 };
+        Self { position: start.offset, service: Some(saved), ..Self::default() }
+    }
+
     /// Opens the consumer again. `position` is its new position, or zero.
     fn open(&mut self, position: Offset) {
         self.is_reset = position > Offset::ZERO;
@@ -104,6 +125,10 @@ impl Producer {
         !self.is_expired && self.consumer.is_none()
     }
 
+    pub(super) fn saved_state(&self) -> Option<SavedState> {
+        self.consumer?.service
+    }
+
     fn position(&self) -> Option<Offset> {
         self.consumer.map(|consumer| consumer.position)
     }
@@ -121,8 +146,12 @@ impl Producer {
         let epoch = u64::from(self.epoch.0) | (u64::from(self.is_anonymous) << 32);
         let words = [epoch, self.next_sequence.0, self.last_active_ns, runs_hash];
         let hash = words.into_iter().fold(fold64(name_hash, id.0), fold64);
-        let Some(ConsumerState { position, attempts, is_reset }) = self.consumer else { return hash };
-        fold64(fold64(hash, position.0), u64::from(attempts) | (u64::from(is_reset) << 32))
+        let Some(ConsumerState { position, attempts, is_reset, service }) = self.consumer else {
+            return hash;
+        };
+        let hash = fold64(fold64(hash, position.0), u64::from(attempts) | (u64::from(is_reset) << 32));
+        let Some(SavedState { next_index, first_part, bytes }) = service else { return hash };
+        [next_index.0, first_part.0, bytes].into_iter().fold(hash, fold64)
     }
 }
 
@@ -142,6 +171,7 @@ pub(super) enum OpenOutcome {
 /// - `retrying` contains each consumer with [`Producer::retry_attempts`].
 /// - `dispensable` contains each producer that [`Producer::is_dispensable`], with its `last_active_ns`: first the active
 ///   ones, then the expired ones.
+/// - `service` is the producer that has a [`SavedState`].
 /// - `checksum` is the XOR of the hashes of all producers.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Table {
@@ -152,6 +182,7 @@ pub(super) struct Table {
     positions: BTreeSet<(Offset, ProducerId)>,
     retrying: BTreeSet<(u32, ProducerId)>,
     dispensable: [BTreeSet<(u64, ProducerId)>; 2],
+    service: Option<ProducerId>,
     checksum: u64,
     pub(super) log_state: LogState,
 }
@@ -170,6 +201,7 @@ impl Table {
             positions: BTreeSet::new(),
             retrying: BTreeSet::new(),
             dispensable: [BTreeSet::new(), BTreeSet::new()],
+            service: None,
             checksum: 0,
             log_state,
         }
@@ -195,6 +227,9 @@ impl Table {
         }
         if producer.consumer.is_some() {
             self.consumers.insert(Arc::clone(&producer.name), id);
+        }
+        if producer.saved_state().is_some() {
+            self.service = Some(id);
         }
         self.names.insert(Arc::clone(&producer.name), id);
         self.producers.insert(id, producer);
@@ -247,9 +282,14 @@ impl Table {
         self.dispensable.each_ref().map(BTreeSet::len)
     }
 
-    /// The consumers with their positions, the one that is furthest behind first.
+    /// The consumers that have a position, the one that is furthest behind first. The service is left out.
     pub(super) fn positions(&self) -> impl Iterator<Item = (Offset, ProducerId)> + '_ {
-        self.positions.iter().copied()
+        let positions = self.positions.range((Offset(1), ProducerId(0))..).copied();
+        positions.filter(|(_, id)| self.service != Some(*id))
+    }
+
+    pub(super) const fn service(&self) -> Option<ProducerId> {
+        self.service
     }
 
     pub(super) fn checksum(&self) -> u64 {
@@ -327,6 +367,17 @@ impl Table {
         Ok(())
     }
 
+    /// The last part of a state makes it valid, unless a newer one is valid already.
+    pub(super) fn complete_state(&mut self, last: &StatePart, now_ns: u64) {
+        let saved = self.get(last.id).and_then(Producer::saved_state);
+        if saved.is_some_and(|saved| saved.next_index < last.next_index) {
+            let StatePart { next_index, first_part, position: bytes, .. } = *last;
+            let service = Some(SavedState { next_index, first_part, bytes });
+            let state = ConsumerState { position: last.next_offset, service, ..ConsumerState::default() };
+            self.update(last.id, now_ns, |producer| producer.consumer = Some(state));
+        }
+    }
+
     /// Opens a producer. A known name gets a new epoch, and a new name gets the id `index_id`. If expired names are kept,
     /// the table is never full, because the leader checks the limits before it appends the entry.
     pub(super) fn open(&mut self, open: OpenProducer<'_>, index_id: ProducerId, now_ns: u64) -> OpenOutcome {
@@ -351,7 +402,8 @@ impl Table {
         let mut producer = Producer::new(open.name, Epoch(1), Sequence(1), now_ns);
         if self.log_state.remembers_names() {
             producer.is_anonymous = open.is_anonymous;
-            producer.consumer = open.consumer.map(|_| ConsumerState::default());
+            let consumer = open.consumer.map(|_| ConsumerState::default());
+            producer.consumer = consumer.or(open.service.map(ConsumerState::of_service));
         }
         assert!(self.insert(index_id, producer), "the id is the index of this entry, so it is unique");
         OpenOutcome::Opened(index_id)
@@ -446,6 +498,7 @@ impl Table {
             self.dispensable[usize::from(producer.is_expired)].remove(&place);
             self.names.remove(&producer.name);
             self.consumers.remove(&producer.name);
+            self.service.take_if(|service| *service == id);
         }
     }
 }
@@ -458,8 +511,7 @@ impl Producers {
 
     /// The committed consumers that have a position, the one that is furthest behind first.
     pub fn consumers_by_position(&self) -> impl Iterator<Item = (&str, ConsumerState)> {
-        let positions = self.table().positions.range((Offset(1), ProducerId(0))..);
-        positions.filter_map(|(_, id)| self.table().describe_consumer(*id))
+        self.table().positions().filter_map(|(_, id)| self.table().describe_consumer(id))
     }
 }
 

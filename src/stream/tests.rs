@@ -573,7 +573,8 @@ fn log_with_consumer() -> (TestLog, ProducerId) {
 }
 
 fn state_of(producers: &Producers) -> (u64, u32, bool) {
-    let ConsumerState { position, attempts, is_reset } = producers.find(CONSUMER).unwrap().consumer.unwrap();
+    let ConsumerState { position, attempts, is_reset, .. } =
+        producers.find(CONSUMER).unwrap().consumer.unwrap();
     (position.0, attempts, is_reset)
 }
 

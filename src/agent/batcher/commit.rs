@@ -24,12 +24,17 @@ impl<C: Clock> Batcher<C> {
             if self.cx.control.is_stopped() {
                 return;
             }
-            // When the ring is full, delivery reads the entry from the log instead.
-            let _ = self.cx.rings.to_delivery.push(DeliveryNotice::Committed(entry));
+            self.services.note_applied(&entry, self.cx.now_ns);
+            // Parts of a state would push the events out of delivery's window.
+            if entry.header().kind != EntryKind::ServiceState {
+                // When the ring is full, delivery reads the entry from the log instead.
+                let _ = self.cx.rings.to_delivery.push(DeliveryNotice::Committed(entry));
+            }
         }
         let applied = self.cx.log.applied();
         self.cx.rings.commit_tail.set_committed(applied.index.0, applied.last_offset().0);
         self.set_commit_hint();
+        self.services.wake();
         let producers_max = self.members.configurations().newest().producers_max;
         self.publishing.reply_to_clients(commit, producers_max, &mut self.cx);
     }

@@ -7,10 +7,11 @@ use crate::agent::backlog::Backlog;
 use crate::agent::commands::{BatcherReply, ConnectionId, LogCommand, ReplyTo};
 use crate::agent::control::{Control, Fatal};
 use crate::agent::rings::BatcherRings;
-use crate::base::ids::{NodeId, Term};
+use crate::base::ids::{NodeId, Offset, Term};
 use crate::metrics::Counters;
 use crate::protocol::client::{Leader, RequestErrorCode, ServerMessage};
 use crate::raft::Raft;
+use crate::stream::KnownProducer;
 
 pub struct Context {
     pub settings: BatcherSettings,
@@ -26,6 +27,8 @@ pub struct Context {
     pub announced_leader: (Term, Option<NodeId>),
     /// The member that lacks `work` requests, as the dispatcher was notified last.
     pub announced_old_node: Option<NodeId>,
+    /// The first event that no node's service has applied.
+    pub service_position: Offset,
     pub counters: BatcherCounters,
     /// The counters of all agents.
     pub registry: Counters,
@@ -68,6 +71,12 @@ impl Context {
     /// Whether the entries that wait for the log writer are within their limit.
     pub fn is_writer_fast_enough(&self) -> bool {
         self.log_backlog.is_empty() && self.log.unwritten_bytes() < self.settings.limits.unsettled_bytes_limit
+    }
+
+    /// The position of a consumer, as users see it. A service is further than its saved state.
+    pub fn position_of(&self, known: &KnownProducer<'_>) -> Offset {
+        let stored = known.consumer.unwrap_or_default().position;
+        if known.is_service { stored.max(self.service_position) } else { stored }
     }
 
     pub fn stop_for_divergence(&self, reason: String) {

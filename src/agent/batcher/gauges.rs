@@ -151,17 +151,22 @@ impl<C: Clock> Batcher<C> {
         self.cx.registry.set_consumers(late);
     }
 
+    /// The commit index of the current leader, if it has sent one.
+    pub(super) fn known_commit(&self) -> Option<LogIndex> {
+        let raft = &self.cx.raft;
+        match self.gauges.leader_commit {
+            _ if raft.is_leader() => Some(self.cx.log.applied().index),
+            (term, commit) if term == raft.term() && raft.leader().is_some() => Some(commit),
+            _ => None,
+        }
+    }
+
     pub(super) fn update_gauges_now(&mut self) {
         self.gauges.next_update_ns = self.cx.now_ns + UPDATE_EVERY_NS;
         self.announce_old_node();
         let (term, leader, applied) =
             (self.cx.raft.term(), self.cx.raft.leader(), self.cx.log.applied().index);
-        let known_commit = match self.gauges.leader_commit {
-            _ if self.cx.raft.is_leader() => Some(applied),
-            (in_term, commit) if in_term == term && leader.is_some() => Some(commit),
-            _ => None,
-        };
-        let missing = known_commit.map(|commit| commit.0.saturating_sub(applied.0));
+        let missing = self.known_commit().map(|commit| commit.0.saturating_sub(applied.0));
         let is_leader = self.cx.raft.is_leader();
         let gauges = &mut self.gauges;
         // Without a leader, or before its first append, nobody knows.

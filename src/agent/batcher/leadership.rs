@@ -12,7 +12,7 @@ use crate::agent::rings::DeliveryNotice;
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::{NodeId, Term};
 use crate::protocol::client::{ServerMessage, TransferOutcome};
-use crate::raft::{Message, Role};
+use crate::raft::{Message, Progress, Role};
 
 impl<C: Clock> Batcher<C> {
     /// How long the timers wait that the core sets now.
@@ -33,6 +33,7 @@ impl<C: Clock> Batcher<C> {
     pub(super) fn announce_leader(&mut self, term: Term, leader: Option<NodeId>) {
         // Log messages contain the role and the term.
         self.update_gauges_now();
+        self.services.update_soon();
         let (leads, newest) = (leader.map(|leader| (leader, term)), self.leader_watch.newest());
         if leads == newest {
             self.leader_watch.keep_leader();
@@ -191,7 +192,9 @@ impl<C: Clock> Batcher<C> {
     pub(super) fn advance_transfer(&mut self) {
         if self.cx.control.is_draining() && self.transfer.begin_last() {
             self.transfer.finish(TransferOutcome::TimedOut, &mut self.cx);
-            if let Some(target) = self.cx.raft.best_successor() {
+            let stable = |node: &NodeId| self.cx.raft.progress(*node).map(Progress::stable);
+            let with_service = self.working_successors().map(|(node, _)| node).max_by_key(stable);
+            if let Some(target) = with_service.or_else(|| self.cx.raft.best_successor()) {
                 self.transfer.request(target, None, self.cx.now_ns);
             }
         }

@@ -39,6 +39,7 @@ mod repair;
 mod requests;
 mod retention;
 mod send_checkpoint;
+mod service;
 mod settings;
 mod shared_retention;
 mod stages;
@@ -70,6 +71,7 @@ use self::peers::{Peer, Peers};
 use self::publishing::Publishing;
 use self::receive_checkpoint::CheckpointReceiver;
 use self::retention::Retention;
+use self::service::Services;
 use self::shared_retention::{VoterSettings, judge_voter};
 use self::stages::FlushClock;
 use self::timers::Timers;
@@ -107,6 +109,7 @@ pub struct Batcher<C> {
     /// When the core last reported a change.
     was_leader: bool,
     transfer: LeadershipTransfer,
+    services: Services,
     gauges: Gauges,
 }
 
@@ -136,6 +139,7 @@ impl<C: Clock> Agent for Batcher<C> {
         if self.cx.control.is_stopped() {
             return work;
         }
+        work += self.run_service();
         work += self.take_requests();
         work += self.publishing.seal_batch_if_due(&mut self.cx);
         work += self.trim_if_due();
@@ -164,6 +168,7 @@ impl<C: Clock> Agent for Batcher<C> {
             self.timers.next_deadline_ns(),
             self.publishing.deadline_ns(),
             self.disk_watch.deadline_ns(),
+            self.services.deadline_ns(),
             self.transfer.deadline_ns().filter(|_| !self.cx.raft.is_transferring()),
             self.retention
                 .deadline_ns(&self.cx.log)
@@ -261,8 +266,10 @@ impl<C: Clock> Batcher<C> {
         let applied = self.cx.log.applied().index;
         let reached = reached.map_or(applied, |reached| reached.min(applied));
         let position = self.publishing.producers().oldest_position();
-        let needed = LogStart { index: reached.next(), offset: position.unwrap_or(Offset(COUNTER_MAX)) };
-        if let Some((log_start, reason)) = self.retention.find_trim(needed, &self.cx.log, self.cx.now_ns) {
+        let index = self.slowest_service().map_or(reached.next(), |index| index.min(reached.next()));
+        let needed = LogStart { index, offset: position.unwrap_or(Offset(COUNTER_MAX)) };
+        let trim = self.retention.find_trim(needed, self.service_start(), &self.cx.log, self.cx.now_ns);
+        if let Some((log_start, reason)) = trim {
             let Some(index) =
                 self.publishing.append_request(&mut self.cx, |context| encode_trim(context, log_start))
             else {

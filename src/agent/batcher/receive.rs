@@ -8,6 +8,7 @@ use crate::agent::commands::{
 use crate::base::clock::Clock;
 use crate::base::ids::{Incarnation, NodeId};
 use crate::entry::Member;
+use crate::protocol::peer::Report;
 use crate::raft::Message;
 
 impl<C: Clock> Batcher<C> {
@@ -92,6 +93,9 @@ impl<C: Clock> Batcher<C> {
         }
         match body {
             PeerMessageBody::RolledBack => self.members.note_rolled_back(&mut self.cx),
+            PeerMessageBody::Report(Report::StatePart { part, bytes }, _) => {
+                self.services.receive_part(*part, bytes)
+            }
             PeerMessageBody::Report(report, start) => {
                 self.peers.note_report(slot, (report, start), self.publishing.clock(), self.cx.now_ns);
             }
@@ -137,6 +141,7 @@ impl<C: Clock> Batcher<C> {
     fn link_changed(&mut self, slot: usize, state: LinkState) {
         self.peers.link_changed(slot, state, self.cx.now_ns);
         self.send_retention(slot);
+        self.services.update_soon();
         let id = self.peers[slot].id();
         self.leader_watch.connection_changed(id);
         if self.members.is_linked(&self.peers[slot]) {

@@ -5,9 +5,10 @@ use crate::agent::access::LimitedClient;
 use crate::agent::commands::{BatcherReply, BatcherRequest, ConnectionId, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::Offset;
-use crate::entry::OpenProducer;
+use crate::entry::{CONSUMERS_SINCE, OpenProducer};
 use crate::protocol::client::{
-    ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, ServerMessage, StatusReply,
+    ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, RequestErrorCode, ServerMessage,
+    StatusReply,
 };
 use crate::protocol::frame::Frame;
 use crate::raft::{ProgressState, Role};
@@ -60,7 +61,7 @@ impl<C: Clock> Batcher<C> {
         let reply_to = |request_id| ReplyTo { connection, request_id };
         match message {
             ClientMessage::OpenProducer { request_id, name, is_anonymous } => {
-                let open = OpenProducer { name, is_anonymous, consumer: None };
+                let open = OpenProducer { name, is_anonymous, consumer: None, service: None };
                 publishing.open_producer(reply_to(request_id), open, cx);
             }
             ClientMessage::DeleteProducer { request_id, name } => {
@@ -70,14 +71,13 @@ impl<C: Clock> Batcher<C> {
                 publishing.list_producers(reply_to(request_id), after, cx);
             }
             ClientMessage::OpenConsumer { request_id, name, reset_to } => {
-                let obstacle = self.members.obstacle_to_consumers(&self.peers, cx);
-                match obstacle.filter(|_| cx.raft.is_leader()) {
-                    Some((code, text)) => cx.refuse(reply_to(request_id), code, &text),
-                    None => publishing.open_consumer(reply_to(request_id), name, reset_to, cx),
-                }
+                self.open_consumer(reply_to(request_id), name, reset_to);
             }
             ClientMessage::DeleteConsumer { request_id, name } => {
-                publishing.delete_consumer(reply_to(request_id), name, cx);
+                self.delete_consumer(reply_to(request_id), name)
+            }
+            ClientMessage::Query { request_id, name, offset, request } => {
+                self.query_service(reply_to(request_id), name, offset, request);
             }
             ClientMessage::ListConsumers { request_id, after } => {
                 publishing.list_consumers(reply_to(request_id), after, limited, cx);
@@ -85,7 +85,7 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::CommitQuery { request_id, leader_required } => {
                 publishing.answer_commit_query(reply_to(request_id), leader_required, cx);
             }
-            ClientMessage::StatusQuery { request_id } => self.answer_status(reply_to(request_id)),
+            ClientMessage::StatusQuery { request_id } => self.answer_status(reply_to(request_id), limited),
             ClientMessage::TransferLeadership { request_id, to } => self.transfer(reply_to(request_id), to),
             ClientMessage::ListMembers { request_id } => {
                 let answer = Box::new(match cx.raft.is_leader() {
@@ -122,7 +122,26 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    fn answer_status(&mut self, ReplyTo { connection, request_id }: ReplyTo) {
+    fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, reset_to: Offset) {
+        let obstacle = self.members.obstacle_to("consumers", CONSUMERS_SINCE, &self.peers, &self.cx);
+        match obstacle.filter(|_| self.cx.raft.is_leader()) {
+            Some((code, text)) => self.cx.refuse(reply_to, code, &text),
+            None => self.publishing.open_consumer(reply_to, name, reset_to, &mut self.cx),
+        }
+    }
+
+    fn delete_consumer(&mut self, reply_to: ReplyTo, name: &str) {
+        match self.obstacle_to_deletion(name).filter(|_| self.cx.raft.is_leader()) {
+            Some(text) => self.cx.refuse(reply_to, RequestErrorCode::OtherKindOfName, &text),
+            None => self.publishing.delete_consumer(reply_to, name, &mut self.cx),
+        }
+    }
+
+    fn answer_status(
+        &mut self,
+        ReplyTo { connection, request_id }: ReplyTo,
+        limited: Option<&LimitedClient>,
+    ) {
         let role = match self.cx.raft.role() {
             Role::Leader => NodeRole::Leader,
             Role::Candidate | Role::PreCandidate => NodeRole::Candidate,
@@ -152,7 +171,11 @@ impl<C: Clock> Batcher<C> {
             version: self.cx.settings.version,
             counters: Vec::new(),
         };
-        let reply = BatcherReply::status(connection, status, &self.cx.registry);
+        let reply = BatcherReply::status(
+            connection,
+            status,
+            &[self.services.texts(limited), self.cx.registry.snapshot()].concat(),
+        );
         self.cx.reply(reply);
     }
 

@@ -233,10 +233,40 @@ impl Retention {
         }
     }
 
-    /// Where the leader is to trim the log now, and why. Members and consumers still need `needed` and what follows.
-    pub fn find_trim(&self, needed: LogStart, log: &LogTail, now_ns: u64) -> Option<(LogStart, Excess)> {
-        let trim = self.trim_to(log.log_time_ns(now_ns), needed);
-        trim.filter(|(start, _)| start.index > self.log_start.index && start.index <= log.applied().index)
+    /// Where the leader is to trim the log now, and why. Members and consumers still need `needed` and what follows. The
+    /// entry `kept` stays, whatever the settings say.
+    pub fn find_trim(
+        &self,
+        needed: LogStart,
+        kept: LogIndex,
+        log: &LogTail,
+        now_ns: u64,
+    ) -> Option<(LogStart, Excess)> {
+        let (start, reason) = self.trim_to(log.log_time_ns(now_ns), needed)?;
+        let start = self.last_mark_upto(start.index.min(kept))?;
+        (start.index > self.log_start.index && start.index <= log.applied().index).then_some((start, reason))
+    }
+
+    fn last_mark_upto(&self, index: LogIndex) -> Option<LogStart> {
+        self.marks.iter().rev().map(|mark| mark.log_start).find(|start| start.index <= index)
+    }
+
+    /// Bytes of the complete segments that begin at this entry or later.
+    pub fn bytes_from(&self, first: LogIndex) -> u64 {
+        let starts = std::iter::once(self.log_start).chain(self.marks.iter().map(|mark| mark.log_start));
+        starts
+            .zip(&self.marks)
+            .filter(|(start, _)| start.index >= first)
+            .map(|(_, end)| end.bytes_before)
+            .sum()
+    }
+
+    /// Whether events that are too old stay only because the entry `kept` must.
+    pub fn keeps_old_events(&self, kept: LogIndex, log_time_ns: u64) -> bool {
+        let Some(keep_ns) = self.in_force.age_ns else { return false };
+        let start = self.last_mark_upto(kept).unwrap_or(self.log_start);
+        let old = self.marks.iter().take_while(|mark| log_time_ns.saturating_sub(mark.log_time_ns) > keep_ns);
+        old.last().is_some_and(|mark| mark.log_start.offset > start.offset)
     }
 
     /// Whether the log was quiet for long, and has events that will be too old.
@@ -275,9 +305,10 @@ impl Retention {
     }
 
     /// Where the log of a peer is to start that gets a checkpoint: it needs only what the settings keep. The log may be
-    /// trimmed up to there before the peer has fetched more.
-    pub fn log_start_for_peer(&self, log: &LogTail, now_ns: u64) -> LogStart {
+    /// trimmed up to there before the peer has fetched more. It also gets the entry `kept`, if this node has it.
+    pub fn log_start_for_peer(&self, kept: LogIndex, log: &LogTail, now_ns: u64) -> LogStart {
         let mark = self.last_unneeded(log.log_time_ns(now_ns)).map(|(at, _)| self.marks[at].log_start);
+        let mark = mark.and_then(|start| self.last_mark_upto(start.index.min(kept)));
         let start = mark.filter(|start| start.index <= log.applied().index);
         start.map_or(self.log_start, |start| start.max(self.log_start))
     }

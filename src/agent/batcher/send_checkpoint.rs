@@ -48,6 +48,7 @@ impl<C: Clock> Batcher<C> {
             start.index
         );
         if is_too_slow {
+            self.cx.counters.checkpoints_without_log.increment();
             tracing::warn!(
                 "the log was trimmed {ATTEMPTS_MAX} times before node {peer} had fetched it: events before offset {} will \
                  be missing there; a higher log.retention_slack_bytes keeps them for a slow node",
@@ -62,7 +63,7 @@ impl<C: Clock> Batcher<C> {
     /// After which entry the peer's log is to start. `None` while the reader fetches the first entry, which contains the
     /// chain value.
     fn base_for_peer(&mut self, slot: usize) -> Option<LogBase> {
-        let start = self.retention.log_start_for_peer(&self.cx.log, self.cx.now_ns);
+        let start = self.retention.log_start_for_peer(self.service_start(), &self.cx.log, self.cx.now_ns);
         if start.index > self.cx.log.applied().index {
             return Some(self.base_after_applied());
         }

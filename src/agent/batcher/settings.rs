@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::RetentionSettings;
 use crate::agent::counter_set::counter_set;
+use crate::agent::service::ServiceLimits;
 use crate::base::ids::{ClusterId, Incarnation, NodeId};
 use crate::base::settings::{BatchLimits, ElectionSettings};
 use crate::entry::MemberAddresses;
@@ -24,6 +25,7 @@ pub struct BatcherLimits {
     pub hot_tail_bytes_limit: u64,
     /// Bytes of entries in one Append frame, or one entry that is larger.
     pub append_bytes_limit: usize,
+    pub service: ServiceLimits,
 }
 
 impl Default for BatcherLimits {
@@ -35,6 +37,7 @@ impl Default for BatcherLimits {
             waiters_limit: 256 << 10,
             hot_tail_bytes_limit: 16 << 20,
             append_bytes_limit: 256 << 10,
+            service: ServiceLimits::default(),
         }
     }
 }
@@ -110,8 +113,9 @@ counter_set!(BatcherCounters {
     trims = "batcher_trims",
     // Checkpoints passed to the log writer.
     checkpoints = "batcher_checkpoints",
-    // Checkpoints sent to peers, installed here, and reached by this node's log since.
+    // Checkpoints sent to peers, those of them for a peer that was too slow, installed here, and reached by this node's log since.
     checkpoints_sent = "batcher_checkpoints_sent",
+    checkpoints_without_log = "batcher_checkpoints_without_log",
     checkpoints_installed = "batcher_checkpoints_installed",
     checkpoints_reached = "batcher_checkpoints_reached",
     // 1 while this node may have lost entries that it acknowledged.

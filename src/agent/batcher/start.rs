@@ -10,13 +10,13 @@ use super::shared_retention::show_settings;
 use super::stages::FlushClock;
 use super::{
     Batcher, BatcherSettings, CheckpointReceiver, Configurations, DiskWatch, LeaderWatch, LeadershipTransfer,
-    LogPosition, LogTail, Members, Peers, Publishing, RecentChains, Retention, Timers, WriteTimes,
+    LogPosition, LogTail, Members, Peers, Publishing, RecentChains, Retention, Services, Timers, WriteTimes,
 };
 use crate::agent::backlog::Backlog;
 use crate::agent::control::Control;
 use crate::agent::rings::BatcherRings;
 use crate::base::clock::Clock;
-use crate::base::ids::Term;
+use crate::base::ids::{Offset, Term};
 use crate::entry::{Configuration, Entry, LogStart};
 use crate::log::{DiskProgress, SegmentStart, StoredHardState};
 use crate::metrics::Counters;
@@ -98,6 +98,7 @@ impl<C: Clock> Batcher<C> {
             leader_watch: LeaderWatch::default(),
             was_leader: false,
             transfer: LeadershipTransfer::default(),
+            services: Services::new(settings.limits.service, counters),
             gauges: Gauges::new(counters),
             cx: Context {
                 raft: Raft::new(core, start.restored),
@@ -111,6 +112,7 @@ impl<C: Clock> Batcher<C> {
                 control,
                 announced_leader: (Term::ZERO, None),
                 announced_old_node: None,
+                service_position: Offset::ZERO,
                 counters: BatcherCounters::new(counters),
                 registry: counters.clone(),
             },

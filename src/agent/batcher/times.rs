@@ -117,7 +117,8 @@ impl<C: Clock> Batcher<C> {
     }
 
     fn consumer_details(&self, known: &KnownProducer<'_>) -> ConsumerDetails<'static> {
-        let state = known.consumer.unwrap_or_default();
+        let state =
+            ConsumerState { position: self.cx.position_of(known), ..known.consumer.unwrap_or_default() };
         let has_position = state.position > Offset::ZERO;
         let since = |offset: Offset| if has_position { offset.0.saturating_sub(state.position.0) } else { 0 };
         let events_behind = since(self.cx.log.applied().next_offset);

@@ -1,11 +1,11 @@
-//! The newest committed entries, contiguous by index, bounded by bytes.
+//! The newest committed entries, contiguous by offset, bounded by bytes.
 
 use std::collections::VecDeque;
 
 use crate::base::ids::Offset;
 use crate::entry::Entry;
 
-/// Committed entries without gaps. The last one is at the commit index or a little before it.
+/// Committed entries without gaps in their events. The last one is at the commit index or a little before it.
 pub(super) struct Window {
     entries: VecDeque<Entry>,
     bytes: usize,
@@ -19,7 +19,7 @@ impl Window {
 
     /// Adds the next committed entry. After a gap (a full ring drops notices) the window restarts with this entry.
     pub(super) fn push(&mut self, entry: Entry) {
-        if self.entries.back().is_some_and(|last| last.index().next() != entry.index()) {
+        if self.entries.back().is_some_and(|last| last.header().next_offset() != entry.header().base_offset) {
             self.entries.clear();
             self.bytes = 0;
         }
@@ -55,7 +55,7 @@ mod tests {
             term: id.term,
             index: id.index,
             prev_chain: 0,
-            base_offset: Offset(index),
+            base_offset: Offset(if index < 9 { 1 } else { index }),
             log_time_ns: 0,
             timestamp_unix_ns: 0,
         })

@@ -1,4 +1,4 @@
-//! The reader: reads older entries from the files, for peers and subscribers that are far behind. A
+//! The reader: reads older entries from the files, for peers, subscribers and the service when they are far behind. A
 //! page fault or a bad sector stops this thread and never Raft (rule 9). In between, it writes the topic lists.
 
 mod search;
@@ -11,9 +11,11 @@ use super::commands::{CatchUpPurpose, CatchUpReply, ColdReadError, ColdReadReply
 use super::control::Control;
 use super::counter_set::counter_set;
 use super::rings::ReaderRings;
+use super::service::{ReadReply, ReadRequest, ReaderServiceRings, Wanted};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::net::Readiness;
+use crate::entry::{Entry, EntryKind, EntryView};
 use crate::log::{CatalogChange, Corruption, Disk, ListStep, LogReader, ReadError, SyncTask, TopicLists};
 use crate::metrics::Counters;
 
@@ -47,6 +49,7 @@ pub struct Reader<D: Disk, C> {
     run_sync: fn(Arc<SyncTask>),
     clock: C,
     rings: ReaderRings<D::File>,
+    service: Option<ReaderServiceRings>,
     control: Control,
     caught_up: Option<CatchUpReply>,
     cold: Option<ColdReadReply>,
@@ -76,7 +79,7 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
 
     fn do_work(&mut self, now_ns: u64, _readiness: &[Readiness]) -> usize {
         let urgent = self.apply_segment_changes() + self.serve_peers();
-        let searched = self.serve_delivery();
+        let searched = self.serve_delivery() + self.serve_service();
         // Searches don't delay the lists. Without lists they would take even longer, and deletions would stop consumers.
         let work = searched + if urgent == 0 { self.write_lists(now_ns) } else { urgent };
         if work == 0 { self.scrub(now_ns) } else { work }
@@ -91,7 +94,8 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
     }
 
     fn is_stalled(&self) -> bool {
-        self.caught_up.is_some() || self.cold.is_some()
+        let has_request = self.service.as_ref().is_some_and(|rings| !rings.requests.is_empty());
+        self.caught_up.is_some() || self.cold.is_some() || has_request
     }
 }
 
@@ -115,12 +119,19 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             run_sync,
             clock,
             rings,
+            service: None,
             control,
             caught_up: None,
             cold: None,
             scrub: Scrub::Waiting,
             counters: ReaderCounters::new(counters),
         }
+    }
+
+    /// Also reads for this node's service.
+    #[must_use]
+    pub fn with_service(self, service: Option<ReaderServiceRings>) -> Self {
+        Self { service, ..self }
     }
 
     pub const fn lists(&self) -> &TopicLists<D> {
@@ -261,6 +272,24 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         usize::from(is_new || self.cold.is_none())
     }
 
+    fn serve_service(&mut self) -> usize {
+        let rings = self.service.as_mut().filter(|rings| rings.replies.slots() > 0);
+        let Some(request) = rings.and_then(|rings| rings.requests.pop()) else { return 0 };
+        self.apply_segment_changes();
+        let ReadRequest { wanted, first, upto, bytes_max } = request;
+        let (mut entries, mut end) = (Vec::new(), first);
+        let read = self.log.visit(first, upto, bytes_max, |entry| {
+            entries.extend(is_wanted(wanted, entry).then(|| Entry::copy_of(entry)));
+            end = entry.header().index.next();
+            true
+        });
+        self.check(&read);
+        let reply = ReadReply { request, found: read.map(|()| (entries, end)) };
+        let sent = self.service.as_mut().map(|rings| rings.replies.push(reply).is_ok());
+        assert_eq!(sent, Some(true), "the ring had a free slot");
+        1
+    }
+
     fn search(&mut self, request: &ColdReadRequest) -> ColdReadReply {
         self.apply_segment_changes();
         let log_start = Offset(self.rings.commit_tail.log_start_offset().max(1));
@@ -272,5 +301,15 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             self.report(damage);
         }
         ColdReadReply { key: request.key, offset: request.offset, found }
+    }
+}
+
+fn is_wanted(wanted: Wanted, entry: &EntryView<'_>) -> bool {
+    match wanted {
+        Wanted::Events => entry.header().kind == EntryKind::Events,
+        Wanted::StateParts => entry.header().kind == EntryKind::ServiceState,
+        Wanted::Outputs(id) => {
+            entry.events().is_ok_and(|events| events.producers().iter().any(|producer| producer.id == id))
+        }
     }
 }

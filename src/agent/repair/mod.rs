@@ -35,7 +35,7 @@ use crate::log::{Disk, Held, LogError, LogRepair};
 use crate::metrics::{Counters, names};
 use crate::protocol::client::{
     ChangeOutcome, ClientMessage, CommitAnswer, Leader, MembersAnswer, NodeRole, PeerState, PeerStatus,
-    ServerMessage, StatusReply, TransferOutcome,
+    QueryOutcome, ServerMessage, StatusReply, TransferOutcome,
 };
 use crate::protocol::frame::Frame;
 use crate::protocol::peer::{APPEND_ENTRIES_MAX, CopyState, RepairMessage};
@@ -540,7 +540,7 @@ impl<D: Disk> RepairAgent<D> {
         let leader = Leader::default();
         let answer = match message {
             ClientMessage::StatusQuery { request_id } => {
-                return BatcherReply::status(connection, self.status(request_id), &self.registry);
+                return BatcherReply::status(connection, self.status(request_id), &self.registry.snapshot());
             }
             ClientMessage::CommitQuery { request_id, .. } => {
                 ServerMessage::CommitReply { request_id, answer: CommitAnswer::NotLeader(leader) }
@@ -557,6 +557,10 @@ impl<D: Disk> RepairAgent<D> {
             ClientMessage::Copy { request_id, .. } => {
                 ServerMessage::Copied { request_id, end: 0, bytes: &[] }
             }
+            ClientMessage::Query { request_id, .. } => ServerMessage::QueryReply {
+                request_id,
+                outcome: QueryOutcome::NotYet { offset: Offset::ZERO },
+            },
             _ => return BatcherReply::NotLeader { connection },
         };
         BatcherReply::message(connection, &answer)

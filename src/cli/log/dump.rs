@@ -6,7 +6,7 @@ use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::counted;
 use crate::entry::{
     Configuration, ConsumerPosition, EntryKind, EntryView, EventView, EventsView, LogStart, PositionsView,
-    ProducerRef,
+    ProducerRef, StatePart,
 };
 use data_encoding::BASE64;
 use serde_json::{Map, Value, json};
@@ -57,6 +57,7 @@ fn kind_text(kind: EntryKind) -> &'static str {
         EntryKind::Configuration => "configuration",
         EntryKind::OpenProducer => "open_producer",
         EntryKind::Trim => "trim",
+        EntryKind::ServiceState => "service_state",
         EntryKind::Advance => "advance",
         EntryKind::DeleteProducer => "delete_producer",
     }
@@ -92,6 +93,7 @@ fn to_json(entry: &EntryView<'_>, commit_hint: LogIndex) -> Value {
             let json = |log_start: LogStart| json!({ "first_index": log_start.index.0, "first_offset": log_start.offset.0 });
             ("trim", entry.trim().map(json))
         }
+        EntryKind::ServiceState => ("state", entry.state_part().map(state_json)),
         EntryKind::Advance => ("positions", entry.positions().map(|positions| positions_json(&positions))),
     };
     match contents {
@@ -99,6 +101,16 @@ fn to_json(entry: &EntryView<'_>, commit_hint: LogIndex) -> Value {
         Err(error) => object.insert("error".to_owned(), json!(error.to_string())),
     };
     line
+}
+
+fn state_json((part, bytes): (StatePart, &[u8])) -> Value {
+    json!({
+        "producer_id": part.id.0,
+        "next_offset": part.next_offset.0,
+        "position": part.position,
+        "bytes": bytes.len(),
+        "is_last": part.is_last(),
+    })
 }
 
 fn events_json(events: &EventsView<'_>) -> Value {
@@ -187,6 +199,13 @@ fn write_text(out: &mut impl Write, entry: &EntryView<'_>) -> io::Result<()> {
         EntryKind::Trim => {
             entry.trim().map(|start| format!("log starts at index {}, offset {}", start.index, start.offset))
         }
+        EntryKind::ServiceState => entry.state_part().map(|(part, bytes)| {
+            let which = match part.is_last() {
+                true => format!("complete with {} bytes", part.position),
+                false => format!("{} bytes at {}", bytes.len(), part.position),
+            };
+            format!("producer {} before offset {}: {which}", part.id, part.next_offset)
+        }),
         EntryKind::Advance => entry.positions().map(|positions| {
             let each = positions.iter().map(|to| format!("producer {} is at offset {}", to.id, to.position));
             each.collect::<Vec<_>>().join(", ")

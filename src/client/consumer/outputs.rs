@@ -1,4 +1,4 @@
-//! The events that a consumer publishes for one event.
+//! The events that a consumer or a service publishes for one event.
 
 use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
@@ -12,17 +12,20 @@ const POSITION: &str = "tercet.position";
 /// Most bytes of a dead letter's error.
 const ERROR_BYTES_MAX: usize = 1024;
 
-/// The events that a program publishes for one event. See [`Consumer::run`](crate::Consumer::run) and
-/// [`begin`](crate::Consumer::begin).
+/// The events that a program publishes for one event. See [`Consumer::run`](crate::Consumer::run),
+/// [`begin`](crate::Consumer::begin), and `Service::apply`.
 ///
-/// The cluster writes them together with the consumer's position, or not at all.
+/// The cluster writes them together with the consumer's position, or not at all. Those of a service stay together too.
 #[derive(Debug)]
 pub struct Outputs {
     event: Offset,
     /// How often the event was tried before.
     attempts: u32,
     first_sequence: Sequence,
-    position: String,
+    /// `None` in a service.
+    position: Option<String>,
+    /// In a service, the time of outputs that have none of their own. A clock would give each node other bytes.
+    written_unix_ns: Option<u64>,
     bytes: Vec<u8>,
     count: u16,
     /// Where the last one starts.
@@ -33,14 +36,25 @@ pub struct Outputs {
 
 impl Outputs {
     pub(super) fn new(event: Offset, attempts: u32, first_sequence: Sequence) -> Self {
-        let position = event.next().to_string();
-        let bytes = Vec::new();
+        Self { attempts, position: Some(event.next().to_string()), ..Self::empty(event, first_sequence) }
+    }
+
+    #[cfg(feature = "node")]
+    pub(crate) fn of_service(event: &StoredEvent<'_>, first_sequence: Sequence) -> Self {
+        Self {
+            written_unix_ns: Some(event.written_unix_ns),
+            ..Self::empty(Offset(event.offset), first_sequence)
+        }
+    }
+
+    const fn empty(event: Offset, first_sequence: Sequence) -> Self {
         Self {
             event,
-            attempts,
+            attempts: 0,
             first_sequence,
-            position,
-            bytes,
+            position: None,
+            written_unix_ns: None,
+            bytes: Vec::new(),
             count: 0,
             last_at: 0,
             error: None,
@@ -76,9 +90,13 @@ impl Outputs {
         if usize::from(self.count) == BATCH_EVENTS_MAX {
             return Err(exceeded);
         }
-        self.unmark_last();
+        if self.position.is_some() {
+            self.unmark_last();
+        }
+        let event = Event { timestamp_unix_ns: event.timestamp_unix_ns.or(self.written_unix_ns), ..event };
+        let position = self.position.as_ref().map(|position| (POSITION, position.as_bytes()));
         let given = event.attributes.iter().copied().filter(|(name, _)| *name != POSITION);
-        let attributes: Vec<_> = std::iter::once((POSITION, self.position.as_bytes())).chain(given).collect();
+        let attributes: Vec<_> = position.into_iter().chain(given).collect();
         let sequence = self.first_sequence.plus(u64::from(self.count));
         self.last_at = self.bytes.len();
         let parts = EventParts { attributes: &attributes, ..event.to_parts(sequence) };
@@ -105,7 +123,7 @@ impl Outputs {
     }
 
     /// Publishes the event itself, because its handler has failed. If its attributes don't fit, they are left out.
-    pub(super) fn send_dead_letter(
+    pub(crate) fn send_dead_letter(
         &mut self,
         consumer: &str,
         event: &StoredEvent<'_>,
@@ -122,7 +140,7 @@ impl Outputs {
         attributes.extend(event.attributes());
         let letter = Event::new(&topic, event.body).with_priority(event.priority);
         self.add(letter.with_attributes(&attributes)).or_else(|_| {
-            *self = Self::new(self.event, self.attempts, self.first_sequence);
+            (self.bytes, self.count, self.last_at) = (Vec::new(), 0, 0);
             self.add(letter.with_attributes(&attributes[..own]))
         })
     }
@@ -132,7 +150,7 @@ impl Outputs {
     }
 
     /// The first error of [`send`](Self::send), which the handler may have ignored.
-    pub(super) fn check(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
         self.error.clone().map_or(Ok(()), Err)
     }
 
@@ -146,7 +164,7 @@ impl Outputs {
     }
 
     /// Their number, and the encoded events.
-    pub(super) fn into_encoded(self) -> (u16, Vec<u8>) {
+    pub(crate) fn into_encoded(self) -> (u16, Vec<u8>) {
         (self.count, self.bytes)
     }
 }

@@ -389,6 +389,7 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         | ClientMessage::Work(_)
         | ClientMessage::ListWorkers { .. }
         | ClientMessage::Topics { .. }
+        | ClientMessage::Query { .. }
         | ClientMessage::LatencyQuery { .. }
         | ClientMessage::Copy { .. } => close(stream),
         ClientMessage::ListMembers { request_id } => {

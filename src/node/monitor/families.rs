@@ -278,6 +278,22 @@ pub static FAMILIES: &[Family] = &[
         "Events of all topics that were deleted before the same consumers had passed them",
         Source::Consumers(|consumer| consumer.deleted_unread as f64),
     ),
+    gauge(
+        "service_condition",
+        "0: no service; 1: waits for its name; 2: loads its state; 3: runs; 4: waits for its outputs; 5: is behind; 6: lacks its \
+         state; 7: has stopped; 8: its name is refused",
+        Source::Counter(names::SERVICE_CONDITION, 1.0),
+    ),
+    gauge(
+        "service_offset",
+        "The last event that the service has applied",
+        Source::Counter(names::SERVICE_OFFSET, 1.0),
+    ),
+    gauge(
+        "service_saved_offset",
+        "The last event in the service's saved state. The log keeps all later ones",
+        Source::Counter(names::SERVICE_SAVED_OFFSET, 1.0),
+    ),
 ];
 
 impl Family {
@@ -485,8 +501,8 @@ mod tests {
                 "{name} is not in:\n{text}"
             );
         }
-        // 30 for every node, three for its certificate and its clients file, and four for consumers.
-        assert!(FAMILIES.len() <= 37, "{} metrics are too many to find the right one", FAMILIES.len());
+        // 30 for every node, three for its certificate and its clients file, four for consumers, and three for the service.
+        assert!(FAMILIES.len() <= 40, "{} metrics are too many to find the right one", FAMILIES.len());
         assert!(text.ends_with("# EOF\n"));
     }
 

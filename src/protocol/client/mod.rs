@@ -13,6 +13,7 @@ mod list;
 mod members;
 mod producers;
 mod publish;
+mod query;
 mod status;
 mod subscribe;
 mod work;
@@ -35,6 +36,7 @@ pub use producers::{PRODUCERS_PAGE_MAX, ProducerRow};
 pub use publish::{
     AckKind, AckRun, EventsError, ProducerOpened, Publish, PublishAck, PublishError, PublishErrorCode,
 };
+pub use query::QueryOutcome;
 pub use status::{CommitAnswer, Counter, NodeRole, PeerState, PeerStatus, StatusReply};
 pub use subscribe::{
     Entries, EntriesError, EventRun, Events, Subscribe, SubscribeFrom, SubscriptionError,
@@ -46,7 +48,7 @@ use std::borrow::Cow;
 
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{GroupId, LogIndex, NodeId, Offset};
-use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
+use crate::base::limits::{PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX};
 use crate::entry::Durability;
 
 use super::frame::{
@@ -265,6 +267,15 @@ wire_messages! {
             /// As for a subscription.
             filter: &'a str as name(FILTER_BYTES_MAX),
         },
+        /// Asks this node's service. The reply is [`ServerMessage::QueryReply`]. Requires the feature `FEATURE_CLUSTER_VERSION_4`.
+        QUERY => Query {
+            request_id: u64,
+            /// The name of the service.
+            name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
+            /// The service must have applied this event.
+            offset: Offset,
+            request: &'a [u8] as rest(QUERY_BYTES_MAX),
+        },
     }
 }
 
@@ -433,6 +444,11 @@ wire_messages! {
             /// Encoded [`TopicRow`](crate::entry::TopicRow)s.
             bytes: &'a [u8] as absent(&[]),
         },
+        /// The reply to `Query`.
+        QUERY_REPLY => QueryReply {
+            request_id: u64,
+            outcome: QueryOutcome<'a>,
+        },
     }
 }
 
@@ -473,6 +489,7 @@ impl<'a> ClientMessage<'a> {
             Self::Advance(advance) => (&[Publisher], Permission::PublishOutputs(advance.outputs())),
             // The batcher leaves out consumers of others.
             Self::ListConsumers { .. } | Self::DescribeConsumers { .. } => (&[Control], Permission::None),
+            Self::Query { name, .. } => (&[Control], Permission::Read(name)),
             Self::Copy { .. } => (&[Control], Permission::Read("")),
             Self::ListProducers { .. }
             | Self::TransferLeadership { .. }
@@ -503,6 +520,7 @@ impl<'a> ClientMessage<'a> {
             | Self::DescribeConsumers { request_id, .. }
             | Self::ListWorkers { request_id, .. }
             | Self::Topics { request_id, .. }
+            | Self::Query { request_id, .. }
             | Self::LatencyQuery { request_id } => *request_id,
             Self::Work(work) => work.request_id,
             Self::Advance(advance) => advance.request_id,

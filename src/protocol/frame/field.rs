@@ -159,6 +159,11 @@ impl<'a> Fields<'a> {
         self.with_field(field, taken)
     }
 
+    pub(crate) fn rest_within(&mut self, field: &'static str, max: usize) -> Result<&'a [u8], ProtocolError> {
+        let rest = self.rest();
+        if rest.len() > max { Err(self.bad_field(field, rest.len() as u64)) } else { Ok(rest) }
+    }
+
     pub(crate) fn rest(&mut self) -> &'a [u8] {
         self.reader.rest()
     }

@@ -6,11 +6,12 @@
 //! | `0x10-0x1f` | Raft messages |
 //! | `0x20-0x21` | repair of damaged entries |
 //! | `0x22-0x27` | checkpoint transfer |
-//! | `0x28-0x3f` | reserved for nodes: membership, catch-up, leases |
-//! | `0x40-0x57`, `0x60-0x68` | client to node |
-//! | `0x58-0x5f`, `0x69-0x7f` | reserved for clients |
-//! | `0x80-0xa1` | node to client |
-//! | `0xa2-0xbf` | reserved for replies |
+//! | `0x28` | a part of a service's state |
+//! | `0x29-0x3f` | reserved for nodes |
+//! | `0x40-0x57`, `0x60-0x6a` | client to node |
+//! | `0x58-0x5f`, `0x6b-0x7f` | reserved for clients |
+//! | `0x80-0xa3` | node to client |
+//! | `0xa4-0xbf` | reserved for replies |
 //! | `0x00`, `0xc0-0xff` | never used |
 
 macro_rules! kinds {
@@ -26,7 +27,7 @@ macro_rules! kinds {
                 $($code => $name,)*
                 0x23..=0x3f => "reserved for nodes",
                 0x58..=0x7f => "reserved for clients",
-                0xa2..=0xbf => "reserved for answers",
+                0xa4..=0xbf => "reserved for answers",
                 _ => "unknown",
             }
         }
@@ -70,6 +71,8 @@ kinds! {
     RETENTION = 0x1d, "retention";
     /// Whether the sender has subscribers.
     SUBSCRIBERS = 0x1e, "subscribers";
+    /// How far the sender's service is, once a second.
+    SERVICE = 0x1f, "service";
 
     /// Requests entries whose copies on the sender's disk are damaged.
     FETCH = 0x20, "fetch";
@@ -77,6 +80,8 @@ kinds! {
     FETCHED = 0x21, "fetched";
     /// A part of a leader's checkpoint, for a follower that needs entries which retention deleted.
     CHECKPOINT = 0x22, "checkpoint";
+    /// A part of a service's state, for the leader to append.
+    SERVICE_STATE = 0x28, "service_state";
 
     // See `ClientMessage` and `ServerMessage`.
     CLIENT_HELLO = 0x40, "client_hello";
@@ -106,6 +111,7 @@ kinds! {
     WORK = 0x67, "work";
     LIST_WORKERS = 0x68, "list_workers";
     TOPICS = 0x69, "topics";
+    QUERY = 0x6a, "query";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";
@@ -138,6 +144,7 @@ kinds! {
     ASSIGNMENT = 0xa0, "assignment";
     WORKERS = 0xa1, "workers";
     TOPIC_ROWS = 0xa2, "topic_rows";
+    QUERY_REPLY = 0xa3, "query_reply";
 }
 
 #[cfg(test)]
@@ -147,7 +154,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x27 | 0x40..=0x57 | 0x60..=0x69 | 0x80..=0xa2), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x28 | 0x40..=0x57 | 0x60..=0x6a | 0x80..=0xa3), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

@@ -1,9 +1,12 @@
-//! What a node reports of itself to its peers. Raft needs none of it.
+//! What a node reports of itself and of its service to its peers. Raft needs none of it.
 
-use crate::base::bytes::ByteWriter;
-use crate::base::ids::GroupId;
+use crate::base::bytes::{ByteReader, ByteWriter};
+use crate::base::ids::{GroupId, LogIndex, NodeId, Offset};
+use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
+use crate::base::service::ServiceCondition;
+use crate::entry::{STATE_PART_BYTES_MAX, StatePart};
 
-use super::super::frame::{Field, Fields, FrameWriter, ProtocolError, Variants, wire_messages};
+use super::super::frame::{Field, Fields, FrameWriter, ProtocolError, Variants, wire_messages, wire_struct};
 
 wire_messages! {
     /// A fact about the sender. Older nodes close the connection at an unknown one, so each has a feature bit.
@@ -15,6 +18,48 @@ wire_messages! {
         CLOCK_TIME => ClockTime { unix_ns: u64 },
         RETENTION => Retention(settings: RetentionSettings),
         SUBSCRIBERS => Subscribers { has_subscribers: bool },
+        SERVICE => Service(report: Box<ServiceReport>),
+        /// For the leader, which appends it.
+        SERVICE_STATE => StatePart { part: Box<StatePart>, bytes: Vec<u8> as rest(STATE_PART_BYTES_MAX) },
+    }
+}
+
+/// How far the sender's service is.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ServiceReport {
+    /// Empty if it has none.
+    pub name: String,
+    pub condition: ServiceCondition,
+    /// The last event that it has applied.
+    pub offset: Offset,
+    /// The first entry that it needs. If it lacks the state: the first entry of the sender's log.
+    pub index: LogIndex,
+    /// From the leader: the node that is to save the state.
+    pub saver: Option<NodeId>,
+    /// The number of that request. A node saves once for each.
+    pub request: u64,
+}
+
+wire_struct!(ServiceReport { name: name(PRODUCER_NAME_BYTES_MAX), condition, offset, index, saver, request });
+
+impl Field<'_> for ServiceCondition {
+    fn put(&self, out: &mut impl ByteWriter) {
+        out.put_u8(*self as u8);
+    }
+
+    fn read(f: &mut Fields<'_>, name: &'static str) -> Result<Self, ProtocolError> {
+        f.code(name, |code| Self::from_code(code.into()))
+    }
+}
+
+impl Field<'_> for StatePart {
+    fn put(&self, out: &mut impl ByteWriter) {
+        out.put(&self.encode());
+    }
+
+    fn read(f: &mut Fields<'_>, name: &'static str) -> Result<Self, ProtocolError> {
+        let mut reader = ByteReader::new(f.take(name, Self::BYTES)?);
+        Self::parse(&mut reader).map_err(|_| f.bad_field(name, 0))
     }
 }
 

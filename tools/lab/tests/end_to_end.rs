@@ -126,7 +126,8 @@ fn outdated_hard_state_is_refused() {
         bytes[slot..slot + encoded.len()].copy_from_slice(&encoded);
     }
     std::fs::write(&path, bytes).expect("writes");
-    let Err(error) = tercet::node::RunningNode::start(tercet::log::RealDisk, &node.settings, false) else {
+    let Err(error) = tercet::node::RunningNode::start(tercet::log::RealDisk, &node.settings, false, None)
+    else {
         panic!("the node starts")
     };
     assert_eq!(error.exit_code(), 4, "{error}");
@@ -140,8 +141,9 @@ fn dropped_node_can_be_restarted() {
     for _ in 0..2 {
         let raw::RawNode { client, settings, running } = cluster.nodes.remove(0);
         drop(running);
-        let (running, report) = tercet::node::RunningNode::start(tercet::log::RealDisk, &settings, false)
-            .expect("ports and directory are free");
+        let (running, report) =
+            tercet::node::RunningNode::start(tercet::log::RealDisk, &settings, false, None)
+                .expect("ports and directory are free");
         assert_eq!(report.cut, None, "a clean stop");
         cluster.nodes.push(raw::RawNode { client, settings, running });
         leader_of(&cluster);

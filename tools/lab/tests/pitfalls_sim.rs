@@ -18,6 +18,7 @@ use tercet_lab::sim::workload::PublisherPlan;
 /// Three nodes that have not started. No random faults: the test injects its own.
 fn new_cluster(seed: u64, pause_ns: u64) -> Cluster {
     let shape = Shape {
+        service: None,
         cluster_id: CLUSTER,
         nodes: 3,
         founders: 3,

@@ -6,8 +6,8 @@ use crate::agent::batcher::peers::Peers;
 use crate::base::ids::{Incarnation, LogIndex, NodeId};
 use crate::base::limits::NODES_MAX;
 use crate::entry::{
-    CLUSTER_VERSION_MAX, CONSUMERS_SINCE, Configuration, Entry, Member, MemberAddresses, SealContext,
-    encode_configuration, encode_noop,
+    CLUSTER_VERSION_MAX, Configuration, Entry, Member, MemberAddresses, SealContext, encode_configuration,
+    encode_noop,
 };
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow, RequestErrorCode,
@@ -70,18 +70,24 @@ impl Members {
             && self.do_all_support(configuration, cluster_version_features(next), peers)
     }
 
-    /// Why consumers can't be used yet: the code and the text for the client.
-    pub fn obstacle_to_consumers(&self, peers: &Peers, cx: &Context) -> Option<(RequestErrorCode, String)> {
+    /// Why `what`, which needs this cluster version, can't be used yet: the code and the text for the client.
+    pub fn obstacle_to(
+        &self,
+        what: &str,
+        version: u32,
+        peers: &Peers,
+        cx: &Context,
+    ) -> Option<(RequestErrorCode, String)> {
         let newest = self.configurations.newest();
-        if newest.cluster_version >= CONSUMERS_SINCE {
+        if newest.cluster_version >= version {
             return None;
         }
-        let start = format!("consumers need cluster version {CONSUMERS_SINCE}, which");
-        let features = cluster_version_features(CONSUMERS_SINCE);
+        let start = format!("{what} need cluster version {version}, which");
+        let features = cluster_version_features(version);
         let link_of = |node| peers.find(node).filter(|peer| self.is_linked(peer)).and_then(|peer| peer.link);
         let others = || newest.members().map(|member| member.node_id).filter(|node| *node != self.own);
         let is_old = |node: &NodeId| link_of(*node).is_some_and(|link| link.features & features != features);
-        let is_own_old = cx.settings.cluster_version_max < CONSUMERS_SINCE;
+        let is_own_old = cx.settings.cluster_version_max < version;
         if let Some(node) = is_own_old.then_some(self.own).or_else(|| others().find(is_old)) {
             let text = format!(
                 "{start} node {node} does not support; upgrade it, or remove cluster_version_max from its settings"

@@ -18,7 +18,7 @@ use crate::entry::Entry;
 use crate::log::ReadError;
 use crate::metrics::Counters;
 use crate::protocol::frame::{FEATURE_SUBSCRIBERS, FEATURE_WORKERS};
-use crate::protocol::peer::{Report, RetentionSettings};
+use crate::protocol::peer::{Report, RetentionSettings, ServiceReport};
 
 /// What a peer has sent last.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +48,8 @@ pub struct Peer {
     /// Whether this node has subscribers, as the peer knows on this stream.
     reported_subscribers: Option<bool>,
     pub retention: Option<PeerRetention>,
+    /// Its last report of a service, and when that came.
+    pub service: Option<(Box<ServiceReport>, u64)>,
     pub ack_clock: AckClock,
     /// The sender was told to close the stream.
     pub is_closing: bool,
@@ -76,6 +78,7 @@ impl Peer {
             has_subscribers: false,
             reported_subscribers: None,
             retention: None,
+            service: None,
             ack_clock: AckClock::default(),
             is_closing: false,
             is_down: false,
@@ -212,6 +215,9 @@ impl Peers {
             Report::FlushTime { flush_ns } => peer.flush_ns = flush_ns,
             Report::ClockTime { unix_ns } => peer.gauges.note_clock(unix_ns, clock.unix_ns()),
             Report::Subscribers { has_subscribers } => peer.has_subscribers = has_subscribers,
+            Report::Service(report) => peer.service = Some((report, now_ns)),
+            // The batcher takes it before.
+            Report::StatePart { .. } => {}
             Report::Retention(settings) => {
                 peer.retention = Some(PeerRetention { start, settings, received_ns: now_ns })
             }

@@ -6,10 +6,10 @@ use crate::agent::access::LimitedClient;
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::{AdvanceFrame, BatcherReply, ConnectionId, PublishFrame, ReplyTo};
 use crate::base::clock::Clock;
-use crate::base::ids::{Offset, ProducerId};
+use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::entry::{
-    ConsumerPosition, EntryError, OpenProducer, PARTITIONS, POSITIONS_MAX, ProducerRef, consumer_of,
-    encode_advance, next_checked, partition_name, split_partition,
+    ConsumerPosition, EntryError, OpenProducer, PARTITIONS, POSITIONS_MAX, ProducerRef, checked_events,
+    consumer_of, encode_advance, partition_name, split_partition,
 };
 use crate::protocol::client::{
     AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerRow, RequestErrorCode, ServerMessage,
@@ -44,6 +44,13 @@ impl<C: Clock> Publishing<C> {
     pub fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, reset_to: Offset, cx: &mut Context) {
         let refusal = match self.producers.find(name) {
             _ if !accepts_events(cx) => None,
+            Some(known) if known.is_service => {
+                let text = match reset_to {
+                    Offset::ZERO => "it belongs to a service; choose another name",
+                    _ => "it belongs to a service, whose state would not match another position",
+                };
+                Some((RequestErrorCode::OtherKindOfName, text))
+            }
             Some(known) if known.consumer.is_none() => {
                 let text = match reset_to {
                     Offset::ZERO => "it belongs to a publisher; choose another name",
@@ -62,7 +69,8 @@ impl<C: Clock> Publishing<C> {
         match refusal {
             Some((code, text)) => cx.refuse(reply_to, code, text),
             None => {
-                let open = OpenProducer { name, is_anonymous: false, consumer: Some(reset_to) };
+                let open =
+                    OpenProducer { name, is_anonymous: false, consumer: Some(reset_to), service: None };
                 self.open_producer(reply_to, open, cx);
             }
         }
@@ -99,6 +107,7 @@ impl<C: Clock> Publishing<C> {
         let quiet_ns = cx.log.quiet_ns(cx.now_ns);
         let row = |known: KnownProducer<'_>| ConsumerRow {
             idle_ns: known.idle_ns + quiet_ns,
+            position: cx.position_of(&known),
             ..consumer_row(known)
         };
         let consumers = consumers.take(CONSUMERS_PAGE_MAX).map(row).collect();
@@ -183,42 +192,50 @@ impl<C: Clock> Publishing<C> {
         frame: &AdvanceFrame,
         cx: &mut Context,
     ) -> Option<AdvanceOutcome> {
-        let name = self.producers.name_of(frame.outputs.producer_id).unwrap_or_default();
-        let Some(dead_letters) = check_outputs(frame, consumer_of(name)) else {
+        let PublishFrame { producer_id: id, epoch, last_sequence, ref events, received_ns, .. } =
+            frame.outputs;
+        let (first, name) = (frame.next_sequence, self.producers.name_of(id).unwrap_or_default());
+        let dead_letters = count_dead_letters(events, consumer_of(name));
+        let outputs =
+            Outputs { id, epoch, first, count: last_sequence.next().since(first), events, received_ns };
+        if !is_consistent(frame) || self.add_together(&outputs, Some(reply_to), cx).is_err() {
             return Some(AdvanceOutcome::BadOutputs);
-        };
-        let mut added = self.push_outputs(frame, cx);
-        if added == Err(EntryError::BatchFull) && !self.batch.events.is_empty() {
-            self.seal_batch(cx);
-            added = self.push_outputs(frame, cx);
         }
-        let Ok(first_offset) = added else { return Some(AdvanceOutcome::BadOutputs) };
         cx.counters.dead_letters.add(dead_letters);
-        self.batch.outputs.push((reply_to, first_offset));
-        if self.batch.events.is_full() {
-            self.seal_batch(cx);
-        }
         None
     }
 
+    /// Adds outputs to the open batch, or all of them to the next one.
+    pub(super) fn add_together(
+        &mut self,
+        outputs: &Outputs<'_>,
+        reply_to: Option<ReplyTo>,
+        cx: &mut Context,
+    ) -> Result<(), EntryError> {
+        let mut added = self.push_outputs(outputs, cx);
+        if added == Err(EntryError::BatchFull) && !self.batch.events.is_empty() {
+            self.seal_batch(cx);
+            added = self.push_outputs(outputs, cx);
+        }
+        let first_offset = added?;
+        self.batch.outputs.extend(reply_to.map(|reply_to| (reply_to, first_offset)));
+        if self.batch.events.is_full() {
+            self.seal_batch(cx);
+        }
+        Ok(())
+    }
+
     /// Returns the offset of the first output, counted from zero within the batch.
-    fn push_outputs(&mut self, frame: &AdvanceFrame, cx: &Context) -> Result<Offset, EntryError> {
-        let PublishFrame { producer_id: id, epoch, last_sequence, ref events, received_ns, .. } =
-            frame.outputs;
-        let count = last_sequence.next().since(frame.next_sequence);
-        let first = self.batch.events.event_count();
-        let name = self.producers.name_of(id).unwrap_or_default();
-        self.batch.events.push_together(
-            cx.now_ns,
-            ProducerRef { id, epoch, name },
-            events,
-            count as usize,
-        )?;
-        if first == 0 {
+    fn push_outputs(&mut self, outputs: &Outputs<'_>, cx: &Context) -> Result<Offset, EntryError> {
+        let Outputs { id, epoch, first, count, events, received_ns } = *outputs;
+        let before = self.batch.events.event_count();
+        let producer = ProducerRef { id, epoch, name: self.producers.name_of(id).unwrap_or_default() };
+        self.batch.events.push_together(cx.now_ns, producer, events, count as usize)?;
+        if before == 0 {
             self.batch_clock.open(received_ns, cx.now_ns);
         }
-        self.producers.stage(id, frame.next_sequence, count);
-        Ok(Offset(first as u64))
+        self.producers.stage(id, first, count);
+        Ok(Offset(before as u64))
     }
 
     /// Appends the positions without outputs. The events that arrived before them are in the log already.
@@ -237,19 +254,27 @@ impl<C: Clock> Publishing<C> {
     }
 }
 
-/// Returns how many outputs are dead letters of the consumer. `None`: the sequences or the stored position don't agree with the
-/// outputs. The dispatcher has checked the events.
-fn check_outputs(frame: &AdvanceFrame, consumer: &str) -> Option<u64> {
-    let next = |bytes| next_checked(bytes);
-    let events = std::iter::successors(next(&frame.outputs.events[..]), |(_, rest)| next(*rest));
-    let mut dead_letters = 0;
-    let is_dead_letter = |topic: &str| topic.strip_suffix(".dead-letter") == Some(consumer);
-    let mut events = events.map(|(event, _)| event).inspect(|event| {
-        dead_letters += u64::from(is_dead_letter(event.topic));
-    });
-    let first = events.next()?;
-    let last = events.last().unwrap_or(first);
-    let is_consistent =
-        first.sequence == frame.next_sequence && last.consumer_position() == Some(frame.position);
-    is_consistent.then_some(dead_letters)
+/// The encoded outputs of one event.
+#[derive(Clone, Copy)]
+pub(super) struct Outputs<'a> {
+    pub id: ProducerId,
+    pub epoch: Epoch,
+    pub first: Sequence,
+    pub count: u64,
+    pub events: &'a [u8],
+    pub received_ns: u64,
+}
+
+/// Whether the sequences and the stored position agree with the outputs. The dispatcher has checked the events.
+fn is_consistent(frame: &AdvanceFrame) -> bool {
+    let mut events = checked_events(&frame.outputs.events);
+    events.next().is_some_and(|first| {
+        let last = events.last().unwrap_or(first);
+        first.sequence == frame.next_sequence && last.consumer_position() == Some(frame.position)
+    })
+}
+
+pub(super) fn count_dead_letters(events: &[u8], consumer: &str) -> u64 {
+    checked_events(events).filter(|event| event.topic.strip_suffix(".dead-letter") == Some(consumer)).count()
+        as u64
 }

@@ -6,6 +6,7 @@ mod consumers;
 mod producers;
 mod programs;
 mod queries;
+mod service;
 mod waiters;
 
 pub use waiters::WaitingRequest;

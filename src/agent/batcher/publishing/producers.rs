@@ -28,10 +28,11 @@ impl<C: Clock> Publishing<C> {
         if !accepts_events(cx) {
             return cx.reply(BatcherReply::NotLeader { connection });
         }
-        let is_consumer = |known: KnownProducer<'_>| known.consumer.is_some();
-        if open.consumer.is_none() && self.producers.find(open.name).is_some_and(is_consumer) {
-            let text = "it belongs to a consumer; choose another name";
-            return cx.refuse(reply_to, RequestErrorCode::BadProducerName, text);
+        let known = self.producers.find(open.name).filter(|_| open.consumer.is_none());
+        if let Some(known) = known.filter(|known| known.consumer.is_some()) {
+            let kind = if known.is_service { "service" } else { "consumer" };
+            let text = format!("it belongs to a {kind}; choose another name");
+            return cx.refuse(reply_to, RequestErrorCode::BadProducerName, &text);
         }
         if let Err(error) = self.make_space_for(open, cx) {
             return cx.refuse(reply_to, RequestErrorCode::TooManyProducers, &error.to_string());

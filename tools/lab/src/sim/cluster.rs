@@ -65,6 +65,8 @@ pub struct Cluster {
     pub faulty: Vec<usize>,
     /// After the faults, its nodes refuse new clients for a while.
     pub refuses_clients: bool,
+    /// A node has got a log without the service's state for a valid reason. It can pass that log on.
+    pub may_lack_state: bool,
     /// Logs the changes of each node to stderr.
     pub narrate: bool,
     last_logged: BTreeMap<NodeId, String>,
@@ -137,6 +139,7 @@ impl Cluster {
             acknowledgements: 0,
             faulty: Vec::new(),
             refuses_clients: false,
+            may_lack_state: false,
             narrate: false,
             last_logged: BTreeMap::new(),
             steps_at_this_time: 0,
@@ -383,7 +386,7 @@ impl Cluster {
         };
         self.invariants.observe(&view)?;
         self.coverage.observe(&self.nodes, place);
-        Ok(())
+        self.check_service(place)
     }
 
     /// For each setting the largest value of this node and the voters that it is connected to. While a voter may still connect
@@ -695,102 +698,5 @@ impl Cluster {
         let now_ns = self.now_ns();
         let faulty = std::mem::take(&mut self.faulty);
         self.adversary.heal(now_ns, &self.world, &mut self.nodes, &faulty);
-    }
-
-    /// A follower of which the leader does not know whether it has subscribers.
-    fn find_unknown_subscribers(&self, leader: &Serving) -> Option<NodeId> {
-        self.nodes.iter().enumerate().find_map(|(place, node)| {
-            let has_subscribers = node.serving()?.batcher.has_subscribers();
-            let is_known = leader.batcher.awaits_commits(node.id)? == has_subscribers;
-            (!is_known && !self.faulty.contains(&place)).then_some(node.id)
-        })
-    }
-
-    /// Whether another node cannot continue without the faulty ones: to settle its unconfirmed tail, to repair its
-    /// disk, or because all voters of a new cluster must connect first.
-    #[must_use]
-    pub fn needs_faulty_nodes(&self) -> bool {
-        let others = self.nodes.iter().enumerate().filter(|(place, _)| !self.faulty.contains(place));
-        others.into_iter().any(|(place, node)| {
-            let claims_or_waits = node.serving().is_some_and(|serving| {
-                serving.batcher.raft().unconfirmed_tail().is_some()
-                    || serving
-                        .batcher
-                        .configurations()
-                        .newest()
-                        .voters
-                        .iter()
-                        .any(|voter| voter.incarnation == Incarnation(0))
-            });
-            node.is_repairing() || !self.adversary.damaged_disks.is_whole(place) || claims_or_waits
-        })
-    }
-
-    /// Whether everything sent is acknowledged, and all nodes and subscribers have the same complete log. Nodes that
-    /// stay faulty don't count.
-    #[must_use]
-    pub fn is_converged(&self) -> bool {
-        self.unfinished().is_none()
-    }
-
-    #[must_use]
-    pub fn unfinished(&self) -> Option<String> {
-        if let Some(publisher) = self.publishers.iter().find(|publisher| !publisher.is_done()) {
-            return Some(publisher.describe());
-        }
-        if let Some(consumer) = self.consumers.iter().find(|consumer| !consumer.is_done()) {
-            return Some(consumer.describe());
-        }
-        if !self.adversary.damaged_disks.is_clear() {
-            return Some(self.adversary.damaged_disks.describe());
-        }
-        let mut ends = Vec::new();
-        let is_faulty = |place: usize| self.faulty.contains(&place);
-        for (_, node) in self.nodes.iter().enumerate().filter(|(place, _)| !is_faulty(*place)) {
-            if node.is_repairing() {
-                return Some(format!("node {} is in repair", node.id));
-            }
-            let Some(serving) = node.serving() else { return Some(format!("node {} is down", node.id)) };
-            let raft = serving.batcher.raft();
-            // The log writer may still have to carry out a truncation; its flushed index then refers to the old log.
-            let store = serving.writer.store();
-            let (flushed, is_of_this_log) =
-                (store.flushed_index(), store.generation() == raft.log_generation());
-            let last = raft.last_id().index;
-            if serving.batcher.applied().0 != last || flushed != last || !is_of_this_log {
-                return Some(format!(
-                    "node {} ({:?}, term {}, leader {:?}) has {} appended, {flushed} flushed, {} committed",
-                    node.id,
-                    raft.role(),
-                    raft.term(),
-                    raft.leader(),
-                    raft.last_id(),
-                    raft.commit_index()
-                ));
-            }
-            ends.push((raft.last_id(), raft.leader(), serving.batcher.producers().tail_next_offset()));
-        }
-        if ends.windows(2).any(|pair| pair[0] != pair[1]) || ends.iter().any(|end| end.1.is_none()) {
-            return Some(format!("nodes disagree on (last entry, leader, next offset): {ends:?}"));
-        }
-        let &(last, leader, next_offset) = ends.first()?;
-        let leader = leader.and_then(|leader| self.nodes.iter().find(|node| node.id == leader)?.serving());
-        if let Some(peer) = leader.and_then(|leader| self.find_unknown_subscribers(leader)) {
-            return Some(format!("the leader does not know whether node {peer} has subscribers"));
-        }
-        if let Some(copied) = self.backup.as_ref().map(Backup::last_index)
-            && copied != Some(last.index)
-        {
-            return Some(format!("the backup ends at {copied:?}; the log ends at {last}"));
-        }
-        let mut places = 0..self.subscribers.len();
-        let late = places.find(|&at| !is_faulty(at) && self.subscribers[at].next_offset() != next_offset);
-        late.map(|place| {
-            let at = self.subscribers[place].next_offset();
-            format!(
-                "the subscriber of node {} expects offset {at}; the log's next offset is {next_offset}",
-                place + 1
-            )
-        })
     }
 }

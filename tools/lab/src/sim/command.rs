@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 
 use super::totals::Totals;
+use super::workload::ServiceKind;
 use super::{Options, Report, run};
 
 /// With at least this many seeds, every required fault and rare state must occur.
@@ -33,6 +34,9 @@ pub struct Args {
     /// Give every run workers that share a consumer [default: every eighth].
     #[arg(long)]
     workers: bool,
+    /// Give every run a service in each node [default: every 18th].
+    #[arg(long, num_args = 0..=1, default_missing_value = "correct")]
+    service: Option<ServiceKind>,
     /// Run each seed twice and compare the reports.
     #[arg(long)]
     twice: bool,
@@ -49,7 +53,24 @@ pub struct Args {
 
 impl Args {
     fn options(&self) -> Options {
-        Options { nodes: self.nodes, workers: self.workers, narrate: self.narrate, ..Options::default() }
+        Options {
+            nodes: self.nodes,
+            workers: self.workers,
+            service: self.service,
+            narrate: self.narrate,
+            ..Options::default()
+        }
+    }
+
+    /// How to run a seed again, without its number.
+    fn replay(&self) -> String {
+        let flags = [
+            (self.workers, " --workers"),
+            (self.service == Some(ServiceKind::Correct), " --service"),
+            (self.service == Some(ServiceKind::HashMap), " --service hash-map"),
+        ];
+        let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
+        format!("replay: tercet-lab sim{flags}")
     }
 
     fn threads(&self) -> usize {
@@ -109,7 +130,7 @@ fn run_all(args: &Args, mut take: impl FnMut(&Outcome)) {
 }
 
 pub fn run_seeds(args: &Args) -> ExitCode {
-    let replay = if args.workers { "replay: tercet-lab sim --workers" } else { "replay: tercet-lab sim" };
+    let replay = args.replay();
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         usual(info);
@@ -118,6 +139,7 @@ pub fn run_seeds(args: &Args) -> ExitCode {
             std::process::exit(4);
         }
     }));
+    let replay = args.replay();
     let mut totals = Totals::default();
     run_all(args, |Outcome { report, repeated }| {
         totals.add(report, *repeated);

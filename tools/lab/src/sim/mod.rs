@@ -10,6 +10,7 @@
 
 pub mod cluster;
 pub mod command;
+mod convergence;
 pub mod coverage;
 pub mod disk;
 pub mod faults;
@@ -20,6 +21,7 @@ pub mod node;
 pub mod report;
 mod restore;
 mod run;
+mod services;
 mod totals;
 pub mod workers;
 pub mod workload;

@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 use super::cluster::Cluster;
 use super::coverage::rare;
 use super::faults::{Focus, fault};
 use super::invariants::End;
-use super::node::{CLUSTER, DATA_DIR, Shape};
+use super::node::{CLUSTER, DATA_DIR, Shape, SimNode};
 use super::report::{Report, Violation};
+use super::services::add_service;
 use super::workers::Workers;
-use super::workload::PublisherPlan;
+use super::workload::{PublisherPlan, ServiceKind};
 use tercet::agent::batcher::{BatcherLimits, RetentionSettings};
 use tercet::agent::delivery::DeliveryLimits;
 use tercet::agent::dispatcher::DispatcherLimits;
@@ -33,6 +35,8 @@ pub struct Options {
     pub faults: bool,
     /// Every run has workers, not only some.
     pub workers: bool,
+    /// Every run has this service in each node, not only some.
+    pub service: Option<ServiceKind>,
     /// Logs the changes of each node to stderr.
     pub narrate: bool,
 }
@@ -45,6 +49,7 @@ impl Default for Options {
             liveness_limit_ns: 30 * NS_PER_S,
             faults: true,
             workers: false,
+            service: None,
             narrate: false,
         }
     }
@@ -81,6 +86,9 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
     if has_workers {
         shape.names_max += PARTITIONS as u32;
     }
+    if let Some(kind) = options.service.or((seed % 18 == 7).then_some(ServiceKind::Correct)) {
+        add_service(&mut shape, kind, &mut Prng::new(seed.rotate_left(8)));
+    }
     let plans = draw_publishers(&mut prng, &shape);
     (report.nodes, report.durability) = (shape.nodes, shape.durability.as_str());
     let mut cluster = Cluster::new(shape, &plans, &mut prng);
@@ -110,6 +118,16 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
     fill_report(report, &cluster);
     outcome?;
     let end = stop_and_read(&mut cluster)?;
+    count_rare_states(report, &cluster);
+    let last = end.log().last();
+    report.events_committed = last.map_or(0, |entry| entry.header().next_offset().prev().0);
+    cluster.invariants.finish(&end)
+}
+
+fn count_rare_states(report: &mut Report, cluster: &Cluster) {
+    let loaded =
+        cluster.shape.service.as_ref().map_or(0, |(_, record)| record.loaded.load(Ordering::Relaxed));
+    report.rare.insert("service_state_loaded", loaded);
     for node in &cluster.nodes {
         for (name, count) in &node.rare {
             *report.rare.entry(name).or_insert(0) += count;
@@ -127,9 +145,6 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
     ] {
         *report.rare.entry(name).or_insert(0) += count;
     }
-    let last = end.log().last();
-    report.events_committed = last.map_or(0, |entry| entry.header().next_offset().prev().0);
-    cluster.invariants.finish(&end)
 }
 
 fn run_phases(cluster: &mut Cluster, options: Options) -> Result<(), Violation> {
@@ -203,6 +218,12 @@ fn fill_report(report: &mut Report, cluster: &Cluster) {
 fn stop_and_read(cluster: &mut Cluster) -> Result<End, Violation> {
     let options = cluster.shape.log_options();
     let mut logs = Vec::new();
+    let is_state_lost = cluster
+        .nodes
+        .iter()
+        .filter_map(SimNode::serving)
+        .all(|serving| serving.batcher.lacks_service_state());
+    cluster.nodes[0].count_rare("service_state_lost", is_state_lost.into());
     let archives: Vec<BTreeMap<u64, Entry>> =
         cluster.nodes.iter_mut().map(|node| std::mem::take(&mut node.archive)).collect();
     for node in &mut cluster.nodes {
@@ -239,7 +260,7 @@ fn stop_and_read(cluster: &mut Cluster) -> Result<End, Violation> {
         before.append(&mut entries);
         logs.push((node.id, before));
     }
-    Ok(End { logs })
+    Ok(End { logs, is_state_lost })
 }
 
 /// About half of the runs have retention, with small limits. In some of them the nodes have different limits.
@@ -279,6 +300,7 @@ fn draw_shape(prng: &mut Prng, options: Options) -> Shape {
             waiters_limit: prng.between(64, 512) as usize,
             hot_tail_bytes_limit: prng.between(4 << 10, 128 << 10),
             append_bytes_limit: prng.between(1 << 10, 64 << 10) as usize,
+            ..BatcherLimits::default()
         },
         delivery: DeliveryLimits {
             window_bytes_limit: prng.between(1 << 10, 64 << 10) as usize,
@@ -293,6 +315,7 @@ fn draw_shape(prng: &mut Prng, options: Options) -> Shape {
             step_bytes: prng.between(8 << 10, 256 << 10),
         },
         dispatcher: DispatcherLimits::default(),
+        service: None,
         interleaved: prng.chance(500_000),
         election: ElectionSettings {
             disk_stall_limit_ns: prng.between(50, 500) * NS_PER_MS,

@@ -12,7 +12,8 @@ use tercet::base::limits::{ENTRY_BYTES_MAX, NODES_MAX};
 use tercet::entry::{
     BatchAccumulator, BatchLimits, ENTRY_BYTES_MIN, Entry, EntryHeader, EntryKind, EntryView, EventParts,
     EventView, Probe, SealContext, TRAILER_BYTES, encode_advance, encode_configuration,
-    encode_delete_producer, encode_event, encode_noop, encode_open_producer, encode_trim, parse_event, probe,
+    encode_delete_producer, encode_event, encode_noop, encode_open_producer, encode_state_part, encode_trim,
+    parse_event, probe,
 };
 use tercet::log::hard_state::{HARD_STATE_VERSION, SlotFound, choose_slot};
 use tercet::log::layout::{HeaderFound, IDENTITY_NAME, SegmentHeader, Slot};
@@ -84,6 +85,10 @@ pub fn check_encoding(view: &EntryView<'_>) {
         EntryKind::OpenProducer => encode_open_producer(&context, view.open_producer().unwrap()).unwrap(),
         EntryKind::DeleteProducer => encode_delete_producer(&context, view.deleted_producer().unwrap()),
         EntryKind::Trim => encode_trim(&context, view.trim().unwrap()),
+        EntryKind::ServiceState => {
+            let (part, bytes) = view.state_part().expect("checked");
+            encode_state_part(&context, &part, bytes)
+        }
         EntryKind::Advance => {
             let positions: Vec<_> = view.positions().unwrap().iter().collect();
             encode_advance(&context, positions.into_iter())

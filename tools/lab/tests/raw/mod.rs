@@ -79,7 +79,7 @@ pub fn start_cluster(nodes: u16, mode: ThreadingMode) -> RawCluster {
 }
 
 fn start_node(settings: Settings) -> RawNode {
-    let (running, _) = RunningNode::start(tercet::log::RealDisk, &settings, false).expect("starts");
+    let (running, _) = RunningNode::start(tercet::log::RealDisk, &settings, false, None).expect("starts");
     RawNode { client: settings.own().client.to_listen(), settings, running }
 }
 

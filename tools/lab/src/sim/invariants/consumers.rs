@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{End, Invariant};
-use crate::sim::workload::{Output, has_outputs, partition_of_input};
+use crate::sim::workload::{Output, SERVICE, has_outputs, partition_of_input};
 use tercet::base::ids::{Epoch, Offset, ProducerId};
 use tercet::entry::{Entry, EntryKind, split_partition};
 
@@ -101,7 +101,7 @@ impl Log {
         for (offset, event) in &events {
             let producer = events.producers().get(event.producer_slot).ok_or("an event has no producer")?;
             let Some(known) = self.consumers.get_mut(producer.name) else {
-                if has_outputs(offset) {
+                if has_outputs(offset) && producer.name != SERVICE {
                     self.inputs.push(offset);
                 }
                 continue;

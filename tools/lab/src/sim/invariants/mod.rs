@@ -20,6 +20,7 @@ mod promises;
 mod quorum_stable;
 mod readers;
 mod retention;
+mod service;
 mod state_machine_safety;
 mod subscriptions;
 mod topics;
@@ -97,6 +98,8 @@ pub struct Reply<'a> {
 pub struct End {
     /// Each log from its first entry on, with the entries that retention has deleted.
     pub logs: Vec<(NodeId, Vec<Entry>)>,
+    /// No node had the state of the service any more.
+    pub is_state_lost: bool,
 }
 
 impl End {
@@ -228,6 +231,7 @@ impl Invariants {
             Box::new(acknowledged::Acknowledged::default()),
             Box::new(exactly_once::ExactlyOnce),
             Box::new(consumers::Consumers::default()),
+            Box::new(service::Service),
             Box::new(attempts::Attempts::default()),
             Box::new(readers::Readers::default()),
             Box::new(subscriptions::Subscriptions::default()),

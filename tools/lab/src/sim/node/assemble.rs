@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use super::clock::LocalClock;
 use super::running::{CONDUCTOR, Core, DELIVERY, DISPATCHER, RECEIVERS, Running, SENDERS, Serving};
+use super::service::SimService;
 use super::shape::{GROUP, Shape, client_address, peer_address};
 use crate::sim::disk::{SimDisk, SimFile};
 use crate::sim::net::{SharedWorld, SimClock, SimNet, SimStream};
@@ -170,7 +171,12 @@ impl Site<'_> {
             let answers_out = std::mem::replace(&mut reader.to_delivery, to_answers);
             let clock = SimClock::new(Rc::clone(self.world), self.clock.clone());
             let lists = booted.store.topic_lists(self.shape.lists);
+            let started = SimService::start(self, &batcher.commit_tail, control);
+            let (service, rings) =
+                started.map(|(service, batcher, reader)| (service, (batcher, reader))).unzip();
+            let (service_of_batcher, service_of_reader) = rings.unzip();
             Core::Serving(Box::new(Serving {
+                service,
                 writer: LogWriter::new(
                     booted.store,
                     durability,
@@ -186,7 +192,8 @@ impl Site<'_> {
                     batcher,
                     control.clone(),
                     counters,
-                ),
+                )
+                .with_service(service_of_batcher),
                 reader: Reader::new(
                     lists,
                     |task| drop(task.run().clone()),
@@ -194,7 +201,8 @@ impl Site<'_> {
                     reader,
                     control.clone(),
                     counters,
-                ),
+                )
+                .with_service(service_of_reader),
                 reports: (reports_in, reports_out),
                 commands: (commands_in, to_writer),
                 answers: (answers_in, answers_out),

@@ -10,6 +10,7 @@
 mod assemble;
 mod clock;
 mod running;
+mod service;
 mod shape;
 
 use std::collections::BTreeMap;
@@ -40,7 +41,7 @@ use tercet::node::{NewNode, NodeFailure, Restored, restore_to};
 use tercet::raft::is_unknown_tail;
 
 /// Rare states, with the agents' counters that count them.
-const COUNTED: [(&str, &str); 21] = [
+const COUNTED: [(&str, &str); 25] = [
     ("trim", "batcher_trims"),
     ("checkpoint", "log_writer_checkpoints"),
     ("checkpoint_installed", "batcher_checkpoints_installed"),
@@ -61,6 +62,10 @@ const COUNTED: [(&str, &str); 21] = [
     ("mending_answer", "mending_answers"),
     ("disk_stall_noticed", "batcher_disk_stalls"),
     ("disk_full_noticed", "log_writer_disk_full"),
+    ("checkpoint_without_log", "batcher_checkpoints_without_log"),
+    ("service_state_saved", "service_states_saved"),
+    ("service_part_sent_again", "service_parts_sent_again"),
+    ("transfer_for_service", "service_transfers"),
     ("rollback_noticed", "batcher_rolled_back"),
 ];
 
@@ -527,9 +532,11 @@ impl SimNode {
             return Some(self.paused_until_ns);
         }
         let own = running.next_deadline_ns().map(|at| self.clock.world_when(at));
-        let disk = [self.writer_due_ns, self.reader_due_ns, self.reports_due_ns, self.replies_due_ns]
-            .into_iter()
-            .flatten();
+        let service = running.serving().and_then(|serving| serving.service.as_ref()?.due_ns());
+        let disk =
+            [self.writer_due_ns, self.reader_due_ns, self.reports_due_ns, self.replies_due_ns, service]
+                .into_iter()
+                .flatten();
         // While the disk stalls, the deadlines of its agents wait. The other agents go on.
         let disk = disk.map(|at| at.max(self.stalled_until_ns));
         let again = running.is_stalled().then_some(now_ns + NS_PER_MS);
@@ -584,8 +591,21 @@ impl SimNode {
                 self.writer_due_ns.get_or_insert(now_ns + delay_ns);
                 self.reader_due_ns.get_or_insert(now_ns + delay_ns);
             }
+            self.run_service(now_ns, delay_ns);
         }
         self.outcome()
+    }
+
+    /// The service may need the reader, so it waits while the disk stalls.
+    fn run_service(&mut self, now_ns: u64, delay_ns: u64) {
+        let Some(serving) = self.running.as_mut().and_then(Running::serving_mut) else { return };
+        let Some(service) = &mut serving.service else { return };
+        if now_ns < self.stalled_until_ns {
+            service.note_wake(self.stalled_until_ns);
+        } else if service.run(now_ns, &self.clock, &mut serving.reader) {
+            self.has_new_work = true;
+            self.reader_due_ns.get_or_insert(now_ns + delay_ns);
+        }
     }
 
     fn run_disk(&mut self, now_ns: u64, delay_ns: u64) {

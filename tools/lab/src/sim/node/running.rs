@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::clock::LocalClock;
+use super::service::SimService;
 use crate::sim::disk::SimDisk;
 use crate::sim::net::{SharedWorld, SimClock, SimNet};
 use crate::sim::report::Violation;
@@ -38,6 +39,7 @@ pub struct Serving {
     pub batcher: Batcher<SimClock>,
     pub writer: LogWriter<SimDisk, SimClock>,
     pub reader: Reader<SimDisk, SimClock>,
+    pub service: Option<SimService>,
     /// Reports of the log writer that are delayed, and the ring that they go to.
     pub(super) reports: (RingReceiver<LogEvent>, RingSender<LogEvent>),
     /// Commands for the log writer, which [`Serving::forward_commands`] archives on the way.

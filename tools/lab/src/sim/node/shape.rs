@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
+use crate::sim::workload::{ServiceKind, ServiceRecord};
 use tercet::agent::batcher::{BatcherLimits, RetentionSettings};
 use tercet::agent::delivery::DeliveryLimits;
 use tercet::agent::dispatcher::DispatcherLimits;
@@ -47,6 +49,8 @@ pub struct Shape {
     pub names_max: u32,
     /// Invoke the agents in a random order, as if each had its own thread.
     pub interleaved: bool,
+    /// The service in each node, and what all of them have done.
+    pub service: Option<(ServiceKind, Arc<ServiceRecord>)>,
 }
 
 #[must_use]

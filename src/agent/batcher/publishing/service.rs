@@ -1,0 +1,46 @@
+//! The entries of the service: its name, its outputs, and the parts of its state. No client waits for them.
+
+use super::consumers::{Outputs, count_dead_letters};
+use super::{Publishing, accepts_events};
+use crate::agent::batcher::context::Context;
+use crate::agent::service::ServiceOutputs;
+use crate::base::clock::Clock;
+use crate::base::ids::ProducerId;
+use crate::entry::{
+    LogStart, OpenProducer, StatePart, encode_open_producer, encode_state_part, validate_name,
+};
+
+impl<C: Clock> Publishing<C> {
+    /// Does nothing if the leader accepts no entries now.
+    pub fn open_service(&mut self, name: &str, start: LogStart, cx: &mut Context) {
+        let open = OpenProducer { service: Some(start), ..name.into() };
+        if accepts_events(cx) && self.obstacle(cx).is_none() && validate_name(name).is_ok() {
+            tracing::info!("the service '{name}' begins at offset {}", start.offset);
+            self.append_request(cx, |context| {
+                encode_open_producer(context, open).expect("the name is valid")
+            });
+        }
+    }
+
+    /// Adds the outputs to the open batch if they are the next ones. Otherwise the log has them, or the next leader writes them.
+    pub fn add_service_outputs(&mut self, id: ProducerId, outputs: &ServiceOutputs, cx: &mut Context) {
+        let service = self.producers.find_service().filter(|service| service.id == id && accepts_events(cx));
+        let Some(service) = service.filter(|service| service.next_sequence == outputs.first) else { return };
+        let (first, count, events) = (outputs.first, outputs.count.into(), &outputs.bytes[..]);
+        let dead_letters = count_dead_letters(events, service.name);
+        let outputs = Outputs { id, epoch: service.epoch, first, count, events, received_ns: cx.now_ns };
+        self.add_together(&outputs, None, cx).expect("the outputs of one event fit into an entry");
+        cx.counters.dead_letters.add(dead_letters);
+    }
+
+    /// Drops a part of a deleted service.
+    pub fn append_state_part(&mut self, part: &StatePart, bytes: &[u8], cx: &mut Context) {
+        let last = cx.log.last();
+        if accepts_events(cx)
+            && self.producers.find_service().is_some_and(|service| service.id == part.id)
+            && part.fits(last.index.next(), last.next_offset)
+        {
+            self.append_request(cx, |context| encode_state_part(context, part, bytes));
+        }
+    }
+}

@@ -1,0 +1,307 @@
+//! This node's service: what it gets from the batcher, what it sends, and its condition.
+
+use super::queries::WaitingQueries;
+use super::save::Save;
+use super::{Batcher, Services};
+use crate::agent::batcher::context::Context;
+use crate::agent::commands::{ReplyTo, SenderCommand};
+use crate::agent::service::{BatcherServiceRings, Orders, Phase, ServiceEvent};
+use crate::base::checksum::fold64;
+use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
+use crate::base::ids::{LogIndex, Offset};
+use crate::base::service::ServiceCondition;
+use crate::entry::{Entry, SERVICES_SINCE, StatePart};
+use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
+use crate::protocol::peer::{Report, ServiceReport};
+
+/// A service that takes longer to apply a committed entry is behind.
+const LAG_NS_MAX: u64 = 3 * NS_PER_S;
+/// For so long after its start, a node expects to learn from a leader what is committed.
+const LEADER_WAIT_NS: u64 = 500 * NS_PER_MS;
+
+pub(super) struct LocalService {
+    pub(super) name: String,
+    rings: BatcherServiceRings,
+    /// Bytes of all entries that it was sent.
+    sent_bytes: u64,
+    /// As sent last.
+    orders: Option<Orders>,
+    /// Why it has stopped.
+    defect: Option<String>,
+    /// That, or why it can't begin.
+    pub(super) problem: Option<String>,
+    /// It is ready when it has applied this entry.
+    ready_at: LogIndex,
+    /// A leader has confirmed that entry as the last committed one.
+    is_confirmed: bool,
+    is_ready: bool,
+    lag: Lag,
+    queries: WaitingQueries,
+    /// The number of the leader's last request to save.
+    last_request: u64,
+    /// Until the service begins that save: the entry that it must reach before.
+    save_at: Option<LogIndex>,
+    pub(super) save: Option<Save>,
+}
+
+/// Measures how long the service takes to reach what is committed.
+#[derive(Default)]
+struct Lag {
+    awaited: LogIndex,
+    since_ns: u64,
+    is_late: bool,
+    /// The entry before was late. Otherwise a service with a constant lag would seem to recover after each measurement.
+    was_late: bool,
+}
+
+impl Lag {
+    fn is_behind(&mut self, next_index: LogIndex, committed: LogIndex, now_ns: u64) -> bool {
+        if next_index > self.awaited {
+            *self = Self { awaited: committed, since_ns: now_ns, is_late: false, was_late: self.is_late };
+        }
+        self.is_late = now_ns > self.since_ns + LAG_NS_MAX;
+        self.is_late || self.was_late
+    }
+}
+
+impl LocalService {
+    pub(super) fn new(name: String, rings: BatcherServiceRings, ready_at: LogIndex) -> Self {
+        Self {
+            name,
+            rings,
+            sent_bytes: 0,
+            orders: None,
+            defect: None,
+            problem: None,
+            ready_at,
+            is_confirmed: false,
+            is_ready: false,
+            lag: Lag::default(),
+            queries: WaitingQueries::default(),
+            last_request: 0,
+            save_at: None,
+            save: None,
+        }
+    }
+
+    const fn takes_entries(&self) -> bool {
+        self.orders.is_some() && self.defect.is_none()
+    }
+
+    pub(super) fn note_applied(
+        &mut self,
+        entry: &Entry,
+        part: Option<&StatePart>,
+        bytes_max: u64,
+        now_ns: u64,
+    ) {
+        let bytes = entry.len_bytes() as u64;
+        if self.takes_entries()
+            && self.sent_bytes - self.rings.progress.taken_bytes() < bytes_max
+            && self.rings.entries.push(entry.clone()).is_ok()
+        {
+            self.sent_bytes += bytes;
+        }
+        self.save.take_if(|save| !save.note_applied(entry, part, now_ns));
+        if part.is_some_and(StatePart::is_last) {
+            self.save_at = None;
+        }
+    }
+
+    pub(super) fn wake(&self) {
+        if self.takes_entries() {
+            self.rings.wake.notify();
+        }
+    }
+
+    /// The state must contain the log up to `committed`. An earlier request keeps its entry, or a slow service would never save.
+    pub(super) fn request_save(&mut self, request: u64, committed: LogIndex) {
+        if std::mem::replace(&mut self.last_request, request) != request {
+            self.save_at.get_or_insert(committed.next());
+        }
+    }
+
+    /// The error says why the service answers no queries.
+    pub(super) fn query(
+        &mut self,
+        reply_to: ReplyTo,
+        offset: Offset,
+        request: &[u8],
+        cx: &mut Context,
+    ) -> Result<(), String> {
+        self.problem.clone().map_or(Ok(()), Err)?;
+        self.queries.add(reply_to, offset, request, &mut self.rings, cx);
+        Ok(())
+    }
+}
+
+impl<C: Clock> Batcher<C> {
+    pub(super) fn take_from_service(&mut self) -> usize {
+        let Self { services, publishing, cx, .. } = self;
+        let Some(local) = &mut services.local else { return 0 };
+        let mut work = 0;
+        while work < cx.settings.limits.requests_limit
+            && publishing.has_capacity(cx)
+            && let Some((term, outputs)) = local.rings.outputs.pop()
+        {
+            work += 1;
+            if let Some(orders) = local.orders.filter(|_| term == cx.raft.term()) {
+                publishing.add_service_outputs(orders.id, &outputs, cx);
+            }
+        }
+        while cx.reply_backlog.is_empty()
+            && let Some(event) = local.rings.events.pop()
+        {
+            work += 1;
+            match event {
+                ServiceEvent::Answered { number, frame } => {
+                    local.queries.finish(number, frame, local.rings.progress.get().2, cx);
+                }
+                ServiceEvent::Saving(mut started) => {
+                    let clocks = [cx.now_ns, publishing.clock().unix_ns()];
+                    started.part.save = clocks.into_iter().fold(cx.settings.seed, fold64);
+                    (local.save, local.save_at) =
+                        (Some(Save::new(started, services.limits.part_bytes)), None);
+                }
+                ServiceEvent::Stopped(text) => (local.defect, services.next_update_ns) = (Some(text), 0),
+            }
+        }
+        work
+    }
+
+    /// Sends the next parts of this node's save to the leader.
+    pub(super) fn send_parts(&mut self) -> usize {
+        let Some(local) = &mut self.services.local else { return 0 };
+        let Some(save) = &mut local.save else { return 0 };
+        let leader = self.cx.raft.leader().map(|leader| (leader, self.cx.raft.term()));
+        let Some(due) = save.take_due(self.publishing.producers().service(), leader, self.cx.now_ns) else {
+            local.save = None;
+            return 1;
+        };
+        self.services.counters.parts_sent_again.add(due.repeated);
+        let work = due.parts.len();
+        for (part, bytes) in due.parts {
+            match leader.and_then(|(leader, _)| self.peers.slot_of(leader)) {
+                Some(slot) => {
+                    let command = SenderCommand::Report(Report::StatePart { part: Box::new(part), bytes });
+                    self.peers.send_if_supported(slot, FEATURE_CLUSTER_VERSION_4, command, &self.cx);
+                }
+                None => self.services.receive_part(part, bytes),
+            }
+        }
+        work
+    }
+
+    /// Finds out the condition of this node's service. Returns what the others must know of it.
+    pub(super) fn update_local_service(&mut self) -> ServiceReport {
+        let Some(mut local) = self.services.local.take() else { return ServiceReport::default() };
+        let (phase, next_index, offset) = local.rings.progress.get();
+        let (mut condition, problem) = self.find_condition(&local, phase);
+        if let Some(text) = problem.as_ref().filter(|_| problem != local.problem && local.defect.is_none()) {
+            tracing::warn!("{text}");
+        }
+        local.problem = problem;
+        self.update_readiness(&mut local, condition, next_index);
+        let committed = self.cx.log.applied().index;
+        let reached = if condition == ServiceCondition::Running { next_index } else { committed.next() };
+        let is_behind = local.lag.is_behind(reached, committed, self.cx.now_ns);
+        if condition == ServiceCondition::Running && (is_behind || next_index <= local.ready_at) {
+            condition = ServiceCondition::Behind;
+        }
+        local.queries.end_overdue(offset, condition.is_working(), &mut self.cx);
+        let Services { counters, .. } = &self.services;
+        counters.condition.set(condition as u64);
+        counters.offset.set(offset.0);
+        counters.is_starting.set((!local.is_ready).into());
+        let lacks_state = condition == ServiceCondition::LacksState;
+        let index = if lacks_state { self.retention.log_start().index } else { next_index };
+        let name = self.services.local.insert(local).name.clone();
+        ServiceReport { name, condition, offset, index, ..ServiceReport::default() }
+    }
+
+    fn find_condition(&self, local: &LocalService, phase: Phase) -> (ServiceCondition, Option<String>) {
+        let (producers, node, name) = (self.publishing.producers(), self.cx.settings.node_id, &local.name);
+        if local.defect.is_some() {
+            return (ServiceCondition::Stopped, local.defect.clone());
+        }
+        let refusal = match (producers.service(), producers.find(name)) {
+            (Some(stored), _) if stored.name != name => format!(
+                "node {node} runs the service '{name}', but the cluster has '{}'; use one name on all nodes",
+                stored.name
+            ),
+            (None, Some(known)) if !known.is_service => {
+                let kind = if known.consumer.is_some() { "consumer" } else { "producer" };
+                format!(
+                    "the service can't begin, because a {kind} has the name '{name}'; choose another name, or use `tercet {kind} \
+                     delete`"
+                )
+            }
+            (None, _) => {
+                let obstacle = self.members.obstacle_to("services", SERVICES_SINCE, &self.peers, &self.cx);
+                let obstacle = obstacle.filter(|_| self.confirmed_commit().is_some());
+                return (ServiceCondition::Waiting, obstacle.map(|(_, text)| text));
+            }
+            (Some(_), _) => {
+                let condition = match phase {
+                    Phase::Idle if self.lacks_service_state() => ServiceCondition::LacksState,
+                    Phase::Idle | Phase::Loading => ServiceCondition::Loading,
+                    Phase::Running => ServiceCondition::Running,
+                    Phase::Paused => ServiceCondition::Paused,
+                };
+                return (condition, None);
+            }
+        };
+        (ServiceCondition::Refused, Some(refusal))
+    }
+
+    /// The last committed entry, if the current leader has confirmed it.
+    pub(super) fn confirmed_commit(&self) -> Option<LogIndex> {
+        let applied = self.cx.log.applied().index;
+        let is_current = self.cx.raft.term_at(applied) == Some(self.cx.raft.term());
+        self.known_commit().filter(|_| is_current).map(|commit| commit.max(applied))
+    }
+
+    fn update_readiness(&self, local: &mut LocalService, condition: ServiceCondition, next_index: LogIndex) {
+        if !local.is_confirmed {
+            let confirmed = self.confirmed_commit();
+            local.ready_at = confirmed.map_or(local.ready_at, |commit| commit.max(local.ready_at));
+            (local.is_confirmed, local.is_ready) = (confirmed.is_some(), false);
+        }
+        // A new cluster has only its first entry, and no leader until all nodes run.
+        let is_early = self.cx.now_ns < self.cx.started_ns + LEADER_WAIT_NS && local.ready_at != LogIndex(1);
+        let expects_commit = !local.is_confirmed && (is_early || self.cx.raft.leader().is_some());
+        local.is_ready |= match condition {
+            _ if local.problem.is_some() => true,
+            _ if expects_commit => false,
+            ServiceCondition::Waiting => !local.is_confirmed,
+            // Its outputs can't be written without a leader.
+            ServiceCondition::Paused if !local.is_confirmed => true,
+            ServiceCondition::Running | ServiceCondition::Paused => next_index > local.ready_at,
+            _ => false,
+        };
+    }
+
+    /// Sends the service what has changed.
+    pub(super) fn send_orders(&mut self) {
+        let Some(local) = &mut self.services.local else { return };
+        let (producers, raft) = (self.publishing.producers(), &self.cx.raft);
+        let orders = producers.service().filter(|stored| stored.name == local.name).map(|stored| {
+            let last = local.orders.filter(|last| last.id == stored.id);
+            let newest = producers.find_service().filter(|newest| newest.id == stored.id && raft.is_leader());
+            let announced = last.and_then(|last| last.leading).filter(|(term, _)| *term == raft.term());
+            let same_state = last.filter(|last| last.saved == stored.saved);
+            Orders {
+                id: stored.id,
+                saved: stored.saved,
+                next_offset: stored.next_offset,
+                valid_at: same_state.map_or(producers.applied_index(), |last| last.valid_at),
+                log_start: self.retention.log_start().index,
+                leading: newest.map(|newest| announced.unwrap_or((raft.term(), newest.next_sequence))),
+                save: local.save_at.map(|index| (local.last_request, index)),
+            }
+        });
+        if orders != local.orders && local.rings.orders.push(orders).is_ok() {
+            local.orders = orders;
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! The service, as the batcher sees it. Every node takes part, also one without a service of its own: it may lead.
+//!
+//! | file | work |
+//! |---|---|
+//! | `local.rs` | feeds this node's service, and finds out its condition |
+//! | `queries.rs` | queries that wait for it |
+//! | `save.rs` | sends the parts of a state to the leader |
+//! | `leading.rs` | as leader: opens the service, chooses who saves, and passes leadership to a working service |
+
+mod leading;
+mod local;
+mod queries;
+mod save;
+
+use std::collections::VecDeque;
+
+use self::leading::{SaveSchedule, TransferSchedule};
+use self::local::LocalService;
+use super::Batcher;
+use crate::agent::access::LimitedClient;
+use crate::agent::commands::{ReplyTo, SenderCommand};
+use crate::agent::counter_set::counter_set;
+use crate::agent::service::{BatcherServiceRings, ServiceLimits};
+use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
+use crate::base::ids::{COUNTER_MAX, LogIndex, NodeId, Offset};
+use crate::base::service::ServiceCondition;
+use crate::entry::{Entry, EntryKind, StatePart};
+use crate::metrics::{Counters, names, split_text};
+use crate::protocol::client::{QueryOutcome, ServerMessage};
+use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
+use crate::protocol::peer::{Report, ServiceReport};
+
+/// The condition is checked at most so often, and at least every five of these.
+const UPDATE_EVERY_NS: u64 = 10 * NS_PER_MS;
+const REPORT_EVERY_NS: u64 = NS_PER_S;
+/// An older report of a peer doesn't count.
+const REPORT_AGE_NS_MAX: u64 = 3 * REPORT_EVERY_NS;
+/// The leader drops further parts. The saver sends them again.
+const PARTS_MAX: usize = 128;
+
+counter_set!(ServiceCounters {
+    condition = names::SERVICE_CONDITION,
+    offset = names::SERVICE_OFFSET,
+    // 1 until the service has applied what was committed at the start.
+    is_starting = names::SERVICE_IS_STARTING,
+    // The last valid state. The first entry that it doesn't contain is 0 if the cluster has no service.
+    saved_at = names::SERVICE_SAVED_AT,
+    saved_offset = names::SERVICE_SAVED_OFFSET,
+    saved_bytes = names::SERVICE_SAVED_BYTES,
+    states_saved = "service_states_saved",
+    parts_sent_again = "service_parts_sent_again",
+    transfers = "service_transfers",
+});
+
+pub struct Services {
+    limits: ServiceLimits,
+    local: Option<LocalService>,
+    /// What this node reports, and when it repeats that.
+    report: ServiceReport,
+    next_report_ns: u64,
+    next_update_ns: u64,
+    saves: SaveSchedule,
+    transfers: TransferSchedule,
+    /// As leader: parts that wait for capacity.
+    parts: VecDeque<(StatePart, Vec<u8>)>,
+    counters: ServiceCounters,
+}
+
+impl Services {
+    pub fn new(limits: ServiceLimits, counters: &Counters) -> Self {
+        Self {
+            limits,
+            local: None,
+            report: ServiceReport::default(),
+            next_report_ns: 0,
+            next_update_ns: 0,
+            saves: SaveSchedule::default(),
+            transfers: TransferSchedule::default(),
+            parts: VecDeque::new(),
+            counters: ServiceCounters::new(counters),
+        }
+    }
+
+    pub fn deadline_ns(&self) -> Option<u64> {
+        let update_ns = self.next_update_ns + 4 * UPDATE_EVERY_NS;
+        let save = self.local.as_ref()?.save.as_ref();
+        Some(save.and_then(save::Save::deadline_ns).map_or(update_ns, |save_ns| save_ns.min(update_ns)))
+    }
+
+    /// The entry was applied.
+    pub fn note_applied(&mut self, entry: &Entry, now_ns: u64) {
+        let is_part = entry.header().kind == EntryKind::ServiceState;
+        let part = is_part.then(|| entry.view().state_part().ok()).flatten().map(|(part, _)| part);
+        self.saves.note_applied(entry, part.as_ref(), now_ns + self.limits.saver_timeout_ns);
+        if part.is_some_and(|part| part.is_last()) {
+            self.counters.states_saved.increment();
+            self.update_soon();
+        }
+        if let Some(local) = &mut self.local {
+            local.note_applied(entry, part.as_ref(), self.limits.entries_bytes, now_ns);
+        }
+    }
+
+    /// Call this after the commit position is published, because the service reads the entries that it didn't get.
+    pub fn wake(&self) {
+        self.local.iter().for_each(LocalService::wake);
+    }
+
+    /// The leader or a connection has changed.
+    pub const fn update_soon(&mut self) {
+        (self.next_update_ns, self.next_report_ns) = (0, 0);
+    }
+
+    /// A part for this node as leader.
+    pub fn receive_part(&mut self, part: StatePart, bytes: Vec<u8>) {
+        if self.parts.len() < PARTS_MAX {
+            self.parts.push_back((part, bytes));
+        }
+    }
+
+    /// The name and the problem of this node's service, for a status. They can show what events contain.
+    pub fn texts(&self, limited: Option<&LimitedClient>) -> Vec<(String, u64)> {
+        let is_visible = |local: &&LocalService| limited.is_none_or(|client| client.may_read(&local.name));
+        let Some(local) = self.local.as_ref().filter(is_visible) else { return Vec::new() };
+        let problem = local.problem.iter().flat_map(|text| split_text(names::SERVICE_PROBLEM, text));
+        split_text(names::SERVICE_NAME, &local.name).into_iter().chain(problem).collect()
+    }
+}
+
+impl<C: Clock> Batcher<C> {
+    /// Gives this node a service.
+    #[must_use]
+    pub fn with_service(mut self, service: Option<(String, BatcherServiceRings)>) -> Self {
+        if let Some((name, rings)) = service {
+            let at_start = self.publishing.position(&self.cx.log).index;
+            self.services.local = Some(LocalService::new(name, rings, at_start));
+            self.services.counters.is_starting.set(1);
+            // It needs each commit at once, like a subscriber.
+            let _ = self.cx.rings.subscribers.try_enter(usize::MAX);
+        }
+        self
+    }
+
+    /// The condition of this node's service, and its problem.
+    pub fn service_report(&self) -> (&ServiceReport, Option<&str>) {
+        (&self.services.report, self.services.local.as_ref().and_then(|local| local.problem.as_deref()))
+    }
+
+    /// All work for the service in one turn.
+    pub(super) fn run_service(&mut self) -> usize {
+        let work = self.take_from_service() + self.send_parts() + self.append_parts();
+        if self.cx.now_ns < self.services.next_update_ns {
+            return work;
+        }
+        self.services.next_update_ns = self.cx.now_ns + UPDATE_EVERY_NS;
+        let mut report = self.update_local_service();
+        self.lead_service(&mut report);
+        self.send_report(report);
+        self.send_orders();
+        let stored = self.publishing.producers().service();
+        let counters = &self.services.counters;
+        counters.saved_at.set(stored.map_or(0, |stored| stored.saved.next_index.0));
+        let stored = stored.filter(|stored| stored.saved.first_part > LogIndex::ZERO);
+        counters.saved_offset.set(stored.map_or(0, |stored| stored.next_offset.prev().0));
+        counters.saved_bytes.set(stored.map_or(0, |stored| stored.saved.bytes));
+        let applied = self.service_reports().map(|(_, report)| report.offset).max();
+        self.cx.service_position = applied.unwrap_or_default().next();
+        work
+    }
+
+    fn send_report(&mut self, report: ServiceReport) {
+        let Services { report: last, next_report_ns, .. } = &mut self.services;
+        let is_news = (last.condition, last.request) != (report.condition, report.request);
+        if is_news || (self.cx.now_ns >= *next_report_ns && report != ServiceReport::default()) {
+            *next_report_ns = self.cx.now_ns + REPORT_EVERY_NS;
+            for slot in 0..self.peers.len() {
+                let command = SenderCommand::Report(Report::Service(Box::new(report.clone())));
+                self.peers.send_if_supported(slot, FEATURE_CLUSTER_VERSION_4, command, &self.cx);
+            }
+        }
+        *last = report;
+    }
+
+    /// This node and the connected members, as far as they run a service.
+    fn service_reports(&self) -> impl Iterator<Item = (NodeId, &ServiceReport)> {
+        let peers = self.peers.iter().filter(|peer| self.members.is_linked(peer)).filter_map(|peer| {
+            let (report, received_ns) = peer.service.as_ref()?;
+            (self.cx.now_ns < received_ns + REPORT_AGE_NS_MAX).then_some((peer.id(), &**report))
+        });
+        let all = std::iter::once((self.cx.settings.node_id, &self.services.report)).chain(peers);
+        all.filter(|(_, report)| report.condition != ServiceCondition::None)
+    }
+
+    /// The log must keep this entry and all later ones for the service.
+    pub(super) fn service_start(&self) -> LogIndex {
+        let producers = self.publishing.producers();
+        match (producers.service(), producers.find_service()) {
+            (stored, Some(newest)) if stored.is_none_or(|stored| stored.id != newest.id) => {
+                self.retention.log_start().index
+            }
+            (stored, _) => stored.map_or(LogIndex(COUNTER_MAX), |stored| stored.saved.next_index),
+        }
+    }
+
+    /// Whether this node's log begins too late for the service.
+    pub fn lacks_service_state(&self) -> bool {
+        self.service_start() < self.retention.log_start().index
+    }
+
+    /// The first entry that the slowest working service needs.
+    pub(super) fn slowest_service(&self) -> Option<LogIndex> {
+        use ServiceCondition::{Behind, Loading, Paused, Running};
+        let reports = self.service_reports().map(|(_, report)| report);
+        let working =
+            reports.filter(|report| matches!(report.condition, Loading | Running | Paused | Behind));
+        working.map(|report| report.index).filter(|index| *index > LogIndex::ZERO).min()
+    }
+
+    /// Why the consumer with this name can't be deleted: its service would begin again.
+    pub(super) fn obstacle_to_deletion(&self, name: &str) -> Option<String> {
+        self.publishing.producers().find_service().filter(|service| service.name == name)?;
+        let runs =
+            |report: &ServiceReport| report.name == name && report.condition != ServiceCondition::LacksState;
+        let (node, _) = self.service_reports().find(|(_, report)| runs(report))?;
+        Some(format!("it is a service, and node {node} runs it; first restart all nodes without it"))
+    }
+
+    pub(super) fn query_service(&mut self, reply_to: ReplyTo, name: &str, offset: Offset, request: &[u8]) {
+        let node = self.cx.settings.node_id;
+        let text = match &mut self.services.local {
+            None => format!("node {node} runs no service; ask a node that runs '{name}'"),
+            Some(local) if local.name != name => {
+                format!("node {node} runs another service than '{name}'; `tercet status` shows its name")
+            }
+            Some(local) => match local.query(reply_to, offset, request, &mut self.cx) {
+                Ok(()) => return,
+                Err(text) => text,
+            },
+        };
+        let (request_id, outcome) = (reply_to.request_id, QueryOutcome::Unavailable { text: &text });
+        self.cx.answer(reply_to.connection, &ServerMessage::QueryReply { request_id, outcome });
+    }
+}

@@ -1,0 +1,82 @@
+//! Queries that wait for this node's service. Clients get an answer even if the service hangs.
+
+use std::collections::BTreeMap;
+
+use crate::agent::batcher::context::Context;
+use crate::agent::commands::{BatcherReply, ReplyTo};
+use crate::agent::service::{BatcherServiceRings, QUERIES_MAX, Query};
+use crate::base::clock::NS_PER_MS;
+use crate::base::ids::Offset;
+use crate::protocol::client::{QueryOutcome, ServerMessage};
+
+const BYTES_MAX: usize = 16 << 20;
+/// A query waits so long for its offset. Then the client can ask another node.
+const WAIT_NS: u64 = 200 * NS_PER_MS;
+
+struct Waiting {
+    /// `None`: the client has its reply, but the service still has the query.
+    reply_to: Option<ReplyTo>,
+    offset: Offset,
+    deadline_ns: u64,
+    bytes: usize,
+}
+
+#[derive(Default)]
+pub(super) struct WaitingQueries {
+    waiting: BTreeMap<u64, Waiting>,
+    bytes: usize,
+    last_number: u64,
+}
+
+impl WaitingQueries {
+    pub(super) fn add(
+        &mut self,
+        reply_to: ReplyTo,
+        offset: Offset,
+        request: &[u8],
+        rings: &mut BatcherServiceRings,
+        cx: &mut Context,
+    ) {
+        let (number, deadline_ns, bytes) = (self.last_number + 1, cx.now_ns + WAIT_NS, request.len());
+        let request_id = reply_to.request_id;
+        let query = || Query { number, request_id, offset, deadline_ns, request: request.to_vec() };
+        if self.waiting.len() < QUERIES_MAX
+            && self.bytes + bytes <= BYTES_MAX
+            && rings.queries.push(query()).is_ok()
+        {
+            self.waiting.insert(number, Waiting { reply_to: Some(reply_to), offset, deadline_ns, bytes });
+            (self.last_number, self.bytes) = (number, self.bytes + bytes);
+        } else {
+            answer_not_yet(reply_to, rings.progress.get().2, cx);
+        }
+    }
+
+    /// The service has answered a query, or given it up. It has applied the events up to `applied`.
+    pub(super) fn finish(&mut self, number: u64, frame: Option<Vec<u8>>, applied: Offset, cx: &mut Context) {
+        let Some(Waiting { reply_to, bytes, .. }) = self.waiting.remove(&number) else { return };
+        self.bytes -= bytes;
+        match (reply_to, frame) {
+            (Some(ReplyTo { connection, .. }), Some(frame)) => {
+                cx.reply(BatcherReply::Message { connection, frame })
+            }
+            (Some(reply_to), None) => answer_not_yet(reply_to, applied, cx),
+            (None, _) => {}
+        }
+    }
+
+    /// A working service gets more time for queries whose offset it has reached: an answer may take long.
+    pub(super) fn end_overdue(&mut self, applied: Offset, is_working: bool, cx: &mut Context) {
+        let now_ns = cx.now_ns;
+        let overdue = self.waiting.values_mut().take_while(|query| query.deadline_ns <= now_ns);
+        for query in overdue.filter(|query| !is_working || query.offset > applied) {
+            query.reply_to.take().into_iter().for_each(|reply_to| answer_not_yet(reply_to, applied, cx));
+        }
+    }
+}
+
+fn answer_not_yet(ReplyTo { connection, request_id }: ReplyTo, offset: Offset, cx: &mut Context) {
+    cx.answer(
+        connection,
+        &ServerMessage::QueryReply { request_id, outcome: QueryOutcome::NotYet { offset } },
+    );
+}

@@ -1,0 +1,148 @@
+//! A save of this node's service. The parts go to the leader, and are sent again until this node's log has them in order.
+
+use std::collections::VecDeque;
+use std::sync::mpsc::Receiver;
+
+use crate::agent::service::{SavePiece, StartedSave};
+use crate::base::clock::{NS_PER_MS, NS_PER_S};
+use crate::base::ids::{LogIndex, NodeId, Term};
+use crate::entry::{Entry, StatePart};
+use crate::stream::StoredService;
+
+/// Most parts that are sent and not in the log.
+const WINDOW: usize = 32;
+/// While few events arrive, so many parts are sent together. A pause follows, so that most events wait for no part.
+const BURST: usize = 4;
+const PAUSE_NS_MAX: u64 = 20 * NS_PER_MS;
+const RESEND_NS: u64 = NS_PER_S;
+
+/// Parts to send now.
+#[derive(Default)]
+pub(super) struct DueParts {
+    pub parts: Vec<(StatePart, Vec<u8>)>,
+    /// How many of them were sent before.
+    pub repeated: u64,
+}
+
+pub(super) struct Save {
+    /// The next part.
+    next: StatePart,
+    /// `None`: the program has written the whole state.
+    pieces: Option<Receiver<SavePiece>>,
+    unconfirmed: VecDeque<(StatePart, Vec<u8>)>,
+    /// Zero until the first part is in the log.
+    first_part: LogIndex,
+    /// Who has got the unconfirmed parts, and when they are sent again.
+    leader: Option<(NodeId, Term)>,
+    resend_ns: u64,
+    part_bytes: usize,
+    /// Bytes that may be sent. Other entries add their size, so that the log can't grow faster than the state is saved.
+    credit_bytes: usize,
+    /// Since when parts are unconfirmed.
+    busy_since_ns: u64,
+    next_burst_ns: u64,
+}
+
+impl Save {
+    pub(super) fn new(StartedSave { part, pieces }: StartedSave, part_bytes: usize) -> Self {
+        Self {
+            next: part,
+            pieces: Some(pieces),
+            unconfirmed: VecDeque::new(),
+            first_part: LogIndex::ZERO,
+            leader: None,
+            resend_ns: 0,
+            part_bytes,
+            credit_bytes: 0,
+            busy_since_ns: 0,
+            next_burst_ns: 0,
+        }
+    }
+
+    pub(super) fn deadline_ns(&self) -> Option<u64> {
+        let is_pausing =
+            self.pieces.is_some() && self.unconfirmed.is_empty() && self.credit_bytes < self.part_bytes;
+        (is_pausing && self.leader.is_some()).then_some(self.next_burst_ns)
+    }
+
+    /// The entry is committed, with this part if it has one. False: the save is over.
+    pub(super) fn note_applied(&mut self, entry: &Entry, part: Option<&StatePart>, now_ns: u64) -> bool {
+        let Some(part) = part else {
+            self.credit_bytes = (self.credit_bytes + entry.len_bytes()).min(WINDOW * self.part_bytes);
+            return true;
+        };
+        if part.save != self.next.save {
+            // Of two saves, the later one continues.
+            return part.position > 0 || self.first_part == LogIndex::ZERO;
+        }
+        if self.unconfirmed.pop_front_if(|(oldest, _)| oldest == part).is_some() {
+            if self.first_part == LogIndex::ZERO {
+                self.first_part = entry.index();
+            }
+            self.resend_ns = now_ns + RESEND_NS;
+            self.next_burst_ns = now_ns + (2 * (now_ns - self.busy_since_ns)).min(PAUSE_NS_MAX);
+        }
+        !part.is_last()
+    }
+
+    /// `None`: the save has failed, or nobody needs it.
+    pub(super) fn take_due(
+        &mut self,
+        stored: Option<StoredService<'_>>,
+        leader: Option<(NodeId, Term)>,
+        now_ns: u64,
+    ) -> Option<DueParts> {
+        let stored = stored
+            .filter(|stored| stored.id == self.next.id && stored.saved.next_index < self.next.next_index)?;
+        let is_lost = std::mem::replace(&mut self.leader, leader) != leader || now_ns >= self.resend_ns;
+        if leader.is_none() {
+            return Some(DueParts::default());
+        }
+        let sent = self.unconfirmed.len();
+        if sent == 0 {
+            self.busy_since_ns = now_ns;
+            if now_ns >= self.next_burst_ns {
+                self.credit_bytes = self.credit_bytes.max(BURST * self.part_bytes);
+            }
+        }
+        self.take_pieces()?;
+        // If all nodes restart with this state, nobody computes the outputs before it again.
+        let has_outputs = stored.next_output >= self.next.next_output;
+        if self.pieces.is_none() && self.unconfirmed.is_empty() && has_outputs {
+            self.unconfirmed.push_back((StatePart { first_part: self.first_part, ..self.next }, Vec::new()));
+        }
+        if is_lost || sent == 0 {
+            self.resend_ns = now_ns + RESEND_NS;
+        }
+        let first = if is_lost { 0 } else { sent };
+        Some(DueParts {
+            parts: self.unconfirmed.range(first..).cloned().collect(),
+            repeated: (sent - first) as u64,
+        })
+    }
+
+    /// `None`: the program has failed.
+    fn take_pieces(&mut self) -> Option<()> {
+        while self.unconfirmed.len() < WINDOW
+            && self.credit_bytes >= self.part_bytes
+            && let Some(piece) = self.pieces.as_ref().and_then(|pieces| pieces.try_recv().ok())
+        {
+            match piece {
+                SavePiece::Bytes(bytes) => {
+                    let part = self.next;
+                    self.next.position += bytes.len() as u64;
+                    self.credit_bytes -= self.part_bytes;
+                    self.unconfirmed.push_back((part, bytes));
+                }
+                SavePiece::End(Ok(())) => self.pieces = None,
+                SavePiece::End(Err(text)) => {
+                    tracing::error!(
+                        "cannot save the service's state: {text}; the log grows until a save works"
+                    );
+                    return None;
+                }
+            }
+        }
+        Some(())
+    }
+}

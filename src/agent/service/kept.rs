@@ -1,0 +1,97 @@
+//! The outputs that the service has computed and not found in the log yet. A leader writes them.
+
+use std::collections::VecDeque;
+
+use super::End;
+use super::rings::ServiceOutputs;
+use crate::agent::ring::RingSender;
+use crate::base::ids::{Offset, Sequence, Term};
+use crate::entry::{EventView, next_checked};
+
+/// Approximate memory that the outputs of an event need besides their bytes.
+const OVERHEAD_BYTES: usize = 64;
+
+#[derive(Default)]
+pub(super) struct KeptOutputs {
+    kept: VecDeque<ServiceOutputs>,
+    bytes: usize,
+    /// Bytes of the oldest item that were found in the log.
+    compared_bytes: usize,
+    next_output: Sequence,
+    /// While this node leads: its term, and the next output for the batcher.
+    unsent: Option<(Term, Sequence)>,
+}
+
+impl KeptOutputs {
+    /// A new state machine continues with this output. All earlier ones are in the log.
+    pub(super) fn restart(&mut self, next_output: Sequence) {
+        *self = Self { next_output, unsent: self.unsent, ..Self::default() };
+    }
+
+    pub(super) const fn next_output(&self) -> Sequence {
+        self.next_output
+    }
+
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn add(&mut self, count: u16, bytes: Vec<u8>) {
+        let outputs = ServiceOutputs { first: self.next_output, count, bytes: bytes.into() };
+        self.bytes += outputs.bytes.len() + OVERHEAD_BYTES;
+        self.next_output = outputs.end();
+        self.kept.push_back(outputs);
+    }
+
+    /// In a new term, the outputs are sent from the first one that the log lacks.
+    pub(super) fn set_leading(&mut self, leading: Option<(Term, Sequence)>) {
+        if leading.map(|(term, _)| term) != self.unsent.map(|(term, _)| term) {
+            self.unsent = leading;
+        }
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        self.unsent.zip(self.kept.back()).is_some_and(|((_, next), last)| next < last.end())
+    }
+
+    /// As leader: passes new outputs to the batcher. Returns the number of items.
+    pub(super) fn send(&mut self, ring: &mut RingSender<(Term, ServiceOutputs)>) -> usize {
+        let Some((term, next)) = self.unsent.filter(|_| self.has_unsent()) else { return 0 };
+        let first = self.kept.partition_point(|outputs| outputs.end() <= next);
+        let mut sent = 0;
+        for outputs in self.kept.range(first..) {
+            if ring.push((term, outputs.clone())).is_err() {
+                break;
+            }
+            self.unsent = Some((term, outputs.end()));
+            sent += 1;
+        }
+        sent
+    }
+
+    /// Compares an output in the log with the oldest kept one, and forgets that. Earlier outputs are ignored.
+    pub(super) fn compare(&mut self, offset: Offset, stored: &EventView<'_>) -> Result<(), End> {
+        let own = self.kept.front().and_then(|oldest| next_checked(&oldest.bytes[self.compared_bytes..]));
+        if stored.sequence < own.map_or(self.next_output, |(own, _)| own.sequence) {
+            return Ok(());
+        }
+        // The place of the producer in a batch is a part of the encoded event.
+        let is_same = |own: &EventView<'_>| {
+            *stored == EventView { producer_slot: stored.producer_slot, encoded: stored.encoded, ..*own }
+        };
+        let Some((own, rest)) = own.filter(|(own, _)| is_same(own)) else {
+            *self = Self::default();
+            return Err(End::Defect(format!(
+                "output {} differs from the log at offset {offset}: the service is not deterministic, or nodes run different \
+                 versions",
+                stored.sequence
+            )));
+        };
+        self.compared_bytes += own.encoded.len();
+        if rest.is_empty() {
+            self.bytes -= std::mem::take(&mut self.compared_bytes) + OVERHEAD_BYTES;
+            self.kept.pop_front();
+        }
+        Ok(())
+    }
+}

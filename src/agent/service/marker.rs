@@ -1,0 +1,88 @@
+//! Remembers at which event a process has ended. An abort or a stack overflow in the program would otherwise end all nodes at the
+//! same event, again after each restart.
+
+use std::fs::OpenOptions;
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use memmap2::MmapMut;
+
+use crate::base::ids::Offset;
+
+/// After so many ends at one event, the next start leaves the service stopped.
+const ENDS_MAX: u64 = 3;
+/// The numbers in the file: the event that is being applied or zero, the event of the last end, and the ends at that event.
+const CURRENT: usize = 0;
+const LAST: usize = 1;
+const ENDS: usize = 2;
+const BYTES: usize = 24;
+
+/// A file that is mapped into memory, so writing costs no system call. The page cache keeps it when the process dies. By
+/// default there is no file.
+#[derive(Default)]
+pub struct Marker(Option<MmapMut>);
+
+impl Marker {
+    /// Opens or creates the file. The caller must have the lock of the data directory.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+        if file.read_exact(&mut [0; BYTES]).is_err() {
+            // Real bytes, because a write into a hole of a mapped file can't report a full disk.
+            file.write_all_at(&[0; BYTES], 0)?;
+        }
+        // SAFETY: the lock keeps other nodes away from the file, and nothing shortens it. All bytes are valid numbers.
+        Ok(Self(Some(unsafe { MmapMut::map_mut(&file)? })))
+    }
+
+    /// Call this once for each start. Returns the event at which the process has ended too often. The next start tries again.
+    pub(super) fn count_ends(&mut self) -> Option<Offset> {
+        let current = Some(self.get(CURRENT)).filter(|offset| *offset > 0)?;
+        let before = if current == self.get(LAST) { self.get(ENDS) } else { 0 };
+        let ends = before.min(ENDS_MAX - 1) + 1;
+        self.put(LAST, current);
+        self.put(ENDS, ends);
+        self.clear();
+        (ends == ENDS_MAX).then_some(Offset(current))
+    }
+
+    /// The program's code is about to handle this event.
+    pub(super) fn set(&mut self, offset: Offset) {
+        self.put(CURRENT, offset.0);
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.put(CURRENT, 0);
+    }
+
+    fn get(&self, place: usize) -> u64 {
+        let bytes = self.0.as_ref().and_then(|map| map[8 * place..].first_chunk());
+        bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    }
+
+    fn put(&mut self, place: usize, value: u64) {
+        if let Some(map) = &mut self.0 {
+            map[8 * place..][..8].copy_from_slice(&value.to_le_bytes());
+            // The store must not move behind the program's code.
+            std::hint::black_box(map);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Marker, Offset};
+
+    #[test]
+    fn only_repeated_ends_at_one_event_count() {
+        let dir = tempfile::tempdir().unwrap();
+        let run_until = |offset| {
+            let mut marker = Marker::open(&dir.path().join("marker")).unwrap();
+            let deadly = marker.count_ends();
+            marker.set(if deadly.is_some() { Offset::ZERO } else { Offset(offset) });
+            deadly.map_or(0, |offset| offset.0)
+        };
+        assert_eq!([0, 0, 0, 0, 5, 5, 6, 5, 7].map(run_until), [0; 9]);
+        assert_eq!([7, 7, 7, 7, 7, 0, 0].map(run_until), [0, 0, 7, 0, 7, 0, 0]);
+    }
+}

@@ -1,0 +1,461 @@
+//! The service: it runs the program's state machine over the committed log.
+//!
+//! ```text
+//! batcher ═ new entries, orders, queries ═▶ service ═ outputs, answers, saved states ═▶ batcher
+//! reader  ═ older entries, saved states ══▶
+//! ```
+//!
+//! The program's code may be slow, hang or panic. So this is no [`Agent`](super::Agent), and no agent ever waits for it.
+
+mod feed;
+mod kept;
+mod marker;
+mod rings;
+mod state;
+
+pub use marker::Marker;
+pub use rings::{
+    BatcherServiceRings, FeedRings, Orders, Phase, QUERIES_MAX, Query, ReadReply, ReadRequest,
+    ReaderServiceRings, SavePiece, ServiceEvent, ServiceOutputs, ServiceRings, StartedSave, Wanted,
+    service_rings,
+};
+
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use self::feed::{Cursor, Feed};
+use self::kept::KeptOutputs;
+use self::state::{Saver, StateReader};
+use super::backlog::Backlog;
+use super::control::Control;
+use crate::base::clock::{NS_PER_MS, NS_PER_S};
+use crate::base::ids::{LogIndex, NodeId, Offset, ProducerId, Sequence};
+use crate::base::limits::QUERY_BYTES_MAX;
+use crate::entry::{Entry, EntryHeader, EventView, STATE_PART_BYTES_MAX, StatePart};
+use crate::protocol::client::QueryOutcome;
+
+/// Nothing wakes the service when a ring has space again, or when committed entries have reached the files.
+const RETRY_NS: u64 = 2 * NS_PER_MS;
+/// Queries that are answered between two entries.
+const QUERIES_PER_STEP: usize = 16;
+
+/// An event for the state machine.
+pub struct Input<'a> {
+    pub entry: &'a EntryHeader,
+    pub offset: Offset,
+    pub producer: &'a str,
+    pub event: EventView<'a>,
+}
+
+/// Writes a copy of the state.
+pub type WriteState = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
+
+/// The program's code, over bytes. All methods may panic.
+pub trait StateMachine {
+    /// Returns the number of outputs, and the encoded events. The first one has the sequence `next_output`.
+    fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> (u16, Vec<u8>);
+
+    fn query(&self, request: &[u8]) -> Vec<u8>;
+
+    fn save(&self) -> WriteState;
+
+    fn load(&mut self, state: &mut dyn Read) -> Result<(), String>;
+}
+
+/// A service's name, and how to create its state machine.
+#[derive(Clone)]
+pub struct ServicePlan {
+    pub name: String,
+    pub create: Arc<dyn Fn() -> Box<dyn StateMachine> + Send + Sync>,
+}
+
+/// Sizes and times of a service. The simulator makes them small.
+#[derive(Clone, Copy, Debug)]
+pub struct ServiceLimits {
+    /// Committed entries on their way from the batcher. It reads further ones from the files.
+    pub entries_bytes: u64,
+    /// Approximate size of one read of the files.
+    pub read_bytes: u64,
+    /// With so many outputs that it has not found in the log, it pauses.
+    pub kept_bytes: usize,
+    pub part_bytes: usize,
+    /// Parts that a save may write before the batcher takes them.
+    pub parts_ahead: usize,
+    /// The log must grow by at least so much until the next save.
+    pub growth_bytes_min: u64,
+    /// If no part arrives for so long, another node saves.
+    pub saver_timeout_ns: u64,
+}
+
+impl Default for ServiceLimits {
+    fn default() -> Self {
+        Self {
+            entries_bytes: 8 << 20,
+            read_bytes: 1 << 20,
+            kept_bytes: 64 << 20,
+            part_bytes: STATE_PART_BYTES_MAX,
+            parts_ahead: 16,
+            growth_bytes_min: 64 << 20,
+            saver_timeout_ns: 10 * NS_PER_S,
+        }
+    }
+}
+
+/// Runs the closure of a save, usually on a new thread.
+pub type RunSave = fn(Box<dyn FnOnce() + Send>) -> io::Result<()>;
+
+/// Why the state machine is dropped.
+enum End {
+    /// The log begins at this entry, after the next one that is needed. A saved state has to replace the machine.
+    Trimmed(LogIndex),
+    /// The node stops.
+    Interrupted,
+    /// The text is for the operator.
+    Defect(String),
+}
+
+/// A state machine that runs, and its place in the log.
+struct Running {
+    machine: Box<dyn StateMachine>,
+    id: ProducerId,
+    entries: Cursor,
+    /// The entry at which it has paused.
+    unfinished: Option<Entry>,
+    /// Finds outputs in the log during a pause, because they come after the events that wait.
+    outputs: Cursor,
+    next_offset: Offset,
+}
+
+impl Running {
+    /// The first entry that is not applied completely.
+    fn next_index(&self) -> LogIndex {
+        self.unfinished.as_ref().map_or_else(|| self.entries.next_index(), Entry::index)
+    }
+}
+
+/// The loop of a service. One thread makes all calls.
+pub struct ServiceRunner {
+    plan: ServicePlan,
+    node: NodeId,
+    limits: ServiceLimits,
+    rings: ServiceRings,
+    feed: Feed,
+    events: Backlog<ServiceEvent>,
+    /// `None` while the cluster doesn't have this service.
+    orders: Option<Orders>,
+    /// The first entry of the log, as far as failed reads have shown.
+    log_start: LogIndex,
+    running: Option<Running>,
+    is_stopped: bool,
+    kept: KeptOutputs,
+    queries: VecDeque<Query>,
+    saver: Saver,
+    marker: Marker,
+    control: Control,
+    now_ns: u64,
+}
+
+impl ServiceRunner {
+    /// The state machine is created when the cluster has the service's name.
+    pub fn new(
+        plan: ServicePlan,
+        node: NodeId,
+        limits: ServiceLimits,
+        (rings, feed): (ServiceRings, FeedRings),
+        (mut marker, run_save): (Marker, RunSave),
+        control: Control,
+    ) -> Self {
+        let deadly = marker.count_ends();
+        let mut runner = Self {
+            plan,
+            node,
+            limits,
+            feed: Feed::new(feed, limits.read_bytes),
+            saver: Saver::new(run_save, rings.wake_batcher.clone(), limits),
+            rings,
+            events: Backlog::default(),
+            orders: None,
+            log_start: LogIndex::ZERO,
+            running: None,
+            is_stopped: false,
+            kept: KeptOutputs::default(),
+            queries: VecDeque::new(),
+            marker,
+            control,
+            now_ns: 0,
+        };
+        if let Some(offset) = deadly {
+            runner.end(defect(node, offset, "the process ended there three times"));
+        }
+        runner
+    }
+
+    /// Does a little work and returns how much. Zero: the thread may sleep until it is woken, or until
+    /// [`Self::next_deadline_ns`].
+    ///
+    /// Only loading waits, because the program reads the state as a stream. It calls `wait` until the reader has answered.
+    pub fn step(&mut self, now_ns: u64, wait: &mut dyn FnMut()) -> usize {
+        self.now_ns = now_ns;
+        let mut work = self.take_orders();
+        let applied = match self.running.take() {
+            Some(mut running) => self.advance(&mut running).inspect(|_| self.running = Some(running)),
+            None => self.begin(wait),
+        };
+        self.marker.clear();
+        work += applied.unwrap_or_else(|end| self.end(end));
+        if self.running.is_none() {
+            self.feed.discard_new_entries();
+        }
+        self.show_progress();
+        work += self.kept.send(&mut self.rings.outputs);
+        work += self.answer_queries();
+        work + self.events.flush(&mut self.rings.events)
+    }
+
+    /// When the next step is due even if nothing wakes the thread.
+    pub fn next_deadline_ns(&self) -> Option<u64> {
+        let waits_for_files = match &self.running {
+            Some(running) => {
+                self.feed.is_waiting(if self.is_paused() { &running.outputs } else { &running.entries })
+            }
+            None => self.find_start().is_some(),
+        };
+        let is_stalled = waits_for_files || self.kept.has_unsent() || !self.events.is_empty();
+        let query_ns = self.queries.front().map(|query| query.deadline_ns);
+        is_stalled.then_some(self.now_ns + RETRY_NS).into_iter().chain(query_ns).min()
+    }
+
+    /// Whether it has computed outputs that it has not found in the log.
+    pub const fn has_kept_outputs(&self) -> bool {
+        self.kept.bytes() > 0
+    }
+
+    fn take_orders(&mut self) -> usize {
+        let mut work = 0;
+        while let Some(orders) = self.rings.orders.pop() {
+            work += 1;
+            if orders.map(|orders| orders.id) != self.orders.map(|orders| orders.id) {
+                // The service was deleted, and may have begun again.
+                self.drop_machine();
+                self.kept = KeptOutputs::default();
+            }
+            self.orders = orders;
+            self.kept.set_leading(orders.and_then(|orders| orders.leading));
+        }
+        work
+    }
+
+    /// The orders, if the log has all that the service needs to begin.
+    fn find_start(&self) -> Option<Orders> {
+        let has_all = |orders: &Orders| orders.saved.next_index >= orders.log_start.max(self.log_start);
+        self.orders.filter(|orders| !self.is_stopped && has_all(orders))
+    }
+
+    /// Creates the state machine, and loads the saved state.
+    fn begin(&mut self, wait: &mut dyn FnMut()) -> Result<usize, End> {
+        let Some(orders) = self.find_start().filter(|orders| self.feed.is_readable(orders.valid_at)) else {
+            return Ok(0);
+        };
+        let Orders { id, saved, next_offset, .. } = orders;
+        self.rings.progress.set(Phase::Loading, saved.next_index, Offset::ZERO);
+        self.marker.set(next_offset);
+        let defect = |text: String| defect(self.node, next_offset, &text);
+        let mut machine = guard(|| (self.plan.create)()).map_err(defect)?;
+        let mut next_output = Sequence(1);
+        if saved.first_part > LogIndex::ZERO {
+            let mut state = StateReader::new(&mut self.feed, &orders, &self.control, wait);
+            let loaded = guard(|| machine.load(&mut state)).flatten();
+            let first = state.finish()?;
+            loaded.map_err(|text| defect(format!("cannot load the saved state: {}", shorten(&text))))?;
+            next_output = first.next_output;
+            tracing::info!("the service has loaded its state at offset {}", next_offset.prev());
+        }
+        self.kept.restart(next_output);
+        let entries = Cursor::new(Wanted::Events, saved.next_index);
+        let outputs = Cursor::new(Wanted::Outputs(id), saved.next_index);
+        self.running = Some(Running { machine, id, entries, unfinished: None, outputs, next_offset });
+        Ok(1)
+    }
+
+    const fn is_paused(&self) -> bool {
+        self.kept.bytes() >= self.limits.kept_bytes
+    }
+
+    /// Handles one entry.
+    fn advance(&mut self, running: &mut Running) -> Result<usize, End> {
+        let work = self.feed.take_replies(&mut [&mut running.entries, &mut running.outputs])?;
+        if self.is_paused() {
+            return Ok(work + self.find_outputs(running)?);
+        }
+        if running.unfinished.is_none() {
+            self.save_if_ordered(running)?;
+        }
+        let Some(entry) = running.unfinished.take().or_else(|| self.feed.next_entry(&mut running.entries))
+        else {
+            return Ok(work);
+        };
+        if !self.apply_entry(running, &entry)? {
+            running.unfinished = Some(entry);
+        }
+        Ok(work + 1)
+    }
+
+    /// Returns whether it has reached the end of the entry.
+    fn apply_entry(&mut self, running: &mut Running, entry: &Entry) -> Result<bool, End> {
+        let Ok(events) = entry.events() else { return Ok(true) };
+        // Events next to each other often have the same producer.
+        let mut last = None;
+        for (offset, event) in &events {
+            if offset < running.next_offset {
+                continue;
+            }
+            if self.is_paused() || self.control.is_stopped() {
+                return Ok(false);
+            }
+            if last.is_none_or(|(slot, _)| slot != event.producer_slot) {
+                last = events.producers().get(event.producer_slot).map(|found| (event.producer_slot, found));
+            }
+            let (_, producer) = last.expect("an entry contains the producers of its events");
+            if producer.id == running.id {
+                self.kept.compare(offset, &event)?;
+            } else {
+                self.marker.set(offset);
+                let input = Input { entry: entry.header(), offset, producer: producer.name, event };
+                let applied = guard(|| running.machine.apply(&input, self.kept.next_output()));
+                let (count, bytes) = applied.map_err(|text| defect(self.node, offset, &text))?;
+                if count > 0 {
+                    self.kept.add(count, bytes);
+                    self.kept.send(&mut self.rings.outputs);
+                }
+            }
+            running.next_offset = offset.next();
+            self.rings.progress.set_offset(offset);
+        }
+        Ok(true)
+    }
+
+    /// During a pause: compares the outputs in the next entry that has any.
+    fn find_outputs(&mut self, running: &mut Running) -> Result<usize, End> {
+        let first = running.next_index();
+        running.outputs.skip_to(first);
+        let Some(entry) = self.feed.next_entry(&mut running.outputs) else { return Ok(0) };
+        let Ok(events) = entry.events() else { return Ok(1) };
+        for (offset, event) in &events {
+            if events.producers().get(event.producer_slot).is_some_and(|producer| producer.id == running.id) {
+                if event.sequence >= self.kept.next_output() {
+                    running.outputs.put_back(entry.clone());
+                    break;
+                }
+                self.kept.compare(offset, &event)?;
+            }
+        }
+        Ok(1)
+    }
+
+    fn save_if_ordered(&mut self, running: &Running) -> Result<(), End> {
+        let Some((request, first_index)) = self.orders.and_then(|orders| orders.save) else { return Ok(()) };
+        let Running { id, next_offset, .. } = *running;
+        let next_index = running.next_index();
+        if next_index < first_index || !self.saver.accept(request) {
+            return Ok(());
+        }
+        let write = guard(|| running.machine.save());
+        let write = write.map_err(|text| defect(self.node, next_offset, &format!("cannot save: {text}")))?;
+        let (next_output, first_part) = (self.kept.next_output(), LogIndex::ZERO);
+        let part = StatePart { id, save: 0, next_index, next_offset, next_output, position: 0, first_part };
+        self.events.push(ServiceEvent::Saving(StartedSave { part, pieces: self.saver.start(write) }));
+        Ok(())
+    }
+
+    /// The state machine can't continue. Its outputs up to here stay valid, so a leader still writes them.
+    fn end(&mut self, end: End) -> usize {
+        self.drop_machine();
+        match end {
+            End::Trimmed(first) => {
+                tracing::warn!(
+                    "the log lacks the next events of the service; it continues with a saved state"
+                );
+                self.log_start = first;
+            }
+            End::Interrupted => self.is_stopped = true,
+            End::Defect(text) => {
+                tracing::error!("{text}");
+                self.is_stopped = true;
+                self.events.push(ServiceEvent::Stopped(text));
+            }
+        }
+        1
+    }
+
+    fn drop_machine(&mut self) {
+        let _ = guard(|| drop(self.running.take()));
+    }
+
+    fn show_progress(&self) {
+        let progress = &self.rings.progress;
+        match &self.running {
+            Some(running) => {
+                let phase = if self.is_paused() { Phase::Paused } else { Phase::Running };
+                progress.set(phase, running.next_index(), running.next_offset.prev());
+            }
+            None if self.is_stopped => {}
+            None => progress.set(Phase::Idle, LogIndex::ZERO, Offset::ZERO),
+        }
+    }
+
+    fn answer_queries(&mut self) -> usize {
+        let before = self.queries.len();
+        self.queries.extend(std::iter::from_fn(|| self.rings.queries.pop()));
+        let (taken, mut answered) = (self.queries.len() - before, 0);
+        while answered < QUERIES_PER_STEP && !self.queries.is_empty() {
+            let next_offset = self.running.as_ref().map_or(Offset::ZERO, |running| running.next_offset);
+            let is_over = |query: &Query| query.offset < next_offset || query.deadline_ns <= self.now_ns;
+            let Some(query) = self.queries.iter().position(is_over).and_then(|at| self.queries.remove(at))
+            else {
+                break;
+            };
+            let running = self.running.as_ref().filter(|_| query.offset < next_offset);
+            let frame = running.map(|running| answer(running, &query));
+            self.events.push(ServiceEvent::Answered { number: query.number, frame });
+            answered += 1;
+        }
+        taken + answered
+    }
+}
+
+fn answer(running: &Running, query: &Query) -> Vec<u8> {
+    let failed = |text: String| query.encode_reply(QueryOutcome::Failed { text: &text });
+    // The state can't change here, so the service continues after a panic. Otherwise any client could stop it on all nodes.
+    match guard(|| running.machine.query(&query.request)) {
+        Ok(answer) if answer.len() > QUERY_BYTES_MAX => failed(format!(
+            "the answer has {} bytes, the limit is {QUERY_BYTES_MAX}; ask for less",
+            answer.len()
+        )),
+        Ok(answer) => {
+            query.encode_reply(QueryOutcome::Answered { offset: running.next_offset.prev(), answer: &answer })
+        }
+        Err(text) => failed(format!("the service panicked at this query: {text}; correct the program")),
+    }
+}
+
+fn defect(node: NodeId, offset: Offset, reason: &str) -> End {
+    End::Defect(format!(
+        "the service stopped at offset {offset} on node {node}: {reason}; correct the program and restart the node"
+    ))
+}
+
+/// Calls the program. The error is the beginning of a panic's text.
+fn guard<T>(call: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
+        shorten(text)
+    })
+}
+
+/// At most one short line of a text from the program.
+fn shorten(text: &str) -> String {
+    text.chars().take(300).map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
+}

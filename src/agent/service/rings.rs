@@ -1,0 +1,232 @@
+//! What the service exchanges with the batcher and the reader.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::Receiver;
+
+use crate::agent::control::CommitTail;
+use crate::agent::ring::{RingReceiver, RingSender, WakeHandle, ring};
+use crate::base::ids::{GroupId, LogIndex, Offset, ProducerId, Sequence, Term};
+use crate::entry::{Entry, StatePart};
+use crate::log::ReadError;
+use crate::metrics::Counter;
+use crate::protocol::client::{QueryOutcome, ServerMessage};
+use crate::stream::SavedState;
+
+/// Most queries that wait for the service.
+pub const QUERIES_MAX: usize = 1024;
+
+/// Batcher to service: all that it must know of the cluster. Each replaces the one before.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Orders {
+    pub id: ProducerId,
+    pub saved: SavedState,
+    /// The first event that this state doesn't contain.
+    pub next_offset: Offset,
+    /// The log up to here has all its parts.
+    pub valid_at: LogIndex,
+    pub log_start: LogIndex,
+    /// This node leads in this term, and writes the outputs from this one on.
+    pub leading: Option<(Term, Sequence)>,
+    /// The number of a request to save, and the entry that the service must reach before.
+    pub save: Option<(u64, LogIndex)>,
+}
+
+/// Batcher to service.
+pub struct Query {
+    /// The batcher's number for it.
+    pub number: u64,
+    pub request_id: u64,
+    /// It waits for this event.
+    pub offset: Offset,
+    pub deadline_ns: u64,
+    pub request: Vec<u8>,
+}
+
+impl Query {
+    pub(super) fn encode_reply(&self, outcome: QueryOutcome<'_>) -> Vec<u8> {
+        let mut frame = Vec::new();
+        ServerMessage::QueryReply { request_id: self.request_id, outcome }.encode(GroupId(0), &mut frame);
+        frame
+    }
+}
+
+/// The outputs of one event. They stay in one entry.
+#[derive(Clone)]
+pub struct ServiceOutputs {
+    pub first: Sequence,
+    pub count: u16,
+    pub bytes: Arc<[u8]>,
+}
+
+impl ServiceOutputs {
+    pub(super) fn end(&self) -> Sequence {
+        self.first.plus(self.count.into())
+    }
+}
+
+/// From the thread that writes a state to the batcher.
+pub enum SavePiece {
+    Bytes(Vec<u8>),
+    /// The state is complete, or can't be written for this reason.
+    End(Result<(), String>),
+}
+
+/// A copy of the state that is being written.
+pub struct StartedSave {
+    /// What all its parts have in common.
+    pub part: StatePart,
+    pub pieces: Receiver<SavePiece>,
+}
+
+/// Service to batcher.
+pub enum ServiceEvent {
+    /// Each query gets one. Without the encoded reply: its time is over.
+    Answered {
+        number: u64,
+        frame: Option<Vec<u8>>,
+    },
+    Saving(StartedSave),
+    /// For good, with the text for the operator.
+    Stopped(String),
+}
+
+/// What the service is doing, unless it has stopped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Phase {
+    /// It has no state machine.
+    Idle,
+    Loading,
+    Running,
+    Paused,
+}
+
+/// How far the service is. Only it writes this.
+#[derive(Default)]
+pub struct Progress {
+    phase: AtomicU64,
+    next_index: AtomicU64,
+    offset: AtomicU64,
+    taken_bytes: AtomicU64,
+}
+
+impl Progress {
+    pub(super) fn set(&self, phase: Phase, next_index: LogIndex, offset: Offset) {
+        self.set_offset(offset);
+        self.next_index.store(next_index.0, Ordering::Release);
+        self.phase.store(phase as u64, Ordering::Release);
+    }
+
+    pub(super) fn set_offset(&self, offset: Offset) {
+        self.offset.store(offset.0, Ordering::Relaxed);
+    }
+
+    pub(super) fn note_taken(&self, entry: &Entry) {
+        self.taken_bytes.store(self.taken_bytes() + entry.len_bytes() as u64, Ordering::Relaxed);
+    }
+
+    /// The phase, the first entry that is not applied, and the last event that is.
+    pub fn get(&self) -> (Phase, LogIndex, Offset) {
+        let phases = [Phase::Idle, Phase::Loading, Phase::Running, Phase::Paused];
+        let phase = phases[self.phase.load(Ordering::Acquire) as usize];
+        let next_index = LogIndex(self.next_index.load(Ordering::Acquire));
+        (phase, next_index, Offset(self.offset.load(Ordering::Relaxed)))
+    }
+
+    /// Bytes of all entries that it has taken from the batcher's ring.
+    pub fn taken_bytes(&self) -> u64 {
+        self.taken_bytes.load(Ordering::Relaxed)
+    }
+}
+
+/// Which entries a read returns.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Wanted {
+    Events,
+    /// Those with events of this producer.
+    Outputs(ProducerId),
+    StateParts,
+}
+
+/// Service to reader.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadRequest {
+    pub wanted: Wanted,
+    pub first: LogIndex,
+    /// It is committed, and in the files.
+    pub upto: LogIndex,
+    /// Approximate limit of the entries that are read.
+    pub bytes_max: u64,
+}
+
+/// Reader to service.
+pub struct ReadReply {
+    pub request: ReadRequest,
+    /// The wanted entries, and the first index that was not read.
+    pub found: Result<(Vec<Entry>, LogIndex), ReadError>,
+}
+
+/// The batcher's ends.
+pub struct BatcherServiceRings {
+    /// A push doesn't wake the service.
+    pub entries: RingSender<Entry>,
+    pub wake: WakeHandle,
+    pub orders: RingSender<Option<Orders>>,
+    pub queries: RingSender<Query>,
+    /// With the term for which they were sent.
+    pub outputs: RingReceiver<(Term, ServiceOutputs)>,
+    pub events: RingReceiver<ServiceEvent>,
+    pub progress: Arc<Progress>,
+}
+
+/// The reader's ends.
+pub struct ReaderServiceRings {
+    pub requests: RingReceiver<ReadRequest>,
+    pub replies: RingSender<ReadReply>,
+}
+
+/// The service's ends, except those for entries.
+pub struct ServiceRings {
+    pub(super) orders: RingReceiver<Option<Orders>>,
+    pub(super) queries: RingReceiver<Query>,
+    pub(super) outputs: RingSender<(Term, ServiceOutputs)>,
+    pub(super) events: RingSender<ServiceEvent>,
+    pub(super) wake_batcher: WakeHandle,
+    pub(super) progress: Arc<Progress>,
+}
+
+/// The service's ends for entries.
+pub struct FeedRings {
+    pub(super) entries: RingReceiver<Entry>,
+    pub(super) requests: RingSender<ReadRequest>,
+    pub(super) replies: RingReceiver<ReadReply>,
+    pub(super) commit_tail: CommitTail,
+    pub(super) progress: Arc<Progress>,
+}
+
+/// Makes the rings of a service. The handles wake the threads of the batcher, the reader and the service.
+pub fn service_rings(
+    [batcher, reader, service]: [WakeHandle; 3],
+    commit_tail: CommitTail,
+) -> (BatcherServiceRings, ReaderServiceRings, (ServiceRings, FeedRings)) {
+    let progress = Arc::new(Progress::default());
+    let (entries_out, entries) = ring(4096, WakeHandle::none(), Counter::detached());
+    let (orders_out, orders) = ring(16, service.clone(), Counter::detached());
+    let (queries_out, queries) = ring(QUERIES_MAX, service.clone(), Counter::detached());
+    let (outputs, outputs_in) = ring(8192, batcher.clone(), Counter::detached());
+    let (events, events_in) = ring(64, batcher.clone(), Counter::detached());
+    let (requests, requests_in) = ring(4, reader, Counter::detached());
+    let (replies_out, replies) = ring(4, service.clone(), Counter::detached());
+    let of_batcher = BatcherServiceRings {
+        entries: entries_out,
+        wake: service,
+        orders: orders_out,
+        queries: queries_out,
+        outputs: outputs_in,
+        events: events_in,
+        progress: Arc::clone(&progress),
+    };
+    let feed = FeedRings { entries, requests, replies, commit_tail, progress: Arc::clone(&progress) };
+    let own = ServiceRings { orders, queries, outputs, events, wake_batcher: batcher, progress };
+    (of_batcher, ReaderServiceRings { requests: requests_in, replies: replies_out }, (own, feed))
+}

@@ -1,0 +1,188 @@
+//! The streams from which the program loads a state, and into which it saves one.
+
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+
+use super::feed::{Cursor, Feed};
+use super::rings::{Orders, SavePiece, Wanted};
+use super::{End, RunSave, ServiceLimits, WriteState, guard, shorten};
+use crate::agent::control::Control;
+use crate::agent::ring::WakeHandle;
+use crate::base::ids::LogIndex;
+use crate::entry::{Entry, StatePart};
+
+/// Reads a saved state from the log.
+pub(super) struct StateReader<'a> {
+    feed: &'a mut Feed,
+    control: &'a Control,
+    wait: &'a mut dyn FnMut(),
+    cursor: Cursor,
+    /// The log up to here has all parts.
+    valid_at: LogIndex,
+    state_bytes: u64,
+    first: Option<StatePart>,
+    /// The entry with the current part, and how many of its bytes are left.
+    current: Option<(Entry, usize)>,
+    /// Where the next part begins.
+    position: u64,
+    /// The program may ignore an error, so it is kept here.
+    failure: Option<End>,
+}
+
+impl<'a> StateReader<'a> {
+    pub(super) fn new(
+        feed: &'a mut Feed,
+        orders: &Orders,
+        control: &'a Control,
+        wait: &'a mut dyn FnMut(),
+    ) -> Self {
+        let Orders { saved, valid_at, .. } = *orders;
+        let (cursor, state_bytes) = (Cursor::new(Wanted::StateParts, saved.first_part), saved.bytes);
+        let (first, current, failure) = (None, None, None);
+        Self { feed, control, wait, cursor, valid_at, state_bytes, first, current, position: 0, failure }
+    }
+
+    /// The first part, or why the state could not be read.
+    pub(super) fn finish(mut self) -> Result<StatePart, End> {
+        match (self.failure.take(), self.first) {
+            (Some(failure), _) => Err(failure),
+            (None, Some(first)) => Ok(first),
+            // The program has read nothing.
+            (None, None) => self.read_part(),
+        }
+    }
+
+    /// Continues with the next part. Repeated parts, and those of other saves, are left out.
+    fn read_part(&mut self) -> Result<StatePart, End> {
+        loop {
+            if self.control.is_stopped() {
+                return Err(End::Interrupted);
+            }
+            self.feed.take_replies(&mut [&mut self.cursor])?;
+            let Some(entry) = self.feed.next_entry(&mut self.cursor) else {
+                if self.cursor.next_index() > self.valid_at {
+                    let text = format!(
+                        "the saved state lacks its bytes from {} on; restore a backup",
+                        self.position
+                    );
+                    return Err(End::Defect(text));
+                }
+                (self.wait)();
+                continue;
+            };
+            let Ok((part, bytes)) = entry.view().state_part() else { continue };
+            let (first, count) = (*self.first.get_or_insert(part), bytes.len());
+            if part == (StatePart { position: self.position, ..first }) {
+                self.position += count as u64;
+                self.current = Some((entry, count));
+                return Ok(first);
+            }
+        }
+    }
+}
+
+impl Read for StateReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            if let Some((entry, left @ 1..)) = &mut self.current {
+                // The bytes of a part are the end of the body.
+                let body = entry.view().body();
+                let count = buffer.len().min(*left);
+                buffer[..count].copy_from_slice(&body[body.len() - *left..][..count]);
+                *left -= count;
+                return Ok(count);
+            }
+            if self.failure.is_some() {
+                return Err(io::Error::other("the node can't read the rest of the state"));
+            }
+            if self.position >= self.state_bytes {
+                return Ok(0);
+            }
+            self.failure = self.read_part().err();
+        }
+    }
+}
+
+/// Starts the closures that write states.
+pub(super) struct Saver {
+    run: RunSave,
+    wake_batcher: WakeHandle,
+    limits: ServiceLimits,
+    last_request: u64,
+    /// A closure that runs has a clone.
+    running: Arc<()>,
+}
+
+impl Saver {
+    pub(super) fn new(run: RunSave, wake_batcher: WakeHandle, limits: ServiceLimits) -> Self {
+        Self { run, wake_batcher, limits, last_request: 0, running: Arc::default() }
+    }
+
+    /// Whether the request is new, and can be carried out now. Closures that hang must not fill the memory with copies.
+    pub(super) fn accept(&mut self, request: u64) -> bool {
+        Arc::strong_count(&self.running) == 1 && std::mem::replace(&mut self.last_request, request) != request
+    }
+
+    pub(super) fn start(&self, write: WriteState) -> Receiver<SavePiece> {
+        let (sender, pieces) = sync_channel(self.limits.parts_ahead);
+        let (wake, part_bytes) = (self.wake_batcher.clone(), self.limits.part_bytes);
+        let mut state = StateWriter { sender: sender.clone(), wake, part: Vec::new(), part_bytes };
+        let running = Arc::clone(&self.running);
+        let started = (self.run)(Box::new(move || {
+            let written = guard(|| write(&mut state).map_err(|error| shorten(&error.to_string())));
+            state.finish(written.flatten());
+            drop(running);
+        }));
+        if let Err(error) = started {
+            let _ = sender.try_send(SavePiece::End(Err(format!("cannot start a thread: {error}"))));
+        }
+        pieces
+    }
+}
+
+/// Cuts a state into parts. It waits while the batcher has enough of them.
+struct StateWriter {
+    sender: SyncSender<SavePiece>,
+    wake: WakeHandle,
+    part: Vec<u8>,
+    part_bytes: usize,
+}
+
+impl StateWriter {
+    fn send(&self, piece: SavePiece) -> io::Result<()> {
+        self.sender.send(piece).map_err(|_| io::Error::other("the node has given up this save"))?;
+        self.wake.notify();
+        Ok(())
+    }
+
+    fn send_part(&mut self) -> io::Result<()> {
+        let part = std::mem::take(&mut self.part);
+        self.send(SavePiece::Bytes(part))
+    }
+
+    /// Even an empty state gets a first part. After an error here, nobody waits for the state.
+    fn finish(mut self, written: Result<(), String>) {
+        if written.is_ok() {
+            let _ = self.send_part();
+        }
+        let _ = self.send(SavePiece::End(written));
+    }
+}
+
+impl Write for StateWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.part.len() == self.part_bytes && !bytes.is_empty() {
+            self.send_part()?;
+        }
+        let space = self.part_bytes - self.part.len();
+        self.part.reserve_exact(space);
+        let count = bytes.len().min(space);
+        self.part.extend_from_slice(&bytes[..count]);
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,243 @@
+//! Queries of a service.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use super::admin::{Admin, explain_old_node};
+use super::cluster::Cluster;
+use super::consumer::check_name;
+use super::error::Error;
+use super::links::{Flow, Handler, LinkRef, Links};
+use crate::base::clock::{NS_PER_MS, NS_PER_S};
+use crate::base::ids::{COUNTER_MAX, NodeId, Offset};
+use crate::base::limits::QUERY_BYTES_MAX;
+use crate::entry::SERVICES_SINCE;
+use crate::protocol::client::{
+    ClientHelloAccept, ClientMessage, QueryOutcome, RequestErrorCode, ServerMessage,
+};
+use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
+
+/// Pause before the next node is asked.
+const RETRY_NS: u64 = 10 * NS_PER_MS;
+/// After this silence the client leaves a node. It sends a ping after half of it.
+const SILENCE_LIMIT_NS: u64 = NS_PER_S;
+
+/// Asks the service that runs in the nodes. It keeps its connections, so open it once.
+///
+/// ```no_run
+/// use tercet::{Cluster, Event};
+///
+/// let cluster = Cluster::new("10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001")?;
+/// let mut ledger = cluster.service("ledger")?;
+/// let ack = cluster.publisher("bank")?.publish(Event::new("transfers", "alice bob 20"))?;
+/// let balance = ledger.query(b"alice", ack.offset)?;
+/// # Ok::<(), tercet::Error>(())
+/// ```
+pub struct ServiceClient {
+    admin: Admin,
+    name: String,
+    /// The number of listed servers, and the one that is asked first.
+    servers: usize,
+    server: usize,
+    /// The last event that an answer has included.
+    seen: Offset,
+}
+
+impl Cluster {
+    /// A client for the service with this name. It connects at its first query.
+    ///
+    /// # Errors
+    /// The name is not valid.
+    pub fn service(&self, name: &str) -> Result<ServiceClient, Error> {
+        check_service_name(name)?;
+        let (admin, name, servers) = (Admin::new(self)?, name.to_owned(), self.servers.len());
+        Ok(ServiceClient { admin, name, servers, server: 0, seen: Offset::ZERO })
+    }
+}
+
+/// A service is a consumer that runs in the nodes.
+pub(crate) fn check_service_name(name: &str) -> Result<(), Error> {
+    check_name(name).map_err(|_| {
+        Error::BadName(format!(
+            "bad service name '{}': use 1 to 243 bytes without spaces, control characters and '*'",
+            name.escape_debug()
+        ))
+    })
+}
+
+impl ServiceClient {
+    /// Returns the service's answer, once it has applied the event at `offset`. It may have applied later ones.
+    ///
+    /// With `None`, the answer includes everything that was acknowledged before this call. That needs a leader, and one more round
+    /// trip. No answer is older than an earlier one of this client.
+    ///
+    /// Any listed node can answer. If its service is behind or has stopped, the client asks the next one.
+    ///
+    /// # Errors
+    /// No listed node has answered within the cluster's [timeout](Cluster::with_timeout), or all have refused. Or the request or
+    /// the answer has more than 1 MiB, or the service has panicked at it.
+    pub fn query(&mut self, request: impl AsRef<[u8]>, offset: Option<u64>) -> Result<Vec<u8>, Error> {
+        let (request, started, timeout) = (request.as_ref(), Instant::now(), self.admin.timeout);
+        self.admin.links().check_process()?;
+        if request.len() > QUERY_BYTES_MAX {
+            let text = format!("the query has {} bytes, the limit is {QUERY_BYTES_MAX}", request.len());
+            return Err(Error::QueryFailed { text });
+        }
+        let offset = match offset {
+            Some(offset) => Offset(offset.min(COUNTER_MAX)),
+            None => self.admin.committed()?.1,
+        };
+        let mut round = Round {
+            name: &self.name,
+            offset: offset.max(self.seen),
+            request,
+            servers: self.servers,
+            server: &mut self.server,
+            sent: None,
+            not_before_ns: 0,
+            refusals: Vec::new(),
+            behind: None,
+            result: None,
+        };
+        let (offset, answer) = round.run(self.admin.links(), started, timeout)?;
+        self.seen = offset;
+        Ok(answer)
+    }
+}
+
+impl fmt::Debug for ServiceClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServiceClient").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// One query, until it is settled.
+struct Round<'a> {
+    name: &'a str,
+    offset: Offset,
+    request: &'a [u8],
+    servers: usize,
+    server: &'a mut usize,
+    /// The connection and id of the request that waits for its answer.
+    sent: Option<(LinkRef, u64)>,
+    not_before_ns: u64,
+    /// The servers whose services answer no queries.
+    refusals: Vec<(usize, Error)>,
+    /// The node whose service is furthest, and its last event.
+    behind: Option<(Offset, NodeId)>,
+    result: Option<Result<(Offset, Vec<u8>), Error>>,
+}
+
+impl Round<'_> {
+    fn run(
+        &mut self,
+        links: &mut Links,
+        started: Instant,
+        timeout: Duration,
+    ) -> Result<(Offset, Vec<u8>), Error> {
+        loop {
+            self.step(links);
+            if let Some(result) = self.result.take() {
+                return result;
+            }
+            let left = timeout.saturating_sub(started.elapsed());
+            if left.is_zero() {
+                return Err(self.explain_timeout(links, timeout));
+            }
+            links.run_once(self, left.min(Duration::from_nanos(RETRY_NS)))?;
+        }
+    }
+
+    fn step(&mut self, links: &mut Links) {
+        let is_waiting = self.sent.is_some_and(|(link, _)| links.is_live(link));
+        if is_waiting || links.now_ns() < self.not_before_ns || self.result.is_some() {
+            return;
+        }
+        // Other members stand in only while no listed one is connected.
+        let may_use_all = !links.is_connecting() && links.ready().all(|link| link.server() >= self.servers);
+        let has_refused = |link: &LinkRef| self.refusals.iter().any(|(server, _)| *server == link.server());
+        let usable =
+            links.ready().filter(|link| (may_use_all || link.server() < self.servers) && !has_refused(link));
+        let Some(link) = usable.min_by_key(|link| (link.server() < *self.server, link.server())) else {
+            if !links.is_connecting() && self.behind.is_none() {
+                self.result = self.refusals.first().map(|(_, error)| Err(error.clone()));
+            }
+            return;
+        };
+        *self.server = link.server();
+        if links.credit_of(link).features & FEATURE_CLUSTER_VERSION_4 == 0 {
+            let text = explain_old_node("services", SERVICES_SINCE, links.node_of(link).unwrap_or(NodeId(0)));
+            return self.refusals.push((link.server(), Error::NeedsUpgrade { text }));
+        }
+        let (request_id, Self { name, offset, request, .. }) = (links.next_request_id(), &*self);
+        links.send(link, &ClientMessage::Query { request_id, name, offset: *offset, request });
+        links.flush(link);
+        links.set_silence_limit(link, Some(SILENCE_LIMIT_NS));
+        self.sent = Some((link, request_id));
+    }
+
+    fn take_outcome(&mut self, links: &Links, link: LinkRef, outcome: QueryOutcome<'_>) {
+        match outcome {
+            QueryOutcome::Answered { offset, answer } => self.result = Some(Ok((offset, answer.to_vec()))),
+            QueryOutcome::Failed { text } => {
+                self.result = Some(Err(Error::QueryFailed { text: text.to_owned() }))
+            }
+            QueryOutcome::Unavailable { text } => {
+                self.refusals.push((link.server(), Error::NotReady { text: text.to_owned() }));
+            }
+            QueryOutcome::NotYet { offset } => {
+                self.behind = self.behind.max(links.node_of(link).map(|node| (offset, node)));
+                (*self.server, self.not_before_ns) = (link.server() + 1, links.now_ns() + RETRY_NS);
+            }
+        }
+    }
+
+    fn explain_timeout(&mut self, links: &Links, waited: Duration) -> Error {
+        let sent = self.sent.filter(|(link, _)| links.is_live(*link));
+        *self.server += 1;
+        match (self.behind, self.refusals.pop(), sent) {
+            (Some((applied, node)), ..) if applied < self.offset => Error::NotReady {
+                text: format!(
+                    "the service on node {node} has applied offset {applied}, not {}, after {waited:?}; ask another node",
+                    self.offset
+                ),
+            },
+            (Some((_, node)), ..) => Error::NotReady {
+                text: format!("the service on node {node} is still busy after {waited:?}; ask another node"),
+            },
+            (None, _, Some((link, _))) => Error::NoAnswer { server: links.address_of(link), waited },
+            (None, Some((_, refusal)), None) => refusal,
+            (None, None, None) => links.explain_no_connection(waited),
+        }
+    }
+}
+
+impl Handler for Round<'_> {
+    fn on_connected(&mut self, _: &mut Links, _: LinkRef, _: &ClientHelloAccept<'_>) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn on_message(
+        &mut self,
+        links: &mut Links,
+        link: LinkRef,
+        message: &ServerMessage<'_>,
+    ) -> Result<Flow, Error> {
+        let (id, outcome) = match *message {
+            ServerMessage::QueryReply { request_id, outcome } => (request_id, outcome),
+            ServerMessage::RequestError { code: RequestErrorCode::NotAllowed, text, .. } => {
+                return Err(Error::Refused { server: links.address_of(link), text: text.to_owned() });
+            }
+            ServerMessage::RequestError { request_id, text, .. } => {
+                (request_id, QueryOutcome::Unavailable { text })
+            }
+            // An answer to an earlier request.
+            _ => return Ok(Flow::Next),
+        };
+        if self.sent.take_if(|sent| *sent == (link, id)).is_some() {
+            links.set_silence_limit(link, None);
+            self.take_outcome(links, link, outcome);
+        }
+        Ok(Flow::Next)
+    }
+}

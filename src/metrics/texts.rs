@@ -1,0 +1,21 @@
+//! Texts in a status. It has only counters, whose names are short. So a text becomes several: `name.0.first part`.
+
+const PART_BYTES: usize = 40;
+
+pub fn split_text(name: &str, text: &str) -> Vec<(String, u64)> {
+    let mut parts = Vec::new();
+    let mut rest = text;
+    while !rest.is_empty() {
+        let (part, later) = rest.split_at(rest.floor_char_boundary(PART_BYTES));
+        parts.push((format!("{name}.{}.{part}", parts.len()), 1));
+        rest = later;
+    }
+    parts
+}
+
+/// Empty if the counters have no such text.
+pub fn join_text(name: &str, counters: &[(String, u64)]) -> String {
+    let parts =
+        counters.iter().filter_map(|(key, _)| key.strip_prefix(name)?.strip_prefix('.')?.split_once('.'));
+    parts.map(|(_, part)| part).collect()
+}

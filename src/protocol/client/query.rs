@@ -1,0 +1,35 @@
+//! The reply to a query of a service.
+
+use crate::base::ids::Offset;
+use crate::base::limits::QUERY_BYTES_MAX;
+
+use super::super::frame::wire_choice;
+
+/// Longest reason. It can contain the text of a panic.
+const REASON_BYTES_MAX: usize = 1024;
+
+/// What has become of a query.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum QueryOutcome<'a> {
+    Answered {
+        /// The last event that the service had applied.
+        offset: Offset,
+        answer: &'a [u8],
+    },
+    /// The service has not reached the offset yet, or is busy. Retry, here or at another node.
+    NotYet {
+        /// The last event that it has applied.
+        offset: Offset,
+    },
+    /// This node's service answers no queries. Ask another node.
+    Unavailable { text: &'a str },
+    /// The service has failed at this query. Other nodes would do the same.
+    Failed { text: &'a str },
+}
+
+wire_choice!(QueryOutcome<'a> {
+    0 => Answered { offset, answer: rest(QUERY_BYTES_MAX) },
+    1 => NotYet { offset },
+    2 => Unavailable { text: text(REASON_BYTES_MAX) },
+    3 => Failed { text: text(REASON_BYTES_MAX) },
+});

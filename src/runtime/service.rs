@@ -1,0 +1,142 @@
+//! The thread of the service. Unlike the threads of agents, it may hang or end without ending the node. It isn't pinned.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use crossbeam::sync::Parker;
+use parking_lot::Mutex;
+
+use super::clock::OsClock;
+use crate::agent::control::{CommitTail, Control};
+use crate::agent::service::{
+    BatcherServiceRings, Marker, ReaderServiceRings, ServiceLimits, ServicePlan, ServiceRunner, service_rings,
+};
+use crate::agent::wake::{Sleeper, WakeHandle, sleep};
+use crate::base::clock::Clock;
+use crate::base::ids::NodeId;
+
+/// A node that stops waits so long for its service.
+const STOP_LIMIT: Duration = Duration::from_secs(5);
+/// The longest sleep, in case a wake-up is lost.
+const SLEEP_MAX: Duration = Duration::from_millis(500);
+/// As for a main thread. The program may expect that.
+const STACK_BYTES: usize = 8 << 20;
+
+/// Starts the service each time that the node's threads start. Clones share the thread.
+#[derive(Clone)]
+pub struct ServiceThread {
+    plan: ServicePlan,
+    marker: PathBuf,
+    thread: Arc<Mutex<Option<JoinHandle<()>>>>,
+}
+
+impl ServiceThread {
+    /// `marker` is the file that shows at which event a process has ended.
+    pub fn new(plan: ServicePlan, marker: PathBuf) -> Self {
+        Self { plan, marker, thread: Arc::default() }
+    }
+
+    /// `wakes` are those of the batcher and the reader. Returns their ends of the rings.
+    pub(super) fn start(
+        &self,
+        node: NodeId,
+        [batcher, reader]: [WakeHandle; 2],
+        commit_tail: CommitTail,
+        control: Control,
+    ) -> io::Result<((String, BatcherServiceRings), ReaderServiceRings)> {
+        let parker = Parker::new();
+        let unparker = parker.unparker().clone();
+        let wake = WakeHandle::new(move || unparker.unpark());
+        let (of_batcher, of_reader, rings) = service_rings([batcher, reader, wake.clone()], commit_tail);
+        let (plan, path, earlier) = (self.plan.clone(), self.marker.clone(), self.thread.lock().take());
+        let run = move || {
+            // Both state machines may share something with the program.
+            earlier.into_iter().for_each(|earlier| drop(earlier.join()));
+            let marker = Marker::open(&path).unwrap_or_else(|error| {
+                tracing::warn!(
+                    "cannot use {}: {error}; if the service aborts the process, it will do that after each restart",
+                    path.display()
+                );
+                Marker::default()
+            });
+            let limits = ServiceLimits::default();
+            let runner = ServiceRunner::new(plan, node, limits, rings, (marker, run_save), control.clone());
+            let mut thread = Loop { runner, waiter: Waiter { parker, wake }, control };
+            while !thread.control.is_stopped() {
+                if !thread.look() {
+                    sleep(&mut thread);
+                }
+            }
+        };
+        *self.thread.lock() = Some(spawn("service", run)?);
+        Ok(((self.plan.name.clone(), of_batcher), of_reader))
+    }
+
+    /// Call this after the node's threads have ended.
+    pub fn wait_for_end(&self) {
+        let Some(thread) = self.thread.lock().take() else { return };
+        let started = Instant::now();
+        while !thread.is_finished() && started.elapsed() < STOP_LIMIT {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        if !thread.is_finished() {
+            tracing::warn!("the service has not returned within {STOP_LIMIT:?}; the node stops without it");
+        }
+    }
+}
+
+fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+    std::thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES).spawn(run)
+}
+
+fn run_save(write: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+    spawn("service-save", write).map(drop)
+}
+
+struct Waiter {
+    parker: Parker,
+    wake: WakeHandle,
+}
+
+impl Waiter {
+    /// While the state is loaded. The caller looks for the reader's reply between two calls, as [`sleep`] does.
+    fn wait_in_turns(&self, is_announced: &mut bool) {
+        if *is_announced {
+            self.parker.park_timeout(SLEEP_MAX);
+            self.wake.announce_awake();
+        } else {
+            self.wake.announce_sleep();
+        }
+        *is_announced = !*is_announced;
+    }
+}
+
+struct Loop {
+    runner: ServiceRunner,
+    waiter: Waiter,
+    control: Control,
+}
+
+impl Sleeper for Loop {
+    type Waited = ();
+
+    fn wake(&self) -> &WakeHandle {
+        &self.waiter.wake
+    }
+
+    fn look(&mut self) -> bool {
+        let mut is_announced = false;
+        let work = self.runner.step(OsClock.now_ns(), &mut || self.waiter.wait_in_turns(&mut is_announced));
+        work > 0 || self.control.is_stopped()
+    }
+
+    fn wait(&mut self) {
+        let until = |at_ns: u64| Duration::from_nanos(at_ns.saturating_sub(OsClock.now_ns()));
+        self.waiter
+            .parker
+            .park_timeout(self.runner.next_deadline_ns().map_or(SLEEP_MAX, until).min(SLEEP_MAX));
+    }
+}

@@ -1,0 +1,144 @@
+//! Layer 6: a program's state machine in a node. It connects the node with the types of the client library.
+
+use std::error::Error;
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+
+use crate::agent::service::{Input, ServicePlan, StateMachine, WriteState};
+use crate::base::ids::Sequence;
+use crate::client::{Outputs, StoredEvent, check_service_name};
+use crate::node::NodeBuilder;
+
+/// A state machine that runs in every node, over the same events. So every node has the same state, and answers
+/// [queries](crate::Cluster::service). Its outputs are written exactly once.
+///
+/// One thread creates the service and makes all calls, except that of the closure from [`save`](Self::save).
+///
+/// ```no_run
+/// use std::error::Error;
+/// use std::io::{self, Read, Write};
+/// use tercet::{Event, Node, Outputs, Service, Settings, StoredEvent};
+///
+/// #[derive(Default)]
+/// struct Visits(u64);
+///
+/// impl Service for Visits {
+///     fn apply(&mut self, event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn Error>> {
+///         if event.topic == "visits" {
+///             self.0 += 1;
+///             outputs.send(Event::new("tickets", &self.0.to_string()))?;
+///         }
+///         Ok(())
+///     }
+///
+///     fn query(&self, _request: &[u8]) -> Vec<u8> {
+///         self.0.to_string().into_bytes()
+///     }
+///
+///     fn save(&self) -> Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send> {
+///         let count = self.0;
+///         Box::new(move |out| write!(out, "{count}"))
+///     }
+///
+///     fn load(&mut self, state: &mut dyn Read) -> Result<(), Box<dyn Error>> {
+///         self.0 = io::read_to_string(state)?.parse()?;
+///         Ok(())
+///     }
+/// }
+///
+/// let node = Node::builder(Settings::from_file("node.toml")?).service("visits", Visits::default).start()?;
+/// # Ok::<(), tercet::NodeError>(())
+/// ```
+pub trait Service {
+    /// Handles the next event. It gets all events of all topics, except the service's own outputs.
+    ///
+    /// It must do the same on every node: no clock, no random numbers, no files, no iteration over a `HashMap`. For the time, use
+    /// [`StoredEvent::written_unix_ns`]. After a panic, the service stops at this event, and the node continues.
+    ///
+    /// # Errors
+    /// The event becomes a dead letter instead of its outputs, and the next one follows. Changes of the state stay, so check the
+    /// event first. The text of the error must be the same on every node.
+    fn apply(&mut self, event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn Error>>;
+
+    /// Answers a client. Events wait meanwhile. The request and the answer have at most 1 MiB each.
+    fn query(&self, request: &[u8]) -> Vec<u8>;
+
+    /// Copies the state. Events wait meanwhile. The closure writes the copy, on another thread.
+    fn save(&self) -> Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
+
+    /// Reads what the closure of [`save`](Self::save) has written, perhaps on another node. It is called on a new service.
+    ///
+    /// # Errors
+    /// The service stops on this node.
+    fn load(&mut self, state: &mut dyn Read) -> Result<(), Box<dyn Error>>;
+}
+
+impl NodeBuilder {
+    /// Runs a [`Service`] in this node. Use the same name and the same program on all nodes. The name has 1 to 243 bytes without
+    /// spaces, control characters and `*`, and no publisher or consumer may have it.
+    ///
+    /// `create` returns the service before its first event. The node calls it again when the service must begin with a saved state,
+    /// for example after a repair of the log. The earlier service is dropped before.
+    #[must_use]
+    pub fn service<S: Service + 'static>(
+        self,
+        name: &str,
+        create: impl Fn() -> S + Send + Sync + 'static,
+    ) -> Self {
+        let checked = check_service_name(name).map_err(|error| error.to_string());
+        self.with_service(checked.map(|()| plan_service(name, create)))
+    }
+}
+
+/// The service as the node runs it.
+pub fn plan_service<S: Service + 'static>(
+    name: &str,
+    create: impl Fn() -> S + Send + Sync + 'static,
+) -> ServicePlan {
+    let own = name.to_owned();
+    let create = move || Box::new(Adapter { name: own.clone(), service: create() }) as Box<dyn StateMachine>;
+    ServicePlan { name: name.to_owned(), create: Arc::new(create) }
+}
+
+struct Adapter<S> {
+    name: String,
+    service: S,
+}
+
+impl<S: Service> StateMachine for Adapter<S> {
+    fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> (u16, Vec<u8>) {
+        let Input { entry, offset, producer, ref event } = *input;
+        let event = StoredEvent {
+            offset: offset.0,
+            index: entry.index.0,
+            topic: event.topic,
+            producer,
+            sequence: event.sequence.0,
+            timestamp_unix_ns: event.timestamp_unix_ns,
+            written_unix_ns: entry.timestamp_unix_ns,
+            priority: event.priority,
+            body: event.body,
+            attributes: event.attributes,
+        };
+        let mut outputs = Outputs::of_service(&event, next_output);
+        let applied = self.service.apply(event, &mut outputs).and_then(|()| Ok(outputs.check()?));
+        if let Err(error) = applied {
+            outputs = Outputs::of_service(&event, next_output);
+            let sent = outputs.send_dead_letter(&self.name, &event, &error.to_string());
+            sent.expect("an event fits into a dead letter without its attributes");
+        }
+        outputs.into_encoded()
+    }
+
+    fn query(&self, request: &[u8]) -> Vec<u8> {
+        self.service.query(request)
+    }
+
+    fn save(&self) -> WriteState {
+        self.service.save()
+    }
+
+    fn load(&mut self, state: &mut dyn Read) -> Result<(), String> {
+        self.service.load(state).map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,116 @@
+//! The outputs in the log are those of a single service that runs over the whole log, each written once. Each valid state is
+//! complete, is the state of that service, and follows its outputs. No trim deletes what the last valid state needs.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use super::{End, Invariant};
+use crate::sim::workload::{SERVICE, ServiceKind, plan_counter};
+use tercet::agent::service::{Input, StateMachine};
+use tercet::base::ids::{LogIndex, Sequence};
+use tercet::entry::{Entry, EventView, LogStart, StatePart, checked_events};
+
+pub(super) struct Service;
+
+impl Invariant for Service {
+    fn name(&self) -> &'static str {
+        "outputs and states of the service"
+    }
+
+    fn finish(&mut self, end: &End) -> Result<(), String> {
+        let log = end.log();
+        let Some(start) = log.iter().find_map(|entry| entry.open_producer().ok()?.service) else {
+            return Ok(());
+        };
+        let mut reference = Reference::new(log, start);
+        for entry in &log[start.index.0 as usize - 1..] {
+            reference.add(entry).map_err(|what| format!("entry {}: {what}", entry.index()))?;
+        }
+        match reference.expected.len() {
+            missing @ 1.. if !end.is_state_lost => {
+                Err(format!("the last {missing} outputs are not in the log"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+struct Reference<'a> {
+    log: &'a [Entry],
+    machine: Box<dyn StateMachine>,
+    /// Encoded outputs that the log doesn't have yet.
+    expected: VecDeque<Vec<u8>>,
+    next_output: Sequence,
+    /// The next output and the bytes of the state, before each entry at which a save has begun.
+    states: BTreeMap<LogIndex, Option<(Sequence, Vec<u8>)>>,
+    needed: LogIndex,
+}
+
+impl<'a> Reference<'a> {
+    fn new(log: &'a [Entry], start: LogStart) -> Self {
+        let parts = log.iter().filter_map(|entry| entry.view().state_part().ok());
+        Self {
+            log,
+            machine: (plan_counter(ServiceKind::Correct, Arc::default()).create)(),
+            expected: VecDeque::new(),
+            next_output: Sequence(1),
+            states: parts.map(|(part, _)| (part.next_index, None)).collect(),
+            needed: start.index,
+        }
+    }
+
+    fn add(&mut self, entry: &Entry) -> Result<(), String> {
+        if let Some(state) = self.states.get_mut(&entry.index()) {
+            let mut bytes = Vec::new();
+            self.machine.save()(&mut bytes).map_err(|error| error.to_string())?;
+            *state = Some((self.next_output, bytes));
+        }
+        if let Some(start) = entry.view().trim().ok().filter(|start| start.index > self.needed) {
+            return Err(format!("the log starts at {}, but the service needs {}", start.index, self.needed));
+        }
+        if let Some((last, _)) = entry.view().state_part().ok().filter(|(part, _)| part.is_last()) {
+            self.check_state(&last, entry.index())?;
+            self.needed = self.needed.max(last.next_index);
+        }
+        let Ok(events) = entry.events() else { return Ok(()) };
+        for (offset, event) in &events {
+            let producer =
+                events.producers().get(event.producer_slot).ok_or("an event has no producer")?.name;
+            if producer == SERVICE {
+                self.check_output(&event)?;
+                continue;
+            }
+            let (count, bytes) = self
+                .machine
+                .apply(&Input { entry: entry.header(), offset, producer, event }, self.next_output);
+            self.expected.extend(checked_events(&bytes).map(|output| output.encoded.to_vec()));
+            self.next_output = self.next_output.plus(count.into());
+        }
+        Ok(())
+    }
+
+    fn check_output(&mut self, stored: &EventView<'_>) -> Result<(), String> {
+        let bytes = self.expected.pop_front().unwrap_or_default();
+        let (producer_slot, encoded) = (stored.producer_slot, stored.encoded);
+        match checked_events(&bytes).next() {
+            Some(expected) if *stored == (EventView { producer_slot, encoded, ..expected }) => Ok(()),
+            _ => Err(format!("output {} is not that of a single service", stored.sequence)),
+        }
+    }
+
+    fn check_state(&self, last: &StatePart, index: LogIndex) -> Result<(), String> {
+        if last.next_output.0 + self.expected.len() as u64 > self.next_output.0 {
+            return Err(format!("a state counts before output {} is in the log", last.next_output.prev()));
+        }
+        let mut found = Vec::new();
+        for entry in &self.log[last.first_part.0 as usize - 1..index.0 as usize] {
+            if let Ok((part, bytes)) = entry.view().state_part()
+                && (part.save, part.position) == (last.save, found.len() as u64)
+            {
+                found.extend_from_slice(bytes);
+            }
+        }
+        let is_right = self.states.get(&last.next_index) == Some(&Some((last.next_output, found)));
+        is_right.then_some(()).ok_or_else(|| "a state counts that lacks a part, or differs".to_owned())
+    }
+}

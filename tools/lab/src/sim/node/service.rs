@@ -1,0 +1,100 @@
+//! The thread of a simulated node's service. It is sometimes slow, and sometimes hangs.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::assemble::Site;
+use super::clock::LocalClock;
+use crate::sim::workload::plan_counter;
+use tercet::agent::Agent;
+use tercet::agent::control::{CommitTail, Control};
+use tercet::agent::ring::WakeHandle;
+use tercet::agent::service::{
+    BatcherServiceRings, Marker, ReaderServiceRings, RunSave, ServiceRunner, service_rings,
+};
+use tercet::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet::base::prng::Prng;
+
+/// Loading that needs more reads than this never ends.
+const READS_MAX: u64 = 100_000;
+
+pub struct SimService {
+    pub runner: ServiceRunner,
+    wake: WakeHandle,
+    is_woken: Arc<AtomicBool>,
+    /// When it runs next. `None`: it sleeps.
+    due_ns: Option<u64>,
+    delay_ns: u64,
+    /// It hangs at most once after each start, so that every run can end.
+    hangs_at_ns: Option<u64>,
+    prng: Prng,
+}
+
+impl SimService {
+    /// Also returns the ends of the batcher and the reader.
+    pub(super) fn start(
+        site: &Site<'_>,
+        commit_tail: &CommitTail,
+        control: &Control,
+    ) -> Option<(Self, (String, BatcherServiceRings), ReaderServiceRings)> {
+        let (kind, record) = site.shape.service.clone()?;
+        let (plan, is_woken) = (plan_counter(kind, record), Arc::new(AtomicBool::new(false)));
+        let flag = Arc::clone(&is_woken);
+        let wake = WakeHandle::new(move || flag.store(true, Ordering::Relaxed));
+        let (of_batcher, of_reader, rings) =
+            service_rings([WakeHandle::none(), WakeHandle::none(), wake.clone()], commit_tail.clone());
+        let run_save: RunSave = |write| {
+            write();
+            Ok(())
+        };
+        let (name, limits) = (plan.name.clone(), site.shape.batcher.service);
+        let runner =
+            ServiceRunner::new(plan, site.id, limits, rings, (Marker::default(), run_save), control.clone());
+        let (mut prng, now_ns) = (Prng::new(!site.seed), site.world.borrow().now_ns());
+        let delay_ns = [50_000, NS_PER_MS, 20 * NS_PER_MS][prng.below(3) as usize];
+        let hangs_at_ns = prng.chance(150_000).then(|| now_ns + prng.below(3 * NS_PER_S));
+        let service = Self { runner, wake, is_woken, due_ns: Some(now_ns), delay_ns, hangs_at_ns, prng };
+        Some((service, (name, of_batcher), of_reader))
+    }
+
+    pub(super) const fn due_ns(&self) -> Option<u64> {
+        self.due_ns
+    }
+
+    /// If another agent has woken it, it runs soon after this time.
+    pub(super) fn note_wake(&mut self, now_ns: u64) {
+        if self.is_woken.swap(false, Ordering::Relaxed) {
+            let at_ns = now_ns + self.prng.below(self.delay_ns);
+            self.due_ns = Some(self.due_ns.map_or(at_ns, |due_ns| due_ns.min(at_ns)));
+        }
+    }
+
+    /// Runs some steps if they are due. Returns whether other agents have new work.
+    pub(super) fn run(&mut self, now_ns: u64, clock: &LocalClock, reader: &mut impl Agent) -> bool {
+        self.note_wake(now_ns);
+        if self.due_ns.is_none_or(|due_ns| due_ns > now_ns) {
+            return false;
+        }
+        if self.hangs_at_ns.take_if(|at_ns| *at_ns <= now_ns).is_some() {
+            self.wake.announce_awake();
+            self.due_ns = Some(now_ns + self.prng.below(5 * NS_PER_S));
+            return false;
+        }
+        let (own_ns, mut reads) = (clock.at(now_ns), 0);
+        let mut wait = || {
+            reads += 1;
+            assert!(reads < READS_MAX, "the service waits for its state in vain");
+            reader.do_work(own_ns, &[]);
+        };
+        // From here on it can be woken, so a lost wake-up shows as a service that never ends its work.
+        self.wake.announce_sleep();
+        let steps = self.prng.between(8, 64);
+        let is_busy = (0..steps).all(|_| self.runner.step(own_ns, &mut wait) > 0);
+        let deadline_ns = self.runner.next_deadline_ns().map(|at_ns| clock.world_when(at_ns).max(now_ns + 1));
+        self.due_ns = if is_busy { Some(now_ns + self.prng.below(self.delay_ns)) } else { deadline_ns };
+        if self.is_woken.swap(false, Ordering::Relaxed) {
+            self.due_ns = Some(now_ns + 1);
+        }
+        true
+    }
+}

@@ -1,0 +1,90 @@
+//! Runs with a service in each node.
+
+use std::sync::Arc;
+
+use super::cluster::Cluster;
+use super::node::{Shape, SimNode};
+use super::report::Violation;
+use super::workload::ServiceKind;
+use tercet::agent::service::ServiceLimits;
+use tercet::base::clock::NS_PER_MS;
+use tercet::base::ids::LogIndex;
+use tercet::base::prng::Prng;
+use tercet::base::service::ServiceCondition;
+use tercet::entry::SERVICES_SINCE;
+
+/// The limits are small, so that runs reach them.
+pub(super) fn add_service(shape: &mut Shape, kind: ServiceKind, prng: &mut Prng) {
+    shape.service = Some((kind, Arc::default()));
+    shape.names_max += 1;
+    shape.batcher.service = ServiceLimits {
+        entries_bytes: prng.between(1 << 10, 256 << 10),
+        read_bytes: prng.between(4 << 10, 64 << 10),
+        kept_bytes: [2 << 10, 64 << 10, 64 << 20][prng.below(3) as usize],
+        part_bytes: prng.between(32, 512) as usize,
+        // The closure runs on the same thread, so it must never wait.
+        parts_ahead: 128,
+        growth_bytes_min: [16 << 10, 128 << 10, 1 << 20][prng.below(3) as usize],
+        saver_timeout_ns: prng.between(1500, 3000) * NS_PER_MS,
+    };
+}
+
+impl Cluster {
+    /// Checks the service of a node after one of its turns.
+    pub(super) fn check_service(&mut self, place: usize) -> Result<(), Violation> {
+        let node = &self.nodes[place];
+        let (Some((_, record)), Some(serving)) = (&self.shape.service, node.serving()) else { return Ok(()) };
+        let (report, problem) = serving.batcher.service_report();
+        if matches!(report.condition, ServiceCondition::Stopped | ServiceCondition::Refused) {
+            return Err(Violation::new(
+                "services keep running",
+                format!("node {}: {}", node.id, problem.unwrap_or_default()),
+            ));
+        }
+        if let Some(difference) = record.difference() {
+            return Err(Violation::new("services have the same state", difference));
+        }
+        let stored = serving.batcher.producers().service();
+        let Some(stored) = stored.filter(|_| serving.batcher.lacks_service_state()) else { return Ok(()) };
+        // A log can be older than the service, and then begin later than that of the leader.
+        let is_older = stored.saved.first_part == LogIndex::ZERO;
+        self.may_lack_state |= is_older || self.nodes.iter().any(has_sent_no_log);
+        if self.may_lack_state {
+            return Ok(());
+        }
+        let what = format!("the log of node {} lacks the entry {}", node.id, stored.saved.next_index);
+        Err(Violation::new("logs keep the saved state", what))
+    }
+
+    /// A service that has not applied all events, or whose outputs are not all written.
+    pub(super) fn find_unfinished_service(&self) -> Option<String> {
+        let nodes = self.nodes.iter().enumerate().filter(|(place, _)| !self.faulty.contains(place));
+        let nodes: Vec<_> = nodes.filter_map(|(_, node)| Some((node.id, node.serving()?))).collect();
+        if self.may_lack_state && nodes.iter().all(|(_, serving)| serving.batcher.lacks_service_state()) {
+            return None;
+        }
+        nodes.into_iter().find_map(|(id, serving)| {
+            let has_kept = serving.service.as_ref()?.runner.has_kept_outputs();
+            let (report, _) = serving.batcher.service_report();
+            let is_done = match report.condition {
+                ServiceCondition::Waiting => {
+                    serving.batcher.configurations().newest().cluster_version < SERVICES_SINCE
+                }
+                ServiceCondition::Running => {
+                    report.offset.next() == serving.batcher.applied_next_offset() && !has_kept
+                }
+                _ => false,
+            };
+            (!is_done).then(|| {
+                format!("the service of node {id} (with unwritten outputs: {has_kept}) reports {report:?}")
+            })
+        })
+    }
+}
+
+/// Whether it has sent a checkpoint to a node that was too slow for the log.
+fn has_sent_no_log(node: &SimNode) -> bool {
+    let now =
+        node.running.as_ref().and_then(|running| running.counters.value("batcher_checkpoints_without_log"));
+    now.max(node.rare.get("checkpoint_without_log").copied()) > Some(0)
+}
