@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use crate::base::ids::NodeId;
 use crate::base::net::NetStream;
 use crate::base::tls::Certificate;
+use crate::entry::{EventView, ID_ATTRIBUTE, split_partition};
 use crate::metrics::names;
 use crate::net::{Credentials, SharedCredentials};
 use crate::protocol::client::{ClientMessage, Permission, Purpose};
@@ -49,9 +50,17 @@ impl LimitedClient {
                     consumer.is_some_and(|consumer| self.may_use(consumer))
                 };
                 // The dispatcher reports damaged events.
-                let mut topics = publish.events().map_while(Result::ok).map(|event| event.topic);
-                let forbidden = topics.find(|topic| !may.may_publish(topic) && !is_dead_letter(topic))?;
-                (false, format!("publish to '{forbidden}'"))
+                return publish.events().map_while(Result::ok).find_map(
+                    |EventView { topic, attributes, .. }| {
+                        if !may.may_publish(topic) && !is_dead_letter(topic) {
+                            return Some(self.refuse(&format!("publish to '{topic}'")));
+                        }
+                        attributes
+                            .get(ID_ATTRIBUTE)
+                            .filter(|_| !is_output)
+                            .and_then(|id| self.find_foreign_id(id))
+                    },
+                );
             }
             Permission::Read(filter) => {
                 let filter = if filter.is_empty() { "*" } else { filter };
@@ -62,6 +71,15 @@ impl LimitedClient {
             Permission::Administer => (false, "administer the cluster".to_owned()),
         };
         (!is_allowed).then(|| self.refuse(&action))
+    }
+
+    /// With the id of another client, it could suppress or find that client's event.
+    fn find_foreign_id(&self, id: &[u8]) -> Option<String> {
+        let owner = id.split(|byte| *byte == b'/').next().and_then(|owner| str::from_utf8(owner).ok());
+        // A consumer's name covers its partitions, but these own no ids.
+        let is_own = owner.is_some_and(|owner| self.may_use(owner) && split_partition(owner).is_none());
+        let shown = || id[..id.len().min(40)].escape_ascii();
+        (!is_own).then(|| format!("'{0}' may not use the id '{1}'; begin it with '{0}/'", self.name, shown()))
     }
 
     fn refuse(&self, action: &str) -> String {

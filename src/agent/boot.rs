@@ -113,8 +113,9 @@ impl RecoveryVisitor for Rebuild {
     fn checkpoint(&mut self, stored: &StoredCheckpoint) {
         let checkpoint = &stored.checkpoint;
         let configuration = checkpoint.configuration();
-        let names_max = configuration.as_ref().map_or(0, |configuration| configuration.producers_names_max);
-        match (Producers::decode_state(&checkpoint.producers, names_max), configuration) {
+        let (names_max, version) =
+            configuration.as_ref().map_or((0, 0), |it| (it.producers_names_max, it.cluster_version));
+        match (Producers::decode_state(&checkpoint.producers, names_max, version), configuration) {
             (Ok(producers), Ok(configuration)) if producers.applied_index() == checkpoint.id.index => {
                 self.producers = producers;
                 let index = checkpoint.configuration.index();

@@ -15,6 +15,8 @@ pub(super) struct Client<S, T> {
     pub connection: Connection<S>,
     pub user: User,
     pub purpose: Purpose,
+    /// Feature bits that both sides support.
+    pub features: u64,
     /// Refused: close after the last write.
     pub is_closing: bool,
     pub state: T,
@@ -54,14 +56,22 @@ impl<N: Net, T: Default> Clients<N, T> {
             self.slots.push(None);
             self.slots() - 1
         });
-        let purpose = new.purpose;
+        let (purpose, features) = (new.purpose, new.features);
         let Some((connection, user)) = self.greeter.accept(&mut self.net, Token(slot), new) else {
             self.release(slot);
             return None;
         };
         self.generation = self.generation.wrapping_add(1);
         let id = ConnectionId { slot, generation: self.generation };
-        self.put_back(Client { id, connection, user, purpose, is_closing: false, state: T::default() });
+        self.put_back(Client {
+            id,
+            connection,
+            user,
+            purpose,
+            features,
+            is_closing: false,
+            state: T::default(),
+        });
         Some(slot)
     }
 

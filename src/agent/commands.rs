@@ -213,6 +213,8 @@ pub struct PublishFrame {
     pub last_sequence: Sequence,
     /// Encoded events, one after the other. The dispatcher has checked that they are complete.
     pub events: SharedBytes,
+    /// The length of the shortest and of the longest id. `None`: no event has one.
+    pub id_bytes: Option<(usize, usize)>,
     /// When the dispatcher read it.
     pub received_ns: u64,
 }
@@ -273,6 +275,8 @@ pub enum BatcherReply {
         /// Number of refused events.
         count: u16,
         code: PublishErrorCode,
+        /// Replaces the usual text of the code.
+        text: Option<Box<str>>,
     },
     /// Any other answer.
     Message {

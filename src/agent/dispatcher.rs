@@ -27,10 +27,10 @@ use crate::entry::{Durability, PARTITIONS, check_event};
 use crate::metrics::{Counter, CounterKey, Counters};
 use crate::net::SharedBytes;
 use crate::protocol::client::{
-    AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Publish, PublishAck, PublishError,
+    AckKind, AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Publish, PublishAck, PublishError,
     PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, TimeCount, TimeHistogram, Work,
 };
-use crate::protocol::frame::Frame;
+use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_5, Frame};
 
 #[derive(Clone, Copy, Debug)]
 pub struct DispatcherLimits {
@@ -225,15 +225,21 @@ impl<N: Net> Dispatcher<N> {
             BatcherReply::Ack { connection, run } => {
                 self.release(connection, u64::from(run.count));
                 if let Some(client) = self.client(connection) {
-                    push_run(&mut client.state.runs, run);
+                    let kind = run_kind_for(&run, client.features);
+                    push_run(&mut client.state.runs, AckRun { kind, ..run });
                 }
             }
             BatcherReply::Measured { times, committed_ns } => {
                 self.shares.note_commit(times.total_ns());
                 self.stages.record(times, committed_ns, self.now_ns);
             }
-            BatcherReply::PublishError { connection, producer_id, sequence, count, code } => {
-                let (access, text) = (self.clients.greeter().access().clone(), publish_error_text(code));
+            BatcherReply::PublishError { connection, producer_id, sequence, count, code, text } => {
+                let access = self.clients.greeter().access().clone();
+                let text = text.map_or_else(|| publish_error_text(code), String::from);
+                let features = self.clients.find(connection).map_or(0, |client| client.features);
+                let is_unknown =
+                    code == PublishErrorCode::NeedsUpgrade && features & FEATURE_CLUSTER_VERSION_5 == 0;
+                let code = if is_unknown { PublishErrorCode::Malformed } else { code };
                 self.release(connection, u64::from(count));
                 if code == PublishErrorCode::NotAllowed
                     && let Some(client) = self.client(connection)
@@ -582,12 +588,16 @@ impl<N: Net> Dispatcher<N> {
         received: Option<&SharedBytes>,
     ) -> Result<PublishFrame, String> {
         let mut at = 0;
-        let mut previous: Option<Sequence> = None;
+        let (mut previous, mut id_bytes) = (None::<Sequence>, None);
         for _ in 0..publish.event_count {
             let event = check_event(&publish.bytes[at..])
                 .map_err(|error| format!("invalid event in a publish frame: {error}"))?;
             if previous.is_some_and(|previous| event.sequence() != previous.next()) {
                 return Err("invalid publish frame: its sequences are not contiguous".to_owned());
+            }
+            if let Some((_, id)) = event.id(&publish.bytes[at..]) {
+                let (least, most) = id_bytes.unwrap_or((id.len(), id.len()));
+                id_bytes = Some((id.len().min(least), id.len().max(most)));
             }
             previous = Some(event.sequence());
             at += event.event_bytes();
@@ -605,6 +615,7 @@ impl<N: Net> Dispatcher<N> {
             epoch: publish.epoch,
             last_sequence: previous.unwrap_or(Sequence::ZERO),
             events,
+            id_bytes,
             received_ns: self.now_ns,
         })
     }
@@ -624,6 +635,16 @@ enum Handled {
     Request(BatcherRequest),
     Refusal(Vec<u8>),
     Answer(ServerMessage<'static>),
+}
+
+/// Older clients don't know the kind for duplicates of ids.
+fn run_kind_for(run: &AckRun, features: u64) -> AckKind {
+    match (run.kind, run.first_offset) {
+        (kind, _) if features & FEATURE_CLUSTER_VERSION_5 != 0 => kind,
+        (AckKind::DuplicateId, Offset::ZERO) => AckKind::DuplicateOffsetUnknown,
+        (AckKind::DuplicateId, _) => AckKind::Duplicate,
+        (kind, _) => kind,
+    }
 }
 
 /// Appends a run, or extends the last one if sequences and offsets are contiguous.
@@ -672,6 +693,7 @@ fn publish_error_text(code: PublishErrorCode) -> String {
         PublishErrorCode::EventTooLarge { limit_bytes } => {
             format!("the event is larger than {limit_bytes} bytes; split it")
         }
+        PublishErrorCode::NeedsUpgrade => "the cluster version is too old; upgrade all nodes".to_owned(),
         PublishErrorCode::Malformed => "invalid encoding of the event; update the client".to_owned(),
         PublishErrorCode::NotAllowed => {
             "it may not use this producer; change the clients file of the nodes".to_owned()

@@ -30,9 +30,11 @@ pub const NODES_MAX: usize = 7;
 /// The cluster version of a new cluster (decision 0006).
 pub const CLUSTER_VERSION_FIRST: u32 = 1;
 /// The newest cluster version that this build supports.
-pub const CLUSTER_VERSION_MAX: u32 = 4;
+pub const CLUSTER_VERSION_MAX: u32 = 5;
 /// Most attributes of one event.
 pub const ATTRIBUTES_COUNT_MAX: usize = 64;
+/// Longest id of an event.
+pub const ID_BYTES_MAX: usize = 255;
 /// Largest query of a service, and largest answer.
 pub const QUERY_BYTES_MAX: usize = 1 << 20;
 /// Recent runs (sequences and their offsets) that are kept for each producer.

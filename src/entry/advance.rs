@@ -1,4 +1,5 @@
-//! The body of an `advance` entry: positions of consumers that have no outputs.
+//! The body of an `advance` entry: positions of consumers that have no outputs. From cluster version 5 on, also the next sequences
+//! of publishers whose events were duplicates by their ids.
 //!
 //! With outputs, the position is in an events entry instead: the last output has the attribute `tercet.position`, with
 //! the position in decimal digits. It counts only from consumers.
@@ -19,13 +20,14 @@ layout! {
     /// How far a consumer is.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
     pub struct ConsumerPosition {
-        /// The consumer's producer id.
+        /// The producer id of the consumer or publisher.
         pub id: ProducerId, from 1;
         /// Its current epoch.
         pub epoch: Epoch, from 1;
         /// How often the event at the position was started.
         pub attempts: u32;
-        /// The offset of the first event that isn't done. A lower one than the stored position changes nothing.
+        /// The offset of the first event that isn't done. A lower one than the stored position changes nothing. For a
+        /// publisher: its next sequence.
         pub position: Offset, from 1;
     }
 }

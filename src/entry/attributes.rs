@@ -14,6 +14,8 @@ use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX};
 
 const FIXED_BYTES: usize = 3;
+/// An event is not stored if another one with the same topic has this id.
+pub const ID_ATTRIBUTE: &str = "tercet.id";
 
 /// The attributes of a decoded event, in the producer's order. A name may occur more than once.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -59,7 +61,10 @@ impl<'a> AttributesView<'a> {
 
     /// The value of the first attribute with this name.
     pub fn get(&self, name: &str) -> Option<&'a [u8]> {
-        self.iter().find(|&(found, _)| found == name).map(|(_, value)| value)
+        let mut all = self.iter();
+        std::iter::from_fn(|| all.next_bytes())
+            .find(|(found, _)| *found == name.as_bytes())
+            .map(|(_, value)| value)
     }
 }
 
@@ -88,11 +93,17 @@ impl<'a> Iterator for Attributes<'a> {
     type Item = (&'a str, &'a [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
+        self.next_bytes().map(|(name, value)| (checked_text(name), value))
+    }
+}
+
+impl<'a> Attributes<'a> {
+    fn next_bytes(&mut self) -> Option<(&'a [u8], &'a [u8])> {
         let (&[name_bytes, low, high], rest) = self.bytes.split_first_chunk::<FIXED_BYTES>()?;
         let (name, rest) = rest.split_at_checked(usize::from(name_bytes))?;
         let (value, rest) = rest.split_at_checked(usize::from(u16::from_le_bytes([low, high])))?;
         self.bytes = rest;
-        Some((checked_text(name), value))
+        Some((name, value))
     }
 }
 

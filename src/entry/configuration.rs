@@ -22,6 +22,8 @@ const ADDRESSES_SINCE: u32 = 2;
 pub const CONSUMERS_SINCE: u32 = 3;
 /// The first cluster version with services.
 pub const SERVICES_SINCE: u32 = 4;
+/// The first cluster version with ids of events.
+pub const IDS_SINCE: u32 = 5;
 
 layout! {
     pub(super) struct ConfigurationHeader {

@@ -3,7 +3,7 @@
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::attributes::{AttributesView, attributes_bytes, encode_attributes};
+use super::attributes::{AttributesView, ID_ATTRIBUTE, attributes_bytes, encode_attributes};
 use super::error::EntryError;
 use super::header::pad8;
 use super::names::{check_topic, checked_text, validate_topic};
@@ -165,11 +165,13 @@ pub fn checked_events(bytes: &[u8]) -> impl Iterator<Item = EventView<'_>> {
     std::iter::successors(next_checked(bytes), |(_, rest)| next_checked(rest)).map(|(event, _)| event)
 }
 
-/// Like [`next_checked`], but only reads the event's `producer_slot` and sequence.
-pub(super) fn next_identity(bytes: &[u8]) -> Option<(u16, Sequence, &[u8])> {
-    let (raw, _) = RawEvent::ref_from_prefix(bytes).ok()?;
-    let rest = bytes.get(raw.event_bytes()..)?;
-    Some((raw.producer_slot(), raw.sequence(), rest))
+/// Like [`checked_events`], but only returns the fixed parts, each with the bytes from its start on.
+pub fn raw_events(mut bytes: &[u8]) -> impl Iterator<Item = (&RawEvent, &[u8])> {
+    std::iter::from_fn(move || {
+        let (raw, _) = RawEvent::ref_from_prefix(bytes).ok()?;
+        let rest = bytes.get(raw.event_bytes()..)?;
+        Some((raw, std::mem::replace(&mut bytes, rest)))
+    })
 }
 
 /// The size in an event's first field, if there are enough bytes for the fixed part.
@@ -194,6 +196,17 @@ impl RawEvent {
     /// Index of the event's producer in the batch.
     pub const fn producer_slot(&self) -> u16 {
         self.producer_slot.get()
+    }
+
+    /// The topic and the id, if the event has one. `bytes` begin with this event, which [`check_event`] has accepted.
+    #[inline]
+    pub fn id<'a>(&self, bytes: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+        if self.attributes_bytes.get() == 0 {
+            return None;
+        }
+        let (topic, rest) = bytes[EVENT_FIXED_BYTES..].split_at(self.topic_bytes.into());
+        let attributes = AttributesView::assume_checked(&rest[..self.attributes_bytes.get().into()]);
+        Some((topic, attributes.get(ID_ATTRIBUTE)?))
     }
 
     /// Size without padding. It can't overflow: all lengths have at most 32 bits.

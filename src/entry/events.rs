@@ -4,7 +4,7 @@ use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::error::EntryError;
-use super::event::{EventView, check_event, next_checked, next_identity};
+use super::event::{EventView, check_event, next_checked, raw_events};
 use super::header::pad8;
 use super::names::{checked_text, decode_name};
 use crate::base::ids::{COUNTER_MAX, Epoch, Offset, ProducerId, Sequence};
@@ -146,6 +146,13 @@ impl std::fmt::Debug for ProducersView<'_> {
     }
 }
 
+/// What an [`Entry`](super::Entry) knows of its events. When it is applied, they have left the processor's cache.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Summary {
+    single_run: Option<Sequence>,
+    has_no_ids: bool,
+}
+
 /// A decoded batch. The decoder checked everything, so reading it can't fail.
 #[derive(Clone, Copy, Debug)]
 pub struct EventsView<'a> {
@@ -153,7 +160,7 @@ pub struct EventsView<'a> {
     event_count: u32,
     events: &'a [u8],
     producers: ProducersView<'a>,
-    single_run: Option<Sequence>,
+    summary: Summary,
 }
 
 impl<'a> EventsView<'a> {
@@ -162,12 +169,12 @@ impl<'a> EventsView<'a> {
         base_offset: Offset,
         event_count: u32,
         body: &'a [u8],
-        single_run: Option<Sequence>,
+        summary: Summary,
     ) -> Option<Self> {
         let (raw, rest) = RawEvents::ref_from_prefix(body).ok()?;
         let (events, section) = rest.split_at_checked(raw.events_bytes.get() as usize)?;
         let producers = ProducersView::assume_checked(section, usize::from(raw.producer_count.get()));
-        Some(Self { base_offset, event_count, events, producers, single_run })
+        Some(Self { base_offset, event_count, events, producers, summary })
     }
 
     /// Decodes the body of an entry; `base_offset` and `event_count` come from its header.
@@ -206,7 +213,7 @@ impl<'a> EventsView<'a> {
         if slots_used.count_ones() as usize != producer_count {
             return Err(EntryError::Malformed("a producer in a batch has no events"));
         }
-        Ok(Self { base_offset, event_count, events, producers, single_run: None })
+        Ok(Self { base_offset, event_count, events, producers, summary: Summary::default() })
     }
 
     /// Number of events, 1 to 64.
@@ -229,24 +236,29 @@ impl<'a> EventsView<'a> {
 
     /// The `producer_slot` and the sequence of each event, in order. Cheaper than [`EventsView::iter`].
     pub fn identities(&self) -> impl Iterator<Item = (u16, Sequence)> + use<'a> {
-        let mut bytes = self.events;
-        std::iter::from_fn(move || {
-            let (slot, sequence, rest) = next_identity(bytes)?;
-            bytes = rest;
-            Some((slot, sequence))
-        })
+        raw_events(self.events).map(|(raw, _)| (raw.producer_slot(), raw.sequence()))
     }
 
     /// The first sequence, if it is known that all events have one producer and consecutive sequences. An
     /// [`Entry`](super::Entry) knows that.
     pub const fn single_run(&self) -> Option<Sequence> {
-        self.single_run
+        self.summary.single_run
     }
 
-    pub(super) fn find_single_run(&self) -> Option<Sequence> {
-        let mut sequences = self.identities().map(|(_, sequence)| sequence);
-        let first = sequences.next().filter(|_| self.producers.len() == 1)?;
-        sequences.try_fold(first, |last, next| (next == last.next()).then_some(next)).map(|_| first)
+    /// False if it is known that no event has an id.
+    pub const fn may_have_ids(&self) -> bool {
+        !self.summary.has_no_ids
+    }
+
+    pub(super) fn summarize(&self) -> Summary {
+        let first = self.identities().next().map_or(Sequence::ZERO, |(_, sequence)| sequence);
+        let (mut next, mut is_single, mut has_no_ids) = (first, self.producers.len() == 1, true);
+        for (raw, bytes) in raw_events(self.events) {
+            is_single &= raw.sequence() == next;
+            has_no_ids &= raw.id(bytes).is_none();
+            next = next.next();
+        }
+        Summary { single_run: is_single.then_some(first), has_no_ids }
     }
 
     pub const fn iter(&self) -> Events<'a> {

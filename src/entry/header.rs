@@ -54,7 +54,7 @@ pub enum EntryKind {
     Trim = 5,
     /// A part of a service's saved state.
     ServiceState = 6,
-    /// Moves the positions of 1 to 64 consumers that have no outputs.
+    /// Moves the positions of 1 to 64 consumers that have no outputs, or the sequences of publishers.
     Advance = 7,
     /// Deletes a producer and its name.
     DeleteProducer = 9,

@@ -38,13 +38,13 @@ mod trim;
 mod view;
 
 pub use advance::{ConsumerPosition, POSITION_ATTRIBUTE, POSITIONS_MAX, PositionsView};
-pub use attributes::{Attributes, AttributesView};
+pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE};
 pub use batch::BatchAccumulator;
-pub use configuration::{CONSUMERS_SINCE, Configuration, Member, MemberAddresses, SERVICES_SINCE};
+pub use configuration::{CONSUMERS_SINCE, Configuration, IDS_SINCE, Member, MemberAddresses, SERVICES_SINCE};
 pub use error::EntryError;
 pub use event::{
     EVENT_BYTES_MIN, EventParts, EventView, check_event, checked_events, encode_event, encoded_event_bytes,
-    next_checked, parse_event,
+    next_checked, parse_event, raw_events,
 };
 pub use events::{Events, EventsView, ProducerRef, ProducersView};
 pub use header::{

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use super::configuration::Configuration;
 use super::error::EntryError;
-use super::events::EventsView;
+use super::events::{EventsView, Summary};
 use super::header::EntryHeader;
 use super::open_producer::OpenProducer;
 use super::view::EntryView;
-use crate::base::ids::{EntryId, LogIndex, Sequence, Term};
+use crate::base::ids::{EntryId, LogIndex, Term};
 
 /// An immutable encoded entry with valid contents. Cloning it only increments a reference count.
 #[derive(Clone)]
@@ -20,8 +20,7 @@ pub struct Entry {
 struct Inner {
     header: EntryHeader,
     bytes: Vec<u8>,
-    /// See [`EventsView::single_run`]. When the entry is applied, its events have left the processor's cache.
-    single_run: Option<Sequence>,
+    summary: Summary,
 }
 
 impl AsRef<[u8]> for Entry {
@@ -60,9 +59,9 @@ impl Entry {
 
     pub(super) fn assume_checked(header: EntryHeader, bytes: Vec<u8>) -> Self {
         assert!(bytes.len() == header.total_bytes as usize, "the header must have the entry's size");
-        let events = EntryView::assume_checked(header, &bytes, None).events();
-        let single_run = events.ok().and_then(|events| events.find_single_run());
-        Self { inner: Arc::new(Inner { header, bytes, single_run }) }
+        let events = EntryView::assume_checked(header, &bytes, Summary::default()).events();
+        let summary = events.map(|events| events.summarize()).unwrap_or_default();
+        Self { inner: Arc::new(Inner { header, bytes, summary }) }
     }
 
     pub fn header(&self) -> &EntryHeader {
@@ -96,7 +95,7 @@ impl Entry {
 
     /// A borrowed view, without checking again.
     pub fn view(&self) -> EntryView<'_> {
-        EntryView::assume_checked(self.inner.header, &self.inner.bytes, self.inner.single_run)
+        EntryView::assume_checked(self.inner.header, &self.inner.bytes, self.inner.summary)
     }
 
     /// The events; see [`EntryView::events`].

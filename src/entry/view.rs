@@ -3,13 +3,13 @@
 use super::advance::PositionsView;
 use super::configuration::Configuration;
 use super::error::EntryError;
-use super::events::EventsView;
+use super::events::{EventsView, Summary};
 use super::header::{EntryHeader, EntryKind, check_trailer};
 use super::open_producer::{OpenProducer, decode_deleted};
 use super::service_state::StatePart;
 use super::trim::LogStart;
 use crate::base::checksum::crc32;
-use crate::base::ids::{ProducerId, Sequence};
+use crate::base::ids::ProducerId;
 
 /// An undamaged entry in borrowed bytes.
 ///
@@ -21,8 +21,7 @@ pub struct EntryView<'a> {
     bytes: &'a [u8],
     /// [`EntryView::check_contents`] has accepted it.
     pub(super) is_checked: bool,
-    /// See [`EventsView::single_run`].
-    single_run: Option<Sequence>,
+    summary: Summary,
 }
 
 impl<'a> EntryView<'a> {
@@ -51,15 +50,11 @@ impl<'a> EntryView<'a> {
             return Err(EntryError::Malformed("padding is not zero"));
         }
         check_trailer(&header, &bytes[body_end..])?;
-        Ok((Self { header, bytes, is_checked: false, single_run: None }, total))
+        Ok((Self { header, bytes, is_checked: false, summary: Summary::default() }, total))
     }
 
-    pub(super) const fn assume_checked(
-        header: EntryHeader,
-        bytes: &'a [u8],
-        single_run: Option<Sequence>,
-    ) -> Self {
-        Self { header, bytes, is_checked: true, single_run }
+    pub(super) const fn assume_checked(header: EntryHeader, bytes: &'a [u8], summary: Summary) -> Self {
+        Self { header, bytes, is_checked: true, summary }
     }
 
     pub const fn header(&self) -> &EntryHeader {
@@ -85,7 +80,7 @@ impl<'a> EntryView<'a> {
         let (base_offset, event_count) = (self.header.base_offset, self.header.event_count);
         if self.is_checked
             && let Some(events) =
-                EventsView::assume_checked(base_offset, event_count, self.body(), self.single_run)
+                EventsView::assume_checked(base_offset, event_count, self.body(), self.summary)
         {
             return Ok(events);
         }

@@ -22,6 +22,7 @@ pub const CONSUMER_BEHIND_MS: &str = "consumer_behind_ms";
 pub const CONSUMERS_DELETED_UNREAD: &str = "consumers_deleted_unread";
 pub const CONSUMERS_FAILING: &str = "consumers_failing";
 pub const ELECTION_TIMEOUT_US: &str = "election_timeout_us";
+pub const IDS_REMEMBERED_MS: &str = "ids_remembered_ms";
 pub const IS_DISK_STALLED: &str = "is_disk_stalled";
 pub const MISSING_ENTRIES: &str = "missing_entries";
 pub const PRODUCERS: &str = "producers";

@@ -28,9 +28,11 @@ impl ServiceNeeds {
 
     pub(super) fn are_met(mut self, checkpoint: Option<&Checkpoint>) -> bool {
         let producers = checkpoint.and_then(|checkpoint| {
+            let configuration = checkpoint.configuration().ok()?;
             Producers::decode_state(
                 &checkpoint.producers,
-                checkpoint.configuration().ok()?.producers_names_max,
+                configuration.producers_names_max,
+                configuration.cluster_version,
             )
             .ok()
         });

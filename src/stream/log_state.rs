@@ -1,7 +1,7 @@
 //! The state of the log after an entry, without the producers.
 
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Configuration, EntryHeader};
+use crate::entry::{Configuration, EntryHeader, IDS_SINCE};
 
 /// Position, log time and limits after an entry. The table has these for the last applied entry, the overlay for the last
 /// appended entry.
@@ -19,6 +19,8 @@ pub(super) struct LogState {
     pub(super) producers_max: u32,
     /// Maximum number of producer names, active or expired. Zero: expired producers are deleted.
     pub(super) names_max: u32,
+    /// The cluster version has ids of events. So many are remembered as names.
+    pub(super) has_ids: bool,
 }
 
 impl LogState {
@@ -31,6 +33,7 @@ impl LogState {
         window_ns: u64::MAX,
         producers_max: 0,
         names_max: 0,
+        has_ids: false,
     };
 
     /// The log time at the next entry. It never decreases, even if the time in the entry does.
@@ -50,6 +53,7 @@ impl LogState {
         self.next_offset = header.next_offset();
         if let Some(configuration) = configuration {
             self.window_ns = configuration.producers_window_ns;
+            self.has_ids |= configuration.cluster_version >= IDS_SINCE;
             self.producers_max = configuration.producers_max;
             if configuration.producers_names_max > 0 {
                 self.names_max = configuration.producers_names_max;

@@ -1,5 +1,5 @@
 //! Module `stream`: the state machine behind the log, for producers and subscribers. It is deterministic: it uses no
-//! clock, no random numbers, no I/O and only ordered collections. The same entries give the same state on every node.
+//! clock, no random numbers, no I/O, and never the order of a hash map. The same entries give the same state on every node.
 //!
 //! ```text
 //!                  classify, stage            note_appended                 apply
@@ -12,12 +12,14 @@
 //!   committed state. The *overlay* contains the changes by entries that the leader has appended but not committed.
 //! - A consumer is a producer with a position, which moves together with its events. The position of a service moves with its
 //!   saved state.
+//! - Beside the producers stand the ids of recent events, in the table and in the overlay.
 //! - [`TopicFilter`] selects topics for a subscriber.
 //! - [`ClientPermissions`] says which topics and producers a client may use.
 //! - [`Cursor`] is the position of a subscriber in the committed events.
 
 mod cursor;
 mod groups;
+mod ids;
 mod log_state;
 mod overlay;
 mod permissions;
@@ -39,6 +41,7 @@ mod tests_model;
 mod tests_state;
 
 pub use cursor::{Cursor, Matches};
+pub use ids::{IdKey, Original, id_key};
 pub use permissions::{ClientPermissions, Clients};
 pub use producers::{
     Admit, Applied, ApplyError, KnownProducer, OpenError, OpenPlan, Opened, Producers, StoredService,

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::entry::OpenProducer;
 
+use super::ids::PendingIds;
 use super::log_state::LogState;
 use super::runs::Run;
 use super::table::Producer;
 
-/// A run and the entry that contains it.
+/// A run and the entry that contains it. A run without an offset has sequences that duplicates of ids have used up.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct PendingRun {
     run: Run,
@@ -27,6 +28,8 @@ pub(super) struct Pending {
     next_sequence: Sequence,
     /// Staged events, which follow the appended ones.
     staged_count: u64,
+    /// Sequences after those, which the next `advance` entry uses up.
+    pub(super) staged_skips: u64,
     pub(super) last_active_ns: u64,
     /// Also true for a service.
     pub(super) is_consumer: bool,
@@ -42,18 +45,23 @@ pub(super) struct Pending {
 
 impl Pending {
     pub(super) fn next_sequence(&self) -> Sequence {
-        self.next_sequence.plus(self.staged_count)
+        self.next_sequence.plus(self.staged_count + self.staged_skips)
+    }
+
+    const fn has_staged(&self) -> bool {
+        self.staged_count + self.staged_skips > 0
     }
 
     pub(super) fn first_staged(&self) -> Sequence {
         self.next_sequence
     }
 
-    /// The offset and the entry of an appended, uncommitted event.
-    pub(super) fn find(&self, sequence: Sequence) -> Option<(Offset, LogIndex)> {
+    /// The offset and the entry of an appended, uncommitted sequence. It has no offset if it was used up.
+    pub(super) fn find(&self, sequence: Sequence) -> Option<(Option<Offset>, LogIndex)> {
         let at = self.runs.partition_point(|pending| pending.run.end_sequence() <= sequence);
         let pending = self.runs.get(at)?;
-        Some((pending.run.offset_of(sequence)?, pending.index))
+        let offset = pending.run.offset_of(sequence)?;
+        Some(((pending.run.first_offset > Offset::ZERO).then_some(offset), pending.index))
     }
 }
 
@@ -63,6 +71,7 @@ impl From<&Producer> for Pending {
             epoch: producer.epoch,
             next_sequence: producer.next_sequence,
             staged_count: 0,
+            staged_skips: 0,
             last_active_ns: producer.last_active_ns,
             is_consumer: producer.consumer.is_some(),
             is_service: producer.saved_state().is_some(),
@@ -84,6 +93,7 @@ pub(super) struct Overlay {
     pub(super) log_state: Option<LogState>,
     /// The events of the batch that is being filled, in order. Offsets count from zero.
     staged: Vec<(ProducerId, Run)>,
+    pub(super) ids: PendingIds,
 }
 
 impl Overlay {
@@ -131,14 +141,42 @@ impl Overlay {
         let first_offset = Offset(self.staged_count());
         let pending = self.get_or_insert(id, committed);
         assert_eq!(
-            first_sequence,
-            pending.next_sequence(),
+            (first_sequence, 0),
+            (pending.next_sequence(), pending.staged_skips),
             "only the next events of a producer can be staged"
         );
         pending.staged_count += count;
         match self.staged.last_mut() {
             Some((last, run)) if *last == id => run.count += count,
             _ => self.staged.push((id, Run { first_sequence, first_offset, count })),
+        }
+    }
+
+    /// The next `advance` entry uses up the next sequence of a publisher.
+    pub(super) fn stage_skip(&mut self, id: ProducerId, committed: Option<&Producer>) {
+        self.get_or_insert(id, committed).staged_skips += 1;
+    }
+
+    /// An appended entry uses up the sequences of a publisher before `next`.
+    pub(super) fn skip(
+        &mut self,
+        id: ProducerId,
+        next: Sequence,
+        at: (LogIndex, u64),
+        committed: Option<&Producer>,
+    ) {
+        let pending = self.get_or_insert(id, committed);
+        let (epoch, first_sequence) = (pending.epoch, pending.next_sequence);
+        let run = Run { first_sequence, first_offset: Offset::ZERO, count: next.since(first_sequence) };
+        pending.staged_skips = 0;
+        self.advance(id, epoch, std::iter::once(run), at, committed);
+    }
+
+    /// The applied entry at `index` has moved a position, or used up sequences.
+    pub(super) fn remove_applied_skip(&mut self, id: ProducerId, index: LogIndex) {
+        if let Some(pending) = self.producers.get_mut(&id).filter(|pending| !pending.is_consumer) {
+            pending.runs.pop_front_if(|oldest| oldest.index == index);
+            self.remove_if_applied(id, index);
         }
     }
 
@@ -215,6 +253,7 @@ impl Overlay {
             epoch: Epoch(1),
             next_sequence: Sequence(1),
             staged_count: 0,
+            staged_skips: 0,
             last_active_ns: now_ns,
             is_consumer: open.has_position(),
             is_service: open.service.is_some(),
@@ -257,9 +296,10 @@ impl Overlay {
 
     /// Call this when the entry at `index` is applied.
     pub(super) fn finish_apply(&mut self, index: LogIndex) {
+        self.ids.remove_applied(index);
         if self.log_state.as_ref().is_some_and(|log_state| log_state.index <= index) {
             self.log_state = None;
-            let only_staged = self.producers.values().all(|pending| pending.staged_count > 0);
+            let only_staged = self.producers.values().all(Pending::has_staged);
             assert!(
                 only_staged && self.created.is_empty(),
                 "when all entries are applied, only staged events can remain"
@@ -269,7 +309,7 @@ impl Overlay {
 
     /// Removes a producer if the applied entry at `index` is the last one that changes it.
     pub(super) fn remove_if_applied(&mut self, id: ProducerId, index: LogIndex) {
-        if self.get(id).is_some_and(|pending| pending.last_index <= index && pending.staged_count == 0) {
+        if self.get(id).is_some_and(|pending| pending.last_index <= index && !pending.has_staged()) {
             self.producers.remove(&id);
         }
     }

@@ -8,6 +8,7 @@ use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::entry::{EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer};
 
 use super::groups::{Groups, last_positions};
+use super::ids::{IdKey, IdRow, Original, rows_of};
 use super::log_state::LogState;
 use super::overlay::{Overlay, Pending};
 use super::table::{
@@ -32,6 +33,11 @@ pub enum Admit {
         offset: Offset,
         /// The entry that contains the original.
         index: LogIndex,
+    },
+    /// A duplicate of an id has used up the sequence, in this entry. Acknowledge it when that is committed.
+    Skipped {
+        /// `None`: the next `advance` entry. Zero: a committed one.
+        index: Option<LogIndex>,
     },
     /// Earlier events are missing, or the sequence is zero. Refuse it.
     Gap { expected: Sequence },
@@ -186,6 +192,7 @@ impl Producers {
                 for to in entry.positions()?.iter() {
                     let moved = self.table.move_position(to, now_ns);
                     moved.map_err(|rule| ApplyError::Position { producer: to.id, rule })?;
+                    self.overlay.remove_applied_skip(to.id, header.index);
                 }
             }
             EntryKind::ServiceState => {
@@ -229,6 +236,12 @@ impl Producers {
             })?;
             self.overlay.remove_applied_runs(producer.id, header.index, runs);
         }
+        if events.may_have_ids() && self.table.log_state.has_ids {
+            let is_publisher = |id| self.table.get(id).is_some_and(|producer| producer.consumer.is_none());
+            for row in rows_of(events, now_ns, &is_publisher) {
+                self.table.ids.add(row, self.table.log_state.names_max as usize);
+            }
+        }
         Ok(())
     }
 
@@ -263,8 +276,17 @@ impl Producers {
         let at = (header.index, log_state.log_time_at(&header));
         let mut configuration = None;
         match header.kind {
-            EntryKind::Noop | EntryKind::Trim | EntryKind::ServiceState | EntryKind::Advance => {
+            EntryKind::Noop | EntryKind::Trim | EntryKind::ServiceState => {
+                self.overlay.end_staging(std::iter::empty())
+            }
+            EntryKind::Advance => {
+                let positions = entry.positions()?;
                 self.overlay.end_staging(std::iter::empty());
+                for to in positions.iter() {
+                    if self.is_publisher(to.id) {
+                        self.overlay.skip(to.id, Sequence(to.position.0), at, self.table.get(to.id));
+                    }
+                }
             }
             EntryKind::Events => self.note_events(&entry.events()?, at),
             EntryKind::OpenProducer => self.note_open(entry.open_producer()?, at),
@@ -284,6 +306,11 @@ impl Producers {
     }
 
     fn note_events(&mut self, events: &EventsView<'_>, at: (LogIndex, u64)) {
+        // The ids of staged events are known already.
+        if events.may_have_ids() && self.has_ids() && self.overlay.staged_count() == 0 {
+            let rows = rows_of(events, at.1, &|id| self.is_publisher(id));
+            rows.for_each(|row| self.overlay.ids.add(at.0, &row));
+        }
         let mut groups = Groups::new(events);
         self.overlay.end_staging(groups.in_log_order());
         for (_, producer, runs) in groups.by_producer() {
@@ -349,16 +376,23 @@ impl Producers {
     fn classify_pending(&self, id: ProducerId, pending: &Pending, sequence: Sequence) -> Option<Admit> {
         if sequence < pending.first_staged() {
             let (offset, index) = pending.find(sequence)?;
-            return Some(Admit::DuplicatePending { offset, index });
+            let skipped = Admit::Skipped { index: Some(index) };
+            return Some(offset.map_or(skipped, |offset| Admit::DuplicatePending { offset, index }));
         }
-        let position = self.overlay.staged_position(id, sequence)?;
+        let Some(position) = self.overlay.staged_position(id, sequence) else {
+            return Some(Admit::Skipped { index: None });
+        };
         let tail = self.tail();
         Some(Admit::DuplicatePending { offset: tail.next_offset.plus(position), index: tail.index.next() })
     }
 
     fn classify_committed(&self, id: ProducerId, sequence: Sequence) -> Admit {
-        let offset = self.table.get(id).and_then(|producer| producer.runs.offset_of(sequence));
-        offset.map_or(Admit::DuplicateOffsetUnknown, |offset| Admit::Duplicate { offset })
+        let runs = self.table.get(id).map(|producer| &producer.runs).filter(|runs| runs.cover(sequence));
+        match runs.map(|runs| runs.offset_of(sequence)) {
+            Some(Some(offset)) => Admit::Duplicate { offset },
+            Some(None) => Admit::Skipped { index: Some(LogIndex::ZERO) },
+            None => Admit::DuplicateOffsetUnknown,
+        }
     }
 
     /// Registers `count` consecutive events that were added to the current batch after [`Admit::Append`].
@@ -367,6 +401,37 @@ impl Producers {
     /// If they are not the next events of the producer.
     pub fn stage(&mut self, id: ProducerId, first_sequence: Sequence, count: u64) {
         self.overlay.stage(id, first_sequence, count, self.table.get(id));
+    }
+
+    /// Whether events can have ids, as of the end of the log.
+    pub fn has_ids(&self) -> bool {
+        self.tail().has_ids
+    }
+
+    /// The event with this id, in the log or in the current batch.
+    pub fn find_id(&self, key: IdKey) -> Option<Original> {
+        self.overlay.ids.find(key).or_else(|| self.table.ids.find(key))
+    }
+
+    /// Registers the id of the event at this place of the current batch, from 0.
+    pub fn stage_id(&mut self, key: IdKey, producer: ProducerId, sequence: Sequence, place: u64) {
+        let (index, offset) = (self.tail().index.next(), self.tail().next_offset.plus(place));
+        self.overlay.ids.add(index, &IdRow { key, offset, producer, sequence, log_time_ns: 0 });
+    }
+
+    /// After [`Admit::Append`]: the event is a duplicate by its id. An `advance` entry must use up its sequence, after the current
+    /// batch and before the publisher's next event.
+    pub fn stage_skip(&mut self, id: ProducerId) {
+        self.overlay.stage_skip(id, self.table.get(id));
+    }
+
+    /// The number of committed ids, and the log time of the newest one that this process has forgotten.
+    pub fn remembered_ids(&self) -> (usize, Option<u64>) {
+        (self.table.ids.len(), self.table.ids.forgotten_ns())
+    }
+
+    fn is_publisher(&self, id: ProducerId) -> bool {
+        self.tail_view(id).is_some_and(|tail| !tail.is_consumer)
     }
 
     /// The result of an `open_producer` entry at the end of the log. The name must not belong to the other kind.

@@ -33,8 +33,8 @@ impl Run {
     }
 }
 
-/// The newest [`PRODUCER_RUNS_MAX`] runs, oldest first. Their sequences are contiguous. Between their offsets there are
-/// gaps, because adjacent runs are merged.
+/// The newest [`PRODUCER_RUNS_MAX`] runs, oldest first. Adjacent runs are merged. Sequences between two runs were
+/// used up by duplicates of ids.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Runs {
     runs: VecDeque<Run>,
@@ -46,12 +46,10 @@ impl Runs {
     /// Adds a run. Merges it with the newest one if they are adjacent, and drops the oldest if there are too many.
     pub(super) fn push(&mut self, run: Run) {
         if let Some(newest) = self.runs.back_mut() {
-            assert_eq!(
-                newest.end_sequence(),
-                run.first_sequence,
-                "a producer's sequences must be contiguous"
-            );
-            if newest.first_offset.plus(newest.count) == run.first_offset {
+            assert!(newest.end_sequence() <= run.first_sequence, "a producer's sequences must ascend");
+            if (newest.end_sequence(), newest.first_offset.plus(newest.count))
+                == (run.first_sequence, run.first_offset)
+            {
                 self.hash ^= newest.hash();
                 newest.count += run.count;
                 self.hash ^= newest.hash();
@@ -71,6 +69,11 @@ impl Runs {
     pub(super) fn offset_of(&self, sequence: Sequence) -> Option<Offset> {
         let at = self.runs.partition_point(|run| run.end_sequence() <= sequence);
         self.runs.get(at)?.offset_of(sequence)
+    }
+
+    /// Whether the runs would contain this sequence, if an event had it.
+    pub(super) fn cover(&self, sequence: Sequence) -> bool {
+        self.runs.front().is_some_and(|oldest| oldest.first_sequence <= sequence)
     }
 
     pub(super) fn len(&self) -> usize {

@@ -1,9 +1,10 @@
 //! Encodes the committed producers' table for checkpoints. Equal tables have equal bytes.
 //!
-//! `names_max` is not part of these bytes. It comes from the configuration in the same checkpoint.
+//! `names_max` and the cluster version are not part of these bytes. They come from the configuration in the same checkpoint.
 
 use thiserror::Error;
 
+use super::ids::IdRow;
 use super::log_state::LogState;
 use super::overlay::Overlay;
 use super::producers::Producers;
@@ -13,7 +14,7 @@ use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
 use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::{Layout, LayoutError, layout};
 use crate::base::limits::PRODUCER_RUNS_MAX;
-use crate::entry::validate_name;
+use crate::entry::{IDS_SINCE, validate_name};
 
 const FLAG_ANONYMOUS: u8 = 1;
 const FLAG_EXPIRED: u8 = 2;
@@ -22,8 +23,14 @@ const FLAG_RESET: u8 = 8;
 const FLAG_SERVICE: u8 = 16;
 
 /// For the tables of `docs/PROTOCOL.md`.
-pub const LAYOUTS: &[Layout] =
-    &[TableHeader::LAYOUT, ProducerRow::LAYOUT, Run::LAYOUT, ConsumerRow::LAYOUT, SavedState::LAYOUT];
+pub const LAYOUTS: &[Layout] = &[
+    TableHeader::LAYOUT,
+    ProducerRow::LAYOUT,
+    Run::LAYOUT,
+    ConsumerRow::LAYOUT,
+    SavedState::LAYOUT,
+    IdRow::LAYOUT,
+];
 
 layout! {
     struct TableHeader {
@@ -129,11 +136,13 @@ impl Producers {
                 service.iter().for_each(|saved| out.put(&saved.encode()));
             }
         }
+        out.reserve(self.table().ids.len() * IdRow::BYTES);
+        self.table().ids.iter().for_each(|row| out.put(&row.encode()));
     }
 
-    /// Decodes the output of [`Producers::encode_state`]. `names_max` is `producers_names_max` of the current
+    /// Decodes the output of [`Producers::encode_state`]. `names_max` and `cluster_version` are those of the current
     /// configuration. Allocates at most a small multiple of the size of `bytes`.
-    pub fn decode_state(bytes: &[u8], names_max: u32) -> Result<Self, StateError> {
+    pub fn decode_state(bytes: &[u8], names_max: u32, cluster_version: u32) -> Result<Self, StateError> {
         let mut reader = ByteReader::new(bytes);
         let TableHeader {
             index,
@@ -152,6 +161,7 @@ impl Producers {
             window_ns,
             producers_max,
             names_max,
+            has_ids: cluster_version >= IDS_SINCE,
         };
         let mut table = Table::with_log_state(log_state);
         let mut last_id = ProducerId(0);
@@ -161,6 +171,16 @@ impl Producers {
                 return Err(StateError::Malformed("the producers are not sorted by id"));
             }
             last_id = id;
+        }
+        let mut last = (ProducerId(0), Offset::ZERO);
+        while reader.left() > 0 && table.log_state.has_ids {
+            let row = IdRow::parse(&mut reader)?;
+            let is_valid = std::mem::replace(&mut last, (row.producer, row.offset)) < last
+                && row.offset < next_offset
+                && table.ids.len() < names_max as usize;
+            if !is_valid || !table.ids.add(row, names_max as usize) {
+                return Err(StateError::Malformed("an id is repeated, out of order, or beyond the limit"));
+            }
         }
         if reader.left() > 0 {
             return Err(StateError::Malformed("there are bytes after the last producer"));
@@ -209,8 +229,8 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut Table) -> Result<Pro
     Ok(id)
 }
 
-/// Decodes and checks the runs of a producer. Their sequences must be contiguous and end at `next_sequence`. Their offsets
-/// must ascend with gaps, because adjacent runs are always merged. If expired names are kept, there can be no runs.
+/// Decodes and checks the runs of a producer. Without ids, their sequences must be contiguous and end at `next_sequence`.
+/// Adjacent runs are always merged. If expired names are kept, there can be no runs.
 fn decode_runs(
     reader: &mut ByteReader<'_>,
     count: usize,
@@ -222,7 +242,10 @@ fn decode_runs(
     let (mut sequence, mut offset) = (None, Offset::ZERO);
     for _ in 0..count {
         let run = Run::parse(reader)?;
-        let follows = sequence.is_none_or(|next| next == run.first_sequence) && run.first_offset > offset;
+        let follows = match sequence {
+            Some(next) if next < run.first_sequence => log_state.has_ids && run.first_offset >= offset,
+            _ => sequence.is_none_or(|next| next == run.first_sequence) && run.first_offset > offset,
+        };
         if !follows {
             return Err(BAD);
         }
@@ -231,12 +254,11 @@ fn decode_runs(
             return Err(BAD);
         }
         sequence = Some(Sequence(end.0));
-        // The next run must start after a gap, or it would have been merged.
         offset = Offset(end.1);
         runs.push(run);
     }
     let ends_right = match sequence {
-        Some(end) => end == next_sequence,
+        Some(end) => end == next_sequence || log_state.has_ids,
         None => next_sequence == Sequence(1) || log_state.remembers_names() && next_sequence > Sequence::ZERO,
     };
     if ends_right && runs.len() == count { Ok(runs) } else { Err(BAD) }

@@ -11,6 +11,7 @@ use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequenc
 use crate::base::layout::layout;
 use crate::entry::{ConsumerPosition, LogStart, OpenProducer, StatePart};
 
+use super::ids::IdTable;
 use super::log_state::LogState;
 use super::producers::Producers;
 use super::runs::{Run, Runs};
@@ -184,6 +185,7 @@ pub(super) struct Table {
     dispensable: [BTreeSet<(u64, ProducerId)>; 2],
     service: Option<ProducerId>,
     checksum: u64,
+    pub(super) ids: IdTable,
     pub(super) log_state: LogState,
 }
 
@@ -203,6 +205,7 @@ impl Table {
             dispensable: [BTreeSet::new(), BTreeSet::new()],
             service: None,
             checksum: 0,
+            ids: IdTable::default(),
             log_state,
         }
     }
@@ -293,13 +296,13 @@ impl Table {
     }
 
     pub(super) fn checksum(&self) -> u64 {
-        self.checksum
+        self.checksum ^ self.ids.checksum()
     }
 
     /// The checksum, computed again from all producers.
     #[cfg(test)]
     pub(super) fn recompute_checksum(&self) -> u64 {
-        self.producers.iter().fold(0, |sum, (id, producer)| {
+        self.producers.iter().fold(self.ids.checksum(), |sum, (id, producer)| {
             let name_hash = hash64(0, producer.name.as_bytes());
             sum ^ producer.hash_with(*id, name_hash, producer.runs.recompute_hash())
         })
@@ -351,18 +354,19 @@ impl Table {
         Ok(())
     }
 
-    /// Moves the position of a consumer that has no outputs.
+    /// Moves the position of a consumer that has no outputs, or the next sequence of a publisher.
     ///
     /// # Errors
-    /// The consumer is unknown or fenced. Nothing changed.
+    /// The producer is unknown or fenced. Nothing changed.
     pub(super) fn move_position(&mut self, to: ConsumerPosition, now_ns: u64) -> Result<(), BrokenRule> {
-        let known = self.get(to.id).filter(|producer| producer.consumer.is_some());
+        let known = self.get(to.id).filter(|producer| producer.consumer.is_some() || self.log_state.has_ids);
         let current = known.ok_or(BrokenRule::Unknown)?.epoch;
         if current != to.epoch {
             return Err(BrokenRule::Epoch { found: to.epoch, current });
         }
-        self.update(to.id, now_ns, |producer| {
-            producer.consumer.iter_mut().for_each(|consumer| consumer.advance(to.position, to.attempts));
+        self.update(to.id, now_ns, |producer| match &mut producer.consumer {
+            Some(consumer) => consumer.advance(to.position, to.attempts),
+            None => producer.next_sequence = producer.next_sequence.max(Sequence(to.position.0)),
         });
         Ok(())
     }

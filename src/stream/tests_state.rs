@@ -69,7 +69,7 @@ fn stored_table_is_restored() {
                 restored.apply(&entry.view()).unwrap();
             }
             if at % 37 == 20 {
-                let back = Producers::decode_state(&bytes_of(&live), names_max).unwrap();
+                let back = Producers::decode_state(&bytes_of(&live), names_max, 1).unwrap();
                 assert_eq!(back, live, "seed {seed}, entry {at}");
                 assert_eq!(back.checksum(), back.recompute_checksum());
                 restored = Some(back);
@@ -92,13 +92,13 @@ fn damage_table(names_max: u32) {
     busy_log(3, names_max).iter().for_each(|entry| assert!(live.apply(&entry.view()).is_ok()));
     let bytes = bytes_of(&live);
     for len in 0..bytes.len() {
-        assert!(Producers::decode_state(&bytes[..len], names_max).is_err(), "cut at {len}");
+        assert!(Producers::decode_state(&bytes[..len], names_max, 1).is_err(), "cut at {len}");
     }
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         // There is no checksum, so some damaged tables are valid. They must encode to the same bytes.
-        if let Ok(other) = Producers::decode_state(&flipped, names_max) {
+        if let Ok(other) = Producers::decode_state(&flipped, names_max, 1) {
             assert_eq!(bytes_of(&other), flipped, "bit {bit}");
         }
     }

@@ -44,6 +44,9 @@ counter_set!(GaugeCounters {
     producers_max = names::PRODUCERS_MAX,
     // 0: no limit.
     producers_names_max = names::PRODUCERS_NAMES_MAX,
+    // Remembered ids of events, and the age of the newest one that this process has forgotten, or 0.
+    ids = "ids",
+    ids_remembered_ms = names::IDS_REMEMBERED_MS,
     clients = names::CLIENTS,
     // As leader: the longest time behind and the most attempts of a consumer.
     consumer_behind_ms = names::CONSUMER_BEHIND_MS,
@@ -192,6 +195,10 @@ impl<C: Clock> Batcher<C> {
         counters.producers_unneeded.set(unneeded as u64);
         counters.producers_max.set(active_max.into());
         counters.producers_names_max.set(names_max.into());
+        let (ids, forgotten_ns) = self.publishing.producers().remembered_ids();
+        let age_ms = |at_ns| self.cx.log.log_time_ns(self.cx.now_ns).saturating_sub(at_ns) / NS_PER_MS + 1;
+        counters.ids.set(ids as u64);
+        counters.ids_remembered_ms.set(forgotten_ns.map_or(0, age_ms));
         counters.clients.set(self.cx.rings.clients.open() as u64);
         counters.updates.increment();
         (0..self.peers.len()).for_each(|slot| self.update_peer_gauges(slot));

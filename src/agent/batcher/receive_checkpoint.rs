@@ -86,7 +86,8 @@ impl<C: Clock> Batcher<C> {
     ) -> Result<(ReceivedCheckpoint, MembershipLog), String> {
         let checkpoint = Checkpoint::decode(&image).map_err(|error| error.to_string())?;
         let configuration = checkpoint.configuration().map_err(|error| error.to_string())?;
-        let producers = Producers::decode_state(&checkpoint.producers, configuration.producers_names_max)
+        let Configuration { producers_names_max, cluster_version, .. } = configuration;
+        let producers = Producers::decode_state(&checkpoint.producers, producers_names_max, cluster_version)
             .map_err(|error| error.to_string())?;
         if checkpoint.id != chunk.id || producers.applied_index() != chunk.id.index {
             return Err("its index differs from the announced one".to_owned());

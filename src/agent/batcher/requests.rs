@@ -1,14 +1,15 @@
 //! Requests from clients, as the dispatcher passes them on.
 
-use super::{Batcher, Peer};
+use super::{Batcher, Peer, Publishing};
 use crate::agent::access::LimitedClient;
 use crate::agent::commands::{BatcherReply, BatcherRequest, ConnectionId, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::Offset;
-use crate::entry::{CONSUMERS_SINCE, OpenProducer};
+use crate::base::limits::ID_BYTES_MAX;
+use crate::entry::{CONSUMERS_SINCE, IDS_SINCE, OpenProducer};
 use crate::protocol::client::{
-    ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, RequestErrorCode, ServerMessage,
-    StatusReply,
+    ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, PublishErrorCode, RequestErrorCode,
+    ServerMessage, StatusReply,
 };
 use crate::protocol::frame::Frame;
 use crate::raft::{ProgressState, Role};
@@ -35,7 +36,12 @@ impl<C: Clock> Batcher<C> {
 
     fn take_request(&mut self, request: BatcherRequest) {
         match request {
-            BatcherRequest::Publish(frame) => self.publishing.take_events(frame, 0, &mut self.cx),
+            BatcherRequest::Publish(frame) => {
+                match frame.id_bytes.and_then(|bytes| self.obstacle_to_ids(bytes)) {
+                    Some((code, text)) => Publishing::<C>::refuse_ids(frame, code, text, &mut self.cx),
+                    None => self.publishing.take_events(frame, 0, &mut self.cx),
+                }
+            }
             BatcherRequest::Advance(frame) => self.publishing.advance_consumer(frame, &mut self.cx),
             BatcherRequest::ConsumerClosed { connection, consumer } => {
                 self.publishing.note_closed_consumer(consumer, connection, &self.cx);
@@ -120,6 +126,15 @@ impl<C: Clock> Batcher<C> {
             | ClientMessage::Subscribe(_)
             | ClientMessage::SubscribeCredit { .. } => {}
         }
+    }
+
+    /// Why this leader refuses a frame whose ids have these lengths.
+    fn obstacle_to_ids(&self, (least, most): (usize, usize)) -> Option<(PublishErrorCode, String)> {
+        if least == 0 || most > ID_BYTES_MAX {
+            return Some((PublishErrorCode::Malformed, format!("an id must have 1 to {ID_BYTES_MAX} bytes")));
+        }
+        let obstacle = self.members.obstacle_to("event ids", IDS_SINCE, &self.peers, &self.cx);
+        obstacle.filter(|_| self.cx.raft.is_leader()).map(|(_, text)| (PublishErrorCode::NeedsUpgrade, text))
     }
 
     fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, reset_to: Offset) {

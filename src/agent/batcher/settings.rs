@@ -92,6 +92,8 @@ counter_set!(BatcherCounters {
     duplicates = "batcher_duplicates",
     duplicates_of_appended = "batcher_duplicates_of_appended",
     duplicates_of_gathering = "batcher_duplicates_of_gathering",
+    // Events that were not stored, because their ids were known.
+    duplicate_ids = "batcher_duplicate_ids",
     // Dead letters of consumers, stored as leader.
     dead_letters = names::DEAD_LETTERS,
     // Times this node restarted its election timers because it was late itself.

@@ -337,6 +337,9 @@ pub struct PublishOptions {
     /// Take the attribute `key` from this top-level field of each body, which is a JSON object. Shared consumers keep the order of each key
     #[arg(long, value_name = "FIELD")]
     pub key: Option<String>,
+    /// Take the id from this top-level field of each body. An event is not stored if a recent one has the same topic and id
+    #[arg(long, value_name = "FIELD")]
+    pub id: Option<String>,
     /// Leave out a last line without a newline, because it may still be written. Repeat the command to publish it later
     #[arg(long)]
     pub complete_lines: bool,

@@ -15,6 +15,7 @@ use crate::base::units::counted;
 use crate::cli::args::{ConsumerOptions, ConsumerRetryOptions};
 use crate::cli::exit::{FAILED, Failure, Outcome, UNAVAILABLE};
 use crate::cli::output;
+use crate::entry::ID_ATTRIBUTE;
 use crate::entry::{consumer_of, validate_topic};
 use crate::{Cluster, Error, ErrorKind, Event, Publisher, StartAt, StoredEvent};
 
@@ -247,7 +248,8 @@ fn event_attributes<'a>(letter: &StoredEvent<'a>) -> impl Iterator<Item = (&'a s
     letter.attributes().filter(move |(name, _)| {
         let left = added.len();
         added.retain(|own| own != name);
-        added.len() == left && ![POSITION, DEAD_LETTER].contains(name)
+        // With its id, the event would be a duplicate of itself.
+        added.len() == left && ![POSITION, DEAD_LETTER, ID_ATTRIBUTE].contains(name)
     })
 }
 

@@ -1,16 +1,19 @@
-//! Compares lines that count as duplicates with the events that the cluster has stored under their sequences.
+//! Compares lines that count as duplicates with the events that the cluster has stored under their sequences or ids.
 //!
-//! The cluster recognizes duplicates by producer and sequence alone. So new input under a known name would be lost. To
-//! notice this, the first duplicates and the last one are compared, before the first new line is sent.
+//! The cluster recognizes duplicates by producer and sequence, or by id. So new input under a known name would be lost. To
+//! notice this, the first duplicates and the last one are compared, before the first new line is sent. Duplicates of ids
+//! show only in their acknowledgements, so later lines are sent by then.
 
+use std::collections::VecDeque;
 use std::fmt::Write;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use super::event::Fields;
 use super::input::trim_line;
 use crate::cli::exit::Failure;
-use crate::entry::POSITION_ATTRIBUTE;
+use crate::entry::{ID_ATTRIBUTE, POSITION_ATTRIBUTE};
 use crate::{Ack, Cluster, Error, Event, StartAt, StoredEvent, Subscriber};
 
 /// How many of the first duplicates are compared.
@@ -30,6 +33,8 @@ struct Line {
     text: Vec<u8>,
     /// The line contains the event's timestamp.
     has_timestamp: bool,
+    /// The id of a line whose sequence is new. Only its body is compared.
+    id: Option<String>,
     /// From its acknowledgement. `None`: the cluster has forgotten it.
     offset: Option<u64>,
 }
@@ -40,7 +45,7 @@ struct Search {
     ends: Instant,
 }
 
-/// A line that is not the event that the cluster has stored under its sequence.
+/// A line that is not the event that the cluster has stored under its sequence or id.
 #[derive(Debug)]
 pub struct Difference {
     /// The line's number in the input, from 1.
@@ -52,6 +57,15 @@ pub struct Difference {
     stored_topic: String,
     /// The stored event is the beginning of the line.
     is_incomplete: bool,
+    /// The line is a duplicate by this id.
+    pub id: Option<String>,
+}
+
+impl Difference {
+    pub fn describe_id(&self) -> String {
+        let id = self.id.as_deref().unwrap_or_default().escape_debug();
+        format!("line {}: id '{id}' belongs to another event, at offset {}", self.line, self.offset)
+    }
 }
 
 /// An inner error says why the stored event can't be read.
@@ -72,8 +86,7 @@ pub struct Duplicates {
     file: String,
     /// The lines contain all parts of an event.
     is_json: bool,
-    /// The field of `--key`.
-    pub key: Option<String>,
+    pub fields: Fields,
     /// The first sequence of this run.
     start: u64,
     /// The first sequence that the cluster lacks.
@@ -84,6 +97,8 @@ pub struct Duplicates {
     /// How many more of the first lines to compare.
     first_left: usize,
     last: Option<Line>,
+    /// New lines with ids that are not acknowledged.
+    with_ids: VecDeque<Line>,
     readers: Readers,
     is_reported: bool,
 }
@@ -97,13 +112,14 @@ impl Duplicates {
             producer: producer.to_owned(),
             file: "FILE".to_owned(),
             is_json: false,
-            key: None,
+            fields: Fields::default(),
             start: sequences.0,
             end: sequences.1,
             hasher: RandomState::new(),
             first: Vec::new(),
             first_left: FIRST,
             last: None,
+            with_ids: VecDeque::new(),
             readers: Readers::default(),
             is_reported: false,
         }
@@ -131,8 +147,10 @@ impl Duplicates {
         if self.is_json {
             command += " --input-format json";
         }
-        if let Some(field) = &self.key {
-            let _ = write!(command, " --key {}", quote(field));
+        for (flag, field) in [("key", &self.fields.key), ("id", &self.fields.id)] {
+            if let Some(field) = field {
+                let _ = write!(command, " --{flag} {}", quote(field));
+            }
         }
         let _ = write!(command, " --producer {} --first-sequence {first_sequence}", quote(&self.producer));
         command + " --complete-lines"
@@ -141,12 +159,23 @@ impl Duplicates {
     /// True if earlier lines must be compared before this one is sent.
     pub fn must_wait(&self, sequence: u64) -> bool {
         let is_new = sequence >= self.end;
-        (is_new && self.last.is_some()) || ((is_new || self.first_left == 0) && !self.first.is_empty())
+        (is_new && self.last.as_ref().is_some_and(|last| last.id.is_none()))
+            || ((is_new || self.first_left == 0) && !self.first.is_empty())
     }
 
     pub fn record_sent(&mut self, sequence: u64, event: &Event<'_>) {
         if sequence >= self.end {
-            return;
+            let id = event.attributes.iter().find(|(name, _)| *name == ID_ATTRIBUTE);
+            let line = id.map(|(_, id)| Line {
+                sequence,
+                topic: event.topic.to_owned(),
+                hash: self.hasher.hash_one(event.body),
+                text: Vec::new(),
+                has_timestamp: false,
+                id: Some(String::from_utf8_lossy(id).into_owned()),
+                offset: None,
+            });
+            return self.with_ids.extend(line);
         }
         let line = Line {
             sequence,
@@ -154,8 +183,13 @@ impl Duplicates {
             hash: self.hash(event.body, event.attributes.iter().copied(), event.timestamp_unix_ns),
             text: if event.body.len() > TEXT_BYTES_MAX { Vec::new() } else { event.body.to_owned() },
             has_timestamp: event.timestamp_unix_ns.is_some(),
+            id: None,
             offset: None,
         };
+        self.keep(line);
+    }
+
+    fn keep(&mut self, line: Line) {
         if self.first_left > 0 {
             self.first_left -= 1;
             self.first.push(line);
@@ -165,6 +199,12 @@ impl Duplicates {
     }
 
     pub fn record_ack(&mut self, ack: &Ack) {
+        if let Some(line) = self.with_ids.pop_front_if(|line| line.sequence == ack.sequence) {
+            if ack.is_duplicate && ack.offset.is_some() {
+                self.keep(Line { offset: ack.offset, ..line });
+            }
+            return;
+        }
         let line = self.first.iter_mut().chain(&mut self.last).find(|line| line.sequence == ack.sequence);
         if let Some(line) = line {
             line.offset = ack.offset;
@@ -180,7 +220,7 @@ impl Duplicates {
         while let Some(line) = lines.get(at) {
             at += 1;
             if let Err(reason) = self.compare_line(line, &mut readers)? {
-                unreadable.get_or_insert((self.number(line), reason));
+                unreadable.get_or_insert((self.number(line), line.id.is_some(), reason));
                 if line.offset.is_some() {
                     // Don't wait for each of the others. The newest event is readable for the longest time.
                     self.first_left = 0;
@@ -192,7 +232,10 @@ impl Duplicates {
         if unreadable.is_none() || std::mem::replace(&mut self.is_reported, true) {
             return Ok(None);
         }
-        Ok(unreadable.map(|(line, reason)| {
+        Ok(unreadable.map(|(line, has_id, reason)| {
+            if has_id {
+                return format!("warning: cannot compare line {line} with the event that has its id: {reason}");
+            }
             format!(
                 "warning: cannot compare line {line} with the event that producer '{}' has stored under its sequence: {reason}. \
                  Lines with sequences below {} are ignored as duplicates; if they are new, use --first-sequence next",
@@ -280,7 +323,11 @@ impl Duplicates {
     fn compare_with(&self, line: &Line, event: &StoredEvent<'_>) -> Compared {
         let timestamp = line.has_timestamp.then_some(event.timestamp_unix_ns);
         let is_same_topic = event.topic == line.topic;
-        if is_same_topic && self.hash(event.body, event.attributes(), timestamp) == line.hash {
+        let hash = match line.id {
+            Some(_) => self.hasher.hash_one(event.body),
+            None => self.hash(event.body, event.attributes(), timestamp),
+        };
+        if is_same_topic && hash == line.hash {
             return Ok(Ok(()));
         }
         Err(Box::new(Difference {
@@ -290,12 +337,14 @@ impl Duplicates {
             topic: line.topic.clone(),
             stored_topic: event.topic.to_owned(),
             is_incomplete: is_same_topic && !self.is_json && is_beginning(event.body, &line.text),
+            id: line.id.clone(),
         }))
     }
 
     /// Tells a user of `tercet publish` how to continue.
     pub fn explain(&self, difference: &Difference) -> Failure {
-        let Difference { line: number, sequence, offset, topic, stored_topic, is_incomplete } = difference;
+        let Difference { line: number, sequence, offset, topic, stored_topic, is_incomplete, .. } =
+            difference;
         let producer = &self.producer;
         if *is_incomplete {
             return Failure::usage(format!(

@@ -132,6 +132,11 @@ impl<'a> Engine<'a> {
             }
             Stop::Client(error) => error.into(),
             Stop::Input(ending) => self.explain_input(&ending),
+            Stop::Different(difference) if difference.id.is_some() => Failure::usage(format!(
+                "{}; the line was not stored. Publish it with another id, and the lines after line {} as they are",
+                difference.describe_id(),
+                self.tally.acknowledged
+            )),
             Stop::Different(difference) => self.duplicates.explain(&difference),
             Stop::AckLog(failure) => failure,
         };
@@ -236,10 +241,14 @@ impl<'a> Engine<'a> {
                 true => InputEvent::parse(self.job.topic, line),
                 false => Ok(InputEvent::plain(self.job.topic, line)),
             };
-            let event = match event.map(|event| event.with_key(self.duplicates.key.as_deref())) {
+            let event = match event.map(|event| event.with_fields(&self.duplicates.fields)) {
                 Ok(Ok(event)) => event,
-                Ok(Err(reason)) => {
-                    return Ok(Pause::End(InputEnd::NoKey { line: self.tally.published + 1, reason }));
+                Ok(Err((flag, reason))) => {
+                    return Ok(Pause::End(InputEnd::NoField {
+                        line: self.tally.published + 1,
+                        flag,
+                        reason,
+                    }));
                 }
                 Err(reason) => return bad(reason),
             };

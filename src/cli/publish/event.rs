@@ -6,11 +6,25 @@ use data_encoding::BASE64;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use crate::Event;
-use crate::entry::{KEY_ATTRIBUTE, POSITION_ATTRIBUTE};
+use crate::base::limits::ID_BYTES_MAX;
+use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE};
+use crate::{Cluster, Event};
 
 /// Other attributes need space too.
 const KEY_BYTES_MAX: usize = crate::base::limits::ATTRIBUTES_BYTES_MAX / 2;
+
+/// The fields of each body that become attributes.
+#[derive(Default)]
+pub struct Fields {
+    pub key: Option<String>,
+    pub id: Option<String>,
+    pub id_prefix: String,
+}
+
+/// What precedes the ids of a client. With a certificate, it may only use those that begin with its name.
+pub fn id_prefix(cluster: &Cluster) -> String {
+    cluster.certificate_name.as_ref().map_or_else(String::new, |name| format!("{name}/"))
+}
 
 /// An event of the input.
 pub struct InputEvent<'a> {
@@ -101,31 +115,45 @@ impl<'a> InputEvent<'a> {
         })
     }
 
-    /// Sets the attribute `key` to this field of the body. The text "7" and the number 7 are the same key.
-    pub fn with_key(mut self, field: Option<&str>) -> Result<Self, String> {
-        let Some(field) = field else { return Ok(self) };
+    /// Sets attributes to fields of the body. The error names the attribute, and says what is wrong.
+    pub fn with_fields(mut self, fields: &Fields) -> Result<Self, (&'static str, String)> {
+        if let Some(field) = &fields.key {
+            let key = self.read_field("key", field, KEY_BYTES_MAX).map_err(|reason| ("key", reason))?;
+            self.set(KEY_ATTRIBUTE, key);
+        }
+        if let Some(field) = &fields.id {
+            let bytes_max = ID_BYTES_MAX.saturating_sub(fields.id_prefix.len());
+            let id = self.read_field("id", field, bytes_max).map_err(|reason| ("id", reason))?;
+            if id.is_empty() {
+                return Err(("id", format!("the field `{}` is empty", field.escape_debug())));
+            }
+            self.set(ID_ATTRIBUTE, fields.id_prefix.clone() + &id);
+        }
+        Ok(self)
+    }
+
+    /// The text "7" and the number 7 are the same.
+    fn read_field(&self, flag: &str, field: &str, bytes_max: usize) -> Result<String, String> {
         let mut object: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(&self.body)
-            .map_err(|error| format!("--key needs a JSON object: {}", explain(&error)))?;
-        let key = match object.remove(field) {
+            .map_err(|error| format!("--{flag} needs a JSON object: {}", explain(&error)))?;
+        let (value, field) = (object.remove(field), field.escape_debug());
+        let text = match value {
             Some(serde_json::Value::String(text)) => text,
             Some(serde_json::Value::Number(number)) if !number.is_f64() => number.to_string(),
-            _ => {
-                return Err(format!(
-                    "--key needs a text or an integer in the field `{}`",
-                    field.escape_debug()
-                ));
-            }
+            _ => return Err(format!("--{flag} needs a text or an integer in the field `{field}`")),
         };
-        if key.len() > KEY_BYTES_MAX {
-            let field = field.escape_debug();
+        if text.len() > bytes_max {
             return Err(format!(
-                "the field `{field}` has {} bytes; choose a shorter one for --key",
-                key.len()
+                "the field `{field}` has {} bytes; choose a shorter one for --{flag}",
+                text.len()
             ));
         }
-        self.attributes.retain(|(name, _)| name != KEY_ATTRIBUTE);
-        self.attributes.push((KEY_ATTRIBUTE.to_owned(), key.into_bytes()));
-        Ok(self)
+        Ok(text)
+    }
+
+    fn set(&mut self, attribute: &str, value: String) {
+        self.attributes.retain(|(name, _)| name != attribute);
+        self.attributes.push((attribute.to_owned(), value.into_bytes()));
     }
 
     /// `attributes` are those of [`attributes`](Self::attributes).

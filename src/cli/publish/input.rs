@@ -61,9 +61,10 @@ pub enum InputEnd {
         line: u64,
         reason: String,
     },
-    /// A line lacks the field of `--key`.
-    NoKey {
+    /// A line lacks the field of `--key` or `--id`.
+    NoField {
         line: u64,
+        flag: &'static str,
         reason: String,
     },
     /// The input is no text that can be split into lines.
@@ -76,7 +77,7 @@ impl fmt::Display for InputEnd {
             Self::Complete => f.write_str("the input is complete"),
             Self::Unfinished => f.write_str("the last line has no newline"),
             Self::Unreadable(text) => write!(f, "cannot read the input: {text}"),
-            Self::NoKey { line, reason } => write!(f, "line {line} has no key: {reason}"),
+            Self::NoField { line, flag, reason } => write!(f, "line {line} has no {flag}: {reason}"),
             Self::TooLong { line } => {
                 write!(f, "line {line} is too long for an event (maximum: {EVENT_BODY_BYTES_MAX} bytes)")
             }

@@ -18,13 +18,24 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use self::ack_log::AckLog;
 use self::duplicates::Duplicates;
 use self::engine::{Engine, Job};
+use self::event::{Fields, id_prefix};
 use self::input::{Input, Rules};
+use crate::Cluster;
+use crate::base::clock::NS_PER_S;
+use crate::base::units::duration_text;
 use crate::cli::args::{FirstSequence, InputFormat, PublishOptions};
 use crate::cli::connect;
 use crate::cli::exit::{Failure, Outcome, USAGE};
 use crate::cli::interrupt::{GRACE, Interrupt};
 use crate::cli::output;
 use crate::cli::pace::Pace;
+use crate::cli::problems::counter;
+use crate::cli::status::ANSWER_TIMEOUT;
+use crate::metrics::names;
+
+/// From so many lines on, the input may be an import that somebody repeats.
+const IMPORT_LINES_MIN: u64 = 1000;
+const REMEMBERED_MS_MIN: u64 = 3_600_000;
 
 pub fn run(options: &PublishOptions) -> Outcome {
     // Checks all local options before it connects.
@@ -67,9 +78,10 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let input = Input::spawn_with(source, rules, wake);
     let (topic, producer) = (options.topic.as_deref().unwrap_or_default(), options.producer.as_deref());
     let sequences = (first_sequence, expected);
-    let mut duplicates = Duplicates::new(cluster, topic, producer.unwrap_or_default(), sequences)
+    let mut duplicates = Duplicates::new(cluster.clone(), topic, producer.unwrap_or_default(), sequences)
         .with_input(&options.input, options.is_json());
-    duplicates.key.clone_from(&options.key);
+    duplicates.fields =
+        Fields { key: options.key.clone(), id: options.id.clone(), id_prefix: id_prefix(&cluster) };
     let bar = progress_bar();
     let job = Job {
         topic,
@@ -86,6 +98,9 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let (tally, outcome) = engine.run();
     bar.finish_and_clear();
     publisher.abandon();
+    if options.id.is_some() && outcome.is_ok() && tally.published >= IMPORT_LINES_MIN {
+        warn_of_forgotten_ids(cluster);
+    }
     // Prints the result also after an error.
     if options.json {
         let mut result = tally.to_json();
@@ -98,6 +113,20 @@ pub fn run(options: &PublishOptions) -> Outcome {
         output::print_stdout(format_args!("{}{end}\n", tally.to_line()))?;
     }
     outcome.map(|()| ExitCode::SUCCESS)
+}
+
+fn warn_of_forgotten_ids(cluster: Cluster) {
+    let answers = cluster.with_timeout(ANSWER_TIMEOUT).status_by_name().unwrap_or_default();
+    let times = answers
+        .iter()
+        .filter_map(|(_, answer)| Some(counter(answer.as_ref().ok()?, names::IDS_REMEMBERED_MS)));
+    if let Some(ms) = times.filter(|ms| (1..REMEMBERED_MS_MIN).contains(ms)).min() {
+        let seconds = if ms < 60_000 { ms.div_ceil(1000) } else { ms / 60_000 * 60 };
+        let time = duration_text(seconds * NS_PER_S);
+        output::print_stderr(format_args!(
+            "warning: ids are remembered for only {time}; for imports, use --producer instead of --id"
+        ));
+    }
 }
 
 impl PublishOptions {

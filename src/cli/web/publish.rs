@@ -10,17 +10,19 @@ use serde_json::Value;
 use super::error::{TOO_LARGE, WebError};
 use super::parameters::Parameters;
 use super::publishers::{Named, Publishers};
-use crate::base::limits::EVENT_BODY_BYTES_MAX;
+use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
 use crate::cli::publish::ack_log::AckLog;
 use crate::cli::publish::duplicates::{Difference, Duplicates};
 use crate::cli::publish::engine::{Engine, Job, Stop};
+use crate::cli::publish::event::id_prefix;
 use crate::cli::publish::input::{Input, InputEnd, Rules};
 use crate::cli::publish::tally::Tally;
-use crate::entry::validate_topic;
+use crate::entry::{ID_ATTRIBUTE, validate_topic};
 use crate::http::{Body, Exchange};
 use crate::{Ack, Error, Event, Publisher};
 
 const STOPS: &str = "tercet web is stopping";
+const OTHER_EVENT: &str = "422 Unprocessable Content";
 
 /// The producer of a request, and the sequence of its first event.
 pub struct Source {
@@ -83,6 +85,12 @@ pub fn publish(
             WebError::bad_input(format!("bad topic '{topic}': {rule}"))
         })?;
     }
+    let id = find_id(exchange, publishers)?;
+    if has_lines && id.is_some() {
+        return Err(WebError::bad_input(
+            "Idempotency-Key is for one event; for lines, use the parameters producer and sequence",
+        ));
+    }
     let tally = if has_lines {
         // Without a length, a program can publish its lines whenever it has some.
         if exchange.request.header("content-length").is_none() {
@@ -91,12 +99,16 @@ pub fn publish(
         publish_lines(exchange.body(), &topic, source.as_ref(), publishers)?
     } else {
         let body = read_event(exchange)?;
-        let event = Event::new(&topic, &body);
+        let attributes = id.as_ref().map(|id| (ID_ATTRIBUTE, id.as_bytes()));
+        let event = Event::new(&topic, &body).with_attributes(attributes.as_slice());
         let (mut tally, started) = (Tally::default(), Instant::now());
         let ack = match &source {
             Some(source) => publishers.publish_named(source, event)?,
             None => publishers.publish(event)?,
         };
+        if ack.is_duplicate && id.is_some() {
+            compare_by_id(&event, &ack, publishers)?;
+        }
         tally.record_sent(started);
         tally.record_ack(&ack, Instant::now());
         tally
@@ -104,6 +116,35 @@ pub fn publish(
     let mut answer = tally.to_json();
     answer["complete"] = true.into();
     Ok(answer)
+}
+
+/// The id from the header `Idempotency-Key`, whose value may have quotes.
+fn find_id(exchange: &Exchange, publishers: &Publishers) -> Result<Option<String>, WebError> {
+    let mut keys = exchange.request.headers("idempotency-key");
+    let Some(key) = keys.next() else { return Ok(None) };
+    let key = key.strip_prefix('"').and_then(|key| key.strip_suffix('"')).unwrap_or(key);
+    let prefix = id_prefix(&publishers.cluster);
+    let bytes_max = ID_BYTES_MAX.saturating_sub(prefix.len());
+    if keys.next().is_some() || !(1..=bytes_max).contains(&key.len()) {
+        return Err(WebError::bad_input(format!(
+            "bad Idempotency-Key: send one, with 1 to {bytes_max} bytes"
+        )));
+    }
+    Ok(Some(prefix + key))
+}
+
+/// If the stored event can't be read, the id alone decides.
+fn compare_by_id(event: &Event<'_>, ack: &Ack, publishers: &Publishers) -> Result<(), WebError> {
+    let mut duplicates = Duplicates::new(publishers.cluster.clone(), event.topic, "", (ack.sequence, 1));
+    duplicates.record_sent(ack.sequence, event);
+    duplicates.record_ack(ack);
+    duplicates.compare(true).map(drop).map_err(|difference| {
+        let text = format!(
+            "the Idempotency-Key belongs to another event, at offset {}; use a new key",
+            difference.offset
+        );
+        WebError::new(OTHER_EVENT, "Conflict", text)
+    })
 }
 
 fn read_event(exchange: &Exchange) -> Result<Vec<u8>, WebError> {
@@ -184,6 +225,9 @@ fn run_engine(
     let Err(stop) = outcome else { return Ok(tally) };
     let mut stored = tally.acknowledged;
     let error = match (stop, source) {
+        (Stop::Different(difference), _) if difference.id.is_some() => {
+            WebError::new(OTHER_EVENT, "Conflict", difference.describe_id())
+        }
         (Stop::Different(difference), Some((source, next))) => {
             // The lines from there on were taken for duplicates, but the log has other events.
             stored = difference.line - 1;

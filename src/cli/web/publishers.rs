@@ -25,8 +25,8 @@ pub struct Publishers {
     named: Mutex<Vec<(String, Slot)>>,
     /// For single events without a producer, and how many there were before it.
     shared: Mutex<(u64, Option<SharedPublisher>)>,
-    /// Topics to which this client may publish.
-    accepted: Mutex<BTreeSet<String>>,
+    /// Topics to which this client has published, and whether with an id.
+    accepted: Mutex<BTreeSet<(String, bool)>>,
 }
 
 /// A producer, for one request at a time.
@@ -133,8 +133,8 @@ impl Publishers {
 
     /// Publishes one event without a producer. Parallel requests share packets.
     pub fn publish(&self, event: Event<'_>) -> Result<Ack, WebError> {
-        let has_permissions = self.cluster.certificate_name.is_some();
-        if has_permissions && !self.accepted.lock().contains(event.topic) {
+        let may_be_refused = self.cluster.certificate_name.is_some() || !event.attributes.is_empty();
+        if may_be_refused && !self.accepted.lock().contains(&kind_of(&event)) {
             return self.publish_first(event);
         }
         loop {
@@ -173,7 +173,7 @@ impl Publishers {
         Ok((shared.0, publisher))
     }
 
-    /// A node that refuses a topic ends the publisher. So the first event of a topic has its own one, and doesn't end that of others.
+    /// A node that refuses a topic or an id ends the publisher. So the first event of a topic has its own one, and doesn't end that of others.
     fn publish_first(&self, event: Event<'_>) -> Result<Ack, WebError> {
         let mut publisher = self.cluster.anonymous_publisher()?;
         let published = publisher.publish(event).map_err(|error| explain(&publisher, error));
@@ -183,10 +183,15 @@ impl Publishers {
             if accepted.len() >= ACCEPTED_MAX {
                 accepted.clear();
             }
-            accepted.insert(event.topic.to_owned());
+            accepted.insert(kind_of(&event));
         }
         published
     }
+}
+
+/// Its only attribute can be an id.
+fn kind_of(event: &Event<'_>) -> (String, bool) {
+    (event.topic.to_owned(), !event.attributes.is_empty())
 }
 
 /// The event was not taken, and the publisher is as before.

@@ -113,6 +113,7 @@ impl Core {
                 let bytes = self.outbox.bytes_of(refusal.sequence);
                 Error::EventTooLarge { what: "an event", bytes, limit }
             }
+            PublishErrorCode::NeedsUpgrade => Error::NeedsUpgrade { text: refusal.text.to_owned() },
             PublishErrorCode::Malformed | PublishErrorCode::NotAllowed => {
                 // Events before a malformed one may be written.
                 self.may_reopen &= refusal.code == PublishErrorCode::NotAllowed;

@@ -5,17 +5,20 @@
 
 use std::collections::VecDeque;
 
-use super::event::AckRange;
+use super::event::{AckRange, Event};
 use super::outbox::{Frame, Outbox};
 use super::pending::Pending;
-use crate::base::ids::{Epoch, ProducerId, Sequence};
+use crate::base::ids::{Epoch, NodeId, ProducerId, Sequence};
+use crate::base::limits::ID_BYTES_MAX;
+use crate::client::admin::explain_old_node;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links, PUBLISHES_MAX};
 use crate::client::notice::{Notice, warn};
 use crate::client::queue::{Answer, Requests};
+use crate::entry::{ID_ATTRIBUTE, IDS_SINCE};
 use crate::protocol::client::{ClientMessage, Publish, ServerMessage};
-use crate::protocol::frame::FEATURE_PRODUCER_NAMES;
+use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_5, FEATURE_PRODUCER_NAMES};
 
 /// A write takes no more frames after so many bytes. Those that the socket doesn't accept are copied.
 const WRITE_BYTES: usize = 256 << 10;
@@ -53,6 +56,10 @@ pub(super) struct Core {
     pub(super) first_sequence: Sequence,
     /// The largest encoded event that all nodes accept.
     pub(super) event_bytes_max: usize,
+    /// The last event with an id.
+    last_with_id: Sequence,
+    /// The leader, if it doesn't know ids. It would store duplicates.
+    old_leader: Option<NodeId>,
     /// Says once that events wait.
     pub(super) notice: Notice,
 }
@@ -72,8 +79,29 @@ impl Core {
             acks: VecDeque::new(),
             first_sequence: Sequence(1),
             event_bytes_max: usize::MAX,
+            last_with_id: Sequence::ZERO,
+            old_leader: None,
             notice: Notice::new(cluster.timeout),
         }
+    }
+
+    /// Adds an event to the outbox. After an error, nothing has changed.
+    pub(super) fn push(&mut self, event: &Event<'_>) -> Result<Sequence, Error> {
+        let id = event.attributes.iter().find(|(name, _)| *name == ID_ATTRIBUTE);
+        if let Some((_, id)) = id {
+            if !(1..=ID_BYTES_MAX).contains(&id.len()) {
+                return Err(Error::BadName(format!(
+                    "bad id: it has {} bytes; use 1 to {ID_BYTES_MAX}",
+                    id.len()
+                )));
+            }
+            if let Some(node) = self.old_leader {
+                return Err(Error::NeedsUpgrade { text: explain_old_node("event ids", IDS_SINCE, node) });
+            }
+        }
+        let sequence = self.outbox.push(&event.to_parts(Sequence(1)), self.event_bytes_max)?;
+        self.last_with_id = id.map_or(self.last_with_id, |_| sequence);
+        Ok(sequence)
     }
 
     fn open_producer(&mut self, links: &mut Links, link: LinkRef) {
@@ -163,7 +191,10 @@ impl Requests for Core {
     }
 
     fn send(&mut self, links: &mut Links, link: LinkRef) {
+        let is_old = links.credit_of(link).features & FEATURE_CLUSTER_VERSION_5 == 0;
+        self.old_leader = is_old.then(|| links.node_of(link)).flatten();
         match self.identity {
+            Some(_) if is_old && self.last_with_id >= self.outbox.first() && !self.outbox.is_empty() => {}
             Some(identity) => self.send_events(links, link, identity),
             None => self.open_producer(links, link),
         }

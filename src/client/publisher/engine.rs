@@ -92,7 +92,7 @@ impl Engine {
         if core.outbox.is_empty() {
             core.notice.restart();
         }
-        let sequence = core.outbox.push(&event.to_parts(Sequence(1)), core.event_bytes_max)?;
+        let sequence = core.push(event)?;
         core.note_pending();
         if self.send_if_worthwhile() && self.waiters.is_empty() {
             self.last_work.note();

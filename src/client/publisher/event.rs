@@ -22,6 +22,9 @@ pub struct Event<'a> {
     pub body: &'a [u8],
     /// Names and values: at most 64, at most 32 KiB in total. Names have 1 to 255 bytes and no control characters, and may
     /// repeat.
+    ///
+    /// The attribute `tercet.id` is the event's id, with 1 to 255 bytes. If a recent event of any producer has the same topic and id,
+    /// this one is not stored, and its [`Ack`] says so.
     pub attributes: &'a [(&'a str, &'a [u8])],
     /// Passed on to subscribers; Tercet doesn't use it.
     pub priority: u8,
@@ -86,10 +89,10 @@ fn unix_ns() -> u64 {
 pub struct Ack {
     /// The event's number within its producer, from 1.
     pub sequence: u64,
-    /// Its offset in the log. `None` for a duplicate whose offset the cluster no longer remembers, and for old
+    /// Its offset in the log; for a duplicate, that of the first event. `None` for a duplicate whose offset the cluster no longer remembers, and for old
     /// events if you call [`poll`](crate::Publisher::poll) for the first time after hundreds of thousands.
     pub offset: Option<u64>,
-    /// An earlier event has this sequence, so this one wasn't written. Events that the publisher itself sends again, after a
+    /// An earlier event has this sequence or this id, so this one wasn't written. Events that the publisher itself sends again, after a
     /// lost connection, are no duplicates.
     pub is_duplicate: bool,
 }

@@ -222,7 +222,8 @@ impl Outbox {
                 first => first.plus(sequence - run.first_sequence.0),
             };
             // The others are duplicates because the publisher has sent them again.
-            let is_duplicate = run.kind != AckKind::Written && sequence < first_new.0;
+            let is_duplicate =
+                run.kind == AckKind::DuplicateId || (run.kind != AckKind::Written && sequence < first_new.0);
             slot.acked = Some(Acked { offset, is_duplicate });
             if at < self.cursor {
                 self.awaiting_events -= 1;

@@ -254,6 +254,14 @@ pub static FAMILIES: &[Family] = &[
     gauge("clients", "Open client connections", Source::Counter("clients", 1.0)),
     gauge("clients_max", "Limit of client connections", Source::Counter("clients_max", 1.0)),
     gauge("producers", "Producers that the cluster remembers", Source::Counter("producers", 1.0)),
+    in_unit(
+        BaseUnit::Seconds,
+        gauge(
+            "ids_remembered",
+            "Age of the newest id of an event that the node has forgotten; 0 if it has forgotten none since its start",
+            Source::Counter(names::IDS_REMEMBERED_MS, 1e3),
+        ),
+    ),
     counter(
         "dead_letters",
         "Events that consumers have given up while the node led",
@@ -501,8 +509,8 @@ mod tests {
                 "{name} is not in:\n{text}"
             );
         }
-        // 30 for every node, three for its certificate and its clients file, four for consumers, and three for the service.
-        assert!(FAMILIES.len() <= 40, "{} metrics are too many to find the right one", FAMILIES.len());
+        // 30 for every node, three for its certificate and its clients file, four for consumers, three for the service, one for ids.
+        assert!(FAMILIES.len() <= 41, "{} metrics are too many to find the right one", FAMILIES.len());
         assert!(text.ends_with("# EOF\n"));
     }
 

@@ -44,6 +44,9 @@ wire_enum! {
         Duplicate = 2,
         /// They were already in the log. Their offsets are no longer known.
         DuplicateOffsetUnknown = 3,
+        /// They are not stored, because the events at these offsets have their ids. Zero: the offsets are not known. Only for clients
+        /// with the feature `FEATURE_CLUSTER_VERSION_5`.
+        DuplicateId = 4,
     }
 }
 
@@ -91,6 +94,9 @@ pub enum PublishErrorCode {
     Malformed,
     /// The client's certificate doesn't allow this topic, or this producer.
     NotAllowed,
+    /// An event has an id, and the cluster version is too old for that. Only for clients with the feature
+    /// `FEATURE_CLUSTER_VERSION_5`.
+    NeedsUpgrade,
 }
 
 /// Rejects the events of a frame from `sequence` on. Earlier events of the frame get their own reply.
@@ -206,7 +212,7 @@ impl WireItem for AckRun {
         let count = reader.u32().ok().filter(|count| *count > 0)?;
         let kind = AckKind::from_code(reader.u8().ok()?)?;
         let offset_known = kind != AckKind::DuplicateOffsetUnknown;
-        (offset_known == (first_offset > 0)).then_some(Self {
+        (offset_known == (first_offset > 0) || kind == AckKind::DuplicateId).then_some(Self {
             producer_id: ProducerId(producer_id),
             first_sequence: Sequence(first_sequence),
             first_offset: Offset(first_offset),
@@ -240,6 +246,7 @@ impl PublishErrorCode {
             Self::EventTooLarge { limit_bytes } => (4, limit_bytes as u64),
             Self::Malformed => (5, 0),
             Self::NotAllowed => (9, 0),
+            Self::NeedsUpgrade => (10, 0),
         }
     }
 
@@ -251,6 +258,7 @@ impl PublishErrorCode {
             4 => Self::EventTooLarge { limit_bytes: u32::try_from(detail).ok()? },
             5 => Self::Malformed,
             9 => Self::NotAllowed,
+            10 => Self::NeedsUpgrade,
             _ => return None,
         };
         (read.parts() == (code, detail)).then_some(read)

@@ -295,6 +295,7 @@ fn publish_message() -> impl Strategy<Value = ServerMessage<'static>> {
         any::<u32>().prop_map(|limit_bytes| PublishErrorCode::EventTooLarge { limit_bytes }),
         Just(PublishErrorCode::Malformed),
         Just(PublishErrorCode::NotAllowed),
+        Just(PublishErrorCode::NeedsUpgrade),
     ];
     let row = (text(255), [counter(), counter(), counter()], any::<[bool; 2]>()).prop_map(
         |(name, [id, next, idle_ns], [is_active, is_anonymous])| ProducerRow {

@@ -35,13 +35,17 @@ pub const FEATURE_WORKERS: u64 = 512;
 pub const FEATURE_TOPICS: u64 = 1024;
 /// Feature bit: the node supports cluster version 4, which services need, and its settings allow it.
 pub const FEATURE_CLUSTER_VERSION_4: u64 = 2048;
+/// Feature bit: the node supports cluster version 5, which ids of events need, and its settings allow it. The client knows
+/// the replies to events with ids.
+pub const FEATURE_CLUSTER_VERSION_5: u64 = 4096;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {
         0 | 1 => 0,
         2 => FEATURE_CLUSTER_VERSION_2,
         3 => cluster_version_features(2) | FEATURE_CLUSTER_VERSION_3,
-        _ => cluster_version_features(3) | FEATURE_CLUSTER_VERSION_4,
+        4 => cluster_version_features(3) | FEATURE_CLUSTER_VERSION_4,
+        _ => cluster_version_features(4) | FEATURE_CLUSTER_VERSION_5,
     }
 }
 
@@ -57,7 +61,8 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_CONSUMER_DETAILS
     | FEATURE_WORKERS
     | FEATURE_TOPICS
-    | FEATURE_CLUSTER_VERSION_4;
+    | FEATURE_CLUSTER_VERSION_4
+    | FEATURE_CLUSTER_VERSION_5;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.

@@ -21,10 +21,10 @@ pub use error::{FrameError, ProtocolError};
 pub(crate) use field::{Fields, put_bool, put_offer, put_text, put_text_clipped, wire_enum};
 pub use handshake::{
     Agreed, FEATURE_CLOCK_TIME, FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3,
-    FEATURE_CLUSTER_VERSION_4, FEATURE_CONSUMER_DETAILS, FEATURE_PRODUCER_NAMES, FEATURE_RANDOM_ID,
-    FEATURE_RETENTION, FEATURE_STAGES, FEATURE_SUBSCRIBERS, FEATURE_TOPICS, FEATURE_WORKERS, FEATURES_KNOWN,
-    HANDSHAKE_TIMEOUT_NS, HELLO_FRAME_BYTES_MAX, PROTOCOL_MAX, PROTOCOL_MIN, ProtocolOffer, RefuseCode,
-    TEXT_BYTES_MAX, cluster_version_features, negotiate,
+    FEATURE_CLUSTER_VERSION_4, FEATURE_CLUSTER_VERSION_5, FEATURE_CONSUMER_DETAILS, FEATURE_PRODUCER_NAMES,
+    FEATURE_RANDOM_ID, FEATURE_RETENTION, FEATURE_STAGES, FEATURE_SUBSCRIBERS, FEATURE_TOPICS,
+    FEATURE_WORKERS, FEATURES_KNOWN, HANDSHAKE_TIMEOUT_NS, HELLO_FRAME_BYTES_MAX, PROTOCOL_MAX, PROTOCOL_MIN,
+    ProtocolOffer, RefuseCode, TEXT_BYTES_MAX, cluster_version_features, negotiate,
 };
 pub(crate) use layout::{
     Field, Variants, put_field, put_list, read_field, read_list, wire_choice, wire_messages, wire_struct,

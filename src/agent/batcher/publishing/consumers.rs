@@ -8,36 +8,13 @@ use crate::agent::commands::{AdvanceFrame, BatcherReply, ConnectionId, PublishFr
 use crate::base::clock::Clock;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::entry::{
-    ConsumerPosition, EntryError, OpenProducer, PARTITIONS, POSITIONS_MAX, ProducerRef, checked_events,
-    consumer_of, encode_advance, partition_name, split_partition,
+    ConsumerPosition, EntryError, OpenProducer, PARTITIONS, ProducerRef, checked_events, consumer_of,
+    partition_name, split_partition,
 };
 use crate::protocol::client::{
     AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerRow, RequestErrorCode, ServerMessage,
 };
 use crate::stream::{Admit, KnownProducer};
-
-/// Positions without outputs. They follow the events of the open batch, in an entry of their own.
-#[derive(Default)]
-pub struct OpenPositions {
-    positions: Vec<(ReplyTo, ConsumerPosition)>,
-    /// When the first of them has waited for long enough.
-    deadline_ns: Option<u64>,
-}
-
-impl OpenPositions {
-    pub const fn deadline_ns(&self) -> Option<u64> {
-        self.deadline_ns
-    }
-
-    pub fn is_due(&self, now_ns: u64, in_flight: bool) -> bool {
-        self.deadline_ns.is_some_and(|deadline_ns| !in_flight || now_ns >= deadline_ns)
-    }
-
-    /// Drops the positions. Returns where the replies go.
-    pub fn take(&mut self) -> Vec<(ReplyTo, ConsumerPosition)> {
-        std::mem::take(self).positions
-    }
-}
 
 impl<C: Clock> Publishing<C> {
     /// `reset_to` is the consumer's new position, or zero.
@@ -179,9 +156,9 @@ impl<C: Clock> Publishing<C> {
 
     fn add_position(&mut self, reply_to: ReplyTo, to: ConsumerPosition, cx: &mut Context) {
         let open = &mut self.batch.positions;
-        open.positions.push((reply_to, to));
-        open.deadline_ns.get_or_insert(cx.now_ns + cx.settings.batch.delay_max_ns);
-        if open.positions.len() == POSITIONS_MAX {
+        open.add(to, cx.now_ns + cx.settings.batch.delay_max_ns);
+        open.add_waiter(reply_to.connection, WaitingRequest::Advance(reply_to.request_id, Offset::ZERO));
+        if open.is_full() {
             self.seal_batch(cx);
         }
     }
@@ -236,21 +213,6 @@ impl<C: Clock> Publishing<C> {
         }
         self.producers.stage(id, first, count);
         Ok(Offset(before as u64))
-    }
-
-    /// Appends the positions without outputs. The events that arrived before them are in the log already.
-    pub(super) fn seal_positions(&mut self, cx: &mut Context) {
-        if self.batch.positions.deadline_ns.is_none() {
-            return;
-        }
-        // If leadership was lost in this turn, `stop_leading` drops them.
-        let Ok(id) = cx.raft.propose() else { return };
-        let open = self.batch.positions.take();
-        let entry = encode_advance(&self.seal_context(id, cx), open.iter().map(|(_, to)| *to));
-        for (ReplyTo { connection, request_id }, _) in open {
-            self.waiters.add(id.index, connection, WaitingRequest::Advance(request_id, Offset::ZERO));
-        }
-        self.append(entry, cx);
     }
 }
 

@@ -3,6 +3,8 @@
 
 mod commit;
 mod consumers;
+mod ids;
+mod positions;
 mod producers;
 mod programs;
 mod queries;
@@ -11,7 +13,7 @@ mod waiters;
 
 pub use waiters::WaitingRequest;
 
-use self::consumers::OpenPositions;
+use self::positions::OpenPositions;
 use self::programs::Programs;
 use self::queries::CommitQueries;
 use self::waiters::{Waiter, Waiters};
@@ -24,11 +26,9 @@ use crate::agent::control::Fatal;
 use crate::base::clock::Clock;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::EVENT_BYTES_MAX;
-use crate::entry::{
-    BatchAccumulator, BatchLimits, Entry, EntryError, EventView, ProducerRef, SealContext, parse_event,
-};
+use crate::entry::{BatchAccumulator, BatchLimits, Entry, EventView, ProducerRef, SealContext, parse_event};
 use crate::protocol::client::{AckKind, AckRun, ChangeOutcome, PublishErrorCode, ServerMessage};
-use crate::stream::{Admit, Opened, Producers};
+use crate::stream::{Admit, IdKey, Opened, Producers};
 
 /// The batch that is being filled, and the clients that wait for its events.
 struct OpenBatch {
@@ -53,24 +53,12 @@ impl OpenBatch {
         }
     }
 
-    /// Adds `event`, and as many of the events that follow it in its frame as fit. Returns their number and bytes.
-    fn push(
-        &mut self,
-        now_ns: u64,
-        connection: ConnectionId,
-        producer: ProducerRef<'_>,
-        event: &EventView<'_>,
-        following: &[u8],
-    ) -> Result<(u32, usize), EntryError> {
-        let before = self.events.event_count();
-        let mut next = ack_run(producer.id, event.sequence, Offset(before as u64), AckKind::Written);
-        self.events.push(now_ns, producer, event.encoded)?;
-        let bytes = event.encoded.len() + self.events.push_more(following);
-        next.count = (self.events.event_count() - before) as u32;
+    /// Remembers who waits for the events that were just added.
+    fn add_run(&mut self, connection: ConnectionId, next: AckRun) {
         match self.runs.last_mut() {
             Some((other, run))
                 if (*other, run.producer_id) == (connection, next.producer_id)
-                    && run.first_sequence.plus(u64::from(run.count)) == event.sequence
+                    && run.first_sequence.plus(u64::from(run.count)) == next.first_sequence
                     // Outputs of a consumer may stand between them.
                     && run.first_offset.plus(u64::from(run.count)) == next.first_offset =>
             {
@@ -78,7 +66,6 @@ impl OpenBatch {
             }
             _ => self.runs.push((connection, next)),
         }
-        Ok((next.count, bytes))
     }
 
     /// Drops the events. Returns the connections that wait for them.
@@ -86,8 +73,7 @@ impl OpenBatch {
         self.events.clear();
         let publishers = self.runs.drain(..).map(|(connection, _)| connection);
         let outputs = self.outputs.drain(..).map(|(reply_to, _)| reply_to.connection);
-        let positions = self.positions.take().into_iter().map(|(reply_to, _)| reply_to.connection);
-        publishers.chain(outputs).chain(positions).collect()
+        publishers.chain(outputs).chain(self.positions.clear()).collect()
     }
 }
 
@@ -209,7 +195,7 @@ impl<C: Clock> Publishing<C> {
             match taken {
                 Ok(end) => at = end,
                 Err(code) => {
-                    refuse_events(&frame, sequence, code, cx);
+                    refuse_events(&frame, sequence, code, None, cx);
                     break;
                 }
             }
@@ -238,8 +224,15 @@ impl<C: Clock> Publishing<C> {
             return Err(PublishErrorCode::NotAllowed);
         }
         let run = |offset, kind| ack_run(id, event.sequence, offset, kind);
-        let run = match self.producers.classify(id, frame.epoch, event.sequence) {
-            Admit::Append => return self.add_to_batch(frame, event, end, cx),
+        let admit = self.producers.classify(id, frame.epoch, event.sequence);
+        let key = frame.id_bytes.and_then(|_| ids::first_key(event.encoded));
+        if (key.is_some() || matches!(admit, Admit::Skipped { .. }))
+            && self.take_by_id(frame, event, (admit, key), cx)
+        {
+            return Ok(end);
+        }
+        let run = match admit {
+            Admit::Append => return self.add_to_batch(frame, (event, key), end, cx),
             Admit::DuplicatePending { offset, index } => {
                 cx.counters.duplicates.increment();
                 // The original may still be in the open batch.
@@ -253,7 +246,9 @@ impl<C: Clock> Publishing<C> {
                 return Ok(end);
             }
             Admit::Duplicate { offset } => run(offset, AckKind::Duplicate),
-            Admit::DuplicateOffsetUnknown => run(Offset::ZERO, AckKind::DuplicateOffsetUnknown),
+            Admit::DuplicateOffsetUnknown | Admit::Skipped { .. } => {
+                run(Offset::ZERO, AckKind::DuplicateOffsetUnknown)
+            }
             Admit::Gap { expected } => return Err(PublishErrorCode::SequenceGap { expected }),
             Admit::Fenced { current } => return Err(PublishErrorCode::Fenced { epoch: current }),
             Admit::UnknownProducer => return Err(PublishErrorCode::UnknownProducer),
@@ -266,30 +261,36 @@ impl<C: Clock> Publishing<C> {
     fn add_to_batch(
         &mut self,
         frame: &PublishFrame,
-        event: &EventView<'_>,
+        (event, key): (&EventView<'_>, Option<IdKey>),
         end: usize,
         cx: &mut Context,
     ) -> Result<usize, PublishErrorCode> {
         let (id, epoch) = (frame.producer_id, frame.epoch);
         let name = self.producers.name_of(id);
         let fits = |name| self.batch.events.fits_from(&ProducerRef { id, epoch, name }, event.encoded.len());
-        if name.is_some_and(|name| !fits(name)) {
+        // The sequences that its duplicates have used up come first.
+        if name.is_some_and(|name| !fits(name)) || self.batch.positions.contains(id) {
             self.seal_batch(cx);
         }
         if self.batch.events.is_empty() {
             self.batch_clock.open(frame.received_ns, cx.now_ns);
         }
         let name = self.producers.name_of(id).ok_or(PublishErrorCode::UnknownProducer)?;
-        let producer = ProducerRef { id, epoch, name };
-        let (count, bytes) = self
-            .batch
-            .push(cx.now_ns, frame.connection, producer, event, &frame.events[end..])
-            .map_err(|_| PublishErrorCode::EventTooLarge { limit_bytes: EVENT_BYTES_MAX as u32 })?;
+        let (before, following) = (self.batch.events.event_count(), &frame.events[end..]);
+        let pushed = self.batch.events.push(cx.now_ns, ProducerRef { id, epoch, name }, event.encoded);
+        pushed.map_err(|_| PublishErrorCode::EventTooLarge { limit_bytes: EVENT_BYTES_MAX as u32 })?;
+        let bytes = match frame.id_bytes {
+            None => self.batch.events.push_more(following),
+            Some(_) => self.push_more_with_ids(frame, (key, event.sequence), following),
+        };
+        let count = (self.batch.events.event_count() - before) as u32;
+        let first = ack_run(id, event.sequence, Offset(before as u64), AckKind::Written);
+        self.batch.add_run(frame.connection, AckRun { count, ..first });
         self.producers.stage(id, event.sequence, u64::from(count));
         if self.batch.events.is_full() {
             self.seal_batch(cx);
         }
-        Ok(end - event.encoded.len() + bytes)
+        Ok(end + bytes)
     }
 
     /// A batch is sealed when it is full, when no other one is in flight, or after the configured delay (rule 8).
@@ -416,7 +417,13 @@ impl<C: Clock> Publishing<C> {
     }
 }
 
-fn refuse_events(frame: &PublishFrame, sequence: Sequence, code: PublishErrorCode, cx: &mut Context) {
+fn refuse_events(
+    frame: &PublishFrame,
+    sequence: Sequence,
+    code: PublishErrorCode,
+    text: Option<Box<str>>,
+    cx: &mut Context,
+) {
     let count = frame.last_sequence.next().since(sequence).min(u64::from(u16::MAX)) as u16;
     let (connection, producer_id) = (frame.connection, frame.producer_id);
     let counters = &cx.counters;
@@ -424,10 +431,12 @@ fn refuse_events(frame: &PublishFrame, sequence: Sequence, code: PublishErrorCod
         PublishErrorCode::SequenceGap { .. } => &counters.refused_gap,
         PublishErrorCode::Fenced { .. } => &counters.refused_epoch,
         PublishErrorCode::UnknownProducer | PublishErrorCode::NotAllowed => &counters.refused_producer,
-        PublishErrorCode::EventTooLarge { .. } | PublishErrorCode::Malformed => &counters.refused_event,
+        PublishErrorCode::EventTooLarge { .. }
+        | PublishErrorCode::Malformed
+        | PublishErrorCode::NeedsUpgrade => &counters.refused_event,
     };
     refused.add(count.into());
-    cx.reply(BatcherReply::PublishError { connection, producer_id, sequence, count, code });
+    cx.reply(BatcherReply::PublishError { connection, producer_id, sequence, count, code, text });
 }
 
 fn release(frame: PublishFrame, cx: &mut Context) {

@@ -19,8 +19,7 @@ use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{Incarnation, LogIndex, NodeId, Offset};
 use tercet::base::prng::Prng;
 use tercet::base::units::show_ns;
-use tercet::entry::Durability;
-use tercet::entry::Member;
+use tercet::entry::{Durability, IDS_SINCE, Member};
 use tercet::log::LogError;
 use tercet::protocol::client::{ChangeKind, MemberChange};
 
@@ -65,6 +64,8 @@ pub struct Cluster {
     pub faulty: Vec<usize>,
     /// After the faults, its nodes refuse new clients for a while.
     pub refuses_clients: bool,
+    /// Publishers send ids, as soon as the cluster version allows that.
+    pub has_ids: bool,
     /// A node has got a log without the service's state for a valid reason. It can pass that log on.
     pub may_lack_state: bool,
     /// Logs the changes of each node to stderr.
@@ -139,6 +140,7 @@ impl Cluster {
             acknowledgements: 0,
             faulty: Vec::new(),
             refuses_clients: false,
+            has_ids: false,
             may_lack_state: false,
             narrate: false,
             last_logged: BTreeMap::new(),
@@ -386,6 +388,9 @@ impl Cluster {
         };
         self.invariants.observe(&view)?;
         self.coverage.observe(&self.nodes, place);
+        if self.has_ids && serving.batcher.configurations().committed().cluster_version >= IDS_SINCE {
+            self.publishers.iter_mut().for_each(Publisher::begin_ids);
+        }
         self.check_service(place)
     }
 

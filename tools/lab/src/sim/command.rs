@@ -37,6 +37,9 @@ pub struct Args {
     /// Give every run a service in each node [default: every 18th].
     #[arg(long, num_args = 0..=1, default_missing_value = "correct")]
     service: Option<ServiceKind>,
+    /// Give the events of every run ids [default: of every 18th].
+    #[arg(long)]
+    ids: bool,
     /// Run each seed twice and compare the reports.
     #[arg(long)]
     twice: bool,
@@ -57,6 +60,7 @@ impl Args {
             nodes: self.nodes,
             workers: self.workers,
             service: self.service,
+            ids: self.ids,
             narrate: self.narrate,
             ..Options::default()
         }
@@ -66,6 +70,7 @@ impl Args {
     fn replay(&self) -> String {
         let flags = [
             (self.workers, " --workers"),
+            (self.ids, " --ids"),
             (self.service == Some(ServiceKind::Correct), " --service"),
             (self.service == Some(ServiceKind::HashMap), " --service hash-map"),
         ];

@@ -66,6 +66,7 @@ pub mod rare {
         RECYCLED,
         CONSUMER_CONTINUED,
         WORKERS_DONE,
+        "duplicate_id",
         "service_state_saved",
         "service_state_loaded",
         "service_part_sent_again",

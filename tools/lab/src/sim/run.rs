@@ -37,6 +37,8 @@ pub struct Options {
     pub workers: bool,
     /// Every run has this service in each node, not only some.
     pub service: Option<ServiceKind>,
+    /// Every run has events with ids, not only some.
+    pub ids: bool,
     /// Logs the changes of each node to stderr.
     pub narrate: bool,
 }
@@ -50,6 +52,7 @@ impl Default for Options {
             faults: true,
             workers: false,
             service: None,
+            ids: false,
             narrate: false,
         }
     }
@@ -82,6 +85,11 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
     }
     let focus = Focus::of(seed).filter(|_| options.faults && options.nodes.is_none());
     focus.into_iter().for_each(|focus| focus.adjust(&mut shape));
+    let has_ids = options.ids || seed % 18 == 7;
+    if has_ids {
+        // This is also the size of the table of ids.
+        shape.names_max = 50;
+    }
     let has_workers = options.workers || seed % 8 == 2;
     if has_workers {
         shape.names_max += PARTITIONS as u32;
@@ -92,7 +100,7 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
     let plans = draw_publishers(&mut prng, &shape);
     (report.nodes, report.durability) = (shape.nodes, shape.durability.as_str());
     let mut cluster = Cluster::new(shape, &plans, &mut prng);
-    cluster.narrate = options.narrate;
+    (cluster.narrate, cluster.has_ids) = (options.narrate, has_ids);
     if !options.faults {
         cluster.disable_faults();
     } else if prng.chance(125_000) {

@@ -16,7 +16,7 @@ use tercet::entry::SERVICES_SINCE;
 /// The limits are small, so that runs reach them.
 pub(super) fn add_service(shape: &mut Shape, kind: ServiceKind, prng: &mut Prng) {
     shape.service = Some((kind, Arc::default()));
-    shape.names_max += 1;
+    shape.names_max = shape.names_max.max(17);
     shape.batcher.service = ServiceLimits {
         entries_bytes: prng.between(1 << 10, 256 << 10),
         read_bytes: prng.between(4 << 10, 64 << 10),

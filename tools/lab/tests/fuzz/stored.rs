@@ -309,9 +309,11 @@ pub fn checkpoint(bytes: &[u8]) {
         assert!(read.encode() == bytes, "the checkpoint at {} has one encoding", read.id);
         // A decoded producer needs more memory than its encoding.
         let memory = 64 * read.producers.len() + (64 << 10);
-        let names_max = read.configuration().unwrap().producers_names_max;
-        let state =
-            with_memory_limit("producers", memory, || Producers::decode_state(&read.producers, names_max));
+        let configuration = read.configuration().unwrap();
+        let (names_max, version) = (configuration.producers_names_max, configuration.cluster_version);
+        let state = with_memory_limit("producers", memory, || {
+            Producers::decode_state(&read.producers, names_max, version)
+        });
         if let Ok(producers) = state {
             let mut again = Vec::new();
             producers.encode_state(&mut again);

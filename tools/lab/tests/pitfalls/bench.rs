@@ -490,6 +490,7 @@ impl Bench {
         let events = event(sequence, b"body").into();
         let last_sequence = Sequence(sequence);
         let chunk = PublishFrame {
+            id_bytes: None,
             connection: CLIENT,
             limited: None,
             producer_id,

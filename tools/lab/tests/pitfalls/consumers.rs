@@ -224,6 +224,7 @@ pub fn request(
     (first, count, position): (u64, u64, u64),
 ) -> BatcherRequest {
     let outputs = PublishFrame {
+        id_bytes: None,
         limited: None,
         connection: CLIENT,
         producer_id,

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use super::ids::find_skipped;
 use super::{End, Invariant, View};
 use crate::sim::workload::{Ack, producer_name};
 use tercet::base::ids::Offset;
+use tercet::protocol::client::AckKind;
 
 #[derive(Default)]
 pub(super) struct Acknowledged {
@@ -31,6 +33,10 @@ impl Invariant for Acknowledged {
                 ack.producer, ack.sequence, ack.offset, self.next_offset, ack.kind
             ));
         }
+        // The invariant of ids checks these.
+        if ack.kind == AckKind::DuplicateId {
+            return Ok(());
+        }
         let acknowledged_offset =
             self.acknowledged_offset.entry((ack.producer, ack.sequence.0)).or_insert(ack.offset);
         if *acknowledged_offset == Offset::ZERO {
@@ -55,8 +61,12 @@ impl Invariant for Acknowledged {
                 places.insert((producer.name.to_owned(), event.sequence.0), offset);
             }
         }
+        let skipped = find_skipped(end);
         for ((producer, sequence), acknowledged_offset) in &self.acknowledged_offset {
-            match places.get(&(producer_name(*producer), *sequence)) {
+            let source = (producer_name(*producer), *sequence);
+            match places.get(&source) {
+                // A late repetition of a duplicate.
+                None if *acknowledged_offset == Offset::ZERO && skipped.contains(&source) => {}
                 Some(offset) if *acknowledged_offset == Offset::ZERO || offset == acknowledged_offset => {}
                 found => {
                     return Err(format!(

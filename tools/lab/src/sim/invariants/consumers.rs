@@ -1,7 +1,7 @@
 //! For each input, the log has the outputs of exactly one attempt, in order and in one entry. No position moves without its
 //! outputs, and a stored one is never lost.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{End, Invariant};
 use crate::sim::workload::{Output, SERVICE, has_outputs, partition_of_input};
@@ -65,6 +65,7 @@ impl Invariant for Consumers {
 #[derive(Default)]
 struct Log {
     consumers: BTreeMap<String, Known>,
+    publishers: BTreeSet<ProducerId>,
     /// The offsets of events that need outputs.
     inputs: Vec<Offset>,
 }
@@ -78,10 +79,13 @@ impl Log {
                     let partition = split_partition(open.name).map(|(_, partition)| partition);
                     let first = Known { id: ProducerId(entry.index().0), partition, ..Known::default() };
                     self.consumers.entry(open.name.to_owned()).or_insert(first).epoch.0 += 1;
+                } else {
+                    self.publishers.insert(ProducerId(entry.index().0));
                 }
             }
             EntryKind::Advance => {
-                for to in entry.view().positions().map_err(|error| error.to_string())?.iter() {
+                let positions = entry.view().positions().map_err(|error| error.to_string())?;
+                for to in positions.iter().filter(|to| !self.publishers.contains(&to.id)) {
                     let known = self.consumers.values_mut().find(|known| known.id == to.id);
                     let known = known.ok_or("the position of an unknown consumer")?;
                     check_epoch(known, to.epoch)?;

@@ -1,8 +1,9 @@
-//! The log has each producer's events exactly once, unchanged, in the order of their sequences and without a gap.
-//! Offsets are dense from 1.
+//! The log has each producer's events exactly once, unchanged, in the order of their sequences and without a gap,
+//! except where an `advance` entry has used up sequences. Offsets are dense from 1.
 
 use std::collections::BTreeMap;
 
+use super::ids::find_skipped;
 use super::{End, Invariant};
 use crate::sim::workload::{body_of, is_consumer};
 use tercet::base::ids::Offset;
@@ -16,7 +17,7 @@ impl Invariant for ExactlyOnce {
 
     fn finish(&mut self, end: &End) -> Result<(), String> {
         let mut next: BTreeMap<String, u64> = BTreeMap::new();
-        let mut next_offset = Offset(1);
+        let (mut next_offset, skipped) = (Offset(1), find_skipped(end));
         for entry in end.log() {
             let Ok(events) = entry.events() else { continue };
             for (offset, event) in &events {
@@ -27,6 +28,9 @@ impl Invariant for ExactlyOnce {
                 }
                 next_offset = next_offset.next();
                 let due = next.entry(producer.name.to_owned()).or_insert(1);
+                while !skipped.is_empty() && skipped.contains(&(producer.name.to_owned(), *due)) {
+                    *due += 1;
+                }
                 if event.sequence.0 != *due {
                     return Err(format!(
                         "{} has sequence {} at offset {offset}, where {due} was expected",

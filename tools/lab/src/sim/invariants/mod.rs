@@ -10,6 +10,7 @@ mod consumers;
 mod credit;
 mod election_safety;
 mod exactly_once;
+mod ids;
 mod leader_append_only;
 mod leader_completeness;
 mod leader_votes;
@@ -231,6 +232,7 @@ impl Invariants {
             Box::new(acknowledged::Acknowledged::default()),
             Box::new(exactly_once::ExactlyOnce),
             Box::new(consumers::Consumers::default()),
+            Box::new(ids::Ids::default()),
             Box::new(service::Service),
             Box::new(attempts::Attempts::default()),
             Box::new(readers::Readers::default()),

@@ -41,12 +41,13 @@ use tercet::node::{NewNode, NodeFailure, Restored, restore_to};
 use tercet::raft::is_unknown_tail;
 
 /// Rare states, with the agents' counters that count them.
-const COUNTED: [(&str, &str); 25] = [
+const COUNTED: [(&str, &str); 26] = [
     ("trim", "batcher_trims"),
     ("checkpoint", "log_writer_checkpoints"),
     ("checkpoint_installed", "batcher_checkpoints_installed"),
     ("checkpoint_reached", "batcher_checkpoints_reached"),
     ("duplicate", "batcher_duplicates"),
+    ("duplicate_id", "batcher_duplicate_ids"),
     ("duplicate_of_appended", "batcher_duplicates_of_appended"),
     ("duplicate_of_gathering", "batcher_duplicates_of_gathering"),
     ("name_forgotten", "batcher_producers_forgotten"),

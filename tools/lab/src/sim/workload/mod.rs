@@ -192,6 +192,13 @@ impl Output {
     }
 }
 
+/// The id of a publisher's event, in runs with ids. Events with similar sequences often have the same one.
+#[must_use]
+pub fn id_of(producer: u16, sequence: Sequence) -> Option<String> {
+    let draw = fold64(fold64(77, producer.into()), sequence.0) >> 8;
+    (!draw.is_multiple_of(4)).then(|| ((sequence.0 + (draw >> 2) % 24) / 4).to_string())
+}
+
 /// Whether consumers have outputs for this event.
 #[must_use]
 pub const fn has_outputs(input: Offset) -> bool {

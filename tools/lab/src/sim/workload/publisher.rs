@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::link::Link;
-use super::{Ack, Fact, body_of, producer_name, topic_of};
+use super::{Ack, Fact, body_of, id_of, producer_name, topic_of};
 use crate::sim::net::SimNet;
 use crate::sim::node::client_address;
 use crate::sim::report::Violation;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId, Sequence};
 use tercet::base::prng::Prng;
-use tercet::entry::{EventParts, encode_event};
+use tercet::entry::{EventParts, ID_ATTRIBUTE, encode_event};
 use tercet::protocol::client::{
     AckKind, AckRun, ClientHelloReply, ClientMessage, GoodbyeReason, Publish, PublishErrorCode, Purpose,
     ServerMessage,
@@ -103,6 +103,8 @@ pub struct Publisher {
     gaps: u32,
     /// Until then, no gap is counted: a deposed leader that was paused needs some time to notice.
     next_gap_ns: u64,
+    /// Events from this sequence on have ids.
+    first_with_id: Option<u64>,
 }
 
 impl Publisher {
@@ -129,6 +131,7 @@ impl Publisher {
             credit: 0,
             gaps: 0,
             next_gap_ns: 0,
+            first_with_id: None,
         }
     }
 
@@ -145,6 +148,11 @@ impl Publisher {
     /// Sends new events again, without a limit.
     pub const fn resume(&mut self) {
         self.last_to_send = u64::MAX;
+    }
+
+    /// New events have ids from now on.
+    pub fn begin_ids(&mut self) {
+        self.first_with_id.get_or_insert(self.sent_below);
     }
 
     pub fn publish_more(&mut self, count: u64) {
@@ -432,7 +440,12 @@ impl Publisher {
                 self.change_producer();
                 Step::Reopen
             }
+            // A deposed leader may have an older cluster version.
+            PublishErrorCode::NeedsUpgrade | PublishErrorCode::Malformed if self.first_with_id.is_some() => {
+                Step::Leave(None)
+            }
             PublishErrorCode::UnknownProducer
+            | PublishErrorCode::NeedsUpgrade
             | PublishErrorCode::Malformed
             | PublishErrorCode::NotAllowed
             | PublishErrorCode::EventTooLarge { .. } => Step::Fail(Violation::new(
@@ -462,7 +475,7 @@ impl Publisher {
 
     fn change_producer(&mut self) {
         self.producer += PUBLISHERS_MAX;
-        self.identity = None;
+        (self.identity, self.first_with_id) = (None, None);
         (self.first_unacknowledged, self.next_to_send, self.sent_below) = (1, 1, 1);
         self.acknowledged.clear();
         self.unanswered.clear();
@@ -504,12 +517,17 @@ impl Publisher {
             let sequence = Sequence(sequence);
             let body = body_of(self.producer, sequence);
             let topic = topic_of(self.producer, sequence);
+            let id = self
+                .first_with_id
+                .filter(|first| *first <= sequence.0)
+                .and_then(|_| id_of(self.producer, sequence));
+            let id = id.as_ref().map(|id| (ID_ATTRIBUTE, id.as_bytes()));
             let parts = EventParts {
                 sequence,
                 timestamp_unix_ns: now_ns,
                 priority: 0,
                 topic,
-                attributes: &[],
+                attributes: id.as_slice(),
                 body: &body,
             };
             encode_event(&mut bytes, &parts).expect("the event is valid");

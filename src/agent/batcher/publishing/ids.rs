@@ -1,0 +1,104 @@
+//! Events with ids. One whose id is known is not stored, but it uses up its sequence.
+
+use super::{Publishing, WaitingRequest, ack_run, refuse_events, release};
+use crate::agent::batcher::context::Context;
+use crate::agent::commands::{BatcherReply, PublishFrame};
+use crate::base::clock::Clock;
+use crate::base::ids::{Offset, Sequence};
+use crate::entry::{ConsumerPosition, EventView, raw_events};
+use crate::protocol::client::{AckKind, PublishErrorCode};
+use crate::stream::{Admit, IdKey, id_key};
+
+/// The key of the first event of `bytes`, if it has an id.
+pub(super) fn first_key(bytes: &[u8]) -> Option<IdKey> {
+    raw_events(bytes).next().and_then(|(raw, bytes)| raw.id(bytes)).map(id_key)
+}
+
+impl<C: Clock> Publishing<C> {
+    /// Refuses all events of a frame because of their ids.
+    pub fn refuse_ids(frame: PublishFrame, code: PublishErrorCode, text: String, cx: &mut Context) {
+        let first = raw_events(&frame.events).next().map_or(Sequence::ZERO, |(raw, _)| raw.sequence());
+        refuse_events(&frame, first, code, Some(text.into()), cx);
+        release(frame, cx);
+    }
+
+    /// Answers an event if its id decides about it. Otherwise returns false: its sequence decides.
+    pub(super) fn take_by_id(
+        &mut self,
+        frame: &PublishFrame,
+        event: &EventView<'_>,
+        (admit, key): (Admit, Option<IdKey>),
+        cx: &mut Context,
+    ) -> bool {
+        let (connection, id, sequence) = (frame.connection, frame.producer_id, event.sequence);
+        let original = key.and_then(|key| self.producers.find_id(key));
+        let is_own =
+            original.is_some_and(|original| (original.producer, original.sequence) == (id, sequence));
+        let kind = if is_own { AckKind::Duplicate } else { AckKind::DuplicateId };
+        let mut run = ack_run(id, sequence, original.map_or(Offset::ZERO, |original| original.offset), kind);
+        // The id may have been forgotten since the first request, and stored again.
+        if admit != Admit::Append && run.first_offset >= cx.log.applied().next_offset {
+            run.first_offset = Offset::ZERO;
+        }
+        match admit {
+            Admit::Append if original.is_some() => {
+                cx.counters.duplicate_ids.increment();
+                self.producers.stage_skip(id);
+                let to = ConsumerPosition {
+                    id,
+                    epoch: frame.epoch,
+                    attempts: 0,
+                    position: Offset(sequence.next().0),
+                };
+                self.batch.positions.add_skip(to, cx.now_ns + cx.settings.batch.delay_max_ns);
+            }
+            Admit::Skipped { index: None } => {}
+            Admit::Skipped { index: Some(index) } if index > cx.log.applied().index => {
+                self.waiters.add(index, connection, WaitingRequest::Publish(run));
+                return true;
+            }
+            Admit::Skipped { .. } => {
+                cx.reply(BatcherReply::Ack { connection, run });
+                return true;
+            }
+            Admit::DuplicateOffsetUnknown if run.first_offset > Offset::ZERO => {
+                cx.reply(BatcherReply::Ack { connection, run });
+                return true;
+            }
+            _ => return false,
+        }
+        // The original is before the `advance` entry, so it is committed too when the reply leaves.
+        self.batch.positions.add_waiter(connection, WaitingRequest::Publish(run));
+        if self.batch.positions.is_full() {
+            self.seal_batch(cx);
+        }
+        true
+    }
+
+    /// After an event with the id `key` was added to the batch: adds those that follow it in its frame, as long as they fit and
+    /// are no duplicates. Returns their bytes.
+    pub(super) fn push_more_with_ids(
+        &mut self,
+        frame: &PublishFrame,
+        (key, sequence): (Option<IdKey>, Sequence),
+        following: &[u8],
+    ) -> usize {
+        let (mut added, mut bytes) = ((key, sequence), 0);
+        let mut events = raw_events(following);
+        loop {
+            if let (Some(key), sequence) = added {
+                let place = self.batch.events.event_count() as u64 - 1;
+                self.producers.stage_id(key, frame.producer_id, sequence, place);
+            }
+            let Some((raw, rest)) = events.next().filter(|_| !self.batch.events.is_full()) else {
+                return bytes;
+            };
+            added = (raw.id(rest).map(id_key), raw.sequence());
+            let is_known = added.0.is_some_and(|key| self.producers.find_id(key).is_some());
+            if is_known || self.batch.events.push_more(&rest[..raw.event_bytes()]) == 0 {
+                return bytes;
+            }
+            bytes += raw.event_bytes();
+        }
+    }
+}

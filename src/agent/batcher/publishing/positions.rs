@@ -1,0 +1,76 @@
+//! The next `advance` entry: positions of consumers without outputs, and sequences that duplicates of ids use up. It follows the
+//! events of the open batch.
+
+use super::waiters::Waiter;
+use super::{Publishing, WaitingRequest};
+use crate::agent::batcher::context::Context;
+use crate::agent::commands::ConnectionId;
+use crate::base::clock::Clock;
+use crate::base::ids::ProducerId;
+use crate::entry::{ConsumerPosition, POSITIONS_MAX, encode_advance};
+
+/// Many duplicates of one publisher need only one position, but each needs a reply.
+const WAITERS_MAX: usize = 1024;
+
+#[derive(Default)]
+pub(super) struct OpenPositions {
+    positions: Vec<ConsumerPosition>,
+    waiters: Vec<Waiter>,
+    /// When the first of them has waited for long enough.
+    deadline_ns: Option<u64>,
+}
+
+impl OpenPositions {
+    pub(super) const fn deadline_ns(&self) -> Option<u64> {
+        self.deadline_ns
+    }
+
+    pub(super) fn is_due(&self, now_ns: u64, in_flight: bool) -> bool {
+        self.deadline_ns.is_some_and(|deadline_ns| !in_flight || now_ns >= deadline_ns)
+    }
+
+    pub(super) const fn is_full(&self) -> bool {
+        self.positions.len() >= POSITIONS_MAX || self.waiters.len() >= WAITERS_MAX
+    }
+
+    pub(super) fn contains(&self, id: ProducerId) -> bool {
+        self.positions.iter().any(|to| to.id == id)
+    }
+
+    pub(super) fn add(&mut self, to: ConsumerPosition, deadline_ns: u64) {
+        self.positions.push(to);
+        self.deadline_ns.get_or_insert(deadline_ns);
+    }
+
+    /// Replaces the publisher's earlier position.
+    pub(super) fn add_skip(&mut self, to: ConsumerPosition, deadline_ns: u64) {
+        self.positions.retain(|earlier| earlier.id != to.id);
+        self.add(to, deadline_ns);
+    }
+
+    pub(super) fn add_waiter(&mut self, connection: ConnectionId, request: WaitingRequest) {
+        self.waiters.push(Waiter { connection, request });
+    }
+
+    /// Drops the positions. Returns the connections that wait for them.
+    pub(super) fn clear(&mut self) -> impl Iterator<Item = ConnectionId> + use<> {
+        std::mem::take(self).waiters.into_iter().map(|waiter| waiter.connection)
+    }
+}
+
+impl<C: Clock> Publishing<C> {
+    /// The events that arrived before the positions are in the log already.
+    pub(super) fn seal_positions(&mut self, cx: &mut Context) {
+        if self.batch.positions.deadline_ns.is_none() {
+            return;
+        }
+        // If leadership was lost in this turn, `stop_leading` drops them.
+        let Ok(id) = cx.raft.propose() else { return };
+        let OpenPositions { positions, waiters, .. } = std::mem::take(&mut self.batch.positions);
+        let entry = encode_advance(&self.seal_context(id, cx), positions.into_iter());
+        waiters
+            .into_iter()
+            .for_each(|Waiter { connection, request }| self.waiters.add(id.index, connection, request));
+        self.append(entry, cx);
+    }
+}
