@@ -18,6 +18,7 @@
 //! |---|---|---|
 //! | `cluster SERVERS TIMEOUT_MS CERTIFICATE` | `ok` | an empty certificate: without TLS |
 //! | `last_offset` | `ok OFFSET` | 0: there is no event |
+//! | `query SERVICE REQUEST OFFSET` | `ok ANSWER` | the offset 0: none |
 //! | `publisher NAME` | `ok NEXT_SEQUENCE` | an empty name: anonymous |
 //! | `set_next_sequence SEQUENCE` | `ok` | |
 //! | `send EVENT…` | `ok SEQUENCE` | |
@@ -61,12 +62,16 @@ mod fields;
 mod files;
 #[path = "clients/install.rs"]
 mod install;
+#[path = "clients/ledger.rs"]
+mod ledger;
 #[path = "clients/python.rs"]
 mod python;
 #[path = "clients/python_programs.rs"]
 mod python_programs;
 #[path = "clients/rust.rs"]
 mod rust;
+#[path = "clients/services.rs"]
+mod services;
 
 use std::process::Command;
 
@@ -115,8 +120,12 @@ cases! {
             errors_are_those_of_the_rust_client,
             failing_event_becomes_a_dead_letter,
             forked_child_needs_clients_of_its_own,
+            known_id_is_a_duplicate,
             repeated_events_are_written_once;
         failover:
             killed_leaders_and_programs_lose_nothing;
+        services:
+            failed_queries_are_reported,
+            service_answers_queries;
     }
 }

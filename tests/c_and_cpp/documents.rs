@@ -11,6 +11,7 @@ use tercet::{Cluster, Event, StartAt};
 use crate::cluster::{LIMIT, TestCluster, spawn_program, unused_address};
 use crate::files::{code_block, root};
 use crate::install::{build, cargo_settings, installed};
+use crate::ledger::LedgerNode;
 
 fn block(name: &str) -> String {
     code_block("docs/C_AND_CPP.md", name)
@@ -134,12 +135,25 @@ fn one_thread_serves_all_clients() {
 }
 
 #[test]
+fn repeated_transfer_counts_once() {
+    let Some(installed) = installed() else { return };
+    let (node, dir) = (LedgerNode::start(), tempfile::tempdir().expect("a temporary directory"));
+    let mut program = Command::new(compile(installed, dir.path(), "transfer.cpp"));
+    program.env("LD_LIBRARY_PATH", installed.join("lib")).env("TERCET_SERVERS", &node.servers);
+    for expected in ["20\n-20\n", "already stored\n20\n-20\n"] {
+        assert_eq!(spawn_program(&mut program).wait().expect_code(0).text(), expected);
+    }
+}
+
+#[test]
 fn mistakes_become_errors() {
     let Some(installed) = installed() else { return };
     let (nodes, dir) = (TestCluster::start(1), tempfile::tempdir().expect("a temporary directory"));
     let program = compile_text(installed, dir.path(), "edges.cpp", include_str!("edges.cpp"));
     let mut command = command(installed, &program, &nodes);
-    let output = command.args([nodes.servers(), unused_address()]).output().expect("it starts");
+    let ledger = LedgerNode::start();
+    let output =
+        command.args([&nodes.servers(), &unused_address(), &ledger.servers]).output().expect("it starts");
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
 }
 

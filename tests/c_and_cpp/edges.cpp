@@ -1,4 +1,5 @@
-// Mistakes become errors, and waiting calls can be ended. The test gives the servers of a cluster, and an address without a node.
+// Mistakes become errors, and waiting calls can be ended. The test gives the servers of a cluster, an address without a node,
+// and that of a node with a service.
 #include <csignal>
 #include <cstdlib>
 #include <fcntl.h>
@@ -89,6 +90,28 @@ static void check_options(const char *servers) {
   tercet_cluster_free(cluster);
 }
 
+static void check_queries(const char *servers) {
+  tercet_cluster *cluster = nullptr;
+  tercet_bytes answer{};
+  expect(tercet_cluster_query(cluster, "ledger", answer, 0, &answer) == TERCET_BAD_INPUT, "there is no cluster");
+  expect(tercet_cluster_new(servers, &cluster) == 0, "a cluster opens");
+  expect(tercet_cluster_query(cluster, "ledger", {nullptr, 1}, 0, &answer) == TERCET_BAD_INPUT,
+         "a bad request is sent");
+  expect(tercet_cluster_query(cluster, "ledger", tercet_text("mine"), 0, &answer) == 0 &&
+             tercet_cluster_query(cluster, "ledger", answer, 0, &answer) == 0,
+         "an answer can be the next request");
+  std::thread([&] {
+    tercet_bytes other{};
+    expect(tercet_cluster_query(cluster, "ledger", tercet_text("other"), 0, &other) == 0, "another thread asks");
+  }).join();
+  expect(tercet_cluster_set_check(cluster, [](void *) { return 0; }, nullptr) == 0 &&
+             tercet_cluster_query(cluster, "ledger", answer, 1000, nullptr) == TERCET_INTERRUPTED,
+         "queries use a changed setting");
+  tercet_cluster_free(cluster);
+  expect(std::string_view(static_cast<const char *>(answer.data), answer.size) == "mine",
+         "each thread has its own answer");
+}
+
 // A warning ends no program whose standard error nobody reads.
 static void check_broken_stderr(const char *address) {
   int ends[2], before = dup(2);
@@ -111,6 +134,7 @@ int main(int, char **arguments) {
   check_options(arguments[1]);
   check_broken_stderr(arguments[2]);
   check_open_attempt(arguments[1]);
+  check_queries(arguments[3]);
 
   // Another thread can't use the subscriber, but it can end the call.
   auto subscriber = cluster.subscribe(tercet::latest, "nothing");

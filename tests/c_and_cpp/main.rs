@@ -8,3 +8,5 @@ mod files;
 mod header;
 #[path = "../clients/install.rs"]
 mod install;
+#[path = "../clients/ledger.rs"]
+mod ledger;

@@ -84,6 +84,21 @@ pub fn repeated_events_are_written_once(start: Start) {
     assert_eq!(texts(&mut driver, ""), ["1", "2", "3", "4", "5"]);
 }
 
+pub fn known_id_is_a_duplicate(start: Start) {
+    let cluster = TestCluster::start(1);
+    let mut driver = Driver::connect(start, &cluster.servers());
+    let order = |body, id: &str| [event("orders", body), vec![b"tercet.id".to_vec(), id.into()]].concat();
+    driver.ok("publisher", ["first"]);
+    assert_eq!(driver.ok("publish", order("1", "shop/1")), ["1", "1", "0"]);
+    driver.ok("publisher", ["second"]);
+    assert_eq!(driver.ok("publish", order("2", "shop/2")), ["1", "2", "0"]);
+    assert_eq!(driver.ok("publish", order("1 again", "shop/1")), ["2", "1", "1"]);
+    assert_eq!(driver.error("publish", order("no id", "")).0, 3);
+    assert_eq!(driver.ok("publish", order("3", "shop/3")), ["3", "3", "0"]);
+    assert_eq!(texts(&mut driver, ""), ["1", "2", "3"]);
+    driver.end();
+}
+
 pub fn failing_event_becomes_a_dead_letter(start: Start) {
     let cluster = TestCluster::start(1);
     let mut driver = Driver::connect(start, &cluster.servers());

@@ -101,6 +101,11 @@ static const std::map<std::string, command> commands{
        cluster = std::move(opened);
      })},
     {"last_offset", [](auto &) { return "ok " + std::to_string(cluster->last_offset().value_or(0)); }},
+    {"query",
+     [](auto &f) {
+       const std::uint64_t offset = std::stoull(f.at(3));
+       return "ok " + encode(offset > 0 ? cluster->query(f[1], f[2], offset) : cluster->query(f[1], f[2]));
+     }},
     {"publisher",
      [](auto &f) {
        publisher.reset();

@@ -85,6 +85,10 @@ class Driver:
     def do_last_offset(self) -> str:
         return f"ok {self.cluster.last_offset() or 0}"
 
+    def do_query(self, service: bytes, request: bytes, offset: bytes) -> str:
+        answer = self.cluster.query(service.decode(), request, int(offset) or None)
+        return f"ok {quote(answer, safe='')}"
+
     def do_publisher(self, name: bytes) -> str:
         self.drop("publisher")
         self.name = name.decode() or None

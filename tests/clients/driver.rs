@@ -110,6 +110,10 @@ impl Driver {
         driver
     }
 
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     fn receive(&mut self, command: &str) -> String {
         self.answers.recv_timeout(LIMIT * 2).unwrap_or_else(|_| {
             let ended = self.child.try_wait();

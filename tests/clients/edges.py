@@ -1,4 +1,7 @@
-"""What the table can't show. The test sets the servers, the process of their only node, and an address without a node."""
+"""What the table can't show.
+
+The test sets the servers, the process of their only node, an address without a node, and that of a node with a service.
+"""
 
 import ast
 import asyncio
@@ -17,12 +20,14 @@ import threading
 import time
 import unittest
 from collections.abc import AsyncIterable, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import tercet
 
 CLUSTER = tercet.Cluster()
 NOBODY = tercet.Cluster(os.environ["NOBODY"])
+LEDGER = tercet.Cluster(os.environ["LEDGER"])
 NODE = int(os.environ["NODE_PID"])
 
 
@@ -80,6 +85,10 @@ class CtrlC(unittest.TestCase):
             NOBODY.subscribe,
             lambda: NOBODY.consumer("nobody"),
         )
+
+    def test_query(self) -> None:
+        self.check(lambda: NOBODY.query("ledger", ""), lambda: LEDGER.query("ledger", "", 1_000_000))
+        self.assertEqual(LEDGER.query("ledger", "nobody"), b"nobody")
 
     def test_publisher(self) -> None:
         publisher, closing = CLUSTER.publisher(), CLUSTER.publisher()
@@ -271,6 +280,15 @@ class Threads(unittest.TestCase):
         subscriber = CLUSTER.subscribe("threads")
         threading.Timer(0.1, publish, ["threads", "1"]).start()
         self.assertEqual(next(subscriber).body, b"1")
+
+    def test_waiting_query_delays_no_other(self) -> None:
+        with ThreadPoolExecutor(30) as threads, LEDGER.publisher() as publisher:
+            waiting = threads.submit(LEDGER.query, "ledger", "bob", (LEDGER.last_offset() or 0) + 1)
+            requests = [b"%d" % number for number in range(300)]
+            self.assertEqual(list(threads.map(lambda request: LEDGER.query("ledger", request), requests)), requests)
+            self.assertFalse(waiting.done())
+            publisher.publish("transfers", "alice bob 20")
+            self.assertEqual(waiting.result(), b"20")
 
     def test_second_thread_needs_its_own_subscriber(self) -> None:
         for shared in CLUSTER.subscribe("none"), CLUSTER.consumer("shared", "none"):

@@ -10,6 +10,7 @@ use tercet::{Cluster, Event, StartAt, Subscriber};
 use crate::cluster::{CommandOutput, LIMIT, Running, TestCluster, spawn_program, unused_address, wait_for};
 use crate::files::{code_block, root};
 use crate::install::target;
+use crate::ledger::LedgerNode;
 use crate::python::program;
 
 const PAGE: &str = "docs/PYTHON.md";
@@ -17,9 +18,9 @@ const PAGE: &str = "docs/PYTHON.md";
 #[test]
 fn edges_of_python() {
     let Some(mut program) = program(&root().join("tests/clients/edges.py")) else { return };
-    let cluster = TestCluster::start(1);
+    let (cluster, ledger) = (TestCluster::start(1), LedgerNode::start());
     program.env("TERCET_SERVERS", cluster.servers()).env("NOBODY", unused_address());
-    program.env("NODE_PID", cluster.nodes[0].pid().to_string());
+    program.env("NODE_PID", cluster.nodes[0].pid().to_string()).env("LEDGER", &ledger.servers);
     let output = program.output().expect("it starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
@@ -45,10 +46,14 @@ impl Page {
     }
 
     fn start(&self, name: &str) -> Running {
+        self.start_with(name, &self.nodes.servers())
+    }
+
+    fn start_with(&self, name: &str, servers: &str) -> Running {
         let file = self.dir.join(name);
         fs::write(&file, code_block(PAGE, name)).expect("a writable directory");
         let mut program: Command = program(&file).expect("it is installed");
-        spawn_program(program.env("TERCET_SERVERS", self.nodes.servers()).current_dir(&self.dir))
+        spawn_program(program.env("TERCET_SERVERS", servers).current_dir(&self.dir))
     }
 
     #[track_caller]
@@ -97,6 +102,10 @@ fn programs_of_the_page_for_python_work() {
     page.expect("results", "8: 7992");
     page.run("desk.py");
     page.expect("notes", "hold");
+    let ledger = LedgerNode::start();
+    for expected in ["b'20'\nb'-20'\n", "already stored\nb'20'\nb'-20'\n"] {
+        assert_eq!(page.start_with("transfer.py", &ledger.servers).wait().expect_code(0).text(), expected);
+    }
 
     for (program, amount) in [("limits.py", "1000001"), ("service.py", "1000002")] {
         let running = page.start(program);

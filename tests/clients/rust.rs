@@ -101,6 +101,11 @@ impl Clients {
             ("last_offset", []) => {
                 return Ok(format!("ok {}", part(self.cluster.as_ref()).last_offset()?.unwrap_or(0)));
             }
+            ("query", [name, request, offset]) => {
+                let offset = Some(number(offset)).filter(|offset| *offset > 0);
+                let answer = part(self.cluster.as_ref()).service(text(name))?.query(request, offset)?;
+                return Ok(format!("ok {}", encode(&answer)));
+            }
             ("subscriber", [start, filter]) => {
                 self.subscriber = None;
                 let cluster = part(self.cluster.as_ref());

@@ -86,7 +86,8 @@ typedef struct tercet_options {
 /* The cluster has written an event durably. */
 typedef struct tercet_ack {
   uint64_t sequence;
-  uint64_t offset; /* 0: no longer known */
+  uint64_t offset; /* 0: no longer known. For a duplicate, that of the first event */
+  /* 1: an earlier event has this sequence or id (the attribute "tercet.id"), so this one wasn't written. */
   uint8_t is_duplicate;
 } tercet_ack;
 
@@ -97,7 +98,7 @@ typedef struct tercet_subscriber tercet_subscriber;
 typedef struct tercet_consumer tercet_consumer;
 
 /* Cluster: where the nodes are. `servers` is a list such as "10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001". This
- * connects to nothing. Clients copy the settings when you open them, so you can free the cluster at any time. */
+ * connects to nothing. Clients copy the settings when you open them, so you can free the cluster first. */
 int tercet_cluster_new(const char *servers, tercet_cluster **cluster);
 /* Uses TLS with this file, which `tercet certs` creates. */
 int tercet_cluster_set_tls_cert(tercet_cluster *cluster, const char *path);
@@ -114,6 +115,11 @@ int tercet_cluster_set_check(tercet_cluster *cluster, int (*check)(void *context
 int tercet_cluster_last_offset(tercet_cluster *cluster, uint64_t *offset);
 /* The offset of the first event that was written at this time or later. */
 int tercet_cluster_offset_at(tercet_cluster *cluster, uint64_t unix_ns, uint64_t *offset);
+/* Asks the service that runs in the nodes. The answer includes the event at `offset`; with 0, all events that
+ * were acknowledged before this call. `answer` is valid until this thread asks again or ends. Don't free it.
+ * The cluster keeps the connections for later queries, until you free it or change a setting. */
+int tercet_cluster_query(tercet_cluster *cluster, const char *service, tercet_bytes request, uint64_t offset,
+                         tercet_bytes *answer);
 void tercet_cluster_free(tercet_cluster *cluster);
 
 /* Publisher: writes each event once, also if a node fails meanwhile. Open it once, and keep it. Only one publisher

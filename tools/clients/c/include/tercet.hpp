@@ -177,8 +177,10 @@ private:
 /// The cluster has written an event durably.
 struct ack {
   std::uint64_t sequence;
-  std::optional<std::uint64_t> offset; ///< Empty: no longer known.
-  bool is_duplicate;                   ///< The cluster had an event with this sequence.
+  /// For a duplicate, that of the first event. Empty: no longer known.
+  std::optional<std::uint64_t> offset;
+  /// An earlier event has this sequence or this id (the attribute "tercet.id"), so this one wasn't written.
+  bool is_duplicate;
 };
 
 namespace detail {
@@ -572,6 +574,17 @@ public:
     detail::check(
         tercet_cluster_offset_at(handle_.get(), ns > 0 ? static_cast<std::uint64_t>(ns) : 0, &offset));
     return offset;
+  }
+
+  /// Asks the service that runs in the nodes. The answer includes the event at `offset`. Without one, or with
+  /// 0, it includes all events that were acknowledged before this call. For any number of threads. The
+  /// cluster keeps the connections for later queries, until you change a setting.
+  std::string query(const std::string &service, std::string_view request,
+                    std::optional<std::uint64_t> offset = std::nullopt) const {
+    tercet_bytes answer{};
+    detail::check(tercet_cluster_query(handle_.get(), service.c_str(), detail::bytes(request),
+                                       offset.value_or(0), &answer));
+    return std::string(detail::view(answer));
   }
 
 private:

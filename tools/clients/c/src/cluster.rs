@@ -1,7 +1,8 @@
 //! `tercet_cluster`.
 
+use std::cell::Cell;
 use std::ffi::{c_int, c_void};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use client::Error;
@@ -9,15 +10,37 @@ use client::Error;
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::none;
 use crate::log;
-use crate::types::{Out, Text};
+use crate::services::Services;
+use crate::types::{Bytes, Out, Text};
 
-/// The settings of later clients. Several threads can use it at a time.
-pub struct Cluster(Mutex<client::Cluster>);
+thread_local! {
+    /// The answer to this thread's last query.
+    static ANSWER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// Several threads can use it at a time. Queries only read, so a fork during one doesn't block those of the child.
+pub struct Cluster(RwLock<Arc<State>>);
+
+/// A change of the settings replaces all of it, because open clients keep their settings.
+struct State {
+    /// The settings of later clients.
+    cluster: client::Cluster,
+    services: Services,
+}
+
+impl State {
+    fn new(cluster: client::Cluster) -> Arc<Self> {
+        Arc::new(Self { cluster, services: Services::default() })
+    }
+}
 
 impl Cluster {
     pub fn get(cluster: Option<&Self>) -> Result<client::Cluster, Error> {
-        let cluster = cluster.ok_or_else(none)?;
-        Ok(cluster.0.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        Ok(Self::state(cluster)?.cluster.clone())
+    }
+
+    fn state(cluster: Option<&Self>) -> Result<Arc<State>, Error> {
+        Ok(Arc::clone(&cluster.ok_or_else(none)?.0.read().unwrap_or_else(PoisonError::into_inner)))
     }
 
     fn change(
@@ -25,8 +48,8 @@ impl Cluster {
         change: impl FnOnce(client::Cluster) -> Result<client::Cluster, Error>,
     ) -> c_int {
         guard(|| {
-            let changed = change(Self::get(cluster)?)?;
-            *cluster.ok_or_else(none)?.0.lock().unwrap_or_else(PoisonError::into_inner) = changed;
+            let changed = State::new(change(Self::get(cluster)?)?);
+            *cluster.ok_or_else(none)?.0.write().unwrap_or_else(PoisonError::into_inner) = changed;
             Ok(0)
         })
     }
@@ -67,7 +90,7 @@ pub fn timeout(ms: i64) -> Duration {
 #[unsafe(no_mangle)]
 extern "C" fn tercet_cluster_new(servers: Text, cluster: Out<Option<Box<Cluster>>>) -> c_int {
     log::start();
-    open(cluster, || Ok(Box::new(Cluster(Mutex::new(client::Cluster::new(text(&servers)?)?)))))
+    open(cluster, || Ok(Box::new(Cluster(RwLock::new(State::new(client::Cluster::new(text(&servers)?)?))))))
 }
 
 #[unsafe(no_mangle)]
@@ -138,6 +161,36 @@ extern "C" fn tercet_cluster_offset_at(cluster: Option<&Cluster>, unix_ns: u64, 
         put(offset, Cluster::get(cluster)?.offset_at(UNIX_EPOCH + Duration::from_nanos(unix_ns))?);
         Ok(0)
     })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_cluster_query(
+    cluster: Option<&Cluster>,
+    service: Text,
+    request: Bytes,
+    offset: u64,
+    answer: Out<Bytes>,
+) -> c_int {
+    guard(|| {
+        let state = Cluster::state(cluster)?;
+        let request = request.get().ok_or_else(|| bad_input("the request is NULL or has no valid size"))?;
+        let offset = (offset > 0).then_some(offset);
+        put(answer, keep_answer(state.services.query(&state.cluster, text(&service)?, request, offset)?));
+        Ok(0)
+    })
+}
+
+/// Keeps the bytes until this thread's next answer.
+fn keep_answer(mut answer: Vec<u8>) -> Bytes {
+    let size = answer.len();
+    // C functions such as `memcpy` need a valid pointer, also for an empty answer.
+    answer.reserve(usize::from(size == 0));
+    let bytes = Bytes { data: answer.as_ptr().cast(), size };
+    if ANSWER.try_with(|last| last.set(std::mem::take(&mut answer))).is_err() {
+        // A destructor asks at the end of the thread. Nobody is left to free the answer.
+        answer.leak();
+    }
+    bytes
 }
 
 #[unsafe(no_mangle)]

@@ -6,12 +6,14 @@ use std::time::SystemTime;
 use client::StartAt;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
-use pyo3::types::{PyDateTime, PyDict, PyTzInfoAccess};
+use pyo3::types::{PyBytes, PyDateTime, PyDict, PyTzInfoAccess};
 
 use crate::call::{Timeout, call, check_signals};
 use crate::consumer::Consumer;
 use crate::error::{bad_input, to_exception};
+use crate::event::Data;
 use crate::publisher::Publisher;
+use crate::services::Services;
 use crate::status::{ConsumerStatus, NodeStatus};
 use crate::subscriber::Subscriber;
 
@@ -26,6 +28,7 @@ use crate::subscriber::Subscriber;
 pub struct Cluster {
     cluster: client::Cluster,
     settings: Settings,
+    services: Services,
 }
 
 /// The arguments, for other processes.
@@ -71,7 +74,8 @@ impl Cluster {
                 None => Ok(cluster),
             }
         })?;
-        Ok(Self { cluster, settings: Settings { servers, tls_cert, timeout, client_name } })
+        let settings = Settings { servers, tls_cert, timeout, client_name };
+        Ok(Self { cluster, settings, services: Services::default() })
     }
 
     /// Opens a publisher. Open it once, and keep it: any number of threads can use it.
@@ -151,6 +155,23 @@ impl Cluster {
     ) -> PyResult<Consumer> {
         let opened = call(py, || self.cluster.shared_consumer(name, start.find(&self.cluster)?, filter))?;
         Ok(Consumer::new(opened, attempts))
+    }
+
+    /// Asks the service that runs in the nodes, and returns its answer.
+    ///
+    /// The answer includes the event at `offset`. Without one, it includes all events that were acknowledged
+    /// before this call. Any number of threads can ask at a time. The cluster keeps the connections for later
+    /// queries, and a forked child opens its own.
+    #[pyo3(signature = (service, request, offset=None))]
+    fn query<'py>(
+        &self,
+        py: Python<'py>,
+        service: &str,
+        request: Data<'_>,
+        offset: Option<u64>,
+    ) -> PyResult<Bound<'py, PyBytes>> {
+        let answer = call(py, || self.services.query(&self.cluster, service, &request.0, offset))?;
+        Ok(PyBytes::new(py, &answer))
     }
 
     /// The offset of the last event, or `None` if there is none.

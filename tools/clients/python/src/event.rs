@@ -109,10 +109,10 @@ pub struct Ack {
     /// The event's number within its publisher, from 1.
     #[pyo3(get)]
     sequence: u64,
-    /// Its offset in the log. `None`: it was written long ago.
+    /// Its offset in the log; for a duplicate, that of the first event. `None`: it was written long ago.
     #[pyo3(get)]
     offset: Option<u64>,
-    /// An earlier call has written the event. This one has added nothing.
+    /// An earlier event has this sequence or this id (the attribute `tercet.id`), so this one wasn't written.
     #[pyo3(get)]
     is_duplicate: bool,
 }

@@ -9,6 +9,8 @@ mod event;
 mod handle;
 mod log;
 mod publisher;
+#[path = "../../common/services.rs"]
+mod services;
 mod status;
 mod subscriber;
 

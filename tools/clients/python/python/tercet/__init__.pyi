@@ -120,10 +120,10 @@ class Ack:
         """The event's number within its publisher, from 1."""
     @property
     def offset(self) -> int | None:
-        """Its offset in the log. `None`: it was written long ago."""
+        """Its offset in the log; for a duplicate, that of the first event. `None`: it was written long ago."""
     @property
     def is_duplicate(self) -> bool:
-        """An earlier call has written the event. This one has added nothing."""
+        """An earlier event has this sequence or this id (the attribute `tercet.id`), so this one wasn't written."""
 
 @final
 class Cluster:
@@ -174,6 +174,13 @@ class Cluster:
         """Like `consumer`, but all programs with this name share the events, and take over from each other.
 
         Events with the same attribute "key" are handled one after the other, in order. Others have no order.
+        """
+    def query(self, service: str, request: _Data, offset: int | None = None) -> bytes:
+        """Asks the service that runs in the nodes, and returns its answer.
+
+        The answer includes the event at `offset`. Without one, it includes all events that were acknowledged
+        before this call. Any number of threads can ask at a time. The cluster keeps the connections for later
+        queries, and a forked child opens its own.
         """
     def last_offset(self) -> int | None:
         """The offset of the last event, or `None` if there is none."""
