@@ -50,17 +50,28 @@ use crate::log::{Disk, RealDisk};
 
 /// Runs the command that this process was started with.
 pub fn run() -> ExitCode {
-    run_on(&RealDisk, std::env::args_os())
+    run_on(&RealDisk, |node| node, std::env::args_os())
 }
 
-/// Runs a command; `tercet node` keeps its data on `disk`.
-pub fn run_on<D: Disk + Clone + 'static>(disk: &D, arguments: impl Iterator<Item = OsString>) -> ExitCode {
-    let code = parse_and_run(disk, arguments);
+/// Changes a node before it starts.
+pub type ExtendNode = fn(crate::NodeBuilder) -> crate::NodeBuilder;
+
+/// Runs a command; `tercet node` keeps its data on `disk`, and `extend` can give it a service.
+pub fn run_on<D: Disk + Clone + 'static>(
+    disk: &D,
+    extend: ExtendNode,
+    arguments: impl Iterator<Item = OsString>,
+) -> ExitCode {
+    let code = parse_and_run(disk, extend, arguments);
     output::flush_stderr();
     code
 }
 
-fn parse_and_run<D: Disk + Clone + 'static>(disk: &D, arguments: impl Iterator<Item = OsString>) -> ExitCode {
+fn parse_and_run<D: Disk + Clone + 'static>(
+    disk: &D,
+    extend: ExtendNode,
+    arguments: impl Iterator<Item = OsString>,
+) -> ExitCode {
     let command = ignore_empty_variables(Arguments::command());
     let parsed = command.try_get_matches_from(arguments);
     let arguments = match parsed.and_then(|matches| Arguments::from_arg_matches(&matches)) {
@@ -70,7 +81,7 @@ fn parse_and_run<D: Disk + Clone + 'static>(disk: &D, arguments: impl Iterator<I
     let ended = interrupt::survive_file_size_limit()
         .map_err(exit::Failure::from)
         .and_then(|()| output::init_logging().map_err(exit::Failure::usage))
-        .and_then(|()| run_command(disk, arguments.command));
+        .and_then(|()| run_command(disk, extend, arguments.command));
     ended.unwrap_or_else(|failure| {
         output::print_stderr(format_args!("tercet: {}", failure.line));
         ExitCode::from(failure.code)
@@ -87,12 +98,12 @@ fn ignore_empty_variables(command: clap::Command) -> clap::Command {
     command.mut_args(ignore).mut_subcommands(ignore_empty_variables)
 }
 
-fn run_command<D: Disk + Clone + 'static>(disk: &D, command: Command) -> exit::Outcome {
+fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, command: Command) -> exit::Outcome {
     match command {
         Command::Demo(options) => demo::run(&options),
         Command::Dev(options) => dev::run(&options),
         Command::Format(options) => format::run(&options),
-        Command::Node(options) => node::run(disk, &options),
+        Command::Node(options) => node::run(disk, extend, &options),
         Command::Publish(options) => publish::run(&options),
         Command::Subscribe(options) => subscribe::run(&options),
         Command::Status(options) => status::run(&options),

@@ -48,7 +48,7 @@ pub fn find_mistake(dir: &Path) -> Option<String> {
         .then(|| format!("the directory '{text}' is not in your home directory; write its full path"))
 }
 
-pub fn run<D: Disk + Clone + 'static>(disk: &D, options: &RunOptions) -> Outcome {
+pub fn run<D: Disk + Clone + 'static>(disk: &D, extend: super::ExtendNode, options: &RunOptions) -> Outcome {
     if options.die_with_parent {
         let signal = Some(rustix::process::Signal::KILL);
         rustix::process::set_parent_process_death_signal(signal).map_err(std::io::Error::from)?;
@@ -60,7 +60,7 @@ pub fn run<D: Disk + Clone + 'static>(disk: &D, options: &RunOptions) -> Outcome
     }
     let mut signals = node_signals()?;
     let mut service_manager = ServiceManager::from_environment();
-    let node = Node::builder(settings).accept_loss(options.accept_loss).start_on(disk.clone())?;
+    let node = extend(Node::builder(settings)).accept_loss(options.accept_loss).start_on(disk.clone())?;
     let monitor = node.monitor().clone();
     log_lines::set_leadership(move || monitor.leadership());
     let (mut was_ready, mut has_started) = (false, false);

@@ -5,7 +5,9 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use tercet_lab::harness::error::LabResult;
 use tercet_lab::harness::faulty_disk::FaultyDisk;
-use tercet_lab::{bugs, chaos, failover, model, monitor, operations, powercut, reconnect, sim, yardstick};
+use tercet_lab::{
+    bugs, chaos, failover, model, monitor, operations, powercut, ratios, reconnect, services, sim, yardstick,
+};
 
 /// Tests Tercet by simulation, by model checking, and with faults in real clusters.
 ///
@@ -33,6 +35,7 @@ enum Tool {
     Model(model::command::Args),
     Monitor(monitor::Args),
     Operations(operations::Args),
+    Ratios(ratios::Args),
     Bugs(bugs::Args),
     Yardstick(yardstick::Args),
 }
@@ -48,6 +51,7 @@ fn run(tool: &Tool) -> LabResult<ExitCode> {
         Tool::Model(args) => Ok(model::command::run(args)),
         Tool::Monitor(args) => monitor::run(args),
         Tool::Operations(args) => operations::run(args),
+        Tool::Ratios(args) => ratios::run(args),
         Tool::Bugs(args) => bugs::run(args),
         Tool::Yardstick(args) => yardstick::run(args),
     }
@@ -55,8 +59,9 @@ fn run(tool: &Tool) -> LabResult<ExitCode> {
 
 fn main() -> ExitCode {
     // The tools start their nodes as `tercet-lab tercet ...`: the command `tercet` on a disk that can inject faults.
-    if std::env::args_os().nth(1).is_some_and(|first| first == "tercet") {
-        return tercet::cli::run_on(&FaultyDisk::from_environment(), std::env::args_os().skip(1));
+    if let Some(extend) = std::env::args_os().nth(1).and_then(|first| services::find_program(first.to_str()?))
+    {
+        return tercet::cli::run_on(&FaultyDisk::from_environment(), extend, std::env::args_os().skip(1));
     }
     run(&Arguments::parse().tool).unwrap_or_else(|error| {
         eprintln!("tercet-lab: {error}");

@@ -7,6 +7,8 @@
 mod checker;
 pub mod consumers;
 mod faults;
+mod ledger;
+mod orders;
 mod readers;
 mod watcher;
 mod workers;
@@ -75,6 +77,9 @@ pub struct Args {
     /// Threading mode of the nodes
     #[arg(long, default_value = "auto", value_parser = arguments::threads())]
     threads: ThreadingMode,
+    /// Run a ledger in the nodes, with retention. Three publishers send each order with an id. Nodes are replaced, added and restored
+    #[arg(long, conflicts_with_all = ["writers", "readers", "workers"])]
+    ledger: bool,
     /// Give nodes and clients certificates
     #[arg(long)]
     tls: bool,
@@ -109,6 +114,9 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
     let interrupt = Interrupt::install()?;
     let seed = args.seed.unwrap_or_else(|| RandomState::new().hash_one(0) >> 32);
     eprintln!("seed {seed}");
+    if args.ledger {
+        return ledger::run(args, lab, seed, &interrupt);
+    }
     let mut setup = set_up(args, lab, seed, &interrupt)?;
     let mut injector = Injector::new(Prng::new(seed), args.calm.unwrap_or(CALM_MAX));
     let begun = Instant::now();
@@ -146,8 +154,8 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
     Ok(ExitCode::from(4))
 }
 
-fn set_up(args: &Args, lab: PathBuf, seed: u64, interrupt: &Interrupt) -> LabResult<Setup> {
-    let plan = Plan {
+fn plan(args: &Args, lab: PathBuf) -> Plan {
+    Plan {
         nodes: NODES,
         durability: args.durability,
         threads: args.threads,
@@ -155,9 +163,12 @@ fn set_up(args: &Args, lab: PathBuf, seed: u64, interrupt: &Interrupt) -> LabRes
         has_faulty_disks: true,
         bug: args.bug,
         has_tls: args.tls,
-        ..Plan::new(lab.clone())
-    };
-    let cluster = Cluster::start(&plan, interrupt)?;
+        ..Plan::new(lab)
+    }
+}
+
+fn set_up(args: &Args, lab: PathBuf, seed: u64, interrupt: &Interrupt) -> LabResult<Setup> {
+    let cluster = Cluster::start(&plan(args, lab.clone()), interrupt)?;
     let servers = cluster.servers();
     let direct: Vec<_> = cluster.nodes.iter().map(|node| node.direct).collect();
     let watcher = Watcher::start(cluster.client_at(&direct)?)?;

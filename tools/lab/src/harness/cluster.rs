@@ -44,6 +44,7 @@ pub struct Plan {
     pub threads: ThreadingMode,
     /// Size of segments; `None` for the default.
     pub segment_bytes: Option<u64>,
+    pub retention_bytes: Option<u64>,
     pub heartbeat_interval: Option<Duration>,
     /// Whether all connections to nodes go through proxies that can fail. The proxies of a killed node refuse them.
     pub proxied: bool,
@@ -70,6 +71,7 @@ impl Plan {
             durability: Durability::Disk,
             threads: ThreadingMode::Auto,
             segment_bytes: None,
+            retention_bytes: None,
             heartbeat_interval: None,
             proxied: false,
             has_faulty_disks: false,
@@ -534,6 +536,7 @@ fn prepare(
     let data_dir = data_dir(dir, id);
     let mut settings = Settings::with_defaults("lab", NodeId(id), data_dir.clone(), seen);
     settings.log.durability = plan.durability;
+    settings.log.retention_bytes = plan.retention_bytes;
     settings.threads.mode = plan.threads;
     if let Some(bytes) = plan.segment_bytes {
         settings.log.segment_bytes = bytes;

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tercet::base::ids::LogIndex;
 use tercet::base::limits::SEGMENT_BYTES_MIN;
 use tercet::config::Settings;
-use tercet::entry::CLUSTER_VERSION_MAX;
+use tercet::entry::{CLUSTER_VERSION_MAX, CONSUMERS_SINCE, ID_ATTRIBUTE};
 use tercet::log::{self, LogOptions, RealDisk};
 use tercet::node::GROUP;
 use tercet::{Cluster as Client, Error, Event, StartAt};
@@ -26,6 +26,8 @@ use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
 use crate::harness::load::{Load, LoadPlan};
 use crate::harness::namespaces::{self, CLIENT_PORT, Entered, Namespaces, host_name};
+use crate::services::WITH_LEDGER;
+use crate::services::ledger::LEDGER;
 
 use self::previous::PreviousClients;
 
@@ -37,7 +39,8 @@ const CONSUMED_EVENTS: i64 = 10_000;
 /// Upgrades, adds, removes and moves nodes under load, and prints how long clients waited.
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// The program `tercet` of the previous release. The cluster starts with it, is upgraded, downgraded, and upgraded again.
+    /// The program `tercet` of the previous release. The cluster starts with it, is upgraded, downgraded, and upgraded again,
+    /// then with a service.
     /// A publisher and a subscriber of that release run meanwhile
     #[arg(long, value_name = "FILE")]
     previous: Option<PathBuf>,
@@ -119,31 +122,7 @@ impl Operator<'_> {
             settings.cluster_version_max = CLUSTER_VERSION_MAX;
             settings.nodes = settings.nodes.iter().map(with_host_name).collect();
         };
-        let mut clients = None;
-        if let Some(previous) = &self.args.previous {
-            let (older, newer) = (vec![previous.clone().into_os_string()], self.plan.program.clone());
-            // A cluster that uses new formats can't be downgraded.
-            let delay = |settings: &mut Settings| settings.cluster_version_max = CLUSTER_VERSION_MAX - 1;
-            let undo = |settings: &mut Settings| settings.cluster_version_max = CLUSTER_VERSION_MAX;
-            let had_consumers = self.run_consumer(false).is_ok();
-            clients = Some(PreviousClients::start(previous, &self.cluster, had_consumers)?);
-            self.step("upgrade", |all| all.restart_each(&newer, delay))?;
-            if had_consumers {
-                self.step("run a shared consumer", |all| all.run_consumer(true))?;
-            }
-            self.step("downgrade", |all| all.restart_each(&older, undo))?;
-            self.step("upgrade again", |all| all.restart_each(&newer, delay))?;
-            // Only all nodes together get new functions.
-            match self.run_consumer(false) {
-                Ok(()) if had_consumers => {}
-                Err(LabError::Client(Error::NeedsUpgrade { .. })) if !had_consumers => {}
-                result => {
-                    return Err(LabError::Violation(format!(
-                        "consumers in the previous release: {had_consumers}, after the upgrade: {result:?}"
-                    )));
-                }
-            }
-        }
+        let clients = self.args.previous.as_deref().map(|previous| self.upgrade(previous)).transpose()?;
         let program = self.plan.program.clone();
         self.step("restart each node", |all| all.restart_each(&program, names))?;
         // Clients of the previous release go on meanwhile.
@@ -160,6 +139,54 @@ impl Operator<'_> {
             self.step(&format!("remove node {id}"), |all| all.remove(id))?;
         }
         self.step("move all nodes at once", Self::move_all)
+    }
+
+    /// Upgrades, downgrades and upgrades again. Returns the clients of the previous release, which still run.
+    fn upgrade(&mut self, previous: &Path) -> LabResult<PreviousClients> {
+        let (older, newer) = (vec![previous.into()], self.plan.program.clone());
+        let had_consumers = self.run_consumer(false).is_ok();
+        // A cluster that uses new formats can't be downgraded.
+        let delay = |settings: &mut Settings| {
+            settings.cluster_version_max = CONSUMERS_SINCE - u32::from(!had_consumers)
+        };
+        let undo = |settings: &mut Settings| settings.cluster_version_max = CLUSTER_VERSION_MAX;
+        let clients = PreviousClients::start(previous, &self.cluster, had_consumers)?;
+        self.step("upgrade", |all| all.restart_each(&newer, delay))?;
+        // Only all nodes together get new functions.
+        match self.run_consumer(false) {
+            Ok(()) if had_consumers => self.step("run a shared consumer", |all| all.run_consumer(true))?,
+            Err(LabError::Client(Error::NeedsUpgrade { .. })) if !had_consumers => {}
+            result => {
+                return Err(LabError::Violation(format!(
+                    "consumers in the previous release: {had_consumers}, after the upgrade: {result:?}"
+                )));
+            }
+        }
+        self.step("downgrade", |all| all.restart_each(&older, undo))?;
+        self.plan.program[1] = WITH_LEDGER.into();
+        self.step("upgrade again, with a service", Self::upgrade_with_service)?;
+        Ok(clients)
+    }
+
+    /// The service and ids must work after the last node's upgrade, and not before.
+    fn upgrade_with_service(&mut self) -> LabResult<()> {
+        let (ids, program) = (self.cluster.ids(), self.plan.program.clone());
+        for id in &ids {
+            self.restart(*id, &program, |_| ())?;
+            let client = self.cluster.client()?.with_timeout(Duration::from_secs(3));
+            let answer = client.service(LEDGER)?.query("1", None).map(drop);
+            let event = Event::new("orders", "").with_attributes(&[(ID_ATTRIBUTE, b"1")]);
+            let published = client.anonymous_publisher()?.publish(event).map(drop);
+            for result in [answer, published] {
+                let is_refused =
+                    result.as_ref().is_err_and(|error| error.to_string().contains("need cluster version"));
+                let is_right = if ids.last() == Some(id) { result.is_ok() } else { is_refused };
+                if !is_right {
+                    return Err(LabError::Violation(format!("after the upgrade of node {id}: {result:?}")));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Does one operation, waits until the cluster and the load have caught up, and prints how long clients waited.
@@ -181,15 +208,16 @@ impl Operator<'_> {
 
     /// Restarts one node after the other, with this program and changed settings.
     fn restart_each(&mut self, program: &[OsString], change: impl Fn(&mut Settings)) -> LabResult<()> {
-        for id in self.cluster.ids() {
-            self.stop(id)?;
-            let node = self.cluster.node_mut(id);
-            node.program = program.to_vec();
-            node.change_settings(&change)?;
-            self.cluster.restart(id)?;
-            self.cluster.wait_caught_up(TIMEOUT)?;
-        }
-        Ok(())
+        self.cluster.ids().into_iter().try_for_each(|id| self.restart(id, program, &change))
+    }
+
+    fn restart(&mut self, id: u16, program: &[OsString], change: impl Fn(&mut Settings)) -> LabResult<()> {
+        self.stop(id)?;
+        let node = self.cluster.node_mut(id);
+        node.program = program.to_vec();
+        node.change_settings(change)?;
+        self.cluster.restart(id)?;
+        self.cluster.wait_caught_up(TIMEOUT).map(drop)
     }
 
     /// Publishes a result for each of some events.

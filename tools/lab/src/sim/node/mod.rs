@@ -602,7 +602,7 @@ impl SimNode {
         let Some(serving) = self.running.as_mut().and_then(Running::serving_mut) else { return };
         let Some(service) = &mut serving.service else { return };
         if now_ns < self.stalled_until_ns {
-            service.note_wake(self.stalled_until_ns);
+            service.note_wake(now_ns);
         } else if service.run(now_ns, &self.clock, &mut serving.reader) {
             self.has_new_work = true;
             self.reader_due_ns.get_or_insert(now_ns + delay_ns);

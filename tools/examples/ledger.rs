@@ -1,0 +1,79 @@
+//! A node with a ledger, as in `docs/SERVICES.md`.
+//!
+//! `ledger node FILE` runs a node with these settings. `ledger balance SERVERS ACCOUNT` prints a balance.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::time::Duration;
+
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use tercet::{Cluster, Event, Node, Outputs, Service, Settings, StoredEvent};
+
+#[derive(Default)]
+struct Ledger {
+    balances: BTreeMap<String, i64>,
+}
+
+impl Service for Ledger {
+    fn apply(&mut self, event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn Error>> {
+        if event.topic != "transfers" {
+            return Ok(());
+        }
+        // First check the event. After an error, it becomes a dead letter, but changes would stay.
+        let words: Vec<&str> = str::from_utf8(event.body)?.split_whitespace().collect();
+        let [from, to, amount] = words[..] else { return Err("expected: FROM TO AMOUNT".into()) };
+        let amount = i64::from(amount.parse::<u32>()?);
+        for (account, change) in [(from, -amount), (to, amount)] {
+            let balance = self.balances.entry(account.to_owned()).or_default();
+            *balance += change;
+            outputs.send(Event::new("balances", &format!("{account} {balance}")))?;
+        }
+        Ok(())
+    }
+
+    fn query(&self, account: &[u8]) -> Vec<u8> {
+        let balance = self.balances.get(&*String::from_utf8_lossy(account));
+        balance.unwrap_or(&0).to_string().into_bytes()
+    }
+
+    fn save(&self) -> Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send> {
+        let copy = self.balances.clone();
+        Box::new(move |out| {
+            copy.iter().try_for_each(|(account, balance)| writeln!(out, "{account} {balance}"))
+        })
+    }
+
+    fn load(&mut self, state: &mut dyn Read) -> Result<(), Box<dyn Error>> {
+        for line in BufReader::new(state).lines() {
+            let line = line?;
+            let (account, balance) = line.split_once(' ').ok_or("a line has no balance")?;
+            self.balances.insert(account.to_owned(), balance.parse()?);
+        }
+        Ok(())
+    }
+}
+
+fn run_node(file: &str) -> Result<(), Box<dyn Error>> {
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let settings = Settings::from_file(file)?;
+    let node = Node::builder(settings).format_if_new().service("ledger", Ledger::default).start()?;
+    while signals.pending().next().is_none() && !node.has_stopped() {
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    Ok(node.stop()?)
+}
+
+fn main() -> Result<(), Box<dyn Error>> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    match &arguments[..] {
+        [command, file] if command == "node" => run_node(file),
+        [command, servers, account] if command == "balance" => {
+            let balance = Cluster::new(servers)?.service("ledger")?.query(account, None)?;
+            println!("{}", String::from_utf8(balance)?);
+            Ok(())
+        }
+        _ => Err("usage: ledger node FILE, or ledger balance SERVERS ACCOUNT".into()),
+    }
+}

@@ -1,0 +1,82 @@
+//! A ledger. A transfer has the words `ORDER FROM TO AMOUNT`, and its receipt `ORDER BALANCE`.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::io::{self, BufRead, BufReader, Read, Write};
+
+use tercet::{Event, Outputs, Service, StoredEvent};
+
+pub const LEDGER: &str = "ledger";
+pub const TRANSFERS: &str = "transfers";
+pub const RECEIPTS: &str = "receipts";
+pub const FIRST_BALANCE: u64 = 100;
+
+/// What a ledger does at a transfer that it can't read.
+#[derive(Clone, Copy, Debug)]
+pub enum Defect {
+    Panics,
+    Aborts,
+}
+
+#[derive(Default)]
+pub struct Ledger {
+    balances: BTreeMap<u64, u64>,
+    defect: Option<Defect>,
+}
+
+impl Ledger {
+    #[must_use]
+    pub fn with_defect(defect: Defect) -> Self {
+        Self { defect: Some(defect), ..Self::default() }
+    }
+
+    fn balance(&self, account: u64) -> u64 {
+        self.balances.get(&account).copied().unwrap_or(FIRST_BALANCE)
+    }
+}
+
+/// The first words of a text, as numbers.
+#[must_use]
+pub fn read_numbers<const COUNT: usize>(text: &[u8]) -> Option<[u64; COUNT]> {
+    let words = text.split(|byte| *byte == b' ').take(COUNT);
+    words.map(|word| str::from_utf8(word).ok()?.parse().ok()).collect::<Option<Vec<u64>>>()?.try_into().ok()
+}
+
+impl Service for Ledger {
+    fn apply(&mut self, event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn Error>> {
+        if event.topic != TRANSFERS {
+            return Ok(());
+        }
+        let [order, from, to, amount] = match (read_numbers(event.body), self.defect) {
+            (Some(numbers), _) => numbers,
+            (None, None) => return Err("not a transfer".into()),
+            (None, Some(Defect::Panics)) => panic!("not a transfer"),
+            (None, Some(Defect::Aborts)) => std::process::abort(),
+        };
+        let left = self.balance(from).checked_sub(amount).ok_or("not enough money")?;
+        self.balances.insert(from, left);
+        self.balances.insert(to, self.balance(to) + amount);
+        Ok(outputs.send(Event::new(RECEIPTS, &format!("{order} {left}")))?)
+    }
+
+    /// The balances of so many accounts, from 0 on.
+    fn query(&self, request: &[u8]) -> Vec<u8> {
+        let [count] = read_numbers(request).unwrap_or_default();
+        (0..count).map(|account| self.balance(account).to_string()).collect::<Vec<_>>().join(" ").into_bytes()
+    }
+
+    fn save(&self) -> Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send> {
+        let balances = self.balances.clone();
+        Box::new(move |out| {
+            balances.iter().try_for_each(|(account, balance)| writeln!(out, "{account} {balance}"))
+        })
+    }
+
+    fn load(&mut self, state: &mut dyn Read) -> Result<(), Box<dyn Error>> {
+        for line in BufReader::new(state).lines() {
+            let [account, balance] = read_numbers(line?.as_bytes()).ok_or("not a balance")?;
+            self.balances.insert(account, balance);
+        }
+        Ok(())
+    }
+}

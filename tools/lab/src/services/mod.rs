@@ -1,0 +1,25 @@
+//! Services for real nodes. `tercet-lab tercet+NAME ...` is the command `tercet`, whose node runs that service.
+
+pub mod ledger;
+pub mod probe;
+
+use tercet::cli::ExtendNode;
+
+use self::ledger::{Defect, LEDGER, Ledger};
+use self::probe::{PROBE, Probe};
+
+pub const WITH_LEDGER: &str = "tercet+ledger";
+pub const WITH_PROBE: &str = "tercet+probe";
+
+/// What the program with this name adds to a node.
+#[must_use]
+pub fn find_program(name: &str) -> Option<ExtendNode> {
+    Some(match name {
+        "tercet" => |node| node,
+        WITH_LEDGER => |node| node.service(LEDGER, Ledger::default),
+        "tercet+ledger-that-panics" => |node| node.service(LEDGER, || Ledger::with_defect(Defect::Panics)),
+        "tercet+ledger-that-aborts" => |node| node.service(LEDGER, || Ledger::with_defect(Defect::Aborts)),
+        WITH_PROBE => |node| node.service(PROBE, Probe::default),
+        _ => return None,
+    })
+}
