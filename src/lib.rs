@@ -98,7 +98,7 @@ pub use entry::Durability;
 pub use node::{Node, NodeBuilder, NodeError};
 pub use protocol::client::NodeRole;
 #[cfg(feature = "node")]
-pub use service::Service;
+pub use service::{Service, WriteState};
 
 #[cfg(feature = "cli")]
 #[doc(hidden)]

@@ -4,10 +4,13 @@ use std::error::Error;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-use crate::agent::service::{Input, ServicePlan, StateMachine, WriteState};
+use crate::agent::service::{Input, ServicePlan, StateMachine};
 use crate::base::ids::Sequence;
 use crate::client::{Outputs, StoredEvent, check_service_name};
 use crate::node::NodeBuilder;
+
+/// Writes a copy of a [`Service`]'s state.
+pub type WriteState = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
 /// A state machine that runs in every node, over the same events. So every node has the same state, and answers
 /// [queries](crate::Cluster::service). Its outputs are written exactly once.
@@ -64,7 +67,7 @@ pub trait Service {
     fn query(&self, request: &[u8]) -> Vec<u8>;
 
     /// Copies the state. Events wait meanwhile. The closure writes the copy, on another thread.
-    fn save(&self) -> Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
+    fn save(&self) -> WriteState;
 
     /// Reads what the closure of [`save`](Self::save) has written, perhaps on another node. It is called on a new service.
     ///

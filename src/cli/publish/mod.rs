@@ -37,8 +37,8 @@ use crate::metrics::names;
 const IMPORT_LINES_MIN: u64 = 1000;
 const REMEMBERED_MS_MIN: u64 = 3_600_000;
 
-pub fn run(options: &PublishOptions) -> Outcome {
-    // Checks all local options before it connects.
+/// The checks that need no connection.
+fn check_options(options: &PublishOptions) -> Result<(), Failure> {
     match &options.topic {
         Some(topic) => connect::check_topic(topic)?,
         None if !options.is_json() => return Err(Failure::usage("plain lines need a --topic")),
@@ -47,6 +47,11 @@ pub fn run(options: &PublishOptions) -> Outcome {
     if options.raw && options.is_json() {
         return Err(Failure::usage("--raw is only for plain lines; in JSON, use body_base64"));
     }
+    Ok(())
+}
+
+pub fn run(options: &PublishOptions) -> Outcome {
+    check_options(options)?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet publish", options.timeout)?;
     let source = open(&options.input)?;
     let ack_log = AckLog::create(options.ack_log.as_deref())?;
@@ -77,8 +82,8 @@ pub fn run(options: &PublishOptions) -> Outcome {
         Rules { is_raw: options.raw, is_json: options.is_json(), needs_newline: options.complete_lines };
     let input = Input::spawn_with(source, rules, wake);
     let (topic, producer) = (options.topic.as_deref().unwrap_or_default(), options.producer.as_deref());
-    let sequences = (first_sequence, expected);
-    let mut duplicates = Duplicates::new(cluster.clone(), topic, producer.unwrap_or_default(), sequences)
+    let (name, sequences) = (producer.unwrap_or_default(), (first_sequence, expected));
+    let mut duplicates = Duplicates::new(cluster.clone(), topic, name, sequences)
         .with_input(&options.input, options.is_json());
     duplicates.fields =
         Fields { key: options.key.clone(), id: options.id.clone(), id_prefix: id_prefix(&cluster) };

@@ -93,7 +93,7 @@ pub struct Ack {
     /// events if you call [`poll`](crate::Publisher::poll) for the first time after hundreds of thousands.
     pub offset: Option<u64>,
     /// An earlier event has this sequence or this id, so this one wasn't written. Events that the publisher itself sends again, after a
-    /// lost connection, are no duplicates.
+    /// lost connection, are no duplicates. Those old events without an offset don't show that their id was known.
     pub is_duplicate: bool,
 }
 

@@ -270,10 +270,13 @@ impl Outbox {
     }
 }
 
-/// Joins runs of consecutive events, without their offsets.
+/// Joins runs of consecutive events, without their offsets. Only duplicates at the start stay marked: those of ids can be
+/// anywhere, so their runs would have no limit.
 pub(super) fn forget_offsets(acks: &mut VecDeque<AckRange>) {
+    let mut is_duplicate = true;
     for ack in std::mem::take(acks) {
-        append(acks, AckRange { first_offset: Offset::ZERO, ..ack });
+        is_duplicate &= ack.is_duplicate;
+        append(acks, AckRange { first_offset: Offset::ZERO, is_duplicate, ..ack });
     }
 }
 

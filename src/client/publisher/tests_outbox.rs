@@ -137,6 +137,26 @@ fn only_events_of_earlier_publishers_are_duplicates() {
 }
 
 #[test]
+fn forgotten_acks_need_two_runs_at_most() {
+    let mut outbox = Outbox::new(Sequence(1));
+    for _ in 0..6 {
+        outbox.push(&event(b""), usize::MAX).unwrap();
+    }
+    outbox.take_frame(&CREDIT).unwrap();
+    for (sequence, kind) in (1..=6).zip([AckKind::DuplicateId, AckKind::Written].into_iter().cycle()) {
+        outbox.acknowledge(&client::AckRun { kind, ..run(sequence, 1) }, Sequence(1)).unwrap();
+    }
+    let mut acks = VecDeque::new();
+    outbox.take_acknowledged(&mut acks);
+    assert_eq!(acks.iter().filter(|ack| ack.is_duplicate).count(), 3);
+    super::outbox::forget_offsets(&mut acks);
+    assert_eq!(
+        acks.iter().map(|ack| (ack.count, ack.is_duplicate)).collect::<Vec<_>>(),
+        [(1, true), (5, false)]
+    );
+}
+
+#[test]
 fn too_large_event_changes_nothing() {
     let mut outbox = Outbox::new(Sequence(5));
     assert!(matches!(outbox.push(&event(&[0; 2000]), 1000), Err(EntryError::TooLarge { limit: 1000, .. })));

@@ -614,3 +614,5 @@ impl Field<'_> for Durability {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tests_rules;

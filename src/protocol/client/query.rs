@@ -23,7 +23,7 @@ pub enum QueryOutcome<'a> {
     },
     /// This node's service answers no queries. Ask another node.
     Unavailable { text: &'a str },
-    /// The service has failed at this query. Other nodes would do the same.
+    /// The service has failed at this query, or has another name. Other nodes would do the same.
     Failed { text: &'a str },
 }
 

@@ -14,9 +14,10 @@ use tercet::base::ids::{
     Term,
 };
 use tercet::base::limits;
+use tercet::base::service::ServiceCondition;
 use tercet::entry::{
-    Durability, Entry, EventParts, LogBase, POSITION_ATTRIBUTE, SealContext, TopicCounts, TopicRow,
-    encode_event, encode_noop,
+    Durability, Entry, EventParts, LogBase, POSITION_ATTRIBUTE, SealContext, StatePart, TopicCounts,
+    TopicRow, encode_event, encode_noop,
 };
 use tercet::protocol::client::{
     ACK_RUNS_MAX, ADDRESS_BYTES_MAX, AckKind, AckRun, Advance, AdvanceOutcome, Assignment, COUNTERS_MAX,
@@ -24,17 +25,17 @@ use tercet::protocol::client::{
     ConsumerDetails, ConsumerOpened, ConsumerRow, CopyKind, Counter, Entries, EventRun, EventTimes, Events,
     FILTER_BYTES_MAX, GoodbyeReason, LatencyReply, Leader, LeaderMembers, List, MemberAddress, MemberChange,
     MemberRow, MembersAnswer, NodeRole, PUBLISH_EVENTS_MAX, PeerState, PeerStatus, ProducerOpened,
-    ProducerRow, Publish, PublishAck, PublishError, PublishErrorCode, Purpose, RequestErrorCode,
-    ServerMessage, StatusReply, Subscribe, SubscribeFrom, SubscriptionError, SubscriptionErrorCode,
-    TimeCount, TimeHistogram, TransferOutcome, Work, WorkerRow,
+    ProducerRow, Publish, PublishAck, PublishError, PublishErrorCode, Purpose, QueryOutcome,
+    RequestErrorCode, ServerMessage, StatusReply, Subscribe, SubscribeFrom, SubscriptionError,
+    SubscriptionErrorCode, TimeCount, TimeHistogram, TransferOutcome, Work, WorkerRow,
 };
 use tercet::protocol::frame::{
     Frame, HELLO_FRAME_BYTES_MAX, ProtocolOffer, RefuseCode, TEXT_BYTES_MAX, kind, split_frame,
 };
 use tercet::protocol::peer::{
     APPEND_ENTRIES_MAX, CheckpointChunk, CopyState, PeerAddress, PeerAddresses, PeerFrame, PeerHello,
-    PeerHelloReply, RepairMessage, Report, RetentionSettings, decode_peer_frame, encode_append_header,
-    encode_checkpoint_header, encode_message, encode_repair_header,
+    PeerHelloReply, RepairMessage, Report, RetentionSettings, ServiceReport, decode_peer_frame,
+    encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
 };
 use tercet::raft::{AppendOutcome, Message};
 
@@ -282,13 +283,31 @@ fn append_frame(entries: Vec<Entry>) -> PeerFrame<'static> {
 const NODE_4: PeerAddress<'_> =
     PeerAddress { node_id: NodeId(4), client: "node-4.example:9001", peer: "node-4.example:9101" };
 
-fn reports() -> [Report; 4] {
+fn reports() -> [Report; 6] {
     let settings = RetentionSettings { bytes: Some(10 << 30), age_ns: None, slack_bytes: 256 << 20 };
+    let part = StatePart {
+        id: ProducerId(3),
+        save: 77,
+        next_index: LogIndex(42),
+        next_offset: Offset(1708),
+        next_output: Sequence(12),
+        position: 0,
+        first_part: LogIndex::ZERO,
+    };
     [
         Report::FlushTime { flush_ns: 1_500_000 },
         Report::ClockTime { unix_ns: 1_797_869_988_000_000_000 },
         Report::Subscribers { has_subscribers: true },
         Report::Retention(settings),
+        Report::Service(Box::new(ServiceReport {
+            name: "ledger".to_owned(),
+            condition: ServiceCondition::Running,
+            offset: Offset(1707),
+            index: LogIndex(42),
+            saver: Some(NodeId(2)),
+            request: 9,
+        })),
+        Report::StatePart { part: Box::new(part), bytes: b"bob 20".to_vec() },
     ]
 }
 
@@ -397,6 +416,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::Work(WORK)),
         ("", ClientMessage::ListWorkers { request_id: 5, name: "mailer" }),
         ("", ClientMessage::Topics { request_id: 5, offset: Offset::ZERO, filter: "orders.*" }),
+        ("", ClientMessage::Query { request_id: 5, name: "ledger", offset: Offset(1707), request: b"bob" }),
         ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
         (
             "",
@@ -682,6 +702,7 @@ fn publish_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
         deleted_unread: 0,
     };
     let done = AdvanceOutcome::Done { first_offset: Offset(1708) };
+    let answered = QueryOutcome::Answered { offset: Offset(1709), answer: b"20" };
     vec![
         ("", ServerMessage::ConsumerOpened(consumer)),
         ("", ServerMessage::Advanced { request_id: 5, outcome: done }),
@@ -692,6 +713,7 @@ fn publish_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
         ("", ServerMessage::Assignment(ASSIGNMENT)),
         ("", ServerMessage::Workers { request_id: 5, workers: vec![WORKER] }),
         ("", topic_rows()),
+        ("", ServerMessage::QueryReply { request_id: 5, outcome: answered }),
         ("", ServerMessage::ProducerOpened(opened)),
         ("", ServerMessage::Producers { request_id: 5, producers: vec![row] }),
         ("", ServerMessage::PublishAck(ack)),

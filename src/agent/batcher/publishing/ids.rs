@@ -4,7 +4,7 @@ use super::{Publishing, WaitingRequest, ack_run, refuse_events, release};
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::{BatcherReply, PublishFrame};
 use crate::base::clock::Clock;
-use crate::base::ids::{Offset, Sequence};
+use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::entry::{ConsumerPosition, EventView, raw_events};
 use crate::protocol::client::{AckKind, PublishErrorCode};
 use crate::stream::{Admit, IdKey, id_key};
@@ -35,12 +35,8 @@ impl<C: Clock> Publishing<C> {
         let is_own =
             original.is_some_and(|original| (original.producer, original.sequence) == (id, sequence));
         let kind = if is_own { AckKind::Duplicate } else { AckKind::DuplicateId };
-        let mut run = ack_run(id, sequence, original.map_or(Offset::ZERO, |original| original.offset), kind);
-        // The id may have been forgotten since the first request, and stored again.
-        if admit != Admit::Append && run.first_offset >= cx.log.applied().next_offset {
-            run.first_offset = Offset::ZERO;
-        }
-        match admit {
+        let run = ack_run(id, sequence, original.map_or(Offset::ZERO, |original| original.offset), kind);
+        let skipped_at = match admit {
             Admit::Append if original.is_some() => {
                 cx.counters.duplicate_ids.increment();
                 self.producers.stage_skip(id);
@@ -51,26 +47,32 @@ impl<C: Clock> Publishing<C> {
                     position: Offset(sequence.next().0),
                 };
                 self.batch.positions.add_skip(to, cx.now_ns + cx.settings.batch.delay_max_ns);
+                None
             }
-            Admit::Skipped { index: None } => {}
-            Admit::Skipped { index: Some(index) } if index > cx.log.applied().index => {
-                self.waiters.add(index, connection, WaitingRequest::Publish(run));
-                return true;
-            }
-            Admit::Skipped { .. } => {
-                cx.reply(BatcherReply::Ack { connection, run });
-                return true;
-            }
-            Admit::DuplicateOffsetUnknown if run.first_offset > Offset::ZERO => {
-                cx.reply(BatcherReply::Ack { connection, run });
-                return true;
-            }
+            Admit::Skipped { index } => index,
+            Admit::DuplicateOffsetUnknown if original.is_some() => Some(LogIndex::ZERO),
             _ => return false,
-        }
-        // The original is before the `advance` entry, so it is committed too when the reply leaves.
-        self.batch.positions.add_waiter(connection, WaitingRequest::Publish(run));
-        if self.batch.positions.is_full() {
-            self.seal_batch(cx);
+        };
+        let Some(skipped_at) = skipped_at else {
+            // The original is before the `advance` entry, so it is committed too when the reply leaves.
+            self.batch.positions.add_waiter(connection, WaitingRequest::Publish(run));
+            if self.batch.positions.is_full() {
+                self.seal_batch(cx);
+            }
+            return true;
+        };
+        // The id may have been forgotten since the first request, and stored again in a later entry.
+        let (applied, last) = (cx.log.applied(), cx.log.last());
+        let stored_by = match run.first_offset {
+            offset if offset < applied.next_offset => applied.index,
+            offset if offset < last.next_offset => last.index,
+            _ => last.index.next(),
+        };
+        match skipped_at.max(stored_by) {
+            index if index > applied.index => {
+                self.waiters.add(index, connection, WaitingRequest::Publish(run))
+            }
+            _ => cx.reply(BatcherReply::Ack { connection, run }),
         }
         true
     }

@@ -227,7 +227,11 @@ impl<C: Clock> Batcher<C> {
 
     pub(super) fn query_service(&mut self, reply_to: ReplyTo, name: &str, offset: Offset, request: &[u8]) {
         let node = self.cx.settings.node_id;
+        let is_misnamed = self.publishing.producers().service().is_some_and(|stored| stored.name != name);
         let text = match &mut self.services.local {
+            _ if is_misnamed => {
+                format!("the cluster's service is not '{name}'; `tercet status` shows its name")
+            }
             None => format!("node {node} runs no service; ask a node that runs '{name}'"),
             Some(local) if local.name != name => {
                 format!("node {node} runs another service than '{name}'; `tercet status` shows its name")
@@ -237,7 +241,9 @@ impl<C: Clock> Batcher<C> {
                 Err(text) => text,
             },
         };
-        let (request_id, outcome) = (reply_to.request_id, QueryOutcome::Unavailable { text: &text });
+        let (request_id, text) = (reply_to.request_id, &text[..]);
+        let outcome =
+            if is_misnamed { QueryOutcome::Failed { text } } else { QueryOutcome::Unavailable { text } };
         self.cx.answer(reply_to.connection, &ServerMessage::QueryReply { request_id, outcome });
     }
 }
