@@ -173,9 +173,7 @@ fn newer_entries_are_unsupported_not_damaged() {
     let entry = batch();
     assert_eq!(patched(&entry, 4, &[2]), Err(EntryError::UnknownVersion(2)));
     assert_eq!(patched(&entry, 4, &[0]), Err(EntryError::UnknownVersion(0)));
-    for reserved in [6, 8] {
-        assert_eq!(patched(&entry, 5, &[reserved]), Err(EntryError::ReservedKind(reserved)));
-    }
+    assert_eq!(patched(&entry, 5, &[8]), Err(EntryError::ReservedKind(8)));
     assert_eq!(patched(&entry, 5, &[0]), Err(EntryError::UnknownKind(0)));
     assert_eq!(patched(&entry, 5, &[10]), Err(EntryError::UnknownKind(10)));
     assert_eq!(patched(&entry, 6, &[0, 1]), Err(EntryError::UnknownFlags(0x100)));

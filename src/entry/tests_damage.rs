@@ -94,9 +94,9 @@ fn probe_distinguishes_all_cases_of_recovery() {
     reseal(&mut newer);
     assert_eq!(probe(&newer), Probe::Unsupported(EntryError::UnknownVersion(2)));
     newer[4] = 1;
-    newer[5] = 6;
+    newer[5] = 8;
     reseal(&mut newer);
-    assert_eq!(probe(&newer), Probe::Unsupported(EntryError::ReservedKind(6)));
+    assert_eq!(probe(&newer), Probe::Unsupported(EntryError::ReservedKind(8)));
 }
 
 #[test]

@@ -274,7 +274,9 @@ fn letter_of_a_letter_consumer_comes_back_whole() {
     let client = Cluster::new(&servers).expect("addresses");
     let mut shop = client.publisher("shop").expect("a publisher");
     let attributes: [(&str, &[u8]); 1] = [("customer", b"7")];
-    shop.publish(Event::new("orders", "1").with_attributes(&attributes)).expect("a leader");
+    // With its id, the retry would be a duplicate.
+    let with_id = [attributes[0], ("tercet.id", b"1")];
+    shop.publish(Event::new("orders", "1").with_attributes(&with_id)).expect("a leader");
     reject(&client, "orders", 1);
     reject_as(&client, "letters", "scores.dead-letter", 1);
     let retry = |name| {

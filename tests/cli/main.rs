@@ -17,6 +17,7 @@ mod confirm;
 mod consumers;
 mod demo;
 mod expiry;
+mod ids;
 mod monitoring;
 mod permissions;
 mod pipes;

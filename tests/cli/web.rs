@@ -1,6 +1,7 @@
 //! `tercet web`, with real clients.
 
 mod browser;
+mod keys;
 mod webdriver;
 
 use std::io::{BufRead, BufReader, Read, Write};

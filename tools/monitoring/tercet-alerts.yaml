@@ -125,6 +125,15 @@ groups:
           summary: Consumers have given up events, which are dead letters now
           playbook: docs/playbooks/dead-letters.md
 
+      - alert: TercetServiceNotWorking
+        # It is behind, lacks its state, has stopped, or its name is refused.
+        expr: tercet_service_condition >= 5
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The service on {{ $labels.instance }} does not work; `tercet status` says why"
+          playbook: docs/playbooks/service-does-not-work.md
+
       # Only the leader knows the consumers. So these rules use the last 5 minutes, which include those of an earlier leader.
 
       - alert: TercetConsumerBehind

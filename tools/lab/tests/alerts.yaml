@@ -51,6 +51,19 @@ tests:
             exp_annotations:
               summary: Consumer mailer is 18m 40s behind
               playbook: docs/playbooks/dead-letters.md
+  - name: one service is behind after its start, and another one has stopped
+    interval: 15s
+    input_series:
+      - { series: 'tercet_service_condition{job="tercet", instance="a"}', values: 2 5x4 3x20 }
+      - { series: 'tercet_service_condition{job="tercet", instance="b"}', values: 3 7x24 }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: TercetServiceNotWorking
+        exp_alerts:
+          - exp_labels: { job: tercet, instance: b, severity: warning }
+            exp_annotations:
+              summary: The service on b does not work; `tercet status` says why
+              playbook: docs/playbooks/service-does-not-work.md
   - name: a consumer gives up an event, and then the leader dies
     interval: 15s
     input_series:

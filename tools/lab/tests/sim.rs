@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use tercet_lab::sim::faults::fault;
+use tercet_lab::sim::workload::ServiceKind;
 use tercet_lab::sim::{Options, Report, run};
 
 /// Together, these seeds inject every fault. `tercet-lab sim` runs more.
@@ -69,6 +70,13 @@ fn invariants_hold_under_faults() {
 #[test]
 fn node_that_joins_is_no_founder() {
     run_checked(2220, Options::default());
+}
+
+#[test]
+fn iteration_over_a_hash_map_is_found() {
+    let options = Options { service: Some(ServiceKind::HashMap), ..Options::default() };
+    let violation = (1..=100).find_map(|seed| run(seed, options).violation).expect("a violation").to_string();
+    assert!(violation.contains("output "), "{violation}");
 }
 
 #[test]
