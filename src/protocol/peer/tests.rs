@@ -167,6 +167,14 @@ fn reports_round_trip() {
         Report::Subscribers { has_subscribers: true },
         Report::Retention(RetentionSettings::default()),
         Report::Retention(RetentionSettings { bytes: Some(0), age_ns: Some(7), slack_bytes: u64::MAX }),
+        Report::Service(Box::default()),
+        Report::Service(Box::new(super::ServiceReport {
+            name: "n".repeat(255),
+            condition: crate::base::service::ServiceCondition::Refused,
+            saver: Some(NodeId(3)),
+            request: u64::MAX,
+            ..Default::default()
+        })),
     ] {
         let mut bytes = Vec::new();
         report.encode(GroupId(2), &mut bytes);
