@@ -157,7 +157,10 @@ impl Workers {
         let able = || connected().filter_map(|(it, _)| it.as_ref()).filter(|it| now_ns >= it.frozen_until_ns);
         let has_free = able().any(|worker| worker.is_free && !worker.is_stopping);
         let mut waiting = if has_free { self.pending(inputs) } else { Vec::new() };
-        waiting.retain(|partition| !able().any(|it| it.running.is_some_and(|it| it.partition == *partition)));
+        // A worker that is cut off from an earlier leader can have its lease from the current one.
+        let owners = || able().chain(self.list.iter().flatten().filter(|it| it.has_lease(now_ns)));
+        waiting
+            .retain(|partition| !owners().any(|it| it.running.is_some_and(|it| it.partition == *partition)));
         for (partition, since_ns) in self.waiting_since_ns.iter_mut().enumerate() {
             if !waiting.contains(&partition) {
                 *since_ns = now_ns;
@@ -165,8 +168,12 @@ impl Workers {
                 // No event can start, so this time doesn't count.
                 *since_ns += passed_ns;
             } else if now_ns > *since_ns + WAIT_NS_MAX {
+                let workers =
+                    self.list.iter().map(|it| it.as_ref().map(|it| (it.running, it.frozen_until_ns)));
+                let workers: Vec<_> = workers.zip(&self.cut_until_ns).collect();
                 let what = format!(
-                    "partition {partition} has waited since {since_ns} ns, although a worker is free"
+                    "partition {partition} has waited since {since_ns} ns, although a worker is free; their events, and until when \
+                     they are frozen and cut off: {workers:?}"
                 );
                 return Err(Violation::new("free workers get work", what));
             }

@@ -603,7 +603,7 @@ impl SimNode {
         let Some(service) = &mut serving.service else { return };
         if now_ns < self.stalled_until_ns {
             service.note_wake(now_ns);
-        } else if service.run(now_ns, &self.clock, &mut serving.reader) {
+        } else if service.run(now_ns, &self.clock, (&mut serving.reader, &mut serving.writer)) {
             self.has_new_work = true;
             self.reader_due_ns.get_or_insert(now_ns + delay_ns);
         }

@@ -70,7 +70,12 @@ impl SimService {
     }
 
     /// Runs some steps if they are due. Returns whether other agents have new work.
-    pub(super) fn run(&mut self, now_ns: u64, clock: &LocalClock, reader: &mut impl Agent) -> bool {
+    pub(super) fn run(
+        &mut self,
+        now_ns: u64,
+        clock: &LocalClock,
+        (reader, writer): (&mut impl Agent, &mut impl Agent),
+    ) -> bool {
         self.note_wake(now_ns);
         if self.due_ns.is_none_or(|due_ns| due_ns > now_ns) {
             return false;
@@ -85,6 +90,10 @@ impl SimService {
             reads += 1;
             assert!(reads < READS_MAX, "the service waits for its state in vain");
             reader.do_work(own_ns, &[]);
+            // After a start with many segments, the reader gets the last ones later.
+            if reads % 1000 == 0 && writer.is_stalled() {
+                writer.do_work(own_ns, &[]);
+            }
         };
         // From here on it can be woken, so a lost wake-up shows as a service that never ends its work.
         self.wake.announce_sleep();

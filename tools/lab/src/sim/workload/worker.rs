@@ -109,6 +109,11 @@ impl Worker {
     }
 
     #[must_use]
+    pub fn has_lease(&self, now_ns: u64) -> bool {
+        self.lease.is_valid(now_ns)
+    }
+
+    #[must_use]
     pub fn is_done(&self) -> bool {
         self.requests.is_empty() && self.opening == 0 && self.running.is_none()
     }
