@@ -419,12 +419,26 @@ fn orders_are_charged_once_while_programs_and_nodes_die() {
 }
 
 #[test]
+fn repeated_order_is_stored_once() {
+    let cluster = TestCluster::start(1);
+    let printed = ["alice", "alice", "bob"].map(|customer| {
+        let mut command = Command::new(target().join("examples/order_once"));
+        command.args([customer, "8e03", "2 cups"]).env("TERCET_SERVERS", cluster.servers());
+        cluster::spawn_program(&mut command).wait().expect_code(0).text()
+    });
+    assert_eq!(
+        printed,
+        ["stored now, at offset 1\n", "stored earlier, at offset 1\n", "stored now, at offset 2\n"]
+    );
+}
+
+#[test]
 fn page_shows_the_tested_programs() {
     let read = |path: &str| {
         let text = std::fs::read_to_string(root().join(path)).expect("a file");
         text.lines().map(str::trim).collect::<Vec<_>>().join("\n")
     };
-    let programs = ["orders_web", "orders_worker", "orders_report", "mailer", "invoices"];
+    let programs = ["orders_web", "orders_worker", "orders_report", "mailer", "invoices", "order_once"];
     let programs = programs.map(|name| read(&format!("tools/examples/{name}.rs")));
     for part in read("docs/BUILD_AN_APPLICATION.md").split("```rust\n").skip(1) {
         let code = part.split("```").next().expect("the end of the code");

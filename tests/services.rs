@@ -21,6 +21,7 @@ use tercet::{Cluster, Error, Event, Node, Outputs, Service, Settings, StartAt, S
 struct Program {
     panics: AtomicBool,
     hangs: AtomicBool,
+    cannot_save: AtomicBool,
     /// It is added to each output.
     error: AtomicU64,
     applied: AtomicU64,
@@ -55,6 +56,9 @@ impl Service for Sum {
 
     /// The state has several parts.
     fn save(&self) -> WriteState {
+        if self.program.cannot_save.load(Ordering::Relaxed) {
+            return Box::new(|_| Err(io::Error::other("no encoder")));
+        }
         let sum = self.sum;
         Box::new(move |out| write!(out, "{}{sum}", "0".repeat(3 << 20)))
     }
@@ -233,13 +237,19 @@ fn leader_whose_service_hangs_is_replaced() {
 #[test]
 fn service_with_other_outputs_stops() {
     // With long timeouts, the leader stays.
-    let nodes = Nodes::start(3, "election.heartbeat_interval = '400ms'\nelection.disk_stall_limit = '10s'");
+    let mut nodes =
+        Nodes::start(3, "election.heartbeat_interval = '400ms'\nelection.disk_stall_limit = '10s'");
     let follower = (nodes.leader() + 1) % 3;
     nodes.programs[follower].error.store(1, Ordering::Relaxed);
     nodes.publish(&["1"]);
     let text = "output 1 differs from the log at offset 2: the service is not deterministic, or nodes run different versions";
     assert_eq!(nodes.wait_for_service(follower, "stopped"), text);
     assert_eq!(nodes.client().service("sum").unwrap().query("", None).unwrap(), b"1");
+
+    wait_for("a later state", || (nodes.status(follower)["service"]["saved_offset"] == 2).then_some(()));
+    nodes.start_as(follower, Some("sum"));
+    assert_eq!(nodes.ask(follower, "", Some(2)).unwrap(), "1");
+    assert_eq!(nodes.programs[follower].applied.load(Ordering::Relaxed), 0);
 }
 
 #[test]
@@ -263,6 +273,29 @@ fn saved_state_replaces_the_deleted_events() {
 }
 
 #[test]
+fn status_shows_a_failed_save() {
+    let nodes = Nodes::start(1, "log.retention_age = '1s'");
+    nodes.programs[0].cannot_save.store(true, Ordering::Relaxed);
+    let offset = nodes.publish(&["1"]);
+    let status = || run(&["status", "--servers", &nodes.servers[0]]).text();
+    wait_for("the problem", || {
+        status().contains("cannot save the service's state: no encoder").then_some(())
+    });
+    assert_eq!(nodes.ask(0, "", offset).unwrap(), "1");
+}
+
+#[test]
+fn service_stays_while_a_node_is_missing() {
+    let mut nodes = Nodes::start(3, "");
+    (0..3).for_each(|at| nodes.stop(at));
+    (0..2).for_each(|at| nodes.start_as(at, None));
+    let delete = || {
+        run(&["consumer", "delete", "sum", "--timeout", "60s", "--servers", &nodes.servers[..2].join(",")])
+    };
+    delete().expect_line("node 3 does not answer");
+}
+
+#[test]
 fn failed_queries_leave_the_service_running() {
     let nodes = Nodes::start(1, "");
     let misnamed = nodes.client().service("sums").unwrap().query("", None).unwrap_err();
@@ -280,7 +313,6 @@ fn failed_queries_leave_the_service_running() {
 fn name_belongs_to_the_service_until_deleted() {
     let mut nodes = Nodes::start(1, "");
     let (client, server) = (nodes.client(), nodes.servers[0].clone());
-    nodes.publish(&["1"]);
     for error in
         [client.publisher("sum").unwrap_err(), client.consumer("sum", StartAt::Earliest, "in").unwrap_err()]
     {

@@ -45,12 +45,14 @@ pub(super) fn check_service(status: &NodeStatus, all: &[&NodeStatus]) -> Option<
             "it doesn't run the cluster's service".to_owned(),
             "The log is kept for the service. Run it again, or use `tercet consumer delete`".to_owned(),
         ),
-        ServiceCondition::Loading | ServiceCondition::Running | ServiceCondition::Paused => return None,
+        ServiceCondition::Loading | ServiceCondition::Running | ServiceCondition::Paused => {
+            ("the service can't save its state".to_owned(), reason()?)
+        }
     };
     Some(finding(note, advice, PAGE))
 }
 
-/// For example `service 'ledger' on node 1: running at offset 40, saved at offset 31 (2KiB)`.
+/// For example `service 'ledger' on node 1: running, has applied offset 40, saved at offset 31 (2KiB)`.
 pub(super) fn describe_services(rows: &[Row]) -> Vec<String> {
     let nodes = rows.iter().filter_map(|(_, row)| row.as_ref().ok());
     let describe = |status: &NodeStatus| {
@@ -64,7 +66,7 @@ pub(super) fn describe_services(rows: &[Row]) -> Vec<String> {
         };
         let (condition, offset) =
             (condition_of(status).name().replace('_', " "), counter(status, names::SERVICE_OFFSET));
-        format!("service{name} on node {}: {condition} at offset {offset}{saved}", status.node_id)
+        format!("service{name} on node {}: {condition}, has applied offset {offset}{saved}", status.node_id)
     };
     nodes.filter(|status| condition_of(status) != ServiceCondition::None).map(describe).collect()
 }

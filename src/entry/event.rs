@@ -198,10 +198,14 @@ impl RawEvent {
         self.producer_slot.get()
     }
 
+    pub(super) const fn has_attributes(&self) -> bool {
+        self.attributes_bytes.get() != 0
+    }
+
     /// The topic and the id, if the event has one. `bytes` begin with this event, which [`check_event`] has accepted.
     #[inline]
     pub fn id<'a>(&self, bytes: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
-        if self.attributes_bytes.get() == 0 {
+        if !self.has_attributes() {
             return None;
         }
         let (topic, rest) = bytes[EVENT_FIXED_BYTES..].split_at(self.topic_bytes.into());

@@ -252,8 +252,16 @@ impl<'a> EventsView<'a> {
 
     pub(super) fn summarize(&self) -> Summary {
         let first = self.identities().next().map_or(Sequence::ZERO, |(_, sequence)| sequence);
-        let (mut next, mut is_single, mut has_no_ids) = (first, self.producers.len() == 1, true);
-        for (raw, bytes) in raw_events(self.events) {
+        let (mut next, mut plain) = (first, 0);
+        // The usual events need only this short loop.
+        for (raw, _) in raw_events(self.events) {
+            if raw.sequence() != next || raw.has_attributes() {
+                break;
+            }
+            (next, plain) = (next.next(), plain + raw.event_bytes());
+        }
+        let (mut is_single, mut has_no_ids) = (self.producers.len() == 1, true);
+        for (raw, bytes) in raw_events(&self.events[plain..]) {
             is_single &= raw.sequence() == next;
             has_no_ids &= raw.id(bytes).is_none();
             next = next.next();

@@ -290,7 +290,9 @@ fn letter_of_a_letter_consumer_comes_back_whole() {
     let letters = read("scores.dead-letter");
     let attributes = |letter: &Value| letter["attributes"].as_array().expect("attributes")[1..].to_vec();
     assert_eq!(letters.len(), 2);
-    assert_eq!(attributes(&letters[0]), attributes(&letters[1]));
+    let mut first = attributes(&letters[0]);
+    assert_eq!(first.pop().expect("the id")[0], "tercet.id");
+    assert_eq!(first, attributes(&letters[1]));
 
     assert_eq!(retry("scores"), 1, "both letters are for the same event");
     assert_eq!(read("orders").len(), 2);

@@ -108,8 +108,15 @@ fn publish_compares_lines_with_known_ids() {
     let [one, two] = ["{\"id\":\"evt_1\"}\n", "{\"id\":2}\n"];
     assert_eq!(publish_lines(&cluster, &[one, one].concat()).expect_code(0).json()["duplicates"], 1);
     assert_eq!(publish_lines(&cluster, &[two, one].concat()).expect_code(0).json()["duplicates"], 1);
-    let other = publish_lines(&cluster, &[two, "{\"id\":\"evt_1\",\"cents\":5}\n"].concat()).expect_code(2);
-    other.expect_line("line 2: id 'evt_1' belongs to another event, at offset 1");
+    let others = [two, "{\"id\":\"evt_1\",\"cents\":5}\n", one, "{\"id\":2,\"cents\":5}\n"];
+    let refused = publish_lines(&cluster, &others.concat()).expect_code(2);
+    let refused = refused.expect_line("line 2: id 'evt_1' belongs to another event, at offset 1");
+    assert!(
+        refused.stderr.contains("these lines: 4.") || !refused.stderr.contains("after line 4"),
+        "{refused:?}"
+    );
+    let late = publish_lines(&cluster, &[&one.repeat(1500), others[3], one].concat());
+    late.expect_code(2).expect_line("line 1501: id '2' belongs to another event");
     publish_lines(&cluster, "{}\n").expect_code(2).expect_line("line 1 has no id");
     cluster.assert_events([one, two].concat().as_bytes());
 }

@@ -37,7 +37,7 @@ pub fn failed_queries_are_reported(start: Start) {
         errors.push((driver.error("query", ["ledger", "", "1000"]).0, String::new()));
         errors
     });
-    assert!(expected.iter().map(|(kind, _)| *kind).eq([3, 3, 1, 1]), "{expected:#?}");
+    assert!(expected.iter().map(|(kind, _)| *kind).eq([3, 3, 3, 1]), "{expected:#?}");
     assert_eq!(found, expected);
 }
 

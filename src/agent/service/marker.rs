@@ -8,7 +8,7 @@ use std::path::Path;
 
 use memmap2::MmapMut;
 
-use crate::base::ids::Offset;
+use crate::base::ids::{COUNTER_MAX, Offset};
 
 /// After so many ends at one event, the next start leaves the service stopped.
 const ENDS_MAX: u64 = 3;
@@ -37,7 +37,7 @@ impl Marker {
 
     /// Call this once for each start. Returns the event at which the process has ended too often. The next start tries again.
     pub(super) fn count_ends(&mut self) -> Option<Offset> {
-        let current = Some(self.get(CURRENT)).filter(|offset| *offset > 0)?;
+        let current = Some(self.get(CURRENT)).filter(|offset| (1..=COUNTER_MAX).contains(offset))?;
         let before = if current == self.get(LAST) { self.get(ENDS) } else { 0 };
         let ends = before.min(ENDS_MAX - 1) + 1;
         self.put(LAST, current);

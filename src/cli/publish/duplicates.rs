@@ -2,7 +2,7 @@
 //!
 //! The cluster recognizes duplicates by producer and sequence, or by id. So new input under a known name would be lost. To
 //! notice this, the first duplicates and the last one are compared, before the first new line is sent. Duplicates of ids
-//! show only in their acknowledgements, so later lines are sent by then.
+//! show only in their acknowledgements, so later lines are sent by then. All of them are compared.
 
 use std::collections::VecDeque;
 use std::fmt::Write;
@@ -20,6 +20,8 @@ use crate::{Ack, Cluster, Error, Event, StartAt, StoredEvent, Subscriber};
 const FIRST: usize = 1000;
 /// The longest wait for a stored event, and the longest search for those whose offsets the cluster has forgotten.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+const DELETED: &str = "retention has deleted it";
 
 /// Longer lines are compared only by their hashes, which need less memory.
 const TEXT_BYTES_MAX: usize = 16 << 10;
@@ -59,12 +61,19 @@ pub struct Difference {
     is_incomplete: bool,
     /// The line is a duplicate by this id.
     pub id: Option<String>,
+    /// Later lines whose ids belong to other events too.
+    later: Vec<u64>,
 }
 
 impl Difference {
     pub fn describe_id(&self) -> String {
         let id = self.id.as_deref().unwrap_or_default().escape_debug();
-        format!("line {}: id '{id}' belongs to another event, at offset {}", self.line, self.offset)
+        let mut text =
+            format!("line {}: id '{id}' belongs to another event, at offset {}", self.line, self.offset);
+        for (at, line) in self.later.iter().enumerate() {
+            let _ = write!(text, "{} {line}", if at == 0 { "; so do the ids of these lines:" } else { "," });
+        }
+        text
     }
 }
 
@@ -101,6 +110,8 @@ pub struct Duplicates {
     with_ids: VecDeque<Line>,
     readers: Readers,
     is_reported: bool,
+    /// Events with known ids can't be read.
+    is_unreadable: bool,
 }
 
 impl Duplicates {
@@ -122,6 +133,7 @@ impl Duplicates {
             with_ids: VecDeque::new(),
             readers: Readers::default(),
             is_reported: false,
+            is_unreadable: false,
         }
     }
 
@@ -159,8 +171,7 @@ impl Duplicates {
     /// True if earlier lines must be compared before this one is sent.
     pub fn must_wait(&self, sequence: u64) -> bool {
         let is_new = sequence >= self.end;
-        (is_new && self.last.as_ref().is_some_and(|last| last.id.is_none()))
-            || ((is_new || self.first_left == 0) && !self.first.is_empty())
+        (is_new && self.last.is_some()) || ((is_new || self.first_left == 0) && !self.first.is_empty())
     }
 
     pub fn record_sent(&mut self, sequence: u64, event: &Event<'_>) {
@@ -186,10 +197,6 @@ impl Duplicates {
             id: None,
             offset: None,
         };
-        self.keep(line);
-    }
-
-    fn keep(&mut self, line: Line) {
         if self.first_left > 0 {
             self.first_left -= 1;
             self.first.push(line);
@@ -200,8 +207,8 @@ impl Duplicates {
 
     pub fn record_ack(&mut self, ack: &Ack) {
         if let Some(line) = self.with_ids.pop_front_if(|line| line.sequence == ack.sequence) {
-            if ack.is_duplicate && ack.offset.is_some() {
-                self.keep(Line { offset: ack.offset, ..line });
+            if ack.is_duplicate && ack.offset.is_some() && !self.is_unreadable {
+                self.first.push(Line { offset: ack.offset, ..line });
             }
             return;
         }
@@ -219,9 +226,17 @@ impl Duplicates {
         let (mut at, mut readers, mut unreadable) = (0, std::mem::take(&mut self.readers), None);
         while let Some(line) = lines.get(at) {
             at += 1;
-            if let Err(reason) = self.compare_line(line, &mut readers)? {
+            let compared = self.compare_line(line, &mut readers).map_err(|mut difference| {
+                let differs =
+                    |line: &&Line| line.id.is_some() && self.compare_line(line, &mut readers).is_err();
+                difference.later = lines[at..].iter().filter(differs).map(|line| self.number(line)).collect();
+                difference
+            });
+            if let Err(reason) = compared? {
+                // Retention deletes only old events, so later ids can still be compared.
+                self.is_unreadable |= line.id.is_some() && reason != DELETED;
                 unreadable.get_or_insert((self.number(line), line.id.is_some(), reason));
-                if line.offset.is_some() {
+                if line.offset.is_some() && (line.id.is_none() || self.is_unreadable) {
                     // Don't wait for each of the others. The newest event is readable for the longest time.
                     self.first_left = 0;
                     at = at.max(lines.len() - 1);
@@ -264,7 +279,7 @@ impl Duplicates {
         }
         match compared {
             Ok(compared) => compared,
-            Err(Error::Trimmed { .. }) => Ok(Err("retention has deleted it".to_owned())),
+            Err(Error::Trimmed { .. }) => Ok(Err(DELETED.to_owned())),
             Err(error) => Ok(Err(error.to_string())),
         }
     }
@@ -317,7 +332,7 @@ impl Duplicates {
                 }
             }
         }
-        Ok(Ok(Err("retention has deleted it".to_owned())))
+        Ok(Ok(Err(format!("{DELETED}, or its id was known"))))
     }
 
     fn compare_with(&self, line: &Line, event: &StoredEvent<'_>) -> Compared {
@@ -338,6 +353,7 @@ impl Duplicates {
             stored_topic: event.topic.to_owned(),
             is_incomplete: is_same_topic && !self.is_json && is_beginning(event.body, &line.text),
             id: line.id.clone(),
+            later: Vec::new(),
         }))
     }
 

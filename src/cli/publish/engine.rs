@@ -133,7 +133,7 @@ impl<'a> Engine<'a> {
             Stop::Client(error) => error.into(),
             Stop::Input(ending) => self.explain_input(&ending),
             Stop::Different(difference) if difference.id.is_some() => Failure::usage(format!(
-                "{}; the line was not stored. Publish it with another id, and the lines after line {} as they are",
+                "{}. Such a line is not stored; publish it with another id. Lines after line {} were not sent",
                 difference.describe_id(),
                 self.tally.acknowledged
             )),

@@ -144,7 +144,7 @@ impl<'a> InputEvent<'a> {
         };
         if text.len() > bytes_max {
             return Err(format!(
-                "the field `{field}` has {} bytes; choose a shorter one for --{flag}",
+                "the field `{field}` has {} bytes, the limit is {bytes_max}; choose a shorter one for --{flag}",
                 text.len()
             ));
         }

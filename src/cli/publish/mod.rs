@@ -103,7 +103,7 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let (tally, outcome) = engine.run();
     bar.finish_and_clear();
     publisher.abandon();
-    if options.id.is_some() && outcome.is_ok() && tally.published >= IMPORT_LINES_MIN {
+    if options.id.is_some() && producer.is_none() && outcome.is_ok() && tally.published >= IMPORT_LINES_MIN {
         warn_of_forgotten_ids(cluster);
     }
     // Prints the result also after an error.

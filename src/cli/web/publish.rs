@@ -107,7 +107,7 @@ pub fn publish(
             None => publishers.publish(event)?,
         };
         if ack.is_duplicate && id.is_some() {
-            compare_by_id(&event, &ack, publishers)?;
+            compare_by_id(&event, &ack, source.as_ref(), publishers)?;
         }
         tally.record_sent(started);
         tally.record_ack(&ack, Instant::now());
@@ -134,7 +134,18 @@ fn find_id(exchange: &Exchange, publishers: &Publishers) -> Result<Option<String
 }
 
 /// If the stored event can't be read, the id alone decides.
-fn compare_by_id(event: &Event<'_>, ack: &Ack, publishers: &Publishers) -> Result<(), WebError> {
+fn compare_by_id(
+    event: &Event<'_>,
+    ack: &Ack,
+    source: Option<&Source>,
+    publishers: &Publishers,
+) -> Result<(), WebError> {
+    if let Some(Source { name, sequence }) = source.filter(|_| ack.offset.is_none()) {
+        return Err(WebError::wrong_sequence(format!(
+            "producer '{}' has used sequence {sequence}, but the Idempotency-Key is not known; a new event needs a new sequence",
+            name.escape_debug()
+        )));
+    }
     let mut duplicates = Duplicates::new(publishers.cluster.clone(), event.topic, "", (ack.sequence, 1));
     duplicates.record_sent(ack.sequence, event);
     duplicates.record_ack(ack);
@@ -226,6 +237,7 @@ fn run_engine(
     let mut stored = tally.acknowledged;
     let error = match (stop, source) {
         (Stop::Different(difference), _) if difference.id.is_some() => {
+            stored = difference.line - 1;
             WebError::new(OTHER_EVENT, "Conflict", difference.describe_id())
         }
         (Stop::Different(difference), Some((source, next))) => {

@@ -128,6 +128,13 @@ impl<C: Clock> Batcher<C> {
         let lacks_state = |(_, report): (NodeId, &ServiceReport)| {
             report.condition == ServiceCondition::LacksState && report.index > first
         };
+        let working = self.service_reports().filter(|(_, report)| report.condition.is_working());
+        let reached = working.map(|(_, report)| report.offset).max();
+        let is_stuck = |(_, report): (NodeId, &ServiceReport)| {
+            report.condition == ServiceCondition::Stopped
+                && report.offset.next() >= stored.next_offset
+                && Some(report.offset) < reached
+        };
         match () {
             () if grown_bytes
                 >= bytes.saturating_mul(GROWTH_FACTOR).max(self.services.limits.growth_bytes_min) =>
@@ -136,6 +143,9 @@ impl<C: Clock> Batcher<C> {
             }
             () if self.lacks_service_state() || self.service_reports().any(lacks_state) => {
                 Some("a node lacks the last one")
+            }
+            () if self.service_reports().any(is_stuck) => {
+                Some("a service has stopped, and could continue with it")
             }
             () if self.retention.keeps_old_events(first, self.cx.log.log_time_ns(self.cx.now_ns)) => {
                 Some("it keeps events beyond log.retention_age")

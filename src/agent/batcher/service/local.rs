@@ -42,6 +42,8 @@ pub(super) struct LocalService {
     /// Until the service begins that save: the entry that it must reach before.
     save_at: Option<LogIndex>,
     pub(super) save: Option<Save>,
+    /// Why its last save has failed, until any node has saved a state.
+    pub(super) save_problem: Option<String>,
 }
 
 /// Measures how long the service takes to reach what is committed.
@@ -81,6 +83,7 @@ impl LocalService {
             last_request: 0,
             save_at: None,
             save: None,
+            save_problem: None,
         }
     }
 
@@ -104,7 +107,7 @@ impl LocalService {
         }
         self.save.take_if(|save| !save.note_applied(entry, part, now_ns));
         if part.is_some_and(StatePart::is_last) {
-            self.save_at = None;
+            (self.save_at, self.save_problem) = (None, None);
         }
     }
 
@@ -175,7 +178,7 @@ impl<C: Clock> Batcher<C> {
         let Some(save) = &mut local.save else { return 0 };
         let leader = self.cx.raft.leader().map(|leader| (leader, self.cx.raft.term()));
         let Some(due) = save.take_due(self.publishing.producers().service(), leader, self.cx.now_ns) else {
-            local.save = None;
+            local.save_problem = local.save.take().and_then(|save| save.problem);
             return 1;
         };
         self.services.counters.parts_sent_again.add(due.repeated);

@@ -122,7 +122,8 @@ impl Services {
     pub fn texts(&self, limited: Option<&LimitedClient>) -> Vec<(String, u64)> {
         let is_visible = |local: &&LocalService| limited.is_none_or(|client| client.may_read(&local.name));
         let Some(local) = self.local.as_ref().filter(is_visible) else { return Vec::new() };
-        let problem = local.problem.iter().flat_map(|text| split_text(names::SERVICE_PROBLEM, text));
+        let problem = local.problem.as_ref().or(local.save_problem.as_ref());
+        let problem = problem.into_iter().flat_map(|text| split_text(names::SERVICE_PROBLEM, text));
         split_text(names::SERVICE_NAME, &local.name).into_iter().chain(problem).collect()
     }
 }
@@ -221,8 +222,18 @@ impl<C: Clock> Batcher<C> {
         self.publishing.producers().find_service().filter(|service| service.name == name)?;
         let runs =
             |report: &ServiceReport| report.name == name && report.condition != ServiceCondition::LacksState;
-        let (node, _) = self.service_reports().find(|(_, report)| runs(report))?;
-        Some(format!("it is a service, and node {node} runs it; first restart all nodes without it"))
+        if let Some((node, _)) = self.service_reports().find(|(_, report)| runs(report)) {
+            return Some(format!(
+                "it is a service, and node {node} runs it; first restart all nodes without it"
+            ));
+        }
+        let raft = &self.cx.raft;
+        let is_linked = |node| self.peers.find(node).is_some_and(|peer| self.members.is_linked(peer));
+        let answers = |node| node == raft.id() || (is_linked(node) && raft.was_heard_lately(node));
+        let node = raft.membership().members().find(|node| !answers(*node))?;
+        Some(format!(
+            "it is a service, and node {node} does not answer; first start that node without it, or remove the node"
+        ))
     }
 
     pub(super) fn query_service(&mut self, reply_to: ReplyTo, name: &str, offset: Offset, request: &[u8]) {

@@ -41,6 +41,8 @@ pub(super) struct Save {
     /// Since when parts are unconfirmed.
     busy_since_ns: u64,
     next_burst_ns: u64,
+    /// Why the program has failed.
+    pub(super) problem: Option<String>,
 }
 
 impl Save {
@@ -56,6 +58,7 @@ impl Save {
             credit_bytes: 0,
             busy_since_ns: 0,
             next_burst_ns: 0,
+            problem: None,
         }
     }
 
@@ -136,9 +139,10 @@ impl Save {
                 }
                 SavePiece::End(Ok(())) => self.pieces = None,
                 SavePiece::End(Err(text)) => {
-                    tracing::error!(
-                        "cannot save the service's state: {text}; the log grows until a save works"
-                    );
+                    let problem =
+                        format!("cannot save the service's state: {text}; the log grows until a save works");
+                    tracing::error!("{problem}");
+                    self.problem = Some(problem);
                     return None;
                 }
             }
