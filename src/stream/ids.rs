@@ -2,7 +2,7 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::hash::{Hash, Hasher};
+use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 
 use sha2::{Digest, Sha256};
 
@@ -67,11 +67,41 @@ pub struct Original {
     pub sequence: Sequence,
 }
 
+/// Keys are hashes already, so one multiplication is enough. Clients don't know its factors, and can't choose keys that collide.
+#[derive(Clone, Copy, Debug)]
+struct KeyHasher(u128);
+
+impl Default for KeyHasher {
+    fn default() -> Self {
+        let random = RandomState::new();
+        Self(u128::from(random.hash_one(0)) << 64 | u128::from(random.hash_one(1)))
+    }
+}
+
+impl BuildHasher for KeyHasher {
+    type Hasher = Self;
+
+    fn build_hasher(&self) -> Self {
+        *self
+    }
+}
+
+impl Hasher for KeyHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 ^= bytes.first_chunk().map_or(0, |key| u128::from_le_bytes(*key));
+    }
+
+    fn finish(&self) -> u64 {
+        let product = (self.0 >> 64) * u128::from(self.0 as u64);
+        (product >> 64) as u64 ^ product as u64
+    }
+}
+
 /// What only speeds up a search, or is only shown. It is no part of the state that nodes compare, so the order of the hash
 /// map has no effect.
 #[derive(Clone, Debug, Default)]
 struct Lookup {
-    originals: HashMap<u128, Original>,
+    originals: HashMap<u128, Original, KeyHasher>,
     /// When the newest id was stored that this process has forgotten.
     forgotten_ns: Option<u64>,
 }

@@ -38,6 +38,9 @@ pub struct Args {
     /// For `rates`: the program `tercet` of an earlier build, as one more variant
     #[arg(long, value_name = "FILE")]
     previous: Option<PathBuf>,
+    /// For `rates`: bytes of each body
+    #[arg(long, default_value_t = 512)]
+    size: u16,
     /// For `state`: its size in MiB
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u16).range(1..))]
     state_mib: u16,
@@ -106,15 +109,17 @@ fn measure_rates(args: &Args, interrupt: &Interrupt) -> LabResult<()> {
         SomeDuplicates,
     ]);
     let mut rates: Vec<(Variant, Vec<u64>)> = variants.map(|variant| (variant, Vec::new())).collect();
+    let body = vec![b'x'; args.size.into()];
     for _ in 0..args.runs {
         for (variant, rates) in &mut rates {
             let cluster = start(args, *variant, interrupt)?;
             let mut publisher = cluster.client()?.publisher("load")?;
             let warm_up = if *variant == FullTable { NewIds } else { *variant };
-            send_events(&mut publisher, warm_up, |sent| sent < 200_000)?;
+            send_events(&mut publisher, warm_up, &body, |sent| sent < 200_000)?;
             let begun = Instant::now();
-            let sent =
-                send_events(&mut publisher, *variant, |sent| sent % 1024 > 0 || begun.elapsed() < RATE_TIME)?;
+            let sent = send_events(&mut publisher, *variant, &body, |sent| {
+                sent % 1024 > 0 || begun.elapsed() < RATE_TIME
+            })?;
             if *variant == EmptyService {
                 // The services have not finished before they have applied the events.
                 for server in cluster.servers() {
@@ -133,14 +138,19 @@ fn measure_rates(args: &Args, interrupt: &Interrupt) -> LabResult<()> {
 }
 
 /// Returns the number of events, when all are acknowledged.
-fn send_events(publisher: &mut Publisher, variant: Variant, is_due: impl Fn(u64) -> bool) -> LabResult<u64> {
+fn send_events(
+    publisher: &mut Publisher,
+    variant: Variant,
+    body: &[u8],
+    is_due: impl Fn(u64) -> bool,
+) -> LabResult<u64> {
     let mut sent = 0;
     while is_due(sent) {
         let is_duplicate = variant == Variant::SomeDuplicates && sent % 100 == 99;
         let id = u128::from(publisher.next_sequence() - 50 * u64::from(is_duplicate)).to_le_bytes();
         let has_id = matches!(variant, Variant::NewIds | Variant::SomeDuplicates);
         publisher.send(
-            Event::new("load", &BODY).with_attributes(has_id.then_some((ID_ATTRIBUTE, &id[..])).as_slice()),
+            Event::new("load", body).with_attributes(has_id.then_some((ID_ATTRIBUTE, &id[..])).as_slice()),
         )?;
         sent += 1;
     }
