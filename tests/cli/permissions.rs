@@ -142,6 +142,7 @@ fn forbidden_messages_change_nothing() {
         ClientMessage::Copy { request_id, what: CopyKind::Log, from: 1 },
         ClientMessage::OpenConsumer { request_id, name: "other", reset_to: Offset(1) },
         ClientMessage::DeleteConsumer { request_id, name: "other" },
+        ClientMessage::Query { request_id, name: "out", offset: Offset(0), request: b"" },
     ];
     for name in ["none", "some"] {
         let mut control =

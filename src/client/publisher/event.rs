@@ -89,7 +89,7 @@ fn unix_ns() -> u64 {
 pub struct Ack {
     /// The event's number within its producer, from 1.
     pub sequence: u64,
-    /// Its offset in the log; for a duplicate, that of the first event. `None` for a duplicate whose offset the cluster no longer remembers, and for old
+    /// Its offset in the log; for a duplicate, that of the first event. `None` for a duplicate whose offset the cluster has forgotten, and for old
     /// events if you call [`poll`](crate::Publisher::poll) for the first time after hundreds of thousands.
     pub offset: Option<u64>,
     /// An earlier event has this sequence or this id, so this one wasn't written. Events that the publisher itself sends again, after a

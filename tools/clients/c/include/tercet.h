@@ -86,7 +86,7 @@ typedef struct tercet_options {
 /* The cluster has written an event durably. */
 typedef struct tercet_ack {
   uint64_t sequence;
-  uint64_t offset; /* 0: no longer known. For a duplicate, that of the first event */
+  uint64_t offset; /* 0: not known. For a duplicate, that of the first event */
   /* 1: an earlier event has this sequence or id (the attribute "tercet.id"), so this one wasn't written. */
   uint8_t is_duplicate;
 } tercet_ack;

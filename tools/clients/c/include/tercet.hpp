@@ -177,7 +177,7 @@ private:
 /// The cluster has written an event durably.
 struct ack {
   std::uint64_t sequence;
-  /// For a duplicate, that of the first event. Empty: no longer known.
+  /// For a duplicate, that of the first event. Empty: not known.
   std::optional<std::uint64_t> offset;
   /// An earlier event has this sequence or this id (the attribute "tercet.id"), so this one wasn't written.
   bool is_duplicate;

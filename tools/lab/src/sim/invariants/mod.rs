@@ -99,7 +99,7 @@ pub struct Reply<'a> {
 pub struct End {
     /// Each log from its first entry on, with the entries that retention has deleted.
     pub logs: Vec<(NodeId, Vec<Entry>)>,
-    /// No node had the state of the service any more.
+    /// All nodes lacked the state of the service.
     pub is_state_lost: bool,
 }
 
