@@ -189,9 +189,15 @@ pub(super) fn advance_until(
     // On slow links, a new node needs long for a large log.
     let is_slow = cluster.world.borrow().peer_delay_ns > 0;
     let limit_ns = options.liveness_limit_ns * if is_slow { 3 } else { 1 };
-    cluster.advance(cluster.now_ns() + limit_ns, &is_done)?;
-    if is_done(cluster) {
-        return Ok(());
+    let ((mut reached, end), mut is_catching_up) = (cluster.find_service_progress(), true);
+    // A service that may keep only a few outputs needs a commit for each few events.
+    while is_catching_up {
+        cluster.advance(cluster.now_ns() + limit_ns, &is_done)?;
+        if is_done(cluster) {
+            return Ok(());
+        }
+        let before = std::mem::replace(&mut reached, cluster.find_service_progress().0);
+        is_catching_up = before < reached && before < end;
     }
     let (limit_s, faulty) = (limit_ns / NS_PER_S, &cluster.faulty);
     let what = cluster.unfinished().unwrap_or_default();

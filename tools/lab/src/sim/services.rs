@@ -8,7 +8,7 @@ use super::report::Violation;
 use super::workload::ServiceKind;
 use tercet::agent::service::ServiceLimits;
 use tercet::base::clock::NS_PER_MS;
-use tercet::base::ids::LogIndex;
+use tercet::base::ids::{LogIndex, Offset};
 use tercet::base::prng::Prng;
 use tercet::base::service::ServiceCondition;
 use tercet::entry::SERVICES_SINCE;
@@ -54,6 +54,14 @@ impl Cluster {
         }
         let what = format!("the log of node {} lacks the entry {}", node.id, stored.saved.next_index);
         Err(Violation::new("logs keep the saved state", what))
+    }
+
+    /// The last event that any service has applied, and the last committed one.
+    pub(super) fn find_service_progress(&self) -> (Offset, Offset) {
+        let batchers = || self.nodes.iter().filter_map(|node| Some(&node.serving()?.batcher));
+        let applied = batchers().map(|batcher| batcher.service_report().0.offset).max();
+        let committed = batchers().map(|batcher| batcher.applied_next_offset().prev()).max();
+        (applied.unwrap_or_default(), committed.unwrap_or_default())
     }
 
     /// A service that has not applied all events, or whose outputs are not all written.

@@ -15,9 +15,12 @@ impl StateMachineSafety {
         let Some(term) = view.raft.log().term_at(index) else {
             return Err(format!("node {} has committed index {index} but lacks the entry", view.node));
         };
+        // A backup lacks the term of the entry before its first one, so a restored log has the term of the first one there.
+        let is_restored_base =
+            index == view.raft.log().base().index && self.known.get(index.0 as usize) == Some(&term);
         match self.known.get(index.0 as usize - 1) {
             None => self.known.push(term),
-            Some(known) if *known != term => {
+            Some(known) if *known != term && !is_restored_base => {
                 return Err(format!(
                     "node {} has committed {}, but another node committed an entry of term {known} there",
                     view.node,
