@@ -22,7 +22,7 @@ use crate::base::ids::NodeId;
 const STOP_LIMIT: Duration = Duration::from_secs(5);
 /// The longest sleep, in case a wake-up is lost.
 const SLEEP_MAX: Duration = Duration::from_millis(500);
-/// As for a main thread. The program may expect that.
+/// The stack of a main thread, which the program may expect.
 const STACK_BYTES: usize = 8 << 20;
 
 /// Starts the service each time that the node's threads start. Clones share the thread.
