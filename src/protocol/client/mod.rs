@@ -274,7 +274,7 @@ wire_messages! {
             name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
             /// The service must have applied this event.
             offset: Offset,
-            request: &'a [u8] as rest(QUERY_BYTES_MAX),
+            request: &'a [u8] as bytes(QUERY_BYTES_MAX),
         },
     }
 }

@@ -28,7 +28,7 @@ pub enum QueryOutcome<'a> {
 }
 
 wire_choice!(QueryOutcome<'a> {
-    0 => Answered { offset, answer: rest(QUERY_BYTES_MAX) },
+    0 => Answered { offset, answer: bytes(QUERY_BYTES_MAX) },
     1 => NotYet { offset },
     2 => Unavailable { text: text(REASON_BYTES_MAX) },
     3 => Failed { text: text(REASON_BYTES_MAX) },

@@ -159,9 +159,10 @@ impl<'a> Fields<'a> {
         self.with_field(field, taken)
     }
 
-    pub(crate) fn rest_within(&mut self, field: &'static str, max: usize) -> Result<&'a [u8], ProtocolError> {
-        let rest = self.rest();
-        if rest.len() > max { Err(self.bad_field(field, rest.len() as u64)) } else { Ok(rest) }
+    /// Reads a `u32` length of at most `max`, then the bytes.
+    pub(crate) fn bytes(&mut self, field: &'static str, max: usize) -> Result<&'a [u8], ProtocolError> {
+        let length = self.u32(field)? as usize;
+        if length > max { Err(self.bad_field(field, length as u64)) } else { self.take(field, length) }
     }
 
     pub(crate) fn rest(&mut self) -> &'a [u8] {
@@ -187,6 +188,13 @@ pub(crate) fn put_text(out: &mut impl ByteWriter, text: &str, max: usize) {
     assert!(text.len() <= max, "text has {} bytes, the limit is {max}", text.len());
     out.put_u16(text.len() as u16);
     out.put(text.as_bytes());
+}
+
+/// Panics if there are more than `max` bytes.
+pub(crate) fn put_bytes(out: &mut impl ByteWriter, bytes: &[u8], max: usize) {
+    assert!(bytes.len() <= max, "a field has {} bytes, the limit is {max}", bytes.len());
+    out.put_u32(bytes.len() as u32);
+    out.put(bytes);
 }
 
 /// Writes a message for people. If it is longer than `max` bytes, it is cut between two characters.

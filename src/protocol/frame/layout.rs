@@ -8,7 +8,7 @@
 //! | `address(max)` | the same, and it must be an [`Address`](crate::base::address::Address) |
 //! | `text(max)` | text for people, cut if it is longer |
 //! | `list(max)` | a `u16` count and the items |
-//! | `rest(max)` | bytes up to the end of the fixed part |
+//! | `bytes(max)` | a `u32` count and the bytes |
 //! | `absent(value)` | not written; read as this value |
 
 use crate::base::bytes::ByteWriter;
@@ -134,8 +134,8 @@ macro_rules! put_field {
     ($out:ident, $field:ident, list, $max:expr) => {
         $crate::protocol::frame::put_list($out, $field, $max)
     };
-    ($out:ident, $field:ident, rest, $max:expr) => {
-        $crate::base::bytes::ByteWriter::put($out, $field)
+    ($out:ident, $field:ident, bytes, $max:expr) => {
+        $crate::protocol::frame::put_bytes($out, $field, $max)
     };
     ($out:ident, $field:ident, absent, $value:expr) => {
         let _ = $field;
@@ -149,8 +149,8 @@ macro_rules! read_field {
     ($f:ident, $field:ident, list, $max:expr) => {
         $crate::protocol::frame::read_list($f, stringify!($field), $max)?
     };
-    ($f:ident, $field:ident, rest, $max:expr) => {
-        $f.rest_within(stringify!($field), $max)?.into()
+    ($f:ident, $field:ident, bytes, $max:expr) => {
+        $f.bytes(stringify!($field), $max)?.into()
     };
     ($f:ident, $field:ident, absent, $value:expr) => {
         $value

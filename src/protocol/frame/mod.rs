@@ -18,7 +18,7 @@ pub mod kind;
 mod layout;
 
 pub use error::{FrameError, ProtocolError};
-pub(crate) use field::{Fields, put_bool, put_offer, put_text, put_text_clipped, wire_enum};
+pub(crate) use field::{Fields, put_bool, put_bytes, put_offer, put_text, put_text_clipped, wire_enum};
 pub use handshake::{
     Agreed, FEATURE_CLOCK_TIME, FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3,
     FEATURE_CLUSTER_VERSION_4, FEATURE_CLUSTER_VERSION_5, FEATURE_CONSUMER_DETAILS, FEATURE_PRODUCER_NAMES,

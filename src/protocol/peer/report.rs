@@ -20,7 +20,7 @@ wire_messages! {
         SUBSCRIBERS => Subscribers { has_subscribers: bool },
         SERVICE => Service(report: Box<ServiceReport>),
         /// For the leader, which appends it.
-        SERVICE_STATE => StatePart { part: Box<StatePart>, bytes: Vec<u8> as rest(STATE_PART_BYTES_MAX) },
+        SERVICE_STATE => StatePart { part: Box<StatePart>, bytes: Vec<u8> as bytes(STATE_PART_BYTES_MAX) },
     }
 }
 
