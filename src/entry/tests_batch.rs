@@ -158,6 +158,8 @@ fn events_need_no_allocation() {
 }
 
 proptest! {
+    #![proptest_config(crate::base::prng::seeded())]
+
     #[test]
     fn fits_predicts_the_result_of_push(
         bytes_max in 200usize..ENTRY_BYTES_MAX,

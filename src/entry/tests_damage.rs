@@ -150,6 +150,8 @@ fn invalid_batches_are_rejected() {
 }
 
 proptest! {
+    #![proptest_config(crate::base::prng::seeded())]
+
     #[test]
     fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let _ = EntryHeader::decode(&bytes);

@@ -89,6 +89,8 @@ fn assert_header(header: &EntryHeader, context: &SealContext) {
 }
 
 proptest! {
+    #![proptest_config(crate::base::prng::seeded())]
+
     #[test]
     fn events_round_trip(event in owned_event(), behind in prop::collection::vec(any::<u8>(), 0..20)) {
         let mut bytes = event.encode();

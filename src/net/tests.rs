@@ -282,6 +282,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
+    #![proptest_config(crate::base::prng::seeded())]
+
     #[test]
     fn bytes_are_sent_once_and_in_order(
         parts in prop::collection::vec((any::<bool>(), prop::collection::vec(any::<u8>(), 0..700)), 0..40),

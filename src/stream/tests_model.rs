@@ -482,7 +482,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(Config { cases: 96, failure_persistence: None, ..Config::default() })]
+    #![proptest_config(Config { cases: 96, ..crate::base::prng::seeded() })]
 
     #[test]
     fn random_histories_agree_with_model(steps in proptest::collection::vec(step(40), 1..120)) {

@@ -577,6 +577,8 @@ pub(super) fn raw_frame(kind: u8, fixed: &[u8], tail: &[u8]) -> Vec<u8> {
 }
 
 proptest! {
+    #![proptest_config(crate::base::prng::seeded())]
+
     #[test]
     fn every_client_message_round_trips(message in client_message(), group in any::<u16>()) {
         let mut bytes = b"earlier".to_vec();

@@ -163,6 +163,8 @@ fn refuse_codes_round_trip() {
 }
 
 proptest! {
+    #![proptest_config(crate::base::prng::seeded())]
+
     #[test]
     fn pitfall_51_arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = split_frame(&bytes);

@@ -273,6 +273,8 @@ fn pitfall_51_damaged_copies_are_rejected() {
 }
 
 proptest! {
+    #![proptest_config(crate::base::prng::seeded())]
+
     #[test]
     fn every_raft_message_round_trips(message in message(), group in any::<u16>()) {
         let mut bytes = b"earlier".to_vec();
