@@ -12,9 +12,7 @@ use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, NodeId, Offset};
 use crate::base::limits::QUERY_BYTES_MAX;
 use crate::entry::SERVICES_SINCE;
-use crate::protocol::client::{
-    ClientHelloAccept, ClientMessage, QueryOutcome, RequestErrorCode, ServerMessage,
-};
+use crate::protocol::client::{ClientMessage, QueryOutcome, RequestErrorCode, ServerMessage};
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
 
 /// Pause before the next node is asked.
@@ -213,10 +211,6 @@ impl Round<'_> {
 }
 
 impl Handler for Round<'_> {
-    fn on_connected(&mut self, _: &mut Links, _: LinkRef, _: &ClientHelloAccept<'_>) -> Result<(), Error> {
-        Ok(())
-    }
-
     fn on_message(
         &mut self,
         links: &mut Links,
