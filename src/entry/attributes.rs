@@ -9,7 +9,7 @@
 //! ```
 
 use super::error::EntryError;
-use super::names::{checked_text, decode_name, validate_name};
+use super::names::{check_name, checked_text};
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX};
 
@@ -33,7 +33,7 @@ impl<'a> AttributesView<'a> {
         while reader.left() > 0 {
             let name_bytes = usize::from(reader.u8()?);
             let value_bytes = usize::from(reader.u16()?);
-            decode_name(reader.take(name_bytes)?)?;
+            check_name(reader.take(name_bytes)?)?;
             reader.take(value_bytes)?;
             count += 1;
         }
@@ -111,7 +111,7 @@ pub(super) fn attributes_bytes(attributes: &[(&str, &[u8])]) -> Result<usize, En
     check_count(attributes.len())?;
     let mut bytes = 0usize;
     for (name, value) in attributes {
-        validate_name(name)?;
+        check_name(name.as_bytes())?;
         bytes = bytes.saturating_add(FIXED_BYTES + name.len()).saturating_add(value.len());
     }
     if bytes > ATTRIBUTES_BYTES_MAX { Err(too_large(bytes)) } else { Ok(bytes) }

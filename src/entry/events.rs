@@ -263,7 +263,7 @@ impl<'a> EventsView<'a> {
         let (mut is_single, mut has_no_ids) = (self.producers.len() == 1, true);
         for (raw, bytes) in raw_events(&self.events[plain..]) {
             is_single &= raw.sequence() == next;
-            has_no_ids &= raw.id(bytes).is_none();
+            has_no_ids = has_no_ids && raw.id(bytes).is_none();
             next = next.next();
         }
         Summary { single_run: is_single.then_some(first), has_no_ids }

@@ -77,13 +77,18 @@ fn is_plain(topic: &[u8]) -> bool {
     (1..=TOPIC_BYTES_MAX).contains(&topic.len()) && topic.iter().all(|byte| IS_ALLOWED[usize::from(*byte)])
 }
 
+pub(super) fn check_name(bytes: &[u8]) -> Result<(), EntryError> {
+    const _: () = assert!(TOPIC_BYTES_MAX <= PRODUCER_NAME_BYTES_MAX, "a plain topic is a valid name");
+    if is_plain(bytes) { Ok(()) } else { decode_name(bytes).map(drop) }
+}
+
 pub(super) fn decode_name(bytes: &[u8]) -> Result<&str, EntryError> {
     let name = std::str::from_utf8(bytes).map_err(|_| EntryError::Name("is not UTF-8"))?;
     validate_name(name)?;
     Ok(name)
 }
 
-/// The text in bytes that [`check_topic`] or [`decode_name`] accepted.
+/// The text in bytes that [`check_topic`] or [`check_name`] accepted.
 pub(super) fn checked_text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap_or_default()
 }

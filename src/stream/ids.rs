@@ -1,9 +1,12 @@
 //! The ids of recent events, so that an event is stored once, whoever publishes it (decision 0023).
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::cmp::Reverse;
+use std::collections::binary_heap::PeekMut;
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
 use sha2::{Digest, Sha256};
 
 use crate::base::checksum::fold64;
@@ -16,7 +19,10 @@ pub type IdKey = [u8; 16];
 
 /// A topic contains no zero, so no other pair has the same bytes.
 pub fn id_key((topic, id): (&[u8], &[u8])) -> IdKey {
-    let digest = Sha256::new().chain_update(topic).chain_update([0]).chain_update(id).finalize();
+    // The hasher stays in its place: to move it costs as much as the hash.
+    let mut hasher = Sha256::new();
+    [topic, &[0], id].into_iter().for_each(|part| hasher.update(part));
+    let digest = hasher.finalize_reset();
     std::array::from_fn(|at| digest[at])
 }
 
@@ -44,10 +50,9 @@ impl IdRow {
     }
 }
 
-/// The events of a batch that have ids, except those of the producers for which `is_publisher` is false.
+/// The events of a batch that have ids, except those of the producers for which `is_publisher` is false. Their log time is not set.
 pub(super) fn rows_of<'a>(
     events: &'a EventsView<'a>,
-    log_time_ns: u64,
     is_publisher: &dyn Fn(ProducerId) -> bool,
 ) -> impl Iterator<Item = IdRow> + use<'a> {
     let publishers: Vec<_> =
@@ -55,7 +60,7 @@ pub(super) fn rows_of<'a>(
     raw_events(events.encoded()).zip(events.base_offset().0..).filter_map(move |((raw, bytes), offset)| {
         let producer = publishers[usize::from(raw.producer_slot())]?;
         let (key, sequence) = (id_key(raw.id(bytes)?), raw.sequence());
-        Some(IdRow { key, offset: Offset(offset), producer, sequence, log_time_ns })
+        Some(IdRow { key, offset: Offset(offset), producer, sequence, log_time_ns: 0 })
     })
 }
 
@@ -67,82 +72,115 @@ pub struct Original {
     pub sequence: Sequence,
 }
 
-/// Keys are hashes already, so one multiplication is enough. Clients don't know its factors, and can't choose keys that collide.
-#[derive(Clone, Copy, Debug)]
-struct KeyHasher(u128);
+/// Finds the place of a row by its key. It contains only the places, so that it stays in the processor's cache. It is never iterated,
+/// so its order has no effect.
+#[derive(Clone, Debug)]
+struct Index {
+    places: HashTable<u32>,
+    /// Clients don't know it, so they can't choose keys that collide.
+    secret: u128,
+}
 
-impl Default for KeyHasher {
+impl Default for Index {
     fn default() -> Self {
         let random = RandomState::new();
-        Self(u128::from(random.hash_one(0)) << 64 | u128::from(random.hash_one(1)))
+        let secret = u128::from(random.hash_one(0)) << 64 | u128::from(random.hash_one(1));
+        Self { places: HashTable::new(), secret }
     }
 }
 
-impl BuildHasher for KeyHasher {
-    type Hasher = Self;
+/// Keys are hashes already, so one multiplication is enough.
+fn mix(secret: u128, key: IdKey) -> u64 {
+    let factors = secret ^ u128::from_le_bytes(key);
+    let product = (factors >> 64) * u128::from(factors as u64);
+    (product >> 64) as u64 ^ product as u64
+}
 
-    fn build_hasher(&self) -> Self {
-        *self
+impl Index {
+    fn find<'a>(&self, key: IdKey, row_at: impl Fn(u32) -> &'a IdRow) -> Option<Original> {
+        let place = self.places.find(mix(self.secret, key), |place| row_at(*place).key == key)?;
+        Some(row_at(*place).original())
+    }
+
+    fn entry<'a>(&mut self, key: IdKey, row_at: impl Fn(u32) -> &'a IdRow) -> Entry<'_, u32> {
+        let hash_at = |place: &u32| mix(self.secret, row_at(*place).key);
+        self.places.entry(mix(self.secret, key), |place| row_at(*place).key == key, hash_at)
+    }
+
+    /// Brings the memory for these keys into the processor's cache. In such a short loop it waits for all of them at once.
+    fn prefetch<'a>(&self, rows: impl Iterator<Item = &'a IdRow>) {
+        let mut sum = 0;
+        for row in rows {
+            sum ^= self.places.iter_hash(mix(self.secret, row.key)).next().unwrap_or(&0);
+        }
+        std::hint::black_box(sum);
+    }
+
+    /// Does nothing if the key has another place by now.
+    fn remove(&mut self, key: IdKey, place: u32) {
+        if let Ok(known) = self.places.find_entry(mix(self.secret, key), |known| *known == place) {
+            known.remove();
+        }
     }
 }
 
-impl Hasher for KeyHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 ^= bytes.first_chunk().map_or(0, |key| u128::from_le_bytes(*key));
-    }
-
-    fn finish(&self) -> u64 {
-        let product = (self.0 >> 64) * u128::from(self.0 as u64);
-        (product >> 64) as u64 ^ product as u64
-    }
+/// The rows of one producer, as a linked list from the oldest to the newest.
+#[derive(Clone, Copy, Debug)]
+struct Chain {
+    first: u32,
+    last: u32,
+    count: usize,
 }
 
-/// What only speeds up a search, or is only shown. It is no part of the state that nodes compare, so the order of the hash
-/// map has no effect.
-#[derive(Clone, Debug, Default)]
-struct Lookup {
-    originals: HashMap<u128, Original, KeyHasher>,
-    /// When the newest id was stored that this process has forgotten.
-    forgotten_ns: Option<u64>,
-}
-
-impl PartialEq for Lookup {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for Lookup {}
-
-impl Hash for Lookup {
-    fn hash<H: Hasher>(&self, _: &mut H) {}
-}
-
-impl Lookup {
-    fn get(&self, key: IdKey) -> Option<Original> {
-        self.originals.get(&u128::from_le_bytes(key)).copied()
+impl Chain {
+    /// Returns the place of the row that was the first.
+    fn pop(&mut self, rows: &[(IdRow, u32)]) -> u32 {
+        self.count -= 1;
+        let next = rows[self.first as usize].1;
+        std::mem::replace(&mut self.first, next)
     }
 }
 
 /// The ids of applied events.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct IdTable {
-    /// For each producer, the oldest first. None is empty.
-    rows: BTreeMap<ProducerId, VecDeque<IdRow>>,
-    /// The oldest row of each producer.
-    oldest: BTreeSet<(Offset, ProducerId)>,
+    /// Each with the place of its producer's next row.
+    rows: Vec<(IdRow, u32)>,
+    /// The place of the row that was forgotten last. The next row gets it.
+    free: Option<u32>,
+    /// None is empty.
+    chains: BTreeMap<ProducerId, Chain>,
+    /// For each chain, an offset that is at most that of its first row.
+    oldest: BinaryHeap<Reverse<(Offset, ProducerId)>>,
+    index: Index,
     /// The XOR of the checksums of all rows.
     checksum: u64,
-    lookup: Lookup,
+    /// When the newest id was stored that this process has forgotten.
+    forgotten_ns: Option<u64>,
+}
+
+/// Only the rows count. Their places depend on when the node has started.
+impl PartialEq for IdTable {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl Eq for IdTable {}
+
+impl Hash for IdTable {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.iter().for_each(|row| row.hash(state));
+    }
 }
 
 impl IdTable {
     pub(super) fn find(&self, key: IdKey) -> Option<Original> {
-        self.lookup.get(key)
+        self.index.find(key, |place| &self.rows[place as usize].0)
     }
 
     pub(super) fn len(&self) -> usize {
-        self.lookup.originals.len()
+        self.index.places.len()
     }
 
     pub(super) const fn checksum(&self) -> u64 {
@@ -150,12 +188,23 @@ impl IdTable {
     }
 
     pub(super) const fn forgotten_ns(&self) -> Option<u64> {
-        self.lookup.forgotten_ns
+        self.forgotten_ns
     }
 
     /// By producer, and then by offset.
     pub(super) fn iter(&self) -> impl Iterator<Item = &IdRow> {
-        self.rows.values().flatten()
+        self.chains.values().flat_map(|chain| {
+            let next = |(_, next): &&(IdRow, u32)| self.rows.get(*next as usize);
+            let rows = std::iter::successors(self.rows.get(chain.first as usize), next);
+            rows.take(chain.count).map(|(row, _)| row)
+        })
+    }
+
+    /// Makes it faster to add these rows. They usually replace rows that stand next to each other.
+    pub(super) fn prefetch(&self, rows: &[IdRow]) {
+        self.index.prefetch(rows.iter());
+        let replaced = self.free.map_or(&[][..], |free| &self.rows[free as usize + 1..]);
+        self.index.prefetch(replaced.iter().take(rows.len()).map(|(row, _)| row));
     }
 
     /// Adds the newest id of a producer. Returns false, and changes nothing, if it is known.
@@ -163,82 +212,127 @@ impl IdTable {
     /// A full table forgets its oldest id. If the producer has half of it, its own oldest id is forgotten instead, so that an
     /// import doesn't push out the ids of others.
     pub(super) fn add(&mut self, row: IdRow, rows_max: usize) -> bool {
-        let is_full = self.len() >= rows_max;
-        match self.lookup.originals.entry(u128::from_le_bytes(row.key)) {
+        let (is_full, place) = (self.len() >= rows_max, self.free.unwrap_or(self.rows.len() as u32));
+        match self.index.entry(row.key, |place| &self.rows[place as usize].0) {
             Entry::Occupied(_) => return false,
-            Entry::Vacant(place) => place.insert(row.original()),
+            Entry::Vacant(vacant) => vacant.insert(place),
         };
-        self.checksum ^= row.checksum();
-        let own = self.rows.entry(row.producer).or_default();
-        if own.is_empty() {
-            self.oldest.insert((row.offset, row.producer));
+        match self.free.take() {
+            Some(_) => self.rows[place as usize] = (row, place),
+            None => self.rows.push((row, place)),
         }
-        let has_half = 2 * own.len() >= rows_max;
-        own.push_back(row);
-        if is_full && let Some(&(_, oldest)) = self.oldest.first() {
-            self.forget_oldest_of(if has_half { row.producer } else { oldest });
+        self.checksum ^= row.checksum();
+        let own = self.chains.entry(row.producer).or_insert_with(|| {
+            self.oldest.push(Reverse((row.offset, row.producer)));
+            Chain { first: place, last: place, count: 0 }
+        });
+        let has_half = 2 * own.count >= rows_max;
+        self.rows[own.last as usize].1 = place;
+        (own.last, own.count) = (place, own.count + 1);
+        if is_full {
+            let place = if has_half { own.pop(&self.rows) } else { self.pop_oldest() };
+            self.forget(place);
         }
         true
     }
 
-    fn forget_oldest_of(&mut self, producer: ProducerId) {
-        let rows = self.rows.get_mut(&producer).expect("the producer has rows");
-        let row = rows.pop_front().expect("no producer has an empty list");
-        self.checksum ^= row.checksum();
-        self.lookup.originals.remove(&u128::from_le_bytes(row.key));
-        self.lookup.forgotten_ns = self.lookup.forgotten_ns.max(Some(row.log_time_ns));
-        self.oldest.remove(&(row.offset, producer));
-        let Some(next) = rows.front() else { return drop(self.rows.remove(&producer)) };
-        self.oldest.insert((next.offset, producer));
-        if rows.len() < rows.capacity() / 4 {
-            rows.shrink_to(2 * rows.len());
+    /// Takes the oldest row of all out of its chain. Returns its place.
+    fn pop_oldest(&mut self) -> u32 {
+        loop {
+            let mut oldest = self.oldest.peek_mut().expect("a full table has rows");
+            let Reverse((offset, producer)) = &mut *oldest;
+            let chain = self.chains.get_mut(producer).expect("each has a chain");
+            let first = self.rows[chain.first as usize].0.offset;
+            if std::mem::replace(offset, first) == first {
+                let place = chain.pop(&self.rows);
+                if chain.count == 0 {
+                    self.chains.remove(producer);
+                    PeekMut::pop(oldest);
+                }
+                return place;
+            }
         }
+    }
+
+    fn forget(&mut self, place: u32) {
+        let (row, _) = &self.rows[place as usize];
+        self.checksum ^= row.checksum();
+        self.index.remove(row.key, place);
+        self.forgotten_ns = self.forgotten_ns.max(Some(row.log_time_ns));
+        self.free = Some(place);
     }
 }
 
 /// The ids of the leader's staged and uncommitted events.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct PendingIds {
     /// In the order of the log, with their entries.
-    rows: VecDeque<(LogIndex, IdKey, Offset)>,
-    lookup: Lookup,
+    rows: VecDeque<(LogIndex, IdRow)>,
+    /// The place of the first row. Places count up, and wrap around.
+    first: u32,
+    index: Index,
+}
+
+impl PartialEq for PendingIds {
+    fn eq(&self, other: &Self) -> bool {
+        self.rows == other.rows
+    }
+}
+
+impl Eq for PendingIds {}
+
+impl Hash for PendingIds {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.rows.hash(state);
+    }
 }
 
 impl PendingIds {
     pub(super) fn find(&self, key: IdKey) -> Option<Original> {
-        self.lookup.get(key)
+        self.index.find(key, |place| &self.rows[place.wrapping_sub(self.first) as usize].1)
     }
 
-    pub(super) fn add(&mut self, index: LogIndex, row: &IdRow) {
-        self.rows.push_back((index, row.key, row.offset));
-        self.lookup.originals.insert(u128::from_le_bytes(row.key), row.original());
+    pub(super) fn add(&mut self, index: LogIndex, row: IdRow) {
+        let place = self.first.wrapping_add(self.rows.len() as u32);
+        // An earlier leader may have forgotten the id, and stored it again. Then the later event counts.
+        self.index
+            .entry(row.key, |place| &self.rows[place.wrapping_sub(self.first) as usize].1)
+            .insert(place);
+        self.rows.push_back((index, row));
     }
 
-    pub(super) fn remove_applied(&mut self, applied: LogIndex) {
-        while let Some((_, key, offset)) = self.rows.pop_front_if(|(index, ..)| *index <= applied) {
-            // An earlier leader may have forgotten the id, and stored it again.
-            if let Entry::Occupied(known) = self.lookup.originals.entry(u128::from_le_bytes(key))
-                && known.get().offset == offset
-            {
-                known.remove();
-            }
+    /// Removes the rows of the entry that is applied. Their log time is not set.
+    pub(super) fn take(&mut self, applied: LogIndex) -> Vec<IdRow> {
+        let count = self.rows.partition_point(|(index, _)| *index <= applied);
+        let rows: Vec<IdRow> = self.rows.drain(..count).map(|(_, row)| row).collect();
+        for row in &rows {
+            self.index.remove(row.key, self.first);
+            self.first = self.first.wrapping_add(1);
         }
+        rows
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{IdRow, IdTable, Offset, ProducerId, Sequence, id_key};
+    use super::{IdRow, IdTable, LogIndex, Offset, PendingIds, ProducerId, Sequence, id_key};
+    use crate::base::prng::Prng;
+
+    fn row(id: u64, offset: u64, producer: ProducerId) -> IdRow {
+        let key = id_key((b"t", &id.to_le_bytes()));
+        IdRow { key, offset: Offset(offset), producer, sequence: Sequence(offset), log_time_ns: 0 }
+    }
 
     /// Adds one id for each of these producers to a table of four rows. Returns the offsets that are left.
     fn remembered(producers: &[u64]) -> Vec<u64> {
-        let (mut table, key) = (IdTable::default(), |offset: u64| id_key((b"t", &offset.to_le_bytes())));
+        let mut table = IdTable::default();
         for (offset, producer) in (1..).zip(producers) {
-            let (producer, sequence) = (ProducerId(*producer), Sequence(offset));
-            let row = IdRow { key: key(offset), offset: Offset(offset), producer, sequence, log_time_ns: 0 };
+            let row = row(offset, offset, ProducerId(*producer));
             assert!(table.add(row, 4) && !table.add(row, 4));
         }
-        (1..=producers.len() as u64).filter(|offset| table.find(key(*offset)).is_some()).collect()
+        (1..=producers.len() as u64)
+            .filter(|id| table.find(row(*id, 1, ProducerId(1)).key).is_some())
+            .collect()
     }
 
     #[test]
@@ -251,6 +345,37 @@ mod tests {
     fn import_keeps_half_of_the_other_ids() {
         assert_eq!(remembered(&[1, 1, 2, 2, 9, 9, 9, 9, 9]), [3, 4, 8, 9]);
         assert_eq!(remembered(&[9, 9, 9, 9, 9, 1, 1]), [4, 5, 6, 7]);
+    }
+
+    #[test]
+    fn table_forgets_like_a_plain_list() {
+        let mut random = Prng::new(7);
+        for rows_max in [1, 2, 5, 40] {
+            let (mut table, mut list) = (IdTable::default(), Vec::<IdRow>::new());
+            for offset in 1..3000u64 {
+                let producer = ProducerId(1 + random.below(1 + offset / 100 % 6));
+                let row = row(random.below(100), offset, producer);
+                let original = list.iter().find(|known| known.key == row.key).map(IdRow::original);
+                assert_eq!((table.find(row.key), table.add(row, rows_max)), (original, original.is_none()));
+                let has_half = 2 * list.iter().filter(|it| it.producer == producer).count() >= rows_max;
+                list.extend(original.is_none().then_some(row));
+                if list.len() > rows_max {
+                    list.remove(list.iter().position(|it| !has_half || it.producer == producer).unwrap());
+                }
+                let mut sorted = list.clone();
+                sorted.sort_by_key(|it| it.producer);
+                assert!(table.iter().eq(&sorted), "{rows_max} rows, offset {offset}");
+            }
+        }
+    }
+
+    #[test]
+    fn pending_id_that_was_stored_again_outlasts_its_first_event() {
+        let mut pending = PendingIds { first: u32::MAX, ..PendingIds::default() };
+        let rows = [(7, 1), (8, 2), (7, 3)].map(|(id, offset)| row(id, offset, ProducerId(1)));
+        rows.iter().for_each(|row| pending.add(LogIndex(row.offset.0), *row));
+        assert_eq!(pending.take(LogIndex(2)), rows[..2]);
+        assert_eq!(rows.map(|row| pending.find(row.key).map(|it| it.offset.0)), [Some(3), None, Some(3)]);
     }
 
     #[test]

@@ -296,7 +296,6 @@ impl Overlay {
 
     /// Call this when the entry at `index` is applied.
     pub(super) fn finish_apply(&mut self, index: LogIndex) {
-        self.ids.remove_applied(index);
         if self.log_state.as_ref().is_some_and(|log_state| log_state.index <= index) {
             self.log_state = None;
             let only_staged = self.producers.values().all(Pending::has_staged);

@@ -237,12 +237,22 @@ impl Producers {
             self.overlay.remove_applied_runs(producer.id, header.index, runs);
         }
         if events.may_have_ids() && self.table.log_state.has_ids {
-            let is_publisher = |id| self.table.get(id).is_some_and(|producer| producer.consumer.is_none());
-            for row in rows_of(events, now_ns, &is_publisher) {
-                self.table.ids.add(row, self.table.log_state.names_max as usize);
-            }
+            self.apply_ids(header.index, events, now_ns);
         }
         Ok(())
+    }
+
+    fn apply_ids(&mut self, index: LogIndex, events: &EventsView<'_>, log_time_ns: u64) {
+        // A leader has computed the keys already.
+        let mut rows = self.overlay.ids.take(index);
+        if rows.is_empty() {
+            let is_publisher = |id| self.table.get(id).is_some_and(|producer| producer.consumer.is_none());
+            rows.extend(rows_of(events, &is_publisher));
+        }
+        self.table.ids.prefetch(&rows);
+        for row in rows {
+            self.table.ids.add(IdRow { log_time_ns, ..row }, self.table.log_state.names_max as usize);
+        }
     }
 
     fn apply_open(&mut self, header: &EntryHeader, open: OpenProducer<'_>, now_ns: u64) -> Applied {
@@ -308,8 +318,8 @@ impl Producers {
     fn note_events(&mut self, events: &EventsView<'_>, at: (LogIndex, u64)) {
         // The ids of staged events are known already.
         if events.may_have_ids() && self.has_ids() && self.overlay.staged_count() == 0 {
-            let rows = rows_of(events, at.1, &|id| self.is_publisher(id));
-            rows.for_each(|row| self.overlay.ids.add(at.0, &row));
+            let rows = rows_of(events, &|id| self.is_publisher(id));
+            rows.for_each(|row| self.overlay.ids.add(at.0, row));
         }
         let mut groups = Groups::new(events);
         self.overlay.end_staging(groups.in_log_order());
@@ -416,7 +426,7 @@ impl Producers {
     /// Registers the id of the event at this place of the current batch, from 0.
     pub fn stage_id(&mut self, key: IdKey, producer: ProducerId, sequence: Sequence, place: u64) {
         let (index, offset) = (self.tail().index.next(), self.tail().next_offset.plus(place));
-        self.overlay.ids.add(index, &IdRow { key, offset, producer, sequence, log_time_ns: 0 });
+        self.overlay.ids.add(index, IdRow { key, offset, producer, sequence, log_time_ns: 0 });
     }
 
     /// After [`Admit::Append`]: the event is a duplicate by its id. An `advance` entry must use up its sequence, after the current
