@@ -592,6 +592,10 @@ impl<N: Net> Dispatcher<N> {
         for _ in 0..publish.event_count {
             let event = check_event(&publish.bytes[at..])
                 .map_err(|error| format!("invalid event in a publish frame: {error}"))?;
+            // The check of permissions ends at such an event.
+            if event.producer_slot() != 0 {
+                return Err("invalid event in a publish frame: its producer_slot is not zero".to_owned());
+            }
             if previous.is_some_and(|previous| event.sequence() != previous.next()) {
                 return Err("invalid publish frame: its sequences are not contiguous".to_owned());
             }

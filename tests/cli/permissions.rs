@@ -192,6 +192,27 @@ fn forbidden_messages_change_nothing() {
 }
 
 #[test]
+fn invalid_event_does_not_escape_the_permissions() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = start(dir.path(), &["some"], "[some]\npublish = ['out']\n");
+    let mut client =
+        RawClient::connect(cluster.nodes[0].client, dir.path().join("some.pem"), Purpose::Publisher);
+    let (producer_id, epoch) = open_producer(&mut client, "some");
+    let (mut bytes, mut frame) = (event("secret", 1), Vec::new());
+    // Its `producer_slot`, which must be zero.
+    bytes[24] = 1;
+    ClientMessage::Publish(Publish { producer_id, epoch, event_count: 1, bytes: &bytes })
+        .encode(GROUP, &mut frame);
+    client.stream.write_all(&frame).expect("an open stream");
+    let outcome = wait_for("a refusal", || {
+        let status = &cluster.status()[0];
+        let outcome = [&status["counters"]["dispatcher_clients_refused"], &status["last_offset"]];
+        Some(outcome.map(|count| count.as_u64().unwrap_or(0))).filter(|outcome| *outcome != [0, 0])
+    });
+    assert_eq!(outcome, [1, 0]);
+}
+
+#[test]
 fn events_of_other_topics_are_not_sent() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = start(dir.path(), &["some"], "[some]\nread = ['in.*']\n");
