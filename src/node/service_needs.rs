@@ -46,3 +46,40 @@ impl ServiceNeeds {
         needed.is_none() || needed >= self.first
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::ServiceNeeds;
+    use crate::base::ids::{LogIndex, Offset, ProducerId, Sequence, Term};
+    use crate::entry::{
+        Entry, LogStart, OpenProducer, SealContext, StatePart, encode_delete_producer, encode_open_producer,
+        encode_state_part,
+    };
+
+    const fn at(index: u64) -> SealContext {
+        let (term, index, base_offset) = (Term(1), LogIndex(index), Offset(1));
+        SealContext { term, index, prev_chain: 0, base_offset, log_time_ns: 0, timestamp_unix_ns: 0 }
+    }
+
+    /// Whether a log is complete that begins at entry 5, where a service is opened that needs the log from `first` on.
+    fn is_complete(first: u64, later: Option<Entry>) -> bool {
+        let service = Some(LogStart { index: LogIndex(first), offset: Offset(1) });
+        let open = encode_open_producer(&at(5), OpenProducer { service, .."sum".into() }).unwrap();
+        let mut needs = ServiceNeeds::default();
+        std::iter::once(open).chain(later).for_each(|entry| needs.note(&entry.view()));
+        needs.are_met(None)
+    }
+
+    #[test]
+    fn log_needs_the_start_of_its_service_or_a_later_state() {
+        let (id, next_index, next_offset, next_output) = (ProducerId(5), LogIndex(6), Offset(1), Sequence(1));
+        let part = |first_part| {
+            let part =
+                StatePart { id, save: 1, next_index, next_offset, next_output, position: 0, first_part };
+            Some(encode_state_part(&at(7), &part, &[]))
+        };
+        assert!(is_complete(5, None) && !is_complete(4, None));
+        assert!(is_complete(4, part(LogIndex(6))) && !is_complete(4, part(LogIndex::ZERO)));
+        assert!(is_complete(4, Some(encode_delete_producer(&at(6), id))));
+    }
+}
