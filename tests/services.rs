@@ -320,11 +320,9 @@ fn name_belongs_to_the_service_until_deleted() {
     }
     assert!(run(&["consumer", "list", "--servers", &server]).expect_code(0).text().contains("sum"));
     let delete = || run(&["consumer", "delete", "sum", "--servers", &server]);
-    let refusal = delete().stderr;
-    assert!(
-        refusal.contains("'sum' is a service, and node 1 runs it") && !refusal.contains("bad"),
-        "{refusal}"
-    );
+    delete()
+        .expect_code(2)
+        .expect_line("cannot delete the consumer 'sum': it is a service, and node 1 runs it");
 
     nodes.start_as(0, Some("sums"));
     let text = "node 1 runs the service 'sums', but the cluster has 'sum'; use one name on all nodes";

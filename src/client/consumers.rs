@@ -341,7 +341,13 @@ impl Admin {
     /// Deletes exactly this name.
     pub(super) fn delete_consumer(&mut self, name: &str) -> Result<(), Error> {
         let request = |request_id, _| ClientMessage::DeleteConsumer { request_id, name };
-        self.ask(request, |answer| judge_rows(name, answer)).map(drop)
+        let judge = |answer: &ServerMessage<'_>| match answer {
+            ServerMessage::RequestError { code: RequestErrorCode::OtherKindOfName, text, .. } => {
+                Some(Verdict::Failed(Error::BadName(format!("cannot delete the consumer '{name}': {text}"))))
+            }
+            answer => judge_rows(name, answer),
+        };
+        self.ask(request, judge).map(drop)
     }
 
     /// Lets an existing consumer continue at this position. Its program must open it again.

@@ -147,7 +147,7 @@ impl<C: Clock> Batcher<C> {
 
     fn delete_consumer(&mut self, reply_to: ReplyTo, name: &str) {
         match self.obstacle_to_deletion(name).filter(|_| self.cx.raft.is_leader()) {
-            Some(text) => self.cx.refuse(reply_to, RequestErrorCode::NotAllowed, &text),
+            Some(text) => self.cx.refuse(reply_to, RequestErrorCode::OtherKindOfName, &text),
             None => self.publishing.delete_consumer(reply_to, name, &mut self.cx),
         }
     }

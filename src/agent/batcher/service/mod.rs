@@ -224,7 +224,7 @@ impl<C: Clock> Batcher<C> {
             |report: &ServiceReport| report.name == name && report.condition != ServiceCondition::LacksState;
         if let Some((node, _)) = self.service_reports().find(|(_, report)| runs(report)) {
             return Some(format!(
-                "'{name}' is a service, and node {node} runs it; first restart all nodes without it"
+                "it is a service, and node {node} runs it; first restart all nodes without it"
             ));
         }
         let raft = &self.cx.raft;
@@ -232,7 +232,7 @@ impl<C: Clock> Batcher<C> {
         let answers = |node| node == raft.id() || (is_linked(node) && raft.was_heard_lately(node));
         let node = raft.membership().members().find(|node| !answers(*node))?;
         Some(format!(
-            "'{name}' is a service, and node {node} does not answer; first start that node without it, or remove the node"
+            "it is a service, and node {node} does not answer; first start that node without it, or remove the node"
         ))
     }
 
