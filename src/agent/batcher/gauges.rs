@@ -195,13 +195,17 @@ impl<C: Clock> Batcher<C> {
         counters.producers_unneeded.set(unneeded as u64);
         counters.producers_max.set(active_max.into());
         counters.producers_names_max.set(names_max.into());
-        let (ids, forgotten_ns) = self.publishing.producers().remembered_ids();
-        let age_ms = |at_ns| self.cx.log.log_time_ns(self.cx.now_ns).saturating_sub(at_ns) / NS_PER_MS + 1;
-        counters.ids.set(ids as u64);
-        counters.ids_remembered_ms.set(forgotten_ns.map_or(0, age_ms));
         counters.clients.set(self.cx.rings.clients.open() as u64);
         counters.updates.increment();
+        self.update_id_gauges();
         (0..self.peers.len()).for_each(|slot| self.update_peer_gauges(slot));
+    }
+
+    pub(super) fn update_id_gauges(&self) {
+        let (ids, forgotten_ns) = self.publishing.producers().remembered_ids();
+        let age_ms = |at_ns| self.cx.log.log_time_ns(self.cx.now_ns).saturating_sub(at_ns) / NS_PER_MS + 1;
+        self.gauges.counters.ids.set(ids as u64);
+        self.gauges.counters.ids_remembered_ms.set(forgotten_ns.map_or(0, age_ms));
     }
 
     fn update_peer_gauges(&self, slot: usize) {

@@ -157,6 +157,8 @@ impl<C: Clock> Batcher<C> {
         ReplyTo { connection, request_id }: ReplyTo,
         limited: Option<&LimitedClient>,
     ) {
+        // `tercet publish` asks for them right after its last event.
+        self.update_id_gauges();
         let role = match self.cx.raft.role() {
             Role::Leader => NodeRole::Leader,
             Role::Candidate | Role::PreCandidate => NodeRole::Candidate,
