@@ -112,13 +112,27 @@ fn publish_compares_lines_with_known_ids() {
     let refused = publish_lines(&cluster, &others.concat()).expect_code(2);
     let refused = refused.expect_line("line 2: id 'evt_1' belongs to another event, at offset 1");
     assert!(
-        refused.stderr.contains("these lines: 4.") || !refused.stderr.contains("after line 4"),
+        refused.stderr.contains("these lines: 4.") || !refused.stderr.contains("up to line 4"),
         "{refused:?}"
     );
     let late = publish_lines(&cluster, &[&one.repeat(1500), others[3], one].concat());
     late.expect_code(2).expect_line("line 1501: id '2' belongs to another event");
-    publish_lines(&cluster, "{}\n").expect_code(2).expect_line("line 1 has no id");
+    publish_lines(&cluster, "{}\n").expect_code(2).expect_line("line 1 has no valid id");
     cluster.assert_events([one, two].concat().as_bytes());
+}
+
+#[test]
+fn repeated_file_shows_the_same_conflict() {
+    let cluster = TestCluster::start(1);
+    publish_lines(&cluster, "{\"id\":1}\n").expect_code(0);
+    let arguments =
+        ["publish", "--servers", &cluster.servers(), "--topic", "t", "--id", "id", "--producer", "p"];
+    for _ in 0..2 {
+        run_with(&arguments, b"{\"id\":2}\n{\"id\":1}\n{\"id\":1,\"cents\":5}\n")
+            .expect_code(2)
+            .expect_line("line 3: id '1' belongs to another event, at offset 1. Such a line is not stored, but uses up")
+            .expect_line("--producer 'p' --first-sequence 4");
+    }
 }
 
 #[test]

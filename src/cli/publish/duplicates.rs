@@ -35,8 +35,10 @@ struct Line {
     text: Vec<u8>,
     /// The line contains the event's timestamp.
     has_timestamp: bool,
-    /// The id of a line whose sequence is new. Only its body is compared.
-    id: Option<String>,
+    /// The hash of its body, if it has an id. For a duplicate by its id, only that is compared.
+    body_hash: Option<u64>,
+    /// Its sequence is new, so it can only be a duplicate by its id.
+    is_new: bool,
     /// From its acknowledgement. `None`: the cluster has forgotten it.
     offset: Option<u64>,
 }
@@ -175,28 +177,26 @@ impl Duplicates {
     }
 
     pub fn record_sent(&mut self, sequence: u64, event: &Event<'_>) {
-        if sequence >= self.end {
-            let id = event.attributes.iter().find(|(name, _)| *name == ID_ATTRIBUTE);
-            let line = id.map(|(_, id)| Line {
-                sequence,
-                topic: event.topic.to_owned(),
-                hash: self.hasher.hash_one(event.body),
-                text: Vec::new(),
-                has_timestamp: false,
-                id: Some(String::from_utf8_lossy(id).into_owned()),
-                offset: None,
-            });
-            return self.with_ids.extend(line);
+        let has_id = event.attributes.iter().any(|(name, _)| *name == ID_ATTRIBUTE);
+        let is_new = sequence >= self.end;
+        if is_new && !has_id {
+            return;
         }
-        let line = Line {
+        let mut line = Line {
             sequence,
             topic: event.topic.to_owned(),
-            hash: self.hash(event.body, event.attributes.iter().copied(), event.timestamp_unix_ns),
-            text: if event.body.len() > TEXT_BYTES_MAX { Vec::new() } else { event.body.to_owned() },
+            hash: 0,
+            text: Vec::new(),
             has_timestamp: event.timestamp_unix_ns.is_some(),
-            id: None,
+            body_hash: has_id.then(|| self.hasher.hash_one(event.body)),
+            is_new,
             offset: None,
         };
+        if is_new {
+            return self.with_ids.push_back(line);
+        }
+        line.hash = self.hash(event.body, event.attributes.iter().copied(), event.timestamp_unix_ns);
+        line.text.extend(Some(event.body).filter(|body| body.len() <= TEXT_BYTES_MAX).unwrap_or_default());
         if self.first_left > 0 {
             self.first_left -= 1;
             self.first.push(line);
@@ -227,16 +227,15 @@ impl Duplicates {
         while let Some(line) = lines.get(at) {
             at += 1;
             let compared = self.compare_line(line, &mut readers).map_err(|mut difference| {
-                let differs =
-                    |line: &&Line| line.id.is_some() && self.compare_line(line, &mut readers).is_err();
+                let differs = |line: &&Line| line.is_new && self.compare_line(line, &mut readers).is_err();
                 difference.later = lines[at..].iter().filter(differs).map(|line| self.number(line)).collect();
                 difference
             });
             if let Err(reason) = compared? {
                 // Retention deletes only old events, so later ids can still be compared.
-                self.is_unreadable |= line.id.is_some() && reason != DELETED;
-                unreadable.get_or_insert((self.number(line), line.id.is_some(), reason));
-                if line.offset.is_some() && (line.id.is_none() || self.is_unreadable) {
+                self.is_unreadable |= line.is_new && reason != DELETED;
+                unreadable.get_or_insert((self.number(line), line.is_new, reason));
+                if line.offset.is_some() && (!line.is_new || self.is_unreadable) {
                     // Don't wait for each of the others. The newest event is readable for the longest time.
                     self.first_left = 0;
                     at = at.max(lines.len() - 1);
@@ -338,11 +337,14 @@ impl Duplicates {
     fn compare_with(&self, line: &Line, event: &StoredEvent<'_>) -> Compared {
         let timestamp = line.has_timestamp.then_some(event.timestamp_unix_ns);
         let is_same_topic = event.topic == line.topic;
-        let hash = match line.id {
-            Some(_) => self.hasher.hash_one(event.body),
-            None => self.hash(event.body, event.attributes(), timestamp),
+        // An earlier run may have used up the sequence for a duplicate of this event.
+        let is_by_id = line.is_new || (event.producer, event.sequence) != (&self.producer, line.sequence);
+        let id = event.attributes().find(|(name, _)| is_by_id && *name == ID_ATTRIBUTE);
+        let is_same = match id {
+            Some(_) => Some(self.hasher.hash_one(event.body)) == line.body_hash,
+            None => self.hash(event.body, event.attributes(), timestamp) == line.hash,
         };
-        if is_same_topic && hash == line.hash {
+        if is_same_topic && is_same {
             return Ok(Ok(()));
         }
         Err(Box::new(Difference {
@@ -352,7 +354,7 @@ impl Duplicates {
             topic: line.topic.clone(),
             stored_topic: event.topic.to_owned(),
             is_incomplete: is_same_topic && !self.is_json && is_beginning(event.body, &line.text),
-            id: line.id.clone(),
+            id: id.map(|(_, id)| String::from_utf8_lossy(id).into_owned()),
             later: Vec::new(),
         }))
     }

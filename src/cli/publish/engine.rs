@@ -132,11 +132,7 @@ impl<'a> Engine<'a> {
             }
             Stop::Client(error) => error.into(),
             Stop::Input(ending) => self.explain_input(&ending),
-            Stop::Different(difference) if difference.id.is_some() => Failure::usage(format!(
-                "{}. Such a line is not stored; publish it with another id. Lines after line {} were not sent",
-                difference.describe_id(),
-                self.tally.acknowledged
-            )),
+            Stop::Different(difference) if difference.id.is_some() => self.explain_id(&difference),
             Stop::Different(difference) => self.duplicates.explain(&difference),
             Stop::AckLog(failure) => failure,
         };
@@ -179,6 +175,23 @@ impl<'a> Engine<'a> {
     }
 
     /// Names the first line that may not be stored. Lines from a pipe are gone when this process ends.
+    fn explain_id(&self, difference: &Difference) -> Failure {
+        let sent = self.tally.acknowledged;
+        let (how, rest) = match self.job.producer {
+            // In the same place of the input, it would be a duplicate by its sequence.
+            Some(_) => {
+                let command = self.duplicates.rest_command(sent, self.job.first_sequence + sent);
+                (", but uses up its sequence; publish it without --producer, and", format!(": {command}"))
+            }
+            None => ("; publish it", String::new()),
+        };
+        Failure::usage(format!(
+            "{}. Such a line is not stored{how} with another id. The other lines up to line {sent} are stored; if more follow, \
+             continue there{rest}",
+            difference.describe_id()
+        ))
+    }
+
     fn how_to_continue(&self) -> String {
         // Nodes can accept one topic and refuse another.
         if !self.job.topic.is_empty() && self.publisher.has_written_nothing() {

@@ -77,7 +77,7 @@ impl fmt::Display for InputEnd {
             Self::Complete => f.write_str("the input is complete"),
             Self::Unfinished => f.write_str("the last line has no newline"),
             Self::Unreadable(text) => write!(f, "cannot read the input: {text}"),
-            Self::NoField { line, flag, reason } => write!(f, "line {line} has no {flag}: {reason}"),
+            Self::NoField { line, flag, reason } => write!(f, "line {line} has no valid {flag}: {reason}"),
             Self::TooLong { line } => {
                 write!(f, "line {line} is too long for an event (maximum: {EVENT_BODY_BYTES_MAX} bytes)")
             }

@@ -54,6 +54,9 @@ impl Source {
     }
 
     pub fn explain_difference(&self, difference: &Difference, next: u64) -> WebError {
+        if difference.id.is_some() {
+            return explain_known_key(difference);
+        }
         let Difference { sequence, offset, .. } = difference;
         let name = self.name.escape_debug();
         WebError::wrong_sequence(format!(
@@ -88,7 +91,7 @@ pub fn publish(
     let id = find_id(exchange, publishers)?;
     if has_lines && id.is_some() {
         return Err(WebError::bad_input(
-            "Idempotency-Key is for one event; for lines, use the parameters producer and sequence",
+            "Idempotency-Key is for one event; for lines, remove it, and use the parameters producer and sequence",
         ));
     }
     let tally = if has_lines {
@@ -149,13 +152,12 @@ fn compare_by_id(
     let mut duplicates = Duplicates::new(publishers.cluster.clone(), event.topic, "", (ack.sequence, 1));
     duplicates.record_sent(ack.sequence, event);
     duplicates.record_ack(ack);
-    duplicates.compare(true).map(drop).map_err(|difference| {
-        let text = format!(
-            "the Idempotency-Key belongs to another event, at offset {}; use a new key",
-            difference.offset
-        );
-        WebError::new(OTHER_EVENT, "Conflict", text)
-    })
+    duplicates.compare(true).map(drop).map_err(|difference| explain_known_key(&difference))
+}
+
+fn explain_known_key(Difference { offset, .. }: &Difference) -> WebError {
+    let text = format!("the Idempotency-Key belongs to another event, at offset {offset}; use a new key");
+    WebError::new(OTHER_EVENT, "Conflict", text)
 }
 
 fn read_event(exchange: &Exchange) -> Result<Vec<u8>, WebError> {

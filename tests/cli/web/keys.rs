@@ -23,5 +23,8 @@ fn request_with_a_known_key_is_stored_once() {
     assert_eq!(post(0, "&lines=true", "8e04", "a\nb\n").0, 400);
     assert_eq!(post(0, "&producer=p&sequence=1", "8e03", "order").0, 200);
     assert_eq!(post(0, "&producer=p&sequence=1", "8e05", "new order").0, 409);
+    for _ in 0..2 {
+        assert_eq!(post(0, "&producer=p&sequence=2", "8e03", "other order").0, 422);
+    }
     cluster.assert_events(b"order\n");
 }
