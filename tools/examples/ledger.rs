@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Read, Write};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -56,6 +57,7 @@ impl Service for Ledger {
 }
 
 fn run_node(file: &str) -> Result<(), Box<dyn Error>> {
+    tracing_subscriber::fmt().with_writer(io::stderr).init();
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let settings = Settings::from_file(file)?;
     let node = Node::builder(settings).format_if_new().service("ledger", Ledger::default).start()?;
@@ -65,7 +67,13 @@ fn run_node(file: &str) -> Result<(), Box<dyn Error>> {
     Ok(node.stop()?)
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
+fn main() -> ExitCode {
+    let Err(error) = run() else { return ExitCode::SUCCESS };
+    eprintln!("ledger: {error}");
+    ExitCode::FAILURE
+}
+
+fn run() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match &arguments[..] {
         [command, file] if command == "node" => run_node(file),
