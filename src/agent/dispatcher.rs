@@ -592,7 +592,7 @@ impl<N: Net> Dispatcher<N> {
         for _ in 0..publish.event_count {
             let event = check_event(&publish.bytes[at..])
                 .map_err(|error| format!("invalid event in a publish frame: {error}"))?;
-            // The check of permissions ends at such an event.
+            // `LimitedClient` checks no event from such a one on, so accepting it would bypass the permissions.
             if event.producer_slot() != 0 {
                 return Err("invalid event in a publish frame: its producer_slot is not zero".to_owned());
             }

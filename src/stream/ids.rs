@@ -19,7 +19,7 @@ pub type IdKey = [u8; 16];
 
 /// A topic contains no zero, so no other pair has the same bytes.
 pub fn id_key((topic, id): (&[u8], &[u8])) -> IdKey {
-    // The hasher stays in its place: to move it costs as much as the hash.
+    // `chain_update` and `finalize` copy the hasher, which is slow.
     let mut hasher = Sha256::new();
     [topic, &[0], id].into_iter().for_each(|part| hasher.update(part));
     let digest = hasher.finalize_reset();
@@ -72,7 +72,7 @@ pub struct Original {
     pub sequence: Sequence,
 }
 
-/// Finds the place of a row by its key. It contains only the places, so that it stays in the processor's cache. It is never iterated,
+/// Finds the place of a row by its key. It stores only the places, to be small. It is never iterated,
 /// so its order has no effect.
 #[derive(Clone, Debug)]
 struct Index {
@@ -107,7 +107,7 @@ impl Index {
         self.places.entry(mix(self.secret, key), |place| row_at(*place).key == key, hash_at)
     }
 
-    /// Brings the memory for these keys into the processor's cache. In such a short loop it waits for all of them at once.
+    /// Brings the memory for these keys into the processor's cache. The loop is short, so the cache misses overlap.
     fn prefetch<'a>(&self, rows: impl Iterator<Item = &'a IdRow>) {
         let mut sum = 0;
         for row in rows {
@@ -148,7 +148,7 @@ pub(super) struct IdTable {
     rows: Vec<(IdRow, u32)>,
     /// The place of the row that was forgotten last. The next row gets it.
     free: Option<u32>,
-    /// None is empty.
+    /// Only producers that have rows.
     chains: BTreeMap<ProducerId, Chain>,
     /// For each chain, an offset that is at most that of its first row.
     oldest: BinaryHeap<Reverse<(Offset, ProducerId)>>,

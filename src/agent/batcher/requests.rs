@@ -157,7 +157,7 @@ impl<C: Clock> Batcher<C> {
         ReplyTo { connection, request_id }: ReplyTo,
         limited: Option<&LimitedClient>,
     ) {
-        // `tercet publish` asks for them right after its last event.
+        // `tercet publish` reads these gauges right after its last event, before their next regular update.
         self.update_id_gauges();
         let role = match self.cx.raft.role() {
             Role::Leader => NodeRole::Leader,

@@ -174,24 +174,21 @@ impl<'a> Engine<'a> {
         Ok(())
     }
 
-    /// Names the first line that may not be stored. Lines from a pipe are gone when this process ends.
     fn explain_id(&self, difference: &Difference) -> Failure {
-        let sent = self.tally.acknowledged;
-        let (how, rest) = match self.job.producer {
-            // In the same place of the input, it would be a duplicate by its sequence.
-            Some(_) => {
-                let command = self.duplicates.rest_command(sent, self.job.first_sequence + sent);
-                (", but uses up its sequence; publish it without --producer, and", format!(": {command}"))
-            }
-            None => ("; publish it", String::new()),
-        };
-        Failure::usage(format!(
-            "{}. Such a line is not stored{how} with another id. The other lines up to line {sent} are stored; if more follow, \
-             continue there{rest}",
-            difference.describe_id()
-        ))
+        let (conflict, sent) = (difference.describe_id(), self.tally.acknowledged);
+        Failure::usage(match self.job.producer {
+            Some(_) => format!(
+                "{conflict}. Such a line is not stored, but uses up its sequence. Publish it with another id, and without \
+                 --producer. The input was sent up to line {sent}; to publish the rest: {}",
+                self.duplicates.rest_command(sent, self.job.first_sequence + sent)
+            ),
+            None => format!(
+                "{conflict}. Such a line is not stored; publish it with another id. The input was sent up to line {sent}"
+            ),
+        })
     }
 
+    /// Names the first line that may not be stored. Lines from a pipe are gone when this process ends.
     fn how_to_continue(&self) -> String {
         // Nodes can accept one topic and refuse another.
         if !self.job.topic.is_empty() && self.publisher.has_written_nothing() {
