@@ -114,11 +114,15 @@ fn is_valid_id(id: EntryId) -> bool {
 }
 
 impl Message {
-    /// Whether only a leader or a candidate sends it.
-    pub const fn is_from_leader_or_candidate(&self) -> bool {
+    /// Whether a leader sends it, or a node that tries to get one elected.
+    pub const fn is_for_leadership(&self) -> bool {
         matches!(
             self,
-            Self::Append { .. } | Self::Heartbeat { .. } | Self::PreVote { .. } | Self::Vote { .. }
+            Self::Append { .. }
+                | Self::Heartbeat { .. }
+                | Self::PreVote { .. }
+                | Self::Vote { .. }
+                | Self::TailQuery { .. }
         )
     }
 

@@ -154,15 +154,15 @@ impl Raft {
         }
     }
 
-    /// Handles a message. Ignores malformed ones. From nodes that are no members here, only leaders and candidates count:
-    /// their logs may have a newer membership (PITFALLS 33; Raft thesis, section 4.1).
+    /// Handles a message. Ignores malformed ones. From nodes that are no members here, only leaders, candidates and tail
+    /// queries count: their logs may have a newer membership (PITFALLS 33; Raft thesis, section 4.1).
     ///
     /// # Panics
     /// If the message proves that a safety property of Raft is broken, for example two leaders in one term.
     pub fn step(&mut self, from: NodeId, message: Message) {
         if self.halted
             || from == self.config.id
-            || !(self.memberships.newest().contains(from) || message.is_from_leader_or_candidate())
+            || !(self.memberships.newest().contains(from) || message.is_for_leadership())
             || !message.is_well_formed()
         {
             return;

@@ -83,7 +83,7 @@ impl<C: Clock> Batcher<C> {
         // lack the entry that names it.
         if self.members.accepted(from) != Some(incarnation)
             && !is_from_leader(&body)
-            && !self.is_candidate_ahead(from, incarnation, &body)
+            && !self.is_sender_ahead(from, incarnation, &body)
         {
             self.cx.counters.peer_messages_refused.increment();
             return;
@@ -117,15 +117,18 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Whether a candidate that is not accepted here may be accepted by a later configuration in its own log. Then it gets
-    /// this node's vote (Raft thesis, section 4.1).
+    /// this node's vote (Raft thesis, section 4.1). The same holds for a tail query: its sender may need replies from all
+    /// members, also from one that has just joined.
     ///
     /// Otherwise nodes that are behind could elect nobody once the nodes that know the new incarnation are lost. The replaced
     /// incarnation cannot win with a vote of the same term: its replacement was committed before the new one became a
     /// candidate, and a majority refuses a log without that entry (decision 0006). A peer that was just reformatted knows no
     /// later configuration and gets no vote.
-    fn is_candidate_ahead(&self, from: NodeId, incarnation: Incarnation, body: &PeerMessageBody) -> bool {
+    fn is_sender_ahead(&self, from: NodeId, incarnation: Incarnation, body: &PeerMessageBody) -> bool {
         let PeerMessageBody::Raft {
-            message: Message::PreVote { last, .. } | Message::Vote { last, .. }, ..
+            message:
+                Message::PreVote { last, .. } | Message::Vote { last, .. } | Message::TailQuery { tail: last, .. },
+            ..
         } = body
         else {
             return false;

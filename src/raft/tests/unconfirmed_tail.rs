@@ -265,6 +265,14 @@ fn learners_must_reply_too() {
     }
 }
 
+#[test]
+fn learner_answers_a_voter_that_it_does_not_know() {
+    let mut learner = restored(2, members(1, &[2]), &[1], HardState { term: t(1), ..HardState::default() });
+    learner.timer_fired(TimerKind::LeaderQuiet);
+    learner.step(n(3), Message::TailQuery { term: t(3), tail: id(2, 5) });
+    assert_eq!(drain(&mut learner).messages, [(n(3), reply(3, id(1, 1)))]);
+}
+
 // Unknown tails: a `memory` cluster after an unclean reboot (rule 6).
 
 /// A node of `voters` in term 2 whose log has entries 1 to 3 (term 1) and that has lost its page cache.

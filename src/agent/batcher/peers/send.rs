@@ -17,13 +17,14 @@ const CATCH_UP_BYTES: usize = 1 << 20;
 impl Peers {
     pub fn send_message(&mut self, to: NodeId, message: Message, members: &Members, cx: &Context) {
         let Some(slot) = self.slot_of(to) else { return };
-        // A leader gets replies even if this node's log does not name it yet. Nobody else does.
+        // This node's log may not name the node that has asked yet. Such a node gets only replies.
         let is_reply = matches!(
             message,
             Message::AppendReply { .. }
                 | Message::HeartbeatReply { .. }
                 | Message::PreVoteReply { .. }
                 | Message::VoteReply { .. }
+                | Message::TailReply { .. }
         );
         if is_reply || self.slots[slot].link.is_none() || members.is_linked(&self.slots[slot]) {
             self.send(slot, SenderCommand::Message(message), cx);

@@ -13,7 +13,7 @@ use tercet::protocol::client::{
 use tercet::protocol::frame::{FEATURE_RANDOM_ID, FEATURES_KNOWN};
 use tercet::raft::{AppendOutcome, Message};
 
-use super::bench::{Bench, first_entry, formatted, identity, n, noop_after, pinned};
+use super::bench::{Bench, first_entry, formatted, id, identity, n, noop_after, pinned};
 
 const NEW: Incarnation = Incarnation(0x99);
 const FORMATTED: ClusterId = ClusterId(0xc1);
@@ -412,6 +412,19 @@ fn pitfall_48_node_without_all_contacts_refuses_votes() {
     let opening = bench.delivered().pop().unwrap();
     let named = [member(1, Incarnation(0x1ca4)), member(2, pinned(2)), member(3, pinned(3))];
     assert_eq!((opening.index(), opening.configuration().unwrap().voters), (LogIndex(2), named.to_vec()));
+}
+
+/// While there is a learner, a node with an unconfirmed tail needs its reply. The learner may not know that node yet.
+#[test]
+fn tail_query_from_newer_configuration_is_answered() {
+    let mut bench = Bench::with_pins(&formatted(1), BatcherLimits::default(), &[]);
+    assert!(bench.senders[0].to_batcher.push(LinkState { connected: Some(identity(NEW, 7)) }).is_ok());
+    bench.wait(1_000_000_000);
+    assert!(bench.post_as(2, NEW, Message::TailQuery { term: Term(4), tail: id(3, 9) }, Vec::new()));
+    bench.turn();
+    bench.flush();
+    let last = first_entry().id();
+    assert_eq!(bench.messages_to(2), [Message::TailReply { term: Term(4), tail: last, last }]);
 }
 
 /// The log of a node that is behind may contain incarnations that were replaced since. Only the replacements can send
