@@ -107,15 +107,6 @@ impl Index {
         self.places.entry(mix(self.secret, key), |place| row_at(*place).key == key, hash_at)
     }
 
-    /// Brings the memory for these keys into the processor's cache. The loop is short, so the cache misses overlap.
-    fn prefetch<'a>(&self, rows: impl Iterator<Item = &'a IdRow>) {
-        let mut sum = 0;
-        for row in rows {
-            sum ^= self.places.iter_hash(mix(self.secret, row.key)).next().unwrap_or(&0);
-        }
-        std::hint::black_box(sum);
-    }
-
     /// Does nothing if the key has another place by now.
     fn remove(&mut self, key: IdKey, place: u32) {
         if let Ok(known) = self.places.find_entry(mix(self.secret, key), |known| *known == place) {
@@ -200,13 +191,6 @@ impl IdTable {
         })
     }
 
-    /// Makes it faster to add these rows. They usually replace rows that stand next to each other.
-    pub(super) fn prefetch(&self, rows: &[IdRow]) {
-        self.index.prefetch(rows.iter());
-        let replaced = self.free.map_or(&[][..], |free| &self.rows[free as usize + 1..]);
-        self.index.prefetch(replaced.iter().take(rows.len()).map(|(row, _)| row));
-    }
-
     /// Adds the newest id of a producer. Returns false, and changes nothing, if it is known.
     ///
     /// A full table forgets its oldest id. If the producer has half of it, its own oldest id is forgotten instead, so that an
@@ -222,10 +206,14 @@ impl IdTable {
             None => self.rows.push((row, place)),
         }
         self.checksum ^= row.checksum();
-        let own = self.chains.entry(row.producer).or_insert_with(|| {
-            self.oldest.push(Reverse((row.offset, row.producer)));
-            Chain { first: place, last: place, count: 0 }
-        });
+        // `entry` alone is slow here: it waits for the writes above.
+        let own = match self.chains.get_mut(&row.producer) {
+            Some(own) => own,
+            None => {
+                self.oldest.push(Reverse((row.offset, row.producer)));
+                self.chains.entry(row.producer).or_insert(Chain { first: place, last: place, count: 0 })
+            }
+        };
         let has_half = 2 * own.count >= rows_max;
         self.rows[own.last as usize].1 = place;
         (own.last, own.count) = (place, own.count + 1);

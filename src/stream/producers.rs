@@ -249,7 +249,6 @@ impl Producers {
             let is_publisher = |id| self.table.get(id).is_some_and(|producer| producer.consumer.is_none());
             rows.extend(rows_of(events, &is_publisher));
         }
-        self.table.ids.prefetch(&rows);
         for row in rows {
             self.table.ids.add(IdRow { log_time_ns, ..row }, self.table.log_state.names_max as usize);
         }
