@@ -28,6 +28,9 @@ const CHECK_EVERY_NS: u64 = NS_PER_S;
 /// event is.
 const TIME_ENTRIES_PER_AGE: u64 = 16;
 
+/// At most so many segments in a row get no checkpoint, because a start must read them.
+const SKIPPED_CHECKPOINTS_MAX: usize = 7;
+
 /// The setting that the deleted entries exceed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Excess {
@@ -65,6 +68,8 @@ pub struct Retention {
     next_check_ns: u64,
     is_checkpoint_due: bool,
     is_checkpoint_outstanding: bool,
+    /// So many new segments get no checkpoint, because the last one was large. A trim always gets one.
+    checkpoints_to_skip: usize,
 }
 
 impl Retention {
@@ -79,6 +84,7 @@ impl Retention {
             next_check_ns: 0,
             is_checkpoint_due: false,
             is_checkpoint_outstanding: false,
+            checkpoints_to_skip: 0,
         };
         retention.drop_old_marks();
         retention
@@ -105,7 +111,8 @@ impl Retention {
         self.marks.push_back(mark);
         // The mark may be of a log that a checkpoint has replaced.
         self.drop_old_marks();
-        self.is_checkpoint_due = true;
+        self.is_checkpoint_due |= self.checkpoints_to_skip == 0;
+        self.checkpoints_to_skip = self.checkpoints_to_skip.saturating_sub(1);
         self.next_check_ns = 0;
     }
 
@@ -320,9 +327,14 @@ impl Retention {
     /// Passes a checkpoint of the applied state to the log writer. The writer gets all applied entries before it, so a slow
     /// disk does not delay it.
     pub fn write_checkpoint(&mut self, checkpoint: CheckpointRequest, cx: &mut Context) {
-        (self.is_checkpoint_due, self.is_checkpoint_outstanding) = (false, true);
+        self.begin_checkpoint(checkpoint.image.len() / cx.settings.limits.checkpoint_bytes_limit);
         cx.counters.checkpoints.increment();
         cx.send_to_writer(LogCommand::Checkpoint(Box::new(checkpoint)));
+    }
+
+    fn begin_checkpoint(&mut self, checkpoints_to_skip: usize) {
+        (self.is_checkpoint_due, self.is_checkpoint_outstanding) = (false, true);
+        self.checkpoints_to_skip = checkpoints_to_skip.min(SKIPPED_CHECKPOINTS_MAX);
     }
 }
 
@@ -458,6 +470,24 @@ mod tests {
         assert!(log.marks.is_empty(), "{:?}", log.marks);
         log.add_segment(mark(90));
         assert_eq!(log.marks.iter().map(|mark| mark.log_start.index.0).collect::<Vec<_>>(), [90]);
+    }
+
+    #[test]
+    fn large_checkpoint_skips_segments_but_no_trim() {
+        for (to_skip, expected) in [(0, 1), (4, 5), (1000, 8)] {
+            let mut log = retention(3);
+            let mark = log.marks[1];
+            log.begin_checkpoint(to_skip);
+            log.checkpoint_written();
+            let segments = (1..20).find(|_| {
+                log.add_segment(mark);
+                log.is_checkpoint_due()
+            });
+            assert_eq!(segments, Some(expected));
+            log.begin_checkpoint(to_skip);
+            log.checkpoint_written();
+            assert!(!log.is_checkpoint_due() && log.trim(mark.log_start) && log.is_checkpoint_due());
+        }
     }
 
     #[test]

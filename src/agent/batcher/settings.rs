@@ -25,6 +25,8 @@ pub struct BatcherLimits {
     pub hot_tail_bytes_limit: u64,
     /// Bytes of entries in one Append frame, or one entry that is larger.
     pub append_bytes_limit: usize,
+    /// Bytes of checkpoints for each new segment. A larger checkpoint is written less often.
+    pub checkpoint_bytes_limit: usize,
     pub service: ServiceLimits,
 }
 
@@ -37,6 +39,7 @@ impl Default for BatcherLimits {
             waiters_limit: 256 << 10,
             hot_tail_bytes_limit: 16 << 20,
             append_bytes_limit: 256 << 10,
+            checkpoint_bytes_limit: 1 << 20,
             service: ServiceLimits::default(),
         }
     }

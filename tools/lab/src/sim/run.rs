@@ -87,6 +87,7 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
     focus.into_iter().for_each(|focus| focus.adjust(&mut shape));
     let has_ids = options.ids || seed % 18 == 7;
     if has_ids {
+        shape.batcher.checkpoint_bytes_limit = 2 << 10;
         // This is also the size of the table of ids.
         shape.names_max = 50;
     }
