@@ -14,12 +14,14 @@ use super::published::{Point, SparseIndex};
 use super::scanner::Tail;
 use super::segment::{CatalogChange, Segment, point_at};
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, EntryError, EntryHeader, EntryView};
+use crate::entry::{Entry, EntryHeader, EntryKind, EntryView};
 
 /// Minimum size of a read, so that the next entries are in memory.
 const WINDOW_BYTES: u64 = 64 << 10;
 /// Maximum size of a read, except for a single larger entry.
 const WINDOW_BYTES_MAX: u64 = 1 << 20;
+/// Size of a read after an entry that was left out, because the next one may be left out too.
+const SKIP_WINDOW_BYTES: u64 = 4 << 10;
 const HEADER_BYTES: u64 = EntryHeader::BYTES as u64;
 /// Number of segments at the end of the log that are read through the map.
 const WARM_SEGMENTS: usize = 2;
@@ -170,10 +172,23 @@ impl<F: DiskFile> LogReader<F> {
         first: LogIndex,
         upto: LogIndex,
         bytes_max: u64,
-        mut take: impl FnMut(&EntryView<'_>) -> bool,
+        take: impl FnMut(&EntryView<'_>) -> bool,
     ) -> Result<(), ReadError> {
+        self.visit_kind(None, first, upto, bytes_max, take).map(drop)
+    }
+
+    /// As [`LogReader::visit`], but reads only the headers of entries that are not of `kind`. Returns the first index that it
+    /// has not read.
+    pub fn visit_kind(
+        &mut self,
+        kind: Option<EntryKind>,
+        first: LogIndex,
+        upto: LogIndex,
+        bytes_max: u64,
+        mut take: impl FnMut(&EntryView<'_>) -> bool,
+    ) -> Result<LogIndex, ReadError> {
         self.populated = Span::default();
-        let (mut next, mut left) = (first, bytes_max.max(1));
+        let (mut next, mut left, mut is_skipped) = (first, bytes_max.max(1), false);
         while next <= upto && left > 0 {
             let Some(at) = self.view_of(|segment| segment.base_index() <= next) else {
                 match self.first_index() {
@@ -187,14 +202,23 @@ impl<F: DiskFile> LogReader<F> {
             }
             let mut tail = self.seek(at, next)?;
             while tail.id.index < last && left > 0 {
-                let (header, wants_more) = self.step(at, tail, left, &mut take)?;
-                left = if wants_more { left.saturating_sub(header.total_bytes.into()) } else { 0 };
+                let want = left.clamp(WINDOW_BYTES, WINDOW_BYTES_MAX);
+                let header = self.read_header(at, tail, if is_skipped { SKIP_WINDOW_BYTES } else { want })?;
+                let total = u64::from(header.total_bytes);
+                is_skipped = kind.is_some_and(|kind| kind != header.kind);
+                left = if is_skipped {
+                    left.saturating_sub(total.min(SKIP_WINDOW_BYTES))
+                } else if self.pass_entry(at, tail, total, want, &mut take)? {
+                    left.saturating_sub(total)
+                } else {
+                    0
+                };
                 tail = tail.after(&header);
             }
             next = tail.id.index.next();
             self.remember(at, tail);
         }
-        Ok(())
+        Ok(next)
     }
 
     /// The first entry with events that a leader wrote at this Unix time or later, up to `upto`. It compares the first entries
@@ -314,17 +338,11 @@ impl<F: DiskFile> LogReader<F> {
     }
 
     fn header_at(&mut self, at: usize, tail: Tail) -> Result<EntryHeader, ReadError> {
-        let header = EntryHeader::decode(self.window(at, tail, HEADER_BYTES, WINDOW_BYTES)?);
-        self.checked(at, tail, header)
+        self.read_header(at, tail, WINDOW_BYTES)
     }
 
-    fn checked(
-        &self,
-        at: usize,
-        tail: Tail,
-        header: Result<EntryHeader, EntryError>,
-    ) -> Result<EntryHeader, ReadError> {
-        match header {
+    fn read_header(&mut self, at: usize, tail: Tail, want: u64) -> Result<EntryHeader, ReadError> {
+        match EntryHeader::decode(self.window(at, tail, HEADER_BYTES, want)?) {
             Ok(header) if tail.is_continued_by(&header) => {
                 if let Some(points) = &self.views[at].own_points {
                     points.note(point_at(&header, tail.end_position));
@@ -339,20 +357,17 @@ impl<F: DiskFile> LogReader<F> {
     }
 
     /// Passes the entry after `tail` to `take`, and returns its result.
-    fn step(
+    fn pass_entry(
         &mut self,
         at: usize,
         tail: Tail,
+        total_bytes: u64,
         want: u64,
         take: &mut impl FnMut(&EntryView<'_>) -> bool,
-    ) -> Result<(EntryHeader, bool), ReadError> {
-        let want = want.clamp(WINDOW_BYTES, WINDOW_BYTES_MAX);
-        let header = EntryHeader::decode(self.window(at, tail, HEADER_BYTES, want)?);
-        let header = self.checked(at, tail, header)?;
-        let total = header.total_bytes as usize;
-        let bytes = self.window(at, tail, header.total_bytes.into(), want)?;
-        match bytes.get(..total).map(|bytes| EntryView::parse(bytes)?.0.checked()) {
-            Some(Ok(entry)) => Ok((header, take(&entry))),
+    ) -> Result<bool, ReadError> {
+        let bytes = self.window(at, tail, total_bytes, want)?;
+        match bytes.get(..total_bytes as usize).map(|bytes| EntryView::parse(bytes)?.0.checked()) {
+            Some(Ok(entry)) => Ok(take(&entry)),
             Some(Err(error)) => Err(self.damage(at, tail, &error.to_string())),
             None => Err(self.damage(at, tail, "the entry is longer than the published part of the file")),
         }

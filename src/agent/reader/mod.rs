@@ -277,14 +277,14 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         let Some(request) = rings.and_then(|rings| rings.requests.pop()) else { return 0 };
         self.apply_segment_changes();
         let ReadRequest { wanted, first, upto, bytes_max } = request;
-        let (mut entries, mut end) = (Vec::new(), first);
-        let read = self.log.visit(first, upto, bytes_max, |entry| {
+        let kind = if wanted == Wanted::StateParts { EntryKind::ServiceState } else { EntryKind::Events };
+        let mut entries = Vec::new();
+        let read = self.log.visit_kind(Some(kind), first, upto, bytes_max, |entry| {
             entries.extend(is_wanted(wanted, entry).then(|| Entry::copy_of(entry)));
-            end = entry.header().index.next();
             true
         });
         self.check(&read);
-        let reply = ReadReply { request, found: read.map(|()| (entries, end)) };
+        let reply = ReadReply { request, found: read.map(|end| (entries, end)) };
         let sent = self.service.as_mut().map(|rings| rings.replies.push(reply).is_ok());
         assert_eq!(sent, Some(true), "the ring had a free slot");
         1
@@ -305,11 +305,6 @@ impl<D: Disk, C: Clock> Reader<D, C> {
 }
 
 fn is_wanted(wanted: Wanted, entry: &EntryView<'_>) -> bool {
-    match wanted {
-        Wanted::Events => entry.header().kind == EntryKind::Events,
-        Wanted::StateParts => entry.header().kind == EntryKind::ServiceState,
-        Wanted::Outputs(id) => {
-            entry.events().is_ok_and(|events| events.producers().iter().any(|producer| producer.id == id))
-        }
-    }
+    let Wanted::Outputs(id) = wanted else { return true };
+    entry.events().is_ok_and(|events| events.producers().iter().any(|producer| producer.id == id))
 }

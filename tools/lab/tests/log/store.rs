@@ -3,7 +3,7 @@
 use tercet::agent::boot::{BootError, boot};
 use tercet::base::checksum::crc32;
 use tercet::base::ids::{ClusterId, EntryId, GroupId, Incarnation, LogIndex, NodeId, Offset, StartId, Term};
-use tercet::entry::{BatchAccumulator, BatchLimits, Entry, EntryView, SealContext};
+use tercet::entry::{BatchAccumulator, BatchLimits, Entry, EntryKind, EntryView, SealContext, encode_noop};
 use tercet::log::layout::{ENTRIES_POSITION, Slot};
 use tercet::log::{
     CatalogChange, Disk, DiskErrorKind, FormatError, HotTail, IDLE_WATERMARK_NS, Identity, IdentityError,
@@ -52,6 +52,29 @@ fn real_disk_log_survives_close_and_kill() {
     }
     let report = verify(&RealDisk, &data_dir, &options, &mut |_, _| ()).unwrap();
     assert_eq!((report.last, report.recovery.cut), (log.last().unwrap().id(), None));
+}
+
+#[test]
+fn reader_skips_bodies_of_other_kinds() {
+    let (disk, options) = (SimDisk::new(1), options(ENTRIES_POSITION + (64 << 10)));
+    format_here(&disk, dir(), &options);
+    let mut log = vec![first_entry()];
+    for _ in 0..10 {
+        log.push(entry_after(log.last().unwrap(), 1, 2, 10_000));
+        log.push(encode_noop(&context_after(log.last(), 1)));
+    }
+    let (mut store, ..) = open(disk.clone(), dir(), options).unwrap();
+    append_all(&mut store, &log[1..]);
+    store.flush().unwrap();
+    disk.flip_bit(&segment_path(1), ENTRIES_POSITION + 15_000, 0);
+    let (mut reader, last, mut found) = (reader_of(&mut store), log[20].index(), Vec::new());
+    let end = reader.visit_kind(Some(EntryKind::Noop), LogIndex(1), last, u64::MAX, |entry| {
+        found.push(Entry::copy_of(entry));
+        true
+    });
+    assert_eq!(end, Ok(last.next()));
+    assert!(found.iter().eq(log[2..].iter().step_by(2)));
+    assert!(matches!(reader.read_from_index(LogIndex(1), last, u64::MAX), Err(ReadError::Corrupt(_))));
 }
 
 #[test]
