@@ -72,6 +72,12 @@ fn node_that_joins_is_no_founder() {
     run_checked(2220, Options::default());
 }
 
+/// A follower acknowledges entries, which are then damaged on its disk. The paused leader commits them after its restart.
+#[test]
+fn late_acknowledgement_of_torn_entries_counts() {
+    run_checked(1819, Options { service: Some(ServiceKind::Correct), ids: true, ..Options::default() });
+}
+
 #[test]
 fn iteration_over_a_hash_map_is_found() {
     let options = Options { service: Some(ServiceKind::HashMap), ..Options::default() };

@@ -17,11 +17,23 @@ struct Held {
     /// Truncations that the log writer may not have carried out yet, each with the last index that it keeps. After
     /// that index the disk may have flushed an entry that the core has replaced (PITFALLS 28).
     cuts: Vec<(u64, LogIndex)>,
+    /// `flushed` and `log` from before a start that found flushed entries damaged. Their acknowledgement may still be in
+    /// flight. It counts as long as the unconfirmed tail protects them (rule 11).
+    torn: Option<(LogIndex, TermRuns)>,
 }
 
 impl Held {
     fn note(&mut self, view: &View<'_>) {
         let log = view.raft.log();
+        let torn = self
+            .torn
+            .take()
+            .or_else(|| (view.flushed < self.flushed).then(|| (self.flushed, self.log.clone())));
+        self.torn = view
+            .raft
+            .unconfirmed_tail()
+            .zip(torn)
+            .map(|(tail, (flushed, log))| (flushed.min(tail.index), log));
         let seen = self.cuts.last().map_or(view.flushed_generation, |cut| cut.0);
         if view.raft.log_generation() > seen {
             self.cuts.push((view.raft.log_generation(), last_agreed(&self.log, log)));
@@ -33,6 +45,12 @@ impl Held {
         if self.log != *log {
             self.log = log.clone();
         }
+    }
+
+    fn contains(&self, index: LogIndex, term: Option<Term>) -> bool {
+        let is_in = |flushed: LogIndex, log: &TermRuns| flushed >= index && log.term_at(index) == term;
+        is_in(self.flushed, &self.log)
+            || self.torn.as_ref().is_some_and(|(flushed, log)| is_in(*flushed, log))
     }
 }
 
@@ -51,7 +69,7 @@ impl QuorumStable {
     fn note(&mut self, view: &View<'_>) {
         let disk = (view.node, view.incarnation);
         let (log, term) = (view.raft.log(), view.raft.term());
-        let new = || Held { flushed: view.flushed, log: log.clone(), term, cuts: Vec::new() };
+        let new = || Held { flushed: view.flushed, log: log.clone(), term, cuts: Vec::new(), torn: None };
         let held = self.held.entry(disk).or_insert_with(new);
         if view.flushed_generation == view.raft.log_generation() {
             // A restart counts truncations from zero.
@@ -72,8 +90,7 @@ impl QuorumStable {
             self.held.iter().any(|((of, incarnation), held)| {
                 *of == node
                     && (named == Incarnation(0) || named == *incarnation)
-                    && held.flushed >= commit
-                    && held.log.term_at(commit) == term
+                    && held.contains(commit, term)
             })
         };
         configuration.voters.iter().filter(|voter| holds(voter.node_id, voter.incarnation)).count()
