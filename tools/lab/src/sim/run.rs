@@ -190,15 +190,17 @@ pub(super) fn advance_until(
     // On slow links, a new node needs long for a large log.
     let is_slow = cluster.world.borrow().peer_delay_ns > 0;
     let limit_ns = options.liveness_limit_ns * if is_slow { 3 } else { 1 };
-    let ((mut reached, end), mut is_catching_up) = (cluster.find_service_progress(), true);
+    let (mut reached, mut end, mut is_catching_up) = (cluster.find_service_progress().0, None, true);
     // A service that may keep only a few outputs needs a commit for each few events.
     while is_catching_up {
         cluster.advance(cluster.now_ns() + limit_ns, &is_done)?;
         if is_done(cluster) {
             return Ok(());
         }
-        let before = std::mem::replace(&mut reached, cluster.find_service_progress().0);
-        is_catching_up = before < reached && before < end;
+        let (applied, committed) = cluster.find_service_progress();
+        // Before the first period, the only node that has the events can be down.
+        is_catching_up = reached < applied && reached < *end.get_or_insert(committed);
+        reached = applied;
     }
     let (limit_s, faulty) = (limit_ns / NS_PER_S, &cluster.faulty);
     let what = cluster.unfinished().unwrap_or_default();
