@@ -25,7 +25,7 @@ pub struct BatcherLimits {
     pub hot_tail_bytes_limit: u64,
     /// Bytes of entries in one Append frame, or one entry that is larger.
     pub append_bytes_limit: usize,
-    /// Bytes of checkpoints for each new segment. A larger checkpoint is written less often.
+    /// After a checkpoint of n times this size, the next n segments get no checkpoint.
     pub checkpoint_bytes_limit: usize,
     pub service: ServiceLimits,
 }

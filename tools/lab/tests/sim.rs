@@ -72,7 +72,7 @@ fn node_that_joins_is_no_founder() {
     run_checked(2220, Options::default());
 }
 
-/// A follower acknowledges entries, which are then damaged on its disk. The paused leader commits them after its restart.
+/// A follower acknowledges entries, which are then damaged on its disk. The paused leader commits them after the follower's restart.
 #[test]
 fn late_acknowledgement_of_torn_entries_counts() {
     run_checked(1819, Options { service: Some(ServiceKind::Correct), ids: true, ..Options::default() });

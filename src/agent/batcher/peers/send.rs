@@ -17,7 +17,7 @@ const CATCH_UP_BYTES: usize = 1 << 20;
 impl Peers {
     pub fn send_message(&mut self, to: NodeId, message: Message, members: &Members, cx: &Context) {
         let Some(slot) = self.slot_of(to) else { return };
-        // This node's log may not name the node that has asked yet. Such a node gets only replies.
+        // A peer that this node's log doesn't name yet gets only replies.
         let is_reply = matches!(
             message,
             Message::AppendReply { .. }
