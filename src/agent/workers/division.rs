@@ -9,6 +9,8 @@ use crate::entry::partitions_in;
 const RESTART_NS: u64 = NS_PER_S;
 /// A free worker helps at most so often. It reports a little more than once a second.
 const HELP_INTERVAL_NS: u64 = 800 * NS_PER_MS;
+/// A worker gets its reply within a second, and reports right after it. One that takes longer may be frozen.
+const OVERDUE_NS: u64 = NS_PER_S + 50 * NS_PER_MS;
 
 /// What a worker says about itself. The sets are those of [`Work`](crate::protocol::client::Work).
 #[derive(Clone, Copy, Default, Debug)]
@@ -25,6 +27,7 @@ pub struct Report {
 struct Worker {
     id: u64,
     report: Report,
+    reported_ns: u64,
     share: u64,
     /// What it has reported, and what it was offered since.
     held: u64,
@@ -40,6 +43,10 @@ struct Worker {
 impl Worker {
     const fn count(&self) -> u32 {
         self.share.count_ones()
+    }
+
+    const fn is_overdue(&self, now_ns: u64) -> bool {
+        now_ns >= self.reported_ns + OVERDUE_NS
     }
 
     /// The partitions that can move without waiting for an event.
@@ -96,6 +103,7 @@ impl Division {
             self.workers.push(Worker {
                 id,
                 report,
+                reported_ns: now_ns,
                 share,
                 held: 0,
                 granted,
@@ -106,6 +114,7 @@ impl Division {
             self.workers.len() - 1
         });
         let worker = &mut self.workers[place];
+        worker.reported_ns = now_ns;
         worker.is_stuck = worker.report.late_at == report.late_at;
         // It has found that another one had opened them, which may still have to report.
         let lost = worker.share & worker.report.held & !report.held;
@@ -142,7 +151,7 @@ impl Division {
             *partitions &= !shares;
             *partitions != 0 && now_ns < *until_ns
         });
-        for worker in self.workers.iter_mut().filter(|worker| worker.share == 0) {
+        for worker in self.workers.iter_mut().filter(|it| it.share == 0 && !it.is_overdue(now_ns)) {
             if self.left.is_empty() {
                 break;
             }
@@ -151,13 +160,15 @@ impl Division {
         let kept = self.left.iter().fold(self.unknown, |kept, (partitions, _)| kept | partitions);
         for partition in partitions_in(self.all & !self.shares() & !kept) {
             // A worker that hangs has the fewest, but would delay them.
-            let fewest = self.workers.iter_mut().min_by_key(|it| (it.report.late_at.is_some(), it.count()));
+            let rank = |it: &&mut Worker| (it.is_overdue(now_ns), it.report.late_at.is_some(), it.count());
+            let fewest = self.workers.iter_mut().min_by_key(rank);
             fewest.into_iter().for_each(|worker| worker.share |= 1 << partition);
         }
         // Before that, the number of workers isn't known.
         if self.unknown == 0 {
             for place in 0..self.workers.len() {
-                if std::mem::take(&mut self.workers[place].is_joining) {
+                let worker = &mut self.workers[place];
+                if !worker.is_overdue(now_ns) && std::mem::take(&mut worker.is_joining) {
                     self.give_equal_part(place);
                 }
             }

@@ -156,6 +156,37 @@ fn standby_takes_over_from_a_closed_or_silent_program() {
 }
 
 #[test]
+fn worker_that_has_missed_a_report_is_passed_over() {
+    // After a silent program, and after a closed connection.
+    for is_closed in [false, true] {
+        let mut bench = Bench::with(3, false);
+        bench.frozen.push(1);
+        bench.pass(900);
+        bench.frozen.push(2);
+        bench.pass(2000);
+        if is_closed {
+            bench.close(1);
+        } else {
+            bench.pass(100);
+        }
+        assert_eq!((bench.programs[&2].held, bench.programs[&3].held), (0, 1), "{is_closed}");
+    }
+
+    // It has joined after an election, and then frozen.
+    let mut bench = Bench::with(2, true);
+    bench.workers.restart(0);
+    bench.send(1);
+    bench.join(3);
+    bench.frozen.push(3);
+    bench.pass(2000);
+    bench.send(2);
+    assert_eq!(bench.counts(), [32, 32, 0]);
+    bench.frozen.clear();
+    bench.send(3);
+    assert_eq!(bench.counts().iter().min(), Some(&21));
+}
+
+#[test]
 fn pitfall_66_partition_moves_after_its_event() {
     let mut bench = Bench::with(1, true);
     // The leader doesn't know of this event yet.
