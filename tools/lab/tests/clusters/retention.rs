@@ -2,19 +2,17 @@
 //! was down for too long gets a checkpoint. The settings of all nodes count, and old events are deleted from a quiet log.
 
 #![allow(clippy::unwrap_used)]
-#[path = "../../../tests/cluster/mod.rs"]
-mod cluster;
-
 use std::fs;
 use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
-use cluster::{TestCluster, run, run_with, wait_for};
 use serde_json::Value;
 use tercet::base::clock::NS_PER_S;
 use tercet::config::Settings;
 use tercet::log::FREE_FILES_MAX;
+
+use crate::cluster::{TestCluster, run, run_with, wait_for};
 
 const SEGMENT_BYTES: u64 = 8 << 20;
 

@@ -2,19 +2,17 @@
 //! If no peer has an intact copy, it stops and names file and position.
 
 #![allow(clippy::unwrap_used)]
-#[path = "../../../tests/cluster/mod.rs"]
-mod cluster;
-
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use cluster::{TestCluster, run, wait_for};
 use rustix::process::Signal;
 use tercet::base::prng::Prng;
 use tercet::entry::EntryView;
 use tercet::log::layout::{ENTRIES_POSITION, SegmentHeader};
 use tercet::log::{LogOptions, RealDisk, verify};
+
+use crate::cluster::{TestCluster, run, wait_for};
 
 #[derive(Clone, Debug)]
 struct EntryLocation {
@@ -151,7 +149,7 @@ fn pitfall_63_unrepairable_entry_stops_all_nodes() {
         location.damage();
         node.launch();
     }
-    cluster.nodes.iter_mut().for_each(cluster::TestNode::wait_ready);
+    cluster.nodes.iter_mut().for_each(crate::cluster::TestNode::wait_ready);
     cluster.wait_in_sync();
 }
 
@@ -183,7 +181,7 @@ fn damaged_uncommitted_entries_are_truncated() {
     let mut cluster = TestCluster::start(3);
     let servers = cluster.servers();
     let arguments = ["publish", "--servers", &servers, "--topic", "t", "--producer", "p"];
-    let mut publisher = cluster::spawn(&arguments);
+    let mut publisher = crate::cluster::spawn(&arguments);
     let mut input = Vec::new();
     let mut send = |input: &mut Vec<u8>, line: &str| {
         publisher.feed(line.as_bytes());

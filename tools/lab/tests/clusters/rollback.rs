@@ -1,13 +1,10 @@
 //! Nodes that start with an older copy of their data directory, for example after a virtual machine was restored.
 
 #![allow(clippy::unwrap_used)]
-#[path = "../../../tests/cluster/mod.rs"]
-mod cluster;
-
 use std::fs;
 use std::path::Path;
 
-use cluster::{TestCluster, copy_dir, run, wait_for};
+use crate::cluster::{TestCluster, copy_dir, run, wait_for};
 
 /// Stops nodes 1 and 3, restores the data directory of node 3 from the copy, and starts nodes 2 and 3.
 fn restore(cluster: &mut TestCluster, copy: &Path) {

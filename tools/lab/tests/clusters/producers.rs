@@ -1,12 +1,10 @@
 //! Producers on real nodes: expiry, idle publishers, limits, deletion.
-#[path = "../../../tests/cluster/mod.rs"]
-mod cluster;
-
 use std::time::Duration;
 
-use cluster::{CommandOutput, TestCluster, run, run_with, spawn, wait_for};
 use serde_json::{Value, json};
 use tercet::base::clock::NS_PER_MS;
+
+use crate::cluster::{CommandOutput, TestCluster, run, run_with, spawn, wait_for};
 
 const WINDOW: Duration = Duration::from_millis(300);
 

@@ -1,21 +1,19 @@
 //! Data directories of released programs. Today's program must open, read and continue them.
 //!
-//! Each release adds its own: `TERCET_WRITE_RELEASE=1 cargo test --test releases` writes a file into
+//! Each release adds its own: `TERCET_WRITE_RELEASE=1 cargo test --test clusters releases` writes a file into
 //! `tools/lab/tests/releases/`. Its name is the version, so raise that first. Files of earlier releases never change.
 
 #![allow(clippy::unwrap_used)]
-#[path = "../../../tests/cluster/mod.rs"]
-mod cluster;
-
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use cluster::{TestCluster, run, run_with, wait_for};
 use serde_json::Value;
 use tercet::base::checksum::crc32;
 use tercet::entry::CLUSTER_VERSION_MAX;
+
+use crate::cluster::{TestCluster, run, run_with, wait_for};
 
 const SEGMENT_BYTES: u64 = 8 << 20;
 /// Shorter runs of equal bytes are not worth a block of their own.
@@ -170,7 +168,7 @@ fn released_data_is_read_and_continued() {
             fs::remove_dir_all(&node.data_dir).unwrap();
         }
         unpack(&fs::read(&release).unwrap(), &cluster.path(""));
-        cluster.nodes.iter_mut().for_each(cluster::TestNode::start);
+        cluster.nodes.iter_mut().for_each(crate::cluster::TestNode::start);
         wait_for("the newest cluster version", || {
             let is_newest = |row: &Value| row["cluster_version"] == CLUSTER_VERSION_MAX;
             cluster.status().iter().all(is_newest).then_some(())

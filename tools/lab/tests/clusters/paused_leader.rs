@@ -1,12 +1,9 @@
 //! A pitfall that needs real processes: a leader that is paused with SIGSTOP.
-#[path = "../../../tests/cluster/mod.rs"]
-mod cluster;
-mod raw;
-
-use cluster::TestCluster;
-use raw::RawClient;
 use rustix::process::Signal;
 use tercet::protocol::client::{ClientMessage, CommitAnswer, Purpose, ServerMessage};
+
+use crate::cluster::TestCluster;
+use crate::raw::RawClient;
 
 /// The resumed leader may read the new term from its sockets before the query. Then it steps down before it could
 /// answer wrongly. `pitfalls/reads.rs` tests a leader that receives only the query.

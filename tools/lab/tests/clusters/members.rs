@@ -2,9 +2,6 @@
 //! incarnation into the configuration.
 
 #![allow(clippy::unwrap_used)]
-#[path = "../../../tests/cluster/mod.rs"]
-mod cluster;
-
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -12,11 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use cluster::{CommandOutput, TestCluster, TestNode, copy_dir, run, spawn, unused_address, wait_for};
 use rustix::process::Signal;
 use serde_json::Value;
 use tercet::config::Settings;
 use tercet::entry::Durability;
+
+use crate::cluster::{CommandOutput, TestCluster, TestNode, copy_dir, run, spawn, unused_address, wait_for};
 
 /// Deletes and reformats the data directory of a stopped node. Returns the new incarnation.
 fn wipe(node: &TestNode) -> String {
@@ -353,7 +351,7 @@ fn replaced_incarnation_stays_excluded() {
 
 #[test]
 fn invalid_member_changes_are_refused() {
-    let mut cluster = TestCluster::start_with(3, cluster::set_long_timeouts);
+    let mut cluster = TestCluster::start_with(3, crate::cluster::set_long_timeouts);
     cluster.publish("first\n");
     let leader = cluster.leader();
     let (wiped, other) = ((leader + 1) % 3, (leader + 2) % 3);
