@@ -15,9 +15,10 @@ pub const TIMED: &str = "probe.timed";
 /// It answers these with an output that has their timestamp.
 pub const PING: &str = "probe.ping";
 pub const PONG: &str = "probe.pong";
-/// Its state gets so many MiB.
+/// Its state grows by so many MiB.
 pub const GROW: &str = "probe.grow";
-const BLOCK_BYTES: usize = 1 << 20;
+/// The allocator returns such large blocks to the system. So a repeated `load` gets new memory, like a node that starts.
+const LOADED_BLOCK_BYTES: usize = 64 << 20;
 
 #[derive(Default)]
 pub struct Probe {
@@ -40,7 +41,7 @@ impl Service for Probe {
             PING => outputs.send(Event::new(PONG, "").with_timestamp_unix_ns(event.timestamp_unix_ns))?,
             GROW => {
                 let [count] = read_numbers(event.body).ok_or("not a number")?;
-                self.blocks.resize_with(count as usize, || Arc::new(vec![7; BLOCK_BYTES]));
+                self.blocks.extend((0..count).map(|_| Arc::new(vec![7; 1 << 20])));
             }
             _ => {}
         }
@@ -61,8 +62,8 @@ impl Service for Probe {
 
     fn load(&mut self, state: &mut dyn Read) -> Result<(), Box<dyn Error>> {
         loop {
-            let mut block = Vec::with_capacity(BLOCK_BYTES);
-            if state.take(BLOCK_BYTES as u64).read_to_end(&mut block)? == 0 {
+            let mut block = Vec::with_capacity(LOADED_BLOCK_BYTES);
+            if state.take(LOADED_BLOCK_BYTES as u64).read_to_end(&mut block)? == 0 {
                 return Ok(());
             }
             self.blocks.push(Arc::new(block));
