@@ -196,7 +196,12 @@ fn slow_and_failing_events_hold_up_only_their_partitions() {
         })
     };
     let workers = [start_worker(), start_worker()];
-    publish(&client, 0..2000);
+    // Results come between the jobs, and move their offsets.
+    publish(&client, 0..1);
+    check_results(&client, 1);
+    publish(&client, 1..2000);
+    let mut jobs = client.subscribe(StartAt::Earliest, "jobs").expect("a node");
+    let [.., slow, failing] = [(); 9].map(|()| jobs.next(LIMIT).expect("a node").expect("a job").offset);
     let late = || {
         let status = |partition| client.consumer_status(&format!("mailer*{partition}")).expect("a partition");
         (0..64)
@@ -205,10 +210,10 @@ fn slow_and_failing_events_hold_up_only_their_partitions() {
             .filter(|position| *position <= 2000)
             .collect::<BTreeSet<_>>()
     };
-    wait_for("all other partitions", || (late() == [8, 9].into()).then_some(()));
+    wait_for("all other partitions", || (late() == [slow, failing].into()).then_some(()));
     let is_repeating = |whole: &ConsumerStatus| whole.attempts > 1;
     let whole = wait_for("a second attempt", || client.consumer_status("mailer").ok().filter(is_repeating));
-    assert!(whole.is_shared && whole.position == Some(8), "{whole:?}");
+    assert!(whole.is_shared && whole.position == Some(slow), "{whole:?}");
     is_healed.store(true, Ordering::Relaxed);
     check_results(&client, 2000);
     assert_eq!(workers.map(Worker::stop).iter().sum::<usize>(), 2000);
