@@ -423,9 +423,8 @@ fn pitfall_55_cached_entries_reach_the_device_after_restart() {
     let end = fs::read(&segment).unwrap().iter().rposition(|byte| *byte != 0).unwrap() as u64;
     Command::new("sync").status().unwrap();
     disk.make_thin(&segment, end + 1).unwrap();
-    let ballast = memory.path().join("ballast");
-    let mut file = fs::File::create(&ballast).unwrap();
-    while file.write_all(&[1; 4096]).is_ok() {}
+    let mut ballast = fs::File::create(memory.path().join("ballast")).unwrap();
+    while ballast.write_all(&[1; 4096]).is_ok() {}
 
     let last = format!("last {}\n", "e".repeat(30_000)).into_bytes();
     let mut publisher = spawn(&[&publish[..], &["--first-sequence", "164"]].concat());
@@ -433,8 +432,9 @@ fn pitfall_55_cached_entries_reach_the_device_after_restart() {
     let node = &mut cluster.nodes[0];
     wait_for("a failed flush", || node.stderr().contains("disk full: cannot sync").then_some(()));
     node.kill();
-    drop(file);
-    fs::remove_file(ballast).unwrap();
+    // Linux reports an error that the killed node hasn't seen to the next flush. That must not be the one of the start.
+    let _ = fs::File::open(&segment).unwrap().sync_data();
+    ballast.set_len(0).unwrap();
     node.start();
     publisher.wait().expect_code(0);
     // Mounted again, the file system has only what reached the device.
