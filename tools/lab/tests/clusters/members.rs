@@ -2,6 +2,7 @@
 //! incarnation into the configuration.
 
 #![allow(clippy::unwrap_used)]
+
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
 //! A pitfall that needs real processes: a leader that is paused with SIGSTOP.
+
 use rustix::process::Signal;
 use tercet::protocol::client::{ClientMessage, CommitAnswer, Purpose, ServerMessage};
 

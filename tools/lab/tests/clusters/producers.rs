@@ -1,4 +1,5 @@
 //! Producers on real nodes: expiry, idle publishers, limits, deletion.
+
 use std::time::Duration;
 
 use serde_json::{Value, json};

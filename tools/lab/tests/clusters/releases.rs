@@ -4,6 +4,7 @@
 //! `tools/lab/tests/releases/`. Its name is the version, so raise that first. Files of earlier releases never change.
 
 #![allow(clippy::unwrap_used)]
+
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;

@@ -2,6 +2,7 @@
 //! If no peer has an intact copy, it stops and names file and position.
 
 #![allow(clippy::unwrap_used)]
+
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

@@ -2,6 +2,7 @@
 //! was down for too long gets a checkpoint. The settings of all nodes count, and old events are deleted from a quiet log.
 
 #![allow(clippy::unwrap_used)]
+
 use std::fs;
 use std::io::Write;
 use std::path::Path;

@@ -1,6 +1,7 @@
 //! Nodes that start with an older copy of their data directory, for example after a virtual machine was restored.
 
 #![allow(clippy::unwrap_used)]
+
 use std::fs;
 use std::path::Path;
 
