@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tercet::{Cluster, Event, Node, Publisher, Settings, StartAt, Subscriber};
 
-const PORTS: std::ops::Range<u16> = 31_000..32_000;
 const LIMIT: Duration = Duration::from_secs(60);
 /// Events that are sent together. They fill several batches.
 const ROUND: u64 = 1_024;
@@ -37,7 +36,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 fn start_nodes(dir: &std::path::Path) -> (Vec<Node>, Cluster) {
-    let addresses = tercet::cli::node_process::free_addresses(PORTS, 6).expect("free ports");
+    let addresses = tercet::cli::ports::free_addresses(6).expect("free ports");
     let pairs: Vec<_> = addresses.chunks(2).zip(1..).collect();
     let list: String = pairs
         .iter()

@@ -13,8 +13,9 @@ use rustix::process::Signal;
 use crate::Cluster;
 use crate::base::ids::NodeId;
 use crate::cli::exit::{FAILED, Failure, UNAVAILABLE};
-use crate::cli::node_process::{NodeProcess, append_to, free_addresses};
+use crate::cli::node_process::{NodeProcess, append_to};
 use crate::cli::output::print_stderr;
+use crate::cli::ports::free_addresses;
 use crate::config::{LogFormat, NodeAddresses, Settings, Sources, VARIABLE_PREFIX};
 
 pub struct Plan {
@@ -48,8 +49,6 @@ pub struct NodeProcesses {
 /// The longest wait for the nodes to start, and for a leader.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-const PORTS: std::ops::Range<u16> = 10_000..32_000;
-
 fn local(port: u16) -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)
 }
@@ -82,8 +81,7 @@ impl NodeProcesses {
 
     /// Starts three nodes on free ports, which log to files in `dir`, and waits for their leader.
     pub fn start_quiet(name: &'static str, dir: &Path, sources: Sources) -> Result<Self, Failure> {
-        let ports =
-            free_addresses(PORTS, 6)?.chunks(2).map(|pair| (pair[0].port(), pair[1].port())).collect();
+        let ports = free_addresses(6)?.chunks(2).map(|pair| (pair[0].port(), pair[1].port())).collect();
         let plan = Plan { name, dir: dir.to_owned(), ports, sources, quiet: true, certs: None };
         let mut cluster = Self::start(&plan)?;
         cluster.wait_ready(START_TIMEOUT)?;

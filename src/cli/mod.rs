@@ -26,6 +26,7 @@ mod notify;
 mod output;
 pub mod pace;
 mod place;
+pub mod ports;
 mod problems;
 pub mod processes;
 mod producer;

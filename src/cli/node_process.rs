@@ -2,13 +2,10 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::ops::Range;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -16,29 +13,6 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(2);
-
-/// Counts the ports that this process has tried, so that its clusters never share one.
-static TRIED_PORTS: AtomicU32 = AtomicU32::new(0);
-
-/// Finds free loopback addresses. Choose `ports` below the system's range for outgoing connections: one of those could take
-/// the port of a node between its kill and its restart.
-pub fn free_addresses(ports: Range<u16>, count: usize) -> io::Result<Vec<SocketAddr>> {
-    // Processes that start at the same time have similar ids. They must not choose the same ports.
-    let (first, span) = (std::process::id().wrapping_mul(97), ports.len() as u32);
-    let next =
-        |_| ports.start + (first.wrapping_add(TRIED_PORTS.fetch_add(1, Ordering::Relaxed)) % span) as u16;
-    let mut held = Vec::new();
-    for port in (0..span).map(next) {
-        match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
-            bound => held.push(bound?),
-        }
-        if held.len() == count {
-            return held.iter().map(TcpListener::local_addr).collect();
-        }
-    }
-    Err(io::Error::new(io::ErrorKind::AddrInUse, format!("fewer than {count} free ports in {ports:?}")))
-}
 
 /// Returns a function that appends lines to a log file. Errors are ignored.
 pub fn append_to(log: &Path) -> impl FnMut(&str) + Send + use<> {

@@ -1,11 +1,13 @@
 //! `tercet demo` and `tercet dev`, which start their own cluster.
 
 use std::io::{BufRead, BufReader};
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
+use tercet::cli::ports::free_addresses;
 
 use crate::cluster::{run, tercet};
 
@@ -28,24 +30,20 @@ fn demo_succeeds() {
     assert!(ended.stderr.lines().count() >= 7, "a line for each step: {}", ended.stderr);
 }
 
-/// A base port for three nodes: client ports from here, peer ports 100 above. It depends on the process id, so that
-/// tests can run at the same time. Tests of the same process need different values of `distance`.
-fn free_base_port(distance: u16) -> u16 {
-    for attempt in 0..100 {
-        let base = 20_000 + (std::process::id() as u16 % 200) * 50 + distance + attempt * 7;
-        let free = |port: u16| std::net::TcpListener::bind(("127.0.0.1", port)).is_ok();
-        if (base..base + 3).all(|port| free(port) && free(port + 100)) {
-            return base;
-        }
-    }
-    panic!("no free ports");
+/// A base port for three nodes: client ports from here, peer ports 100 above.
+fn free_base_port() -> u16 {
+    let find = |_| {
+        let free: Vec<u16> = free_addresses(103).expect("free ports").iter().map(SocketAddr::port).collect();
+        (free[0] + 102 == free[102]).then_some(free[0])
+    };
+    (0..20).find_map(find).expect("103 free ports in a row")
 }
 
 #[test]
 fn dev_cluster_keeps_its_events() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("data");
-    let base = free_base_port(0).to_string();
+    let base = free_base_port().to_string();
     let servers = format!("127.0.0.1:{base}");
     let signals = [rustix::process::Signal::INT, rustix::process::Signal::HUP];
     for ((round, expected), signal) in [(1, "1\n"), (2, "1\n2\n")].into_iter().zip(signals) {
@@ -92,7 +90,7 @@ fn dev_cluster_keeps_its_events() {
 
 #[test]
 fn dev_keeps_data_of_nodes_started_by_hand() {
-    let base = free_base_port(37).to_string();
+    let base = free_base_port().to_string();
     for is_interrupted in [false, true] {
         let temporary = tempfile::tempdir().unwrap();
         let mut dev = tercet();
@@ -131,7 +129,7 @@ fn dev_keeps_data_of_nodes_started_by_hand() {
 fn dev_cluster_accepts_only_certificates() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().to_str().unwrap();
-    let base = free_base_port(25).to_string();
+    let base = free_base_port().to_string();
     let servers = format!("127.0.0.1:{base}");
     let mut dev = tercet();
     dev.args(["dev", "--tls", "--nodes", "3", "--base-port", &base, "--data-dir", data_dir]);

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::NodeId;
-use tercet::cli::node_process::{self, NodeProcess};
+use tercet::cli::node_process::NodeProcess;
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
 
 pub const LIMIT: Duration = Duration::from_secs(60);
@@ -337,8 +337,7 @@ pub struct TestCluster {
 }
 
 fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    let ports = if env!("CARGO_CRATE_NAME") == "programs" { 25_000..26_000 } else { 14_000..23_000 };
-    node_process::free_addresses(ports, count).expect("free ports")
+    tercet::cli::ports::free_addresses(count).expect("free ports")
 }
 
 /// A loopback address that refuses connections.

@@ -13,6 +13,7 @@ use tercet::NodeError;
 use tercet::base::address::Address;
 use tercet::base::ids::NodeId;
 use tercet::cli::node_process::{NodeProcess, append_to};
+use tercet::cli::ports::free_addresses;
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
 use tercet::entry::Durability;
 use tercet::log::hard_state::HardStateFile;
@@ -25,7 +26,6 @@ use super::faulty_disk::{self, FLUSH_STALL};
 use super::interrupt::Interrupt;
 use super::namespaces::{Namespaces, host_name};
 use super::network::Network;
-use super::ports::free_addresses;
 use super::power::{self, LossyDisk, Switch};
 use crate::bugs::BUG_VARIABLE;
 

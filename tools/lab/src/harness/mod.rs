@@ -25,7 +25,6 @@ pub mod interrupt;
 pub mod load;
 pub mod namespaces;
 pub mod network;
-pub mod ports;
 pub mod power;
 pub mod probe;
 pub mod proxy;

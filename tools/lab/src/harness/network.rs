@@ -9,7 +9,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::ports::free_addresses;
+use tercet::cli::ports::free_addresses;
+
 use super::proxy::{Direction, LinkId, Proxy, Traffic};
 
 #[derive(Clone, Copy)]

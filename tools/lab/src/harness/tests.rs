@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use crate::harness::check::{Comparison, Faults};
 use crate::harness::load::{self, AckRun, History};
-use crate::harness::ports::free_addresses;
 use crate::harness::proxy::{Direction, LinkId, Proxy, Traffic};
 use tercet::cli::pace::Pace;
+use tercet::cli::ports::free_addresses;
 
 /// Timeout of steps that normally take much less time.
 const LIMIT: Duration = Duration::from_secs(20);

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::TempDir;
+use tercet::cli::ports::free_addresses;
 
 use crate::harness::cluster::{Cluster, TIMEOUT};
 use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
-use crate::harness::ports::free_addresses;
 
 const DASHBOARD: &str = include_str!("../../../monitoring/grafana-dashboard.json");
 const RULES: &str = include_str!("../../../monitoring/tercet-alerts.yaml");
