@@ -8,8 +8,8 @@ use std::error::Error as StdError;
 use std::fs;
 use std::io::{self, Read};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cluster::{LIMIT, run, unused_address, wait_for};
@@ -21,10 +21,17 @@ use tercet::{Cluster, Error, Event, Node, Outputs, Service, Settings, StartAt, S
 struct Program {
     panics: AtomicBool,
     hangs: AtomicBool,
-    cannot_save: AtomicBool,
+    save_defect: OnceLock<SaveDefect>,
     /// It is added to each output.
     error: AtomicU64,
     applied: AtomicU64,
+}
+
+#[derive(Clone, Copy)]
+enum SaveDefect {
+    Panics,
+    ClosureFails,
+    ClosureHangs,
 }
 
 /// Adds the numbers in the topic `in`, and sends each sum to `out`.
@@ -56,11 +63,17 @@ impl Service for Sum {
 
     /// The state has several parts.
     fn save(&self) -> WriteState {
-        if self.program.cannot_save.load(Ordering::Relaxed) {
-            return Box::new(|_| Err(io::Error::other("no encoder")));
-        }
         let sum = self.sum;
-        Box::new(move |out| write!(out, "{}{sum}", "0".repeat(3 << 20)))
+        match self.program.save_defect.get() {
+            None => Box::new(move |out| write!(out, "{}{sum}", "0".repeat(3 << 20))),
+            Some(SaveDefect::Panics) => panic!("no copy"),
+            Some(SaveDefect::ClosureFails) => Box::new(|_| Err(io::Error::other("no encoder"))),
+            Some(SaveDefect::ClosureHangs) => Box::new(|_| {
+                loop {
+                    std::thread::park();
+                }
+            }),
+        }
     }
 
     fn load(&mut self, state: &mut dyn Read) -> Result<(), Box<dyn StdError>> {
@@ -274,14 +287,24 @@ fn saved_state_replaces_the_deleted_events() {
 
 #[test]
 fn status_shows_a_failed_save() {
-    let nodes = Nodes::start(1, "log.retention_age = '1s'");
-    nodes.programs[0].cannot_save.store(true, Ordering::Relaxed);
-    let offset = nodes.publish(&["1"]);
-    let status = || run(&["status", "--servers", &nodes.servers[0]]).text();
-    wait_for("the problem", || {
-        status().contains("cannot save the service's state: no encoder").then_some(())
+    let defects = [
+        (SaveDefect::ClosureHangs, "the closure of `save` is too slow, or hangs"),
+        (SaveDefect::ClosureFails, "no encoder"),
+        (SaveDefect::Panics, "no copy"),
+    ];
+    let clusters = defects.map(|(defect, reason)| {
+        let mut nodes = Nodes::new(1, "log.retention_age = '1s'");
+        nodes.start_as(0, Some("sum"));
+        nodes.programs[0].save_defect.get_or_init(|| defect);
+        nodes.wait_for_service(0, "running");
+        nodes.publish(&["1"]);
+        (nodes, format!("cannot save the service's state: {reason}"))
     });
-    assert_eq!(nodes.ask(0, "", offset).unwrap(), "1");
+    for (nodes, problem) in clusters {
+        let status = || run(&["status", "--servers", &nodes.servers[0]]).text();
+        wait_for(&problem, || status().contains(&problem).then_some(()));
+        assert_eq!(nodes.ask(0, "", nodes.publish(&["2"])).unwrap(), "3");
+    }
 }
 
 #[test]

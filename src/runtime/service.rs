@@ -55,15 +55,15 @@ impl ServiceThread {
         let run = move || {
             // Both state machines may share something with the program.
             earlier.into_iter().for_each(|earlier| drop(earlier.join()));
-            let marker = Marker::open(&path).unwrap_or_else(|error| {
+            let markers = Marker::open(&path).unwrap_or_else(|error| {
                 tracing::warn!(
                     "cannot use {}: {error}; if the service aborts the process, it will do that after each restart",
                     path.display()
                 );
-                Marker::default()
+                Default::default()
             });
             let limits = ServiceLimits::default();
-            let runner = ServiceRunner::new(plan, node, limits, rings, (marker, run_save), control.clone());
+            let runner = ServiceRunner::new(plan, node, limits, rings, (markers, run_save), control.clone());
             let mut thread = Loop { runner, waiter: Waiter { parker, wake }, control };
             while !thread.control.is_stopped() {
                 if !thread.look() {

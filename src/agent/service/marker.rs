@@ -1,12 +1,12 @@
 //! Remembers at which event a process has ended. An abort or a stack overflow in the program would otherwise end all nodes at the
-//! same event, again after each restart.
+//! same event, again after each restart. A second marker in the same file does that for saves.
 
 use std::fs::OpenOptions;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use memmap2::MmapMut;
+use memmap2::{MmapMut, MmapOptions};
 
 use crate::base::ids::{COUNTER_MAX, Offset};
 
@@ -24,15 +24,16 @@ const BYTES: usize = 24;
 pub struct Marker(Option<MmapMut>);
 
 impl Marker {
-    /// Opens or creates the file. The caller must have the lock of the data directory.
-    pub fn open(path: &Path) -> io::Result<Self> {
+    /// Opens or creates the file, with the markers for events and for saves. The caller must have the lock of the data directory.
+    pub fn open(path: &Path) -> io::Result<[Self; 2]> {
         let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        if file.read_exact(&mut [0; BYTES]).is_err() {
+        if file.read_exact(&mut [0; 2 * BYTES]).is_err() {
             // Real bytes, because a write into a hole of a mapped file can't report a full disk.
-            file.write_all_at(&[0; BYTES], 0)?;
+            file.write_all_at(&[0; 2 * BYTES], 0)?;
         }
         // SAFETY: the lock keeps other nodes away from the file, and nothing shortens it. All bytes are valid numbers.
-        Ok(Self(Some(unsafe { MmapMut::map_mut(&file)? })))
+        let map = |start: usize| unsafe { MmapOptions::new().offset(start as u64).len(BYTES).map_mut(&file) };
+        Ok([Self(Some(map(0)?)), Self(Some(map(BYTES)?))])
     }
 
     /// Call this once for each start. Returns the event at which the process has ended too often. The next start tries again.
@@ -53,6 +54,12 @@ impl Marker {
 
     pub(super) fn clear(&mut self) {
         self.put(CURRENT, 0);
+    }
+
+    /// Earlier ends no longer count.
+    pub(super) fn reset(&mut self) {
+        self.clear();
+        self.put(LAST, 0);
     }
 
     fn get(&self, place: usize) -> u64 {
@@ -77,12 +84,31 @@ mod tests {
     fn only_repeated_ends_at_one_event_count() {
         let dir = tempfile::tempdir().unwrap();
         let run_until = |offset| {
-            let mut marker = Marker::open(&dir.path().join("marker")).unwrap();
+            let [mut marker, _] = Marker::open(&dir.path().join("marker")).unwrap();
             let deadly = marker.count_ends();
             marker.set(if deadly.is_some() { Offset::ZERO } else { Offset(offset) });
             deadly.map_or(0, |offset| offset.0)
         };
         assert_eq!([0, 0, 0, 0, 5, 5, 6, 5, 7].map(run_until), [0; 9]);
         assert_eq!([7, 7, 7, 7, 7, 0, 0].map(run_until), [0, 0, 7, 0, 7, 0, 0]);
+    }
+
+    #[test]
+    fn finished_save_resets_the_count() {
+        let dir = tempfile::tempdir().unwrap();
+        let run = |is_finished| {
+            let [mut events, mut saves] = Marker::open(&dir.path().join("marker")).unwrap();
+            assert_eq!(events.count_ends(), None);
+            let is_deadly = saves.count_ends().is_some();
+            if is_finished {
+                saves.reset();
+            }
+            saves.set(Offset(1));
+            is_deadly
+        };
+        assert_eq!(
+            [false, false, true, false, false, false].map(run),
+            [false, false, false, false, false, true]
+        );
     }
 }

@@ -164,7 +164,7 @@ impl ServiceRunner {
         node: NodeId,
         limits: ServiceLimits,
         (rings, feed): (ServiceRings, FeedRings),
-        (mut marker, run_save): (Marker, RunSave),
+        ([mut marker, save_marker], run_save): ([Marker; 2], RunSave),
         control: Control,
     ) -> Self {
         let deadly = marker.count_ends();
@@ -173,7 +173,7 @@ impl ServiceRunner {
             node,
             limits,
             feed: Feed::new(feed, limits.read_bytes),
-            saver: Saver::new(run_save, rings.wake_batcher.clone(), limits),
+            saver: Saver::new(run_save, save_marker, rings.wake_batcher.clone(), limits),
             rings,
             events: Backlog::default(),
             orders: None,
@@ -290,7 +290,7 @@ impl ServiceRunner {
             return Ok(work + self.find_outputs(running)?);
         }
         if running.unfinished.is_none() {
-            self.save_if_ordered(running)?;
+            self.save_if_ordered(running);
         }
         let Some(entry) = running.unfinished.take().or_else(|| self.feed.next_entry(&mut running.entries))
         else {
@@ -354,19 +354,17 @@ impl ServiceRunner {
         Ok(1)
     }
 
-    fn save_if_ordered(&mut self, running: &Running) -> Result<(), End> {
-        let Some((request, first_index)) = self.orders.and_then(|orders| orders.save) else { return Ok(()) };
+    fn save_if_ordered(&mut self, running: &Running) {
+        let Some((request, first_index)) = self.orders.and_then(|orders| orders.save) else { return };
         let Running { id, next_offset, .. } = *running;
         let next_index = running.next_index();
         if next_index < first_index || !self.saver.accept(request) {
-            return Ok(());
+            return;
         }
-        let write = guard(|| running.machine.save());
-        let write = write.map_err(|text| defect(self.node, next_offset, &format!("cannot save: {text}")))?;
+        let pieces = self.saver.start(&*running.machine);
         let (next_output, first_part) = (self.kept.next_output(), LogIndex::ZERO);
         let part = StatePart { id, save: 0, next_index, next_offset, next_output, position: 0, first_part };
-        self.events.push(ServiceEvent::Saving(StartedSave { part, pieces: self.saver.start(write) }));
-        Ok(())
+        self.events.push(ServiceEvent::Saving(StartedSave { part, pieces }));
     }
 
     /// The state machine can't continue. Its outputs up to here stay valid, so a leader still writes them.

@@ -4,12 +4,14 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
+use parking_lot::Mutex;
+
 use super::feed::{Cursor, Feed};
 use super::rings::{Orders, SavePiece, Wanted};
-use super::{End, RunSave, ServiceLimits, WriteState, guard, shorten};
+use super::{End, Marker, RunSave, ServiceLimits, StateMachine, guard, shorten};
 use crate::agent::control::Control;
 use crate::agent::ring::WakeHandle;
-use crate::base::ids::LogIndex;
+use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{Entry, StatePart};
 
 /// Reads a saved state from the log.
@@ -110,34 +112,54 @@ pub(super) struct Saver {
     wake_batcher: WakeHandle,
     limits: ServiceLimits,
     last_request: u64,
-    /// A closure that runs has a clone.
-    running: Arc<()>,
+    /// Set during a save. A closure that runs has a clone.
+    marker: Arc<Mutex<Marker>>,
+    /// Saves have ended the process too often, so there is none until the next start.
+    is_deadly: bool,
 }
 
 impl Saver {
-    pub(super) fn new(run: RunSave, wake_batcher: WakeHandle, limits: ServiceLimits) -> Self {
-        Self { run, wake_batcher, limits, last_request: 0, running: Arc::default() }
+    pub(super) fn new(
+        run: RunSave,
+        mut marker: Marker,
+        wake_batcher: WakeHandle,
+        limits: ServiceLimits,
+    ) -> Self {
+        let is_deadly = marker.count_ends().is_some();
+        Self { run, wake_batcher, limits, last_request: 0, marker: Arc::new(Mutex::new(marker)), is_deadly }
     }
 
     /// Whether the request is new, and can be carried out now. Closures that hang must not fill the memory with copies.
     pub(super) fn accept(&mut self, request: u64) -> bool {
-        Arc::strong_count(&self.running) == 1 && std::mem::replace(&mut self.last_request, request) != request
+        Arc::strong_count(&self.marker) == 1 && std::mem::replace(&mut self.last_request, request) != request
     }
 
-    pub(super) fn start(&self, write: WriteState) -> Receiver<SavePiece> {
+    /// A save can't change the state, so the service continues if it fails.
+    pub(super) fn start(&self, machine: &dyn StateMachine) -> Receiver<SavePiece> {
         let (sender, pieces) = sync_channel(self.limits.parts_ahead);
-        let (wake, part_bytes) = (self.wake_batcher.clone(), self.limits.part_bytes);
-        let mut state = StateWriter { sender: sender.clone(), wake, part: Vec::new(), part_bytes };
-        let running = Arc::clone(&self.running);
-        let started = (self.run)(Box::new(move || {
-            let written = guard(|| write(&mut state).map_err(|error| shorten(&error.to_string())));
-            state.finish(written.flatten());
-            drop(running);
-        }));
-        if let Err(error) = started {
-            let _ = sender.try_send(SavePiece::End(Err(format!("cannot start a thread: {error}"))));
+        if let Err(text) = self.try_start(machine, sender.clone()) {
+            self.marker.lock().clear();
+            let _ = sender.try_send(SavePiece::End(Err(text)));
         }
         pieces
+    }
+
+    fn try_start(&self, machine: &dyn StateMachine, sender: SyncSender<SavePiece>) -> Result<(), String> {
+        if self.is_deadly {
+            return Err("the process ended three times during a save".to_owned());
+        }
+        // Each save has another offset, but all count together.
+        self.marker.lock().set(Offset(1));
+        let write = guard(|| machine.save())?;
+        let (wake, part_bytes) = (self.wake_batcher.clone(), self.limits.part_bytes);
+        let mut state = StateWriter { sender, wake, part: Vec::new(), part_bytes };
+        let marker = Arc::clone(&self.marker);
+        let started = (self.run)(Box::new(move || {
+            let written = guard(|| write(&mut state).map_err(|error| shorten(&error.to_string())));
+            marker.lock().reset();
+            state.finish(written.flatten());
+        }));
+        started.map_err(|error| format!("cannot start a thread: {error}"))
     }
 }
 

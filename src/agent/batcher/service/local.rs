@@ -1,7 +1,7 @@
 //! This node's service: what it gets from the batcher, what it sends, and its condition.
 
 use super::queries::WaitingQueries;
-use super::save::Save;
+use super::save::{Save, log_problem};
 use super::{Batcher, Services};
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::{ReplyTo, SenderCommand};
@@ -181,6 +181,12 @@ impl<C: Clock> Batcher<C> {
             local.save_problem = local.save.take().and_then(|save| save.problem);
             return 1;
         };
+        // The save continues, because the program may only be slow.
+        if due.silent_ns > self.services.limits.saver_timeout_ns {
+            local
+                .save_problem
+                .get_or_insert_with(|| log_problem("the closure of `save` is too slow, or hangs"));
+        }
         self.services.counters.parts_sent_again.add(due.repeated);
         let work = due.parts.len();
         for (part, bytes) in due.parts {

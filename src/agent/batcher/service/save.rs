@@ -22,6 +22,8 @@ pub(super) struct DueParts {
     pub parts: Vec<(StatePart, Vec<u8>)>,
     /// How many of them were sent before.
     pub repeated: u64,
+    /// For so long, the program has written no part.
+    pub silent_ns: u64,
 }
 
 pub(super) struct Save {
@@ -41,6 +43,8 @@ pub(super) struct Save {
     /// Since when parts are unconfirmed.
     busy_since_ns: u64,
     next_burst_ns: u64,
+    /// Since when the save waits for the program.
+    silent_since_ns: Option<u64>,
     /// Why the program has failed.
     pub(super) problem: Option<String>,
 }
@@ -58,6 +62,7 @@ impl Save {
             credit_bytes: 0,
             busy_since_ns: 0,
             next_burst_ns: 0,
+            silent_since_ns: None,
             problem: None,
         }
     }
@@ -117,10 +122,13 @@ impl Save {
         if is_lost || sent == 0 {
             self.resend_ns = now_ns + RESEND_NS;
         }
+        let is_silent = self.pieces.is_some() && self.unconfirmed.is_empty();
+        self.silent_since_ns = is_silent.then(|| self.silent_since_ns.unwrap_or(now_ns));
         let first = if is_lost { 0 } else { sent };
         Some(DueParts {
             parts: self.unconfirmed.range(first..).cloned().collect(),
             repeated: (sent - first) as u64,
+            silent_ns: self.silent_since_ns.map_or(0, |since_ns| now_ns - since_ns),
         })
     }
 
@@ -139,14 +147,18 @@ impl Save {
                 }
                 SavePiece::End(Ok(())) => self.pieces = None,
                 SavePiece::End(Err(text)) => {
-                    let problem =
-                        format!("cannot save the service's state: {text}; the log grows until a save works");
-                    tracing::error!("{problem}");
-                    self.problem = Some(problem);
+                    self.problem = Some(log_problem(&text));
                     return None;
                 }
             }
         }
         Some(())
     }
+}
+
+/// Returns the line that it has logged.
+pub(super) fn log_problem(reason: &str) -> String {
+    let problem = format!("cannot save the service's state: {reason}; the log grows until a save works");
+    tracing::error!("{problem}");
+    problem
 }

@@ -11,11 +11,13 @@ pub const TRANSFERS: &str = "transfers";
 pub const RECEIPTS: &str = "receipts";
 pub const FIRST_BALANCE: u64 = 100;
 
-/// What a ledger does at a transfer that it can't read.
 #[derive(Clone, Copy, Debug)]
 pub enum Defect {
+    /// At a transfer that it can't read.
     Panics,
+    /// At such a transfer too.
     Aborts,
+    AbortsInSave,
 }
 
 #[derive(Default)]
@@ -49,7 +51,7 @@ impl Service for Ledger {
         }
         let [order, from, to, amount] = match (read_numbers(event.body), self.defect) {
             (Some(numbers), _) => numbers,
-            (None, None) => return Err("not a transfer".into()),
+            (None, None | Some(Defect::AbortsInSave)) => return Err("not a transfer".into()),
             (None, Some(Defect::Panics)) => panic!("not a transfer"),
             (None, Some(Defect::Aborts)) => std::process::abort(),
         };
@@ -66,6 +68,9 @@ impl Service for Ledger {
     }
 
     fn save(&self) -> Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send> {
+        if matches!(self.defect, Some(Defect::AbortsInSave)) {
+            return Box::new(|_| std::process::abort());
+        }
         let balances = self.balances.clone();
         Box::new(move |out| {
             balances.iter().try_for_each(|(account, balance)| writeln!(out, "{account} {balance}"))

@@ -19,6 +19,9 @@ pub fn find_program(name: &str) -> Option<ExtendNode> {
         WITH_LEDGER => |node| node.service(LEDGER, Ledger::default),
         "tercet+ledger-that-panics" => |node| node.service(LEDGER, || Ledger::with_defect(Defect::Panics)),
         "tercet+ledger-that-aborts" => |node| node.service(LEDGER, || Ledger::with_defect(Defect::Aborts)),
+        "tercet+ledger-that-aborts-in-save" => {
+            |node| node.service(LEDGER, || Ledger::with_defect(Defect::AbortsInSave))
+        }
         WITH_PROBE => |node| node.service(PROBE, Probe::default),
         _ => return None,
     })

@@ -56,6 +56,32 @@ fn cluster_outlives_an_event_that_aborts() {
 }
 
 #[test]
+fn node_outlives_saves_that_abort() {
+    let mut plan = Plan { nodes: 1, segment_bytes: Some(8 << 20), ..Plan::new(LAB.into()) };
+    plan.program[1] = "tercet+ledger-that-aborts-in-save".into();
+    let mut cluster = Cluster::start(&plan, &Interrupt::default()).unwrap();
+    let client = cluster.client().unwrap().with_timeout(4 * TIMEOUT);
+    let mut publisher = client.publisher("bank").unwrap();
+    let (deadline, body) = (Instant::now() + 4 * TIMEOUT, vec![0; 1_000_000]);
+    std::thread::scope(|scope| {
+        // A save is due after 64 MiB. After a restart, only whole segments count.
+        scope.spawn(|| {
+            for _ in 0..90 {
+                publisher.publish(Event::new("other", &body)).unwrap();
+            }
+        });
+        while cluster.node(1).count_in_log("ended three times during a save") == 0 {
+            assert!(Instant::now() < deadline, "the node still saves");
+            std::thread::sleep(Duration::from_millis(20));
+            restart_ended_nodes(&mut cluster);
+        }
+    });
+    assert!(cluster.node(1).count_in_log("started: ") <= 4);
+    let offset = publisher.publish(Event::new(TRANSFERS, "1 0 1 10")).unwrap().offset;
+    assert_eq!(client.service(LEDGER).unwrap().query("2", offset).unwrap(), b"90 110");
+}
+
+#[test]
 fn pitfall_68_and_69_and_70_ledgers_equal_the_reference() {
     let output =
         Command::new(LAB).args(["chaos", "--ledger", "--duration", "5s", "--rate", "200"]).output().unwrap();

@@ -10,7 +10,7 @@ use tercet::agent::Agent;
 use tercet::agent::control::{CommitTail, Control};
 use tercet::agent::ring::WakeHandle;
 use tercet::agent::service::{
-    BatcherServiceRings, Marker, ReaderServiceRings, RunSave, ServiceRunner, service_rings,
+    BatcherServiceRings, ReaderServiceRings, RunSave, ServiceRunner, service_rings,
 };
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::prng::Prng;
@@ -49,7 +49,7 @@ impl SimService {
         };
         let (name, limits) = (plan.name.clone(), site.shape.batcher.service);
         let runner =
-            ServiceRunner::new(plan, site.id, limits, rings, (Marker::default(), run_save), control.clone());
+            ServiceRunner::new(plan, site.id, limits, rings, (Default::default(), run_save), control.clone());
         let (mut prng, now_ns) = (Prng::new(!site.seed), site.world.borrow().now_ns());
         let delay_ns = [50_000, NS_PER_MS, 20 * NS_PER_MS][prng.below(3) as usize];
         let hangs_at_ns = prng.chance(150_000).then(|| now_ns + prng.below(3 * NS_PER_S));
