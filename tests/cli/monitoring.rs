@@ -42,6 +42,9 @@ fn metrics_count_published_events() {
         assert!(metric(http, "tercet_disk_free_bytes") > 0.0);
     }
     assert_eq!(metric(leader, "tercet_duplicate_events_total"), 3.0);
+    let with_ids = ["publish", "--servers", &cluster.servers(), "--topic", "t", "--id", "id"];
+    run_with(&with_ids, "{\"id\":1}\n".repeat(3).as_bytes()).expect_code(0);
+    assert_eq!(metric(leader, "tercet_duplicate_events_total"), 5.0);
     assert!(metric(leader, "tercet_publish_duration_seconds_count") > 0.0);
     let peer = cluster.nodes.iter().find(|node| node.http != Some(leader)).expect("a follower").id;
     let of_peer = |name: &str| metric(leader, &format!("tercet_{name}{{peer=\"{peer}\"}}"));

@@ -54,6 +54,7 @@ enum Source {
     IsSet(&'static str),
     /// A counter, and how many of it make one unit.
     Counter(&'static str, f64),
+    Sum(&'static [&'static str]),
     /// The values of a label, each with its counter.
     Counters(&'static str, &'static [(&'static str, &'static str)]),
     /// The sum for each ring.
@@ -153,7 +154,7 @@ pub static FAMILIES: &[Family] = &[
     counter(
         "duplicate_events",
         "Events that the leader already had",
-        Source::Counter("batcher_duplicates", 1.0),
+        Source::Sum(&["batcher_duplicates", "batcher_duplicate_ids"]),
     ),
     counter(
         "refused_events",
@@ -436,6 +437,7 @@ impl Reading {
             Source::IsReady => one(&mut out, f64::from(self.is_ready)),
             Source::IsSet(name) => one(&mut out, f64::from(self.value(name, None) > 0)),
             Source::Counter(name, per_unit) => one(&mut out, self.value(name, None) as f64 / per_unit),
+            Source::Sum(names) => one(&mut out, names.iter().map(|name| self.value(name, None) as f64).sum()),
             Source::Counters(label, values) => values.iter().try_for_each(|(value, name)| {
                 one(&mut out.encode_family(&[(label, *value)])?, self.value(name, None) as f64)
             }),
