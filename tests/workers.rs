@@ -282,7 +282,7 @@ fn commands_treat_the_partitions_as_one() {
     };
     publish("{\"id\":7}\n{\"id\":\"alice\"}\n{\"ID\":1}\n")
         .expect_code(2)
-        .expect_line("a text or an integer in the field `id`");
+        .expect_line("a text or a 64-bit integer in the field `id`");
     let events = command("subscribe --consumer mailer --share --count 2 --json").expect_code(0).json_lines();
     assert_eq!(events[0]["attributes"], json!([["key", {"text": "7"}]]));
     let listed = command("consumer list --json").expect_code(0).json();

@@ -136,6 +136,48 @@ fn repeated_file_shows_the_same_conflict() {
 }
 
 #[test]
+fn new_line_with_a_used_sequence_is_reported() {
+    let cluster = TestCluster::start(1);
+    publish_lines(&cluster, "{\"id\":1}\n").expect_code(0);
+    let servers = cluster.servers();
+    let publish = |producer, lines: &str| {
+        let arguments =
+            ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--producer", producer];
+        run_with(&arguments, lines.as_bytes())
+    };
+    // The search ends at a later event of the producer, or at the end of the log.
+    for (producer, rest) in [("p", "{\"id\":2}\n"), ("q", "")] {
+        publish(producer, &format!("{{\"id\":1,\"cents\":5}}\n{rest}")).expect_code(2);
+        let corrected = publish(producer, &format!("{{\"id\":3,\"cents\":5}}\n{rest}"));
+        corrected.expect_code(2).expect_line("line 1 is not in the log").expect_line("--first-sequence 2");
+    }
+    cluster.assert_events(b"{\"id\":1}\n{\"id\":2}\n");
+}
+
+#[test]
+fn file_with_forgotten_ids_can_be_repeated() {
+    let cluster = TestCluster::start_with(1, |settings| {
+        (settings.producers.max, settings.producers.names_max) = (100, 100);
+    });
+    let lines: String = (0..1000).map(|line| format!("{{\"id\":{}}}\n", line / 2)).collect();
+    let arguments = [
+        "publish",
+        "--servers",
+        &cluster.servers(),
+        "--topic",
+        "t",
+        "--id",
+        "id",
+        "--producer",
+        "p",
+        "--json",
+    ];
+    for duplicates in [500, 1000] {
+        assert_eq!(run_with(&arguments, lines.as_bytes()).expect_code(0).json()["duplicates"], duplicates);
+    }
+}
+
+#[test]
 fn import_warns_of_a_small_table() {
     let cluster = TestCluster::start_with(1, |settings| {
         (settings.producers.max, settings.producers.names_max) = (100, 100);

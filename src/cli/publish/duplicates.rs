@@ -4,7 +4,8 @@
 //! notice this, the first duplicates and the last one are compared, before the first new line is sent. Duplicates of ids
 //! show only in their acknowledgements, so later lines are sent by then. All of them are compared.
 
-use std::collections::VecDeque;
+use std::cmp::Ordering;
+use std::collections::{HashSet, VecDeque};
 use std::fmt::Write;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::path::Path;
@@ -22,6 +23,7 @@ const FIRST: usize = 1000;
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 const DELETED: &str = "retention has deleted it";
+const LONG_LOG: &str = "the cluster has forgotten its offset, and the log is long";
 
 /// Longer lines are compared only by their hashes, which need less memory.
 const TEXT_BYTES_MAX: usize = 16 << 10;
@@ -46,16 +48,43 @@ struct Line {
 /// Reads the log from its start, because the cluster has forgotten where a producer's older events are.
 struct Search {
     subscriber: Subscriber,
+    filter: String,
     ends: Instant,
+    /// Retention had deleted nothing when it began.
+    is_whole_log: bool,
+    /// The sequence of the producer's last event that it has read, or zero.
+    last_sequence: u64,
+    /// The hashes of the bodies of all events with ids that it has read.
+    bodies: HashSet<u64>,
+}
+
+impl Search {
+    fn start(cluster: &Cluster, filter: &str) -> Result<Self, Error> {
+        let subscriber = cluster.subscribe(StartAt::Earliest, filter)?;
+        Ok(Self {
+            is_whole_log: subscriber.position().offset == 1,
+            subscriber,
+            filter: filter.to_owned(),
+            ends: Instant::now() + READ_TIMEOUT,
+            last_sequence: 0,
+            bodies: HashSet::new(),
+        })
+    }
+
+    /// The end of one node's log is not enough, because the node may be behind.
+    fn has_read_past(&self, line: &Line, cluster: &Cluster) -> bool {
+        let next = self.subscriber.position().offset;
+        self.last_sequence > line.sequence || cluster.last_offset().is_ok_and(|last| last < Some(next))
+    }
 }
 
 /// A line that is not the event that the cluster has stored under its sequence or id.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Difference {
     /// The line's number in the input, from 1.
     pub line: u64,
     pub sequence: u64,
-    /// Where the stored event is.
+    /// Where the stored event is. Zero: the line's topic has none, although the sequence is used.
     pub offset: u64,
     topic: String,
     stored_topic: String,
@@ -268,11 +297,12 @@ impl Duplicates {
         let [first, second] = if is_limited { [&line.topic, ""] } else { ["", &line.topic] };
         let mut compared = find(first, readers);
         let is_refused = matches!(compared, Err(Error::Refused { .. }));
-        let is_missing = matches!(compared, Err(Error::NoProgress { .. }) | Ok(Ok(Err(_))));
+        let is_missing = matches!(compared, Err(Error::NoProgress { .. }) | Ok(Ok(Err(_))))
+            || matches!(&compared, Ok(Err(difference)) if difference.offset == 0);
         if is_refused || (is_limited && is_missing) {
             *readers = Readers::default();
             let other = find(second, readers);
-            if is_refused || !matches!(other, Err(Error::Refused { .. })) {
+            if !matches!(other, Err(Error::Refused { .. })) {
                 compared = other;
             }
         }
@@ -307,29 +337,39 @@ impl Duplicates {
 
     /// Finds a line's event without its offset. A producer's events are in order, so each search continues the last one.
     fn search(&self, filter: &str, line: &Line, search: &mut Option<Search>) -> Result<Compared, Error> {
-        let Search { subscriber, ends } = match search {
+        let search = match search {
             Some(search) => search,
-            None => search.insert(Search {
-                subscriber: self.cluster.subscribe(StartAt::Earliest, filter)?,
-                ends: Instant::now() + READ_TIMEOUT,
-            }),
+            None => search.insert(Search::start(&self.cluster, filter)?),
         };
+        let (subscriber, mut before) = (&mut search.subscriber, search.last_sequence);
         while subscriber.last_offset().is_none_or(|last| subscriber.position().offset <= last) {
-            let left = ends.saturating_duration_since(Instant::now());
-            match subscriber.next(left)? {
-                Some(event) if event.producer == self.producer && event.sequence >= line.sequence => {
-                    if event.sequence == line.sequence {
-                        return Ok(self.compare_with(line, &event));
-                    }
-                    break;
-                }
-                Some(_) if !left.is_zero() => {}
-                _ => {
-                    return Ok(Ok(Err(
-                        "the cluster has forgotten its offset, and the log is long".to_owned()
-                    )));
+            let left = search.ends.saturating_duration_since(Instant::now());
+            let Some(event) = subscriber.next(left)? else { return Ok(Ok(Err(LONG_LOG.to_owned()))) };
+            if event.attributes().any(|(name, _)| name == ID_ATTRIBUTE) {
+                search.bodies.insert(self.hasher.hash_one(event.body));
+            }
+            if event.producer == self.producer {
+                search.last_sequence = event.sequence;
+                match event.sequence.cmp(&line.sequence) {
+                    Ordering::Less => before = event.sequence,
+                    Ordering::Equal => return Ok(self.compare_with(line, &event)),
+                    Ordering::Greater => break,
                 }
             }
+            if left.is_zero() {
+                return Ok(Ok(Err(LONG_LOG.to_owned())));
+            }
+        }
+        // The first event with the line's id may be anywhere. Without an id, it would follow the producer's earlier events.
+        let would_be_found = match line.body_hash {
+            Some(hash) => search.is_whole_log && !search.bodies.contains(&hash),
+            None => search.is_whole_log || before > 0,
+        };
+        let has_topic = search.filter.is_empty() || search.filter == line.topic;
+        if would_be_found && has_topic && before < line.sequence && search.has_read_past(line, &self.cluster)
+        {
+            let (line, sequence) = (self.number(line), line.sequence);
+            return Ok(Err(Box::new(Difference { line, sequence, ..Difference::default() })));
         }
         Ok(Ok(Err(format!("{DELETED}, or its id was known"))))
     }
@@ -364,6 +404,13 @@ impl Duplicates {
         let Difference { line: number, sequence, offset, topic, stored_topic, is_incomplete, .. } =
             difference;
         let producer = &self.producer;
+        if *offset == 0 {
+            return Failure::usage(format!(
+                "line {number} is not in the log, but producer '{producer}' has used its sequence ({sequence}), for example for an \
+                 event with a known id; no new line was published. Publish this line without --producer. To continue after it: {}",
+                self.rest_command(*number, sequence + 1),
+            ));
+        }
         if *is_incomplete {
             return Failure::usage(format!(
                 "line {number} was incomplete when producer '{producer}' stored it at offset {offset}, because its file was still \

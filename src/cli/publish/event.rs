@@ -140,7 +140,7 @@ impl<'a> InputEvent<'a> {
         let text = match value {
             Some(serde_json::Value::String(text)) => text,
             Some(serde_json::Value::Number(number)) if !number.is_f64() => number.to_string(),
-            _ => return Err(format!("--{flag} needs a text or an integer in the field `{field}`")),
+            _ => return Err(format!("--{flag} needs a text or a 64-bit integer in the field `{field}`")),
         };
         if text.len() > bytes_max {
             return Err(format!(

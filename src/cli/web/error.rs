@@ -49,8 +49,7 @@ impl WebError {
 
     /// Events were sent, but their acknowledgements are missing.
     pub fn unconfirmed(reason: &impl Display) -> Self {
-        let advice =
-            "Repeat the request only with the same producer and sequence; otherwise it can be stored twice";
+        let advice = "Repeat the request only with the same Idempotency-Key, or producer and sequence; otherwise it can be stored twice";
         let text = format!("it may be stored or not: {reason}. {advice}");
         Self::new("504 Gateway Timeout", "NotAcknowledged", text)
     }

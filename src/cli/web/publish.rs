@@ -59,9 +59,11 @@ impl Source {
         }
         let Difference { sequence, offset, .. } = difference;
         let name = self.name.escape_debug();
-        WebError::wrong_sequence(format!(
-            "producer '{name}' has another event with sequence {sequence}, at offset {offset}; its next sequence is {next}"
-        ))
+        let conflict = match offset {
+            0 => format!("has used sequence {sequence}, for example for an event with a known id"),
+            _ => format!("has another event with sequence {sequence}, at offset {offset}"),
+        };
+        WebError::wrong_sequence(format!("producer '{name}' {conflict}; its next sequence is {next}"))
     }
 }
 
@@ -133,6 +135,10 @@ fn find_id(exchange: &Exchange, publishers: &Publishers) -> Result<Option<String
             "bad Idempotency-Key: send one, with 1 to {bytes_max} bytes"
         )));
     }
+    // The parser has replaced invalid bytes, so different keys could look the same.
+    if key.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(WebError::bad_input("bad Idempotency-Key: it is not UTF-8; use ASCII"));
+    }
     Ok(Some(prefix + key))
 }
 
@@ -156,7 +162,9 @@ fn compare_by_id(
 }
 
 fn explain_known_key(Difference { offset, .. }: &Difference) -> WebError {
-    let text = format!("the Idempotency-Key belongs to another event, at offset {offset}; use a new key");
+    let text = format!(
+        "the Idempotency-Key belongs to another event, at offset {offset}; use a new key, and with a producer its next sequence"
+    );
     WebError::new(OTHER_EVENT, "Conflict", text)
 }
 

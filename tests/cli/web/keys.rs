@@ -1,5 +1,8 @@
 //! The header `Idempotency-Key`.
 
+use std::io::{self, Write};
+use std::net::TcpStream;
+
 use serde_json::Value;
 
 use super::{Web, read};
@@ -26,5 +29,17 @@ fn request_with_a_known_key_is_stored_once() {
     for _ in 0..2 {
         assert_eq!(post(0, "&producer=p&sequence=2", "8e03", "other order").0, 422);
     }
+    for query in ["sequence=1", "sequence=2", "sequence=2&lines=true"] {
+        let path = format!("/v1/events?topic=t&producer=p&{query}");
+        let (status, text) = read(servers[0].send("POST", &path, &[], b"without a key"));
+        assert!(status == 409 && text.contains("known id; its next sequence is 3"), "{text}");
+    }
+    let mut stream = TcpStream::connect(servers[0].address).expect("the server");
+    let head = b"POST /v1/events?topic=t HTTP/1.1\r\nHost: localhost\r\nIdempotency-Key: M\xfcller\r\n";
+    stream
+        .write_all(&[&head[..], b"Connection: close\r\nContent-Length: 0\r\n\r\n"].concat())
+        .expect("a request");
+    let answer = io::read_to_string(stream).expect("an answer");
+    assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("not UTF-8"), "{answer}");
     cluster.assert_events(b"order\n");
 }
