@@ -56,7 +56,7 @@ impl Marker {
         self.put(CURRENT, 0);
     }
 
-    /// Earlier ends no longer count.
+    /// The next end counts as the first one.
     pub(super) fn reset(&mut self) {
         self.clear();
         self.put(LAST, 0);

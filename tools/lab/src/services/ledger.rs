@@ -15,7 +15,7 @@ pub const FIRST_BALANCE: u64 = 100;
 pub enum Defect {
     /// At a transfer that it can't read.
     Panics,
-    /// At such a transfer too.
+    /// At a transfer that it can't read.
     Aborts,
     AbortsInSave,
 }
