@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use super::cluster::Cluster;
 use super::coverage::rare;
-use super::faults::{Focus, fault};
+use super::faults::{DiskWork, Focus, fault};
 use super::invariants::End;
 use super::node::{CLUSTER, DATA_DIR, Shape, SimNode};
 use super::report::{Report, Violation};
@@ -191,8 +191,10 @@ pub(super) fn advance_until(
     let is_slow = cluster.world.borrow().peer_delay_ns > 0;
     let limit_ns = options.liveness_limit_ns * if is_slow { 3 } else { 1 };
     let (mut reached, mut end, mut is_catching_up) = (cluster.find_service_progress().0, None, true);
+    let mut last_index = None;
     // A service that may keep only a few outputs needs a commit for each few events.
     while is_catching_up {
+        let disks: Vec<DiskWork> = cluster.nodes.iter().map(DiskWork::of).collect();
         cluster.advance(cluster.now_ns() + limit_ns, &is_done)?;
         if is_done(cluster) {
             return Ok(());
@@ -201,6 +203,8 @@ pub(super) fn advance_until(
         // Before the first period, the only node that has the events can be down.
         is_catching_up = reached < applied && reached < *end.get_or_insert(committed);
         reached = applied;
+        let last_index = *last_index.get_or_insert_with(|| cluster.last_index());
+        is_catching_up |= cluster.is_limited_by_disk(&disks, last_index, limit_ns);
     }
     let (limit_s, faulty) = (limit_ns / NS_PER_S, &cluster.faulty);
     let what = cluster.unfinished().unwrap_or_default();

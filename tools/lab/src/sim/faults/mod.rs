@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use damaged_disks::{Damage, DamagedDisks};
 pub use focus::Focus;
+pub use slow::DiskWork;
 
 use super::disk::Fault;
 use super::net::{Host, NetFaults, SharedWorld};

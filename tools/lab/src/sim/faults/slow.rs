@@ -2,7 +2,9 @@
 
 use super::fault;
 use crate::sim::cluster::Cluster;
+use crate::sim::node::SimNode;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet::base::ids::LogIndex;
 use tercet::base::prng::Prng;
 
 /// The slowest disks and links with which a cluster must work.
@@ -13,7 +15,40 @@ const STALL_LIMIT_NS: u64 = 2 * NS_PER_S;
 /// Slow nodes reply late.
 const CLIENT_TIMEOUT_NS: u64 = 3 * NS_PER_S;
 
+/// What the disk of a node has done so far.
+#[derive(Clone, Copy)]
+pub struct DiskWork {
+    pub syncs: u64,
+    pub flushed: LogIndex,
+}
+
+impl DiskWork {
+    #[must_use]
+    pub fn of(node: &SimNode) -> Self {
+        let flushed = node.serving().map_or(LogIndex::ZERO, |serving| serving.writer.store().flushed_index());
+        Self { syncs: node.disk.syncs(), flushed }
+    }
+}
+
 impl Cluster {
+    /// The end of the longest log.
+    #[must_use]
+    pub fn last_index(&self) -> LogIndex {
+        let ends = self.nodes.iter().filter_map(|node| Some(node.serving()?.batcher.raft().last_id().index));
+        ends.max().unwrap_or_default()
+    }
+
+    /// Whether a node has caught up with `end` as fast as its slow disk can, in the `period_ns` since `before`. Each segment
+    /// needs several flushes, and simulated segments are small. So a long log can take minutes.
+    #[must_use]
+    pub fn is_limited_by_disk(&self, before: &[DiskWork], end: LogIndex, period_ns: u64) -> bool {
+        self.nodes.iter().zip(before).any(|(node, before)| {
+            let now = DiskWork::of(node);
+            let busy_ns = now.syncs.saturating_sub(before.syncs) * node.flush_ns;
+            before.flushed < now.flushed.min(end) && busy_ns >= period_ns / 10 * 8
+        })
+    }
+
     /// Some runs have slow disks, slow links or both.
     pub fn draw_slowness(&mut self, prng: &mut Prng) {
         let kind = prng.below(12);
