@@ -3,14 +3,19 @@
 //! Unlike times, these counts hardly vary. They are without the C library and the CRC32, which have other code for other
 //! CPUs: so copies, allocations and checksums don't count. Another compiler gives other counts, so the file names it.
 
+#[path = "../../tests/needs/mod.rs"]
+mod needs;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
+
+use crate::needs::{Skip, require, skip};
 
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.txt");
 const BENCHMARKS: &str = env!("CARGO_BIN_EXE_tercet-benches");
-const REWRITE: &str = "TERCET_WRITE_INSTRUCTIONS=1 cargo test -p tercet-benches";
+const REWRITE: &str = "TERCET_WRITE_INSTRUCTIONS=1 cargo test --test instructions";
 /// The greatest accepted increase.
 const INCREASE_MAX_PCT: f64 = 3.0;
 
@@ -63,15 +68,15 @@ fn own_instructions(profile: &str) -> u64 {
 
 #[test]
 fn events_need_no_more_instructions() {
-    let has_valgrind = Command::new("valgrind").arg("--version").stdout(Stdio::null()).status().is_ok();
-    if !has_valgrind {
-        return println!("skipped: valgrind is not installed");
-    }
+    require(&["valgrind"]);
     let compiler = compiler();
     let baseline = fs::read_to_string(BASELINE).unwrap_or_default();
     let rewrites = std::env::var_os("TERCET_WRITE_INSTRUCTIONS").is_some();
     if !rewrites && baseline.lines().next() != Some(&compiler) {
-        return println!("skipped: {BASELINE} is not for {compiler}; to rewrite it, run {REWRITE}");
+        return skip(
+            Skip::OtherCompiler,
+            format!("{BASELINE} is not for {compiler}; to rewrite it, run {REWRITE}"),
+        );
     }
     let dir = tempfile::tempdir().expect("a directory");
     let counts = count(dir.path());

@@ -325,10 +325,15 @@ pub trait Disk: Send {
 }
 
 #[cfg(test)]
+#[path = "../../tests/needs/mod.rs"]
+mod needs;
+
+#[cfg(test)]
 mod tests {
     use std::io;
 
     use super::DiskError;
+    use super::needs::{Skip, skip};
 
     #[test]
     fn permission_error_names_the_owner() {
@@ -337,8 +342,7 @@ mod tests {
             || DiskError::new("open", file.path(), io::ErrorKind::PermissionDenied.into()).to_string();
         assert!(!denied().contains("belongs to"), "the owner has another problem: {}", denied());
         if std::os::unix::fs::chown(file.path(), Some(65_534), None).is_err() {
-            eprintln!("skipped the rest: only root can give files to another user");
-            return;
+            return skip(Skip::NotPermitted, "only root can give files to another user");
         }
         assert!(
             denied().contains("it belongs to the user with id 65534, and this process has id 0"),

@@ -7,12 +7,9 @@ use std::sync::LazyLock;
 use crate::files::root;
 use crate::install::{build, installed, target};
 
-/// `None`: the machine can't build it.
-pub fn start() -> Option<Command> {
-    static DRIVER: LazyLock<PathBuf> =
-        LazyLock::new(|| compile(installed().expect("it was installed before")));
-    installed()?;
-    Some(Command::new(&*DRIVER))
+pub fn start() -> Command {
+    static DRIVER: LazyLock<PathBuf> = LazyLock::new(|| compile(installed()));
+    Command::new(&*DRIVER)
 }
 
 fn compile(installed: &Path) -> PathBuf {

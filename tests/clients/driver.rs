@@ -7,15 +7,8 @@ use std::sync::mpsc::{Receiver, channel};
 use crate::cluster::LIMIT;
 use crate::fields::{decode, encode};
 
-/// How to start the driver of a language. `None`: it can't be built on this machine. Then the function has printed why.
-pub type Start = fn() -> Option<Command>;
-
-/// Runs a case, unless the driver can't be built.
-pub fn run_if_built(start: Start, case: fn(Start)) {
-    if start().is_some() {
-        case(start);
-    }
-}
+/// Builds the driver of a language, and returns its command.
+pub type Start = fn() -> Command;
 
 /// A program that uses the clients of one language.
 pub struct Driver {
@@ -84,7 +77,7 @@ pub fn event(topic: &str, body: &str) -> Vec<Vec<u8>> {
 impl Driver {
     /// Starts a driver, and waits until it is ready.
     pub fn start(start: Start) -> Self {
-        let mut command = start().expect("it is built");
+        let mut command = start();
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the driver starts");
         let stdout = BufReader::new(child.stdout.take().expect("a pipe"));

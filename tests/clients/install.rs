@@ -1,10 +1,11 @@
 //! Installs a debug build of the client for C and C++, as users do.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::LazyLock;
 
 use crate::files::root;
+use crate::needs::require;
 
 /// Runs a command of a build, and returns what it prints.
 #[track_caller]
@@ -20,11 +21,6 @@ pub fn build(command: &mut Command) -> String {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{command:?}:\n{text}{}", String::from_utf8_lossy(&output.stderr));
     text
-}
-
-fn is_there(program: &str) -> bool {
-    let mut command = Command::new(program);
-    command.arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
 }
 
 /// Where cargo has put this test. Most dependencies are compiled there already.
@@ -46,16 +42,11 @@ pub fn target() -> PathBuf {
     root().join("target/clients")
 }
 
-/// The directory with `include` and `lib`. `None`: a program is missing.
-pub fn installed() -> Option<&'static Path> {
-    static MISSING: LazyLock<Option<&str>> =
-        LazyLock::new(|| ["cmake", "c++", "pkg-config"].into_iter().find(|program| !is_there(program)));
+/// The directory with `include` and `lib`.
+pub fn installed() -> &'static Path {
     static INSTALLED: LazyLock<PathBuf> = LazyLock::new(install);
-    if let Some(missing) = *MISSING {
-        println!("skipped: this test needs {missing}");
-        return None;
-    }
-    Some(&INSTALLED)
+    require(&["c++", "cmake", "pkg-config"]);
+    &INSTALLED
 }
 
 fn install() -> PathBuf {

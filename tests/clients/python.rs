@@ -8,29 +8,28 @@ use std::sync::LazyLock;
 
 use crate::files::{files, root};
 use crate::install::{build, cargo_dir, target};
+use crate::needs::require;
 
 /// Prints the version, if the package supports it and virtual environments work.
 const CHECK: &str = "import ensurepip, sys, venv; sys.version_info >= (3, 11) and print(sys.version)";
 
-/// The driver. `None`: the machine can't build the package.
-pub fn start() -> Option<Command> {
+/// The driver.
+pub fn start() -> Command {
     program(&root().join("tests/clients/driver.py"))
 }
 
-/// A program with the package. `None`: the machine can't build it.
-pub fn program(file: &Path) -> Option<Command> {
-    static PYTHON: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
-        let output = Command::new("python3").args(["-c", CHECK]).output().ok()?;
+/// A program with the package.
+pub fn program(file: &Path) -> Command {
+    static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
+        let output = Command::new("python3").args(["-c", CHECK]).output().expect("python3 starts");
         let version = String::from_utf8(output.stdout).expect("UTF-8");
-        (!version.is_empty()).then(|| install(&version))
+        assert!(!version.is_empty(), "this test needs Python 3.11 or newer, with the module venv");
+        install(&version)
     });
-    let Some(python) = &*PYTHON else {
-        println!("skipped: this test needs Python 3.11 or newer, with the module venv");
-        return None;
-    };
-    let mut command = Command::new(python);
+    require(&["python3"]);
+    let mut command = Command::new(&*PYTHON);
     command.arg(file);
-    Some(command)
+    command
 }
 
 /// Changes with everything that the package is built from.

@@ -17,7 +17,7 @@ const PAGE: &str = "docs/PYTHON.md";
 
 #[test]
 fn edges_of_python() {
-    let Some(mut program) = program(&root().join("tests/clients/edges.py")) else { return };
+    let mut program = program(&root().join("tests/clients/edges.py"));
     let (cluster, ledger) = (TestCluster::start(1), LedgerNode::start());
     program.env("TERCET_SERVERS", cluster.servers()).env("NOBODY", unused_address());
     program.env("NODE_PID", cluster.nodes[0].pid().to_string()).env("LEDGER", &ledger.servers);
@@ -34,15 +34,15 @@ struct Page {
 }
 
 impl Page {
-    /// `None`: the machine can't build the package.
-    fn open() -> Option<Self> {
-        program(Path::new(""))?;
+    fn open() -> Self {
+        // Installs the package, which creates the parent of `dir`.
+        program(Path::new(""));
         let nodes = TestCluster::start(1);
         let client = Cluster::new(&nodes.servers()).expect("addresses");
         let dir = target().join("python/programs");
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir(&dir).expect("a writable directory");
-        Some(Self { dir, nodes, client })
+        Self { dir, nodes, client }
     }
 
     fn start(&self, name: &str) -> Running {
@@ -52,7 +52,7 @@ impl Page {
     fn start_with(&self, name: &str, servers: &str) -> Running {
         let file = self.dir.join(name);
         fs::write(&file, code_block(PAGE, name)).expect("a writable directory");
-        let mut program: Command = program(&file).expect("it is installed");
+        let mut program: Command = program(&file);
         spawn_program(program.env("TERCET_SERVERS", servers).current_dir(&self.dir))
     }
 
@@ -90,7 +90,7 @@ impl Page {
 
 #[test]
 fn programs_of_the_page_for_python_work() {
-    let Some(page) = Page::open() else { return };
+    let page = Page::open();
     let shown = fs::read_to_string(root().join(PAGE)).expect("the page");
     let readme = fs::read_to_string(root().join("README.md")).expect("the README");
     assert!(readme.contains(&format!("```python\n{}```\n", code_block(PAGE, "signals.py"))));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-use crate::driver::{Driver, Start, event, run_if_built};
+use crate::driver::{Driver, Start, event};
 use crate::ledger::LedgerNode;
 use crate::{cpp, python, start_rust};
 
@@ -69,6 +69,6 @@ fn check_connections(start: Start) {
 /// In Rust, the program keeps the client itself.
 #[test]
 fn cluster_keeps_some_connections() {
-    run_if_built(cpp::start, check_connections);
-    run_if_built(python::start, check_connections);
+    check_connections(cpp::start);
+    check_connections(python::start);
 }

@@ -2,7 +2,7 @@
 //!
 //! Every wait ends as soon as its condition holds. The limit is long, so that a busy machine fails no test.
 
-#![allow(dead_code)] // Each test binary uses its own part.
+#![allow(dead_code)] // Each test program uses its own part.
 
 use std::cell::RefCell;
 use std::fs;
@@ -351,6 +351,15 @@ pub fn set_long_timeouts(settings: &mut Settings) {
     settings.election.disk_stall_limit_ns = 10 * NS_PER_S;
 }
 
+/// `.ci/deep` runs some tests again with `TERCET_TEST_THREADS=dedicated`.
+pub fn threading_mode() -> ThreadingMode {
+    match std::env::var("TERCET_TEST_THREADS").as_deref() {
+        Err(_) | Ok("shared") => ThreadingMode::Shared,
+        Ok("dedicated") => ThreadingMode::Dedicated,
+        Ok(other) => panic!("TERCET_TEST_THREADS is '{other}'; use 'shared' or 'dedicated'"),
+    }
+}
+
 fn settings(
     dir: &Path,
     id: NodeId,
@@ -359,12 +368,7 @@ fn settings(
 ) -> Settings {
     let data_dir = dir.join(format!("node-{id}"));
     let mut settings = Settings::with_defaults("test", id, data_dir, addresses);
-    // Some tests run in both threading modes. The name of the test binary selects the mode.
-    settings.threads.mode = if env!("CARGO_CRATE_NAME").ends_with("_dedicated") {
-        ThreadingMode::Dedicated
-    } else {
-        ThreadingMode::Shared
-    };
+    settings.threads.mode = threading_mode();
     settings.log.segment_bytes = 8 << 20;
     change(&mut settings);
     settings

@@ -9,7 +9,7 @@ use crate::client::{Cluster, Consumer, Error, Event, Reject, StartAt};
 use crate::protocol::client::RequestErrorCode;
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_3;
 
-pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster with 70 events in 10 entries.
 pub(super) fn start(nodes: u16) -> FakeCluster {

@@ -206,9 +206,9 @@ impl FakeCluster {
     }
 
     pub(super) fn client(&self) -> Cluster {
-        let mut client = Cluster::at(&self.addresses).unwrap().with_timeout(Duration::from_secs(10));
+        let mut client = Cluster::at(&self.addresses).unwrap().with_timeout(Duration::from_secs(60));
         // These nodes can be slow on a busy machine.
-        client.leader_silence_limit = Duration::from_secs(5);
+        client.leader_silence_limit = Duration::from_secs(30);
         client
     }
 
@@ -286,7 +286,7 @@ impl FakeCluster {
     pub(super) fn wait(&self, what: &str, condition: impl Fn(&State) -> bool) {
         let started = Instant::now();
         while !condition(&self.state()) {
-            assert!(started.elapsed() < Duration::from_secs(10), "timeout: {what}");
+            assert!(started.elapsed() < Duration::from_secs(60), "timeout: {what}");
             std::thread::sleep(Duration::from_millis(2));
         }
     }

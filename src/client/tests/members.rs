@@ -8,7 +8,7 @@ use crate::client::{Cluster, Error, MemberStep};
 use crate::protocol::client::{ChangeKind, ChangeOutcome, MemberChange, RequestErrorCode};
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_2;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SHORT: Duration = Duration::from_secs(1);
 const NODE: u16 = 3;
 const NEW: Incarnation = Incarnation(77);

@@ -25,6 +25,17 @@ use std::time::Duration;
 use self::fake::{FakeCluster, dead_address};
 use super::{Cluster, Consumer, Error, Publisher, StartAt, Subscriber};
 
+/// A timeout that no test reaches.
+const FOREVER: Duration = Duration::from_secs(3600);
+
+/// Waits until `call` returns. The limit only keeps a test that fails from hanging.
+#[track_caller]
+fn wait_for_end<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    std::thread::spawn(move || sender.send(call()));
+    receiver.recv_timeout(Duration::from_secs(60)).expect("the call returns")
+}
+
 /// Clients may move between threads.
 const _: () = {
     const fn is_send<T: Send>() {}

@@ -1,8 +1,9 @@
 //! Status and last offset.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::fake::{FakeCluster, dead_address, server_that_sends, silent_address};
+use super::{FOREVER, wait_for_end};
 use crate::base::address::Address;
 use crate::base::ids::{ClusterId, GroupId};
 use crate::client::cluster::Server;
@@ -17,10 +18,9 @@ fn each_server_has_a_status_or_error() {
     let servers =
         [cluster.addresses[1], dead_address(), cluster.addresses[0], server_that_sends(vec![1; 40])];
     let mut client = Cluster::at(&servers).unwrap();
-    client.connect_timeout = SHORT * 10;
-    let started = Instant::now();
-    let answers = client.status().unwrap();
-    assert!(started.elapsed() < SHORT * 5, "it doesn't wait for unreachable nodes");
+    // If it waited for the unreachable nodes, it would never return.
+    (client.connect_timeout, client.timeout) = (FOREVER, FOREVER);
+    let answers = wait_for_end(move || client.status()).unwrap();
     assert_eq!(answers.iter().map(|(server, _)| *server).collect::<Vec<_>>(), servers);
     let follower = answers[0].1.as_ref().unwrap();
     assert_eq!((follower.node_id, follower.role, follower.version.as_str()), (2, NodeRole::Follower, "test"));
@@ -67,9 +67,10 @@ fn nodes_of_other_clusters_are_errors() {
 fn silent_node_is_an_error_in_time() {
     let cluster = FakeCluster::start(1);
     cluster.state().frozen = vec![1];
-    let started = Instant::now();
-    let answers = cluster.client().with_timeout(SHORT).status().unwrap();
-    assert!(started.elapsed() < SHORT * 3);
+    let mut client = cluster.client().with_timeout(SHORT);
+    // Only the shorter timeout can end the call.
+    client.connect_timeout = FOREVER;
+    let answers = wait_for_end(move || client.status()).unwrap();
     let error = answers[0].1.as_ref().unwrap_err();
     assert_eq!(error.exit_code(), 3, "{error}");
 }

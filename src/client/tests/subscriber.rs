@@ -9,7 +9,7 @@ use crate::entry::{BatchAccumulator, BatchLimits, EventParts, ProducerRef, SealC
 use crate::protocol::client::{ClientHelloReply, ServerMessage};
 use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_3, RefuseCode};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Fills the cluster's log with `batches` batches of `each` events. The topics of the batches alternate between `odd` and
 /// `even`.

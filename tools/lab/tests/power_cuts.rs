@@ -3,6 +3,9 @@
 
 #![allow(clippy::unwrap_used)]
 
+#[path = "../../../tests/needs/mod.rs"]
+mod needs;
+
 use std::process::{Command, Stdio};
 
 use parking_lot::Mutex;
@@ -13,8 +16,10 @@ use tercet_lab::harness::cluster::{Cluster, Plan, TIMEOUT};
 use tercet_lab::harness::error::LabError;
 use tercet_lab::harness::interrupt::Interrupt;
 use tercet_lab::harness::load::{Load, LoadPlan};
-use tercet_lab::harness::power::enter_private_mounts;
+use tercet_lab::harness::power::{LossyDisk, enter_private_mounts};
 use tercet_lab::powercut::campaign::{Campaign, PowerCutOptions, Report, Target};
+
+use crate::needs::{Skip, require, skip};
 
 /// Runs the tests one at a time, because each puts full load on the machine.
 static SERIAL: Mutex<()> = Mutex::new(());
@@ -37,7 +42,7 @@ fn run_power_cuts(target: Target, durability: Durability, rounds: u32) -> Option
     };
     let (report, ended) = Campaign::new(&options, &Interrupt::default()).run();
     if let Err(LabError::Environment(reason)) = ended {
-        eprintln!("skipped: {reason}");
+        skip(Skip::NotPermitted, reason);
         return None;
     }
     assert!(report.violations.is_empty(), "{}", report.to_text(&options));
@@ -50,8 +55,9 @@ fn run_power_cuts(target: Target, durability: Durability, rounds: u32) -> Option
 #[test]
 fn power_cuts_lose_no_acknowledged_events() {
     let _guard = SERIAL.lock();
+    require(LossyDisk::PROGRAMS);
     if let Err(reason) = enter_private_mounts() {
-        eprintln!("skipped: {reason}");
+        skip(Skip::NotPermitted, reason);
         return;
     }
     let Some(all) = run_power_cuts(Target::All, Durability::Disk, 3) else { return };
@@ -63,8 +69,9 @@ fn power_cuts_lose_no_acknowledged_events() {
 #[test]
 fn memory_cluster_survives_one_power_cut() {
     let _guard = SERIAL.lock();
+    require(LossyDisk::PROGRAMS);
     if let Err(reason) = enter_private_mounts() {
-        eprintln!("skipped: {reason}");
+        skip(Skip::NotPermitted, reason);
         return;
     }
     let Some(leader) = run_power_cuts(Target::Leader, Durability::Memory, 2) else { return };

@@ -62,6 +62,10 @@ pub struct LossyDisk {
 }
 
 impl LossyDisk {
+    /// The programs that it runs.
+    pub const PROGRAMS: &[&str] =
+        &["fallocate", "filefrag", "fsfreeze", "mkfs.ext4", "mount", "sync", "umount"];
+
     /// Creates and mounts an empty file system of `bytes` bytes. Its file lies beside the mount point.
     ///
     /// # Errors

@@ -1,5 +1,5 @@
 //! `tercet-lab model` checks the real consensus core. It tries every order of deliveries, losses, duplicates,
-//! flushes, elections and crashes within given bounds. `cargo test --test model_check` checks the short rows.
+//! flushes, elections and crashes within given bounds. `cargo test --test lab model` checks the short rows.
 //!
 //! ```text
 //! cargo run --release --bin tercet-lab -- model                every row
@@ -11,8 +11,8 @@ use std::time::Instant;
 
 use stateright::{Checker, Model};
 
-use super::cluster::{Bounds, Step};
-use super::rows::ROWS;
+use super::cluster::Step;
+use super::rows::{ROWS, Row};
 
 /// Checks the consensus core exhaustively within bounds.
 #[derive(clap::Args, Debug)]
@@ -23,7 +23,7 @@ pub struct Args {
     /// Check only the row with this name.
     #[arg(long)]
     name: Option<String>,
-    /// Check only the rows that `cargo test` checks too.
+    /// Check only the rows that a test checks too.
     #[arg(long)]
     short: bool,
     /// Number of threads.
@@ -34,8 +34,8 @@ pub struct Args {
     states_max: usize,
 }
 
-/// Checks one row. Returns false if a property fails or the limit of states was reached.
-fn check(name: &str, bounds: Bounds, options: &Args) -> bool {
+/// Checks one row. Returns false if a property fails, or the number of states is not the expected one.
+fn check(&Row { name, states: expected, bounds, .. }: &Row, options: &Args) -> bool {
     let begun = Instant::now();
     let checker =
         bounds.checker().threads(options.threads).target_state_count(options.states_max).spawn_dfs().join();
@@ -58,12 +58,15 @@ fn check(name: &str, bounds: Bounds, options: &Args) -> bool {
     }
     let is_whole = checker.state_count() < options.states_max;
     let verdict = match (holds, is_whole) {
+        (true, true) if states != expected => {
+            "holds, but tools/lab/src/model/rows.rs has another number of states"
+        }
         (true, true) => "holds",
         (true, false) => "INCOMPLETE: limit of states reached (--states-max)",
         (false, _) => "VIOLATED",
     };
     println!("{name:44} {states:>10} states {steps:>4} steps {seconds:>8.1} s  {verdict}");
-    holds && is_whole
+    holds && is_whole && states == expected
 }
 
 pub fn run(options: &Args) -> ExitCode {
@@ -75,9 +78,9 @@ pub fn run(options: &Args) -> ExitCode {
     let rows: Vec<_> =
         ROWS.iter().filter(|row| is_selected(row.name) && (row.is_short || !options.short)).collect();
     if rows.is_empty() {
-        eprintln!("no row matches --name or --only; docs/TESTING_STRATEGY.md lists the names");
+        eprintln!("no row matches --name or --only; tools/lab/src/model/rows.rs lists the names");
         return ExitCode::from(2);
     }
-    let failed = rows.iter().filter(|row| !check(row.name, row.bounds, options)).count();
-    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let failed = rows.iter().filter(|row| !check(row, options)).count();
+    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::from(4) }
 }

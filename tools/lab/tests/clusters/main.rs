@@ -1,15 +1,21 @@
-//! Clusters of real node processes. These tests mostly wait, so they share one program, which runs several at a time.
+//! Real clusters under faults. These tests mostly wait, so they share one program, which runs several at a time.
 
 #[path = "../../../../tests/cluster/mod.rs"]
 mod cluster;
+mod end_to_end;
+mod hostile;
 mod members;
 mod monitoring;
+#[path = "../../../../tests/needs/mod.rs"]
+mod needs;
 mod paused_leader;
 mod producers;
-#[path = "../raw/mod.rs"]
 mod raw;
 mod releases;
 mod repair;
 mod retention;
 mod rollback;
+mod scenarios;
 mod services;
+mod storage_faults;
+mod syscalls;

@@ -1,6 +1,8 @@
 //! `tercet status` names the usual faults of a real cluster and their playbooks, and alerts fire.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
+
+use crate::needs::require;
 
 fn run_monitor(arguments: &[&str]) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tercet-lab"));
@@ -16,21 +18,17 @@ fn status_names_each_fault() {
     run_monitor(&[]);
 }
 
-/// The whole list takes minutes: `tercet-lab monitor --alerts`.
+/// The whole list takes minutes: `.ci/deep alerts`.
 #[test]
 fn dead_node_fires_its_alert() {
-    if Command::new("prometheus").arg("--version").stderr(Stdio::null()).output().is_err() {
-        eprintln!("skipped: the program `prometheus` is not installed");
-        return;
-    }
+    require(&["prometheus"]);
     run_monitor(&["--alerts", "--fault", "dead peer"]);
 }
 
 #[test]
 fn alerts_pass_their_unit_tests() {
     let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/alerts.yaml");
-    match Command::new("promtool").args(["test", "rules", rules]).output() {
-        Ok(output) => assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr)),
-        Err(error) => eprintln!("skipped: the program `promtool` can't be started: {error}"),
-    }
+    require(&["promtool"]);
+    let output = Command::new("promtool").args(["test", "rules", rules]).output().expect("promtool starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

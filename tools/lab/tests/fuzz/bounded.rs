@@ -14,7 +14,7 @@ pub struct Target {
     pub name: &'static str,
     /// Checks one input. Panics if it finds a defect.
     pub run: fn(&[u8]),
-    /// Number of mutations in `cargo test`.
+    /// Number of mutations in a normal run.
     pub iterations: u64,
     pub bytes_max: usize,
 }

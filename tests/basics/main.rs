@@ -1,0 +1,14 @@
+//! The tests of `cargo test` besides the unit tests: real nodes, the released API, and rules for the repository. They need no
+//! other program than Cargo and a shell.
+
+#[path = "../certificates/mod.rs"]
+mod certificates;
+#[path = "../cluster/mod.rs"]
+mod cluster;
+mod commands;
+mod consumers;
+#[path = "../files/mod.rs"]
+mod files;
+mod layers;
+mod released_api;
+mod tidy;

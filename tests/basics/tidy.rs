@@ -1,0 +1,101 @@
+//! Rules for the files of the repository that neither the compiler nor clippy checks.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::files::{files, root, rust_files};
+
+const FILE_LINES_MAX: usize = 800;
+
+#[test]
+fn files_are_short() {
+    let mut sources = rust_files(&["src", "tests", "tools", "benches"]);
+    sources.extend(["tests", "tools"].iter().flat_map(|dir| files(&root().join(dir), "py")));
+    let long = sources.iter().filter(|source| source.text.lines().count() > FILE_LINES_MAX);
+    let long: Vec<&str> = long.map(|source| source.path.as_str()).collect();
+    assert!(long.is_empty(), "over {FILE_LINES_MAX} lines: {long:?}");
+}
+
+/// The test runner shows 'ok' for such a test, and hides what it prints.
+#[test]
+fn no_test_is_skipped_in_silence() {
+    for source in rust_files(&["src", "tests", "tools", "benches"]) {
+        let is_silent = |line: &&str| {
+            line.trim_start().starts_with(concat!("#[", "ignore"))
+                || line.contains(concat!("println!(\"", "skip"))
+        };
+        let found = source.text.lines().find(is_silent);
+        assert_eq!(found, None, "{}: use `require` or `skip` of tests/needs", source.path);
+    }
+}
+
+/// `cargo test` compiles them with the feature `internals`, which users don't have.
+#[test]
+fn examples_use_no_internal_module() {
+    let sources = rust_files(&["src"]);
+    let modules: BTreeSet<&str> = sources.iter().filter_map(|source| source.path.split('/').nth(1)).collect();
+    assert!(modules.contains("raft"), "{modules:?}");
+    for source in &sources {
+        let is_documentation = |line: &&str| line.starts_with("///") || line.starts_with("//!");
+        let text: String = source.text.lines().map(str::trim_start).filter(is_documentation).collect();
+        for example in text.split("```").skip(1).step_by(2) {
+            for path in example.split("tercet::").skip(1) {
+                let path = path.split([';', '(']).next().unwrap_or_default();
+                let mut names = path.split(['{', ',']).filter_map(|name| name.trim().split("::").next());
+                let found = names.find(|name| modules.contains(name));
+                assert_eq!(found, None, "an example in {} uses an internal module", source.path);
+            }
+        }
+    }
+}
+
+/// The name of a test contains the number of its defect in `docs/PITFALLS.md`.
+#[test]
+fn each_pitfall_has_a_test() {
+    let tests: String = rust_files(&["src", "tools/lab"]).into_iter().map(|source| source.text).collect();
+    let page = fs::read_to_string(root().join("docs/PITFALLS.md")).expect("the list");
+    let numbers = page.lines().filter_map(|line| line.split_once(". ").map(|(number, _)| number));
+    let numbers: Vec<&str> =
+        numbers.filter(|number| number.starts_with(|c: char| c.is_ascii_digit())).collect();
+    assert!(numbers.len() > 60, "{numbers:?}");
+    for number in numbers {
+        let is_named = [format!("fn pitfall_{number}_"), format!("_and_{number}_")];
+        assert!(is_named.iter().any(|name| tests.contains(name)), "pitfall {number} has no test");
+    }
+}
+
+#[test]
+fn documents_are_linked_and_links_work() {
+    let mut waiting = vec![root().join("README.md")];
+    let (mut reached, mut broken) = (BTreeSet::new(), Vec::new());
+    while let Some(page) = waiting.pop() {
+        if !reached.insert(page.clone()) {
+            continue;
+        }
+        let dir = page.parent().expect("a directory");
+        for target in links(&fs::read_to_string(&page).expect("a page")) {
+            match dir.join(&target).canonicalize() {
+                Err(_) => broken.push(format!("{}: {target}", page.display())),
+                Ok(file) if file.extension().is_some_and(|extension| extension == "md") => waiting.push(file),
+                Ok(_) => {}
+            }
+        }
+    }
+    assert!(broken.is_empty(), "dead links: {broken:?}");
+    let pages = files(&root().join("docs"), "md").into_iter().map(|page| canonical(&root().join(page.path)));
+    let lost: Vec<PathBuf> = pages.filter(|page| !reached.contains(page)).collect();
+    assert!(lost.is_empty(), "no page links to {lost:?}");
+}
+
+fn canonical(path: &Path) -> PathBuf {
+    path.canonicalize().expect("a file")
+}
+
+/// Returns the targets of `[text](target)` that are files.
+fn links(text: &str) -> Vec<String> {
+    // Lambdas in C++ look like links.
+    let text: String = text.split("```").step_by(2).collect();
+    let targets = text.split("](").skip(1).map(|rest| rest.split([')', '#', ' ']).next().unwrap_or_default());
+    targets.filter(|target| !target.is_empty() && !target.contains("://")).map(str::to_owned).collect()
+}

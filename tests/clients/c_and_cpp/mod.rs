@@ -1,0 +1,4 @@
+//! The client for C and C++: its header, its installation, and the programs of its documentation.
+
+mod documents;
+mod header;

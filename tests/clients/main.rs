@@ -1,0 +1,127 @@
+//! The client library as programs in several languages use it, with real nodes.
+//!
+//! Each language has a *driver*: a small program that does what a test says. All drivers run the same cases, so all languages keep the
+//! same promises. `rust.rs` is the driver in Rust, `driver.cpp` the one in C++, and `driver.py` the one in Python.
+//!
+//! # Protocol of the drivers
+//!
+//! A driver first writes the line `ready`. Then it reads commands from stdin, one a line, and answers each with one line on stdout. At
+//! the end of its input, it drops its clients, and ends with the exit code 0. What it writes to stderr is shown if a test fails.
+//!
+//! A line has fields, with one space between them. An empty field has no characters, so there are two spaces in a row, or one at the end
+//! of the line. In texts and bytes, `%` and two hexadecimal digits stand for one byte: for `%`, for the space, and for all bytes that
+//! aren't printable ASCII. Numbers are decimal.
+//!
+//! A driver has at most one cluster, publisher, subscriber and consumer. A command that opens another one drops the old one first.
+//!
+//! | command | answer | |
+//! |---|---|---|
+//! | `cluster SERVERS TIMEOUT_MS CERTIFICATE` | `ok` | an empty certificate: without TLS |
+//! | `last_offset` | `ok OFFSET` | 0: there is no event |
+//! | `query SERVICE REQUEST OFFSET` | `ok ANSWER` | the offset 0: none |
+//! | `publisher NAME` | `ok NEXT_SEQUENCE` | an empty name: anonymous |
+//! | `set_next_sequence SEQUENCE` | `ok` | |
+//! | `send EVENT…` | `ok SEQUENCE` | |
+//! | `publish EVENT…` | `ok SEQUENCE OFFSET IS_DUPLICATE` | the offset is 0 if it isn't known; the last field is 0 or 1 |
+//! | `flush` | `ok` | of the publisher |
+//! | `close` | `ok` | the publisher |
+//! | `subscriber START FILTER` | `ok` | the start is a text, as for `StartAt` |
+//! | `next TIMEOUT_MS` | `event …` or `none` | of the subscriber |
+//! | `position` | `ok POSITION` | of the subscriber |
+//! | `consumer NAME START FILTER ATTEMPTS` | `ok` | |
+//! | `begin TIMEOUT_MS` | `event …` or `none` | |
+//! | `output EVENT…` | `ok` | adds it to the outputs of the event that was begun |
+//! | `commit` | `ok` | |
+//! | `fail ERROR` | `ok` | |
+//! | `reject REASON` | `ok` | |
+//! | `run TOPIC LAST` | `ok` | see below |
+//! | `flush_consumer` | `ok` | |
+//! | `fork COMMAND…` | that of the command | runs a command in a forked child, with the clients of the parent |
+//!
+//! `EVENT…` stands for the fields `TOPIC BODY PRIORITY TIMESTAMP`, and then a name and a value for each attribute. The timestamp 0 means
+//! now. `event …` has the fields `OFFSET SEQUENCE TIMESTAMP PRIORITY TOPIC PRODUCER BODY`, and then the attributes.
+//!
+//! `run` calls the consumer's function of this name. Its handler publishes each event again, to `TOPIC` and with nothing but the body.
+//! If the body begins with `bad`, it then fails with the error `bad event`, as usual in the language. With the body `LAST`, it calls the
+//! consumer's waker, which ends `run`.
+//!
+//! If a call fails, the answer is `error KIND TEXT`, with the number of the `ErrorKind`.
+
+mod c_and_cpp;
+mod cases;
+#[path = "../certificates/mod.rs"]
+mod certificates;
+#[path = "../cluster/mod.rs"]
+mod cluster;
+mod cpp;
+mod dependencies;
+mod driver;
+mod failover;
+mod fields;
+#[path = "../files/mod.rs"]
+mod files;
+mod install;
+mod ledger;
+#[path = "../needs/mod.rs"]
+mod needs;
+mod python;
+mod python_programs;
+mod rust;
+mod services;
+
+use std::process::Command;
+
+/// Set for the driver in Rust.
+const DRIVES: &str = "TERCET_TEST_DRIVER";
+
+/// Does nothing as a test. [`start_rust`] starts it as a program.
+#[test]
+fn driver_in_rust() {
+    if std::env::var_os(DRIVES).is_some() {
+        rust::drive();
+    }
+}
+
+fn start_rust() -> Command {
+    let mut program = Command::new(std::env::current_exe().expect("this program"));
+    program.args(["--exact", "driver_in_rust", "--nocapture"]).env(DRIVES, "1");
+    program
+}
+
+/// The table: each case, with the driver of each language.
+macro_rules! cases {
+    ($($language:ident: $start:expr),*; $cases:tt) => {
+        $(cases!(@ $language $start; $cases);)*
+    };
+    (@ $language:ident $start:expr; { $($module:ident: $($case:ident),*;)* }) => {
+        mod $language {
+            $($(
+                #[test]
+                fn $case() {
+                    crate::$module::$case($start);
+                }
+            )*)*
+        }
+    };
+}
+
+cases! {
+    in_cpp: crate::cpp::start, in_python: crate::python::start, in_rust: crate::start_rust;
+    {
+        cases:
+            any_bytes_arrive_intact,
+            certificates_are_checked,
+            copies_share_the_events_of_a_slow_one,
+            deleted_events_are_reported,
+            errors_are_those_of_the_rust_client,
+            failing_event_becomes_a_dead_letter,
+            forked_child_needs_clients_of_its_own,
+            known_id_is_a_duplicate,
+            repeated_events_are_written_once;
+        failover:
+            killed_leaders_and_programs_lose_nothing;
+        services:
+            failed_queries_are_reported,
+            service_answers_queries;
+    }
+}

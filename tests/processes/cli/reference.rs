@@ -1,0 +1,193 @@
+//! `docs/REFERENCE.md` has the help of every command and an example of every JSON output.
+//!
+//! `TERCET_WRITE_DOCS=1 cargo test --test processes reference` writes both.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use crate::cluster::{TestCluster, run, run_with};
+use serde_json::Value;
+use tercet::node::FAMILIES;
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/REFERENCE.md");
+
+/// Compares the part of the page between two markers with `text`, or writes it.
+fn check_part(name: &str, text: &str, is_equal: impl Fn(&str, &str) -> bool) {
+    let (start, end) = (format!("<!-- {name} -->\n"), format!("<!-- end of {name} -->\n"));
+    let page = fs::read_to_string(PAGE).expect("the page");
+    let (before, rest) = page.split_once(&start).expect("a start marker");
+    let (found, after) = rest.split_once(&end).expect("an end marker");
+    if std::env::var_os("TERCET_WRITE_DOCS").is_some() {
+        fs::write(PAGE, format!("{before}{start}{text}{end}{after}")).expect("the page is written");
+    } else {
+        let hint = "run `TERCET_WRITE_DOCS=1 cargo test --test processes reference`";
+        assert!(is_equal(found, text), "{PAGE} differs from the command line; {hint}");
+    }
+}
+
+/// The help of a command and of its subcommands. Most commands with subcommands do nothing by themselves.
+fn help(command: &[&str], out: &mut String) {
+    let text = run(&[command, &["--help"]].concat()).expect_code(0).text();
+    let subcommands: Vec<&str> = text
+        .lines()
+        .skip_while(|line| *line != "Commands:")
+        .skip(1)
+        .take_while(|line| !line.is_empty())
+        .filter_map(|line| line.split_whitespace().next())
+        .filter(|name| *name != "help")
+        .collect();
+    if subcommands.is_empty() || text.contains("[OPTIONS]") {
+        out.push_str(&format!("### tercet {}\n\n```text\n{}\n```\n\n", command.join(" "), text.trim_end()));
+    }
+    for subcommand in subcommands {
+        help(&[command, &[subcommand]].concat(), out);
+    }
+}
+
+#[test]
+fn every_command_is_documented() {
+    let mut text = "\n".to_owned();
+    help(&[], &mut text);
+    check_part("commands", &text, |found, expected| found == expected);
+}
+
+#[test]
+fn every_metric_is_documented() {
+    let mut text = "\n| metric | type | meaning |\n|---|---|---|\n".to_owned();
+    for family in FAMILIES {
+        let label = family.label().map_or(String::new(), |label| format!("{{{label}}}"));
+        let (name, kind, help) = (family.full_name(), family.kind(), family.help);
+        text.push_str(&format!("| `{name}{label}` | {kind} | {help} |\n"));
+    }
+    text.push('\n');
+    check_part("metrics", &text, |found, expected| found == expected);
+}
+
+/// The words in a text that start with `prefix` and consist of these characters.
+fn words<'a>(text: &'a str, prefix: &str, is_part: impl Fn(char) -> bool) -> Vec<&'a str> {
+    text.match_indices(prefix)
+        .map(|(at, _)| text[at..].split(|c| !is_part(c)).next().unwrap_or_default())
+        .collect()
+}
+
+#[test]
+fn alerts_and_dashboard_use_existing_metrics_and_playbooks() {
+    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/");
+    let read = |path: &str| fs::read_to_string(format!("{root}{path}")).expect("a readable file");
+    let metrics: Vec<String> = FAMILIES.iter().map(|family| family.full_name()).collect();
+    let is_metric = |name: &str| {
+        let parts = ["_bucket", "_sum", "_count"].map(|part| name.strip_suffix(part).unwrap_or(name));
+        parts.iter().any(|name| metrics.iter().any(|metric| metric == name))
+    };
+    for file in [
+        "tools/monitoring/tercet-alerts.yaml",
+        "tools/monitoring/grafana-dashboard.json",
+        "docs/playbooks/monitor.md",
+    ] {
+        let text = read(file);
+        let found = words(&text, "tercet_", |c| c.is_ascii_alphanumeric() || c == '_');
+        assert!(found.len() > 3, "{file}");
+        found.iter().for_each(|name| assert!(is_metric(name), "{file}: {name} does not exist"));
+    }
+    let alerts = read("tools/monitoring/tercet-alerts.yaml");
+    for playbook in words(&alerts, "docs/playbooks/", |c| c.is_ascii_alphanumeric() || "/.-".contains(c)) {
+        read(playbook);
+    }
+    let problems = read("src/cli/problems.rs");
+    let quoted = problems.split('"').filter(|text| text.ends_with(".md"));
+    quoted.for_each(|name| drop(read(&format!("docs/playbooks/{name}"))));
+}
+
+/// The value with empty counters, whose names can change, and the first element of each array.
+fn shorten(value: &Value) -> Value {
+    match value {
+        Value::Object(fields) => {
+            let field = |(name, value): (&String, &Value)| {
+                let value =
+                    if name == "counters" { Value::Object(Default::default()) } else { shorten(value) };
+                (name.clone(), value)
+            };
+            Value::Object(fields.iter().map(field).collect())
+        }
+        Value::Array(elements) => Value::Array(elements.iter().take(1).map(shorten).collect()),
+        Value::String(path) if path.starts_with('/') => {
+            let (_, inner) = path.split_once("/node-1/").expect("a path in the data directory");
+            format!("data/{inner}").into()
+        }
+        other => other.clone(),
+    }
+}
+
+/// The names of all fields, by their paths.
+fn fields(value: &Value, path: &str, out: &mut Vec<String>) {
+    match value {
+        Value::Object(inner) => inner.iter().for_each(|(name, value)| {
+            out.push(format!("{path}.{name}"));
+            fields(value, &format!("{path}.{name}"), out);
+        }),
+        Value::Array(elements) => elements.iter().for_each(|element| fields(element, path, out)),
+        _ => {}
+    }
+}
+
+/// The fields of each example on the page.
+fn documented_fields(page: &str) -> BTreeMap<String, Vec<String>> {
+    let examples = page.split("### ").skip(1).map(|example| {
+        let (title, rest) = example.split_once("\n\n```json\n").expect("an example");
+        let json = rest.split("\n```").next().expect("its end");
+        let mut found = Vec::new();
+        fields(&serde_json::from_str(json).expect("JSON"), "", &mut found);
+        (title.to_owned(), found)
+    });
+    examples.collect()
+}
+
+#[test]
+fn every_json_field_is_documented() {
+    let mut cluster = TestCluster::start(3);
+    let servers = cluster.servers();
+    let publish = ["publish", "--servers", &servers, "--topic", "greetings", "--producer", "me", "--json"];
+    let mut outputs = vec![("publish", run_with(&publish, b"hello\n"))];
+    let leader = (cluster.leader() + 1).to_string();
+    for (title, command) in [
+        ("subscribe", "subscribe --count 1 --consumer mailer"),
+        ("status", "status --slowest"),
+        ("transfer", &format!("transfer --to {leader}")),
+        ("member list", "member list"),
+        ("member promote", &format!("member promote --node {leader}")),
+        ("topic list", "topic list"),
+        ("producer list", "producer list"),
+        ("producer delete", "producer delete me"),
+        ("consumer list", "consumer list"),
+        ("consumer show", "consumer show mailer"),
+        ("consumer retry", "consumer retry mailer"),
+        ("consumer reset", "consumer reset mailer --to latest"),
+        ("consumer delete", "consumer delete mailer"),
+    ] {
+        let mut arguments: Vec<&str> = command.split(' ').collect();
+        arguments.extend(["--servers", &servers, "--json"]);
+        outputs.push((title, run(&arguments)));
+    }
+    let dir = cluster.path("bench").display().to_string();
+    // Without `--servers`, so that it can kill a leader.
+    let bench =
+        "bench --rate 1000 --size 100 --duration 1s --warmup 1s --end-to-end --kill-leader --json --output";
+    outputs.push(("bench", run(&[&bench.split(' ').collect::<Vec<_>>()[..], &[&dir]].concat())));
+    outputs.push(("bench compare", run(&["bench", "compare", &dir, &dir, "--json"])));
+    let node = &mut cluster.nodes[0];
+    node.stop();
+    let data_dir = node.data_dir.display().to_string();
+    for command in ["verify", "dump"] {
+        let title = if command == "verify" { "log verify" } else { "log dump" };
+        outputs.push((title, run(&["log", command, "--data-dir", &data_dir, "--json"])));
+    }
+    outputs.push(("certs", run(&["certs", "--output", &format!("{data_dir}/certs"), "--json"])));
+    let mut text = "\n".to_owned();
+    for (title, output) in outputs {
+        let value = shorten(&output.json_lines()[0]);
+        let json = serde_json::to_string_pretty(&value).expect("JSON");
+        text.push_str(&format!("### tercet {title}\n\n```json\n{json}\n```\n\n"));
+    }
+    let is_equal = |found: &str, expected: &str| documented_fields(found) == documented_fields(expected);
+    check_part("json", &text, is_equal);
+}

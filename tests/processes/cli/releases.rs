@@ -1,0 +1,217 @@
+//! Scripts that were written for an earlier release work with this one.
+//!
+//! `releases/` has the page `docs/REFERENCE.md` of each release. Add it with the release, and never change it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::cluster::{TERCET, TestCluster, run, unused_address};
+
+const RELEASES: &[(&str, &str)] = &[("0.2.0", include_str!("releases/0.2.0.md"))];
+const TODAY: &str = include_str!("../../../docs/REFERENCE.md");
+
+/// The part of a page between two markers.
+fn part<'a>(page: &'a str, name: &str) -> &'a str {
+    let (_, rest) = page.split_once(&format!("<!-- {name} -->\n")).expect("a start marker");
+    rest.split_once(&format!("<!-- end of {name} -->\n")).expect("an end marker").0
+}
+
+/// The title of each section, and its code block.
+fn examples(part: &str) -> impl Iterator<Item = (&str, &str)> {
+    part.split("### ").skip(1).map(|section| {
+        let (title, text) = section.split_once("\n\n```").expect("a code block");
+        let (_, text) = text.split_once('\n').expect("its language");
+        (title, text.split("\n```").next().expect("its end"))
+    })
+}
+
+/// `<SERVERS>` becomes `<>`: the name of a value doesn't matter.
+fn without_names(text: &str) -> String {
+    let parts = text.split('<').enumerate().map(|(at, part)| match part.split_once('>') {
+        Some((_, rest)) if at > 0 => format!("<>{rest}"),
+        _ => part.to_owned(),
+    });
+    parts.collect()
+}
+
+/// All flags, arguments and subcommands of each command, and the choices for their values.
+fn flags(page: &str) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for (command, help) in examples(part(page, "commands")) {
+        // Long descriptions stand below their flag.
+        let is_flag = |line: &&str| line.starts_with("  ") && !line.starts_with("          ");
+        for line in help.lines().filter(is_flag) {
+            let flag = without_names(line.trim().split("  ").next().unwrap_or_default());
+            let (_, values) = line.split_once("[possible values: ").unwrap_or_default();
+            let values = values.trim_end_matches(']').split(", ").filter(|value| !value.is_empty());
+            found.extend(values.map(|value| format!("{command} {flag} {value}")));
+            found.insert(format!("{command} {flag}"));
+        }
+    }
+    found
+}
+
+/// What each command can't do without.
+fn required(page: &str) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for (command, help) in examples(part(page, "commands")) {
+        let usage = help.lines().find_map(|line| line.strip_prefix("Usage: ")).expect("its usage");
+        let words = without_names(usage.strip_prefix(command).expect("the command"));
+        found.extend(words.split_whitespace().map(|word| format!("{command} {word}")));
+    }
+    found
+}
+
+/// The path and type of each JSON field. `None`: the example has no value.
+fn fields(page: &str) -> BTreeMap<String, Option<&'static str>> {
+    fn add(value: &Value, path: &str, out: &mut BTreeMap<String, Option<&'static str>>) {
+        let kind = match value {
+            Value::Null => None,
+            Value::Bool(_) => Some("a boolean"),
+            Value::Number(_) => Some("a number"),
+            Value::String(_) => Some("a string"),
+            Value::Array(elements) => {
+                elements.iter().for_each(|element| add(element, &format!("{path}[]"), out));
+                Some("a list")
+            }
+            Value::Object(fields) => {
+                fields.iter().for_each(|(name, value)| add(value, &format!("{path}.{name}"), out));
+                Some("an object")
+            }
+        };
+        out.insert(path.to_owned(), kind);
+    }
+    let mut found = BTreeMap::new();
+    for (command, json) in examples(part(page, "json")) {
+        add(&serde_json::from_str(json).expect("JSON"), command, &mut found);
+    }
+    found
+}
+
+/// Name and type of each metric.
+fn metrics(page: &str) -> BTreeSet<String> {
+    let rows = part(page, "metrics").lines().filter(|line| line.starts_with("| `tercet_"));
+    rows.map(|row| row.split('|').take(3).collect()).collect()
+}
+
+fn assert_kept(release: &str, what: &str, before: &BTreeSet<String>, now: &BTreeSet<String>) {
+    assert!(before.len() > 20, "{release}: only {} {what} are found", before.len());
+    let lost: Vec<&String> = before.difference(now).collect();
+    assert!(lost.is_empty(), "scripts for release {release} need these {what}: {lost:#?}");
+}
+
+// Other tests compare today's page with the program.
+#[test]
+fn commands_of_earlier_releases_are_kept() {
+    for (release, page) in RELEASES {
+        assert_kept(release, "flags", &flags(page), &flags(TODAY));
+        assert_kept(release, "metrics", &metrics(page), &metrics(TODAY));
+        let (before, now) = (required(page), required(TODAY));
+        let is_known =
+            |word: &&String| before.iter().any(|old| old.split(' ').take(2).eq(word.split(' ').take(2)));
+        let new: Vec<&String> = now.difference(&before).filter(is_known).collect();
+        assert!(new.is_empty(), "scripts for release {release} don't have these arguments: {new:#?}");
+    }
+}
+
+#[test]
+fn json_fields_of_earlier_releases_are_kept() {
+    let now = fields(TODAY);
+    for (release, page) in RELEASES {
+        let before = fields(page);
+        assert!(before.len() > 100, "{release}: only {} fields are found", before.len());
+        for (path, kind) in before {
+            let found = now.get(&path).unwrap_or_else(|| panic!("release {release} has the field {path}"));
+            assert!(
+                kind.is_none() || found.is_none() || *found == kind,
+                "{path} was {kind:?}, and is {found:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn settings_of_earlier_releases_are_valid() {
+    let dir = tempfile::tempdir().expect("a directory");
+    for (release, page) in RELEASES {
+        let (_, rest) = page.split_once("```toml\n").expect("the example");
+        let example = rest.split("```").next().expect("its end");
+        // Most optional settings are comments.
+        let lines: Vec<&str> = example.lines().map(|line| line.strip_prefix("# ").unwrap_or(line)).collect();
+        let file = dir.path().join(release);
+        fs::write(&file, lines.join("\n")).expect("a writable directory");
+        let shown = run(&["config", "show", "--config", file.to_str().expect("UTF-8")]).expect_code(0).text();
+        let keys = lines.iter().filter_map(|line| line.split_once(" = ").map(|(key, _)| key));
+        assert!(keys.clone().count() > 30, "{release}: {example}");
+        for key in keys {
+            assert!(
+                shown.lines().any(|line| line.starts_with(&format!("{key} = "))),
+                "{key} is not in:\n{shown}"
+            );
+        }
+    }
+}
+
+/// Runs a script with the program in its path.
+fn run_script(cluster: &TestCluster, script: &str) -> String {
+    let bin = Path::new(TERCET[0]).parent().expect("a directory").display();
+    let mut shell = Command::new("bash");
+    shell.args(["-c", &format!("PATH='{bin}':$PATH\n{script}")]).current_dir(env!("CARGO_MANIFEST_DIR"));
+    shell.env("TERCET_SERVERS", cluster.servers()).env("TERCET_CONFIG", &cluster.nodes[0].config);
+    shell.env("NODE", cluster.server(2)).env("NOBODY", unused_address());
+    shell.env("DATA", &cluster.nodes[0].data_dir).env("COPY", cluster.path("copy"));
+    let output = shell.output().expect("bash starts");
+    format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
+}
+
+/// The README of release 0.2.0. The first line of each part is the command, the others are parts of its output.
+const README: &[&[&str]] = &[
+    &[
+        "tercet publish --topic quakes --producer usgs --input data/earthquakes.ndjson",
+        "1707 of 1707 events acknowledged at offsets 1 to 1707, 0 of them duplicates, in ",
+    ],
+    &[
+        "tercet publish --topic quakes --producer usgs --input data/earthquakes.ndjson",
+        "1707 of 1707 events acknowledged at offsets 1 to 1707, 1707 of them duplicates, in ",
+    ],
+    &[
+        "tercet subscribe --servers $NODE --until-end | cmp - data/earthquakes.ndjson && echo identical",
+        "identical\n",
+    ],
+    &["tercet status", "NODE  SERVER ", "  ROLE ", "  leader  ", "  1-1707  "],
+    &["tercet config show --node-id 1", "\nnode_id = 1\n"],
+    &[
+        "tail -n 1 data/earthquakes.ndjson | tercet publish --topic quakes --producer usgs --first-sequence 1708",
+        "1 of 1 ",
+    ],
+];
+
+/// Commands, and their exit codes in release 0.2.0.
+const EXIT_CODES: &[(&str, i32)] = &[
+    ("tercet config check", 0),
+    ("tercet transfer --to 9", 1),
+    ("tercet publish", 2),
+    ("tercet status --servers $NOBODY", 3),
+    ("tercet member list --servers $NOBODY --timeout 300ms", 3),
+    ("timeout --preserve-status --signal INT 1 tercet subscribe --from latest", 5),
+    ("tercet backup --output $COPY && tercet log verify --data-dir $COPY", 0),
+    ("sed -i s/earthquake/earthshake/ $COPY/group-0/seg-*.log; tercet log verify --data-dir $COPY", 4),
+    ("tercet log verify --data-dir $DATA", 2),
+];
+
+#[test]
+fn examples_of_release_0_2_work() {
+    let cluster = TestCluster::start(3);
+    for example in README {
+        let output = run_script(&cluster, example[0]);
+        assert!(example[1..].iter().all(|part| output.contains(part)), "{}: {output}", example[0]);
+    }
+    for (command, code) in EXIT_CODES {
+        let output = run_script(&cluster, &format!("{command}; echo \"exit code $?\""));
+        assert!(output.contains(&format!("exit code {code}\n")), "{command}: {output}");
+    }
+}

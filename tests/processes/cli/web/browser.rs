@@ -1,0 +1,137 @@
+//! The page in a real browser. Without chromedriver, these tests are skipped.
+
+use serde_json::{Value, json};
+
+use super::Web;
+use super::webdriver::Browser;
+use crate::cluster::{TestCluster, run, run_with, wait_for};
+
+fn publish(cluster: &TestCluster, producer: &str, events: &[Value]) {
+    let lines: String = events.iter().map(|event| format!("{event}\n")).collect();
+    let servers = cluster.servers();
+    let mut arguments = vec!["publish", "--servers", &servers, "--input-format", "json"];
+    arguments.extend(["--producer", producer, "--first-sequence", "next"]);
+    run_with(&arguments, lines.as_bytes()).expect_code(0);
+}
+
+#[test]
+fn html_in_events_is_shown_as_text() {
+    let browser = Browser::start();
+    let cluster = TestCluster::start(1);
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    let html = |place: &str| {
+        format!("<img/src='/{place}'/onerror=\"document.title='ran'\"><script>alert(1)</script>")
+    };
+    let attributes = json!([[html("name"), { "text": html("value") }]]);
+    let fields = json!({ html("field"): html("content") }).to_string();
+    let events = [
+        json!({ "topic": html("topic"), "body": html("body"), "attributes": attributes }),
+        json!({ "topic": "fields", "body": fields }),
+        json!({ "topic": "no-json", "body": "[12:30:45]" }),
+    ];
+    publish(&cluster, &html("producer"), &events);
+
+    browser.open(&web.url("/#events"));
+    browser.wait_for_text(&[&html("topic"), &html("body")]);
+    browser.open(&web.url("/#events?event=1"));
+    browser.wait_for_text(
+        &["topic", "producer", "name", "value", "body"].map(html).each_ref().map(String::as_str),
+    );
+    browser.open(&web.url("/#events?event=2"));
+    // JSON strings are shown as they were published, with their escapes.
+    let escaped = |text: &str| Value::from(html(text)).to_string();
+    browser.wait_for_text(&[escaped("field").trim_matches('"'), &escaped("content")]);
+    browser.open(&web.url("/#events?event=3"));
+    let body = "return document.querySelector('#body')?.textContent";
+    wait_for("text that only looks like JSON", || (browser.run(body) == "[12:30:45]").then_some(()));
+    browser.open(&web.url("/#producers"));
+    browser.wait_for_text(&[&html("producer")]);
+
+    assert_eq!(browser.run("return document.title"), "Tercet");
+    assert_eq!(browser.run("return document.querySelectorAll('img, body script').length"), 0);
+    assert_eq!(browser.log("browser"), Vec::<String>::new(), "errors and violations of the security policy");
+    let requests = browser.requests(&web.url("/"));
+    assert!(requests.len() > 3 && requests.iter().all(|url| url.starts_with(&web.url("/"))), "{requests:?}");
+}
+
+#[test]
+fn page_shows_a_cluster() {
+    let browser = Browser::start();
+    let cluster = TestCluster::start(3);
+    let servers = cluster.servers();
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    browser.open(&web.url("/"));
+    let leader = cluster.nodes[cluster.leader()].id;
+    let mut parts =
+        vec!["accepts events".to_owned(), format!("node {leader} leads"), "3 of 3 nodes".to_owned()];
+    parts.extend((0..3).map(|position| cluster.server(position)));
+    browser.wait_for_text(&parts.iter().map(String::as_str).collect::<Vec<_>>());
+
+    let large = r#"{"id": 9007199254740993, "twice": 1, "twice": 2}"#;
+    let attributes = json!([["tercet.topic", { "text": "orders" }], ["tercet.offset", { "text": "1" }],
+        ["tercet.error", { "text": "no such product" }]]);
+    let events = [
+        json!({ "topic": "orders", "body": large }),
+        json!({ "topic": "mailer.dead-letter", "body": large, "attributes": attributes }),
+        json!({ "topic": "other", "body": "x".repeat(70_000) }),
+    ];
+    publish(&cluster, "shop", &events);
+    run(&["subscribe", "--servers", &servers, "--consumer", "mailer", "--count", "1"]).expect_code(0);
+    browser.wait_for_text(&["mailer", "dead letters"]);
+    browser.click("a", "dead letters");
+    browser.wait_for_text(&["mailer.dead-letter"]);
+    browser.click("button", "mailer.dead-letter");
+    browser.wait_for_text(&["no such product", "orders · 1", "9007199254740993", "twice 1\ntwice 2"]);
+    browser.click("button", "Publish again to orders");
+    assert!(browser.accept_question().contains("Every reader of 'orders' gets this event again"));
+    browser.wait_for_text(&["published again"]);
+
+    browser.open(&web.url("/#events?live=1"));
+    browser.wait_for_text(&["orders"]);
+    publish(&cluster, "shop", &[json!({ "topic": "live", "body": "good morning" })]);
+    browser.wait_for_text(&["good morning"]);
+    let offsets =
+        "return [...document.querySelectorAll('#list > button')].map(row => row.dataset.offset).join()";
+    assert_eq!(browser.run(offsets), "5,4,3,2,1");
+    browser.run("const input = document.querySelector('[name=topic]'); input.value = 'o'; input.oninput({ target: input })");
+    let suggested =
+        "return [...document.querySelector('[name=topic]').list.options].map(it => it.value).join()";
+    wait_for("suggestions", || (browser.run(suggested) == "orders,other").then_some(()));
+    browser.run("document.querySelector('[name=topic]').value = ''");
+    browser.click("button", "other");
+    browser.wait_for_text(&["Show all 68.4 KiB"]);
+    let length = "return document.querySelector('#body').textContent.length";
+    assert_eq!(browser.run(length), 65_536);
+    browser.click("button", "Show all");
+    wait_for("the whole body", || (browser.run(length) == 70_000).then_some(()));
+}
+
+#[test]
+fn event_source_continues_after_failures() {
+    const EVENTS: usize = 3_000;
+    let browser = Browser::start();
+    let mut cluster = TestCluster::start(3);
+    let mut web = Web::start(&cluster, &["--allow-publish"]);
+    browser.open(&web.url("/"));
+    browser.run(
+        "window.bodies = [];
+         new EventSource('/v1/events?topic=t').onmessage = event => bodies.push(JSON.parse(event.data).body);",
+    );
+    let received = || browser.run("return bodies.length").as_u64().expect("a number") as usize;
+    let lines: String = (0..EVENTS).map(|number| format!("{number}\n")).collect();
+    let servers = cluster.servers();
+    let publisher = std::thread::spawn(move || {
+        let arguments = ["publish", "--servers", &servers, "--topic", "t", "--rate", "500"];
+        run_with(&arguments, lines.as_bytes()).expect_code(0)
+    });
+    wait_for("events", || (received() > EVENTS / 10).then_some(()));
+    let leader = cluster.leader();
+    cluster.nodes[leader].kill();
+    let before = received();
+    wait_for("events of the new leader", || (received() > before + EVENTS / 10).then_some(()));
+    web.kill_and_restart();
+    publisher.join().expect("no panic");
+    wait_for("all events", || (received() >= EVENTS).then_some(()));
+    let expected: Vec<String> = (0..EVENTS).map(|number| number.to_string()).collect();
+    assert_eq!(browser.run("return bodies"), json!(expected));
+}

@@ -1,0 +1,370 @@
+//! Services in embedded nodes, with the public API.
+
+#![allow(clippy::unwrap_used)]
+
+use std::error::Error as StdError;
+use std::fs;
+use std::io::{self, Read};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use serde_json::Value;
+use tercet::{Cluster, Error, Event, Node, Outputs, Service, Settings, StartAt, StoredEvent, WriteState};
+
+use crate::cluster::{LIMIT, run, unused_address, wait_for};
+
+/// How the program of one node behaves, and what it has done.
+#[derive(Default)]
+struct Program {
+    panics: AtomicBool,
+    hangs: AtomicBool,
+    save_defect: OnceLock<SaveDefect>,
+    /// It is added to each output.
+    error: AtomicU64,
+    applied: AtomicU64,
+}
+
+#[derive(Clone, Copy)]
+enum SaveDefect {
+    Panics,
+    ClosureFails,
+    ClosureHangs,
+}
+
+/// Adds the numbers in the topic `in`, and sends each sum to `out`.
+struct Sum {
+    sum: u64,
+    program: Arc<Program>,
+}
+
+impl Service for Sum {
+    fn apply(&mut self, event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn StdError>> {
+        assert_eq!(event.topic, "in", "a service doesn't get its own outputs");
+        assert!(!self.program.panics.load(Ordering::Relaxed), "index out of bounds");
+        while self.program.hangs.load(Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        self.program.applied.fetch_add(1, Ordering::Relaxed);
+        self.sum += str::from_utf8(event.body)?.parse::<u64>()?;
+        let shown = self.sum + self.program.error.load(Ordering::Relaxed);
+        Ok(outputs.send(Event::new("out", &shown.to_string()))?)
+    }
+
+    fn query(&self, request: &[u8]) -> Vec<u8> {
+        match request {
+            b"panic" => panic!("no such account"),
+            b"large" => vec![0; 2 << 20],
+            _ => self.sum.to_string().into_bytes(),
+        }
+    }
+
+    /// The state has several parts.
+    fn save(&self) -> WriteState {
+        let sum = self.sum;
+        match self.program.save_defect.get() {
+            None => Box::new(move |out| write!(out, "{}{sum}", "0".repeat(3 << 20))),
+            Some(SaveDefect::Panics) => panic!("no copy"),
+            Some(SaveDefect::ClosureFails) => Box::new(|_| Err(io::Error::other("no encoder"))),
+            Some(SaveDefect::ClosureHangs) => Box::new(|_| {
+                loop {
+                    std::thread::park();
+                }
+            }),
+        }
+    }
+
+    fn load(&mut self, state: &mut dyn Read) -> Result<(), Box<dyn StdError>> {
+        self.sum = io::read_to_string(state)?.parse()?;
+        Ok(())
+    }
+}
+
+struct Nodes {
+    running: Vec<Option<Node>>,
+    programs: Vec<Arc<Program>>,
+    servers: Vec<String>,
+    dir: tempfile::TempDir,
+}
+
+impl Nodes {
+    /// `settings` are more lines for each file. No node is started.
+    fn new(count: usize, settings: &str) -> Self {
+        let servers: Vec<String> = (0..count).map(|_| unused_address()).collect();
+        let list = |(id, client)| {
+            format!("[[nodes]]\nid = {id}\nclient = '{client}'\npeer = '{}'\n", unused_address())
+        };
+        let listed: String = (1..).zip(&servers).map(list).collect();
+        let (running, programs) = (0..count).map(|_| (None, Arc::default())).unzip();
+        let nodes = Self { running, programs, servers, dir: tempfile::tempdir().unwrap() };
+        for at in 0..count {
+            let own =
+                format!("cluster = 'sums'\nnode_id = {}\ndata_dir = {:?}\n", at + 1, nodes.data_dir(at));
+            let common = "threads.mode = 'shared'\nlog.segment_bytes = '8MiB'\n";
+            fs::write(nodes.config(at), format!("{own}{common}{settings}\n{listed}")).unwrap();
+        }
+        nodes
+    }
+
+    fn start(count: usize, settings: &str) -> Self {
+        let mut nodes = Self::new(count, settings);
+        (0..count).for_each(|at| nodes.start_as(at, Some("sum")));
+        (0..count).for_each(|at| drop(nodes.wait_for_service(at, "running")));
+        nodes
+    }
+
+    fn config(&self, at: usize) -> String {
+        self.dir.path().join(format!("{at}.toml")).to_str().unwrap().to_owned()
+    }
+
+    fn data_dir(&self, at: usize) -> PathBuf {
+        self.dir.path().join(at.to_string())
+    }
+
+    /// Starts or restarts a node, with a correct program. `name` is that of its service.
+    fn start_as(&mut self, at: usize, name: Option<&str>) {
+        self.stop(at);
+        self.programs[at] = Arc::default();
+        let program = Arc::clone(&self.programs[at]);
+        let mut builder = Node::builder(Settings::from_file(self.config(at)).unwrap()).format_if_new();
+        if let Some(name) = name {
+            builder = builder.service(name, move || Sum { sum: 0, program: Arc::clone(&program) });
+        }
+        self.running[at] = Some(builder.start().unwrap());
+    }
+
+    fn stop(&mut self, at: usize) {
+        self.running[at].take().into_iter().for_each(|node| node.stop().unwrap());
+    }
+
+    fn client(&self) -> Cluster {
+        Cluster::new(&self.servers.join(",")).unwrap().with_timeout(LIMIT)
+    }
+
+    fn status(&self, at: usize) -> Value {
+        let status = run(&["status", "--json", "--servers", &self.servers[at]]).json();
+        status["nodes"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|row| row["node_id"] == at + 1)
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    /// Returns the service's problem.
+    fn wait_for_service(&self, at: usize, condition: &str) -> String {
+        let service = wait_for(condition, || {
+            Some(self.status(at)["service"].clone()).filter(|service| service["condition"] == condition)
+        });
+        service["problem"].as_str().unwrap_or_default().to_owned()
+    }
+
+    fn leader(&self) -> usize {
+        wait_for("a leader", || (0..self.servers.len()).find(|at| self.status(*at)["role"] == "leader"))
+    }
+
+    /// Returns the offset of the last event.
+    fn publish(&self, bodies: &[&str]) -> Option<u64> {
+        let mut publisher = self.client().anonymous_publisher().unwrap();
+        bodies.iter().map(|body| publisher.publish(Event::new("in", body)).unwrap().offset).max()?
+    }
+
+    fn ask(&self, at: usize, request: &str, offset: Option<u64>) -> Result<String, Error> {
+        let mut service = Cluster::new(&self.servers[at])?.with_timeout(LIMIT).service("sum")?;
+        service.query(request, offset).map(|answer| String::from_utf8(answer).unwrap())
+    }
+
+    /// The first `count` outputs from this offset on.
+    fn read_outputs(&self, from: u64, count: usize) -> Vec<String> {
+        let mut subscriber = self.client().subscribe(StartAt::Offset(from), "").unwrap();
+        let mut outputs = Vec::new();
+        while outputs.len() < count {
+            let event = subscriber.next(LIMIT).unwrap().expect("an event");
+            if event.producer == "sum" {
+                let body = str::from_utf8(event.body).unwrap();
+                outputs.push(format!("{} {} {body}", event.sequence, event.topic));
+            }
+        }
+        outputs
+    }
+}
+
+#[test]
+fn outputs_are_written_once_despite_restarts() {
+    let mut nodes = Nodes::start(3, "");
+    nodes.publish(&["1", "2"]);
+    nodes.start_as(nodes.leader(), Some("sum"));
+    nodes.publish(&["x", "4"]);
+    (0..3).for_each(|at| nodes.stop(at));
+    (0..3).for_each(|at| nodes.start_as(at, Some("sum")));
+    let offset = nodes.publish(&["8"]);
+    let expected = ["1 out 1", "2 out 3", "3 sum.dead-letter x", "4 out 7", "5 out 15"];
+    assert_eq!(nodes.read_outputs(1, 5), expected);
+    for at in 0..3 {
+        assert_eq!([offset, None].map(|offset| nodes.ask(at, "", offset).unwrap()), ["15", "15"]);
+    }
+    assert_eq!(nodes.client().last_offset().unwrap(), Some(10));
+}
+
+#[test]
+fn corrected_program_continues_after_a_panic() {
+    let mut nodes = Nodes::start(1, "");
+    nodes.publish(&["1"]);
+    nodes.read_outputs(1, 1);
+    nodes.programs[0].panics.store(true, Ordering::Relaxed);
+    nodes.publish(&["2"]);
+    let text = "the service stopped at offset 3 on node 1: index out of bounds; correct the program and restart the node";
+    assert_eq!(nodes.wait_for_service(0, "stopped"), text);
+    assert_eq!(nodes.ask(0, "", None).unwrap_err().to_string(), text);
+    nodes.publish(&["4"]);
+    nodes.start_as(0, Some("sum"));
+    assert!(nodes.running[0].as_ref().unwrap().wait_until_ready(LIMIT));
+    assert_eq!(nodes.programs[0].applied.load(Ordering::Relaxed), 3, "it was ready too early");
+    assert_eq!(nodes.read_outputs(1, 3), ["1 out 1", "2 out 3", "3 out 7"]);
+}
+
+#[test]
+fn leader_whose_service_hangs_is_replaced() {
+    let mut nodes = Nodes::start(3, "");
+    let hanging = nodes.leader();
+    nodes.programs[hanging].hangs.store(true, Ordering::Relaxed);
+    let offset = nodes.publish(&["1", "2"]);
+    assert_eq!(nodes.read_outputs(1, 2), ["1 out 1", "2 out 3"]);
+    assert_eq!(nodes.client().service("sum").unwrap().query("", offset).unwrap(), b"3");
+
+    let alone = Cluster::new(&nodes.servers[hanging]).unwrap().with_timeout(Duration::from_secs(1));
+    let text = format!(
+        "the service on node {} has applied offset 0, not 2, after 1s; ask another node",
+        hanging + 1
+    );
+    wait_for(&text, || {
+        (alone.service("sum").unwrap().query("", Some(2)).unwrap_err().to_string() == text).then_some(())
+    });
+    nodes.stop(hanging);
+    nodes.programs[hanging].hangs.store(false, Ordering::Relaxed);
+}
+
+#[test]
+fn service_with_other_outputs_stops() {
+    // With long timeouts, the leader stays.
+    let mut nodes =
+        Nodes::start(3, "election.heartbeat_interval = '400ms'\nelection.disk_stall_limit = '10s'");
+    let follower = (nodes.leader() + 1) % 3;
+    nodes.programs[follower].error.store(1, Ordering::Relaxed);
+    nodes.publish(&["1"]);
+    let text = "output 1 differs from the log at offset 2: the service is not deterministic, or nodes run different versions";
+    assert_eq!(nodes.wait_for_service(follower, "stopped"), text);
+    assert_eq!(nodes.client().service("sum").unwrap().query("", None).unwrap(), b"1");
+
+    wait_for("a later state", || (nodes.status(follower)["service"]["saved_offset"] == 2).then_some(()));
+    nodes.start_as(follower, Some("sum"));
+    assert_eq!(nodes.ask(follower, "", Some(2)).unwrap(), "1");
+    assert_eq!(nodes.programs[follower].applied.load(Ordering::Relaxed), 0);
+}
+
+#[test]
+fn saved_state_replaces_the_deleted_events() {
+    let mut nodes = Nodes::start(1, "log.retention_age = '1s'");
+    nodes.publish(&["1", "2"]);
+    let is_done = |status: &Value| status["first_offset"] == 0 && status["service"]["saved_offset"] == 4;
+    wait_for("a log without events", || Some(nodes.status(0)).filter(is_done));
+    assert!(nodes.status(0)["service"]["saved_bytes"].as_u64() > Some(3 << 20));
+    nodes.start_as(0, Some("sum"));
+    assert_eq!(nodes.ask(0, "", None).unwrap(), "3");
+
+    let backup = nodes.dir.path().join("backup").to_str().unwrap().to_owned();
+    run(&["backup", "--servers", &nodes.servers[0], "--output", &backup]).expect_code(0);
+    nodes.stop(0);
+    fs::remove_dir_all(nodes.data_dir(0)).unwrap();
+    run(&["restore", "--input", &backup, "--config", &nodes.config(0)]).expect_code(0);
+    nodes.start_as(0, Some("sum"));
+    assert_eq!(nodes.ask(0, "", nodes.publish(&["4"])).unwrap(), "7");
+    assert_eq!(nodes.programs[0].applied.load(Ordering::Relaxed), 1);
+}
+
+#[test]
+fn status_shows_a_failed_save() {
+    let defects = [
+        (SaveDefect::ClosureHangs, "the closure of `save` is too slow, or hangs"),
+        (SaveDefect::ClosureFails, "no encoder"),
+        (SaveDefect::Panics, "no copy"),
+    ];
+    let clusters = defects.map(|(defect, reason)| {
+        let mut nodes = Nodes::new(1, "log.retention_age = '1s'");
+        nodes.start_as(0, Some("sum"));
+        nodes.programs[0].save_defect.get_or_init(|| defect);
+        nodes.wait_for_service(0, "running");
+        nodes.publish(&["1"]);
+        (nodes, format!("cannot save the service's state: {reason}"))
+    });
+    for (nodes, problem) in clusters {
+        let status = || run(&["status", "--servers", &nodes.servers[0]]).text();
+        wait_for(&problem, || status().contains(&problem).then_some(()));
+        assert_eq!(nodes.ask(0, "", nodes.publish(&["2"])).unwrap(), "3");
+    }
+}
+
+#[test]
+fn service_stays_while_a_node_is_missing() {
+    let mut nodes = Nodes::start(3, "");
+    (0..3).for_each(|at| nodes.stop(at));
+    (0..2).for_each(|at| nodes.start_as(at, None));
+    let delete = || {
+        run(&["consumer", "delete", "sum", "--timeout", "60s", "--servers", &nodes.servers[..2].join(",")])
+    };
+    delete().expect_line("node 3 does not answer");
+}
+
+#[test]
+fn failed_queries_leave_the_service_running() {
+    let nodes = Nodes::start(1, "");
+    let misnamed = nodes.client().service("sums").unwrap().query("", None).unwrap_err();
+    let [panicked, large, long] =
+        ["panic", "large", &"x".repeat(2 << 20)].map(|request| nodes.ask(0, request, None).unwrap_err());
+    for (error, part) in
+        [(misnamed, "is not 'sums'"), (panicked, "no such account"), (large, "2097152"), (long, "2097152")]
+    {
+        assert!(error.to_string().contains(part) && !error.is_temporary(), "{error}");
+    }
+    assert_eq!(nodes.ask(0, "", nodes.publish(&["5"])).unwrap(), "5");
+}
+
+#[test]
+fn name_belongs_to_the_service_until_deleted() {
+    let mut nodes = Nodes::start(1, "");
+    let (client, server) = (nodes.client(), nodes.servers[0].clone());
+    for error in
+        [client.publisher("sum").unwrap_err(), client.consumer("sum", StartAt::Earliest, "in").unwrap_err()]
+    {
+        assert!(error.to_string().contains("service"), "{error}");
+    }
+    assert!(run(&["consumer", "list", "--servers", &server]).expect_code(0).text().contains("sum"));
+    let delete = || run(&["consumer", "delete", "sum", "--servers", &server]);
+    delete()
+        .expect_code(2)
+        .expect_line("cannot delete the consumer 'sum': it is a service, and node 1 runs it");
+
+    nodes.start_as(0, Some("sums"));
+    let text = "node 1 runs the service 'sums', but the cluster has 'sum'; use one name on all nodes";
+    assert_eq!(nodes.wait_for_service(0, "refused"), text);
+    delete().expect_code(0);
+    nodes.wait_for_service(0, "running");
+}
+
+#[test]
+fn service_waits_for_its_cluster_version() {
+    let mut nodes = Nodes::new(1, "cluster_version_max = 3");
+    nodes.start_as(0, Some("sum"));
+    nodes.publish(&["1"]);
+    let problem =
+        wait_for("a reason", || Some(nodes.wait_for_service(0, "waiting")).filter(|it| !it.is_empty()));
+    let text = "services need cluster version 4, which node 1 does not support; upgrade it, or remove \
+                cluster_version_max from its settings";
+    assert_eq!(problem, text);
+    let settings = fs::read_to_string(nodes.config(0)).unwrap();
+    fs::write(nodes.config(0), settings.replace("cluster_version_max = 3", "")).unwrap();
+    nodes.start_as(0, Some("sum"));
+    assert_eq!(nodes.read_outputs(1, 1), ["1 out 1"]);
+}

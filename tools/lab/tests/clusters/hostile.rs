@@ -1,0 +1,348 @@
+//! Invalid input on both ports: random bytes, half-open connections, impossible lengths, truncated frames. A node
+//! closes and counts such a connection, and serves the others as before.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+use tercet::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, Offset, Sequence, StartId, Term};
+use tercet::base::prng::Prng;
+use tercet::entry::Durability;
+use tercet::protocol::client::{
+    ClientHello, ClientHelloReply, ClientMessage, NodeRole, Purpose, ServerMessage,
+};
+use tercet::protocol::frame::{ProtocolOffer, RefuseCode, split_frame};
+use tercet::protocol::peer::{PeerFrame, PeerHello, PeerHelloReply, decode_peer_frame, encode_message};
+use tercet::raft::Message;
+
+use crate::cluster::threading_mode;
+use crate::raw::{RawClient, RawCluster, start_cluster};
+
+fn counter(cluster: &RawCluster, node: usize, name: &str) -> u64 {
+    let counters = cluster.nodes[node].status().counters;
+    counters.iter().find(|(n, _)| n == name).unwrap_or_else(|| panic!("no counter {name}")).1
+}
+
+/// Sends bytes. Returns whether the node closes the connection within `limit`.
+fn is_closed_after(address: SocketAddr, bytes: &[u8], limit: Duration) -> bool {
+    let mut stream = TcpStream::connect(address).expect("connects");
+    let _ = stream.write_all(bytes);
+    stream.set_read_timeout(Some(Duration::from_millis(100))).expect("a timeout");
+    let deadline = Instant::now() + limit;
+    let mut sink = [0; 4096];
+    while Instant::now() < deadline {
+        match stream.read(&mut sink) {
+            Ok(0) => return true,
+            Ok(_) => {}
+            Err(error)
+                if matches!(error.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut) => {}
+            Err(_) => return true,
+        }
+    }
+    false
+}
+
+fn hello_bytes(purpose: Purpose) -> Vec<u8> {
+    let mut out = Vec::new();
+    let hello = ClientHello { offer: ProtocolOffer::OURS, purpose, cluster_id: ClusterId(0), name: "x" };
+    ClientMessage::Hello(hello).encode(GroupId(0), &mut out);
+    out
+}
+
+fn publish_works(cluster: &RawCluster, first: u64) {
+    wait_leader(cluster);
+    let leader =
+        cluster.nodes.iter().position(|node| node.status().role == NodeRole::Leader).expect("a leader");
+    let mut client = RawClient::connect(cluster.nodes[leader].client, Purpose::Publisher);
+    let opened = client.open_producer("steady");
+    assert_eq!(opened.next_sequence, Sequence(first));
+    client.publish(&opened, Sequence(first), &["still here".to_owned()]);
+    assert_eq!(client.acks(1)[0].first_offset, Offset(first));
+}
+
+fn wait_leader(cluster: &RawCluster) {
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while !cluster.nodes.iter().any(|node| node.status().role == NodeRole::Leader) {
+        assert!(Instant::now() < deadline, "no leader");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    // Only then do the nodes accept clients.
+    for node in &cluster.nodes {
+        drop(RawClient::connect(node.client, Purpose::Subscriber));
+    }
+}
+
+#[test]
+fn invalid_bytes_close_only_their_connection() {
+    let cluster = start_cluster(3, threading_mode());
+    wait_leader(&cluster);
+    publish_works(&cluster, 1);
+    let client = cluster.nodes[0].client;
+    let peer = cluster.nodes[0].settings.own().peer.to_listen();
+    let mut prng = Prng::new(7);
+    let mut cases: Vec<Vec<u8>> = vec![vec![0xff; 64], vec![0; 64], b"GET / HTTP/1.1\r\n\r\n".to_vec()];
+    for _ in 0..20 {
+        let mut bytes = vec![0; prng.between(16, 3000) as usize];
+        prng.fill(&mut bytes);
+        cases.push(bytes);
+    }
+    for place in [0, 4, 8, 12, 16, 20] {
+        let mut bytes = hello_bytes(Purpose::Control);
+        bytes[place] ^= 0x10;
+        cases.push(bytes);
+    }
+    let before = counter(&cluster, 0, "conductor_malformed");
+    for bytes in &cases {
+        for address in [client, peer] {
+            assert!(is_closed_after(address, bytes, Duration::from_secs(5)), "{bytes:02x?} on {address}");
+        }
+    }
+    assert!(counter(&cluster, 0, "conductor_malformed") > before);
+    publish_works(&cluster, 2);
+    cluster.wait_equal(Offset(2), Duration::from_secs(20));
+    cluster.shut_down();
+}
+
+#[test]
+fn incomplete_handshakes_time_out() {
+    let cluster = start_cluster(1, threading_mode());
+    wait_leader(&cluster);
+    let addresses = [cluster.nodes[0].client, cluster.nodes[0].settings.own().peer.to_listen()];
+    for address in addresses {
+        assert!(is_closed_after(address, b"", Duration::from_secs(10)), "silence on {address}");
+        let hello = hello_bytes(Purpose::Control);
+        assert!(
+            is_closed_after(address, &hello[..hello.len() - 1], Duration::from_secs(10)),
+            "half on {address}"
+        );
+    }
+    assert!(counter(&cluster, 0, "conductor_timed_out") >= 3);
+    publish_works(&cluster, 1);
+    cluster.shut_down();
+}
+
+#[test]
+fn invalid_frames_close_only_their_connection() {
+    let cluster = start_cluster(1, threading_mode());
+    wait_leader(&cluster);
+    let client = cluster.nodes[0].client;
+    let huge = u32::MAX.to_le_bytes();
+    for purpose in [Purpose::Publisher, Purpose::Subscriber, Purpose::Control] {
+        let mut bytes = hello_bytes(purpose);
+        bytes.extend_from_slice(&huge);
+        bytes.extend_from_slice(&[0; 60]);
+        assert!(is_closed_after(client, &bytes, Duration::from_secs(5)), "{purpose:?}");
+        // A second hello, and a message that this purpose does not allow.
+        let mut twice = hello_bytes(purpose);
+        twice.extend_from_slice(&hello_bytes(purpose));
+        assert!(is_closed_after(client, &twice, Duration::from_secs(5)), "second hello as {purpose:?}");
+        if purpose != Purpose::Control {
+            let mut transfer = hello_bytes(purpose);
+            ClientMessage::TransferLeadership { request_id: 1, to: NodeId(1) }
+                .encode(GroupId(0), &mut transfer);
+            assert!(is_closed_after(client, &transfer, Duration::from_secs(5)), "transfer as {purpose:?}");
+        }
+    }
+    assert!(counter(&cluster, 0, "dispatcher_clients_refused") >= 4);
+    assert!(counter(&cluster, 0, "delivery_subscribers_refused") >= 2);
+    publish_works(&cluster, 1);
+    cluster.shut_down();
+}
+
+fn answers(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+    let mut stream = TcpStream::connect(address).expect("connects");
+    stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout");
+    stream.write_all(bytes).expect("writes");
+    let mut answers = Vec::new();
+    stream.read_to_end(&mut answers).expect("the node closes");
+    answers
+}
+
+const OTHER_GROUP: GroupId = GroupId(7);
+const OTHER_GROUP_REASON: &str = "this node has no such group";
+
+#[test]
+fn client_frames_need_a_known_group() {
+    let cluster = start_cluster(1, threading_mode());
+    wait_leader(&cluster);
+    for purpose in [Purpose::Publisher, Purpose::Subscriber, Purpose::Control] {
+        let mut bytes = hello_bytes(purpose);
+        ClientMessage::Ping { request_id: 1 }.encode(OTHER_GROUP, &mut bytes);
+        let answers = answers(cluster.nodes[0].client, &bytes);
+        let text = String::from_utf8_lossy(&answers);
+        assert!(text.contains(OTHER_GROUP_REASON), "{purpose:?}: {text}");
+    }
+    cluster.shut_down();
+}
+
+#[test]
+fn client_hello_needs_a_known_group() {
+    let cluster = start_cluster(1, threading_mode());
+    let (offer, purpose) = (ProtocolOffer::OURS, Purpose::Subscriber);
+    let hello = ClientHello { offer, purpose, cluster_id: ClusterId(0), name: "x" };
+    let mut bytes = Vec::new();
+    ClientMessage::Hello(hello).encode(OTHER_GROUP, &mut bytes);
+    // If the node accepted the first hello, the second one would close the connection.
+    ClientMessage::Hello(hello).encode(GroupId(0), &mut bytes);
+    let answers = answers(cluster.nodes[0].client, &bytes);
+    let (frame, _) = split_frame(&answers).expect("a valid frame").expect("a complete frame");
+    match ServerMessage::decode(frame).expect("a message") {
+        ServerMessage::HelloReply(ClientHelloReply::Refuse { code: RefuseCode::UnknownGroup, text }) => {
+            assert!(text.contains(OTHER_GROUP_REASON), "{text}");
+        }
+        other => panic!("{other:?}"),
+    }
+    cluster.shut_down();
+}
+
+#[test]
+fn peer_frames_need_a_known_group() {
+    let mut cluster = start_cluster(3, threading_mode());
+    publish_works(&cluster, 1);
+    cluster.wait_equal(Offset(1), Duration::from_secs(20));
+    // Connect as node 2, which has stopped.
+    let incarnation = cluster_incarnation(&cluster, 1);
+    assert_eq!(cluster.nodes.remove(1).running.shut_down(), None);
+    let settings = &cluster.nodes[0].settings;
+    let hello = PeerHello {
+        offer: ProtocolOffer::OURS,
+        cluster_id: settings.cluster_id(),
+        from: NodeId(2),
+        to: NodeId(1),
+        incarnation,
+        start: StartId { count: 2, nonce: 1 },
+        group: GroupId(0),
+        durability: Durability::Disk,
+        cluster_version: 1,
+        configuration_index: LogIndex(1),
+    };
+    let mut bytes = Vec::new();
+    hello.encode(&mut bytes);
+    let beat = Message::Heartbeat { term: Term(1), commit: LogIndex(0), round: 1 };
+    encode_message(OTHER_GROUP, &beat, &mut bytes);
+    assert!(is_closed_after(settings.own().peer.to_listen(), &bytes, Duration::from_secs(5)));
+    assert_eq!(counter(&cluster, 0, "ack_receiver_frames_refused.2"), 1);
+    cluster.shut_down();
+}
+
+/// Sends a hello to the peer port. Returns the refuse code, or `None` if the node accepts it.
+fn peer_reply(address: SocketAddr, hello: &PeerHello) -> Option<RefuseCode> {
+    let mut stream = TcpStream::connect(address).expect("connects");
+    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
+    let mut out = Vec::new();
+    hello.encode(&mut out);
+    stream.write_all(&out).expect("writes");
+    let mut inbox = Vec::new();
+    loop {
+        if let Some((frame, _)) = split_frame(&inbox).expect("a valid frame") {
+            return match decode_peer_frame(frame).expect("a reply") {
+                PeerFrame::HelloReply(PeerHelloReply::Accept { .. }) => None,
+                PeerFrame::HelloReply(PeerHelloReply::Refuse { code, .. }) => Some(code),
+                other => panic!("{other:?}"),
+            };
+        }
+        let mut chunk = [0; 4096];
+        let count = stream.read(&mut chunk).expect("reads");
+        assert!(count > 0, "closed without a reply");
+        inbox.extend_from_slice(&chunk[..count]);
+    }
+}
+
+#[test]
+fn pitfall_47_and_48_foreign_peers_are_refused() {
+    let cluster = start_cluster(3, threading_mode());
+    wait_leader(&cluster);
+    let settings = &cluster.nodes[0].settings;
+    let address = settings.own().peer.to_listen();
+    let good = PeerHello {
+        offer: ProtocolOffer::OURS,
+        cluster_id: settings.cluster_id(),
+        from: NodeId(2),
+        to: NodeId(1),
+        incarnation: Incarnation(1),
+        start: StartId { count: 1, nonce: 1 },
+        group: GroupId(0),
+        durability: Durability::Disk,
+        cluster_version: 1,
+        configuration_index: LogIndex(1),
+    };
+    // After this, node 1 has pinned the incarnations of both peers.
+    publish_works(&cluster, 1);
+    cluster.wait_equal(Offset(1), Duration::from_secs(20));
+    let cases = [
+        (PeerHello { cluster_id: ClusterId(5), ..good }, RefuseCode::WrongCluster),
+        (PeerHello { to: NodeId(3), ..good }, RefuseCode::WrongNode),
+        (PeerHello { from: NodeId(9), ..good }, RefuseCode::UnknownMember),
+        (good, RefuseCode::IncarnationMismatch),
+    ];
+    for (hello, code) in cases {
+        assert_eq!(peer_reply(address, &hello), Some(code), "{hello:?}");
+    }
+    publish_works(&cluster, 2);
+    cluster.shut_down();
+}
+
+#[test]
+fn peer_with_other_durability_is_refused() {
+    let cluster = start_cluster(3, threading_mode());
+    let settings = &cluster.nodes[0].settings;
+    let hello = PeerHello {
+        offer: ProtocolOffer::OURS,
+        cluster_id: settings.cluster_id(),
+        from: NodeId(2),
+        to: NodeId(1),
+        incarnation: cluster_incarnation(&cluster, 1),
+        start: StartId { count: 1, nonce: 1 },
+        group: GroupId(0),
+        durability: Durability::Memory,
+        cluster_version: 1,
+        configuration_index: LogIndex(1),
+    };
+    assert_eq!(peer_reply(settings.own().peer.to_listen(), &hello), Some(RefuseCode::DurabilityMismatch));
+    cluster.shut_down();
+}
+
+fn cluster_incarnation(cluster: &RawCluster, node: usize) -> Incarnation {
+    let dir = &cluster.nodes[node].settings.data_dir;
+    tercet::log::Identity::read(&tercet::log::RealDisk, dir).expect("an identity").incarnation
+}
+
+#[test]
+fn client_that_never_reads_is_throttled() {
+    let cluster = start_cluster(1, threading_mode());
+    wait_leader(&cluster);
+    for purpose in [Purpose::Subscriber, Purpose::Control] {
+        let mut stream = TcpStream::connect(cluster.nodes[0].client).expect("connects");
+        stream.write_all(&hello_bytes(purpose)).expect("writes");
+        stream.set_write_timeout(Some(Duration::from_millis(500))).expect("a timeout");
+        let mut pings = Vec::new();
+        for request_id in 0..2_000 {
+            ClientMessage::Ping { request_id }.encode(GroupId(0), &mut pings);
+        }
+        // The node must stop reading when nobody reads its replies. Socket buffers hold some more requests.
+        let limit = 128 << 20;
+        let mut sent = 0;
+        while sent < limit && stream.write_all(&pings).is_ok() {
+            sent += pings.len();
+        }
+        assert!(sent < limit, "{purpose:?}: the node read {sent} bytes of requests without sending replies");
+    }
+    publish_works(&cluster, 1);
+    cluster.shut_down();
+}
+
+#[test]
+fn half_open_connections_block_no_client() {
+    let cluster = start_cluster(3, threading_mode());
+    wait_leader(&cluster);
+    let mut held = Vec::new();
+    for _ in 0..400 {
+        for node in &cluster.nodes {
+            held.push(TcpStream::connect(node.client).expect("connects"));
+        }
+    }
+    publish_works(&cluster, 1);
+    drop(held);
+    cluster.wait_equal(Offset(1), Duration::from_secs(20));
+    cluster.shut_down();
+}

@@ -1,0 +1,11 @@
+//! Tests of the log on disk: the decision table of recovery, crashes at every step, random operations, reads and
+//! writes.
+
+mod checkpoints;
+pub mod fixture;
+mod pitfalls;
+mod repair;
+mod store;
+mod table;
+mod topics;
+mod torture;
