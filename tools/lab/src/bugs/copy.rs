@@ -5,7 +5,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::search::DOCS;
 use crate::harness::error::{LabError, LabResult};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
@@ -102,11 +101,5 @@ impl SourceCopy {
         } else {
             Err(LabError::Failed(format!("cannot compile {}", self.dir.display())))
         }
-    }
-
-    /// Copies the page with the new table to the sources.
-    pub fn take_docs(&self) -> LabResult<()> {
-        fs::copy(self.dir.join(DOCS), Path::new(ROOT).join(DOCS))?;
-        Ok(())
     }
 }

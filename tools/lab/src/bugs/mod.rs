@@ -12,29 +12,32 @@ use crate::harness::error::LabResult;
 /// The environment variable that activates an injected bug in a process.
 pub const BUG_VARIABLE: &str = "LAB_BUG";
 
-/// The name of each injected bug, and its number in `docs/TESTING_STRATEGY.md`.
-pub static BUGS: &[(&str, u8)] = &[];
+/// The name of each injected bug, its number in `docs/PITFALLS.md`, and the profile that finds it.
+pub static BUGS: &[(&str, u8, &str)] = &[];
 
 /// Checks that the simulator finds injected bugs.
 ///
 /// Bugs that other systems shipped are in `tools/lab/bugs.patch`. This command applies them to a copy of the sources,
-/// in `bugs` in the target directory, and simulates each one.
+/// in `bugs` in the target directory, and simulates each one with the profile that it names.
 ///
 /// To change the bugs, edit the copy, then run `tercet-lab bugs --save`.
 /// If the patch no longer applies, the command says which changes to make in the copy.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// Only check that the patch applies and compiles
-    #[arg(long, conflicts_with_all = ["only", "write_docs"])]
+    #[arg(long, conflicts_with_all = ["only", "seed", "finds"])]
     check: bool,
-    /// Simulate only this bug
-    #[arg(long, value_name = "NAME")]
-    only: Option<String>,
-    /// Write a seed that finds each bug to `docs/TESTING_STRATEGY.md`
-    #[arg(long)]
-    write_docs: bool,
+    /// Simulate only these bugs
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    only: Vec<String>,
+    /// The first seed
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(..=u64::MAX / 8))]
+    seed: u64,
+    /// Find each bug so often, to see the rate of its profile. That must be at least 1 in 20 runs
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    finds: u64,
     /// Write the patch again, from the edited copy
-    #[arg(long, conflicts_with_all = ["check", "only", "write_docs"])]
+    #[arg(long, conflicts_with_all = ["check", "only", "seed", "finds"])]
     save: bool,
 }
 
@@ -49,7 +52,8 @@ pub fn find_bug(name: &str) -> Result<&'static str, String> {
         );
     }
     let bug = BUGS.iter().find(|bug| bug.0 == name);
-    bug.map(|bug| bug.0).ok_or_else(|| "unknown bug; docs/TESTING_STRATEGY.md lists them".to_owned())
+    bug.map(|bug| bug.0)
+        .ok_or_else(|| format!("unknown bug '{name}'; `bugs!` in tools/lab/bugs.patch lists them"))
 }
 
 /// Runs the tool.
@@ -58,7 +62,7 @@ pub fn find_bug(name: &str) -> Result<&'static str, String> {
 /// The patch does not apply, the copy does not compile, or a simulation could not run.
 pub fn run(args: &Args) -> LabResult<ExitCode> {
     if !BUGS.is_empty() {
-        return search::run(args.only.as_deref(), args.write_docs);
+        return search::run(args);
     }
     let copy = SourceCopy::locate()?;
     if args.save {
@@ -67,15 +71,13 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
     }
     copy.update()?;
     if args.check {
-        copy.run_cargo(&["check"])?;
+        // With an example, Cargo gives the libraries the same features as for the tests, and so does not compile them again.
+        copy.run_cargo(&["build", "--example", "publish"])?;
         return Ok(ExitCode::SUCCESS);
     }
-    copy.run_cargo(&["build", "--release"])?;
-    let lab = copy.dir.join("target/release/tercet-lab");
+    copy.run_cargo(&["build", "--profile", "checked"])?;
+    let lab = copy.dir.join("target/checked/tercet-lab");
     println!("program with all injected bugs: {}", lab.display());
     let status = Command::new(lab).args(std::env::args_os().skip(1)).status()?;
-    if args.write_docs && status.success() {
-        copy.take_docs()?;
-    }
     Ok(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
 }

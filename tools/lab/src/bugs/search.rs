@@ -1,27 +1,29 @@
-//! Searches a seed of the simulator that finds each injected bug.
+//! Simulates each injected bug with its profile, until a run finds it.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::collections::BTreeSet;
 use std::process::{Command, ExitCode, Stdio};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::{fs, thread};
+use std::thread;
+use std::time::Instant;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::{BUG_VARIABLE, BUGS, find_bug};
+use super::{Args, BUG_VARIABLE, BUGS, find_bug};
 use crate::harness::error::{LabError, LabResult};
+use crate::sim::scenarios::REACHES_ITS_STATE;
 
-pub const DOCS: &str = "docs/TESTING_STRATEGY.md";
-const HEAD: &str = "<!-- injected bugs -->\n| bug | pitfall | seed | found by |\n|---|---|---|---|\n";
-const END: &str = "<!-- end of injected bugs -->";
-const SEED_MAX: u64 = 2000;
+/// A profile must find its bug in at least 1 of 20 runs. Then so many runs miss it once in five million searches,
+const TRIES_MAX: u64 = 300;
+/// and so many once in 170.
+const TRIES_USUAL: u64 = 100;
 
-/// Simulates a seed and returns the violated invariant. Uses a new process, because a panic ends it.
-fn simulate(seed: u64, bug: Option<&str>) -> LabResult<Option<String>> {
+/// Simulates a seed and returns the violated invariant. Uses a new process, because a bug belongs to a whole process.
+fn simulate(profile: &str, seed: u64, bug: Option<&str>) -> LabResult<Option<String>> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["sim", "--json", "--seeds", "1", "--seed", &seed.to_string()]).stderr(Stdio::null());
-    let output = command.envs(bug.map(|bug| (BUG_VARIABLE, bug))).output()?;
+    command.args(["sim", "--json", "--profile", profile, "--seeds", "1", "--seed", &seed.to_string()]);
+    command.env(BUG_VARIABLE, bug.unwrap_or_default()).env_remove("RUST_BACKTRACE");
+    let output = command.stderr(Stdio::null()).output()?;
     match output.status.code() {
         Some(0) => Ok(None),
         Some(4) => {
@@ -29,69 +31,78 @@ fn simulate(seed: u64, bug: Option<&str>) -> LabResult<Option<String>> {
             let violation = report["violated"][0]["violation"].as_str().unwrap_or("no panics");
             Ok(violation.split(": ").next().map(str::to_owned))
         }
-        _ => Err(LabError::Failed(format!("the simulation of seed {seed} ended with {}", output.status))),
+        _ => Err(LabError::Failed(format!(
+            "`sim --profile {profile} --seed {seed}` ended with {}",
+            output.status
+        ))),
     }
 }
 
-/// Returns a seed that finds the bug, and the violated invariant. Tries the documented seed first.
-fn find_seed(bug: &str, documented: Option<u64>) -> LabResult<Option<(u64, String)>> {
-    for seed in documented.into_iter().chain(1..=SEED_MAX) {
-        let Some(invariant) = simulate(seed, Some(bug))? else { continue };
-        return match simulate(seed, None)? {
-            None => Ok(Some((seed, invariant))),
-            Some(other) => {
-                Err(LabError::Violation(format!("seed {seed} fails without an injected bug: {other}")))
-            }
-        };
-    }
-    Ok(None)
+struct Search<'a> {
+    args: &'a Args,
+    /// Profiles and seeds that pass without a bug.
+    correct_runs: Mutex<BTreeSet<(&'static str, u64)>>,
 }
 
-fn find_row<'t>(table: &'t str, bug: &str) -> Option<&'t str> {
-    table.lines().find(|row| row.starts_with(&format!("| `{bug}` |")))
-}
-
-/// Searches all bugs, or `only` one. With `writes_docs`, it updates the documented seeds.
-pub fn run(only: Option<&str>, writes_docs: bool) -> LabResult<ExitCode> {
-    let only = only.map(find_bug).transpose().map_err(LabError::Environment)?;
-    let bugs: Vec<_> = BUGS.iter().filter(|bug| only.is_none_or(|only| only == bug.0)).collect();
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(DOCS);
-    let page = fs::read_to_string(&docs)?;
-    let parts = page.split_once(HEAD).and_then(|(before, rest)| Some((before, rest.split_once(END)?)));
-    let (before, (table, after)) =
-        parts.ok_or_else(|| LabError::Failed(format!("{DOCS} has no table of bugs")))?;
-
-    let (next, found) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
-    let search = || -> LabResult<()> {
-        while let Some((bug, pitfall)) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let documented = find_row(table, bug).and_then(|row| row.split('|').nth(3)?.trim().parse().ok());
-            if let Some((seed, invariant)) = find_seed(bug, documented)? {
-                let row = format!("| `{bug}` | {pitfall} | {seed} | {invariant} |");
-                println!("{row}");
-                found.lock().expect("no thread panics").insert(*bug, row);
+impl Search<'_> {
+    /// Returns the invariant that the bug violates in this run.
+    fn try_seed(&self, bug: &str, profile: &'static str, seed: u64) -> LabResult<Option<String>> {
+        let invariant =
+            simulate(profile, seed, Some(bug))?.filter(|invariant| invariant != REACHES_ITS_STATE);
+        if invariant.is_some() && !self.correct_runs.lock().contains(&(profile, seed)) {
+            if let Some(other) = simulate(profile, seed, None)? {
+                return Err(LabError::Violation(format!(
+                    "'{other}' fails without an injected bug; replay: tercet-lab sim --profile {profile} --seeds 1 --seed {seed}"
+                )));
             }
+            self.correct_runs.lock().insert((profile, seed));
         }
-        Ok(())
+        Ok(invariant)
+    }
+
+    /// Prints a row for the bug. Returns whether it was found often enough.
+    fn find(&self, bug: &str, profile: &'static str) -> LabResult<bool> {
+        let (started, mut found, mut tries, mut invariant) = (Instant::now(), 0, 0, String::new());
+        while found < self.args.finds && tries < TRIES_MAX * self.args.finds {
+            if let Some(violated) = self.try_seed(bug, profile, self.args.seed + tries)? {
+                (found, invariant) = (found + 1, violated);
+            }
+            tries += 1;
+        }
+        let seconds = started.elapsed().as_secs_f64();
+        println!("{bug:32} {profile:21} {found:>2} in {tries:>3} runs {seconds:>5.1} s  {invariant}");
+        if found > 0 && tries > TRIES_USUAL * found {
+            eprintln!("warning: '{profile}' rarely finds {bug}; improve the profile, or write a scenario");
+        }
+        Ok(found == self.args.finds)
+    }
+}
+
+pub fn run(args: &Args) -> LabResult<ExitCode> {
+    let only: Result<Vec<_>, _> = args.only.iter().map(|name| find_bug(name)).collect();
+    let only = only.map_err(LabError::Environment)?;
+    let bugs: Vec<_> = BUGS.iter().filter(|bug| only.is_empty() || only.contains(&bug.0)).collect();
+    let search = Search { args, correct_runs: Mutex::default() };
+    let (next, missed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let find_next = || {
+        while let Some((bug, _, profile)) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let is_found = search.find(bug, profile).unwrap_or_else(|error| {
+                eprintln!("{bug}: {error}");
+                false
+            });
+            missed.lock().extend((!is_found).then_some(*bug));
+        }
     };
     thread::scope(|scope| {
-        let threads = thread::available_parallelism().map_or(1, usize::from);
-        let threads: Vec<_> = (0..threads).map(|_| scope.spawn(search)).collect();
-        threads.into_iter().try_for_each(|thread| thread.join().expect("no thread panics"))
-    })?;
-
-    let found = found.into_inner().expect("no thread panics");
-    println!("{} of {} bugs found", found.len(), bugs.len());
-    let missed: Vec<_> = bugs.iter().map(|bug| bug.0).filter(|bug| !found.contains_key(bug)).collect();
-    if !missed.is_empty() {
-        eprintln!("no seed up to {SEED_MAX} finds: {}", missed.join(", "));
-        return Ok(ExitCode::from(4));
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(find_next);
+        }
+    });
+    let missed = missed.into_inner();
+    println!("{} of {} bugs found, with seeds from {}", bugs.len() - missed.len(), bugs.len(), args.seed);
+    if missed.is_empty() {
+        return Ok(ExitCode::SUCCESS);
     }
-    let rows = BUGS.iter().filter_map(|(bug, _)| found.get(bug).map(String::as_str).or(find_row(table, bug)));
-    let rows: String = rows.map(|row| format!("{row}\n")).collect();
-    if writes_docs {
-        fs::write(&docs, [before, HEAD, &rows, END, after].concat())?;
-    } else if rows != table {
-        println!("{DOCS} has other results; update it with `tercet-lab bugs --write-docs`");
-    }
-    Ok(ExitCode::SUCCESS)
+    eprintln!("not found: {}", missed.join(", "));
+    Ok(ExitCode::from(4))
 }

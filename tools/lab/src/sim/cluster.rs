@@ -8,6 +8,7 @@ use super::faults::{Adversary, fault};
 use super::invariants::{Invariants, View};
 use super::net::{Host, SharedWorld, SimNet, World};
 use super::node::{Crash, Outcome, Serving, Shape, SimNode, client_owner};
+use super::plan::{Feature, Plan};
 use super::report::Violation;
 use super::workers::Workers;
 use super::workload::{
@@ -17,7 +18,6 @@ use super::workload::{
 use tercet::agent::batcher::RetentionSettings;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{Incarnation, LogIndex, NodeId, Offset};
-use tercet::base::prng::Prng;
 use tercet::base::units::show_ns;
 use tercet::entry::{Durability, IDS_SINCE, Member};
 use tercet::log::LogError;
@@ -62,8 +62,6 @@ pub struct Cluster {
     pub acknowledgements: u64,
     /// Places of the nodes that stay faulty for a while after all other faults have ended.
     pub faulty: Vec<usize>,
-    /// After the faults, its nodes refuse new clients for a while.
-    pub refuses_clients: bool,
     /// Publishers send ids, as soon as the cluster version allows that.
     pub has_ids: bool,
     /// A node has got a log without the service's state for a valid reason. It can pass that log on.
@@ -77,96 +75,64 @@ pub struct Cluster {
 impl Cluster {
     /// Formats all nodes and schedules their start.
     #[must_use]
-    pub fn new(shape: Shape, plans: &[PublisherPlan], prng: &mut Prng) -> Self {
-        let world = World::new(prng.fork(1));
-        let nodes: Vec<SimNode> = shape
-            .ids()
-            .map(|id| {
-                let mut node = SimNode::format(id, &shape, &world, prng.fork(u64::from(id.0) + 10));
-                node.restart_at_ns = Some(NS_PER_MS);
-                node
-            })
-            .collect();
-        let net = |host: Host| {
-            let (host, slot) = client_owner(host);
-            SimNet::new(Rc::clone(&world), (host, slot))
-        };
-        let publishers = plans.iter().enumerate().map(|(place, plan)| {
-            let place = place as u16;
-            Publisher::new(place, *plan, net(PUBLISHERS + place), prng.fork(100 + u64::from(place)))
+    pub fn new(plan: &Plan) -> Self {
+        let shape = plan.shape.clone();
+        let world = World::new(plan.generator("network"));
+        let prng = |host: Host| plan.generator(&format!("host {host}"));
+        let net = |host: Host| SimNet::new(Rc::clone(&world), client_owner(host));
+        let nodes = shape.ids().map(|id| {
+            let mut node = SimNode::format(id, &shape, &world, prng(id.0));
+            node.restart_at_ns = Some(NS_PER_MS);
+            node
         });
-        let publishers = publishers.collect();
-        let subscribers = shape
-            .ids()
-            .map(|id| Subscriber::new(id, net(SUBSCRIBERS + id.0), prng.fork(200 + u64::from(id.0))));
-        let subscribers = subscribers.collect();
-        let adversary = Adversary::new(prng.fork(2), &shape);
-        let transfers_leadership = adversary.is_enabled(fault::TRANSFER);
-        let operator = Operator::new(shape.nodes, net(OPERATOR), prng.fork(3), transfers_leadership);
-        let short_subscribers = shape
-            .ids()
-            .map(|id| {
-                ShortSubscriber::new(id, net(SHORT_SUBSCRIBERS + id.0), prng.fork(300 + u64::from(id.0)))
-            })
-            .collect();
-        let pause_ns = [0, 10, 60, 200][prng.below(4) as usize] * NS_PER_MS;
-        let commit_readers = shape
-            .ids()
-            .map(|id| {
-                CommitReader::new(id, net(COMMIT_READERS + id.0), prng.fork(400 + u64::from(id.0)), pause_ns)
-            })
-            .collect();
-        let invariants = Invariants::new(
-            shape.durability == Durability::Disk,
-            shape.batcher,
-            shape.segment_bytes,
-            shape.retention,
-        );
-        Self {
-            world,
-            nodes,
-            publishers,
-            subscribers,
-            short_subscribers,
-            commit_readers,
-            consumers: Vec::new(),
-            workers: None,
+        let publishers = (0..).zip(&plan.publishers).map(|(place, publisher)| {
+            let publisher = PublisherPlan { nodes: shape.nodes, ..*publisher };
+            Publisher::new(place, publisher, net(PUBLISHERS + place), prng(PUBLISHERS + place))
+        });
+        let subscribers =
+            shape.ids().map(|id| Subscriber::new(id, net(SUBSCRIBERS + id.0), prng(SUBSCRIBERS + id.0)));
+        let readers = || shape.ids().filter(|_| plan.has(Feature::Readers));
+        let short_subscribers = readers().map(|id| {
+            ShortSubscriber::new(id, net(SHORT_SUBSCRIBERS + id.0), prng(SHORT_SUBSCRIBERS + id.0))
+        });
+        let pause_ns = [0, 10, 60, 200][prng(COMMIT_READERS).below(4) as usize] * NS_PER_MS;
+        let commit_readers = readers().map(|id| {
+            CommitReader::new(id, net(COMMIT_READERS + id.0), prng(COMMIT_READERS + id.0), pause_ns)
+        });
+        let names = if plan.has(Feature::Consumers) { plan.generator("consumers").between(1, 2) } else { 0 };
+        let consumers = (0..2 * names as u16).map(|place| {
+            Consumer::new(place / 2, shape.nodes, net(CONSUMERS + place), prng(CONSUMERS + place))
+        });
+        let workers = || Workers::new(Rc::clone(&world), shape.nodes, plan.generator("workers"));
+        let adversary = Adversary::new(plan);
+        let transfers_leadership = plan.faults.is_some() && adversary.is_enabled(fault::TRANSFER);
+        let is_durable = shape.durability == Durability::Disk;
+        let mut cluster = Self {
+            nodes: nodes.collect(),
+            publishers: publishers.collect(),
+            subscribers: subscribers.collect(),
+            short_subscribers: short_subscribers.collect(),
+            commit_readers: commit_readers.collect(),
+            consumers: consumers.collect(),
+            workers: plan.has(Feature::Workers).then(workers),
             inputs: Inputs::default(),
-            operator,
-            backup: None,
+            operator: Operator::new(shape.nodes, net(OPERATOR), prng(OPERATOR), transfers_leadership),
+            backup: plan.has(Feature::Restore).then(|| Backup::new(shape.nodes, net(BACKUP), prng(BACKUP))),
             adversary,
-            invariants,
+            invariants: Invariants::new(is_durable, shape.batcher, shape.segment_bytes, shape.retention),
             coverage: Coverage::default(),
             acknowledgements: 0,
             faulty: Vec::new(),
-            refuses_clients: false,
-            has_ids: false,
+            has_ids: plan.has(Feature::Ids),
             may_lack_state: false,
             narrate: false,
             last_logged: BTreeMap::new(),
             steps_at_this_time: 0,
+            world,
             shape,
-        }
-    }
-
-    pub fn begin_backup(&mut self, prng: Prng) {
-        let net = SimNet::new(Rc::clone(&self.world), client_owner(BACKUP));
-        self.backup = Some(Backup::new(self.shape.nodes, net, prng));
-    }
-
-    /// Starts two programs for each of `names` consumers.
-    pub fn begin_consumers(&mut self, names: u16, prng: &mut Prng) {
-        self.consumers = (0..2 * names)
-            .map(|place| {
-                let net = SimNet::new(Rc::clone(&self.world), client_owner(CONSUMERS + place));
-                Consumer::new(place / 2, self.shape.nodes, net, prng.fork(u64::from(place)))
-            })
-            .collect();
-    }
-
-    pub fn disable_faults(&mut self) {
-        self.adversary.next_ns = u64::MAX;
-        self.operator.stop_transfers();
+        };
+        cluster.draw_slowness(plan);
+        cluster
     }
 
     #[must_use]
@@ -202,6 +168,24 @@ impl Cluster {
                 return Ok(());
             }
         }
+    }
+
+    pub(super) fn run_for(&mut self, duration_ns: u64) -> Result<(), Violation> {
+        self.advance(self.now_ns() + duration_ns, |_| false)
+    }
+
+    /// Runs until a state occurs, or the time is over. Unlike [`Cluster::advance`], it sees states that last only one step.
+    pub(super) fn watch(
+        &mut self,
+        limit_ns: u64,
+        is_reached: impl Fn(&Self) -> bool,
+    ) -> Result<(), Violation> {
+        let end_ns = self.now_ns() + limit_ns;
+        while self.now_ns() < end_ns && !is_reached(self) {
+            let now_ns = self.now_ns();
+            self.advance(self.next_due_ns(now_ns).clamp(now_ns, end_ns), |_| false)?;
+        }
+        Ok(())
     }
 
     fn describe_livelock(&self, now_ns: u64) -> String {

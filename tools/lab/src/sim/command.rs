@@ -1,14 +1,17 @@
 //! `tercet-lab sim`: runs many seeds. It exits with 4 after a violation, after a seed that was not reproducible
 //! (`--twice`), or when a required fault or rare state never occurred.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 
+use clap::builder::{PossibleValue, PossibleValuesParser};
+
+use super::faults::fault;
+use super::profiles::Profile;
 use super::totals::Totals;
-use super::workload::ServiceKind;
 use super::{Options, Report, run};
 
 /// With at least this many seeds, every required fault and rare state must occur.
@@ -19,27 +22,24 @@ const SEEDS_MAX: u64 = u64::MAX / 4;
 /// Simulates clusters under faults, one per seed, and checks every invariant.
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Number of seeds. From 500 on, every fault and every rare state must occur.
+    /// Number of seeds. From 500 of the default profile on, every fault and every rare state must occur.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=SEEDS_MAX))]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(..=SEEDS_MAX))]
     seed: u64,
-    /// Nodes per cluster [default: drawn from the seed].
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=7))]
+    /// Nodes per cluster of the default profile [default: drawn from the seed].
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=7), conflicts_with_all = ["profile", "fault"])]
     nodes: Option<u16>,
     /// Number of threads; each runs its own seeds [default: one per core].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: Option<u16>,
-    /// Give every run workers that share a consumer [default: every eighth].
-    #[arg(long)]
-    workers: bool,
-    /// Give every run a service in each node [default: every 18th].
-    #[arg(long, num_args = 0..=1, default_missing_value = "correct")]
-    service: Option<ServiceKind>,
-    /// Give the events of every run ids [default: of every 18th].
-    #[arg(long)]
-    ids: bool,
+    /// The features and faults of the runs. With `all`, the seeds go through all profiles.
+    #[arg(long, default_value = "default", value_parser = list_profiles())]
+    profile: String,
+    /// Short runs with only this fault.
+    #[arg(long, value_parser = PossibleValuesParser::new(fault::all()), conflicts_with = "profile", hide_possible_values = true)]
+    fault: Option<String>,
     /// Run each seed twice and compare the reports.
     #[arg(long)]
     twice: bool,
@@ -54,28 +54,22 @@ pub struct Args {
     narrate: bool,
 }
 
-impl Args {
-    fn options(&self) -> Options {
-        Options {
-            nodes: self.nodes,
-            workers: self.workers,
-            service: self.service,
-            ids: self.ids,
-            narrate: self.narrate,
-            ..Options::default()
-        }
-    }
+fn list_profiles() -> PossibleValuesParser {
+    let profiles = Profile::all().map(|profile| PossibleValue::new(profile.name).help(profile.about));
+    PossibleValuesParser::new(profiles.chain([PossibleValue::new("all")]))
+}
 
-    /// How to run a seed again, without its number.
-    fn replay(&self) -> String {
-        let flags = [
-            (self.workers, " --workers"),
-            (self.ids, " --ids"),
-            (self.service == Some(ServiceKind::Correct), " --service"),
-            (self.service == Some(ServiceKind::HashMap), " --service hash-map"),
-        ];
-        let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
-        format!("replay: tercet-lab sim{flags}")
+impl Args {
+    fn options(&self, seed: u64) -> Options {
+        let fault = fault::all().find(|name| self.fault.as_deref() == Some(name));
+        let in_turn = || Profile::all().nth((seed % Profile::all().count() as u64) as usize);
+        let profile = Profile::find(&self.profile).or_else(in_turn).filter(|_| fault.is_none());
+        Options {
+            profile: profile.unwrap_or(&Profile::PLAIN),
+            fault,
+            nodes: self.nodes,
+            narrate: self.narrate,
+        }
     }
 
     fn threads(&self) -> usize {
@@ -84,13 +78,16 @@ impl Args {
     }
 
     fn needs_coverage(&self) -> bool {
-        self.seeds >= COVERAGE_SEEDS && self.nodes.is_none()
+        self.seeds >= COVERAGE_SEEDS
+            && self.nodes.is_none()
+            && self.fault.is_none()
+            && self.profile == "default"
     }
 }
 
 thread_local! {
-    /// The seed that this thread runs, so that the panic hook can print it.
-    static SEED: Cell<u64> = const { Cell::new(0) };
+    /// The command that repeats the run of this thread, so that the panic hook can print it.
+    static REPLAY: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
 struct Outcome {
@@ -99,9 +96,9 @@ struct Outcome {
 }
 
 fn run_seed(seed: u64, args: &Args) -> Outcome {
-    SEED.set(seed);
-    let report = run(seed, args.options());
-    let repeated = !args.twice || run(seed, args.options()) == report;
+    REPLAY.set(args.options(seed).describe_replay(seed));
+    let report = run(seed, args.options(seed));
+    let repeated = !args.twice || run(seed, args.options(seed)) == report;
     Outcome { report, repeated }
 }
 
@@ -135,27 +132,24 @@ fn run_all(args: &Args, mut take: impl FnMut(&Outcome)) {
 }
 
 pub fn run_seeds(args: &Args) -> ExitCode {
-    let replay = args.replay();
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         usual(info);
-        eprintln!("seed {} panicked; {replay} --seeds 1 --seed {0}", SEED.get());
         if cfg!(panic = "abort") {
+            REPLAY.with_borrow(|replay| eprintln!("{replay}"));
             std::process::exit(4);
         }
     }));
-    let replay = args.replay();
     let mut totals = Totals::default();
     run_all(args, |Outcome { report, repeated }| {
         totals.add(report, *repeated);
         let seed = report.seed;
+        let replay = args.options(seed).describe_replay(seed);
         if let Some(violation) = &report.violation {
-            eprintln!("seed {seed}: {violation}\n{replay} --seeds 1 --seed {seed}");
+            eprintln!("seed {seed}: {violation}\n{replay}");
         }
         if !repeated {
-            eprintln!(
-                "seed {seed}: not reproducible, the second run gave another report\n{replay} --seeds 1 --seed {seed} --twice"
-            );
+            eprintln!("seed {seed}: not reproducible, the second run gave another report\n{replay} --twice");
         }
         if args.verbose {
             eprintln!("{report:?}");

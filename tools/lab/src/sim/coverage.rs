@@ -48,9 +48,22 @@ pub mod rare {
 
     /// The leader refused new clients and was replaced. Then all nodes refused them, and the new leader went on.
     pub const CLIENTS_REFUSED: &str = "clients_refused";
+    /// The disk of a leader stalled while it had to read entries for its followers.
+    pub const READING_LEADER_STALLED: &str = "reading_leader_stalled";
 
-    /// All states that must occur. One row of recovery's table is left out: `row_durable_no_room` needs a forged
-    /// watermark, so `tests/recovery_table.rs` covers it.
+    // Each of these has a scenario, which describes it.
+    pub const UNMET_FOUNDER_JOINED: &str = "unmet_founder_joined";
+    pub const TORN_ENTRY_COMMITTED: &str = "torn_entry_committed";
+    pub const EMPTY_LEARNER_ASKED: &str = "empty_learner_asked";
+    pub const LED_AFTER_TRUNCATION: &str = "led_after_truncation";
+    pub const CHANGE_TRUNCATED: &str = "change_truncated";
+    pub const BUSY_WORKER_LOST_LEADER: &str = "busy_worker_lost_leader";
+    pub const STOPPED_AHEAD: &str = "stopped_ahead";
+    pub const FROZEN_WORKER_RETURNED: &str = "frozen_worker_returned";
+    pub const LIMITED_BY_DISK: &str = "limited_by_disk";
+
+    /// All states that must occur with the default profile. One row of recovery's table is left out: `row_durable_no_room` needs a forged
+    /// watermark, so `tests/lab/log/table.rs` covers it.
     pub const ALL: &[&str] = &[
         FIGURE_8,
         INSTALL_IN_CONFLICT,

@@ -1,8 +1,8 @@
 //! Deterministic simulation: complete nodes on one thread over a simulated network, disk and clock.
 //!
 //! ```text
-//! seed ─▶ run ─▶ Cluster: nodes (real agents) · SimNet · SimDisk · SimClock · clients ─▶ Report { trace_hash, … }
-//!                   ▲ Adversary                       └─▶ Invariants
+//! seed, Profile ─▶ Plan ─▶ Cluster: nodes (real agents) · SimNet · SimDisk · SimClock · clients ─▶ Report { trace_hash, … }
+//!                             ▲ Adversary                       └─▶ Invariants
 //! ```
 //!
 //! Equal seeds give equal traces, so a seed replays its violation. Code here must not read the system's time or
@@ -18,9 +18,12 @@ mod inode;
 pub mod invariants;
 pub mod net;
 pub mod node;
+pub mod plan;
+pub mod profiles;
 pub mod report;
 mod restore;
 mod run;
+pub mod scenarios;
 mod services;
 mod totals;
 pub mod workers;

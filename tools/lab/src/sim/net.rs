@@ -149,6 +149,8 @@ pub struct World {
     next_serial: u64,
     ready: BTreeMap<Owner, Vec<Readiness>>,
     cuts: Vec<(Host, Host)>,
+    /// The first host gets no connection to the second one.
+    pub blocked_dial: Option<(Host, Host)>,
     /// Frames from one host to another are held up until this time.
     clogs: BTreeMap<(Host, Host), u64>,
     trace: u64,
@@ -176,6 +178,7 @@ impl World {
             next_serial: 0,
             ready: BTreeMap::new(),
             cuts: Vec::new(),
+            blocked_dial: None,
             clogs: BTreeMap::new(),
             trace: 0,
             replies: Vec::new(),
@@ -433,7 +436,7 @@ impl World {
         );
         if target.is_none() {
             self.send(id, 0, Arrival::Refused, false);
-        } else if !self.is_cut(host, to) && !self.is_cut(to, host) {
+        } else if !self.is_cut(host, to) && !self.is_cut(to, host) && self.blocked_dial != Some((host, to)) {
             self.send(id, 0, Arrival::Connected, false);
             if let Some(listening) = self.listeners.get_mut(&address) {
                 listening.backlog.push_back(id);

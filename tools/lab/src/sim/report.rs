@@ -45,6 +45,12 @@ pub struct Report {
 }
 
 impl Report {
+    /// Whether this fault or rare state has occurred.
+    #[must_use]
+    pub fn has_seen(&self, name: &str) -> bool {
+        self.faults.get(name).max(self.rare.get(name)) > Some(&0)
+    }
+
     /// Number of injected faults, without their consequences (lost frames, restarts).
     #[must_use]
     pub fn injected_fault_count(&self) -> u64 {

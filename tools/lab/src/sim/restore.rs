@@ -4,7 +4,7 @@
 use super::cluster::Cluster;
 use super::coverage::rare;
 use super::report::Violation;
-use super::run::{Options, advance_until};
+use super::run::advance_until;
 use super::workload::Publisher;
 use tercet::base::clock::NS_PER_MS;
 use tercet::node::NodeFailure;
@@ -14,7 +14,7 @@ const SAFETY_NS: u64 = 1_500 * NS_PER_MS;
 
 impl Cluster {
     /// Replaces all disks, and begins again with what the backup contains.
-    pub(super) fn lose_and_restore(&mut self, options: Options) -> Result<(), Violation> {
+    pub(super) fn lose_and_restore(&mut self) -> Result<(), Violation> {
         let Some(backup) = self.backup.take() else { return Ok(()) };
         let broken = |error: NodeFailure| Violation::new("backups can be restored", error.to_string());
         let copy = backup.write(self.shape.cluster_id).map_err(broken)?;
@@ -32,17 +32,12 @@ impl Cluster {
         self.consumers.iter_mut().for_each(|consumer| consumer.set_stopping(false));
         self.advance(now_ns + SAFETY_NS, |_| false)?;
         self.end_faults();
-        advance_until(self, options, "after the last fault of the restored cluster", Self::is_converged)?;
+        advance_until(self, "after the last fault of the restored cluster", Self::is_converged)?;
         if self.nodes.len() > 1 {
-            advance_until(self, options, "after a restore", Self::all_nodes_vote)?;
+            advance_until(self, "after a restore", Self::all_nodes_vote)?;
             // The new disk first gets the entries of the old cluster.
             self.lose_last_disk();
-            advance_until(
-                self,
-                options,
-                "after the loss of a disk of the restored cluster",
-                Self::is_converged,
-            )?;
+            advance_until(self, "after the loss of a disk of the restored cluster", Self::is_converged)?;
         }
         Ok(())
     }

@@ -7,54 +7,47 @@ use std::sync::atomic::Ordering;
 
 use super::cluster::Cluster;
 use super::coverage::rare;
-use super::faults::{DiskWork, Focus, fault};
+use super::faults::{DiskWork, fault};
 use super::invariants::End;
-use super::node::{CLUSTER, DATA_DIR, Shape, SimNode};
+use super::node::{DATA_DIR, SimNode};
+use super::plan::{Feature, Plan};
+use super::profiles::Profile;
 use super::report::{Report, Violation};
-use super::services::add_service;
-use super::workers::Workers;
-use super::workload::{PublisherPlan, ServiceKind};
-use tercet::agent::batcher::{BatcherLimits, RetentionSettings};
-use tercet::agent::delivery::DeliveryLimits;
-use tercet::agent::dispatcher::DispatcherLimits;
-use tercet::base::clock::{NS_PER_MS, NS_PER_S};
-use tercet::base::prng::Prng;
-use tercet::base::settings::ElectionSettings;
-use tercet::entry::{BatchLimits, Durability, Entry, PARTITIONS};
-use tercet::log::{self, ListLimits};
+use tercet::base::clock::NS_PER_S;
+use tercet::entry::Entry;
+use tercet::log;
+
+/// After the faults, the cluster must commit everything and converge within this time.
+pub(super) const LIVENESS_LIMIT_NS: u64 = 30 * NS_PER_S;
 
 /// The options of a simulation; everything else is drawn from the seed.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
+    pub profile: &'static Profile,
+    /// Replaces the random faults of the profile.
+    pub fault: Option<&'static str>,
     /// Number of nodes; drawn when `None`.
     pub nodes: Option<u16>,
-    /// Simulated time with faults.
-    pub safety_ns: u64,
-    /// After the faults, the cluster must commit everything and converge within this time.
-    pub liveness_limit_ns: u64,
-    pub faults: bool,
-    /// Every run has workers, not only some.
-    pub workers: bool,
-    /// Every run has this service in each node, not only some.
-    pub service: Option<ServiceKind>,
-    /// Every run has events with ids, not only some.
-    pub ids: bool,
     /// Logs the changes of each node to stderr.
     pub narrate: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self {
-            nodes: None,
-            safety_ns: 6 * NS_PER_S,
-            liveness_limit_ns: 30 * NS_PER_S,
-            faults: true,
-            workers: false,
-            service: None,
-            ids: false,
-            narrate: false,
-        }
+        Self { profile: &Profile::DEFAULT, fault: None, nodes: None, narrate: false }
+    }
+}
+
+impl Options {
+    /// The command that repeats a run.
+    #[must_use]
+    pub fn describe_replay(&self, seed: u64) -> String {
+        let what = match (self.fault, self.nodes) {
+            (Some(fault), _) => format!("--fault {fault}"),
+            (None, Some(nodes)) => format!("--nodes {nodes}"),
+            (None, None) => format!("--profile {}", self.profile.name),
+        };
+        format!("replay: tercet-lab sim {what} --seeds 1 --seed {seed}")
     }
 }
 
@@ -76,54 +69,16 @@ pub fn run(seed: u64, options: Options) -> Report {
 }
 
 fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Violation> {
-    let mut prng = Prng::new(seed);
-    let mut shape = draw_shape(&mut prng, options);
-    // Only in some runs, for the same reason as below.
-    if seed.is_multiple_of(31) {
-        shape.dispatcher.shared_bytes_min = 1 << 10;
-        shape.delivery.turn_bytes = 1;
-    }
-    let focus = Focus::of(seed).filter(|_| options.faults && options.nodes.is_none());
-    focus.into_iter().for_each(|focus| focus.adjust(&mut shape));
-    let has_ids = options.ids || seed % 18 == 7;
-    if has_ids {
-        shape.batcher.checkpoint_bytes_limit = 2 << 10;
-        // This is also the size of the table of ids.
-        shape.names_max = 50;
-    }
-    let has_workers = options.workers || seed % 8 == 2;
-    if has_workers {
-        shape.names_max += PARTITIONS as u32;
-    }
-    if let Some(kind) = options.service.or((seed % 18 == 7).then_some(ServiceKind::Correct)) {
-        add_service(&mut shape, kind, &mut Prng::new(seed.rotate_left(8)));
-    }
-    let plans = draw_publishers(&mut prng, &shape);
-    (report.nodes, report.durability) = (shape.nodes, shape.durability.as_str());
-    let mut cluster = Cluster::new(shape, &plans, &mut prng);
-    (cluster.narrate, cluster.has_ids) = (options.narrate, has_ids);
-    if !options.faults {
-        cluster.disable_faults();
-    } else if prng.chance(125_000) {
-        cluster.begin_backup(prng.fork(4));
-    }
-    if options.faults {
-        // Drawn apart from everything else, so that the other runs don't depend on it.
-        cluster.draw_slowness(&mut Prng::new(!seed));
-    }
-    // Only some runs, for the same reason as below.
-    cluster.adversary.stops_nodes = options.faults && seed.is_multiple_of(11);
-    focus.into_iter().for_each(|focus| cluster.adversary.focus_on(focus));
-    cluster.refuses_clients = options.faults && cluster.shape.nodes > 2 && seed.is_multiple_of(17);
-    // Only some runs have consumers. So most seeds that find an injected bug stay valid.
-    if seed.is_multiple_of(5) {
-        let mut consumers = Prng::new(seed.rotate_left(32));
-        cluster.begin_consumers(consumers.between(1, 2) as u16, &mut consumers);
-    }
-    let workers =
-        || Workers::new(cluster.world.clone(), cluster.shape.nodes, Prng::new(seed.rotate_left(16)));
-    cluster.workers = has_workers.then(workers);
-    let outcome = run_phases(&mut cluster, options);
+    let mut plan = options.profile.plan(seed, options.nodes);
+    options.fault.into_iter().for_each(|name| plan.force(name));
+    (report.nodes, report.durability) = (plan.shape.nodes, plan.shape.durability.as_str());
+    let mut cluster = Cluster::new(&plan);
+    cluster.narrate = options.narrate;
+    let outcome = match options.profile.script {
+        Some(script) => script(&mut cluster),
+        None => cluster.run_for(plan.faults_ns),
+    };
+    let outcome = outcome.and_then(|()| run_late_phases(&mut cluster, &plan));
     fill_report(report, &cluster);
     outcome?;
     let end = stop_and_read(&mut cluster)?;
@@ -156,40 +111,40 @@ fn count_rare_states(report: &mut Report, cluster: &Cluster) {
     }
 }
 
-fn run_phases(cluster: &mut Cluster, options: Options) -> Result<(), Violation> {
-    cluster.advance(options.safety_ns, |_| false)?;
+fn run_late_phases(cluster: &mut Cluster, plan: &Plan) -> Result<(), Violation> {
     cluster.end_faults();
-    if options.faults && (cluster.keep_minority_faulty() || cluster.stall_reading_leader()?) {
-        advance_until(cluster, options, "after the last fault of a majority", |cluster| {
+    if (plan.has(Feature::FaultyMinority) && cluster.keep_minority_faulty())
+        || (plan.has(Feature::ReadingLeader) && cluster.stall_reading_leader()?)
+    {
+        advance_until(cluster, "after the last fault of a majority", |cluster| {
             cluster.is_converged() || cluster.needs_faulty_nodes()
         })?;
         let name = if cluster.is_converged() { rare::MINORITY_ILL } else { rare::MINORITY_NEEDED };
         cluster.coverage.count(name);
         cluster.heal();
     }
-    advance_until(cluster, options, "after the last fault", Cluster::is_converged)?;
-    if options.faults && cluster.has_grown_from_one() {
-        advance_until(cluster, options, "after the last fault", Cluster::all_nodes_vote)?;
+    advance_until(cluster, "after the last fault", Cluster::is_converged)?;
+    if plan.faults.is_some() && cluster.has_grown_from_one() {
+        advance_until(cluster, "after the last fault", Cluster::all_nodes_vote)?;
         cluster.lose_founder();
-        advance_until(cluster, options, "after the loss of a disk", Cluster::is_converged)?;
+        advance_until(cluster, "after the loss of a disk", Cluster::is_converged)?;
     }
-    if cluster.refuses_clients {
+    if plan.has(Feature::RefusedClients) && plan.shape.nodes > 2 {
         cluster.refuse_clients()?;
-        advance_until(cluster, options, "while all nodes refuse new clients", Cluster::is_converged)?;
+        advance_until(cluster, "while all nodes refuse new clients", Cluster::is_converged)?;
     }
-    cluster.lose_and_restore(options)?;
-    cluster.disturb_workers(options)
+    cluster.lose_and_restore()?;
+    cluster.disturb_workers()
 }
 
 pub(super) fn advance_until(
     cluster: &mut Cluster,
-    options: Options,
     since: &str,
     is_done: impl Fn(&Cluster) -> bool,
 ) -> Result<(), Violation> {
     // On slow links, a new node needs long for a large log.
     let is_slow = cluster.world.borrow().peer_delay_ns > 0;
-    let limit_ns = options.liveness_limit_ns * if is_slow { 3 } else { 1 };
+    let limit_ns = LIVENESS_LIMIT_NS * if is_slow { 3 } else { 1 };
     let (mut reached, mut end, mut is_catching_up) = (cluster.find_service_progress().0, None, true);
     let mut last_index = None;
     // A service that may keep only a few outputs needs a commit for each few events.
@@ -282,93 +237,4 @@ fn stop_and_read(cluster: &mut Cluster) -> Result<End, Violation> {
         logs.push((node.id, before));
     }
     Ok(End { logs, is_state_lost })
-}
-
-/// About half of the runs have retention, with small limits. In some of them the nodes have different limits.
-fn draw_retention(prng: &mut Prng, segment_bytes: u64) -> [RetentionSettings; 2] {
-    let first = draw_limits(prng, segment_bytes);
-    [first, if prng.chance(300_000) { draw_limits(prng, segment_bytes) } else { first }]
-}
-
-fn draw_limits(prng: &mut Prng, segment_bytes: u64) -> RetentionSettings {
-    let bytes = prng.chance(400_000).then(|| prng.below(3) * segment_bytes);
-    let age_ns = prng.chance(200_000).then(|| prng.between(100, 3000) * NS_PER_MS);
-    RetentionSettings { bytes, age_ns, slack_bytes: prng.below(3) * segment_bytes }
-}
-
-fn draw_shape(prng: &mut Prng, options: Options) -> Shape {
-    let nodes = options.nodes.unwrap_or([3, 3, 3, 3, 3, 3, 5, 5, 1, 4][prng.below(10) as usize]);
-    let segment_bytes = [64 << 10, 128 << 10, 512 << 10][prng.below(3) as usize];
-    let remembers_names = prng.chance(500_000);
-    let founders =
-        if nodes > 1 && prng.chance(300_000) { [1, 3][prng.below(2) as usize].min(nodes) } else { nodes };
-    Shape {
-        cluster_id: CLUSTER,
-        nodes,
-        founders,
-        has_upgrades: prng.chance(300_000),
-        durability: if prng.chance(200_000) { Durability::Memory } else { Durability::Disk },
-        segment_bytes,
-        batch: BatchLimits {
-            events_max: prng.between(1, 64) as usize,
-            bytes_max: 24 << 10,
-            delay_max_ns: NS_PER_MS,
-        },
-        batcher: BatcherLimits {
-            peer_messages_limit: prng.between(1, 64) as usize,
-            requests_limit: prng.between(1, 64) as usize,
-            unsettled_bytes_limit: prng.between(16 << 10, 512 << 10),
-            waiters_limit: prng.between(64, 512) as usize,
-            hot_tail_bytes_limit: prng.between(4 << 10, 128 << 10),
-            append_bytes_limit: prng.between(1 << 10, 64 << 10) as usize,
-            ..BatcherLimits::default()
-        },
-        delivery: DeliveryLimits {
-            window_bytes_limit: prng.between(1 << 10, 64 << 10) as usize,
-            outbox_bytes_limit: prng.between(4 << 10, 64 << 10) as usize,
-            frame_bytes_limit: prng.between(1 << 10, 32 << 10) as usize,
-            cold_read_bytes: prng.between(1 << 10, 64 << 10) as usize,
-            ..DeliveryLimits::default()
-        },
-        lists: ListLimits {
-            list_bytes: [180, 1 << 20][prng.below(2) as usize],
-            deleted_bytes: prng.between(4 << 10, 256 << 10),
-            step_bytes: prng.between(8 << 10, 256 << 10),
-        },
-        dispatcher: DispatcherLimits::default(),
-        service: None,
-        interleaved: prng.chance(500_000),
-        election: ElectionSettings {
-            disk_stall_limit_ns: prng.between(50, 500) * NS_PER_MS,
-            ..ElectionSettings::default()
-        },
-        retention: draw_retention(prng, segment_bytes),
-        // Publishers cannot continue after their producer expires, unless the log keeps the producers' names.
-        remembers_names,
-        // More than the named publishers of a run, so that unused names fill the rest.
-        names_max: 16,
-        producers_window_ns: if remembers_names {
-            prng.between(100, 1500) * NS_PER_MS
-        } else {
-            3600 * NS_PER_S
-        },
-    }
-}
-
-fn draw_publishers(prng: &mut Prng, shape: &Shape) -> Vec<PublisherPlan> {
-    let count = prng.between(1, 4);
-    (0..count)
-        .map(|_| PublisherPlan {
-            window: prng.between(1, 200),
-            frame_events: prng.between(1, 24),
-            pause_ns: prng.between(1, 30) * NS_PER_MS,
-            twice_per_million: [0, 20_000, 200_000][prng.below(3) as usize],
-            again_per_million: [0, 0, 50_000][prng.below(3) as usize],
-            idle_per_million: [0, 5_000, 50_000][prng.below(3) as usize],
-            idle_ns: prng.between(1, 3) * shape.producers_window_ns.min(NS_PER_S),
-            unused_names_per_million: [0, 0, 500_000][prng.below(3) as usize],
-            is_anonymous: prng.chance(250_000),
-            nodes: shape.nodes,
-        })
-        .collect()
 }

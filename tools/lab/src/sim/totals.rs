@@ -50,11 +50,9 @@ impl Totals {
 
     /// Required faults and rare states that never occurred.
     pub fn missing(&self) -> Vec<&'static str> {
-        let faults = fault::INJECTED.iter().chain(fault::CONSTANT);
-        let faults = faults.chain(fault::DAMAGED_FILES).chain(fault::CONSEQUENCES);
-        let faults = faults.filter(|name| self.faults.get(*name).is_none_or(|count| *count == 0));
+        let faults = fault::all().filter(|name| self.faults.get(name).is_none_or(|count| *count == 0));
         let states = rare::ALL.iter().filter(|name| self.rare.get(*name).is_none_or(|count| *count == 0));
-        faults.chain(states).copied().collect()
+        faults.chain(states.copied()).collect()
     }
 
     /// Whether no seed had a violation and all repeated runs were equal.
@@ -116,12 +114,11 @@ impl Totals {
                 println!("  {name:<30}{:>10}", names.get(name).copied().unwrap_or(0));
             }
         };
-        let faults = fault::INJECTED.iter().chain(fault::CONSTANT).chain(fault::CONSEQUENCES);
-        let faults: Vec<&'static str> = faults.copied().collect();
+        let faults: Vec<&'static str> = fault::all().collect();
         table("faults", &self.faults, &faults);
         table("rare states", &self.rare, rare::ALL);
         if !is_judged && !self.missing().is_empty() {
-            println!("zeros are no error here: the check needs at least 500 seeds and no --nodes");
+            println!("zeros are no error here: the check needs at least 500 seeds of the default profile");
         }
     }
 }

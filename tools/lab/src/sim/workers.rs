@@ -9,8 +9,8 @@ use super::coverage::rare;
 use super::net::{Host, SharedWorld, SimNet};
 use super::node::{Crash, client_owner};
 use super::report::Violation;
-use super::run::{Options, advance_until};
-use super::workload::{FIRST_PARTITION, Fact, Inputs, Worker};
+use super::run::{LIVENESS_LIMIT_NS, advance_until};
+use super::workload::{FIRST_PARTITION, Fact, Inputs, Worker, has_outputs};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::Offset;
 use tercet::base::prng::Prng;
@@ -72,6 +72,10 @@ impl Workers {
                 self.start(place);
             }
         }
+    }
+
+    fn begin_checks(&mut self, now_ns: u64) {
+        (self.is_checked, self.waiting_since_ns, self.checked_ns) = (true, [now_ns; PARTITIONS], now_ns);
     }
 
     pub fn kill_all(&mut self) {
@@ -204,16 +208,69 @@ impl Workers {
 }
 
 impl Cluster {
+    /// Waits until a worker has begun an event with outputs, and makes that take `duration_ns`. Returns its place.
+    fn reach_busy_worker(&mut self, duration_ns: u64) -> Result<usize, Violation> {
+        let is_busy = |it: &Option<Worker>| {
+            it.as_ref().and_then(|it| it.running).is_some_and(|it| has_outputs(it.offset))
+        };
+        let find = |cluster: &Self| cluster.workers.as_ref()?.list.iter().position(is_busy);
+        self.reach("a busy worker", |cluster| find(cluster).is_some())?;
+        let (place, until_ns) = (find(self).unwrap_or_default(), self.now_ns() + duration_ns);
+        let worker = self.workers.iter_mut().flat_map(|workers| &mut workers.list[place]);
+        worker.flat_map(|worker| &mut worker.running).for_each(|running| running.until_ns = until_ns);
+        Ok(place)
+    }
+
+    /// Freezes a worker during an event, until the others have handled events of its partitions, and have ended.
+    pub(super) fn freeze_one_worker(&mut self) -> Result<(), Violation> {
+        let now_ns = self.now_ns();
+        self.workers.iter_mut().for_each(|workers| workers.begin_checks(now_ns));
+        self.run_for(4 * NS_PER_S)?;
+        let (place, until_ns) = (self.reach_busy_worker(0)?, self.now_ns() + 12 * NS_PER_S);
+        for worker in self.workers.iter_mut().flat_map(|workers| &mut workers.list[place]) {
+            worker.frozen_until_ns = until_ns;
+            worker.running.iter_mut().for_each(|running| running.is_excused = true);
+        }
+        self.run_for(8 * NS_PER_S)?;
+        let all = self.workers.iter_mut().flat_map(|workers| workers.list.iter_mut().enumerate());
+        all.filter(|(other, _)| *other != place).for_each(|(_, worker)| *worker = None);
+        self.run_for(4 * NS_PER_S)?;
+        let stored = |cluster: &Self| cluster.workers.as_ref().map(|workers| workers.stored);
+        let before = stored(self);
+        self.reach("the worker stores a position", |cluster| stored(cluster) != before)?;
+        self.coverage.count(rare::FROZEN_WORKER_RETURNED);
+        self.run_for(NS_PER_S)?;
+        // The phase of the workers would add nothing.
+        self.workers = None;
+        Ok(())
+    }
+
+    /// Kills leaders while a worker has a long event. Each new one learns of that event only from the worker's report.
+    pub(super) fn kill_leaders_of_busy_workers(&mut self) -> Result<(), Violation> {
+        let now_ns = self.now_ns();
+        self.workers.iter_mut().for_each(|workers| workers.begin_checks(now_ns));
+        for _ in 0..3 {
+            self.run_for(4 * NS_PER_S)?;
+            self.reach_busy_worker(2 * NS_PER_S)?;
+            let (now_ns, Some(leader)) = (self.now_ns(), self.leading_place()) else { continue };
+            self.nodes[leader].crash(Crash::Killed);
+            self.nodes[leader].restart_at_ns = Some(now_ns + 200 * NS_PER_MS);
+            self.coverage.count(rare::BUSY_WORKER_LOST_LEADER);
+        }
+        self.run_for(3 * NS_PER_S)?;
+        self.workers = None;
+        Ok(())
+    }
+
     /// The workers' phase.
-    pub(super) fn disturb_workers(&mut self, options: Options) -> Result<(), Violation> {
+    pub(super) fn disturb_workers(&mut self) -> Result<(), Violation> {
         let leader = self.leading_place().and_then(|place| self.nodes[place].serving());
         let version = leader.map(|leader| leader.batcher.configurations().committed().cluster_version);
         let now_ns = self.now_ns();
         let Some(workers) = self.workers.as_mut().filter(|_| version >= Some(CONSUMERS_SINCE)) else {
             return Ok(());
         };
-        (workers.is_checked, workers.waiting_since_ns) = (true, [now_ns; PARTITIONS]);
-        workers.checked_ns = now_ns;
+        workers.begin_checks(now_ns);
         workers.start_all();
         let (mut prng, mut elections) = (workers.prng.fork(1), 0);
         // They would take most of the time of this long phase.
@@ -239,11 +296,11 @@ impl Cluster {
         };
         let stored = |cluster: &Self| cluster.workers.as_ref().map(|workers| workers.stored);
         let mut progress = (stored(self), self.now_ns());
-        while self.now_ns() < progress.1 + options.liveness_limit_ns {
+        while self.now_ns() < progress.1 + LIVENESS_LIMIT_NS {
             self.advance(self.now_ns() + NS_PER_S, is_done)?;
             if is_done(self) {
                 self.coverage.count(rare::WORKERS_DONE);
-                return self.end_workers(options);
+                return self.end_workers();
             }
             if stored(self) != progress.0 {
                 progress = (stored(self), self.now_ns());
@@ -258,11 +315,11 @@ impl Cluster {
         ))
     }
 
-    fn end_workers(&mut self, options: Options) -> Result<(), Violation> {
+    fn end_workers(&mut self) -> Result<(), Violation> {
         // Requests of a worker that was cut off can still arrive.
         let cut = self.workers.take().into_iter().flat_map(|workers| workers.cut_until_ns);
         let end_ns = cut.fold(self.now_ns(), u64::max);
         self.advance(end_ns + 300 * NS_PER_MS, |_| false)?;
-        advance_until(self, options, "after the workers have ended", Self::is_converged)
+        advance_until(self, "after the workers have ended", Self::is_converged)
     }
 }

@@ -1,57 +1,21 @@
 //! Pitfalls as scenarios in the simulator, which also checks all invariants of `tercet_lab::sim`.
 
-use tercet::agent::batcher::{BatcherLimits, RetentionSettings};
-use tercet::agent::delivery::DeliveryLimits;
-use tercet::agent::dispatcher::DispatcherLimits;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::LogIndex;
-use tercet::base::prng::Prng;
-use tercet::base::settings::ElectionSettings;
-use tercet::entry::{BatchLimits, Durability};
 use tercet::raft::Role;
 use tercet_lab::sim::cluster::Cluster;
 use tercet_lab::sim::coverage::rare;
 use tercet_lab::sim::disk::Fault;
-use tercet_lab::sim::node::{CLUSTER, Crash, Shape};
-use tercet_lab::sim::workload::PublisherPlan;
+use tercet_lab::sim::node::{CLUSTER, Crash};
+use tercet_lab::sim::plan::{Feature, Plan};
+use tercet_lab::sim::workload::Job;
 
 /// Three nodes that have not started. No random faults: the test injects its own.
 fn new_cluster(seed: u64, pause_ns: u64) -> Cluster {
-    let shape = Shape {
-        service: None,
-        cluster_id: CLUSTER,
-        nodes: 3,
-        founders: 3,
-        has_upgrades: false,
-        durability: Durability::Disk,
-        segment_bytes: 512 << 10,
-        batch: BatchLimits { events_max: 64, bytes_max: 24 << 10, delay_max_ns: NS_PER_MS },
-        batcher: BatcherLimits::default(),
-        delivery: DeliveryLimits::default(),
-        lists: tercet::log::ListLimits::default(),
-        dispatcher: DispatcherLimits::default(),
-        election: ElectionSettings::default(),
-        producers_window_ns: 3600 * NS_PER_S,
-        remembers_names: true,
-        names_max: 16,
-        interleaved: seed.is_multiple_of(2),
-        retention: [RetentionSettings::default(); 2],
-    };
-    let plan = PublisherPlan {
-        window: 50,
-        frame_events: 8,
-        pause_ns,
-        twice_per_million: 0,
-        again_per_million: 0,
-        idle_per_million: 0,
-        idle_ns: 0,
-        unused_names_per_million: 0,
-        is_anonymous: false,
-        nodes: 3,
-    };
-    let mut cluster = Cluster::new(shape, &[plan, plan], &mut Prng::new(seed));
-    cluster.disable_faults();
-    cluster
+    let mut plan = Plan::draw(seed, &[Feature::Readers], None);
+    plan.calm();
+    plan.publishers.iter_mut().for_each(|publisher| publisher.pause_ns = pause_ns);
+    Cluster::new(&plan)
 }
 
 fn cluster(seed: u64) -> Cluster {
@@ -228,7 +192,7 @@ fn elect_repeatedly(mut cluster: Cluster, case: &str) {
     let first = get_lasting_leader(&mut cluster, &format!("the start ({case})"));
     let to = cluster.nodes[(first + 1) % 3].id;
     let (now_ns, from) = (cluster.now_ns(), cluster.nodes[first].id);
-    cluster.operator.request_transfer(now_ns, from, to);
+    cluster.operator.request(now_ns, from, Job::Transfer(to));
     // If the target is slow, another node may win.
     let second = get_lasting_leader(&mut cluster, &format!("a transfer ({case})"));
     cluster.nodes[second].crash(Crash::Killed);
@@ -283,7 +247,7 @@ fn torn_and_lost(seed: u64) -> Option<(Cluster, usize)> {
 #[test]
 fn pitfall_60_unconfirmed_tail_waits_for_operator() {
     let mut found = 0;
-    for (mut cluster, torn) in (1..=120).filter_map(torn_and_lost) {
+    for (mut cluster, torn) in (1..=1000).filter_map(torn_and_lost).take(3) {
         found += 1;
         cluster.world.borrow_mut().heal_all();
         advance(&mut cluster, 4 * NS_PER_S);
@@ -292,5 +256,5 @@ fn pitfall_60_unconfirmed_tail_waits_for_operator() {
         converge(&mut cluster);
         assert_eq!(cluster.nodes[torn].rare[rare::LOSS_ACCEPTED], 1);
     }
-    assert!(found >= 3, "only {found} power losses damaged the last entry");
+    assert!(found == 3, "only {found} power losses damaged the last entry");
 }

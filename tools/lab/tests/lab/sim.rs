@@ -1,87 +1,129 @@
-//! Runs the simulator with fixed seeds. A failure prints the seed and the command that repeats it.
+//! Short runs of the simulator. No test needs a certain seed: it tries seeds until the state that it is about has occurred.
 
-use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tercet_lab::sim::faults::fault;
+use tercet_lab::sim::plan::Feature;
+use tercet_lab::sim::profiles::Profile;
 use tercet_lab::sim::workload::ServiceKind;
 use tercet_lab::sim::{Options, Report, run};
 
-/// Together, these seeds inject every fault. `tercet-lab sim` runs more.
-const SEEDS: std::ops::RangeInclusive<u64> = 172..=221;
+/// A state that occurs in 1 of 10 runs is missed once in 38,000 searches.
+const SEEDS_MAX: u64 = 100;
 
-fn line(report: &Report) -> String {
-    format!(
-        "seed {}: {} nodes, {} events, {} acknowledgements, {} elections, {} faults, {:.1} s simulated, trace {:016x}",
-        report.seed,
-        report.nodes,
-        report.events_committed,
-        report.acknowledgements,
-        report.elections,
-        report.injected_fault_count(),
-        report.simulated_ns as f64 / 1e9,
-        report.trace_hash
-    )
+fn with_profile(profile: &'static Profile) -> Options {
+    Options { profile, ..Options::default() }
 }
 
 fn run_checked(seed: u64, options: Options) -> Report {
     let report = run(seed, options);
     if let Some(violation) = &report.violation {
-        panic!(
-            "{violation}\n{}\nto repeat: TERCET_SIM_SEED={seed} cargo test --test sim replay -- --nocapture",
-            line(&report)
-        );
+        panic!("{violation}\n{}", options.describe_replay(seed));
     }
     report
 }
 
+/// Runs at least `seeds_min` seeds, and more until all these faults and rare states have occurred.
+fn reach(options: Options, states: &[&str], seeds_min: u64) -> Vec<Report> {
+    let (mut missing, mut reports) = (states.to_vec(), Vec::new());
+    for seed in 1..=SEEDS_MAX {
+        let report = run_checked(seed, options);
+        missing.retain(|state| !report.has_seen(state));
+        reports.push(report);
+        if missing.is_empty() && seed >= seeds_min {
+            return reports;
+        }
+    }
+    panic!("no run has {missing:?}\n{}", options.describe_replay(1));
+}
+
+fn check_on_all_cores<T: Sync>(cases: &[T], check: impl Fn(&T) + Sync) {
+    let next = AtomicUsize::new(0);
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| {
+                while let Some(case) = cases.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    check(case);
+                }
+            });
+        }
+    });
+}
+
+fn run_scenario(name: &str) {
+    let profile = Profile::find(name).expect("a scenario");
+    for seed in 1..=2 {
+        let report = run_checked(seed, with_profile(profile));
+        assert!(profile.reaches.iter().all(|state| report.has_seen(state)), "{name}: {report:?}");
+    }
+}
+
 #[test]
 fn cluster_without_faults_commits_everything() {
-    let report = run_checked(1, Options { faults: false, nodes: Some(3), ..Options::default() });
-    assert!(report.events_committed > 500, "{}", line(&report));
-    assert_eq!(report.elections, 1, "an election without a reason: {}", line(&report));
+    const CALM: Profile = Profile { adjust: |plan| plan.calm(), ..Profile::PLAIN };
+    let report = run_checked(1, with_profile(&CALM));
+    assert!(report.events_committed > 500, "{report:?}");
+    assert_eq!(report.elections, 1, "an election without a reason: {report:?}");
 }
 
 #[test]
-fn invariants_hold_under_faults() {
-    let mut faults: BTreeMap<&'static str, u64> = BTreeMap::new();
-    let (mut events, mut elections) = (0, 0);
-    for seed in SEEDS {
-        let report = run_checked(seed, Options::default());
-        println!("{}", line(&report));
-        for (name, count) in &report.faults {
-            *faults.entry(name).or_insert(0) += count;
-        }
-        events += report.events_committed;
-        elections += report.elections;
+fn invariants_hold_under_each_fault() {
+    let faults: Vec<_> = fault::all().collect();
+    check_on_all_cores(&faults, |name| {
+        reach(Options { fault: Some(name), ..with_profile(&Profile::PLAIN) }, &[name], 1);
+    });
+}
+
+#[test]
+fn invariants_hold_in_each_profile() {
+    let profiles: Vec<_> = Profile::all().filter(|profile| profile.script.is_none()).collect();
+    check_on_all_cores(&profiles, |profile| {
+        assert!(!profile.reaches.is_empty(), "{} must name the states that it is for", profile.name);
+        let reports = reach(with_profile(profile), profile.reaches, 2);
+        let events: u64 = reports.iter().map(|report| report.events_committed).sum();
+        assert!(events > 0, "{}: {reports:?}", profile.name);
+    });
+}
+
+#[test]
+fn each_scenario_reaches_its_state() {
+    let scenarios: Vec<_> = Profile::all().filter(|profile| profile.script.is_some()).collect();
+    check_on_all_cores(&scenarios, |scenario| run_scenario(scenario.name));
+}
+
+#[test]
+fn default_profile_combines_any_two_features() {
+    let plans: Vec<_> = (1..=20_000).map(|seed| Profile::DEFAULT.plan(seed, None)).collect();
+    let features = || Feature::RATES.iter().map(|(feature, _)| *feature);
+    for (one, other) in features().flat_map(|one| features().map(move |other| (one, other))) {
+        // A focus has small segments, and these would be too slow.
+        let is_excluded =
+            [one, other].contains(&Feature::Focus) && [one, other].contains(&Feature::SlowDisks);
+        let is_combined = plans.iter().any(|plan| plan.has(one) && plan.has(other));
+        assert_eq!(is_combined, !is_excluded, "{one:?} and {other:?}");
     }
-    println!("{faults:?}");
-    for name in fault::INJECTED.iter().chain(fault::CONSTANT).chain(fault::CONSEQUENCES) {
-        assert!(
-            faults.get(name).is_some_and(|count| *count > 0),
-            "no seed has the fault '{name}': {faults:?}"
-        );
+}
+
+#[test]
+fn each_injected_bug_names_a_profile() {
+    let rows = include_str!("../../bugs.patch").lines().filter_map(|line| line.strip_prefix("+    "));
+    let names: Vec<&str> =
+        rows.filter_map(|row| row.strip_suffix("\",")?.split_once(" in \"").map(|row| row.1)).collect();
+    assert!(names.len() > 100, "{names:?}");
+    for name in names {
+        assert!(Profile::find(name).is_some(), "tools/lab/bugs.patch names the unknown profile '{name}'");
     }
-    let seeds = SEEDS.count() as u64;
-    assert!(events / seeds > 200 && elections / seeds >= 2, "{events} events, {elections} elections");
-}
-
-/// The first leader of a restored cluster lost its disk. A node that had never met it took the new disk for the old one, and
-/// became leader of the same term with its vote.
-#[test]
-fn node_that_joins_is_no_founder() {
-    run_checked(2220, Options::default());
-}
-
-/// A follower acknowledges entries, which are then damaged on its disk. The paused leader commits them after the follower's restart.
-#[test]
-fn late_acknowledgement_of_torn_entries_counts() {
-    run_checked(1819, Options { service: Some(ServiceKind::Correct), ids: true, ..Options::default() });
 }
 
 #[test]
 fn iteration_over_a_hash_map_is_found() {
-    let options = Options { service: Some(ServiceKind::HashMap), ..Options::default() };
-    let violation = (1..=100).find_map(|seed| run(seed, options).violation).expect("a violation").to_string();
+    const HASH_MAP: Profile = Profile {
+        features: &[Feature::Service],
+        adjust: |plan| plan.shape.service.iter_mut().for_each(|(kind, _)| *kind = ServiceKind::HashMap),
+        ..Profile::PLAIN
+    };
+    let violation = (1..=SEEDS_MAX).find_map(|seed| run(seed, with_profile(&HASH_MAP)).violation);
+    let violation = violation.expect("a violation").to_string();
     assert!(violation.contains("output "), "{violation}");
 }
 
@@ -91,10 +133,4 @@ fn same_seed_gives_same_trace() {
     let (first, second) = (run(3, options), run(3, options));
     assert_eq!(first, second);
     assert_ne!(first.trace_hash, run(4, options).trace_hash);
-}
-
-#[test]
-fn replay() {
-    let Some(seed) = std::env::var("TERCET_SIM_SEED").ok().and_then(|text| text.parse().ok()) else { return };
-    println!("{}", line(&run_checked(seed, Options { narrate: true, ..Options::default() })));
 }

@@ -15,7 +15,7 @@ pub(super) struct Corner {
 }
 
 /// Cuts these nodes off from all others, but not from each other.
-pub(super) fn isolate(world: &SharedWorld, nodes: &[SimNode], places: &[usize]) {
+pub fn isolate(world: &SharedWorld, nodes: &[SimNode], places: &[usize]) {
     let hosts = |inside: bool| -> Vec<Host> {
         let of_side = nodes.iter().enumerate().filter(|(at, _)| places.contains(at) == inside);
         of_side.map(|(_, node)| node.host()).collect()
@@ -64,7 +64,7 @@ impl Adversary {
         corner: &Corner,
     ) {
         let Corner { behind, shared } = corner;
-        self.next_ns = now_ns + self.prng.between(NS_PER_MS, 2 * self.profile.every_ns);
+        self.next_ns = now_ns + self.prng.between(NS_PER_MS, 2 * self.plan.every_ns);
         self.heal_at_ns = Some(now_ns + self.prng.between(200 * NS_PER_MS, 2500 * NS_PER_MS));
         world.borrow_mut().heal_all();
         let left: Vec<usize> = behind.iter().copied().chain([*shared]).collect();
@@ -76,12 +76,12 @@ impl Adversary {
             }
             self.count(fault::LATE_REPORTS);
         }
-        let may_lose = self.damaged_disks.can_damage(nodes, *shared, !self.profile.power);
+        let may_lose = self.damaged_disks.can_damage(nodes, *shared, !self.is_durable);
         if may_lose && super::disk::all_incarnations_pinned(nodes) && self.prng.chance(500_000) {
             self.rot_tail(now_ns, nodes, *shared);
         }
         if nodes[*shared].serving().is_some() {
-            let power = self.profile.power || may_lose;
+            let power = self.is_durable || may_lose;
             self.crash_node(
                 now_ns,
                 &mut nodes[*shared],

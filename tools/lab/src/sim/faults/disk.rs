@@ -26,7 +26,7 @@ struct Target {
 impl Adversary {
     pub(super) fn inject_disk_fault(&mut self, now_ns: u64, nodes: &mut [SimNode]) {
         let place = self.prng.below(nodes.len() as u64) as usize;
-        let may_lose_power = self.profile.power || self.damaged_disks.can_damage(nodes, place, true);
+        let may_lose_power = self.is_durable || self.damaged_disks.can_damage(nodes, place, true);
         let node = &mut nodes[place];
         // With traffic, small numbers hit between a write and its flush.
         let nth = self.prng.between(1, 6) * self.prng.between(1, 6);
@@ -52,13 +52,13 @@ impl Adversary {
             // A failed flush drops pages from the cache, like a power loss. In a `memory` cluster their entries are
             // acknowledged already.
             5 if may_lose_power && self.is_enabled(fault::DISK_ERROR) => {
-                let is_memory = !self.profile.power;
-                let gives_up = self.stops_nodes || (is_memory && now_ns.is_multiple_of(2));
+                let is_memory = !self.is_durable;
+                let gives_up = self.plan.stops_nodes || (is_memory && self.prng.chance(500_000));
                 node.disk.plan(nth, if gives_up { Fault::ReadOnly } else { Fault::Io });
             }
             6 if self.is_enabled(fault::STALLED_DISK) => {
                 let until_ns = now_ns + self.prng.between(50 * NS_PER_MS, 3000 * NS_PER_MS);
-                if !self.profile.power && self.prng.chance(500_000) {
+                if !self.is_durable && self.prng.chance(500_000) {
                     node.stall_reader(until_ns);
                 } else {
                     node.stalled_until_ns = until_ns;
@@ -86,9 +86,7 @@ impl Adversary {
     /// Damages one disk, but only if a quorum can still repair it.
     pub(super) fn inject_storage_fault(&mut self, now_ns: u64, nodes: &mut [SimNode], shape: &Shape) {
         let place = self.prng.below(nodes.len() as u64) as usize;
-        if !self.damaged_disks.can_damage(nodes, place, !self.profile.power)
-            || !all_incarnations_pinned(nodes)
-        {
+        if !self.damaged_disks.can_damage(nodes, place, !self.is_durable) || !all_incarnations_pinned(nodes) {
             return;
         }
         if self.prng.chance(350_000) {
@@ -115,7 +113,7 @@ impl Adversary {
 
     /// Damages a flushed entry just above the watermark. A start takes it for a torn write, and only the intact
     /// header shows that an entry was there. The node dies at once, before another flush raises the watermark.
-    pub(super) fn rot_tail(&mut self, now_ns: u64, nodes: &mut [SimNode], place: usize) {
+    pub fn rot_tail(&mut self, now_ns: u64, nodes: &mut [SimNode], place: usize) {
         let node = &mut nodes[place];
         if !self.damaged_disks.is_whole(place) || !self.is_enabled(fault::TAIL_ROT) {
             return;
@@ -136,7 +134,7 @@ impl Adversary {
             return;
         }
         // The first one is where a clean stop said that the log ends.
-        let is_first = self.stops_nodes && self.prng.chance(700_000);
+        let is_first = self.plan.stops_nodes && self.prng.chance(700_000);
         let at = if is_first { 0 } else { self.prng.below(bodies.len() as u64) as usize };
         let body = bodies.swap_remove(at);
         let position = range.start + self.prng.between(body.start as u64, body.end as u64 - 1);

@@ -5,7 +5,8 @@ use rustix::io::Errno;
 use super::corner::isolate;
 use super::{Adversary, Crash, fault};
 use crate::sim::net::SharedWorld;
-use crate::sim::node::{Shape, SimNode};
+use crate::sim::node::SimNode;
+use crate::sim::plan::{Feature, Plan};
 use tercet::agent::batcher::RetentionSettings;
 use tercet::base::clock::NS_PER_MS;
 use tercet::entry::Durability;
@@ -20,34 +21,35 @@ pub enum Focus {
     Rollbacks,
     /// The leader is cut off with uncommitted entries, and the next one soon deletes its own at these places.
     Checkpoints,
+    /// Each new leader is soon cut off with a minority, and the one before it returns.
+    DeposedLeaders,
 }
 
 impl Focus {
-    #[must_use]
-    pub const fn of(seed: u64) -> Option<Self> {
-        let all = [Self::NewSegments, Self::CleanStops, Self::Rollbacks, Self::Checkpoints];
-        if seed % 37 == 7 { Some(all[(seed / 37) as usize % all.len()]) } else { None }
-    }
+    pub const ALL: [Self; 5] =
+        [Self::NewSegments, Self::CleanStops, Self::Rollbacks, Self::Checkpoints, Self::DeposedLeaders];
+}
 
-    /// Makes the cluster one in which this can happen.
-    pub const fn adjust(self, shape: &mut Shape) {
+impl Plan {
+    /// Replaces the random faults, and makes the cluster one in which this can happen.
+    pub fn focus_on(&mut self, focus: Focus) {
+        let shape = &mut self.shape;
         (shape.nodes, shape.founders, shape.has_upgrades) = (3, 3, false);
-        shape.durability =
-            if matches!(self, Self::NewSegments) { Durability::Memory } else { Durability::Disk };
+        shape.durability = if focus == Focus::NewSegments { Durability::Memory } else { Durability::Disk };
         shape.segment_bytes = 64 << 10;
-        if matches!(self, Self::Checkpoints) {
+        if focus == Focus::Checkpoints {
             shape.retention = [RetentionSettings { bytes: Some(0), age_ns: None, slack_bytes: 0 }; 2];
+        }
+        // With these small segments, a follower that is behind would need minutes.
+        self.features.retain(|feature| *feature != Feature::SlowDisks);
+        self.allow_only(&[if focus == Focus::Rollbacks { fault::ROLLED_BACK } else { fault::TAIL_ROT }]);
+        if let Some(faults) = &mut self.faults {
+            (faults.focus, faults.stops_nodes) = (Some(focus), focus == Focus::CleanStops);
         }
     }
 }
 
 impl Adversary {
-    pub fn focus_on(&mut self, focus: Focus) {
-        (self.focus, self.stops_nodes) = (Some(focus), focus == Focus::CleanStops);
-        let needed = if focus == Focus::Rollbacks { fault::ROLLED_BACK } else { fault::TAIL_ROT };
-        self.profile.disabled = fault::INJECTED.iter().copied().filter(|name| *name != needed).collect();
-    }
-
     pub(super) fn inject_focused(
         &mut self,
         focus: Focus,
@@ -96,6 +98,20 @@ impl Adversary {
                 };
                 isolate(world, nodes, &[leader]);
                 self.heal_at_ns = Some(now_ns + self.prng.between(300 * NS_PER_MS, 1200 * NS_PER_MS));
+                self.count(fault::PARTITION_FULL);
+            }
+            Focus::DeposedLeaders => {
+                self.next_ns = now_ns + self.prng.between(NS_PER_MS, 60 * NS_PER_MS);
+                let term = |node: &SimNode| {
+                    let raft = node.serving()?.batcher.raft();
+                    raft.is_leader().then(|| raft.term())
+                };
+                let leaders = nodes.iter().enumerate().filter_map(|(at, node)| Some((term(node)?, at)));
+                let Some((_, leader)) = leaders.max().filter(|_| self.prng.chance(300_000)) else { return };
+                let mut minority = vec![leader];
+                minority.extend((nodes.len() > 3).then_some(place));
+                world.borrow_mut().heal_all();
+                isolate(world, nodes, &minority);
                 self.count(fault::PARTITION_FULL);
             }
         }

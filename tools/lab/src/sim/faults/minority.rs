@@ -30,7 +30,7 @@ impl Adversary {
         nodes: &mut [SimNode],
         most: usize,
     ) -> Vec<usize> {
-        if most == 0 || !self.prng.chance(400_000) || !self.damaged_disks.is_clear() {
+        if most == 0 || !self.damaged_disks.is_clear() {
             return Vec::new();
         }
         let count = self.prng.between(1, most as u64) as usize;

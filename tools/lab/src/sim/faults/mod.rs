@@ -7,6 +7,7 @@ mod disk;
 mod focus;
 mod minority;
 mod network;
+mod plan;
 mod reading_leader;
 mod refused_clients;
 mod rollback;
@@ -14,15 +15,18 @@ mod slow;
 mod stop;
 mod topic_lists;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+pub(super) use corner::isolate;
 pub use damaged_disks::{Damage, DamagedDisks};
 pub use focus::Focus;
+pub use plan::FaultPlan;
 pub use slow::DiskWork;
 
 use super::disk::Fault;
 use super::net::{Host, NetFaults, SharedWorld};
 use super::node::{Crash, Shape, SimNode};
+use super::plan::Plan;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::prng::Prng;
 use tercet::entry::{CLUSTER_VERSION_MAX, Durability};
@@ -147,33 +151,20 @@ pub mod fault {
     pub const DAMAGED_FILES: &[&str] = &[HARD_STATE_HIT, CHECKPOINT_HIT];
     /// Consequences of the injected faults.
     pub const CONSEQUENCES: &[&str] = &[RESTART, NEW_MOUNT, LATE, LOST, REORDERED, DUPLICATED, CUT, CLOGGED];
-}
 
-/// The rates of the faults, drawn once per seed.
-#[derive(Clone, Debug)]
-struct Profile {
-    /// Average time between two faults.
-    every_ns: u64,
-    /// Greatest rate of lost frames, per million.
-    loss_max: u64,
-    /// Greatest clock drift, in parts per million.
-    drift_max: u64,
-    /// Weights of the groups of faults: network, node, disk, storage that corrupts data.
-    weights: [u64; 4],
-    /// Whether any number of machines may lose power. In a `memory` cluster only a minority may, or entries are lost.
-    power: bool,
-    /// Kinds of fault that this seed does not inject.
-    disabled: BTreeSet<&'static str>,
+    /// All faults that a run can be made to have.
+    pub fn all() -> impl Iterator<Item = &'static str> {
+        [INJECTED, CONSTANT, DAMAGED_FILES, CONSEQUENCES].into_iter().flatten().copied()
+    }
 }
 
 pub struct Adversary {
     prng: Prng,
-    profile: Profile,
+    plan: FaultPlan,
+    /// Whether any number of machines may lose power. In a `memory` cluster only a minority may, or entries are lost.
+    is_durable: bool,
     /// The disks that have lost or damaged something.
     pub damaged_disks: DamagedDisks,
-    /// Asks nodes to stop, and does not kill them. After a disk error, their file system is read-only.
-    pub stops_nodes: bool,
-    focus: Option<Focus>,
     /// The node that was stopped last.
     stopped: Option<usize>,
     /// Time of the next fault.
@@ -185,28 +176,16 @@ pub struct Adversary {
     pub counts: BTreeMap<&'static str, u64>,
 }
 
-fn draw_profile(prng: &mut Prng, durability: Durability) -> Profile {
-    let every_ns = prng.between(40, 400) * NS_PER_MS;
-    let loss_max = [0, 10_000, 100_000, 300_000][prng.below(4) as usize];
-    let drift_max = [100, 1_000, 50_000, 200_000][prng.below(4) as usize];
-    let weights = [prng.between(1, 5), prng.between(1, 5), prng.between(1, 5), prng.below(4)];
-    let enabled_per_million = prng.between(300_000, 1_000_000);
-    let disabled = fault::INJECTED.iter().copied().filter(|_| !prng.chance(enabled_per_million)).collect();
-    Profile { every_ns, loss_max, drift_max, weights, power: durability == Durability::Disk, disabled }
-}
-
 impl Adversary {
     #[must_use]
-    pub fn new(mut prng: Prng, shape: &Shape) -> Self {
-        let profile = draw_profile(&mut prng, shape.durability);
+    pub fn new(plan: &Plan) -> Self {
         Self {
-            prng,
-            profile,
-            damaged_disks: DamagedDisks::new(shape.founders),
-            stops_nodes: false,
-            focus: None,
+            prng: plan.generator("faults"),
+            plan: plan.faults.clone().unwrap_or_default(),
+            is_durable: plan.shape.durability == Durability::Disk,
+            damaged_disks: DamagedDisks::new(plan.shape.founders),
             stopped: None,
-            next_ns: 300 * NS_PER_MS,
+            next_ns: if plan.faults.is_some() { 300 * NS_PER_MS } else { u64::MAX },
             heal_at_ns: None,
             corner: None,
             counts: BTreeMap::new(),
@@ -220,7 +199,7 @@ impl Adversary {
     /// Whether this seed injects faults of this kind.
     #[must_use]
     pub fn is_enabled(&self, name: &'static str) -> bool {
-        !self.profile.disabled.contains(name)
+        !self.plan.disabled.contains(name)
     }
 
     /// Whether the phase with faults is over.
@@ -244,20 +223,20 @@ impl Adversary {
             return;
         }
         self.damaged_disks.refresh(nodes, shape);
-        if let Some(focus) = self.focus {
+        if let Some(focus) = self.plan.focus {
             return self.inject_focused(focus, now_ns, world, nodes);
         }
         if let Some(corner) = self.corner.take() {
             self.finish_corner(now_ns, world, nodes, &corner);
             return;
         }
-        self.next_ns = now_ns + self.prng.between(NS_PER_MS, 2 * self.profile.every_ns);
+        self.next_ns = now_ns + self.prng.between(NS_PER_MS, 2 * self.plan.every_ns);
         if self.is_enabled(fault::CORNERED) && self.prng.chance(30_000) {
             self.begin_corner(now_ns, world, nodes);
             return;
         }
         self.damage_topic_list(nodes);
-        let [net, node, disk, storage] = self.profile.weights;
+        let [net, node, disk, storage] = self.plan.weights;
         let draw = self.prng.below(net + node + disk + storage);
         if draw < net {
             self.inject_network_fault(now_ns, world, nodes);
@@ -311,22 +290,22 @@ impl Adversary {
                 nodes[place].paused_until_ns = now_ns + self.prng.between(NS_PER_MS, 800 * NS_PER_MS);
                 self.count(fault::PAUSE);
             }
-            2 if self.profile.power && self.is_enabled(fault::POWER_LOSS_ALL) => {
+            2 if self.is_durable && self.is_enabled(fault::POWER_LOSS_ALL) => {
                 for node in nodes {
                     self.crash_node(now_ns, node, Crash::PowerLost);
                 }
                 self.count(fault::POWER_LOSS_ALL);
             }
             3..=6
-                if (self.profile.power || self.damaged_disks.can_damage(nodes, place, true))
+                if (self.is_durable || self.damaged_disks.can_damage(nodes, place, true))
                     && self.is_enabled(fault::POWER_LOSS) =>
             {
                 self.crash_node(now_ns, &mut nodes[place], Crash::PowerLost);
                 self.count(fault::POWER_LOSS);
             }
             7 | 8 if self.is_enabled(fault::CLOCK_DRIFT) => {
-                let drift = self.prng.below(2 * self.profile.drift_max + 1) as i64;
-                nodes[place].clock.set_drift(now_ns, drift - self.profile.drift_max as i64);
+                let drift = self.prng.below(2 * self.plan.drift_max + 1) as i64;
+                nodes[place].clock.set_drift(now_ns, drift - self.plan.drift_max as i64);
                 self.count(fault::CLOCK_DRIFT);
             }
             // The other nodes forget the starts of a node that is removed.
@@ -336,7 +315,7 @@ impl Adversary {
                 nodes[place].upgrade();
                 self.count(fault::UPGRADE);
             }
-            _ if self.stops_nodes => self.stop_node(now_ns, nodes, place),
+            _ if self.plan.stops_nodes => self.stop_node(now_ns, nodes, place),
             _ if self.is_enabled(fault::KILL) => {
                 self.crash_node(now_ns, &mut nodes[place], Crash::Killed);
                 self.count(fault::KILL);
@@ -350,7 +329,7 @@ impl Adversary {
         if self.has_ended() || !self.is_enabled(fault::DEATH_AFTER_VOTE) || !self.prng.chance(300_000) {
             return;
         }
-        node.crash(if self.profile.power { Crash::PowerLost } else { Crash::Killed });
+        node.crash(if self.is_durable { Crash::PowerLost } else { Crash::Killed });
         node.restart_at_ns = Some(now_ns + self.prng.between(NS_PER_MS / 10, 3 * NS_PER_MS));
         self.count(fault::DEATH_AFTER_VOTE);
     }
@@ -366,8 +345,7 @@ impl Adversary {
 
     pub fn crash_node(&mut self, now_ns: u64, node: &mut SimNode, crash: Crash) {
         node.crash(crash);
-        // Not drawn, so that `disk` clusters keep their seeds.
-        if crash == Crash::Killed && !self.profile.power && now_ns.is_multiple_of(2) {
+        if crash == Crash::Killed && !self.is_durable && self.prng.chance(500_000) {
             node.mount_again();
             self.count(fault::NEW_MOUNT);
         }

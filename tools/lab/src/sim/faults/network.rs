@@ -51,7 +51,7 @@ impl Adversary {
                 let most_ns = [1, 2, 20, 100][self.prng.below(4) as usize] * NS_PER_MS;
                 world.faults = NetFaults {
                     delay_ns: (50_000, most_ns),
-                    loss_per_million: self.prng.below(self.profile.loss_max + 1),
+                    loss_per_million: self.prng.below(self.plan.loss_max + 1),
                     reorder_per_million: self.prng.below(200_000),
                     duplicate_per_million: self.prng.below(50_000),
                 };

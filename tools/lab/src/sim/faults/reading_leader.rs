@@ -3,6 +3,7 @@
 
 use super::corner::isolate;
 use crate::sim::cluster::{Cluster, LATE_EVENTS};
+use crate::sim::coverage::rare;
 use crate::sim::node::{Crash, SimNode};
 use crate::sim::report::Violation;
 use crate::sim::workload::Publisher;
@@ -29,10 +30,11 @@ impl Cluster {
         }
         self.let_leader_write_alone()?;
         let reads = |node: &SimNode| node.serving().is_some_and(|serving| serving.batcher.owes_old_entries());
-        self.advance(self.now_ns() + 1_000 * NS_PER_MS, |cluster| cluster.nodes.iter().any(reads))?;
+        self.watch(1_000 * NS_PER_MS, |cluster| cluster.nodes.iter().any(reads))?;
         let Some(place) = self.nodes.iter().position(reads) else { return Ok(false) };
         self.nodes[place].stalled_until_ns = u64::MAX;
         self.faulty = vec![place];
+        self.coverage.count(rare::READING_LEADER_STALLED);
         self.publishers.iter_mut().for_each(|publisher| publisher.publish_more(LATE_EVENTS));
         Ok(true)
     }

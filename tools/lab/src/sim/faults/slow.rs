@@ -3,9 +3,9 @@
 use super::fault;
 use crate::sim::cluster::Cluster;
 use crate::sim::node::SimNode;
+use crate::sim::plan::{Feature, Plan};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::LogIndex;
-use tercet::base::prng::Prng;
 
 /// The slowest disks and links with which a cluster must work.
 pub const FLUSH_MAX_NS: u64 = 400 * NS_PER_MS;
@@ -50,19 +50,16 @@ impl Cluster {
     }
 
     /// Some runs have slow disks, slow links or both.
-    pub fn draw_slowness(&mut self, prng: &mut Prng) {
-        let kind = prng.below(12);
-        // With less in flight, or smaller segments, a follower that is behind would need minutes.
-        let is_quick =
-            self.shape.batcher.unsettled_bytes_limit >= 256 << 10 && self.shape.segment_bytes >= 512 << 10;
-        if kind < 6 && is_quick {
+    pub fn draw_slowness(&mut self, plan: &Plan) {
+        if plan.has(Feature::SlowDisks) {
+            let mut prng = plan.generator("slow disks");
             let flushes_ns: Vec<u64> = (0..self.nodes.len())
                 .map(|_| if prng.chance(600_000) { prng.between(50 * NS_PER_MS, FLUSH_MAX_NS) } else { 0 })
                 .collect();
             self.slow_disks(&flushes_ns);
         }
-        if kind == 1 || kind == 2 {
-            self.slow_links(prng.between(20 * NS_PER_MS, LINK_MAX_NS));
+        if plan.has(Feature::SlowLinks) {
+            self.slow_links(plan.generator("slow links").between(20 * NS_PER_MS, LINK_MAX_NS));
         }
     }
 

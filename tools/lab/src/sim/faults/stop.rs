@@ -20,7 +20,7 @@ impl Adversary {
         if self.stopped != Some(place) || self.has_ended() || !has_new_entries(&nodes[place]) {
             return;
         }
-        let may_damage = self.damaged_disks.can_damage(nodes, place, !self.profile.power);
+        let may_damage = self.damaged_disks.can_damage(nodes, place, !self.is_durable);
         if may_damage && super::disk::all_incarnations_pinned(nodes) && self.prng.chance(200_000) {
             self.stopped = None;
             self.rot_tail(now_ns, nodes, place);

@@ -1,5 +1,6 @@
 //! Assembles a simulated node as `node/` and `runtime/` do, but over the simulated network and disk.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use super::clock::LocalClock;
@@ -153,6 +154,7 @@ impl Site<'_> {
             conductor: conductor.expect("a simulated listener failed to register"),
             counters,
             control,
+            due: Cell::default(),
         }
     }
 

@@ -227,6 +227,7 @@ impl SimNode {
     pub fn set_client_refusal(&self, refusal: Option<ClientRefusal>) {
         if let Some(running) = &self.running {
             running.control.set_client_refusal(refusal);
+            running.due.set(None);
         }
     }
 
@@ -532,7 +533,8 @@ impl SimNode {
         if now_ns < self.paused_until_ns {
             return Some(self.paused_until_ns);
         }
-        let own = running.next_deadline_ns().map(|at| self.clock.world_when(at));
+        let (own, is_stalled) = running.find_due();
+        let own = own.map(|at| self.clock.world_when(at));
         let service = running.serving().and_then(|serving| serving.service.as_ref()?.due_ns());
         let disk =
             [self.writer_due_ns, self.reader_due_ns, self.reports_due_ns, self.replies_due_ns, service]
@@ -540,7 +542,7 @@ impl SimNode {
                 .flatten();
         // While the disk stalls, the deadlines of its agents wait. The other agents go on.
         let disk = disk.map(|at| at.max(self.stalled_until_ns));
-        let again = running.is_stalled().then_some(now_ns + NS_PER_MS);
+        let again = is_stalled.then_some(now_ns + NS_PER_MS);
         let has_new_work = self.has_new_work.then_some(now_ns);
         let own = own.map(|at| self.skip_stalled_deadline(running, at, now_ns));
         disk.chain(own).chain(again).chain(has_new_work).chain(self.space_at_ns).min()
@@ -575,8 +577,9 @@ impl SimNode {
             self.disk.set_capacity(u64::MAX);
             self.disk.refuse_files(None);
         }
-        if now_ns < self.paused_until_ns || self.running.is_none() {
-            return Ok(Outcome::Alive);
+        match &self.running {
+            Some(running) if now_ns >= self.paused_until_ns => running.due.set(None),
+            _ => return Ok(Outcome::Alive),
         }
         let delay_ns = self.prng.between(self.disk_delay_ns.0, self.disk_delay_ns.1);
         if now_ns >= self.stalled_until_ns {

@@ -1,5 +1,6 @@
 //! The agents of a running node, and one run of all of them.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use super::clock::LocalClock;
@@ -64,6 +65,9 @@ pub struct Running {
     pub(super) delivery: Delivery<SimNet>,
     pub(super) conductor: Conductor<SimNet>,
     pub counters: Counters,
+    /// The next deadline, and whether an agent is stalled. Each step of the simulation needs both, for all nodes. `None` after
+    /// the agents have run.
+    pub(super) due: Cell<Option<(Option<u64>, bool)>>,
 }
 
 impl Core {
@@ -168,15 +172,21 @@ impl Running {
         receivers.chain(senders).chain(others)
     }
 
-    /// The next deadline of any agent, in the node's own time.
-    pub(super) fn next_deadline_ns(&self) -> Option<u64> {
+    /// The next deadline of any agent, in the node's own time, and whether one of them is stalled.
+    pub(super) fn find_due(&self) -> (Option<u64>, bool) {
+        let due = self.due.get().unwrap_or_else(|| (self.next_deadline_ns(), self.is_stalled()));
+        self.due.set(Some(due));
+        due
+    }
+
+    fn next_deadline_ns(&self) -> Option<u64> {
         let disk = self.serving().into_iter().flat_map(|serving| {
             [serving.writer.next_deadline_ns(), serving.reader.next_deadline_ns()].into_iter().flatten()
         });
         self.agents().filter_map(Agent::next_deadline_ns).chain(disk).min()
     }
 
-    pub(super) fn is_stalled(&self) -> bool {
+    fn is_stalled(&self) -> bool {
         let disk = |serving: &Serving| serving.writer.is_stalled() || serving.reader.is_stalled();
         self.agents().any(Agent::is_stalled) || self.serving().is_some_and(disk)
     }

@@ -156,9 +156,9 @@ impl Operator {
         self.link = Link::dial(&mut self.net, client_address(self.server), Purpose::Control);
     }
 
-    /// Asks `leader` to transfer its leadership, instead of any other request.
-    pub fn request_transfer(&mut self, now_ns: u64, leader: NodeId, to: NodeId) {
-        (self.server, self.job) = (leader, Some(Job::Transfer(to)));
+    /// Sends this request to `leader`, instead of any other one.
+    pub fn request(&mut self, now_ns: u64, leader: NodeId, job: Job) {
+        (self.server, self.job) = (leader, Some(job));
         self.deadline_ns = now_ns + TIMEOUT_NS.max(self.net.client_timeout_ns());
         self.dial();
     }

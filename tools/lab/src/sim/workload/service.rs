@@ -19,7 +19,7 @@ use tercet::{Event, Outputs, Service, StoredEvent};
 pub const SERVICE: &str = "counter";
 const ACCOUNTS: u64 = 64;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ServiceKind {
     Correct,
     /// Its outputs depend on the order of a `HashMap`.

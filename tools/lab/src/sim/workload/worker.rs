@@ -38,7 +38,7 @@ struct Request {
 pub struct Running {
     pub partition: usize,
     pub offset: Offset,
-    until_ns: u64,
+    pub until_ns: u64,
     /// The worker was frozen or cut off meanwhile, so another one may have the partition too.
     pub is_excused: bool,
 }

@@ -1,0 +1,268 @@
+//! Everything about a run that is decided before it begins.
+//!
+//! Each part draws from its own generator, which is made from the seed and the name of the part. So a new draw changes no
+//! other part.
+
+use super::faults::{FaultPlan, Focus};
+use super::node::{CLUSTER, Shape};
+use super::services::add_service;
+use super::workload::{PublisherPlan, ServiceKind};
+use tercet::agent::batcher::{BatcherLimits, RetentionSettings};
+use tercet::agent::delivery::DeliveryLimits;
+use tercet::agent::dispatcher::DispatcherLimits;
+use tercet::base::checksum::hash64;
+use tercet::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet::base::prng::Prng;
+use tercet::base::settings::ElectionSettings;
+use tercet::entry::{BatchLimits, Durability, PARTITIONS};
+use tercet::log::ListLimits;
+
+/// Something that a run has or not.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Feature {
+    /// One, four or five nodes, and not three.
+    OtherSize,
+    /// Fewer nodes begin the cluster. The operator adds and removes others.
+    MemberChanges,
+    /// The nodes start with an older build.
+    Upgrades,
+    /// The durability is `memory`.
+    Memory,
+    /// Producers expire soon, and the log keeps their names.
+    Names,
+    /// Clients soon reach their share of the node's memory.
+    SmallShares,
+    /// Short subscriptions, and linearizable reads.
+    Readers,
+    Consumers,
+    Workers,
+    Service,
+    Ids,
+    /// Nodes are asked to stop, and not killed. After a disk error, their file system is read-only.
+    CleanStops,
+    SlowDisks,
+    SlowLinks,
+    /// One sequence of faults replaces the random ones.
+    Focus,
+    /// After the faults, a minority stays faulty.
+    FaultyMinority,
+    /// After the faults, the disk of a leader hangs while it has to read.
+    ReadingLeader,
+    /// After the faults, the nodes refuse new clients.
+    RefusedClients,
+    /// After the faults, the cluster is restored from its backup.
+    Restore,
+}
+
+impl Feature {
+    /// Each feature, and how many of a million runs have it, unless their profile decides that.
+    pub const RATES: &[(Self, u64)] = &[
+        (Self::OtherSize, 400_000),
+        (Self::MemberChanges, 200_000),
+        (Self::Upgrades, 300_000),
+        (Self::Memory, 200_000),
+        (Self::Names, 500_000),
+        (Self::SmallShares, 35_000),
+        (Self::Readers, 1_000_000),
+        (Self::Consumers, 200_000),
+        (Self::Workers, 125_000),
+        (Self::Service, 100_000),
+        (Self::Ids, 100_000),
+        (Self::CleanStops, 100_000),
+        (Self::SlowDisks, 90_000),
+        (Self::SlowLinks, 170_000),
+        (Self::Focus, 30_000),
+        (Self::FaultyMinority, 400_000),
+        (Self::ReadingLeader, 1_000_000),
+        (Self::RefusedClients, 60_000),
+        (Self::Restore, 125_000),
+    ];
+}
+
+/// The generator of one part of a run.
+#[must_use]
+pub fn generator(seed: u64, part: &str) -> Prng {
+    Prng::new(hash64(seed, part.as_bytes()))
+}
+
+#[derive(Clone, Debug)]
+pub struct Plan {
+    pub seed: u64,
+    pub features: Vec<Feature>,
+    pub shape: Shape,
+    pub publishers: Vec<PublisherPlan>,
+    /// `None`: there are no random faults.
+    pub faults: Option<FaultPlan>,
+    /// Simulated time with random faults.
+    pub faults_ns: u64,
+}
+
+impl Plan {
+    /// Draws a run with exactly these features. `nodes` replaces the drawn number.
+    #[must_use]
+    pub fn draw(seed: u64, features: &[Feature], nodes: Option<u16>) -> Self {
+        let has = |feature| features.contains(&feature);
+        let mut shape = draw_shape(&mut generator(seed, "shape"));
+        let drawn =
+            if has(Feature::OtherSize) { [5, 5, 1, 4][generator(seed, "size").below(4) as usize] } else { 3 };
+        shape.nodes = nodes.unwrap_or(drawn);
+        shape.founders = shape.nodes;
+        shape.retention = draw_retention(&mut generator(seed, "retention"), shape.segment_bytes);
+        for (feature, _) in Feature::RATES.iter().filter(|(feature, _)| has(*feature)) {
+            add_feature(&mut shape, *feature, &mut generator(seed, &format!("settings of {feature:?}")));
+        }
+        shape.names_max += if has(Feature::Workers) { PARTITIONS as u32 } else { 0 };
+        let publishers = draw_publishers(&mut generator(seed, "publishers"), &shape);
+        let mut faults = FaultPlan::draw(&mut generator(seed, "rates of faults"));
+        faults.stops_nodes = has(Feature::CleanStops);
+        let (features, faults_ns) = (features.to_vec(), 6 * NS_PER_S);
+        let mut plan = Self { seed, features, shape, publishers, faults: Some(faults), faults_ns };
+        if has(Feature::Focus) && nodes.is_none() {
+            plan.focus_on(Focus::ALL[plan.generator("focus").below(Focus::ALL.len() as u64) as usize]);
+        }
+        plan
+    }
+
+    /// Removes all random faults and the small limits. A script or a test injects its own faults.
+    pub fn calm(&mut self) {
+        self.faults = None;
+        self.shape = Shape {
+            segment_bytes: 512 << 10,
+            batch: BatchLimits { events_max: 64, ..self.shape.batch },
+            batcher: BatcherLimits { service: self.shape.batcher.service, ..BatcherLimits::default() },
+            delivery: DeliveryLimits::default(),
+            lists: ListLimits::default(),
+            election: ElectionSettings::default(),
+            retention: [RetentionSettings::default(); 2],
+            remembers_names: true,
+            ..self.shape.clone()
+        };
+        let publisher = PublisherPlan {
+            window: 50,
+            frame_events: 8,
+            pause_ns: 5 * NS_PER_MS,
+            twice_per_million: 0,
+            again_per_million: 0,
+            idle_per_million: 0,
+            idle_ns: 0,
+            unused_names_per_million: 0,
+            is_anonymous: false,
+            nodes: self.shape.nodes,
+        };
+        self.publishers = vec![publisher; 2];
+    }
+
+    #[must_use]
+    pub fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    #[must_use]
+    pub fn generator(&self, part: &str) -> Prng {
+        generator(self.seed, part)
+    }
+}
+
+fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
+    match feature {
+        Feature::MemberChanges => {
+            shape.founders = if shape.nodes > 3 && prng.chance(500_000) { 3 } else { 1 };
+        }
+        Feature::Upgrades => shape.has_upgrades = true,
+        Feature::Memory => shape.durability = Durability::Memory,
+        // Publishers cannot continue after their producer expires, unless the log keeps the producers' names.
+        Feature::Names => {
+            (shape.remembers_names, shape.producers_window_ns) = (true, prng.between(100, 1500) * NS_PER_MS);
+        }
+        Feature::SmallShares => (shape.dispatcher.shared_bytes_min, shape.delivery.turn_bytes) = (1 << 10, 1),
+        Feature::Service => add_service(shape, ServiceKind::Correct, prng),
+        // The number of names is also the size of the table of ids.
+        Feature::Ids => (shape.batcher.checkpoint_bytes_limit, shape.names_max) = (2 << 10, 50),
+        // With less in flight, or smaller segments, a follower that is behind would need minutes.
+        Feature::SlowDisks => {
+            shape.segment_bytes = 512 << 10;
+            shape.batcher.unsettled_bytes_limit = prng.between(256 << 10, 512 << 10);
+        }
+        _ => {}
+    }
+}
+
+/// About half of the runs have retention, with small limits. In some of them the nodes have different limits.
+fn draw_retention(prng: &mut Prng, segment_bytes: u64) -> [RetentionSettings; 2] {
+    let first = draw_limits(prng, segment_bytes);
+    [first, if prng.chance(300_000) { draw_limits(prng, segment_bytes) } else { first }]
+}
+
+fn draw_limits(prng: &mut Prng, segment_bytes: u64) -> RetentionSettings {
+    let bytes = prng.chance(400_000).then(|| prng.below(3) * segment_bytes);
+    let age_ns = prng.chance(200_000).then(|| prng.between(100, 3000) * NS_PER_MS);
+    RetentionSettings { bytes, age_ns, slack_bytes: prng.below(3) * segment_bytes }
+}
+
+/// Three nodes without features and without retention.
+fn draw_shape(prng: &mut Prng) -> Shape {
+    Shape {
+        cluster_id: CLUSTER,
+        nodes: 3,
+        founders: 3,
+        has_upgrades: false,
+        durability: Durability::Disk,
+        segment_bytes: [64 << 10, 128 << 10, 512 << 10][prng.below(3) as usize],
+        batch: BatchLimits {
+            events_max: prng.between(1, 64) as usize,
+            bytes_max: 24 << 10,
+            delay_max_ns: NS_PER_MS,
+        },
+        batcher: BatcherLimits {
+            peer_messages_limit: prng.between(1, 64) as usize,
+            requests_limit: prng.between(1, 64) as usize,
+            unsettled_bytes_limit: prng.between(16 << 10, 512 << 10),
+            waiters_limit: prng.between(64, 512) as usize,
+            hot_tail_bytes_limit: prng.between(4 << 10, 128 << 10),
+            append_bytes_limit: prng.between(1 << 10, 64 << 10) as usize,
+            ..BatcherLimits::default()
+        },
+        delivery: DeliveryLimits {
+            window_bytes_limit: prng.between(1 << 10, 64 << 10) as usize,
+            outbox_bytes_limit: prng.between(4 << 10, 64 << 10) as usize,
+            frame_bytes_limit: prng.between(1 << 10, 32 << 10) as usize,
+            cold_read_bytes: prng.between(1 << 10, 64 << 10) as usize,
+            ..DeliveryLimits::default()
+        },
+        lists: ListLimits {
+            list_bytes: [180, 1 << 20][prng.below(2) as usize],
+            deleted_bytes: prng.between(4 << 10, 256 << 10),
+            step_bytes: prng.between(8 << 10, 256 << 10),
+        },
+        dispatcher: DispatcherLimits::default(),
+        service: None,
+        interleaved: prng.chance(500_000),
+        election: ElectionSettings {
+            disk_stall_limit_ns: prng.between(50, 500) * NS_PER_MS,
+            ..ElectionSettings::default()
+        },
+        retention: [RetentionSettings::default(); 2],
+        remembers_names: false,
+        // More than the named publishers of a run, so that unused names fill the rest.
+        names_max: 16,
+        producers_window_ns: 3600 * NS_PER_S,
+    }
+}
+
+fn draw_publishers(prng: &mut Prng, shape: &Shape) -> Vec<PublisherPlan> {
+    let count = prng.between(1, 4);
+    (0..count)
+        .map(|_| PublisherPlan {
+            window: prng.between(1, 200),
+            frame_events: prng.between(1, 24),
+            pause_ns: prng.between(1, 30) * NS_PER_MS,
+            twice_per_million: [0, 20_000, 200_000][prng.below(3) as usize],
+            again_per_million: [0, 0, 50_000][prng.below(3) as usize],
+            idle_per_million: [0, 5_000, 50_000][prng.below(3) as usize],
+            idle_ns: prng.between(1, 3) * shape.producers_window_ns.min(NS_PER_S),
+            unused_names_per_million: [0, 0, 500_000][prng.below(3) as usize],
+            is_anonymous: prng.chance(250_000),
+            nodes: shape.nodes,
+        })
+        .collect()
+}

@@ -1,0 +1,387 @@
+//! Profiles: named sets of features and faults. Random faults reach some states only once in thousands of runs, and a profile
+//! reaches them in a few. Each injected bug names a profile that finds it.
+
+use super::cluster::Cluster;
+use super::coverage::rare;
+use super::faults::{Focus, fault};
+use super::plan::{Feature, Plan, generator};
+use super::report::Violation;
+use super::scenarios::SCENARIOS;
+use tercet::agent::batcher::RetentionSettings;
+use tercet::base::clock::{NS_PER_MS, NS_PER_S};
+
+pub type Script = fn(&mut Cluster) -> Result<(), Violation>;
+
+#[derive(Debug)]
+pub struct Profile {
+    pub name: &'static str,
+    pub about: &'static str,
+    /// Each run has these.
+    pub features: &'static [Feature],
+    /// Whether runs draw all other features too.
+    pub has_other_features: bool,
+    /// The only random faults. Empty: each run draws its own.
+    pub faults: &'static [&'static str],
+    pub adjust: fn(&mut Plan),
+    /// Replaces the random faults.
+    pub script: Option<Script>,
+    /// Rare states and faults that the profile exists for. A test checks that its runs reach them.
+    pub reaches: &'static [&'static str],
+}
+
+impl Profile {
+    /// Three nodes with publishers and subscribers, under random faults.
+    pub const PLAIN: Self = Self {
+        name: "plain",
+        about: "three nodes without features",
+        features: &[],
+        has_other_features: false,
+        faults: &[],
+        adjust: |_| (),
+        script: None,
+        reaches: &["conflict_truncation", "torn_tail_cut"],
+    };
+
+    pub const DEFAULT: Self = Self {
+        name: "default",
+        about: "each run draws its features and its faults",
+        has_other_features: true,
+        reaches: &["checkpoint", "cold_read", "duplicate"],
+        ..Self::PLAIN
+    };
+
+    /// All profiles and scenarios.
+    pub fn all() -> impl Iterator<Item = &'static Self> {
+        [GENERAL, CONSENSUS, STORAGE, CLIENTS, SCENARIOS].into_iter().flatten()
+    }
+
+    #[must_use]
+    pub fn find(name: &str) -> Option<&'static Self> {
+        Self::all().find(|profile| profile.name == name)
+    }
+
+    /// Draws the run of `seed`. `nodes` replaces the drawn number of nodes.
+    #[must_use]
+    pub fn plan(&self, seed: u64, nodes: Option<u16>) -> Plan {
+        let is_drawn = |feature: Feature, rate| generator(seed, &format!("{feature:?}")).chance(rate);
+        let features = Feature::RATES.iter().filter(|(feature, rate)| {
+            self.features.contains(feature) || (self.has_other_features && is_drawn(*feature, *rate))
+        });
+        let features: Vec<Feature> = features.map(|(feature, _)| *feature).collect();
+        let mut plan = Plan::draw(seed, &features, nodes);
+        if self.script.is_some() {
+            plan.calm();
+        }
+        if !self.faults.is_empty() {
+            plan.allow_only(self.faults);
+        }
+        (self.adjust)(&mut plan);
+        plan
+    }
+}
+
+/// Keeps as little as possible.
+const NO_HISTORY: RetentionSettings = RetentionSettings { bytes: Some(0), age_ns: None, slack_bytes: 0 };
+
+const fn use_small_segments(plan: &mut Plan) {
+    plan.shape.segment_bytes = 64 << 10;
+}
+
+const fn delete_soon(plan: &mut Plan) {
+    use_small_segments(plan);
+    plan.shape.retention = [NO_HISTORY; 2];
+}
+
+/// Events take most of the time of a run.
+fn publish_little(plan: &mut Plan) {
+    plan.publishers.truncate(2);
+    for publisher in &mut plan.publishers {
+        publisher.frame_events = publisher.frame_events.min(6);
+        publisher.pause_ns = publisher.pause_ns.max(15 * NS_PER_MS);
+    }
+}
+
+const GENERAL: &[Profile] = &[
+    Profile::DEFAULT,
+    Profile::PLAIN,
+    Profile {
+        name: "applications",
+        about: "like 'default', but always with consumers, workers, a service and ids",
+        features: &[Feature::Consumers, Feature::Workers, Feature::Service, Feature::Ids],
+        adjust: publish_little,
+        reaches: &[rare::WORKERS_DONE, rare::CONSUMER_CONTINUED, "duplicate_id", "service_state_saved"],
+        ..Profile::DEFAULT
+    },
+];
+
+const CONSENSUS: &[Profile] = &[
+    Profile {
+        name: "elections",
+        about: "nodes die after their votes, and the network loses and delays messages",
+        faults: &[
+            fault::DEATH_AFTER_VOTE,
+            fault::POWER_LOSS,
+            fault::WEATHER,
+            fault::CLOG,
+            fault::PARTITION_FULL,
+        ],
+        adjust: publish_little,
+        reaches: &[fault::DEATH_AFTER_VOTE, "leadership_lost"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "deposed-leaders",
+        about: "each new leader is soon cut off, with entries that no majority has",
+        features: &[Feature::Readers],
+        adjust: |plan| {
+            plan.focus_on(Focus::DeposedLeaders);
+            let nodes = [3, 5][plan.generator("size").below(2) as usize];
+            (plan.shape.nodes, plan.shape.founders, plan.faults_ns) = (nodes, nodes, 4 * NS_PER_S);
+            publish_little(plan);
+        },
+        reaches: &["conflict_truncation"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "checkpoints",
+        about: "a leader is cut off, and the next one deletes its own entries at the same places",
+        adjust: |plan| plan.focus_on(Focus::Checkpoints),
+        reaches: &[rare::INSTALL_IN_CONFLICT, "checkpoint_installed"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "corners",
+        about: "only a node that goes down connects a minority to the newest entries",
+        faults: &[fault::CORNERED, fault::TAIL_ROT, fault::LATE_REPORTS],
+        adjust: publish_little,
+        reaches: &[fault::CORNERED, "claimed_tail"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "slow",
+        about: "votes and entries wait for slow disks and links",
+        features: &[Feature::SlowDisks, Feature::SlowLinks],
+        faults: &[fault::POWER_LOSS_ALL, fault::TRANSFER, fault::CLOG],
+        adjust: publish_little,
+        reaches: &[fault::SLOW_DISKS, fault::SLOW_LINKS],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "network",
+        about: "messages are lost, late and repeated, and no node restarts",
+        features: &[Feature::Readers],
+        faults: &[fault::WEATHER, fault::STREAM_RESET],
+        adjust: |plan| {
+            publish_little(plan);
+            plan.faults.iter_mut().for_each(|faults| faults.loss_max = 300_000);
+        },
+        reaches: &[fault::LOST, fault::DUPLICATED, fault::REORDERED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "members",
+        about: "one node begins the cluster; members come and go while leaders are cut off",
+        features: &[Feature::MemberChanges],
+        faults: &[fault::PARTITION_FULL, fault::CLOG, fault::TRANSFER, fault::KILL],
+        adjust: publish_little,
+        reaches: &[rare::MEMBER_ADDED, rare::MEMBER_REMOVED, fault::FOUNDER_LOST],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "lost-disks",
+        about: "disks are replaced by empty ones",
+        faults: &[fault::DISK_LOST, fault::PARTITION_FULL, fault::KILL],
+        adjust: publish_little,
+        reaches: &[rare::MEMBER_REPLACED, rare::MEMBER_PROMOTED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "upgrades",
+        about: "the nodes are upgraded one by one",
+        features: &[Feature::Upgrades],
+        faults: &[fault::UPGRADE, fault::TRANSFER],
+        adjust: publish_little,
+        reaches: &[fault::UPGRADE, rare::TRANSFER_WON],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "rollbacks",
+        about: "a disk is rolled back, and all other nodes restart before they connect to that node",
+        adjust: |plan| {
+            plan.focus_on(Focus::Rollbacks);
+            publish_little(plan);
+        },
+        reaches: &["rollback_noticed"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "restore",
+        about: "all disks are lost, and a new cluster begins with the backup",
+        features: &[Feature::Restore],
+        adjust: |plan| {
+            use_small_segments(plan);
+            (plan.shape.retention, plan.faults_ns) = ([RetentionSettings::default(); 2], 2 * NS_PER_S);
+        },
+        reaches: &[rare::RESTORED],
+        ..Profile::PLAIN
+    },
+];
+
+const STORAGE: &[Profile] = &[
+    Profile {
+        name: "power",
+        about: "the power fails during disk operations, and segments are recycled",
+        faults: &[fault::POWER_LOSS_MID_WRITE],
+        adjust: delete_soon,
+        reaches: &["torn_tail_cut", rare::RECYCLED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "disk-errors",
+        about: "a flush fails, and the power fails soon after the restart",
+        faults: &[fault::DISK_ERROR, fault::POWER_LOSS_MID_WRITE],
+        reaches: &[fault::DISK_ERROR],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "full-disks",
+        about: "disks are full, or refuse new files",
+        faults: &[fault::DISK_FULL, fault::FILES_REFUSED],
+        adjust: use_small_segments,
+        reaches: &["disk_full_noticed"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "damage",
+        about: "durable bytes are damaged",
+        features: &[Feature::Readers],
+        faults: &[fault::BIT_ROT, fault::LOST_WRITE, fault::MISDIRECTED_WRITE, fault::READ_ERROR],
+        adjust: use_small_segments,
+        reaches: &["entry_mended", "damage_found_while_serving"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "clean-stops",
+        about: "the first entries after a clean stop are damaged",
+        adjust: |plan| {
+            plan.focus_on(Focus::CleanStops);
+            publish_little(plan);
+        },
+        reaches: &[fault::CLEAN_STOP, "claimed_tail"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "memory",
+        about: "nodes of a `memory` cluster are killed, and lose their page cache",
+        features: &[Feature::Memory],
+        faults: &[fault::KILL, fault::POWER_LOSS, fault::POWER_LOSS_MID_WRITE, fault::STALLED_DISK],
+        adjust: use_small_segments,
+        reaches: &["in_doubt", fault::NEW_MOUNT],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "remounts",
+        about: "file systems of a `memory` cluster become read-only, and are mounted again",
+        features: &[Feature::Memory, Feature::CleanStops],
+        faults: &[fault::DISK_ERROR],
+        adjust: publish_little,
+        reaches: &["mounted_again"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "new-segments",
+        about: "in a `memory` cluster, the power fails when a segment begins that could not be prepared",
+        adjust: |plan| plan.focus_on(Focus::NewSegments),
+        reaches: &[fault::FILES_REFUSED, fault::POWER_LOSS_MID_WRITE],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "retention",
+        about: "nodes restart with different limits, and fall behind the start of the log",
+        faults: &[fault::KILL, fault::TRANSFER],
+        adjust: |plan| {
+            delete_soon(plan);
+            let mut prng = plan.generator("limits of retention");
+            let by_age = RetentionSettings { bytes: None, age_ns: Some(500 * NS_PER_MS), slack_bytes: 0 };
+            let other = [by_age, RetentionSettings { bytes: Some(256 << 10), ..NO_HISTORY }, NO_HISTORY];
+            plan.shape.retention = [0, 1].map(|_| other[prng.below(3) as usize]);
+        },
+        reaches: &["trim", "checkpoint_installed"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "topic-lists",
+        about: "topic lists are damaged while subscribers read old events",
+        features: &[Feature::Readers],
+        faults: &[fault::TOPIC_LIST, fault::KILL],
+        adjust: use_small_segments,
+        reaches: &["topic_list_written", "topic_list_unusable"],
+        ..Profile::PLAIN
+    },
+];
+
+const CLIENTS: &[Profile] = &[
+    Profile {
+        name: "names",
+        about: "producers expire, and unused names fill their table",
+        features: &[Feature::Names],
+        faults: &[fault::STREAM_RESET, fault::TRANSFER],
+        adjust: |plan| {
+            publish_little(plan);
+            for publisher in &mut plan.publishers {
+                (publisher.idle_per_million, publisher.unused_names_per_million) = (50_000, 500_000);
+            }
+        },
+        reaches: &["name_forgotten"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "limited-clients",
+        about: "clients reach their share of memory; then the nodes refuse new ones",
+        features: &[Feature::SmallShares, Feature::RefusedClients, Feature::Readers],
+        adjust: |plan| plan.faults_ns = NS_PER_S,
+        reaches: &[rare::CLIENTS_REFUSED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "consumers",
+        about: "programs of consumers crash and replace each other",
+        features: &[Feature::Consumers],
+        adjust: use_small_segments,
+        reaches: &[rare::CONSUMER_CONTINUED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "workers",
+        about: "workers share a consumer; they join, leave, crash and freeze",
+        features: &[Feature::Workers],
+        adjust: |plan| {
+            publish_little(plan);
+            plan.faults_ns = 2 * NS_PER_S;
+        },
+        reaches: &[rare::WORKERS_DONE],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "service",
+        about: "a service saves its state while leaders change, disks are lost and retention deletes",
+        features: &[Feature::Service],
+        faults: &[fault::KILL, fault::TRANSFER, fault::DISK_LOST, fault::POWER_LOSS_ALL],
+        adjust: |plan| {
+            delete_soon(plan);
+            let limits = &mut plan.shape.batcher.service;
+            (limits.growth_bytes_min, limits.part_bytes) = (limits.growth_bytes_min.min(128 << 10), 32);
+        },
+        reaches: &["service_state_saved", "service_state_loaded", "service_part_sent_again"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "ids",
+        about: "events have ids, and nodes restart from checkpoints",
+        features: &[Feature::Ids],
+        faults: &[fault::KILL, fault::TRANSFER, fault::PARTITION_FULL],
+        adjust: delete_soon,
+        reaches: &["duplicate_id", "checkpoint"],
+        ..Profile::PLAIN
+    },
+];
