@@ -1,0 +1,82 @@
+# Settings and functions of .ci/run and .ci/deep. They run in the root of the repository.
+
+# Everything is compiled once, so data for later compilations would only cost time.
+export CARGO_INCREMENTAL=0
+export RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/compile
+# Most tests wait for real clusters, so more of them than processors can run at a time.
+export RUST_TEST_THREADS=${RUST_TEST_THREADS:-4}
+# Only root has these directories by default.
+export PATH=$PATH:/usr/sbin:/sbin
+
+logs=$(mktemp -d)
+lanes=()
+touch "$logs/times"
+
+# Prints the time of each step, and the tests that were skipped. tests/needs has the reasons that allow that.
+summarize() {
+  local code=$?
+  printf '\n'
+  grep --no-filename --only-matching 'skipped [^ ]* (.*' "$logs"/*.log 2>/dev/null || true
+  cat "$logs/times"
+  printf '%5d s  in all: %s\n' "$SECONDS" "$([ "$code" = 0 ] && echo passed || echo FAILED)"
+  rm -r "$logs"
+}
+trap summarize EXIT
+
+# step NAME COMMAND...: prints the output only at the end, because other steps may run at the same time.
+step() {
+  local name=$1 start=$SECONDS result=
+  shift
+  echo "--- $name: started"
+  "$@" >"$logs/$name.log" 2>&1 || result=': FAILED'
+  printf '%5d s  %s%s\n' $((SECONDS - start)) "$name" "$result" >>"$logs/times"
+  { echo "--- $name$result" && cat "$logs/$name.log"; } | flock "$logs" cat
+  [ -z "$result" ]
+}
+
+# beside COMMAND...: runs it in the background, until `join`.
+beside() {
+  # Without a terminal, Bash would start it with SIGINT ignored. Tests send that signal to their programs.
+  (trap - INT QUIT && "$@") &
+  lanes+=($!)
+}
+
+join() {
+  local lane code=0
+  for lane in "${lanes[@]}"; do wait "$lane" || code=1; done
+  lanes=()
+  return "$code"
+}
+
+# run_tests PROGRAM [ARGUMENT...]: fails also if a filter matches no test.
+run_tests() {
+  local output code=0
+  output=$(cargo test --locked --test "$1" -- "${@:2}" 2>&1) || code=$?
+  echo "$output"
+  [ "$code" = 0 ] && grep --quiet '^test result: ok\. [1-9]' <<<"$output"
+}
+
+# install_missing PROGRAM:PACKAGE...: installs the Debian package of each program that is missing.
+install_missing() {
+  local pair packages=()
+  for pair in "$@"; do
+    command -v "${pair%:*}" >/dev/null || packages+=("${pair#*:}")
+  done
+  [ ${#packages[@]} = 0 ] || install_packages "${packages[@]}" || return
+  for pair in "$@"; do
+    command -v "${pair%:*}" >/dev/null || { echo "the tests need the program ${pair%:*}; add it to PATH" && return 1; }
+  done
+}
+
+install_packages() {
+  apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends "$@" >/dev/null && return
+  echo "the tests need these packages, which can't be installed: $*; install them, or run this as root"
+  return 1
+}
+
+install_programs() {
+  install_missing c++:g++ chromedriver:chromium-driver cmake:cmake mkfs.ext4:e2fsprogs ip:iproute2 openssl:openssl \
+    perf:linux-perf pkg-config:pkg-config prometheus:prometheus promtool:prometheus python3:python3 strace:strace \
+    valgrind:valgrind || return
+  python3 -c 'import ensurepip' || install_packages python3-venv
+}
