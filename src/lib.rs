@@ -45,7 +45,7 @@
 
 // The modules are not part of the API. Only the feature `internals` makes them visible, to the project's own tests and tools.
 // These also use functions that the library doesn't need, hence `dead_code`. They stand in one inline module, so that the
-// attributes apply to all. `tests/layers.rs` checks which module may import which.
+// attributes apply to all. `tests/basics/layers.rs` checks which module may import which.
 #[cfg_attr(not(feature = "internals"), allow(dead_code, unused_imports))]
 #[cfg_attr(feature = "internals", allow(missing_docs))]
 #[path = ""]

@@ -1,4 +1,4 @@
-//! Switches and values that the agents and the process share. `tools/lab/tests/threads.rs` checks them.
+//! Switches and values that the agents and the process share. `tools/lab/tests/threads` checks them.
 
 use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;

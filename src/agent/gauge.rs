@@ -1,4 +1,4 @@
-//! The number of open client connections, shared by threads. Checked by `tools/lab/tests/threads.rs`.
+//! The number of open client connections, shared by threads. Checked by `tools/lab/tests/threads`.
 
 use crate::base::sync::{Arc, AtomicUsize, Ordering};
 

@@ -1,4 +1,4 @@
-//! SPSC rings (`rtrb`) with wake-up (see [`super::wake`]). Agents communicate only over these. `tools/lab/tests/threads.rs`
+//! SPSC rings (`rtrb`) with wake-up (see [`super::wake`]). Agents communicate only over these. `tools/lab/tests/threads`
 //! checks this code with its own ring in place of `rtrb`.
 
 pub use super::wake::WakeHandle;

@@ -1,4 +1,4 @@
-//! Wake-ups between threads (rule 5). `tools/lab/tests/threads.rs` runs this code in every order of steps.
+//! Wake-ups between threads (rule 5). `tools/lab/tests/threads` runs this code in every order of steps.
 //!
 //! Before a thread waits, it sets its `sleeping` flag and looks at its rings once more. A producer publishes its
 //! item, then reads the flag, and wakes the consumer only if the flag is set.
@@ -17,7 +17,7 @@ struct WakeState {
 
 impl WakeState {
     /// True for the one caller that must send the wake-up. A `swap` would also be correct, but the checker of
-    /// `tools/lab/tests/threads.rs` cannot follow it.
+    /// `tools/lab/tests/threads` cannot follow it.
     fn take(&self) -> bool {
         self.sleeping.compare_exchange(true, false, Ordering::AcqRel, Ordering::Relaxed).is_ok()
     }

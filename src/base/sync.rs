@@ -1,6 +1,6 @@
 //! The atomics for code that several threads share.
 //!
-//! `tools/lab/tests/threads.rs` compiles such files a second time, under a model checker that replaces this module. So they
+//! `tools/lab/tests/threads` compiles such files a second time, under a model checker that replaces this module. So they
 //! must take all their atomics from here and import nothing else that synchronizes threads.
 
 pub use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Decides when a file that left the log may be written again. Tested by `tools/lab/tests/threads.rs`.
+//! Decides when a file that left the log may be written again. Tested by `tools/lab/tests/threads`.
 
 use crate::base::sync::Arc;
 

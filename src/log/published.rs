@@ -1,4 +1,4 @@
-//! Shares with readers how far the writer has filled a segment, and a sparse index of its entries. `tools/lab/tests/threads.rs`
+//! Shares with readers how far the writer has filled a segment, and a sparse index of its entries. `tools/lab/tests/threads`
 //! checks this code in every order of steps.
 //!
 //! The writer stores the end position, then the next offset, then the last index, each with release order. A reader

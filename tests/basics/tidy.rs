@@ -30,6 +30,22 @@ fn no_test_is_skipped_in_silence() {
     }
 }
 
+/// `cargo test` leaves out programs with `test = false`.
+#[test]
+fn each_test_program_is_run() {
+    let read = |path: &str| fs::read_to_string(root().join(path)).expect("a file");
+    let scripts = read(".ci/run") + &read(".ci/deep");
+    let lines = scripts.lines().filter(|line| line.contains("run_tests") || line.contains("for program in"));
+    let words: BTreeSet<&str> = lines.flat_map(|line| line.split([' ', ';'])).collect();
+    let manifests = ["Cargo.toml", "benches/Cargo.toml", "tools/lab/Cargo.toml"].map(read).concat();
+    let tables = manifests.split("[[test]]\nname = \"").skip(1);
+    let programs: Vec<&str> = tables.filter_map(|table| table.split('"').next()).collect();
+    assert!(programs.len() > 5, "{programs:?}");
+    for program in programs {
+        assert!(words.contains(program), "neither .ci/run nor .ci/deep runs the test program {program}");
+    }
+}
+
 /// `cargo test` compiles them with the feature `internals`, which users don't have.
 #[test]
 fn examples_use_no_internal_module() {

@@ -1,4 +1,4 @@
-// The driver in C++. tests/clients.rs describes its commands.
+// The driver in C++. tests/clients/main.rs describes its commands.
 #include <cstdlib>
 #include <functional>
 #include <iostream>

@@ -1,4 +1,4 @@
-"""The driver in Python. tests/clients.rs describes its commands."""
+"""The driver in Python. tests/clients/main.rs describes its commands."""
 
 import os
 import sys

@@ -1,4 +1,4 @@
-//! The types that `include/tercet.h` describes. `tests/c_and_cpp/header.rs` includes this file too, and compares
+//! The types that `include/tercet.h` describes. `tests/clients/c_and_cpp/header.rs` includes this file too, and compares
 //! both.
 //!
 //! The caller of a C function passes valid pointers, or null. So the functions take references: `Option<&T>` has the layout of a

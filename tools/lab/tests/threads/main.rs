@@ -1,9 +1,21 @@
 //! Checks the protocols between threads in every order of steps. It compiles the files of `src/` that contain them a
-//! second time, with the atomics of a model checker (loom) in place of `base::sync`. `docs/TESTING_STRATEGY.md`,
-//! 'Threads', has the rules for these files.
+//! second time, with the atomics of a model checker (loom) in place of `base::sync`, and a ring in place of `rtrb`, which has no
+//! switch for loom. So it checks the code that ships.
 //!
-//! `threads/mutations.rs` checks that the models can fail: it changes one step of a file at a time, and some model must
-//! notice.
+//! `mutations.rs` checks that the models can fail: it changes one step of a file at a time, which it finds by the text of its
+//! line, and some model must notice.
+//!
+//! # Rules for these files
+//!
+//! * Use atomics only from `base::sync`.
+//! * Use only paths to `crate::base`, to neighbours that are included too, and to other crates.
+//! * Put unit tests beside the file, because this program would run them outside a model.
+//!
+//! # Alternatives
+//!
+//! * `--cfg loom` for the whole crate needs a second build of everything, and most of the library cannot run under loom.
+//! * A Cargo feature that changes the type of an atomic could break any build that enables it.
+//! * shuttle never returns stale values, so it would not find a missing fence.
 
 #![allow(clippy::unwrap_used)]
 

@@ -280,7 +280,7 @@ fn last_progress(said: &[LogEvent]) -> Option<(u64, u64)> {
 }
 
 /// In a `memory` cluster, entries do not wait for flushes, but the commit hint depends on their report. Found by the
-/// simulator (seed 211284): after a kill, a node took four full segments as uncommitted.
+/// simulator: after a kill, a node took four full segments as uncommitted.
 #[test]
 fn pitfall_53_memory_cluster_flushes_under_load() {
     let mut harness = Harness::of(Durability::Memory);

@@ -284,8 +284,8 @@ fn memory_cluster_writes_whole_blocks_into_recycled_files() {
     assert_eq!((recovered.last, recovered.report.cut), (entry.id(), None));
 }
 
-/// Renames to `free-…` and `spare` are not synced. After a crash one file can have two names. The simulator found this
-/// (seed 206543): the next segment overwrote a live one.
+/// Renames to `free-…` and `spare` are not synced. After a crash one file can have two names. The simulator found
+/// that the next segment overwrote a live one.
 #[test]
 fn pitfall_59_live_segment_is_never_recycled() {
     let disk = SimDisk::new(5);
@@ -332,7 +332,7 @@ fn pitfall_60_torn_entry_in_recycled_file_is_kept() {
 }
 
 /// After a crash during a roll, the new segment may contain only an old entry. Its log time would make retention trim
-/// the log too early (found by the simulator, seed 132).
+/// the log too early.
 #[test]
 fn pitfall_59_recycled_entries_have_no_log_time() {
     let disk = SimDisk::new(6);
