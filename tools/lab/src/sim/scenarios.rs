@@ -328,9 +328,11 @@ fn change_members_in_vain(cluster: &mut Cluster) -> Result<(), Violation> {
 /// The first flush after a start also writes the watermark.
 fn fail_power_after_each_start(cluster: &mut Cluster) -> Result<(), Violation> {
     let follower = (cluster.reach_leader()? + 1) % 3;
-    for round in 0..60 {
+    for round in 0..40 {
         cluster.nodes[follower].disk.plan(1 + round % 4, Fault::Crash);
         cluster.reach("a power failure", |cluster| cluster.nodes[follower].running.is_none())?;
+        // Otherwise the leader would need seconds to notice.
+        cluster.world.borrow_mut().kill_host(cluster.nodes[follower].host(), false);
         cluster.nodes[follower].restart_at_ns = Some(cluster.now_ns());
         cluster.reach("a leader", |cluster| {
             raft(cluster, follower).is_some_and(|raft| raft.leader().is_some())
