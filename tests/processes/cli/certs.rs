@@ -321,7 +321,7 @@ accepts new-certs/node-2.pem
 
 mkdir own
 cd own
-openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj '/CN=Billing CA' -keyout ca-key.pem -out ca.pem
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 7300 -subj '/CN=Billing CA' -keyout ca-key.pem -out ca.pem
 run "$own_ca"
 "#;
 
