@@ -165,12 +165,16 @@ fn follower_behind_log_start_gets_checkpoint() {
     // The follower has all retained events, including those before the checkpoint.
     let read = |position: usize| {
         let server = cluster.server(position);
-        run(&["subscribe", "--servers", &server, "--until-end", "--json"]).expect_code(0).stdout
+        let read = run(&["subscribe", "--servers", &server, "--until-end", "--json"]);
+        // After an election, the last trim can still follow.
+        (!read.stderr.contains("is no longer kept")).then(|| read.expect_code(0).stdout)
     };
-    let first = number(&rows[0], "first_offset");
-    let got = read(away);
-    assert_eq!(got.iter().filter(|byte| **byte == b'\n').count() as u64, lines as u64 - first + 1);
-    assert!(got == read(cluster.leader()), "the follower has other events");
+    wait_for("the follower has the leader's events", || {
+        let (got, leader) = (read(away)?, cluster.leader());
+        let first = cluster.status()[leader]["first_offset"].as_u64()?;
+        let count = got.iter().filter(|byte| **byte == b'\n').count() as u64;
+        (count == lines as u64 - first + 1 && got == read(leader)?).then_some(())
+    });
     wait_for("equal logs", || {
         let rows = cluster.wait_in_sync();
         rows.iter().all(|row| row["log_checksum"] == rows[0]["log_checksum"]).then_some(())

@@ -102,7 +102,10 @@ fn full_disk_ends_leadership_without_losses() {
     assert_eq!(rows.iter().filter(|row| row["storage"] == "ok").count(), 2, "{rows:?}");
     assert_eq!(rows[leader]["storage"], "disk full");
     assert_ne!(rows[leader]["role"], "leader");
-    let table = run(&["status", "--servers", &cluster.server(leader)]).expect_code(0).text();
+    let table = wait_for("the node knows a leader", || {
+        let status = run(&["status", "--servers", &cluster.server(leader)]);
+        (status.code == Some(0)).then(|| status.text())
+    });
     assert!(table.contains(": disk full. "), "{table}");
     // The node still serves the events that it has.
     let node = cluster.server(leader);

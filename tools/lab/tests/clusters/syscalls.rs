@@ -1,4 +1,5 @@
-//! Counts the system calls of each node for one entry. Unlike times, they hardly depend on the machine.
+//! Counts the system calls of each node for one entry. They hardly depend on the machine, but on its load. So `.ci/deep` runs
+//! this test alone.
 
 #![allow(clippy::unwrap_used)]
 
