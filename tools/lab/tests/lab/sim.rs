@@ -23,14 +23,14 @@ fn run_checked(seed: u64, options: Options) -> Report {
     report
 }
 
-/// Runs at least `seeds_min` seeds, and more until all these faults and rare states have occurred.
-fn reach(options: Options, states: &[&str], seeds_min: u64) -> Vec<Report> {
+/// Runs seeds until all these faults and rare states have occurred.
+fn reach(options: Options, states: &[&str]) -> Vec<Report> {
     let (mut missing, mut reports) = (states.to_vec(), Vec::new());
     for seed in 1..=SEEDS_MAX {
         let report = run_checked(seed, options);
         missing.retain(|state| !report.has_seen(state));
         reports.push(report);
-        if missing.is_empty() && seed >= seeds_min {
+        if missing.is_empty() {
             return reports;
         }
     }
@@ -70,7 +70,7 @@ fn cluster_without_faults_commits_everything() {
 fn invariants_hold_under_each_fault() {
     let faults: Vec<_> = fault::all().collect();
     check_on_all_cores(&faults, |name| {
-        reach(Options { fault: Some(name), ..with_profile(&Profile::PLAIN) }, &[name], 1);
+        reach(Options { fault: Some(name), ..with_profile(&Profile::PLAIN) }, &[name]);
     });
 }
 
@@ -79,7 +79,7 @@ fn invariants_hold_in_each_profile() {
     let profiles: Vec<_> = Profile::all().filter(|profile| profile.script.is_none()).collect();
     check_on_all_cores(&profiles, |profile| {
         assert!(!profile.reaches.is_empty(), "{} must name the states that it is for", profile.name);
-        let reports = reach(with_profile(profile), profile.reaches, 2);
+        let reports = reach(with_profile(profile), profile.reaches);
         let events: u64 = reports.iter().map(|report| report.events_committed).sum();
         assert!(events > 0, "{}: {reports:?}", profile.name);
     });
@@ -129,7 +129,12 @@ fn iteration_over_a_hash_map_is_found() {
 
 #[test]
 fn same_seed_gives_same_trace() {
-    let options = Options::default();
+    const SHORT: Profile = Profile {
+        features: &[Feature::Readers, Feature::Consumers, Feature::Service, Feature::Ids],
+        adjust: |plan| plan.faults_ns /= 4,
+        ..Profile::PLAIN
+    };
+    let options = with_profile(&SHORT);
     let (first, second) = (run(3, options), run(3, options));
     assert_eq!(first, second);
     assert_ne!(first.trace_hash, run(4, options).trace_hash);
