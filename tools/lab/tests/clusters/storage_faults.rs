@@ -102,8 +102,9 @@ fn full_disk_ends_leadership_without_losses() {
     assert_eq!(rows.iter().filter(|row| row["storage"] == "ok").count(), 2, "{rows:?}");
     assert_eq!(rows[leader]["storage"], "disk full");
     assert_ne!(rows[leader]["role"], "leader");
-    let table = wait_for("the node knows a leader", || {
-        let status = run(&["status", "--servers", &cluster.server(leader)]);
+    // The full node has stopped reading its peers' messages, so it may not know their newest leader.
+    let table = wait_for("the cluster can commit", || {
+        let status = run(&["status", "--servers", &servers]);
         (status.code == Some(0)).then(|| status.text())
     });
     assert!(table.contains(": disk full. "), "{table}");
