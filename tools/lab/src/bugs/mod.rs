@@ -72,7 +72,12 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
     copy.update()?;
     if args.check {
         // With an example, Cargo gives the libraries the same features as for the tests, and so does not compile them again.
-        copy.run_cargo(&["build", "--example", "publish"])?;
+        copy.run_cargo(&[
+            "build",
+            "--example=publish",
+            "--config=profile.dev.package.tercet.opt-level=0",
+            "--config=profile.dev.package.tercet-lab.opt-level=0",
+        ])?;
         return Ok(ExitCode::SUCCESS);
     }
     copy.run_cargo(&["build", "--profile", "checked"])?;
