@@ -23,15 +23,14 @@ fn run_checked(seed: u64, options: Options) -> Report {
     report
 }
 
-/// Runs seeds until all these faults and rare states have occurred.
-fn reach(options: Options, states: &[&str]) -> Vec<Report> {
-    let (mut missing, mut reports) = (states.to_vec(), Vec::new());
+/// Runs seeds until all these faults and rare states have occurred, in runs that commit events.
+fn reach(options: Options, states: &[&str]) {
+    let mut missing = states.to_vec();
     for seed in 1..=SEEDS_MAX {
         let report = run_checked(seed, options);
-        missing.retain(|state| !report.has_seen(state));
-        reports.push(report);
+        missing.retain(|state| report.events_committed == 0 || !report.has_seen(state));
         if missing.is_empty() {
-            return reports;
+            return;
         }
     }
     panic!("no run has {missing:?}\n{}", options.describe_replay(1));
@@ -79,9 +78,7 @@ fn invariants_hold_in_each_profile() {
     let profiles: Vec<_> = Profile::all().filter(|profile| profile.script.is_none()).collect();
     check_on_all_cores(&profiles, |profile| {
         assert!(!profile.reaches.is_empty(), "{} must name the states that it is for", profile.name);
-        let reports = reach(with_profile(profile), profile.reaches);
-        let events: u64 = reports.iter().map(|report| report.events_committed).sum();
-        assert!(events > 0, "{}: {reports:?}", profile.name);
+        reach(with_profile(profile), profile.reaches);
     });
 }
 
