@@ -2,6 +2,8 @@
 
 # Everything is compiled once, so data for later compilations would only cost time.
 export CARGO_INCREMENTAL=0
+# With huge pages, the compiler is faster, most of all in a virtual machine.
+export MALLOC_CONF=thp:always,metadata_thp:always
 export RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/compile
 # Most tests wait for real clusters, so more of them than processors can run at a time.
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-4}
@@ -10,7 +12,7 @@ export PATH=$PATH:/usr/sbin:/sbin
 
 logs=$(mktemp -d)
 lanes=()
-touch "$logs/times"
+echo 'elapsed     CPU  step' >"$logs/times"
 
 # Prints the time of each step, and the tests that were skipped. tests/needs has the reasons that allow that.
 summarize() {
@@ -18,18 +20,19 @@ summarize() {
   printf '\n'
   grep --no-filename --only-matching 'skipped [^ ]* (.*' "$logs"/*.log 2>/dev/null || true
   cat "$logs/times"
-  printf '%5d s  in all: %s\n' "$SECONDS" "$([ "$code" = 0 ] && echo passed || echo FAILED)"
+  printf '%5d s          in all: %s\n' "$SECONDS" "$([ "$code" = 0 ] && echo passed || echo FAILED)"
   rm -r "$logs"
 }
 trap summarize EXIT
 
 # step NAME COMMAND...: prints the output only at the end, because other steps may run at the same time.
 step() {
-  local name=$1 start=$SECONDS result=
+  local name=$1 result='' TIMEFORMAT='%0R %0U %0S' elapsed user system
   shift
   echo "--- $name: started"
-  "$@" >"$logs/$name.log" 2>&1 || result=': FAILED'
-  printf '%5d s  %s%s\n' $((SECONDS - start)) "$name" "$result" >>"$logs/times"
+  { time "$@" >"$logs/$name.log" 2>&1; } 2>"$logs/$name.time" || result=': FAILED'
+  read -r elapsed user system <"$logs/$name.time"
+  printf '%5d s %5d s  %s%s\n' "$elapsed" $((user + system)) "$name" "$result" >>"$logs/times"
   { echo "--- $name$result" && cat "$logs/$name.log"; } | flock "$logs" cat
   [ -z "$result" ]
 }

@@ -9,6 +9,7 @@ use crate::harness::error::{LabError, LabResult};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const PATCH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bugs.patch");
+const CHECK_ONLY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/bugs/check-only");
 /// Accepts moved lines, and changes near them.
 const APPLY: &[&str] = &["apply", "--recount", "-C1", PATCH];
 /// The files that the patch may change.
@@ -85,16 +86,27 @@ impl SourceCopy {
         Ok(fs::write(PATCH, self.git(&self.dir, &diff)?)?)
     }
 
-    pub fn run_cargo(&self, command: &[&str]) -> LabResult<()> {
+    pub fn check(&self) -> LabResult<()> {
+        // With an example, Cargo gives the libraries the same features as for the tests, and so does not compile them again.
+        self.run_cargo(&["--lib", "--example=publish"], CHECK_ONLY)
+    }
+
+    /// Returns the program with all injected bugs.
+    pub fn build(&self) -> LabResult<PathBuf> {
+        self.run_cargo(&["--profile=checked", "--bin=tercet-lab"], "/usr/bin/env")?;
+        Ok(self.dir.join("target/checked/tercet-lab"))
+    }
+
+    fn run_cargo(&self, options: &[&str], wrapper: &str) -> LabResult<()> {
         let status = Command::new("cargo")
-            .args(command)
-            .args(["--locked", "--bin", "tercet-lab"])
+            .args(["build", "--locked"])
+            .args(options)
             .current_dir(&self.dir)
             .env("CARGO_TARGET_DIR", self.dir.join("target"))
             // Shares the compiled dependencies with the normal build.
             .env("CARGO_BUILD_BUILD_DIR", &self.target)
             // With a wrapper, even one that does nothing, Cargo keeps our own crates apart from those of the normal build.
-            .env("RUSTC_WORKSPACE_WRAPPER", "/usr/bin/env")
+            .env("RUSTC_WORKSPACE_WRAPPER", wrapper)
             .status()?;
         if status.success() {
             Ok(())

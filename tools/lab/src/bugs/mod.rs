@@ -71,17 +71,10 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
     }
     copy.update()?;
     if args.check {
-        // With an example, Cargo gives the libraries the same features as for the tests, and so does not compile them again.
-        copy.run_cargo(&[
-            "build",
-            "--example=publish",
-            "--config=profile.dev.package.tercet.opt-level=0",
-            "--config=profile.dev.package.tercet-lab.opt-level=0",
-        ])?;
+        copy.check()?;
         return Ok(ExitCode::SUCCESS);
     }
-    copy.run_cargo(&["build", "--profile", "checked"])?;
-    let lab = copy.dir.join("target/checked/tercet-lab");
+    let lab = copy.build()?;
     println!("program with all injected bugs: {}", lab.display());
     let status = Command::new(lab).args(std::env::args_os().skip(1)).status()?;
     Ok(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
