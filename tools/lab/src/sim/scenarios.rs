@@ -91,6 +91,13 @@ pub(super) const SCENARIOS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "lost-report",
+        about: "a follower gets a subscriber, and its report to the leader is lost",
+        script: Some(lose_report_of_subscriber),
+        reaches: &[rare::REPORT_LOST],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "frozen-worker",
         about: "a frozen worker gets its partitions back, after others have worked on them",
         features: &[Feature::Workers],
@@ -401,6 +408,33 @@ fn stop_while_catching_up(cluster: &mut Cluster) -> Result<(), Violation> {
     })?;
     cluster.nodes[behind].crash(Crash::Stopped);
     cluster.coverage.count(rare::STOPPED_AHEAD);
+    Ok(())
+}
+
+fn lose_report_of_subscriber(cluster: &mut Cluster) -> Result<(), Violation> {
+    let leader = cluster.reach_leader()?;
+    let follower = (leader + 1) % 3;
+    let has_subscribers =
+        |cluster: &Cluster| cluster.nodes[follower].serving().is_some_and(|at| at.batcher.has_subscribers());
+    let is_reported = |cluster: &Cluster| {
+        let id = cluster.nodes[follower].id;
+        cluster.nodes[leader].serving().and_then(|at| at.batcher.awaits_commits(id)) == Some(true)
+    };
+    cluster.reach("a follower without subscribers", |cluster| {
+        !has_subscribers(cluster) && !is_reported(cluster)
+    })?;
+    cluster.world.borrow_mut().set_cut(cluster.nodes[follower].host(), cluster.nodes[leader].host(), true);
+    cluster.reach("a subscriber", has_subscribers)?;
+    // The subscribers don't run, so they don't disconnect and cause another report.
+    let subscribers = std::mem::take(&mut cluster.subscribers);
+    cluster.run_for(5 * NS_PER_MS)?;
+    cluster.world.borrow_mut().heal_all();
+    cluster.coverage.count(rare::REPORT_LOST);
+    cluster.watch(3 * NS_PER_S, &is_reported)?;
+    cluster.subscribers = subscribers;
+    if !is_reported(cluster) {
+        return Err(Violation::new("the leader knows which followers have subscribers", "a lost report"));
+    }
     Ok(())
 }
 

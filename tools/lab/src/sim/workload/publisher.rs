@@ -26,7 +26,8 @@ pub struct PublisherPlan {
     pub pause_ns: u64,
     /// Frames per million that are sent twice in a row.
     pub twice_per_million: u64,
-    /// Frames per million before which everything unacknowledged is sent again on the same connection.
+    /// Frames per million before which everything unacknowledged is sent again on the same connection. A fifth as many
+    /// frames leave out an event.
     pub again_per_million: u64,
     /// How often, per million frames, an idle period begins if everything is acknowledged.
     pub idle_per_million: u64,
@@ -510,6 +511,10 @@ impl Publisher {
         }
         if begins {
             self.timeout_at_ns = now_ns + self.net.client_timeout_ns();
+        }
+        // The leader must refuse the events after a gap. Its reply makes this publisher send them again.
+        if self.next_to_send + 1 < end && self.prng.chance(self.plan.again_per_million / 5) {
+            self.next_to_send += 1;
         }
         let count = self.prng.between(1, self.plan.frame_events).min(end - self.next_to_send);
         let mut bytes = Vec::new();
