@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -41,6 +41,12 @@ pub fn use_certificate(file: Option<PathBuf>) {
 
 /// The command under test, to which the caller adds arguments.
 pub fn tercet() -> Command {
+    // A script's background jobs ignore SIGINT, and so would the command. With a handler here, it starts with the default.
+    static HANDLER: Once = Once::new();
+    HANDLER.call_once(|| {
+        signal_hook::flag::register_conditional_default(signal_hook::consts::SIGINT, Arc::new(true.into()))
+            .expect("a handler for SIGINT");
+    });
     let mut command = Command::new(TERCET[0]);
     command.args(&TERCET[1..]).env_remove("TERCET_SERVERS").env_remove("TERCET_CONFIG");
     match CERTIFICATE.with_borrow(Clone::clone) {
