@@ -39,7 +39,7 @@ step() {
 
 # beside COMMAND...: runs it in the background, until `join`.
 beside() {
-  # Without a terminal, Bash would start it with SIGINT ignored. Tests send that signal to their programs.
+  # Without a terminal, Bash would start it with SIGINT ignored.
   (trap - INT QUIT && "$@") &
   lanes+=($!)
 }
