@@ -430,7 +430,7 @@ fn lose_report_of_subscriber(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.run_for(5 * NS_PER_MS)?;
     cluster.world.borrow_mut().heal_all();
     cluster.coverage.count(rare::REPORT_LOST);
-    cluster.watch(3 * NS_PER_S, &is_reported)?;
+    cluster.watch(3 * NS_PER_S, is_reported)?;
     cluster.subscribers = subscribers;
     if !is_reported(cluster) {
         return Err(Violation::new("the leader knows which followers have subscribers", "a lost report"));
