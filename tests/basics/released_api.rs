@@ -1,24 +1,27 @@
-//! The public items of release 0.2, as programs use them. This file compiles only while all of them exist with the same types,
-//! and while no type that isn't `non_exhaustive` has a new field or variant. Later items don't belong here.
+//! The public items of the releases, as programs use them. This file compiles only while all of them exist with the same types,
+//! and while no type that isn't `non_exhaustive` has a new field or variant. Add items only with a release.
 
 #![cfg(feature = "node")]
 
 use std::fmt::{Debug, Display};
 use std::hash::Hash;
-use std::io;
+use std::io::{self, Read};
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
 use std::str::FromStr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tercet::{
-    Ack, Client, Cluster, ClusterId, Durability, Error, Event, Incarnation, Member, MemberStep, Members,
-    Node, NodeBuilder, NodeError, NodeRole, NodeStatus, PeerStatus, Position, Producer, Publisher, Settings,
-    StartAt, StoredEvent, Subscriber, Waker, wait,
+    Ack, Client, Cluster, ClusterId, Consumer, ConsumerStatus, Durability, Error, ErrorKind, Event,
+    Incarnation, Member, MemberStep, Members, Node, NodeBuilder, NodeError, NodeRole, NodeStatus, Outputs,
+    PeerStatus, Position, Producer, Publisher, Readable, Reject, Service, ServiceClient, Settings,
+    SettingsBuilder, SharedPublisher, StartAt, StoredEvent, Subscriber, TopicStatus, Waker, WorkerStatus,
+    WriteState, arm, wait,
 };
 
+type AnyError = Box<dyn std::error::Error>;
 type Statuses = Vec<(SocketAddr, Result<NodeStatus, Error>)>;
 
 fn is_plain<T: Clone + Debug + Eq + Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
@@ -27,7 +30,7 @@ fn is_shown<T: Display>() {}
 fn is_ordered<T: Copy + Display + Hash + Ord>() {}
 fn is_error<T: std::error::Error>() {}
 fn is_parsed<T: FromStr>() {}
-fn is_client<T: Client + AsFd + Debug + Send + Sync + Unpin>() {}
+fn is_client<T: Client + AsFd + AsRawFd + Debug + Send + Sync + Unpin>() {}
 fn is_handle<T: Clone + Debug + Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
 
 #[test]
@@ -266,4 +269,143 @@ fn errors_have_their_variants() {
     );
     let temporary = errors.iter().map(|error| if error.is_temporary() { 'x' } else { '.' });
     assert_eq!(temporary.collect::<String>(), ".xxxxxx....x.......................xxxxxx.");
+}
+
+#[test]
+fn items_of_release_0_3_have_their_types() {
+    fn is_sent<T: Debug + Send>() {}
+    fn is_shared<T: Clone + Debug + Send + Sync>() {}
+    type Begun<'a> = Option<(StoredEvent<'a>, Outputs)>;
+    type Open = fn(&Cluster, &str, StartAt, &str) -> Result<Consumer, Error>;
+    is_plain::<(ConsumerStatus, ErrorKind, Reject, TopicStatus, WorkerStatus)>();
+    is_error::<Reject>();
+    is_parsed::<StartAt>();
+    is_sent::<(Consumer, Outputs, ServiceClient)>();
+    is_shared::<(SettingsBuilder, SharedPublisher)>();
+
+    let _: [Open; 2] = [Cluster::consumer, Cluster::shared_consumer];
+    let _: fn(&Cluster) -> Result<Vec<ConsumerStatus>, Error> = Cluster::consumers;
+    let _: fn(&Cluster, &str) -> Result<ConsumerStatus, Error> = Cluster::consumer_status;
+    let _: fn(&Cluster, &str) -> Result<ConsumerStatus, Error> = Cluster::delete_consumer;
+    let _: fn(&Cluster, &str) -> Result<Vec<WorkerStatus>, Error> = Cluster::consumer_workers;
+    let _: fn(&Cluster, &str, StartAt) -> Result<u64, Error> = Cluster::reset_consumer;
+    let _: fn(&Cluster, &str) -> Result<Vec<TopicStatus>, Error> = Cluster::topics;
+    let _: fn(&Cluster, &str) -> Result<ServiceClient, Error> = Cluster::service;
+    let _: fn(&Cluster, SystemTime) -> Result<u64, Error> = Cluster::offset_at;
+
+    let _: fn(&mut Consumer, Duration) -> Result<Option<StoredEvent<'_>>, Error> = Consumer::next;
+    let _: fn(&mut Consumer, Duration) -> Result<Begun<'_>, Error> = Consumer::begin;
+    let _: fn(&mut Consumer, Outputs) -> Result<(), Error> = Consumer::commit;
+    let _: fn(&mut Consumer) -> Result<(), Error> = Consumer::abandon;
+    let _: fn(&mut Consumer) -> Result<(), Error> = Consumer::flush;
+    let _: fn(&Consumer) -> Waker = Consumer::waker;
+    let _: fn(Consumer, u32) -> Consumer = Consumer::with_attempts;
+    let _: fn(&Outputs) -> bool = Outputs::is_takeover;
+    let _: fn(&mut Outputs, Event<'_>) -> Result<(), Error> = Outputs::send;
+
+    let _: fn(Publisher) -> Result<(), Error> = Publisher::close;
+    let _: fn(Publisher) -> SharedPublisher = Publisher::into_shared;
+    let _: fn(&SharedPublisher, Event<'_>) -> Result<Ack, Error> = SharedPublisher::publish;
+    let _: fn(&SharedPublisher, Event<'_>) -> Result<u64, Error> = SharedPublisher::send;
+    let _: fn(&SharedPublisher, Event<'_>) -> Result<Option<u64>, Error> = SharedPublisher::try_send;
+    let _: fn(&SharedPublisher) -> Result<(), Error> = SharedPublisher::flush;
+    let _: fn(SharedPublisher) -> Result<(), Error> = SharedPublisher::close;
+    let _: fn(&SharedPublisher) -> u64 = SharedPublisher::next_sequence;
+    let _: fn(&mut dyn Client) -> Result<bool, Error> = arm;
+    let _: fn(&Error) -> ErrorKind = Error::kind;
+
+    let kinds = [
+        ErrorKind::Unavailable,
+        ErrorKind::NotAcknowledged,
+        ErrorKind::BadInput,
+        ErrorKind::Refused,
+        ErrorKind::PublisherEnded,
+        ErrorKind::LimitReached,
+        ErrorKind::NotFound,
+        ErrorKind::DataLoss,
+        ErrorKind::Conflict,
+        ErrorKind::Interrupted,
+        ErrorKind::System,
+    ];
+    assert!(kinds.map(|kind| kind as u8).into_iter().eq(1..=11));
+}
+
+#[expect(dead_code, reason = "it is only compiled")]
+fn use_items_of_release_0_3(cluster: Cluster, consumer: &mut Consumer) -> Result<(), AnyError> {
+    /// The trait gets no new function without a default.
+    struct Empty;
+    impl Service for Empty {
+        fn apply(&mut self, _: StoredEvent<'_>, _: &mut Outputs) -> Result<(), AnyError> {
+            Ok(())
+        }
+        fn query(&self, _: &[u8]) -> Vec<u8> {
+            Vec::new()
+        }
+        fn save(&self) -> WriteState {
+            Box::new(|out: &mut dyn io::Write| out.flush())
+        }
+        fn load(&mut self, _: &mut dyn Read) -> Result<(), AnyError> {
+            Ok(())
+        }
+    }
+    let settings = Settings::builder("name", 1, "data").node(1, "a:1", "a:2").set("key", 1).build()?;
+    let _: NodeBuilder = Node::builder(settings).service("name", || Empty);
+    let cluster = cluster.with_check(|| true).with_tls_cert("a")?.with_tls_files("a", "b", "c")?;
+    let _: Vec<u8> = cluster.service("name")?.query("request", Some(1))?;
+    let _ = Event::new("t", "b").with_attributes(&[("a", b"1")]).with_priority(1).with_timestamp_unix_ns(1);
+    consumer.run(|event, _| Err(Reject::new(u64::to_string(&event.written_unix_ns)).into()))?;
+    consumer.fail("reason")?;
+    let mut input = Readable::new(io::stdin());
+    let _: bool = input.is_ready();
+    wait(&mut [consumer, &mut input], Duration::ZERO)?;
+
+    let ConsumerStatus {
+        name,
+        position,
+        events_behind,
+        time_behind,
+        deleted_unread,
+        attempts,
+        epoch,
+        idle,
+        is_shared,
+        ..
+    } = cluster.consumer_status("name")?;
+    let _: (String, Option<u64>, [u64; 2], [u32; 2]) =
+        (name, position, [events_behind, deleted_unread], [attempts, epoch]);
+    let _: (Option<Duration>, Duration, bool) = (time_behind, idle, is_shared);
+    let WorkerStatus {
+        address, started, partitions, last_partition, events_behind, time_behind, event, ..
+    } = cluster.consumer_workers("name")?.remove(0);
+    let _: (String, SystemTime, Vec<u8>, Option<u8>) = (address, started, partitions, last_partition);
+    let _: (u64, Option<Duration>, Option<(u64, Duration)>) = (events_behind, time_behind, event);
+    let TopicStatus { name, events, first_offset, last_offset, last_written, .. } =
+        cluster.topics("")?.remove(0);
+    let _: (String, [u64; 3], SystemTime) = (name, [events, first_offset, last_offset], last_written);
+    Ok(())
+}
+
+#[expect(dead_code, reason = "it is only compiled")]
+fn read_errors_of_release_0_3(error: Error) {
+    match error {
+        Error::BeyondEnd { position: Position { .. }, last_offset: number, .. }
+        | Error::OffsetBeyondEnd { offset: _, last_offset: number, .. }
+        | Error::TooManyOutputs { offset: number, .. } => _ = u64::count_ones(number),
+        Error::Tls { server: _, text, .. }
+        | Error::BadCertificate { text, .. }
+        | Error::NeedsUpgrade { text, .. }
+        | Error::NotReady { text, .. }
+        | Error::QueryFailed { text, .. }
+        | Error::UsedDirectory { node: 1_u16, text, .. }
+        | Error::ConsumerFenced { name: text, epoch: 1_u32, .. }
+        | Error::ConsumerReset { name: text, .. }
+        | Error::UnknownConsumer { name: text, is_deleted: true, .. } => drop::<String>(text),
+        Error::DeletedUnread { name, position, first_offset, filter, matching, .. } => {
+            let _: ([String; 2], [u64; 2], Option<u64>) =
+                ([name, filter], [position, first_offset], matching);
+        }
+        Error::NotFlushed { waiting: 1_usize, reason, .. } => drop::<Box<Error>>(reason),
+        Error::NotBegun | Error::Interrupted | Error::Forked => drop(error),
+        _ => {}
+    }
 }

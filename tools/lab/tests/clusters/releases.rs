@@ -1,7 +1,7 @@
 //! Data directories of released programs. Today's program must open, read and continue them.
 //!
-//! Each release adds its own: `TERCET_WRITE_RELEASE=1 cargo test --test clusters releases` writes a file into
-//! `tools/lab/tests/releases/`. Its name is the version, so raise that first. Files of earlier releases never change.
+//! Each release adds its own: `TERCET_WRITE_RELEASE=1 cargo test --test clusters releases` writes two files into
+//! `tools/lab/tests/releases/`. Their name is the version, so raise that first. Files of earlier releases never change.
 
 #![allow(clippy::unwrap_used)]
 
@@ -13,8 +13,13 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use tercet::base::checksum::crc32;
 use tercet::entry::CLUSTER_VERSION_MAX;
+use tercet::{Ack, Event, Publisher, StartAt};
+use tercet_lab::harness::cluster::{Cluster, Plan};
+use tercet_lab::harness::interrupt::Interrupt;
+use tercet_lab::services::WITH_LEDGER;
+use tercet_lab::services::ledger::{LEDGER, RECEIPTS, TRANSFERS};
 
-use crate::cluster::{TestCluster, run, run_with, wait_for};
+use crate::cluster::{LIMIT, TestCluster, run, run_with, wait_for};
 
 const SEGMENT_BYTES: u64 = 8 << 20;
 /// Shorter runs of equal bytes are not worth a block of their own.
@@ -113,7 +118,7 @@ fn fill(cluster: &TestCluster, mib: usize) {
 
 /// Runs a cluster of this program, and packs what it leaves: several segments and a trimmed log, named and unnamed
 /// producers, a consumer, a replaced node, and a node that was killed before the last events.
-fn write_release(dir: &Path) {
+fn pack_cluster() -> Vec<u8> {
     let mut cluster = TestCluster::start_with(3, |settings| {
         settings.log.retention_bytes = Some(SEGMENT_BYTES);
         settings.log.retention_slack_bytes = Some(0);
@@ -148,19 +153,24 @@ fn write_release(dir: &Path) {
         }
         pack_dir(&root, &format!("node-{}", node.id), &mut packed);
     }
-    let version = run(&["--version"]).expect_code(0).text();
-    let version = version.trim().rsplit_once(' ').unwrap().1;
-    File::create_new(dir.join(version)).unwrap().write_all(&packed).unwrap();
+    packed
+}
+
+/// The files of all releases in this directory. With `TERCET_WRITE_RELEASE`, it first adds that of this version.
+fn list_releases(dir: &str, pack_release: fn() -> Vec<u8>) -> Vec<PathBuf> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(dir);
+    if std::env::var_os("TERCET_WRITE_RELEASE").is_some() {
+        let (version, packed) = (run(&["--version"]).expect_code(0).text(), pack_release());
+        let version = version.trim().rsplit_once(' ').unwrap().1;
+        File::create_new(dir.join(version)).unwrap().write_all(&packed).unwrap();
+    }
+    fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).filter(|path| path.is_file()).collect()
 }
 
 #[test]
 fn released_data_is_read_and_continued() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases");
-    if std::env::var_os("TERCET_WRITE_RELEASE").is_some() {
-        write_release(&dir);
-    }
-    let releases: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).collect();
-    assert!(releases.len() >= 3);
+    let releases = list_releases("tests/releases", pack_cluster);
+    assert!(releases.len() >= 4);
     for release in releases {
         println!("{}", release.display());
         let mut cluster = TestCluster::start(3);
@@ -199,5 +209,60 @@ fn released_data_is_read_and_continued() {
             assert!(added[0].contains(" \"orders\" \"shop\" 31 "), "{added:?}");
         }
         cluster.stop_and_verify();
+    }
+}
+
+fn start_ledger() -> Cluster {
+    let (segment_bytes, retention_bytes) = (Some(SEGMENT_BYTES), Some(SEGMENT_BYTES));
+    let lab = env!("CARGO_BIN_EXE_tercet-lab").into();
+    let mut plan = Plan { nodes: 1, segment_bytes, retention_bytes, ..Plan::new(lab) };
+    plan.program[1] = WITH_LEDGER.into();
+    Cluster::start(&plan, &Interrupt::default()).unwrap()
+}
+
+/// Moves 10 from account 0 to account 1. The order is also the id.
+fn transfer(publisher: &mut Publisher, order: &str) -> Ack {
+    let (body, id) = (format!("{order} 0 1 10"), [("tercet.id", order.as_bytes())]);
+    publisher.publish(Event::new(TRANSFERS, &body).with_attributes(&id)).unwrap()
+}
+
+/// Packs a node with a ledger. Only the saved state and the checkpoint know order 1. Order 2 is in the log.
+fn pack_ledger() -> Vec<u8> {
+    let mut cluster = start_ledger();
+    let client = cluster.client().unwrap().with_timeout(LIMIT);
+    let mut publisher = client.publisher("bank").unwrap();
+    let (first, zeros) = (transfer(&mut publisher, "1").offset, vec![0; 1_000_000]);
+    wait_for("a log without order 1", || {
+        publisher.publish(Event::new("other", &zeros)).unwrap();
+        (cluster.statuses(&[1]).unwrap()[0].first_offset > first.map(|first| first + 1)).then_some(())
+    });
+    let offset = transfer(&mut publisher, "2").offset;
+    assert_eq!(client.service(LEDGER).unwrap().query("2", offset).unwrap(), b"80 120");
+    assert_eq!(cluster.terminate(1).unwrap(), Some(0));
+    let mut packed = Vec::new();
+    pack_dir(&cluster.node(1).data_dir, ".", &mut packed);
+    packed
+}
+
+#[test]
+fn released_service_and_ids_are_continued() {
+    let releases = list_releases("tests/releases/ledger", pack_ledger);
+    assert!(!releases.is_empty());
+    for release in releases {
+        println!("{}", release.display());
+        let mut cluster = start_ledger();
+        cluster.terminate(1).unwrap();
+        fs::remove_dir_all(&cluster.node(1).data_dir).unwrap();
+        unpack(&fs::read(&release).unwrap(), &cluster.node(1).data_dir);
+        cluster.restart(1).unwrap();
+        let client = cluster.client().unwrap().with_timeout(LIMIT);
+        let mut publisher = client.publisher("another bank").unwrap();
+        let acks = ["1", "2", "3"].map(|order| transfer(&mut publisher, order));
+        assert_eq!(acks.map(|ack| ack.is_duplicate), [true, true, false]);
+        assert_eq!(client.service(LEDGER).unwrap().query("2", acks[2].offset).unwrap(), b"70 130");
+        let mut receipts = client.subscribe(StartAt::Earliest, RECEIPTS).unwrap();
+        for expected in ["2 80", "3 70"] {
+            assert_eq!(receipts.next(LIMIT).unwrap().unwrap().body, expected.as_bytes());
+        }
     }
 }
