@@ -9,6 +9,8 @@ export RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/compile
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-4}
 # Only root has these directories by default.
 export PATH=$PATH:/usr/sbin:/sbin
+# With these, tests would rewrite the files that they compare with, or try only one input.
+unset "${!TERCET_WRITE_@}" FUZZ_WRITE_CORPUS FUZZ_INPUT
 
 logs=$(mktemp -d)
 lanes=()
@@ -16,24 +18,29 @@ echo 'elapsed     CPU  step' >"$logs/times"
 
 # Prints the time of each step, and the tests that were skipped. tests/needs has the reasons that allow that.
 summarize() {
-  local code=$?
+  local code=$? log
+  for log in "$logs"/*.log; do
+    [ ! -e "$log" ] || { echo "--- $(basename "$log" .log): interrupted" && cat "$log"; }
+  done
   printf '\n'
-  grep --no-filename --only-matching 'skipped [^ ]* (.*' "$logs"/*.log 2>/dev/null || true
+  grep --no-filename --only-matching 'skipped [^ ]* (.*' "$logs"/*.done 2>/dev/null || true
   cat "$logs/times"
   printf '%5d s          in all: %s\n' "$SECONDS" "$([ "$code" = 0 ] && echo passed || echo FAILED)"
   rm -r "$logs"
 }
 trap summarize EXIT
+trap 'exit 1' HUP INT TERM
 
 # step NAME COMMAND...: prints the output only at the end, because other steps may run at the same time.
 step() {
   local name=$1 result='' TIMEFORMAT='%0R %0U %0S' elapsed user system
   shift
   echo "--- $name: started"
-  { time "$@" >"$logs/$name.log" 2>&1; } 2>"$logs/$name.time" || result=': FAILED'
-  read -r elapsed user system <"$logs/$name.time"
+  (time "$@" >"$logs/$name.log" 2>&1) 2>"$logs/$name.time" || result=': FAILED'
+  read -r elapsed user system < <(tail -n 1 "$logs/$name.time") || true
   printf '%5d s %5d s  %s%s\n' "$elapsed" $((user + system)) "$name" "$result" >>"$logs/times"
   { echo "--- $name$result" && cat "$logs/$name.log"; } | flock "$logs" cat
+  mv "$logs/$name.log" "$logs/$name.done"
   [ -z "$result" ]
 }
 
@@ -53,10 +60,8 @@ join() {
 
 # run_tests PROGRAM [ARGUMENT...]: fails also if a filter matches no test.
 run_tests() {
-  local output code=0
-  output=$(cargo test --locked --test "$1" -- "${@:2}" 2>&1) || code=$?
-  echo "$output"
-  [ "$code" = 0 ] && grep --quiet '^test result: ok\. [1-9]' <<<"$output"
+  cargo test --locked --test "$1" -- "${@:2}" 2>&1 | tee "$logs/$1.out" &&
+    grep --quiet '^test result: ok\. [1-9]' "$logs/$1.out"
 }
 
 # install_missing PROGRAM:PACKAGE...: installs the Debian package of each program that is missing.
@@ -78,8 +83,8 @@ install_packages() {
 }
 
 install_programs() {
-  install_missing c++:g++ chromedriver:chromium-driver cmake:cmake mkfs.ext4:e2fsprogs ip:iproute2 openssl:openssl \
-    perf:linux-perf pkg-config:pkg-config prometheus:prometheus promtool:prometheus python3:python3 strace:strace \
-    valgrind:valgrind || return
+  install_missing c++:g++ chromedriver:chromium-driver cmake:cmake faketime:faketime mkfs.ext4:e2fsprogs \
+    ip:iproute2 openssl:openssl perf:linux-perf pkg-config:pkg-config prometheus:prometheus promtool:prometheus \
+    python3:python3 strace:strace valgrind:valgrind || return
   python3 -c 'import ensurepip' || install_packages python3-venv
 }

@@ -2,14 +2,13 @@
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::process::Stdio;
 
 use crate::cluster::{
     TERCET, TestCluster, TestNode, read_ack_log, run, run_with, set_long_timeouts, spawn, tercet,
     unused_address, wait_for,
 };
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tercet::Settings;
 use tercet::log::{KnownAddresses, RealDisk};
@@ -638,35 +637,4 @@ fn environment_variables_replace_flags() {
     assert!(bad.status.code() == Some(2) && line.contains("TERCET_BATCH_EVENTS_MAX"), "{line}");
     node.kill().unwrap();
     node.wait().unwrap();
-}
-
-#[test]
-fn only_a_closed_terminal_stops_the_node() {
-    let mut cluster = TestCluster::start(1);
-    cluster.nodes[0].kill();
-    let (tercet, config, pid_file) = (TERCET.join(" "), cluster.nodes[0].config(), cluster.path("pid"));
-    let node = format!("{tercet} node --die-with-parent --config {config} > /dev/null 2>&1");
-    for (has_terminal, prefix, stops) in [(true, "", true), (true, "nohup", false), (false, "", false)] {
-        let line = format!("echo $$ > {}; exec {prefix} {node}", pid_file.display());
-        let in_terminal = ["script", "--quiet", "--return", "--command", &line, "/dev/null"];
-        let as_service = ["setsid", "sh", "-c", &line];
-        let words = if has_terminal { &in_terminal[..] } else { &as_service };
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL"]).args(words).stdin(Stdio::null()).stdout(Stdio::null());
-        let mut started = command.spawn().unwrap();
-        cluster.leader();
-        let pid = Pid::from_raw(fs::read_to_string(&pid_file).unwrap().trim().parse().unwrap()).unwrap();
-        // The shell and the kernel both send SIGHUP, so some signals arrive while the node stops.
-        for _ in 0..200 {
-            let _ = kill_process(pid, Signal::HUP);
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        if !stops {
-            let publish = ["publish", "--servers", &cluster.servers(), "--topic", "t"];
-            run_with(&publish, b"still here\n").expect_code(0);
-            kill_process(pid, Signal::TERM).unwrap();
-        }
-        let ended = wait_for("the node stops", || started.try_wait().unwrap());
-        assert_eq!(ended.code(), Some(0), "{words:?}");
-    }
 }

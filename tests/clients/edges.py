@@ -8,7 +8,6 @@ import asyncio
 import contextlib
 import datetime
 import faulthandler
-import importlib.util
 import inspect
 import multiprocessing
 import os
@@ -183,7 +182,6 @@ class Package(unittest.TestCase):
                     text = inspect.getdoc(getattr(found, part.name))
                     self.assertEqual(ast.get_docstring(part), text, f"{node.name}.{part.name}")
 
-    @unittest.skipUnless(importlib.util.find_spec("pyarrow"), "needs pyarrow")
     def test_table_has_all_events(self) -> None:
         with CLUSTER.publisher("tables") as publisher:
             publisher.send("tables", b"\xff", attributes={"a": "1"}, priority=3, timestamp_ns=1_000)

@@ -61,6 +61,8 @@ fn install(version: &str) -> PathBuf {
     // If the build fails, the next test must try it again.
     let _ = fs::remove_file(&installed);
     build(Command::new("python3").args(["-m", "venv"]).arg(&environment));
+    // A test reads events into a table.
+    build(Command::new(&python).args(["-m", "pip", "install", "pyarrow"]));
     let mut pip = Command::new(&python);
     pip.args(["-m", "pip", "install", "--force-reinstall", "--config-settings", "build-args=--profile=dev"]);
     build(pip.arg(root().join("tools/clients/python")).env("CARGO_TARGET_DIR", cargo_dir()));

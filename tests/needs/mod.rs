@@ -9,7 +9,7 @@ use std::io::Write;
 #[derive(Clone, Copy, Debug)]
 pub enum Skip {
     /// The system refuses to mount, to trace, to create a namespace or to change an owner. That needs root, or more than a
-    /// container may do.
+    /// container may do. With these permissions, the test fails instead.
     NotPermitted,
     /// The kernel has no switch for the fault.
     KernelLacksFault,
@@ -19,8 +19,22 @@ pub enum Skip {
     OtherCompiler,
 }
 
+/// Whether this process has `CAP_SYS_ADMIN` on the machine, and not only in a user namespace.
+fn may_do_everything() -> bool {
+    const CAP_SYS_ADMIN: u64 = 1 << 21;
+    let read = |file| std::fs::read_to_string(file).unwrap_or_default();
+    let status = read("/proc/self/status");
+    let capabilities =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:\t")?, 16).ok());
+    capabilities.is_some_and(|set| set & CAP_SYS_ADMIN != 0)
+        && read("/proc/self/uid_map").contains(&u32::MAX.to_string())
+}
+
 /// Reports that the rest of this test does not run.
+#[track_caller]
 pub fn skip(reason: Skip, details: impl Display) {
+    let is_excuse = matches!(reason, Skip::NotPermitted) && may_do_everything();
+    assert!(!is_excuse, "this process has all permissions, so this is a failure: {details}");
     let thread = std::thread::current();
     let line = format!("skipped {} ({reason:?}): {details}\n", thread.name().unwrap_or("a test"));
     // The test runner would hide the output of `eprintln!`.

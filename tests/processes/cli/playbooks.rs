@@ -7,13 +7,18 @@ use tercet::{Cluster, Event};
 
 use super::consumers::reject;
 use crate::cluster::{TERCET, TestCluster};
+use crate::needs::{Skip, require, skip};
 
 fn follow(way: &str) {
+    require(&["ip", "mount", "nsenter", "unshare"]);
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/packages/test-start"));
     script.args([way, TERCET[0]]).env_remove("TERCET_SERVERS").env_remove("TERCET_CONFIG");
     let ended = script.stdin(Stdio::null()).output().expect("the script starts");
     let text = [ended.stdout, ended.stderr].concat();
     let text = String::from_utf8_lossy(&text);
+    if ended.status.code() == Some(77) {
+        return skip(Skip::NotPermitted, text.trim());
+    }
     assert!(ended.status.success(), "{text}");
     println!("{text}");
 }

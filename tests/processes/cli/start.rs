@@ -5,15 +5,18 @@ use std::io::Write;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tercet::base::ids::GroupId;
 use tercet::config::Settings;
 use tercet::protocol::frame::RefuseCode;
 use tercet::protocol::peer::PeerHelloReply;
 
-use crate::cluster::{LIMIT, TestCluster, run, run_with, tercet, wait_for};
-use crate::needs::{Skip, skip};
+use crate::cluster::{LIMIT, TERCET, TestCluster, run, run_with, tercet, wait_for};
+use crate::needs::{Skip, require, skip};
 
 /// Path and content of each file below a directory.
 fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
@@ -294,5 +297,37 @@ fn only_release_0_2_can_read_the_data() {
         let row = &cluster.status()[0];
         let found = (&row["cluster_version"], &row["downgrade_possible"]);
         assert_eq!(found, (&version.into(), &is_possible.into()));
+    }
+}
+
+#[test]
+fn only_a_closed_terminal_stops_the_node() {
+    require(&["nohup", "script", "setpriv", "setsid"]);
+    let mut cluster = TestCluster::start(1);
+    cluster.nodes[0].kill();
+    let (tercet, config, pid_file) = (TERCET.join(" "), cluster.nodes[0].config(), cluster.path("pid"));
+    let node = format!("{tercet} node --die-with-parent --config {config} > /dev/null 2>&1");
+    for (has_terminal, prefix, stops) in [(true, "", true), (true, "nohup", false), (false, "", false)] {
+        let line = format!("echo $$ > {}; exec {prefix} {node}", pid_file.display());
+        let in_terminal = ["script", "--quiet", "--return", "--command", &line, "/dev/null"];
+        let as_service = ["setsid", "sh", "-c", &line];
+        let words = if has_terminal { &in_terminal[..] } else { &as_service };
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL"]).args(words).stdin(Stdio::null()).stdout(Stdio::null());
+        let mut started = command.spawn().unwrap();
+        cluster.leader();
+        let pid = Pid::from_raw(fs::read_to_string(&pid_file).unwrap().trim().parse().unwrap()).unwrap();
+        // The shell and the kernel both send SIGHUP, so some signals arrive while the node stops.
+        for _ in 0..200 {
+            let _ = kill_process(pid, Signal::HUP);
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        if !stops {
+            let publish = ["publish", "--servers", &cluster.servers(), "--topic", "t"];
+            run_with(&publish, b"still here\n").expect_code(0);
+            kill_process(pid, Signal::TERM).unwrap();
+        }
+        let ended = wait_for("the node stops", || started.try_wait().unwrap());
+        assert_eq!(ended.code(), Some(0), "{words:?}");
     }
 }

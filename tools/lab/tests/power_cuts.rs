@@ -41,11 +41,11 @@ fn run_power_cuts(target: Target, durability: Durability, rounds: u32) -> Option
         bug: None,
     };
     let (report, ended) = Campaign::new(&options, &Interrupt::default()).run();
+    assert!(report.violations.is_empty(), "{}", report.to_text(&options));
     if let Err(LabError::Environment(reason)) = ended {
         skip(Skip::NotPermitted, reason);
         return None;
     }
-    assert!(report.violations.is_empty(), "{}", report.to_text(&options));
     ended.unwrap();
     assert_eq!(report.rounds, rounds);
     assert!(report.acknowledged > 0);

@@ -1,4 +1,4 @@
-//! The page in a real browser. Without chromedriver, these tests are skipped.
+//! The page in a real browser.
 
 use serde_json::{Value, json};
 

@@ -7,7 +7,7 @@ mod search;
 use std::process::{Command, ExitCode};
 
 use self::copy::SourceCopy;
-use crate::harness::error::LabResult;
+use crate::harness::error::{LabError, LabResult};
 
 /// The environment variable that activates an injected bug in a process.
 pub const BUG_VARIABLE: &str = "LAB_BUG";
@@ -33,7 +33,7 @@ pub struct Args {
     /// The first seed
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(..=u64::MAX / 8))]
     seed: u64,
-    /// Find each bug so often, to see the rate of its profile. That must be at least 1 in 20 runs
+    /// Find each bug so often, to see the rate of its profile. Aim at 1 in 20 runs or more
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1000))]
     finds: u64,
     /// Write the patch again, from the edited copy
@@ -62,6 +62,11 @@ pub fn find_bug(name: &str) -> Result<&'static str, String> {
 /// The patch does not apply, the copy does not compile, or a simulation could not run.
 pub fn run(args: &Args) -> LabResult<ExitCode> {
     if !BUGS.is_empty() {
+        if args.check || args.save {
+            return Err(LabError::Environment(
+                "this program has the bugs already; use the normal build".to_owned(),
+            ));
+        }
         return search::run(args);
     }
     let copy = SourceCopy::locate()?;

@@ -65,7 +65,8 @@ impl Search<'_> {
         let (started, mut found, mut tries, mut invariant) = (Instant::now(), 0, 0, String::new());
         while found < self.args.finds && tries < TRIES_MAX * self.args.finds {
             if let Some(violated) = self.try_seed(bug, profile, self.args.seed + tries)? {
-                (found, invariant) = (found + 1, violated);
+                (found, invariant) =
+                    (found + 1, format!("seed {} breaks '{violated}'", self.args.seed + tries));
             }
             tries += 1;
         }

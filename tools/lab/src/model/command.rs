@@ -2,8 +2,8 @@
 //! flushes, elections and crashes within given bounds. `cargo test --test lab model` checks the short rows.
 //!
 //! ```text
-//! cargo run --release --bin tercet-lab -- model                every row
-//! cargo run --release --bin tercet-lab -- model --only 3-4-3   rows with this text in their names
+//! cargo run --profile checked --bin tercet-lab -- model                every row
+//! cargo run --profile checked --bin tercet-lab -- model --only 3-4-3   rows with this text in their names
 //! ```
 
 use std::process::ExitCode;

@@ -16,8 +16,6 @@ use crate::harness::cluster::TIMEOUT;
 use crate::harness::error::{LabError, LabResult};
 use crate::harness::proxy::Traffic;
 
-/// Debian's package `faketime` has it.
-const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
 /// Creates a certificate that has expired at once, in a directory with a CA.
 const ISSUE_EXPIRED: &str = r#"
 openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=lab -keyout key.pem -out request.pem &&
@@ -105,10 +103,11 @@ pub const FAULTS: &[Fault] = &[
     Fault {
         needs: "the Debian package faketime",
         ..fault("wrong clock", ("ahead", "wrong-clock.md", &["TercetWrongClock"]), |lab| {
-            if !Path::new(FAKETIME).exists() {
+            let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketime.so.1", std::env::consts::ARCH);
+            if !Path::new(&library).exists() {
                 return Ok(None);
             }
-            let preload = format!("LD_PRELOAD={FAKETIME}");
+            let preload = format!("LD_PRELOAD={library}");
             let words = ["env", &preload, "FAKETIME=+5s", "FAKETIME_DONT_FAKE_MONOTONIC=1"];
             lab.cluster.node_mut(lab.victim).set_prefix(&words);
             lab.restart_victim()?;

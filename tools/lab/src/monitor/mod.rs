@@ -70,13 +70,21 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
     println!("{:<20} {:>8} {:>8}  status", "fault", "status s", "alert s");
     let is_chosen =
         |fault: &&Fault| fault.name.contains(&args.fault) && (args.alerts || !fault.note.is_empty());
-    let mut missed = 0;
+    let mut results = Vec::new();
     for fault in FAULTS.iter().filter(is_chosen) {
         interrupt.check()?;
-        missed += usize::from(!lab.check(fault, prometheus.as_ref(), &interrupt)?);
+        results.push(lab.check(fault, prometheus.as_ref(), &interrupt)?);
     }
     drop(lab.load);
-    Ok(ExitCode::from(if missed > 0 { 4 } else { 0 }))
+    if results.contains(&Some(false)) {
+        return Ok(ExitCode::from(4));
+    }
+    if results.contains(&None) {
+        return Err(LabError::Environment(
+            "not all faults were injected; add what the table names".to_owned(),
+        ));
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 impl Lab {
@@ -89,13 +97,13 @@ impl Lab {
         self.cluster.restart(self.victim)
     }
 
-    /// Injects a fault and waits until it is reported. False if that takes too long.
+    /// Injects a fault and waits until it is reported. False if that takes too long; `None` if this machine can't inject it.
     fn check(
         &mut self,
         fault: &Fault,
         prometheus: Option<&Prometheus>,
         interrupt: &Interrupt,
-    ) -> LabResult<bool> {
+    ) -> LabResult<Option<bool>> {
         let (leader, _) = self.cluster.wait_caught_up(TIMEOUT)?;
         self.victim = self.cluster.others(leader)[0];
         // Another fault may not be over.
@@ -111,7 +119,7 @@ impl Lab {
         }
         let Some(heal) = (fault.inject)(self)? else {
             println!("{:<20} {:>8} {:>8}  skipped: this machine lacks {}", fault.name, "", "", fault.needs);
-            return Ok(true);
+            return Ok(None);
         };
         let injected = Instant::now();
         let (mut named, mut fired) = (None, None);
@@ -140,7 +148,7 @@ impl Lab {
         let (time, line) = named.map_or((None, String::new()), |(time, line)| (Some(time), line));
         println!("{:<20} {:>8} {alert:>8}  {line}", fault.name, seconds(time));
         heal(self)?;
-        Ok(is_named && (prometheus.is_none() || fired.is_some()))
+        Ok(Some(is_named && (prometheus.is_none() || fired.is_some())))
     }
 
     /// The line of `tercet status` that names the fault and its playbook.

@@ -38,7 +38,7 @@ pub struct Args {
     #[arg(long, default_value = "default", value_parser = list_profiles())]
     profile: String,
     /// Short runs with only this fault.
-    #[arg(long, value_parser = PossibleValuesParser::new(fault::all()), conflicts_with = "profile", hide_possible_values = true)]
+    #[arg(long, value_parser = PossibleValuesParser::new(fault::all()), conflicts_with = "profile")]
     fault: Option<String>,
     /// Run each seed twice and compare the reports.
     #[arg(long)]

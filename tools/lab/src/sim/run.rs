@@ -13,6 +13,7 @@ use super::node::{DATA_DIR, SimNode};
 use super::plan::{Feature, Plan};
 use super::profiles::Profile;
 use super::report::{Report, Violation};
+use crate::bugs::BUG_VARIABLE;
 use tercet::base::clock::NS_PER_S;
 use tercet::entry::Entry;
 use tercet::log;
@@ -47,7 +48,9 @@ impl Options {
             (None, Some(nodes)) => format!("--nodes {nodes}"),
             (None, None) => format!("--profile {}", self.profile.name),
         };
-        format!("replay: tercet-lab sim {what} --seeds 1 --seed {seed}")
+        let bug = std::env::var(BUG_VARIABLE).ok().filter(|bug| !bug.is_empty());
+        let bug = bug.map_or_else(String::new, |bug| format!("{BUG_VARIABLE}={bug} "));
+        format!("replay: {bug}tercet-lab sim {what} --seeds 1 --seed {seed}")
     }
 }
 

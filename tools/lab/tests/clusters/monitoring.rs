@@ -2,19 +2,23 @@
 
 use std::process::Command;
 
-use crate::needs::require;
+use crate::needs::{Skip, require, skip};
 
 fn run_monitor(arguments: &[&str]) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tercet-lab"));
     let output = command.arg("monitor").args(arguments).output().expect("the binary starts");
     let text = [output.stdout, output.stderr].concat();
     let text = String::from_utf8_lossy(&text);
+    if output.status.code() == Some(2) && text.contains("lacks root") {
+        return skip(Skip::NotPermitted, "only root can fill a disk");
+    }
     assert!(output.status.success(), "{text}");
     println!("{text}");
 }
 
 #[test]
 fn status_names_each_fault() {
+    require(&["faketime", "openssl"]);
     run_monitor(&[]);
 }
 

@@ -7,7 +7,7 @@ use crate::cluster::TestCluster;
 use crate::raw::RawClient;
 
 /// The resumed leader may read the new term from its sockets before the query. Then it steps down before it could
-/// answer wrongly. `pitfalls/reads.rs` tests a leader that receives only the query.
+/// answer wrongly. `lab/agents/reads.rs` tests a leader that receives only the query.
 #[test]
 fn pitfall_45_paused_leader_returns_no_stale_read() {
     let cluster = TestCluster::start(3);

@@ -452,12 +452,10 @@ fn pitfall_55_failed_fdatasync_stops_the_leader() {
     let publisher = spawn(&[&options[..], &files].concat());
     wait_for("some acknowledgements", || (read_ack_log(&acks).len() > 2_000).then_some(()));
     let mut strace = fail_fdatasync(&cluster.nodes[leader], "EIO");
-    let code = cluster.nodes[leader].wait_end();
-    let _ = strace.wait();
-    if code.is_none() {
-        skip(Skip::NotPermitted, "strace can't attach to a process");
-        return;
+    if !wait_for("the end of strace", || strace.try_wait().unwrap()).success() {
+        return skip(Skip::NotPermitted, "strace can't attach to a process");
     }
+    let code = cluster.nodes[leader].wait_end();
     assert_eq!(code, Some(6), "{}", cluster.nodes[leader].stderr());
     // Usually a segment, but the first failed flush may also be that of another file.
     let (stderr, dir) =

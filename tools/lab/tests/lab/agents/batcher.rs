@@ -127,7 +127,7 @@ fn pitfall_12_leader_with_hanging_disk_transfers_leadership() {
     assert!(told.contains(&Message::TimeoutNow { term: Term(term) }), "{told:?}");
 }
 
-/// Found by the simulator (seeds 70712 and 71764): the cluster stood still for as long as the disk hung.
+/// Otherwise the cluster would stand still for as long as the disk hangs.
 #[test]
 fn pitfall_12_hanging_disk_that_blocks_commits_ends_leadership() {
     let (mut bench, _) = leader_that_waits_for_its_disk();
