@@ -64,7 +64,10 @@ impl Authority {
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate").pem();
         let path = dir.join(file);
-        std::fs::write(&path, [certificate, key.serialize_pem(), self.pem.clone()].concat()).expect("a file");
+        // A node that starts must not see half of the file.
+        let new = path.with_extension("new");
+        std::fs::write(&new, [certificate, key.serialize_pem(), self.pem.clone()].concat()).expect("a file");
+        std::fs::rename(new, &path).expect("a file");
         path
     }
 

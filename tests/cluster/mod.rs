@@ -336,6 +336,19 @@ impl TestNode {
     }
 }
 
+/// A rare failure needs the logs of its own run.
+impl Drop for TestNode {
+    fn drop(&mut self) {
+        if let (true, Ok(lines)) = (std::thread::panicking(), self.stderr.lock()) {
+            eprintln!(
+                "last lines of node {}:\n{}",
+                self.id,
+                lines[lines.len().saturating_sub(20)..].join("\n")
+            );
+        }
+    }
+}
+
 pub struct TestCluster {
     /// The first field, so that they are killed before their directory is deleted.
     pub nodes: Vec<TestNode>,

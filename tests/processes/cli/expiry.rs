@@ -108,6 +108,7 @@ fn expired_cluster_serves_open_connections() {
     let follower = &mut cluster.nodes[(leader + 1) % 3];
     follower.kill();
     follower.launch();
+    wait_for("its warning", || follower.stderr().contains("has expired").then_some(()));
     for node in &cluster.nodes {
         files.authority.node(files.path(), node.id);
     }
