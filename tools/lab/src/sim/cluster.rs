@@ -657,10 +657,14 @@ impl Cluster {
         self.shape.founders == 1 && self.shape.nodes > 2
     }
 
+    /// Whether the cluster can lose a disk. A node that is still recovering would be a second one that may lack entries.
     #[must_use]
     pub fn all_nodes_vote(&self) -> bool {
-        let voters = |node: &SimNode| Some(node.serving()?.batcher.configurations().committed().voters.len());
-        self.nodes.iter().all(|node| voters(node) == Some(self.nodes.len()))
+        let votes = |serving: &Serving| {
+            serving.batcher.configurations().committed().voters.len() == self.nodes.len()
+                && serving.batcher.raft().unconfirmed_tail().is_none()
+        };
+        self.nodes.iter().all(|node| node.serving().is_some_and(votes))
     }
 
     /// Loses the disk of the node that began the cluster; see [`fault::FOUNDER_LOST`].
