@@ -370,12 +370,12 @@ pub fn set_long_timeouts(settings: &mut Settings) {
     settings.election.disk_stall_limit_ns = 10 * NS_PER_S;
 }
 
-/// `.ci/deep` runs some tests again with `TERCET_TEST_THREADS=dedicated`.
+/// `.ci/deep` runs some tests again with `TEST_THREADING_MODE=dedicated`.
 pub fn threading_mode() -> ThreadingMode {
-    match std::env::var("TERCET_TEST_THREADS").as_deref() {
+    match std::env::var("TEST_THREADING_MODE").as_deref() {
         Err(_) | Ok("shared") => ThreadingMode::Shared,
         Ok("dedicated") => ThreadingMode::Dedicated,
-        Ok(other) => panic!("TERCET_TEST_THREADS is '{other}'; use 'shared' or 'dedicated'"),
+        Ok(other) => panic!("TEST_THREADING_MODE is '{other}'; use 'shared' or 'dedicated'"),
     }
 }
 
