@@ -396,8 +396,11 @@ fn stop_while_catching_up(cluster: &mut Cluster) -> Result<(), Violation> {
     let behind = (leader + 1) % 3;
     let end = last_index(cluster, behind);
     cluster.nodes[behind].crash(Crash::Killed);
-    cluster
-        .reach("a trim", |cluster| raft(cluster, leader).is_some_and(|raft| raft.log().base().index > end))?;
+    let is_trimmed =
+        |cluster: &Cluster| raft(cluster, leader).is_some_and(|raft| raft.log().base().index > end);
+    // If the node has not sent its settings yet, the leader waits 30 s for them.
+    cluster.watch(20 * NS_PER_S, is_trimmed)?;
+    cluster.reach("a trim", is_trimmed)?;
     cluster.nodes[behind].restart_at_ns = Some(cluster.now_ns());
     cluster.reach("a log that catches up with its checkpoint", |cluster| {
         cluster.nodes[behind].serving().is_some_and(|at| {

@@ -286,7 +286,11 @@ impl Publisher {
                     if let Err(violation) = self.acknowledged(&run, facts) {
                         return Step::Fail(violation);
                     }
-                    self.mark_answered(now_ns, &run);
+                }
+                // With ids, the reply to the second copy of an event can stand before that to the first one.
+                for is_written in [true, false] {
+                    let runs = ack.runs.iter().filter(|run| (run.kind == AckKind::Written) == is_written);
+                    runs.for_each(|run| self.mark_answered(now_ns, &run));
                 }
                 Step::Continue
             }
