@@ -20,7 +20,7 @@ pub enum Skip {
 }
 
 /// Whether this process has `CAP_SYS_ADMIN` on the machine, and not only in a user namespace.
-fn may_do_everything() -> bool {
+fn has_all_permissions() -> bool {
     const CAP_SYS_ADMIN: u64 = 1 << 21;
     let read = |file| std::fs::read_to_string(file).unwrap_or_default();
     let status = read("/proc/self/status");
@@ -33,8 +33,8 @@ fn may_do_everything() -> bool {
 /// Reports that the rest of this test does not run.
 #[track_caller]
 pub fn skip(reason: Skip, details: impl Display) {
-    let is_excuse = matches!(reason, Skip::NotPermitted) && may_do_everything();
-    assert!(!is_excuse, "this process has all permissions, so this is a failure: {details}");
+    let is_failure = matches!(reason, Skip::NotPermitted) && has_all_permissions();
+    assert!(!is_failure, "this process has all permissions, so this is a failure: {details}");
     let thread = std::thread::current();
     let line = format!("skipped {} ({reason:?}): {details}\n", thread.name().unwrap_or("a test"));
     // The test runner would hide the output of `eprintln!`.

@@ -166,8 +166,8 @@ fn follower_behind_log_start_gets_checkpoint() {
     let read = |position: usize| {
         let server = cluster.server(position);
         let read = run(&["subscribe", "--servers", &server, "--until-end", "--json"]);
-        // After an election, the last trim can still follow.
-        (!read.stderr.contains("is no longer kept")).then(|| read.expect_code(0).stdout)
+        // A late trim can delete the first events while they are read.
+        (!read.stderr.contains("; the oldest is ")).then(|| read.expect_code(0).stdout)
     };
     wait_for("the follower has the leader's events", || {
         let (got, leader) = (read(away)?, cluster.leader());
