@@ -5,8 +5,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::process::Stdio;
 
 use crate::cluster::{
-    TERCET, TestCluster, TestNode, read_ack_log, run, run_with, set_long_timeouts, spawn, tercet,
-    unused_address, wait_for,
+    TERCET, TestCluster, TestNode, read_ack_log, run, run_with, spawn, tercet, unused_address, wait_for,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -501,7 +500,7 @@ fn transfer_checks_its_target() {
 
 #[test]
 fn leadership_transfers_cause_no_errors() {
-    let cluster = TestCluster::start_with(3, set_long_timeouts);
+    let cluster = TestCluster::start(3);
     let lines: Vec<String> = (0..12_000).map(|n| format!("event {n}")).collect();
     let (input, log) = (cluster.path("input"), cluster.path("acks"));
     fs::write(&input, lines.join("\n")).unwrap();

@@ -186,7 +186,7 @@ pub fn copies_share_the_events_of_a_slow_one(start: Start) {
     }
 }
 
-/// Makes this driver's calls fail in many ways. In the texts, `NAME` stands for the names.
+/// Makes this driver's calls fail in many ways. In the texts, `NAME` stands for the names, and `N` for the epoch.
 fn provoke_errors(start: Start, cluster: &TestCluster, name: &str, nobody: &str) -> Vec<(u8, String)> {
     let mut driver = Driver::start(start);
     let mut errors = vec![
@@ -231,7 +231,12 @@ fn provoke_errors(start: Start, cluster: &TestCluster, name: &str, nobody: &str)
     errors.push(driver.error("begin", ["1000"]));
     copy.end();
     driver.end();
-    errors.into_iter().map(|(kind, text)| (kind, text.replace(name, "NAME"))).collect()
+    // A client that gets no answer in time opens its producer again, which raises the epoch.
+    let hide_epoch = |text: String| match text.split_once("(epoch ") {
+        Some((start, rest)) => format!("{start}(epoch N{}", rest.trim_start_matches(char::is_numeric)),
+        None => text,
+    };
+    errors.into_iter().map(|(kind, text)| (kind, hide_epoch(text.replace(name, "NAME")))).collect()
 }
 
 pub fn errors_are_those_of_the_rust_client(start: Start) {

@@ -15,12 +15,17 @@ use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use tercet::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet::base::clock::NS_PER_S;
 use tercet::base::ids::NodeId;
 use tercet::cli::node_process::NodeProcess;
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
 
 pub const LIMIT: Duration = Duration::from_secs(60);
+/// A busy machine pauses nodes for longer than the default timeouts, and most tests expect no election. A leader that is
+/// killed is still replaced at once. The lab's scenarios test the defaults.
+pub const MISSED_HEARTBEATS: u32 = 16;
+/// See [`MISSED_HEARTBEATS`].
+pub const DISK_STALL_LIMIT_S: u64 = 10;
 
 /// Program and arguments of the command under test: `tercet`, or `tercet-lab tercet` in the lab's tests.
 pub const TERCET: &[&str] =
@@ -41,11 +46,13 @@ pub fn use_certificate(file: Option<PathBuf>) {
 
 /// The command under test, to which the caller adds arguments.
 pub fn tercet() -> Command {
-    // A script's background jobs ignore SIGINT, and so would the command. With a handler here, it starts with the default.
+    // A script's background jobs ignore SIGINT, and `nohup` ignores SIGHUP. With handlers here, the command has the defaults.
     static HANDLER: Once = Once::new();
     HANDLER.call_once(|| {
-        signal_hook::flag::register_conditional_default(signal_hook::consts::SIGINT, Arc::new(true.into()))
-            .expect("a handler for SIGINT");
+        for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGHUP] {
+            signal_hook::flag::register_conditional_default(signal, Arc::new(true.into()))
+                .expect("a handler");
+        }
     });
     let mut command = Command::new(TERCET[0]);
     command.args(&TERCET[1..]).env_remove("TERCET_SERVERS").env_remove("TERCET_CONFIG");
@@ -179,6 +186,15 @@ impl Drop for Running {
 
 pub fn run(arguments: &[&str]) -> CommandOutput {
     spawn(arguments).wait()
+}
+
+/// Runs a command that starts its own nodes. They get the timeouts of a [`TestCluster`].
+pub fn run_with_own_nodes(arguments: &[&str]) -> CommandOutput {
+    let timeouts = [
+        ("TERCET_ELECTION_MISSED_HEARTBEATS", MISSED_HEARTBEATS.to_string()),
+        ("TERCET_ELECTION_DISK_STALL_LIMIT", format!("{DISK_STALL_LIMIT_S}s")),
+    ];
+    spawn_program(tercet().args(arguments).envs(timeouts)).wait()
 }
 
 pub fn run_with(arguments: &[&str], input: &[u8]) -> CommandOutput {
@@ -364,12 +380,6 @@ pub fn unused_address() -> String {
     free_addresses(1)[0].to_string()
 }
 
-/// Sets long timeouts, so that a busy machine causes no election. Tests in which a leader dies can't use them.
-pub fn set_long_timeouts(settings: &mut Settings) {
-    settings.election.heartbeat_interval_ns = 400 * NS_PER_MS;
-    settings.election.disk_stall_limit_ns = 10 * NS_PER_S;
-}
-
 /// `.ci/deep` runs some tests again with `TEST_THREADING_MODE=dedicated`.
 pub fn threading_mode() -> ThreadingMode {
     match std::env::var("TEST_THREADING_MODE").as_deref() {
@@ -389,6 +399,8 @@ fn settings(
     let mut settings = Settings::with_defaults("test", id, data_dir, addresses);
     settings.threads.mode = threading_mode();
     settings.log.segment_bytes = 8 << 20;
+    settings.election.missed_heartbeats = MISSED_HEARTBEATS;
+    settings.election.disk_stall_limit_ns = DISK_STALL_LIMIT_S * NS_PER_S;
     change(&mut settings);
     settings
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tercet::{Cluster, Error, Event, Node, Outputs, Service, Settings, StartAt, StoredEvent, WriteState};
 
-use crate::cluster::{LIMIT, run, unused_address, wait_for};
+use crate::cluster::{DISK_STALL_LIMIT_S, LIMIT, MISSED_HEARTBEATS, run, unused_address, wait_for};
 
 /// How the program of one node behaves, and what it has done.
 #[derive(Default)]
@@ -101,7 +101,10 @@ impl Nodes {
         for at in 0..count {
             let own =
                 format!("cluster = 'sums'\nnode_id = {}\ndata_dir = {:?}\n", at + 1, nodes.data_dir(at));
-            let common = "threads.mode = 'shared'\nlog.segment_bytes = '8MiB'\n";
+            let common = format!(
+                "threads.mode = 'shared'\nlog.segment_bytes = '8MiB'\n\
+                 election.missed_heartbeats = {MISSED_HEARTBEATS}\nelection.disk_stall_limit = '{DISK_STALL_LIMIT_S}s'\n"
+            );
             fs::write(nodes.config(at), format!("{own}{common}{settings}\n{listed}")).unwrap();
         }
         nodes
@@ -248,9 +251,7 @@ fn leader_whose_service_hangs_is_replaced() {
 
 #[test]
 fn service_with_other_outputs_stops() {
-    // With long timeouts, the leader stays.
-    let mut nodes =
-        Nodes::start(3, "election.heartbeat_interval = '400ms'\nelection.disk_stall_limit = '10s'");
+    let mut nodes = Nodes::start(3, "");
     let follower = (nodes.leader() + 1) % 3;
     nodes.programs[follower].error.store(1, Ordering::Relaxed);
     nodes.publish(&["1"]);

@@ -10,12 +10,12 @@ use std::time::Duration;
 use serde_json::json;
 use tercet::{Cluster, Consumer, ConsumerStatus, Error, Event, Outputs, StartAt, StoredEvent, Waker};
 
-use crate::cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, set_long_timeouts, wait_for};
+use crate::cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, wait_for};
 
 const SHORT: Duration = Duration::from_millis(100);
 
 fn start(nodes: u16) -> (TestCluster, Cluster) {
-    let cluster = TestCluster::start_with(nodes, set_long_timeouts);
+    let cluster = TestCluster::start(nodes);
     let client = Cluster::new(&cluster.servers()).expect("addresses").with_timeout(LIMIT);
     (cluster, client)
 }

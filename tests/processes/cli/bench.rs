@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use crate::cluster::run;
+use crate::cluster::{run, run_with_own_nodes};
 use serde_json::{Value, json};
 
 fn bench(arguments: &[&str], dir: &std::path::Path) -> Value {
     let output = dir.to_str().expect("a UTF-8 path");
     let common = ["bench", "--size", "100", "--output", output, "--json"];
-    let ended = run(&[&common[..], arguments].concat());
+    let ended = run_with_own_nodes(&[&common[..], arguments].concat());
     // A busy machine may miss the rate. Then the command reports it and returns 1.
     assert!(matches!(ended.code, Some(0 | 1)), "{ended:?}");
     let printed = ended.json();
@@ -21,7 +21,7 @@ fn bench(arguments: &[&str], dir: &std::path::Path) -> Value {
 #[test]
 fn bench_kills_its_own_leader_and_writes_a_report() {
     let dir = tempfile::tempdir().unwrap();
-    let load = ["--rate", "500", "--duration", "1s", "--warmup", "200ms"];
+    let load = ["--rate", "250", "--duration", "2s", "--warmup", "200ms"];
     let result = bench(&[&load[..], &["--end-to-end", "--kill-leader"]].concat(), dir.path());
     assert_eq!((&result["events"], &result["errors"]), (&json!(500), &json!(0)));
     assert_eq!(result["end_to_end"]["events"], 500, "the subscriber has each event once");
@@ -38,7 +38,8 @@ fn bench_kills_its_own_leader_and_writes_a_report() {
     assert!(read("latency.hgrm").contains("Total count    =          500]"));
     let intervals = read("latency.hlog");
     let intervals: Vec<&str> = intervals.lines().filter(|line| !line.starts_with('#')).collect();
-    assert!(intervals.len() == 2 && intervals[1].starts_with("Tag=end-to-end,"), "{intervals:?}");
+    let delivered = intervals.iter().filter(|line| line.starts_with("Tag=end-to-end,")).count();
+    assert!(intervals.len() == 4 && delivered == 2, "{intervals:?}");
     let page = read("report.html");
     assert!(page.contains("Where the time went") && page.contains("The slowest events"), "{page}");
     assert!(page.contains("<svg") && page.contains(&format!("node {} restarted", kill["node_id"])), "{page}");

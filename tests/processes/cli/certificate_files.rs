@@ -6,7 +6,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::cluster::{CommandOutput, TestCluster, run, set_long_timeouts, use_certificate};
+use crate::cluster::{CommandOutput, TestCluster, run, use_certificate};
 use crate::needs::require;
 
 /// A root CA, an intermediate CA, and certificates of both.
@@ -154,7 +154,6 @@ fn refused_client_learns_the_reason() {
     files.shell("sign client root \"$CLIENT\"; cat client.crt client.key root.crt > billing.pem");
     use_certificate(Some(path("billing.pem")));
     let cluster = TestCluster::start_with(1, |settings| {
-        set_long_timeouts(settings);
         settings.security.tls_cert = Some(path("node.crt"));
         settings.security.tls_key = Some(path("node.key"));
         settings.security.tls_ca = Some(path("root.crt"));

@@ -11,9 +11,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 
 use crate::certificates::Authority;
-use crate::cluster::{
-    CommandOutput, TestCluster, run, run_with, set_long_timeouts, spawn, tercet, use_certificate, wait_for,
-};
+use crate::cluster::{CommandOutput, TestCluster, run, run_with, spawn, tercet, use_certificate, wait_for};
 
 fn lines(numbers: std::ops::RangeInclusive<u32>) -> String {
     numbers.map(|number| format!("{number}\n")).collect()
@@ -332,7 +330,6 @@ fn limited_client_manages_its_own_consumers() {
     let [admin, own] = ["admin", "scores"].map(|name| authority.client(dir.path(), name));
     use_certificate(Some(admin.clone()));
     let cluster = TestCluster::start_with(1, |settings| {
-        set_long_timeouts(settings);
         settings.security.tls_cert = Some(authority.node(dir.path(), settings.node_id.0));
         settings.security.clients = Some(dir.path().join("clients.toml"));
     });

@@ -22,7 +22,7 @@ use tercet::protocol::frame::{ProtocolOffer, split_frame};
 use tercet::{Cluster, Error, Event, StartAt};
 
 use crate::certificates::Authority;
-use crate::cluster::{TestCluster, run, run_with, set_long_timeouts, spawn, use_certificate, wait_for};
+use crate::cluster::{TestCluster, run, run_with, spawn, use_certificate, wait_for};
 
 const GROUP: GroupId = GroupId(0);
 const ADMIN: &str = "[admin]\nadmin = true\n";
@@ -36,7 +36,6 @@ pub fn start(dir: &Path, names: &[&str], clients: &str) -> TestCluster {
     }
     use_certificate(Some(dir.join("admin.pem")));
     TestCluster::start_with(1, |settings| {
-        set_long_timeouts(settings);
         settings.security.tls_cert = Some(authority.node(dir, settings.node_id.0));
         settings.security.clients = Some(dir.join("clients.toml"));
     })

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use crate::cluster::{TestCluster, run, run_with};
+use crate::cluster::{TestCluster, run, run_with, run_with_own_nodes};
 use serde_json::Value;
 use tercet::node::FAMILIES;
 
@@ -171,8 +171,9 @@ fn every_json_field_is_documented() {
     let dir = cluster.path("bench").display().to_string();
     // Without `--servers`, so that it can kill a leader.
     let bench =
-        "bench --rate 1000 --size 100 --duration 1s --warmup 1s --end-to-end --kill-leader --json --output";
-    outputs.push(("bench", run(&[&bench.split(' ').collect::<Vec<_>>()[..], &[&dir]].concat())));
+        "bench --rate 1000 --size 100 --duration 2s --warmup 0s --end-to-end --kill-leader --json --output";
+    outputs
+        .push(("bench", run_with_own_nodes(&[&bench.split(' ').collect::<Vec<_>>()[..], &[&dir]].concat())));
     outputs.push(("bench compare", run(&["bench", "compare", &dir, &dir, "--json"])));
     let node = &mut cluster.nodes[0];
     node.stop();

@@ -20,7 +20,7 @@ use tercet::protocol::frame::{ProtocolOffer, split_frame_within};
 use tercet::protocol::peer::{PeerFrame, PeerHello, PeerHelloReply, decode_peer_frame};
 
 use crate::certificates::Authority;
-use crate::cluster::{TestCluster, run, run_with, set_long_timeouts, spawn, use_certificate, wait_for};
+use crate::cluster::{TestCluster, run, run_with, spawn, use_certificate, wait_for};
 
 /// The files of a cluster.
 pub struct Files {
@@ -47,7 +47,6 @@ impl Files {
     }
 
     pub fn secure(&self, settings: &mut Settings) {
-        set_long_timeouts(settings);
         settings.security.tls_cert = Some(self.authority.node(self.path(), settings.node_id.0));
         settings.security.clients = Some(self.path().join("clients.toml"));
     }
@@ -352,7 +351,7 @@ fn removed_ca_closes_its_connections() {
 fn running_cluster_gets_certificates_and_loses_them() {
     let files = Files::new();
     use_certificate(None);
-    let mut cluster = TestCluster::start_with(3, set_long_timeouts);
+    let mut cluster = TestCluster::start(3);
     let change = |cluster: &mut TestCluster, change: &dyn Fn(&mut Settings)| {
         for position in 0..cluster.nodes.len() {
             let node = &mut cluster.nodes[position];

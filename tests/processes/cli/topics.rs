@@ -7,14 +7,13 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 use tercet::{Cluster, Error, Event, StartAt};
 
-use crate::cluster::{LIMIT, TestCluster, run, set_long_timeouts, use_certificate, wait_for};
+use crate::cluster::{LIMIT, TestCluster, run, use_certificate, wait_for};
 
 const SEGMENT_BYTES: u64 = 8 << 20;
 
 /// The log keeps two full segments, also for consumers that are behind.
 fn start() -> TestCluster {
     TestCluster::start_with(3, |settings| {
-        set_long_timeouts(settings);
         settings.log.segment_bytes = SEGMENT_BYTES;
         settings.log.retention_bytes = Some(SEGMENT_BYTES + 1);
         settings.log.retention_slack_bytes = Some(0);

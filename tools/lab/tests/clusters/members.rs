@@ -352,7 +352,7 @@ fn replaced_incarnation_stays_excluded() {
 
 #[test]
 fn invalid_member_changes_are_refused() {
-    let mut cluster = TestCluster::start_with(3, crate::cluster::set_long_timeouts);
+    let mut cluster = TestCluster::start(3);
     cluster.publish("first\n");
     let leader = cluster.leader();
     let (wiped, other) = ((leader + 1) % 3, (leader + 2) % 3);

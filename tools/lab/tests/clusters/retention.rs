@@ -267,11 +267,17 @@ fn quiet_log_deletes_old_events() {
         run(&["subscribe", "--servers", &server, "--until-end"]).expect_code(0).text()
     };
     (0..3).for_each(|position| assert_eq!(read(&cluster, position), ""));
-    // An idle cluster writes nothing more.
-    let last_index = |cluster: &TestCluster| number(&cluster.wait_in_sync()[0], "last_index");
-    let before = last_index(&cluster);
-    std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(last_index(&cluster), before);
+    // An idle cluster writes nothing more, except for one entry after each election.
+    let end = |cluster: &TestCluster| {
+        let row = &cluster.wait_in_sync()[0];
+        (number(row, "last_index"), number(row, "term"))
+    };
+    wait_for("3 s without an election", || {
+        let before = end(&cluster);
+        std::thread::sleep(Duration::from_secs(3));
+        let after = end(&cluster);
+        (after.1 == before.1).then(|| assert_eq!(after, before))
+    });
 
     // A log without events can be copied, restarted, and followed by a new node.
     let copy = cluster.path("copy").to_str().unwrap().to_owned();

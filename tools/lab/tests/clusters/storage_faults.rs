@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
+use tercet::base::clock::NS_PER_S;
 use tercet::base::ids::{ClusterId, GroupId};
 use tercet::base::limits::FRAME_BYTES_MAX;
 use tercet::entry::Durability;
@@ -510,7 +511,10 @@ fn start_on_lossy_disks(durability: Durability) -> Option<(Vec<LossyDisk>, TestC
             Ok(disk) => disks.push(disk),
             Err(reason) => refused = Some(reason),
         };
-        let cluster = TestCluster::start_as(3, prepare, |settings| settings.log.durability = durability);
+        let cluster = TestCluster::start_as(3, prepare, |settings| {
+            settings.log.durability = durability;
+            settings.election.disk_stall_limit_ns = 2 * NS_PER_S;
+        });
         if refused.is_none() {
             return Some((disks, cluster));
         }
