@@ -26,7 +26,7 @@ pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The cluster versions whose data directories the previous release can read. Releases that know only version 1 can't read
 /// those of this one. Raise the end after each release with a new version.
-const DOWNGRADE_VERSIONS: RangeInclusive<u64> = 2..=2;
+const DOWNGRADE_VERSIONS: RangeInclusive<u64> = 2..=5;
 
 /// Queries all nodes in parallel and prints the result. Fails if the cluster cannot commit.
 pub fn run(options: &StatusOptions) -> Outcome {

@@ -290,9 +290,9 @@ fn older_release_is_named() {
 }
 
 #[test]
-fn only_release_0_2_can_read_the_data() {
-    // It knows version 2. Release 0.1 can't read any.
-    for (version, is_possible) in [(1, false), (2, true), (3, false)] {
+fn previous_release_can_read_the_data() {
+    // Release 0.3.0 knows version 5. Release 0.1 can't read any.
+    for (version, is_possible) in [(1, false), (2, true), (5, true)] {
         let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = version);
         let row = &cluster.status()[0];
         let found = (&row["cluster_version"], &row["downgrade_possible"]);
