@@ -38,9 +38,59 @@ impl Pace {
     }
 }
 
+/// When a load may send the events that are due. A wake-up for each event would load the CPUs that are measured.
+///
+/// By default it forms natural batches: after a send, it waits for an acknowledgement, but at most 1 ms. All times count from
+/// the start of the load.
+#[derive(Clone, Copy, Debug)]
+pub struct SendTimes {
+    /// A fixed time between two sends.
+    interval: Option<Duration>,
+    next: Duration,
+}
+
+impl SendTimes {
+    const ACK_WAIT_MAX: Duration = Duration::from_millis(1);
+
+    pub const fn new(interval: Option<Duration>) -> Self {
+        Self { interval, next: Duration::ZERO }
+    }
+
+    /// The earliest time of the next send.
+    pub const fn next(&self) -> Duration {
+        self.next
+    }
+
+    /// The load has sent all events that were due at `now`.
+    pub fn note_send(&mut self, now: Duration) {
+        self.next = now + self.interval.unwrap_or(Self::ACK_WAIT_MAX);
+    }
+
+    pub fn note_ack(&mut self, now: Duration) {
+        if self.interval.is_none() {
+            self.next = self.next.min(now);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::Pace;
+    use super::{Duration, Pace, SendTimes};
+
+    #[test]
+    fn only_natural_batches_end_with_an_acknowledgement() {
+        let us = Duration::from_micros;
+        let times = |interval, ack| {
+            let mut times = SendTimes::new(interval);
+            times.note_send(us(5_000));
+            let before = times.next();
+            times.note_ack(us(ack));
+            (before, times.next())
+        };
+        assert_eq!(times(None, 5_100), (us(6_000), us(5_100)));
+        assert_eq!(times(None, 9_000), (us(6_000), us(6_000)), "a pause of the load is no planned wait");
+        assert_eq!(times(Some(us(200)), 5_100), (us(5_200), us(5_200)));
+    }
 
     #[test]
     fn schedule_does_not_drift() {

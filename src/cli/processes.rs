@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::time::Duration;
 
 /// Ticks per second in `/proc/PID/stat`. Linux guarantees this value.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -12,7 +13,12 @@ const LISTEN: &str = "0A";
 pub struct Usage {
     /// User and system CPU time.
     pub cpu_s: f64,
+    /// The greatest sum of the next two.
     pub rss_peak_bytes: u64,
+    /// The memory that the process needs.
+    pub anonymous_bytes: u64,
+    /// Pages of mapped files, such as the log. They belong to the system's cache.
+    pub mapped_bytes: u64,
 }
 
 /// The process that listens on a loopback address, if it can be found.
@@ -51,7 +57,36 @@ fn listening_inode(table: &str, port: u16) -> Option<u64> {
 pub fn usage(pid: u32) -> Option<Usage> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    Some(Usage { cpu_s: cpu_s(&stat)?, rss_peak_bytes: peak_bytes(&status)? })
+    Some(Usage {
+        cpu_s: cpu_s(&stat)?,
+        rss_peak_bytes: status_bytes(&status, "VmHWM:")?,
+        anonymous_bytes: status_bytes(&status, "RssAnon:")?,
+        mapped_bytes: status_bytes(&status, "RssFile:")? + status_bytes(&status, "RssShmem:")?,
+    })
+}
+
+/// How long a CPU limit has stopped the cgroup of this process, for example in a container. `None` if that is unknown.
+pub fn throttled_time() -> Option<Duration> {
+    find_throttled_time(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").ok()?)
+}
+
+/// `cgroups` is described in `man 7 cgroups`.
+fn find_throttled_time(root: &Path, cgroups: &str) -> Option<Duration> {
+    let read = |dir: &Path| {
+        fs::read_to_string(dir.join("cpu.stat")).ok()?.lines().find_map(|line| {
+            match line.split_once(' ')? {
+                ("throttled_usec", us) => us.parse().ok().map(Duration::from_micros),
+                ("throttled_time", ns) => ns.parse().ok().map(Duration::from_nanos),
+                _ => None,
+            }
+        })
+    };
+    let groups = cgroups.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/"));
+    // The limit may be that of a parent. A container sees its own group as the root.
+    let dirs = groups.flat_map(|(controllers, group)| {
+        Path::new(group).ancestors().map(move |group| root.join(controllers).join(group))
+    });
+    dirs.filter_map(|dir| read(&dir)).reduce(|sum, time| sum + time)
 }
 
 /// CPU time of this machine since its start, in ticks, over all CPUs.
@@ -89,8 +124,8 @@ fn cpu_s(stat: &str) -> Option<f64> {
     Some(ticks as f64 / TICKS_PER_SECOND)
 }
 
-fn peak_bytes(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+fn status_bytes(status: &str, name: &str) -> Option<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kib << 10)
 }
@@ -99,7 +134,30 @@ fn peak_bytes(status: &str) -> Option<u64> {
 mod tests {
     use std::net::TcpListener;
 
-    use super::{MachineTicks, cpu_s, listener, listening_inode, peak_bytes, usage};
+    use super::{
+        Duration, MachineTicks, cpu_s, find_throttled_time, fs, listener, listening_inode, status_bytes,
+        usage,
+    };
+
+    #[test]
+    fn throttled_time_is_found_in_both_versions() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |group: &str, text: &str| {
+            fs::create_dir_all(root.path().join(group)).unwrap();
+            fs::write(root.path().join(group).join("cpu.stat"), text).unwrap();
+        };
+        write("", "usage_usec 900\n");
+        write("limited", "nr_throttled 2\nthrottled_usec 7000\n");
+        write("limited/own", "throttled_usec 0\n");
+        write("cpu,cpuacct", "throttled_time 3000000\n");
+        let find = |cgroups| find_throttled_time(root.path(), cgroups);
+        assert_eq!(find("0::/limited/own\n"), Some(Duration::from_millis(7)));
+        assert_eq!(
+            find("4:memory:/a\n3:cpu,cpuacct:/outside/of/the/container\n"),
+            Some(Duration::from_millis(3))
+        );
+        assert_eq!((find("0::/\n"), find("garbage")), (None, None));
+    }
 
     #[test]
     fn steal_is_percent_of_cpu_time() {
@@ -134,7 +192,7 @@ mod tests {
         let stat = "77 (a) b (c) S 1 77 77 0 -1 4194304 100 0 0 0 250 50 0 0 20 0 5 0 1 1 1";
         assert_eq!(cpu_s(stat), Some(3.0));
         assert_eq!(cpu_s("garbage"), None);
-        assert_eq!(peak_bytes("Name:\tx\nVmHWM:\t    2048 kB\n"), Some(2 << 20));
-        assert_eq!(peak_bytes("Name:\tx\n"), None);
+        assert_eq!(status_bytes("Name:\tx\nVmHWM:\t    2048 kB\n", "VmHWM:"), Some(2 << 20));
+        assert_eq!(status_bytes("Name:\tx\n", "VmHWM:"), None);
     }
 }

@@ -547,9 +547,26 @@ fn bench_report_has_documented_fields() {
         assert_eq!(nodes.len(), 3);
         for node in nodes {
             assert!(node["node_id"].is_u64() && node["cpu_s"].is_number());
-            assert!(node["rss_peak_bytes"].as_u64().unwrap() > 1 << 20, "{node}");
+            let [peak, anonymous, mapped] = ["rss_peak_bytes", "anonymous_bytes", "mapped_bytes"]
+                .map(|field| node[field].as_u64().unwrap());
+            assert!(
+                peak > 1 << 20 && (1..peak).contains(&anonymous) && (1..peak).contains(&mapped),
+                "{node}"
+            );
         }
     }
+}
+
+#[test]
+fn bench_counts_the_wait_for_its_next_send() {
+    let cluster = TestCluster::start(1);
+    let bench = ["bench", "--servers", &cluster.servers(), "--duration", "2s", "--warmup", "0s", "--json"];
+    let bench = |rate, interval| run(&[&bench[..], &["--rate", rate, "--send-interval", interval]].concat());
+    // An event waits for up to 10 ms. A busy machine can only add to that.
+    let report = bench("2000", "10ms").json();
+    assert!(report["p90_us"].as_f64().unwrap() >= 8_000.0, "{report}");
+    bench("2000", "11ms").expect_code(2).expect_line("--send-interval is over 1/200 of --duration");
+    bench("max", "1ms").expect_code(2).expect_line("omit --send-interval");
 }
 
 #[test]

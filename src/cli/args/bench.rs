@@ -21,7 +21,7 @@ pub enum Rate {
 #[derive(Args)]
 #[command(
     args_conflicts_with_subcommands = true,
-    after_help = "Latency counts from the scheduled send time of an event to its acknowledgement.\n\
+    after_help = "Latency counts from the scheduled send time of an event to its acknowledgement. It includes the wait for the next send.\n\
 The exit code is 1 if the result is not valid:\n\
 - a connection failed,\n\
 - more than 1 % of the events were not acknowledged in time, or\n\
@@ -62,6 +62,10 @@ pub struct BenchOptions {
     /// Duration of the load before the measurement
     #[arg(long, default_value = "2s", value_parser = parse_duration)]
     pub warmup: Duration,
+    /// Fixed time between two sends of a connection, for example 200us. Default: after a send, wait for an acknowledgement, but
+    /// at most 1 ms
+    #[arg(long, value_parser = parse_duration)]
+    pub send_interval: Option<Duration>,
     /// Print one JSON object
     #[arg(long)]
     pub json: bool,

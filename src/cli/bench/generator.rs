@@ -2,7 +2,7 @@
 //!
 //! It is an open loop: the schedule alone determines when event `n` is due, and its latency counts from that time. A
 //! stall therefore delays every event that was due during it. The due time is computed from the sequence number, so
-//! nothing is stored for each event.
+//! nothing is stored for each event. The wait for the next send is part of the latency too.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -12,14 +12,11 @@ use crate::metrics::LatencyRecorder;
 use super::timeline::Timeline;
 use crate::cli::ack_gaps::AckGaps;
 use crate::cli::interrupt::Interrupt;
-use crate::cli::pace::Pace;
+use crate::cli::pace::{Pace, SendTimes};
 use crate::{Error, Event, Publisher};
 
 /// Events to send before the next poll for acknowledgements.
 const BURST: usize = 256;
-/// The shortest wait between two sends. A wake-up for each event would load the CPUs that are measured. The wait is part
-/// of the measured latency.
-const SEND_INTERVAL_MIN: Duration = Duration::from_micros(200);
 /// The longest poll. Signals end it early.
 const WAIT: Duration = Duration::from_millis(100);
 
@@ -37,6 +34,8 @@ pub struct Plan {
     pub drain: Duration,
     /// The rate of this connection. `None`: as fast as the window allows.
     pub pace: Option<Pace>,
+    /// `None`: natural batches.
+    pub send_interval: Option<Duration>,
 }
 
 impl Plan {
@@ -68,7 +67,7 @@ impl Plan {
 pub struct Measured {
     /// Time from the intended send time to the acknowledgement, for measured events.
     pub latency: Timeline,
-    /// Time from the intended to the actual send time, for measured events that did not wait for a full window.
+    /// Time from the planned to the actual send, for measured events that did not wait for a full window.
     pub lateness: LatencyRecorder,
     pub scheduled: u64,
     /// Measured events that were sent in time.
@@ -87,6 +86,7 @@ pub struct Generator<'a> {
     plan: Plan,
     interrupt: &'a Interrupt,
     sent_count: u64,
+    send_times: SendTimes,
     /// Events wait for a full window. Until they are sent, the generator did not cause the delay.
     is_window_full: bool,
     /// Closed loop: the end (exclusive) and the send time of each burst of events.
@@ -110,8 +110,18 @@ impl<'a> Generator<'a> {
             gaps: AckGaps::default(),
             failure: None,
         };
-        let bursts = VecDeque::new();
-        Self { publisher, body, plan, interrupt, sent_count: 0, is_window_full: false, bursts, measured }
+        let (bursts, send_times) = (VecDeque::new(), SendTimes::new(plan.send_interval));
+        Self {
+            publisher,
+            body,
+            plan,
+            interrupt,
+            sent_count: 0,
+            send_times,
+            is_window_full: false,
+            bursts,
+            measured,
+        }
     }
 
     pub fn run(mut self) -> Measured {
@@ -163,6 +173,10 @@ impl<'a> Generator<'a> {
             None => u64::MAX,
         };
         let until_end = self.plan.end().saturating_sub(elapsed);
+        let pause = self.send_times.next().saturating_sub(elapsed).min(until_end);
+        if !pause.is_zero() {
+            return Ok(pause.min(WAIT));
+        }
         let (sent_before, mut is_full) = (self.sent_count, false);
         for _ in 0..BURST {
             if self.sent_count >= due {
@@ -185,8 +199,11 @@ impl<'a> Generator<'a> {
             return Ok(WAIT.min(until_end));
         }
         let Some(pace) = self.plan.pace.filter(|_| self.sent_count >= due) else { return Ok(Duration::ZERO) };
-        let next = self.plan.due(pace, self.sent_count).saturating_sub(self.plan.start.elapsed());
-        Ok(next.max(SEND_INTERVAL_MIN).min(WAIT).min(until_end))
+        if self.sent_count > sent_before {
+            self.send_times.note_send(elapsed);
+        }
+        let next = self.plan.due(pace, self.sent_count).max(self.send_times.next());
+        Ok(next.saturating_sub(self.plan.start.elapsed()).min(WAIT).min(until_end))
     }
 
     fn record_send(&mut self) {
@@ -196,7 +213,8 @@ impl<'a> Generator<'a> {
             if self.plan.is_measured(due) {
                 self.measured.sent += 1;
                 if !self.is_window_full {
-                    self.measured.lateness.record_ns(now.saturating_sub(due).as_nanos() as u64);
+                    let late = now.saturating_sub(due.max(self.send_times.next()));
+                    self.measured.lateness.record_ns(late.as_nanos() as u64);
                 }
             }
         } else if self.plan.is_measured(now) {
@@ -213,6 +231,7 @@ impl<'a> Generator<'a> {
             self.measured.acknowledged += u64::from(is_measured);
             self.measured.last_offset = ack.offset.unwrap_or(0);
             self.measured.gaps.record_ack(now);
+            self.send_times.note_ack(now);
             // A new producer's first sequence is 1.
             let n = ack.sequence - 1;
             let intended = match self.plan.pace {

@@ -215,9 +215,10 @@ fn environment(report: &Report) -> String {
         let name = "Used by other virtual machines".to_owned();
         rows.push((name, format!("{stolen:.1} % of the processor time (steal)")));
     }
+    rows.extend(run.describe_pauses().map(|pauses| ("Pauses".to_owned(), pauses)));
     for node in &run.costs.nodes {
-        let (cores, mib) = (node.cpu_s / seconds, node.rss_peak_bytes as f64 / f64::from(1 << 20));
-        rows.push((format!("Node {}", node.node_id), format!("{cores:.2} cores, {mib:.0} MiB of memory")));
+        let (cores, memory) = (node.usage.cpu_s / seconds, node.describe_memory());
+        rows.push((format!("Node {}", node.node_id), format!("{cores:.2} cores, {memory}")));
     }
     let cores = run.costs.own_cpu_s / seconds;
     rows.push(("Load generator".to_owned(), format!("{cores:.2} cores{}", run.describe_lateness())));

@@ -45,6 +45,7 @@ pub fn measure(
         duration: options.duration,
         drain: NO_PROGRESS_TIMEOUT,
         pace: rate.map(|rate| Pace::new(rate / f64::from(options.connections))),
+        send_interval: options.send_interval,
     };
     let last_offset = AtomicU64::new(u64::MAX);
     let (measured, delivery, watched) = std::thread::scope(|scope| {
@@ -122,6 +123,7 @@ fn watch(
     sleep_until(plan.start + plan.warmup, interrupt);
     let latency_before = cluster.latency().ok();
     let (before, own_before, machine_before) = (usages(nodes), own_cpu_s(), MachineTicks::now());
+    let throttled_before = processes::throttled_time();
     let (mut kill, mut restart) = (None, None);
     if kill_leader && !interrupt.is_set() {
         let half = plan.duration / 2;
@@ -145,10 +147,12 @@ fn watch(
     let costs = costs.collect();
     let (own_after, machine_after) = (own_cpu_s(), MachineTicks::now());
     let stolen_pct = machine_before.zip(machine_after).map(|(before, after)| after.stolen_pct_since(&before));
+    let throttled =
+        processes::throttled_time().zip(throttled_before).map(|(after, before)| after.saturating_sub(before));
     // Without an answer, the result only lacks the stages.
     let latency = cluster.latency().ok();
     let stages = latency.map(|after| Stages::between(latency_before.as_ref(), after, plan.duration));
-    Ok((Costs { nodes: costs, own_cpu_s: own_after - own_before, stolen_pct }, kill, stages))
+    Ok((Costs { nodes: costs, own_cpu_s: own_after - own_before, stolen_pct, throttled }, kill, stages))
 }
 
 /// A killed node has a new process.
@@ -164,11 +168,12 @@ fn cost(node: &Node, before: Usage, restart: Option<&Restart>) -> Option<NodeCos
     let restart = restart.filter(|restart| restart.node_id == node.id);
     let ended = restart.map(|restart| restart.ended_usage).unwrap_or_default();
     let now = processes::usage(restart.map_or(node.pid, |restart| restart.pid)?)?;
-    Some(NodeCost {
-        node_id: node.id,
+    let usage = Usage {
         cpu_s: ended.cpu_s + now.cpu_s - before.cpu_s,
         rss_peak_bytes: ended.rss_peak_bytes.max(now.rss_peak_bytes),
-    })
+        ..now
+    };
+    Some(NodeCost { node_id: node.id, usage })
 }
 
 fn usages(nodes: &[Node]) -> Vec<Option<Usage>> {
@@ -196,9 +201,9 @@ mod tests {
     #[test]
     fn restarted_node_has_the_cost_of_both_processes() {
         let node = Node { id: 2, server: "127.0.0.1:9002".parse().unwrap(), pid: None };
-        let usage = |cpu_s| Usage { cpu_s, rss_peak_bytes: u64::MAX };
+        let usage = |cpu_s| Usage { cpu_s, rss_peak_bytes: u64::MAX, ..Usage::default() };
         let restart = Restart { node_id: 2, ended_usage: usage(500.0), pid: Some(std::process::id()) };
-        let found = cost(&node, usage(100.0), Some(&restart)).unwrap();
+        let found = cost(&node, usage(100.0), Some(&restart)).unwrap().usage;
         assert!(found.cpu_s >= 400.0 && found.rss_peak_bytes == u64::MAX);
         assert!(cost(&node, usage(100.0), Some(&Restart { node_id: 3, ..restart })).is_none());
     }

@@ -66,6 +66,15 @@ fn check_options(options: &BenchOptions) -> Result<(), Failure> {
     if options.duration.is_zero() {
         return Err(Failure::usage("--duration must be above 0"));
     }
+    if options.send_interval.is_some() && options.rate == Rate::Max {
+        return Err(Failure::usage("--rate max sends without pauses; omit --send-interval, or give a rate"));
+    }
+    // Events that wait at the end of the measurement must stay well below the 1 % that may be missed.
+    if options.send_interval.is_some_and(|interval| interval > options.duration / 200) {
+        return Err(Failure::usage(
+            "--send-interval is over 1/200 of --duration; shorten it, or measure for longer",
+        ));
+    }
     if options.kill_leader && options.servers.is_some() {
         return Err(Failure::usage(
             "--kill-leader kills only nodes that this command has started; omit --servers",

@@ -173,10 +173,16 @@ impl Report {
             writeln!(out, "leader (node {}) killed after {at:.1} s: outage {outage}", kill.node_id)?;
         }
         for node in &run.costs.nodes {
-            let mib = node.rss_peak_bytes as f64 / f64::from(1 << 20);
-            writeln!(out, "node {}: {:.2} s of CPU, {mib:.0} MiB peak memory", node.node_id, node.cpu_s)?;
+            writeln!(
+                out,
+                "node {}: {:.2} s of CPU, {}",
+                node.node_id,
+                node.usage.cpu_s,
+                node.describe_memory()
+            )?;
         }
-        writeln!(out, "\n{}", self.explain())
+        writeln!(out, "\n{}", self.explain())?;
+        run.describe_pauses().map_or(Ok(()), |pauses| writeln!(out, "{pauses}"))
     }
 
     /// The steps of a ladder as a table.

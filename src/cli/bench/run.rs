@@ -11,6 +11,7 @@ use super::show;
 use super::stages::Stages;
 use super::timeline::Timeline;
 use crate::cli::args::BenchOptions;
+use crate::cli::processes::Usage;
 use crate::cli::slowest;
 
 /// The largest share of missed events in a valid run.
@@ -21,6 +22,8 @@ const MISSED_MAX: f64 = 0.01;
 const LATE_MAX: Duration = Duration::from_millis(1);
 /// See [`LATE_MAX`].
 const LATE_PART: u64 = 2;
+/// A machine that pauses for a smaller part of the time does not explain the p99.
+const PAUSED_PCT_MIN: f64 = 1.0;
 
 type Quantile = fn(&LatencySummary) -> u64;
 /// The field in the JSON output, the name in tables, and the value.
@@ -35,9 +38,26 @@ pub const QUANTILES: [(&str, &str, Quantile); 6] = [
 
 pub struct NodeCost {
     pub node_id: u16,
-    /// CPU time during the measurement.
-    pub cpu_s: f64,
-    pub rss_peak_bytes: u64,
+    /// The CPU time during the measurement, and the memory at its end.
+    pub usage: Usage,
+}
+
+impl NodeCost {
+    pub fn describe_memory(&self) -> String {
+        let mib = |bytes| bytes as f64 / f64::from(1 << 20);
+        let (anonymous, mapped) = (mib(self.usage.anonymous_bytes), mib(self.usage.mapped_bytes));
+        format!("{anonymous:.0} MiB of memory, and {mapped:.0} MiB of mapped files in the system's cache")
+    }
+
+    fn to_json(&self) -> Value {
+        json!({
+            "node_id": self.node_id,
+            "cpu_s": self.usage.cpu_s,
+            "rss_peak_bytes": self.usage.rss_peak_bytes,
+            "anonymous_bytes": self.usage.anonymous_bytes,
+            "mapped_bytes": self.usage.mapped_bytes,
+        })
+    }
 }
 
 /// Resource usage during the measurement.
@@ -47,6 +67,8 @@ pub struct Costs {
     /// Share of CPU time that the hypervisor gave to other virtual machines, if known. A high value makes the result
     /// useless.
     pub stolen_pct: Option<f64>,
+    /// How long a CPU limit has stopped this program, if known.
+    pub throttled: Option<Duration>,
 }
 
 /// The leader was killed during the measurement. Times count from its start.
@@ -138,6 +160,23 @@ impl Run {
         self.rate.map(|_| format!(", 99 % of the events sent at most {late} late")).unwrap_or_default()
     }
 
+    /// If the machine has paused the load itself: how it did, and what to do.
+    pub fn describe_pauses(&self) -> Option<String> {
+        if self.late_p99_ns <= LATE_MAX.as_nanos() as u64 {
+            return None;
+        }
+        let throttled = self.costs.throttled.unwrap_or_default();
+        let cause = if throttled >= self.duration.mul_f64(PAUSED_PCT_MIN / 100.0) {
+            format!("the CPU limit of its cgroup stopped it for {}", show::time(throttled.as_nanos() as f64))
+        } else {
+            let stolen_pct = self.costs.stolen_pct.filter(|pct| *pct >= PAUSED_PCT_MIN)?;
+            format!("the host took {stolen_pct:.1} % of the CPU time (steal)")
+        };
+        Some(format!(
+            "This machine paused the load: {cause}. Measure on one core with `taskset -c 0`, or on real machines with --servers."
+        ))
+    }
+
     pub fn check_validity(&self) -> Result<(), String> {
         let latency = self.latency.total.summary();
         if self.failures > 0 {
@@ -171,7 +210,6 @@ impl Run {
     }
 
     pub fn to_json(&self) -> Map<String, Value> {
-        let node = |node: &NodeCost| json!({ "node_id": node.node_id, "cpu_s": node.cpu_s, "rss_peak_bytes": node.rss_peak_bytes });
         let mut object = latency_json(&self.latency.total.summary());
         let seconds = self.latency.by_second().map(|second| latency_json(&second.summary()));
         let end_to_end = self.end_to_end.as_ref().map(|delivery| {
@@ -197,10 +235,11 @@ impl Run {
             "generator_late_p99_us": us(self.late_p99_ns),
             "generator_cpu_s": self.costs.own_cpu_s,
             "stolen_pct": self.costs.stolen_pct,
+            "throttled_s": self.costs.throttled.map(|time| time.as_secs_f64()),
             "size": self.size,
             "connections": self.connections,
             "duration_s": self.duration.as_secs_f64(),
-            "nodes": self.costs.nodes.iter().map(node).collect::<Vec<_>>(),
+            "nodes": self.costs.nodes.iter().map(NodeCost::to_json).collect::<Vec<_>>(),
             "end_to_end": end_to_end,
             "leader_kill": kill,
             "seconds": seconds.collect::<Vec<_>>(),
@@ -253,7 +292,7 @@ pub mod tests {
             acknowledged: 10_000,
             unacknowledged: 0,
             failures: 0,
-            costs: Costs { nodes: Vec::new(), own_cpu_s: 0.1, stolen_pct: Some(2.5) },
+            costs: Costs { nodes: Vec::new(), own_cpu_s: 0.1, stolen_pct: Some(2.5), throttled: None },
             end_to_end: None,
             kill: None,
             stages: None,
@@ -277,6 +316,19 @@ pub mod tests {
             let why = run.check_validity().unwrap_err();
             assert!(why.contains(expected), "{why}");
         }
+    }
+
+    #[test]
+    fn machine_is_named_only_if_it_paused_the_load() {
+        let describe = |late_p99_ns, stolen_pct, throttled_ms| {
+            let throttled = Some(Duration::from_millis(throttled_ms));
+            let costs = Costs { stolen_pct: Some(stolen_pct), throttled, ..run().costs };
+            Run { late_p99_ns, costs, ..run() }.describe_pauses()
+        };
+        assert!(describe(9_000_000, 14.0, 0).unwrap().contains("took 14.0 % of the CPU time"));
+        assert!(describe(9_000_000, 14.0, 800).unwrap().contains("cgroup stopped it for 800"));
+        assert_eq!(describe(900_000, 14.0, 800), None, "the load was in time");
+        assert_eq!(describe(9_000_000, 0.3, 20), None, "the machine was only busy");
     }
 
     #[test]

@@ -6,12 +6,11 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tercet::base::prng::Prng;
-use tercet::cli::pace::Pace;
+use tercet::cli::pace::{Pace, SendTimes};
 use tercet::metrics::LatencyRecorder;
 
-/// As in `tercet bench`: the most events in flight, and the shortest wait between two writes.
+/// As in `tercet bench`: the most events in flight.
 const WINDOW: u64 = 16_384;
-const SEND_INTERVAL_MIN: Duration = Duration::from_micros(200);
 /// The most bytes in one write.
 const CHUNK_BYTES: usize = 128 << 10;
 const WAIT: Duration = Duration::from_millis(100);
@@ -21,6 +20,8 @@ const DRAIN: Duration = Duration::from_secs(10);
 pub struct Load {
     /// Events per second. `None`: as many as the window allows.
     pub rate: Option<f64>,
+    /// `None`: natural batches.
+    pub send_interval: Option<Duration>,
     pub size: u64,
     pub warmup: Duration,
     pub duration: Duration,
@@ -48,13 +49,18 @@ pub fn run(load: &Load, leader: SocketAddr, mut mark: impl FnMut()) -> io::Resul
     let mut measured = Measured { acknowledged: 0, latency: LatencyRecorder::new() };
     let mut reports = Reports::default();
     let (start, mut sent_bytes, mut acknowledged) = (Instant::now(), 0, 0);
+    let (mut send_times, mut due) = (SendTimes::new(load.send_interval), 0);
     let mut marks = [load.warmup, end].into_iter().peekable();
     loop {
         let elapsed = start.elapsed();
         if marks.next_if(|at| elapsed >= *at).is_some() {
             mark();
         }
-        let due = pace.map_or(u64::MAX, |pace| pace.due_before(elapsed.min(end).as_nanos() as u64));
+        let now_due = pace.map_or(u64::MAX, |pace| pace.due_before(elapsed.min(end).as_nanos() as u64));
+        if now_due > due && elapsed >= send_times.next().min(end) {
+            due = now_due;
+            send_times.note_send(elapsed);
+        }
         // The last events count too, so wait for their acknowledgements.
         if elapsed >= end && (pace.is_none() || acknowledged >= due || elapsed >= end + DRAIN) {
             return Ok(measured);
@@ -64,11 +70,17 @@ pub fn run(load: &Load, leader: SocketAddr, mut mark: impl FnMut()) -> io::Resul
             let length = (due_bytes - sent_bytes).min(bytes.len() as u64) as usize;
             sent_bytes += unless_blocked(stream.write(&bytes[..length]))? as u64;
         }
-        let next = pace.map_or(WAIT, |pace| pace.until(due, start.elapsed()).max(SEND_INTERVAL_MIN));
+        let next = pace.map_or(WAIT, |pace| {
+            let at = Duration::from_nanos(pace.due_ns(due)).max(send_times.next());
+            if elapsed < end { at.saturating_sub(start.elapsed()) } else { WAIT }
+        });
         wait(&stream, due_bytes > sent_bytes, next.min(WAIT))?;
         let first = acknowledged;
         acknowledged = reports.read(&mut stream)? / load.size;
         let now = start.elapsed();
+        if acknowledged > first {
+            send_times.note_ack(now);
+        }
         if (load.warmup..end).contains(&now) {
             measured.acknowledged += acknowledged - first;
         }

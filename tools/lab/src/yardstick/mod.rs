@@ -37,6 +37,9 @@ pub struct Args {
     /// Duration of the load before the measurement
     #[arg(long, default_value = "2s", value_parser = duration)]
     warmup: Duration,
+    /// Fixed time between two sends. Default: natural batches, as in `tercet bench`
+    #[arg(long, value_parser = duration)]
+    send_interval: Option<Duration>,
     /// Run as one of the three processes
     #[arg(long, hide = true)]
     node: bool,
@@ -78,7 +81,13 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
     let followers = [Process::start(&[])?, Process::start(&[])?];
     let leader = Process::start(&[followers[0].address, followers[1].address])?;
     let nodes = [&leader, &followers[0], &followers[1]];
-    let load = Load { rate: args.rate.0, size: args.size, warmup: args.warmup, duration: args.duration };
+    let load = Load {
+        rate: args.rate.0,
+        send_interval: args.send_interval,
+        size: args.size,
+        warmup: args.warmup,
+        duration: args.duration,
+    };
     let mut usages = Vec::new();
     let measured = client::run(&load, leader.address, || usages.push(Usages::read(&nodes)))?;
     let [before, after] = usages[..] else {
