@@ -298,6 +298,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             }
         }
         self.counters.bytes_written.add(bytes as u64);
+        self.store.note_growth(bytes as u64, now_ns);
         Ok((commands, hard_state))
     }
 

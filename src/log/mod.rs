@@ -36,6 +36,7 @@ mod end_record;
 mod ends;
 mod error;
 mod files;
+mod growth;
 pub mod hard_state;
 mod heads;
 mod hold;
@@ -101,6 +102,8 @@ use crate::base::limits::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
 /// How much of the end of a log is read at the start. That takes a fraction of a second on a slow disk.
 const START_READ_BYTES: u64 = 128 << 20;
+/// Above this rate, zeros for the next segment cost the entries more time than they save (decision 0002).
+const SLOW_BYTES_PER_S: u64 = 8_000_000;
 
 /// Group and segment size of a log, and how it is read and recycled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -112,6 +115,8 @@ pub struct LogOptions {
     /// How much of the end of a log is read and verified at the start, even if the checkpoint needs less. The reader
     /// verifies the rest in the background.
     start_read_bytes: u64,
+    /// The next segment is filled with zeros only while the log grows at most so fast.
+    slow_bytes_per_s: u64,
 }
 
 /// The segment size is outside 8 MiB to 2 GiB, or not a multiple of 4 KiB.
@@ -124,16 +129,29 @@ impl LogOptions {
     pub fn new(group: GroupId, segment_bytes: u64) -> Result<Self, SegmentBytesError> {
         let fits = (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&segment_bytes);
         if fits && segment_bytes.is_multiple_of(layout::BLOCK_BYTES) {
-            Ok(Self { group, segment_bytes, recycle: true, start_read_bytes: START_READ_BYTES })
+            Ok(Self {
+                group,
+                segment_bytes,
+                recycle: true,
+                start_read_bytes: START_READ_BYTES,
+                slow_bytes_per_s: SLOW_BYTES_PER_S,
+            })
         } else {
             Err(SegmentBytesError(segment_bytes))
         }
     }
 
-    /// Accepts any size, so that tests can roll often. An entry must still fit into a segment.
+    /// Accepts any size, so that tests can roll often. An entry must still fit into a segment. A small log grows fast
+    /// with few bytes.
     #[doc(hidden)]
     pub const fn for_tests(group: GroupId, segment_bytes: u64) -> Self {
-        Self { group, segment_bytes, recycle: true, start_read_bytes: 0 }
+        Self {
+            group,
+            segment_bytes,
+            recycle: true,
+            start_read_bytes: 0,
+            slow_bytes_per_s: segment_bytes / 8 + 1,
+        }
     }
 
     /// Sets whether files of trimmed segments are recycled (the default) or deleted.

@@ -1,14 +1,15 @@
 //! Files for later segments: the next one, which is called `spare`, and trimmed ones.
 //!
 //! The first write to a block is several times slower than an overwrite, and on ext4 it needs a journal write. So trimmed
-//! files are recycled. A new one is filled with zeros in advance, in small slices. A partly filled spare can be used too,
-//! because its space is allocated.
+//! files are recycled. A new one is filled with zeros in advance, in small slices. That doubles the bytes for the disk, so it
+//! pauses while the log grows fast. A partly filled spare can be used too, because its space is allocated.
 
 use std::path::{Path, PathBuf};
 
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::error::LogError;
 use super::files::Files;
+use super::growth::Growth;
 use super::layout::{HEADER_BYTES, HeaderFound, SPARE_NAME, SegmentHeader, free_name, parse_free_name};
 use super::zeros::{PREPARE_SLICE_BYTES, write_zeros};
 use crate::base::clock::NS_PER_S;
@@ -42,11 +43,22 @@ pub(super) struct Spares<F> {
     refusal: Option<Refusal>,
     /// The log names the refusal. It doesn't repeat that until a file was created.
     is_reported: bool,
+    growth: Growth,
 }
 
 impl<F: DiskFile> Spares<F> {
-    pub const fn new() -> Self {
-        Self { spare: None, free: Vec::new(), refusal: None, is_reported: false }
+    pub const fn new(slow_bytes_per_s: u64) -> Self {
+        let growth = Growth::new(slow_bytes_per_s);
+        Self { spare: None, free: Vec::new(), refusal: None, is_reported: false, growth }
+    }
+
+    pub fn note_growth(&mut self, bytes: u64, now_ns: u64) {
+        self.growth.add(bytes, now_ns);
+    }
+
+    /// While the preparation pauses for a log that grows fast: when it continues, if no more entries follow.
+    pub fn paused_until_ns(&self) -> Option<u64> {
+        self.growth.fast_until_ns().filter(|_| self.spare.as_ref().is_some_and(|spare| !spare.is_synced))
     }
 
     /// The spare file, and whether it held an older segment.
@@ -86,9 +98,10 @@ impl<F: DiskFile> Spares<F> {
             && ready.saturating_mul(3) < used.saturating_mul(4).min(capacity.saturating_mul(3))
     }
 
-    /// Creates the next file, or fills one slice of it. Returns `true` if more remains. A refused file only pauses this.
+    /// Creates the next file, or fills one slice of it. Returns `true` if more remains. A refused file only pauses this,
+    /// and so does a log that grows fast.
     pub fn prepare_slice<D: Disk<File = F>>(&mut self, files: &mut Files<D>) -> Result<bool, LogError> {
-        if self.refusal.is_some() {
+        if self.refusal.is_some() || self.paused_until_ns().is_some() {
             return Ok(false);
         }
         let len = files.options().segment_bytes();

@@ -14,7 +14,7 @@ pub struct IdleWork {
     pub unlinked: usize,
     /// Removed files are still in use by readers: call again.
     pub waiting_for_readers: bool,
-    /// Time of the next call: the watermark is due, or a refused file is retried.
+    /// Time of the next call: the watermark is due, a refused file is retried, or a burst has ended.
     pub deadline_ns: Option<u64>,
 }
 
@@ -41,9 +41,11 @@ impl<D: Disk> LogStore<D> {
             self.begin_sync_of_active()?;
         }
         self.spares.retry_if_due(now_ns);
+        self.spares.note_growth(0, now_ns);
         let preparing = self.prepare_slice()?;
-        let deadline_ns =
-            self.watermark.deadline_ns().into_iter().chain(self.spares.plan_retry(now_ns)).min();
+        let deadlines =
+            [self.watermark.deadline_ns(), self.spares.plan_retry(now_ns), self.spares.paused_until_ns()];
+        let deadline_ns = deadlines.into_iter().flatten().min();
         let unlinked = self.release_removed_files()?;
         Ok(IdleWork {
             watermark_flushed,
@@ -52,6 +54,11 @@ impl<D: Disk> LogStore<D> {
             waiting_for_readers: self.has_removed_files(),
             deadline_ns,
         })
+    }
+
+    /// Counts appended bytes. While the log grows fast, the next segment is not filled with zeros.
+    pub fn note_growth(&mut self, bytes: u64, now_ns: u64) {
+        self.spares.note_growth(bytes, now_ns);
     }
 
     /// Whether the next segment would be late at the current pace. Then the writer should prepare a slice between

@@ -136,7 +136,7 @@ impl<D: Disk> LogStore<D> {
         let mut store = Self {
             ends: Ends::new(survey.tail, survey.last_log_time_ns, first_event),
             segments: Segments::new(identity.cluster_id, survey.live, survey.superseded, last_seq),
-            spares: Spares::new(),
+            spares: Spares::new(options.slow_bytes_per_s),
             watermark: Watermark::new(recovered.commit_hint),
             syncs: Syncs::default(),
             checkpoints: Checkpoints::new(&survey.checkpoints),

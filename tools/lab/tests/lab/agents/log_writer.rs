@@ -10,7 +10,9 @@ use tercet::agent::rings::{BatcherRings, NodeRings, ReaderRings, make_rings};
 use tercet::base::ids::{LogIndex, Term};
 use tercet::entry::{Durability, Entry};
 use tercet::log::hard_state::boot_id_hash;
-use tercet::log::{CatalogChange, Disk, DiskErrorKind, LogStore, StoredHardState, verify};
+use tercet::log::{
+    CatalogChange, Disk, DiskErrorKind, LogStore, PREPARE_SLICE_BYTES, StoredHardState, verify,
+};
 use tercet::metrics::Counters;
 use tercet_lab::sim::disk::{Fault, SimDisk, SimFile};
 
@@ -111,6 +113,24 @@ fn pitfall_28_flush_reports_contain_the_generation() {
     );
     harness.hand(LogCommand::Append(new[0].clone()));
     assert_eq!(harness.turn(), [progress(1, 2)]);
+}
+
+#[test]
+fn next_segment_gets_zeros_only_after_a_burst() {
+    let mut harness = Harness::new();
+    for entry in large_run_after_first(5, 1) {
+        harness.hand(LogCommand::Append(entry));
+        harness.turn();
+    }
+    let mut count_operations = |ms: u64| {
+        let before = harness.disk.operations();
+        (0..ms / 10).for_each(|_| drop(harness.turn()));
+        harness.disk.operations() - before
+    };
+    count_operations(900);
+    let slices = options().segment_bytes() / PREPARE_SLICE_BYTES;
+    assert_eq!(count_operations(500), slices + 1, "all slices and their sync");
+    assert_eq!(count_operations(2_000), 0);
 }
 
 #[test]

@@ -1,0 +1,73 @@
+//! Tells whether the log grows fast.
+
+use crate::base::clock::{NS_PER_MS, NS_PER_S};
+
+/// A burst counts once it is so far ahead of the limit. Single large entries don't.
+const BURST_NS: u64 = 250 * NS_PER_MS;
+/// After a long burst, the log is slow again when it has had no entries for this time.
+const PAUSE_NS: u64 = NS_PER_S;
+
+/// A leaky bucket.
+pub(super) struct Growth {
+    limit_bytes_per_s: u64,
+    /// When a writer at the limit would have written all bytes.
+    caught_up_ns: u64,
+    now_ns: u64,
+}
+
+impl Growth {
+    pub const fn new(limit_bytes_per_s: u64) -> Self {
+        Self { limit_bytes_per_s, caught_up_ns: 0, now_ns: 0 }
+    }
+
+    /// Adds the bytes since the last call, which may be none.
+    pub fn add(&mut self, bytes: u64, now_ns: u64) {
+        let added_ns = bytes.saturating_mul(NS_PER_S) / self.limit_bytes_per_s;
+        let ahead_ns = self.caught_up_ns.saturating_sub(now_ns).saturating_add(added_ns);
+        (self.caught_up_ns, self.now_ns) = (now_ns + ahead_ns.min(BURST_NS + PAUSE_NS), now_ns);
+    }
+
+    /// While the log grows fast: when that ends without more entries.
+    pub fn fast_until_ns(&self) -> Option<u64> {
+        self.caught_up_ns.checked_sub(BURST_NS).filter(|until_ns| *until_ns > self.now_ns)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Growth, NS_PER_MS, NS_PER_S, PAUSE_NS};
+
+    const LIMIT: u64 = 1_000_000;
+
+    /// Writes every millisecond for 10 s.
+    fn after_load(bytes_per_s: u64) -> Growth {
+        let mut growth = Growth::new(LIMIT);
+        (1..=10_000).for_each(|ms| growth.add(bytes_per_s / 1_000, ms * NS_PER_MS));
+        growth
+    }
+
+    #[test]
+    fn only_rates_above_the_limit_are_fast() {
+        let rates = [0, LIMIT, LIMIT + LIMIT / 10, 100 * LIMIT];
+        assert_eq!(rates.map(|rate| after_load(rate).fast_until_ns().is_some()), [false, false, true, true]);
+    }
+
+    #[test]
+    fn idle_time_earns_no_credit() {
+        let mut growth = after_load(0);
+        growth.add(LIMIT / 5, 11 * NS_PER_S);
+        assert_eq!(growth.fast_until_ns(), None);
+        growth.add(LIMIT / 5, 11 * NS_PER_S);
+        assert!(growth.fast_until_ns().is_some());
+    }
+
+    #[test]
+    fn any_burst_ends_after_the_same_pause() {
+        let mut growth = after_load(100 * LIMIT);
+        let end_ns = 10 * NS_PER_S + PAUSE_NS;
+        growth.add(0, end_ns - 1);
+        assert_eq!(growth.fast_until_ns(), Some(end_ns));
+        growth.add(0, end_ns);
+        assert_eq!(growth.fast_until_ns(), None);
+    }
+}
