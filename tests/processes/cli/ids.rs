@@ -172,9 +172,10 @@ fn file_with_forgotten_ids_can_be_repeated() {
         "p",
         "--json",
     ];
-    for duplicates in [500, 1000] {
-        assert_eq!(run_with(&arguments, lines.as_bytes()).expect_code(0).json()["duplicates"], duplicates);
-    }
+    // If a slow node makes the command send again, the forgotten ids don't count as duplicates. So the log decides.
+    run_with(&arguments, lines.as_bytes()).expect_code(0);
+    assert_eq!(run_with(&arguments, lines.as_bytes()).expect_code(0).json()["duplicates"], 1000);
+    cluster.assert_events(lines.split_inclusive('\n').step_by(2).collect::<String>().as_bytes());
 }
 
 #[test]
