@@ -305,12 +305,16 @@ fn removed_ca_closes_its_connections() {
     let files = Files::new();
     let mut cluster = files.start(3);
     let (old, new) = (&files.authority, Authority::new());
-    let add_ca = |file: PathBuf, ca: &str| {
-        fs::write(&file, fs::read_to_string(&file).expect("a file") + ca).expect("a file");
+    let add_ca = |file: &Path, ca: &str| {
+        fs::write(file, fs::read_to_string(file).expect("a file") + ca).expect("a file");
     };
+    let staged = tempfile::tempdir().expect("a directory");
     let install = |step: usize, authority: &Authority, other: &str| {
         for node in &cluster.nodes {
-            add_ca(authority.node(files.path(), node.id), other);
+            let file = authority.node(staged.path(), node.id);
+            add_ca(&file, other);
+            // At once, because a node that reads its file without the other CA closes its connections.
+            fs::rename(&file, files.path().join(file.file_name().expect("a name"))).expect("a file");
         }
         wait_for("the new files", || {
             let is_read = |log: String| log.matches("new certificate of this node").count() >= step;
@@ -326,7 +330,7 @@ fn removed_ca_closes_its_connections() {
     cluster.leader();
     let before = dials(&cluster);
     install(1, old, &new.pem);
-    add_ca(files.client("billing"), &new.pem);
+    add_ca(&files.client("billing"), &new.pem);
     install(2, &new, &old.pem);
     assert_eq!(dials(&cluster), before, "all nodes accept the old CA");
     new.client(files.path(), "billing");
