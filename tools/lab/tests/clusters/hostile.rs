@@ -15,7 +15,7 @@ use tercet::protocol::frame::{ProtocolOffer, RefuseCode, split_frame};
 use tercet::protocol::peer::{PeerFrame, PeerHello, PeerHelloReply, decode_peer_frame, encode_message};
 use tercet::raft::Message;
 
-use crate::cluster::threading_mode;
+use crate::cluster::{threading_mode, wait_for};
 use crate::raw::{RawClient, RawCluster, start_cluster};
 
 fn counter(cluster: &RawCluster, node: usize, name: &str) -> u64 {
@@ -220,8 +220,12 @@ fn peer_frames_need_a_known_group() {
     hello.encode(&mut bytes);
     let beat = Message::Heartbeat { term: Term(1), commit: LogIndex(0), round: 1 };
     encode_message(OTHER_GROUP, &beat, &mut bytes);
-    assert!(is_closed_after(settings.own().peer.to_listen(), &bytes, Duration::from_secs(5)));
-    assert_eq!(counter(&cluster, 0, "ack_receiver_frames_refused.2"), 1);
+    // A late connection of the real node 2 can replace this one before its frame is read.
+    let refused = wait_for("the refusal", || {
+        assert!(is_closed_after(settings.own().peer.to_listen(), &bytes, Duration::from_secs(5)));
+        Some(counter(&cluster, 0, "ack_receiver_frames_refused.2")).filter(|count| *count > 0)
+    });
+    assert_eq!(refused, 1);
     cluster.shut_down();
 }
 
