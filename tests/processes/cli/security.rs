@@ -322,8 +322,8 @@ fn removed_ca_closes_its_connections() {
         });
     };
     let dials = |cluster: &TestCluster| -> Vec<u64> {
-        let dials = |status: &Value| status["counters"]["conductor_dials"].as_u64().expect("a number");
-        cluster.status().iter().map(dials).collect()
+        let dials = |status: &Value| status["counters"]["conductor_dials"].as_u64();
+        wait_for("an answer of each node", || cluster.status().iter().map(dials).collect())
     };
     let mut publisher = spawn(&["publish", "--topic", "t", "--servers", &cluster.servers()]);
     publisher.feed(b"1\n");
