@@ -220,7 +220,7 @@ fn peer_frames_need_a_known_group() {
     hello.encode(&mut bytes);
     let beat = Message::Heartbeat { term: Term(1), commit: LogIndex(0), round: 1 };
     encode_message(OTHER_GROUP, &beat, &mut bytes);
-    // A late connection of the real node 2 can replace this one before its frame is read.
+    // On a busy machine, the node may close the connection without counting its frame.
     let refused = wait_for("the refusal", || {
         assert!(is_closed_after(settings.own().peer.to_listen(), &bytes, Duration::from_secs(5)));
         Some(counter(&cluster, 0, "ack_receiver_frames_refused.2")).filter(|count| *count > 0)
