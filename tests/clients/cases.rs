@@ -218,15 +218,17 @@ fn provoke_errors(start: Start, cluster: &TestCluster, name: &str, nobody: &str)
     errors.push(driver.error("fail", ["nothing was begun"]));
     let mut copy = Driver::connect(start, &cluster.servers());
     copy.ok("publisher", [name]);
-    Cluster::new(&cluster.servers())
-        .and_then(|it| it.reset_consumer(&reader, StartAt::Earliest))
-        .expect("a leader");
     errors.push(driver.error("publish", event("t", "1")));
     errors.push(driver.error("send", event("t", "2")));
     errors.push(driver.error("close", NO_FIELDS));
     copy.ok("publish", event("t", "3"));
     driver.event("begin");
-    driver.ok("commit", NO_FIELDS);
+    Cluster::new(&cluster.servers())
+        .and_then(|it| it.reset_consumer(&reader, StartAt::Earliest))
+        .expect("a leader");
+    // The consumer's thread may have learned of the reset already.
+    let committed = driver.call("commit", NO_FIELDS);
+    assert!(matches!(committed, Answer::Ok(_) | Answer::Error(5, _)), "{committed:?}");
     errors.push(driver.error("flush_consumer", NO_FIELDS));
     errors.push(driver.error("begin", ["1000"]));
     copy.end();

@@ -365,7 +365,9 @@ fn permissions_are_explained_and_taken_away() {
         wait_for("the clients", || (cluster.status()[0]["counters"]["clients"] == count).then_some(()));
     };
     wait_for_clients(3);
-    fs::write(dir.path().join("clients.toml"), ADMIN.to_owned() + "[billing]\n").expect("a file");
+    // In one step, or the node could read an empty file.
+    fs::write(dir.path().join("new.toml"), ADMIN.to_owned() + "[billing]\n").expect("a file");
+    fs::rename(dir.path().join("new.toml"), dir.path().join("clients.toml")).expect("a file");
     wait_for_clients(1);
     publisher.feed(b"3\n");
     publisher.wait_with_open_input().expect_code(3).expect_line("'billing' may not publish");

@@ -655,12 +655,13 @@ fn read_error_is_repaired_without_exit() {
     });
     let _ = strace.kill();
     let _ = strace.wait();
-    if refused.code == Some(0) {
-        skip(Skip::NotPermitted, "strace can't attach to a process");
-        return;
-    }
-    refused.expect_code(1).expect_line("cannot read its log at offset 1");
     let stderr = cluster.nodes[follower].stderr();
+    // The node restarts its threads. If that closes the connection before the error is sent, the client retries and gets the event.
+    if refused.code != Some(0) {
+        refused.expect_code(1).expect_line("cannot read its log at offset 1");
+    } else if !stderr.contains("Input/output error") {
+        return skip(Skip::NotPermitted, "strace can't attach to a process");
+    }
     assert!(
         stderr.contains("Input/output error") && stderr.contains("group-0/seg-"),
         "the file is named: {stderr}"
