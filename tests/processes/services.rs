@@ -129,12 +129,19 @@ impl Nodes {
     fn start_as(&mut self, at: usize, name: Option<&str>) {
         self.stop(at);
         self.programs[at] = Arc::default();
-        let program = Arc::clone(&self.programs[at]);
-        let mut builder = Node::builder(Settings::from_file(self.config(at)).unwrap()).format_if_new();
-        if let Some(name) = name {
-            builder = builder.service(name, move || Sum { sum: 0, program: Arc::clone(&program) });
-        }
-        self.running[at] = Some(builder.start().unwrap());
+        let start = || {
+            let program = Arc::clone(&self.programs[at]);
+            let mut builder = Node::builder(Settings::from_file(self.config(at)).unwrap()).format_if_new();
+            if let Some(name) = name {
+                builder = builder.service(name, move || Sum { sum: 0, program: Arc::clone(&program) });
+            }
+            match builder.start() {
+                // A child process of another test has a copy of the old listener until its `exec`.
+                Err(error) if error.to_string().contains("port in use") => None,
+                started => Some(started.unwrap()),
+            }
+        };
+        self.running[at] = Some(wait_for("a free port", start));
     }
 
     fn stop(&mut self, at: usize) {

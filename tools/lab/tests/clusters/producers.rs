@@ -99,14 +99,10 @@ fn producers_can_be_listed_and_deleted() {
 fn full_producer_table_recovers_without_traffic() {
     let cluster = start(1, 2, 3);
     let open = |name: &str| publish(&cluster, &["--producer", name], b"x\n");
-    // On a slow machine, the first producer may expire before the third one is opened. Then try again.
-    wait_for("a full table", || {
-        for name in ["a", "b"] {
-            open(name).expect_code(0);
-        }
-        let refused = open("c");
-        (refused.code == Some(1)).then(|| refused.expect_line("`producers.max`"))
-    });
+    // On a slow machine, the first producer may expire before the third one is opened. In the next round, any of them can be refused.
+    wait_for("a full table", || ["a", "b", "c"].into_iter().map(open).find(|ended| ended.code != Some(0)))
+        .expect_code(1)
+        .expect_line("`producers.max`");
     std::thread::sleep(Duration::from_secs(1) + 2 * WINDOW);
     open("c").expect_code(0);
     std::thread::sleep(Duration::from_secs(1) + 2 * WINDOW);

@@ -163,10 +163,11 @@ fn publishers_wait_while_disks_are_full() {
     // The shared disk of this machine may also hang for a moment. Then the node names that.
     let reasons = ["disk full", "no disk write finished for 500 ms"]
         .map(|reason| format!("no leader: {reason} on this node; 3 of 3 voters reachable"));
-    for node in &cluster.nodes {
-        let is_logged = || reasons.iter().any(|reason| node.stderr().contains(reason)).then_some(());
-        wait_for("each node reports its disk", is_logged);
-    }
+    // One follower may lack the entry that needs a new segment. Then its own disk is not the reason.
+    wait_for("a majority reports its disk", || {
+        let has_logged = |node: &&TestNode| reasons.iter().any(|reason| node.stderr().contains(reason));
+        (cluster.nodes.iter().filter(has_logged).count() >= 2).then_some(())
+    });
     for ballast in &ballasts[..2] {
         fs::remove_file(ballast).unwrap();
     }
