@@ -10,6 +10,7 @@
 //!
 //! Step 1 changes no byte, so a directory of an unknown version stays unchanged.
 
+use std::io::IoSlice;
 use std::path::Path;
 
 use super::LogStore;
@@ -201,7 +202,11 @@ fn name_next_segment<D: Disk>(log: &LogDirectory<'_, D>) -> Result<(), LogError>
     };
     let at = Tail::before(next.segment.header());
     if (Tail { end_position: at.end_position, ..survey.tail }) == at {
-        next.segment.file().sync_data()?;
+        // After a failed sync, the header is only in the cache, and another sync would skip it (PITFALLS 55).
+        let (file, mut head) = (next.segment.file(), vec![0; ENTRIES_POSITION as usize]);
+        let read = file.read_at(&mut head, 0)?;
+        file.write_at(&[IoSlice::new(&head[..read])], 0)?;
+        file.sync_data()?;
         log.disk.rename(&spare, &log.group_dir.join(segment_name(seq)))?;
         log.disk.open_dir(&log.group_dir)?.sync()?;
     }
