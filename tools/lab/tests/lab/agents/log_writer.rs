@@ -134,6 +134,26 @@ fn next_segment_gets_zeros_only_after_a_burst() {
 }
 
 #[test]
+fn pitfall_55_header_of_a_new_segment_survives_a_failed_sync() {
+    for nth in 1..=4 {
+        let mut harness = Harness::new();
+        for (number, entry) in (1..).zip(large_run_after_first(3, 1)) {
+            if number == 3 {
+                harness.disk.plan(nth, Fault::Io);
+            }
+            harness.hand(LogCommand::Append(entry));
+            harness.turn();
+        }
+        assert!(harness.control.fatal().is_some());
+        let disk = harness.disk.clone();
+        drop(harness);
+        drop(LogStore::open(disk.clone(), data_dir(), options(), &mut |_, _| ()).unwrap());
+        disk.restart();
+        verify(&disk, data_dir(), &options(), &mut |_, _| ()).unwrap();
+    }
+}
+
+#[test]
 fn clean_stop_records_what_is_committed() {
     let mut harness = Harness::new();
     run_after_first(2, 1).into_iter().for_each(|entry| harness.hand(LogCommand::Append(entry)));
