@@ -136,7 +136,7 @@ impl Nodes {
                 builder = builder.service(name, move || Sum { sum: 0, program: Arc::clone(&program) });
             }
             match builder.start() {
-                // A child process of another test has a copy of the old listener until its `exec`.
+                // A child process of another test can have a copy of the old listener until its `exec`.
                 Err(error) if error.to_string().contains("port in use") => None,
                 started => Some(started.unwrap()),
             }
