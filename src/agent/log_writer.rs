@@ -1,5 +1,6 @@
 //! The log writer: the only agent that writes files. It has its own thread in every mode, because it waits for
 //! `fdatasync`. Entries that arrive during a flush are written together by the next one (rule 7).
+//! In `shared` mode, the thread `node` may write single entries with it.
 //!
 //! In a `memory` cluster, a short-lived thread waits instead, and this one continues writing.
 
@@ -33,6 +34,10 @@ const MEMORY_FLUSH_EVERY_NS: u64 = 1_000 * NS_PER_MS;
 const SYNC_LIMIT_NS: u64 = 250 * NS_PER_MS;
 /// Time between two steps of preparing the next segment while idle.
 const PREPARE_EVERY_NS: u64 = 5 * NS_PER_MS;
+/// Beside such a write, two wake-ups hardly matter, but the other agents would wait too long.
+const SLOW_WRITE_NS: u64 = 2 * NS_PER_MS;
+/// With so many slow writes among the last 32, only this agent's own thread writes.
+const SLOW_WRITES_LIMIT: u32 = 3;
 
 counter_set!(LogWriterCounters {
     // Calls of fdatasync for the log.
@@ -55,6 +60,8 @@ counter_set!(LogWriterCounters {
     // 1 while entries wait because of it.
     is_waiting = names::LOG_IS_WAITING,
     checkpoints = "log_writer_checkpoints",
+    // Entries that the thread `node` has written itself.
+    single_entries = "log_writer_single_entries",
 });
 
 /// How far the log is written and flushed.
@@ -91,6 +98,8 @@ pub struct LogWriter<D: Disk, C> {
     next_flush_ns: u64,
     /// The number of finished disk operations, and since when it is the same during a sync of the reader.
     sync_progress: (u64, u64),
+    /// A bit for each of the last writes.
+    slow_writes: u32,
     failed: bool,
 }
 
@@ -110,19 +119,10 @@ impl<D: Disk, C: Clock> Agent for LogWriter<D, C> {
         if self.failed {
             return 0;
         }
-        match self.turn(now_ns) {
-            Ok(work) => work,
-            Err(error) if error.is_retryable() => {
-                self.wait_for_disk(&error, now_ns);
-                0
-            }
-            Err(error) => {
-                // No retry, and no more reports, so this node acknowledges nothing more (PITFALLS 55).
-                self.failed = true;
-                self.control.fail(describe_failure(&error, ""));
-                0
-            }
-        }
+        self.turn(now_ns).unwrap_or_else(|error| {
+            self.handle_error(&error, now_ns);
+            0
+        })
     }
 
     fn next_deadline_ns(&self) -> Option<u64> {
@@ -179,6 +179,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             next_idle_ns: Some(0),
             next_flush_ns: 0,
             sync_progress: (0, 0),
+            slow_writes: 0,
             failed: false,
         }
     }
@@ -187,6 +188,38 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
     #[must_use]
     pub const fn store(&self) -> &LogStore<D> {
         &self.store
+    }
+
+    /// Whether the batcher's thread should call [`Self::write_single_entry`]: one entry waits, and one quick write stores it.
+    ///
+    /// A leader usually must not wait for its disk, because its followers can commit the entry without it.
+    pub fn has_single_entry(&self) -> bool {
+        let Some(LogCommand::Append(entry)) = self.rings.from_batcher.peek_single() else { return false };
+        self.rings.commit_tail.is_disk_awaited()
+            && !self.failed
+            && self.retry_at_ns.is_none()
+            && self.slow_writes.count_ones() < SLOW_WRITES_LIMIT
+            && !self.store.needs_roll(entry)
+            && !self.store.has_background_work()
+    }
+
+    /// Makes that entry stable and reports it. Other work would delay the acknowledgement, so it waits for the next turn.
+    pub fn write_single_entry(&mut self, now_ns: u64) {
+        self.counters.single_entries.increment();
+        self.plan_idle_work(now_ns, IDLE_AFTER_NS);
+        let written = self.take_commands(1, now_ns).and_then(|_| self.write());
+        if let Err(error) = written.and_then(|()| self.begin_writeback()) {
+            self.handle_error(&error, now_ns);
+        }
+    }
+
+    fn handle_error(&mut self, error: &LogError, now_ns: u64) {
+        if error.is_retryable() {
+            return self.wait_for_disk(error, now_ns);
+        }
+        // No retry, and no more reports, so this node acknowledges nothing more (PITFALLS 55).
+        self.failed = true;
+        self.control.fail(describe_failure(error, ""));
     }
 
     fn close(&mut self) -> Result<(), LogError> {
@@ -205,7 +238,8 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             self.count_flush(took.as_nanos() as u64);
         }
         let waits = self.waits_for_sync(now_ns);
-        let (commands, hard_state) = if waits { (0, None) } else { self.take_commands(now_ns)? };
+        let (commands, hard_state) =
+            if waits { (0, None) } else { self.take_commands(COMMANDS_LIMIT, now_ns)? };
         work += commands;
         let is_memory = self.durability == Durability::Memory;
         let mut idle_after_ns = IDLE_AFTER_NS;
@@ -221,9 +255,8 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         }
         if commands > 0 {
             self.write()?;
-            // In a `memory` cluster, idle work delays no entry, so it need not wait for the end of the load.
-            let planned_ns = self.next_idle_ns.filter(|_| is_memory && idle_after_ns == IDLE_AFTER_NS);
-            self.next_idle_ns = planned_ns.or(Some(now_ns + idle_after_ns));
+            self.do_background_work()?;
+            self.plan_idle_work(now_ns, idle_after_ns);
         }
         if self.held.is_some() {
             // Idle work deletes files, which may free the space that is missing.
@@ -250,6 +283,12 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         Ok(work)
     }
 
+    fn plan_idle_work(&mut self, now_ns: u64, after_ns: u64) {
+        // In a `memory` cluster, idle work delays no entry, so it need not wait for the end of the load.
+        let keeps_plan = self.durability == Durability::Memory && after_ns == IDLE_AFTER_NS;
+        self.next_idle_ns = self.next_idle_ns.filter(|_| keeps_plan).or(Some(now_ns + after_ns));
+    }
+
     /// The disk is full, or the system refuses a file. The node stays readable, and the log writer retries.
     fn wait_for_disk(&mut self, error: &LogError, now_ns: u64) {
         let LogError::Disk(error) = error else { return };
@@ -268,14 +307,18 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
     }
 
     /// Takes commands for one write. Returns how many, and the newest hard state. Stops when the system refuses a file.
-    fn take_commands(&mut self, now_ns: u64) -> Result<(usize, Option<(u64, StoredHardState)>), LogError> {
+    fn take_commands(
+        &mut self,
+        limit: usize,
+        now_ns: u64,
+    ) -> Result<(usize, Option<(u64, StoredHardState)>), LogError> {
         let mut hard_state = None;
         let (mut commands, mut bytes) = (0, 0);
         if let Some(held) = self.held.take() {
             bytes += self.carry_out(held, now_ns)?;
             commands += 1;
         }
-        while commands < COMMANDS_LIMIT && bytes < BYTES_LIMIT && self.held.is_none() {
+        while commands < limit && bytes < BYTES_LIMIT && self.held.is_none() {
             // The hard state must be durable before later entries: a restart must know the term of every entry in the
             // log.
             if hard_state.is_some()
@@ -352,14 +395,25 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
 
     /// Makes the taken entries stable, as the cluster's durability requires, and reports it.
     fn write(&mut self) -> Result<(), LogError> {
+        let begun_ns = self.clock.now_ns();
         self.store.set_commit_hint(LogIndex(self.rings.commit_tail.commit_hint()));
         self.make_stable()?;
+        let is_slow = self.clock.now_ns().saturating_sub(begun_ns) >= SLOW_WRITE_NS;
+        self.slow_writes = (self.slow_writes << 1) | u32::from(is_slow);
+        Ok(())
+    }
+
+    fn begin_writeback(&mut self) -> Result<(), LogError> {
+        let is_needed = self.durability == Durability::Memory && !self.store.is_syncing();
+        if is_needed { self.store.begin_writeback() } else { Ok(()) }
+    }
+
+    /// Follows a write, because under load the log is never idle.
+    fn do_background_work(&mut self) -> Result<(), LogError> {
         // A checkpoint takes a few steps for each segment, and frees files for the next one. Deleting files must not wait for
         // it: under load there may always be another step.
         let stepped = !self.store.is_syncing() && (self.store.seal_step()? || self.checkpoint_step()?);
-        if self.durability == Durability::Memory && !self.store.is_syncing() {
-            self.store.begin_writeback()?;
-        }
+        self.begin_writeback()?;
         if self.store.has_removed_files() {
             self.store.release_removed_files()?;
         }

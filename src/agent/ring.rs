@@ -66,6 +66,11 @@ impl<T> RingReceiver<T> {
         self.ring.peek().ok()
     }
 
+    /// The next item, if no other one follows it.
+    pub fn peek_single(&self) -> Option<&T> {
+        self.peek().filter(|_| self.ring.slots() == 1)
+    }
+
     /// True if the ring holds nothing now.
     pub fn is_empty(&self) -> bool {
         self.ring.is_empty()

@@ -95,6 +95,7 @@ impl<F: DiskFile> Spares<F> {
         };
         // It is complete when three quarters of the active one are used.
         self.refusal.is_none()
+            && self.paused_until_ns().is_none()
             && ready.saturating_mul(3) < used.saturating_mul(4).min(capacity.saturating_mul(3))
     }
 

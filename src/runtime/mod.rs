@@ -4,9 +4,10 @@ mod clock;
 mod idle;
 mod runner;
 mod service;
+mod shared;
+mod takeover;
 mod topology;
 
 pub use clock::OsClock;
-pub use runner::{AgentSlot, ThreadPlan};
 pub use service::ServiceThread;
 pub use topology::{Listeners, NodeParts, NodeThreads, RepairParts, StartError};

@@ -3,12 +3,12 @@
 use std::io;
 use std::time::Duration;
 
-use mio::{Events, Poll};
-use rustix::thread::{CpuSet, sched_setaffinity};
+use mio::{Events, Poll, Waker};
 
+use super::clock::OsClock;
 use super::idle::{IdleState, Step};
 use crate::agent::Agent;
-use crate::agent::control::Control;
+use crate::agent::control::{Control, Fatal};
 use crate::agent::wake::{Sleeper, WakeHandle, sleep};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::net::Readiness;
@@ -17,92 +17,101 @@ use crate::net::MioNet;
 
 /// The longest sleep, in case a wake-up is lost.
 const SLEEP_MAX_NS: u64 = 500 * NS_PER_MS;
+/// A shorter wait was no sleep: something had arrived already.
+const SLEEP_MIN_NS: u64 = 10_000;
 /// The longest sleep while an agent waits for space in a full ring. Nobody wakes the thread when the ring has space.
 const STALLED_SLEEP_NS: u64 = NS_PER_MS;
 const EVENTS_MAX: usize = 256;
-pub(super) const WAKER: mio::Token = mio::Token(usize::MAX);
+const WAKER: mio::Token = mio::Token(usize::MAX);
 
-/// An agent and the slot that identifies its sockets in the poll.
-pub struct AgentSlot {
-    /// The slot of the agent's `MioNet`.
-    pub slot: u32,
-    pub agent: Box<dyn Agent + Send>,
+struct AgentSlot {
+    agent: Box<dyn Agent + Send>,
+    /// Its socket events since its last turn.
+    readiness: Vec<Readiness>,
 }
 
-pub struct ThreadPlan {
-    pub name: String,
+pub(super) struct Runner {
     /// The agents, in the order in which they run.
-    pub agents: Vec<AgentSlot>,
-    pub poll: Poll,
-    pub wake: WakeHandle,
-    pub core: Option<core_affinity::CoreId>,
-    /// The cores of a thread without one of its own. `None`: those of the thread that starts it.
-    pub shared_cores: Option<CpuSet>,
-    pub idle: IdleStrategy,
-    pub has_sockets: bool,
-}
-
-struct Runner<C> {
-    plan: ThreadPlan,
-    readiness: Vec<Vec<Readiness>>,
+    agents: Vec<AgentSlot>,
+    poll: Poll,
+    wake: WakeHandle,
+    idle: IdleState,
+    has_sockets: bool,
     events: Events,
-    clock: C,
     control: Control,
+    /// No turn has followed the last sleep yet.
+    has_slept: bool,
 }
 
-/// Runs the agents until the node stops, then closes them.
-pub(super) fn run<C: Clock>(plan: ThreadPlan, clock: C, control: Control) -> io::Result<()> {
-    let is_placed = match (plan.core, &plan.shared_cores) {
-        (Some(core), _) => core_affinity::set_for_current(core),
-        (None, Some(cores)) => sched_setaffinity(None, cores).is_ok(),
-        (None, None) => true,
-    };
-    if !is_placed {
-        tracing::warn!("cannot choose the cores of thread {}: {}", plan.name, io::Error::last_os_error());
-    }
-    let readiness = plan.agents.iter().map(|_| Vec::new()).collect();
-    let mut runner = Runner { plan, readiness, events: Events::with_capacity(EVENTS_MAX), clock, control };
-    let outcome = runner.run_until_stopped();
-    for slot in &mut runner.plan.agents {
-        slot.agent.on_close();
-    }
-    outcome
-}
+/// Asked after each turn whether to end the run. It gets whether the thread had slept before this turn.
+type EndCheck<'a> = &'a mut dyn FnMut(bool) -> bool;
 
-impl<C: Clock> Runner<C> {
-    fn run_until_stopped(&mut self) -> io::Result<()> {
-        let idle = IdleState::new(self.plan.idle);
-        while !self.control.is_stopped() {
-            let has_worked = self.run_agents() > 0;
-            match idle.next_step(has_worked) {
-                Step::Again => self.poll_sockets()?,
-                Step::Sleep => self.sleep()?,
+impl Runner {
+    pub(super) fn new(idle: IdleStrategy, control: Control) -> io::Result<Self> {
+        let poll = Poll::new()?;
+        let waker = Waker::new(poll.registry(), WAKER)?;
+        Ok(Self {
+            agents: Vec::new(),
+            poll,
+            // If this fails, the thread wakes up at the end of its sleep.
+            wake: WakeHandle::new(move || drop(waker.wake())),
+            idle: IdleState::new(idle),
+            has_sockets: false,
+            events: Events::with_capacity(EVENTS_MAX),
+            control,
+            has_slept: false,
+        })
+    }
+
+    pub(super) const fn wake(&self) -> &WakeHandle {
+        &self.wake
+    }
+
+    /// Creates a network for the agent that is added next.
+    pub(super) fn create_network(&mut self) -> io::Result<MioNet> {
+        self.has_sockets = true;
+        Ok(MioNet::new(self.poll.registry().try_clone()?, self.agents.len() as u32))
+    }
+
+    pub(super) fn add_agent(&mut self, agent: Box<dyn Agent + Send>) {
+        self.agents.push(AgentSlot { agent, readiness: Vec::new() });
+    }
+
+    /// Runs the agents until `should_end`. If the node stops first, closes them and returns false.
+    pub(super) fn run_until(&mut self, should_end: EndCheck<'_>) -> bool {
+        let mut run = Run { runner: self, should_end, has_ended: false };
+        while !run.runner.control.is_stopped() {
+            if run.has_ended {
+                return true;
+            }
+            if let Err(error) = run.step() {
+                let name = std::thread::current().name().unwrap_or_default().to_owned();
+                run.runner.control.fail(Fatal::Disk(format!("thread {name}: the poll failed: {error}")));
             }
         }
-        Ok(())
+        self.close();
+        false
+    }
+
+    /// Ends the agents, and so closes their connections.
+    pub(super) fn close(&mut self) {
+        self.agents.iter_mut().for_each(|slot| slot.agent.on_close());
+        self.agents.clear();
     }
 
     /// Runs every agent once and returns the work count.
     fn run_agents(&mut self) -> usize {
-        let now_ns = self.clock.now_ns();
+        let now_ns = OsClock.now_ns();
         let mut work = 0;
-        for (slot, readiness) in self.plan.agents.iter_mut().zip(&mut self.readiness) {
-            work += slot.agent.do_work(now_ns, readiness);
+        for AgentSlot { agent, readiness } in &mut self.agents {
+            work += agent.do_work(now_ns, readiness);
             readiness.clear();
         }
         work
     }
 
-    fn sleep(&mut self) -> io::Result<()> {
-        match sleep(self) {
-            Some(outcome) => outcome,
-            None => self.poll_sockets(),
-        }
-    }
-
-    fn sleep_duration(&self) -> Duration {
-        let now_ns = self.clock.now_ns();
-        let agents = || self.plan.agents.iter().map(|slot| &slot.agent);
+    fn sleep_duration(&self, now_ns: u64) -> Duration {
+        let agents = || self.agents.iter().map(|slot| &slot.agent);
         let deadline = agents().filter_map(|agent| agent.next_deadline_ns()).min();
         let mut sleep_ns = deadline.map_or(SLEEP_MAX_NS, |at| at.saturating_sub(now_ns)).min(SLEEP_MAX_NS);
         if agents().any(|agent| agent.is_stalled()) {
@@ -113,11 +122,11 @@ impl<C: Clock> Runner<C> {
 
     /// Reads socket events without waiting.
     fn poll_sockets(&mut self) -> io::Result<()> {
-        if self.plan.has_sockets { self.poll(Some(Duration::ZERO)) } else { Ok(()) }
+        if self.has_sockets { self.poll(Some(Duration::ZERO)) } else { Ok(()) }
     }
 
     fn poll(&mut self, timeout: Option<Duration>) -> io::Result<()> {
-        match self.plan.poll.poll(&mut self.events, timeout) {
+        match self.poll.poll(&mut self.events, timeout) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
             Err(error) => return Err(error),
@@ -126,29 +135,56 @@ impl<C: Clock> Runner<C> {
             if event.token() == WAKER {
                 continue;
             }
-            let (agent_slot, readiness) = MioNet::readiness(event);
-            if let Some(place) = self.plan.agents.iter().position(|slot| slot.slot == agent_slot) {
-                self.readiness[place].push(readiness);
-            }
+            let (place, readiness) = MioNet::readiness(event);
+            self.agents[place as usize].readiness.push(readiness);
         }
         Ok(())
     }
 }
 
-impl<C: Clock> Sleeper for Runner<C> {
+/// One call of [`Runner::run_until`].
+struct Run<'a> {
+    runner: &'a mut Runner,
+    should_end: EndCheck<'a>,
+    has_ended: bool,
+}
+
+impl Run<'_> {
+    fn step(&mut self) -> io::Result<()> {
+        let has_worked = self.turn();
+        if self.has_ended {
+            return Ok(());
+        }
+        match self.runner.idle.next_step(has_worked) {
+            Step::Again => self.runner.poll_sockets(),
+            Step::Sleep => sleep(self).unwrap_or_else(|| self.runner.poll_sockets()),
+        }
+    }
+
+    /// Returns whether an agent had work.
+    fn turn(&mut self) -> bool {
+        let has_worked = self.runner.run_agents() > 0;
+        self.has_ended |= (self.should_end)(std::mem::take(&mut self.runner.has_slept));
+        has_worked
+    }
+}
+
+impl Sleeper for Run<'_> {
     type Waited = io::Result<()>;
 
     fn wake(&self) -> &WakeHandle {
-        &self.plan.wake
+        &self.runner.wake
     }
 
     fn look(&mut self) -> bool {
         // Work of one agent is often followed by work of another. A second turn then saves a poll.
-        (self.run_agents() > 0 && self.run_agents() > 0) || self.control.is_stopped()
+        (self.turn() && self.turn()) || self.has_ended || self.runner.control.is_stopped()
     }
 
     fn wait(&mut self) -> io::Result<()> {
-        let timeout = self.sleep_duration();
-        self.poll(Some(timeout))
+        let begun_ns = OsClock.now_ns();
+        self.runner.poll(Some(self.runner.sleep_duration(begun_ns)))?;
+        self.runner.has_slept = OsClock.now_ns() - begun_ns >= SLEEP_MIN_NS;
+        Ok(())
     }
 }

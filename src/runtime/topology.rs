@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use core_affinity::CoreId;
-use mio::{Poll, Registry, Waker};
 use parking_lot::Mutex;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use super::clock::OsClock;
-use super::runner::{AgentSlot, ThreadPlan, WAKER, run};
+use super::runner::Runner;
 use super::service::ServiceThread;
+use super::shared::{CommandSignal, share_writer};
 use crate::agent::Agent;
 use crate::agent::ack_receiver::AckReceiver;
 use crate::agent::batcher::{Batcher, BatcherSettings, BatcherStart, Pins};
@@ -38,7 +38,10 @@ use crate::base::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
 use crate::entry::Durability;
 use crate::log::{Disk, ListLimits, LogRepair, LogStore, SyncTask};
 use crate::metrics::Counters;
-use crate::net::{MioNet, MioStream};
+use crate::net::MioStream;
+
+/// The thread that runs most agents in `shared` mode.
+const NODE: &str = "node";
 
 /// The node's bound listeners.
 pub struct Listeners {
@@ -98,41 +101,38 @@ struct Threads {
     running: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
-struct PlannedThread {
-    name: String,
-    poll: Poll,
-    wake: WakeHandle,
-    agents: Vec<AgentSlot>,
-    has_sockets: bool,
-    parks: bool,
-}
-
-impl PlannedThread {
-    fn new(name: &str, parks: bool) -> io::Result<Self> {
-        let poll = Poll::new()?;
-        let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
-        let wake = WakeHandle::new(move || {
-            // If this fails, the thread wakes up at the end of its sleep.
-            let _ = waker.wake();
-        });
-        Ok(Self { name: name.to_owned(), poll, wake, agents: Vec::new(), has_sockets: false, parks })
-    }
-}
+/// The code of a thread.
+type Body = Box<dyn FnOnce() + Send>;
 
 struct Plan {
-    threads: Vec<PlannedThread>,
+    control: Control,
+    idle: IdleStrategy,
+    threads: Vec<(String, Runner)>,
+    /// Only in `shared` mode.
+    commands: Option<CommandSignal>,
+    /// The thread `node`, once it shares the log writer. It has left `threads` then.
+    node: Option<Body>,
     place: BTreeMap<AgentRole, usize>,
-    next_slot: u32,
+    wakes: Vec<WakeHandle>,
 }
 
 impl Plan {
-    const fn empty() -> Self {
-        Self { threads: Vec::new(), place: BTreeMap::new(), next_slot: 0 }
+    fn empty(Threads { control, idle, .. }: &Threads) -> Self {
+        let (place, wakes) = (BTreeMap::new(), Vec::new());
+        Self {
+            control: control.clone(),
+            idle: *idle,
+            threads: Vec::new(),
+            commands: None,
+            node: None,
+            place,
+            wakes,
+        }
     }
 
     /// `is_secure`: the conductor has its own thread, because a handshake with TLS takes too long for one that sends heartbeats.
-    fn new(mode: ThreadingMode, peers: &[NodeId], is_secure: bool) -> io::Result<Self> {
-        let mut plan = Self::empty();
+    fn new(threads: &Threads, mode: ThreadingMode, peers: &[NodeId], is_secure: bool) -> io::Result<Self> {
+        let mut plan = Self::empty(threads);
         let mut socket_roles = vec![AgentRole::Batcher, AgentRole::Dispatcher];
         for peer in peers {
             socket_roles.push(AgentRole::PeerSender(*peer));
@@ -147,8 +147,9 @@ impl Plan {
             }
             plan.add_thread("reader", true, &[AgentRole::Reader])?;
         } else {
-            plan.add_thread("node", false, &socket_roles)?;
+            plan.add_thread(NODE, false, &socket_roles)?;
             plan.add_thread("log-writer", true, &[AgentRole::LogWriter])?;
+            plan.commands = Some(CommandSignal::new());
             plan.add_thread("reader", true, &[AgentRole::Reader])?;
             if is_secure {
                 plan.add_thread("conductor", true, &[AgentRole::Conductor])?;
@@ -158,36 +159,40 @@ impl Plan {
     }
 
     fn add_thread(&mut self, name: &str, parks: bool, roles: &[AgentRole]) -> io::Result<()> {
-        self.threads.push(PlannedThread::new(name, parks)?);
+        let runner = Runner::new(if parks { IdleStrategy::Park } else { self.idle }, self.control.clone())?;
         for role in roles {
-            self.place.insert(*role, self.threads.len() - 1);
+            self.place.insert(*role, self.threads.len());
         }
+        self.wakes.push(runner.wake().clone());
+        self.threads.push((name.to_owned(), runner));
         Ok(())
     }
 
     fn wake_handle(&self, role: AgentRole) -> WakeHandle {
-        self.threads[self.place[&role]].wake.clone()
+        match &self.commands {
+            Some(commands) if role == AgentRole::LogWriter => commands.wake().clone(),
+            _ => self.wakes[self.place[&role]].clone(),
+        }
     }
 
-    /// Creates a network that uses the poll of the agent's thread.
-    fn create_network(&mut self, role: AgentRole) -> io::Result<(MioNet, u32)> {
-        let slot = self.next_slot;
-        self.next_slot += 1;
-        let thread = &mut self.threads[self.place[&role]];
-        thread.has_sockets = true;
-        let registry: Registry = thread.poll.registry().try_clone()?;
-        Ok((MioNet::new(registry, slot), slot))
+    fn runner(&mut self, role: AgentRole) -> &mut Runner {
+        &mut self.threads[self.place[&role]].1
     }
 
-    fn add_agent(&mut self, role: AgentRole, slot: u32, agent: impl Agent + Send + 'static) {
-        let place = self.place[&role];
-        self.threads[place].agents.push(AgentSlot { slot, agent: Box::new(agent) });
+    fn add_agent(&mut self, role: AgentRole, agent: impl Agent + Send + 'static) {
+        self.runner(role).add_agent(Box::new(agent));
     }
 
-    fn add_agent_without_sockets(&mut self, role: AgentRole, agent: impl Agent + Send + 'static) {
-        let slot = self.next_slot;
-        self.next_slot += 1;
-        self.add_agent(role, slot, agent);
+    /// Must be the last agent that is added.
+    fn add_log_writer<D: Disk + 'static>(&mut self, writer: LogWriter<D, OsClock>, counters: &Counters) {
+        let Some(commands) = self.commands.take() else {
+            return self.add_agent(AgentRole::LogWriter, writer);
+        };
+        let ((_, node), (_, log_writer)) = (self.threads.remove(0), &mut self.threads[0]);
+        let [wake_node, wake] = [&node, log_writer].map(|runner| runner.wake().clone());
+        let (node, agent) = share_writer((node, wake_node), (writer, wake), commands, counters);
+        log_writer.add_agent(Box::new(agent));
+        self.node = Some(Box::new(node));
     }
 }
 
@@ -255,8 +260,6 @@ impl NodeThreads {
         let (cores, shared_cores) = choose_cores(&threading.cores)?;
         let mode = threading.mode.resolve(peers.len());
         let counters = Counters::new();
-        let mut plan = Plan::new(mode, peers, is_secure)?;
-        let rings = make_rings::<MioStream, D::File>(peers, |role| plan.wake_handle(role), &counters);
         let threads = Threads {
             control,
             idle: threading.idle,
@@ -264,6 +267,8 @@ impl NodeThreads {
             wakes: Arc::default(),
             running: Arc::default(),
         };
+        let mut plan = Plan::new(&threads, mode, peers, is_secure)?;
+        let rings = make_rings::<MioStream, D::File>(peers, |role| plan.wake_handle(role), &counters);
         let started = place(&mut plan, rings, &threads, &counters).and_then(|()| threads.start(plan, &cores));
         let manager = Self { threads, counters };
         if let Err(error) = started {
@@ -311,36 +316,36 @@ impl Threads {
 
     /// Starts the threads of the plan, pinned to these cores in turn.
     fn start(&self, plan: Plan, cores: &[CoreId]) -> io::Result<()> {
-        self.wakes.lock().extend(plan.threads.iter().map(|thread| thread.wake.clone()));
-        for (place, planned) in plan.threads.into_iter().enumerate() {
-            self.spawn(planned, cores.get(place).copied())?;
+        self.wakes.lock().extend(plan.wakes);
+        let others = plan.threads.into_iter().map(|(name, mut runner)| {
+            let body: Body = Box::new(move || {
+                runner.run_until(&mut |_| false);
+            });
+            (name, body)
+        });
+        let node = plan.node.map(|body| (NODE.to_owned(), body));
+        for (place, (name, body)) in node.into_iter().chain(others).enumerate() {
+            self.spawn(name, body, cores.get(place).copied())?;
         }
         Ok(())
     }
 
-    fn spawn(&self, planned: PlannedThread, core: Option<CoreId>) -> io::Result<()> {
-        let thread_name = planned.name.clone();
-        let plan = ThreadPlan {
-            name: planned.name,
-            agents: planned.agents,
-            poll: planned.poll,
-            wake: planned.wake,
-            core,
-            shared_cores: self.shared_cores,
-            idle: if planned.parks { IdleStrategy::Park } else { self.idle },
-            has_sockets: planned.has_sockets,
-        };
+    fn spawn(&self, name: String, body: Body, core: Option<CoreId>) -> io::Result<()> {
         let threads = self.clone();
-        let body = move || {
-            let (name, control) = (plan.name.clone(), &threads.control);
-            if let Err(error) = run(plan, OsClock, control.clone()) {
-                control.fail(Fatal::Disk(format!("thread {name}: the poll failed: {error}")));
+        let thread = std::thread::Builder::new().name(name.clone()).spawn(move || {
+            let is_placed = match (core, &threads.shared_cores) {
+                (Some(core), _) => core_affinity::set_for_current(core),
+                (None, Some(cores)) => sched_setaffinity(None, cores).is_ok(),
+                (None, None) => true,
+            };
+            if !is_placed {
+                tracing::warn!("cannot choose the cores of thread {name}: {}", io::Error::last_os_error());
             }
+            body();
             // When one thread ends, all must end. Wakes the sleeping ones.
-            control.stop();
+            threads.control.stop();
             threads.wake_all();
-        };
-        let thread = std::thread::Builder::new().name(thread_name).spawn(body)?;
+        })?;
         self.running.lock().push(thread);
         Ok(())
     }
@@ -370,7 +375,7 @@ impl Threads {
         let mut left = PEERS_MAX;
         Box::new(move |peer| {
             left = left.checked_sub(1).ok_or_else(|| io::Error::other("too many nodes have joined"))?;
-            let mut plan = Plan::empty();
+            let mut plan = Plan::empty(&threads);
             let roles = [AgentRole::AckReceiver(peer), AgentRole::PeerSender(peer)];
             plan.add_thread(&format!("peer-{peer}"), false, &roles)?;
             let wake = |role| match role {
@@ -396,8 +401,8 @@ fn place_receiver(
     counters: &Counters,
 ) -> io::Result<()> {
     let role = AgentRole::AckReceiver(rings.peer);
-    let (net, slot) = plan.create_network(role)?;
-    plan.add_agent(role, slot, AckReceiver::new(net, group, rings, counters));
+    let net = plan.runner(role).create_network()?;
+    plan.add_agent(role, AckReceiver::new(net, group, rings, counters));
     Ok(())
 }
 
@@ -408,8 +413,8 @@ fn place_sender(
     counters: &Counters,
 ) -> io::Result<()> {
     let role = AgentRole::PeerSender(rings.peer);
-    let (net, slot) = plan.create_network(role)?;
-    plan.add_agent(role, slot, PeerSender::new(net, group, rings, counters));
+    let net = plan.runner(role).create_network()?;
+    plan.add_agent(role, PeerSender::new(net, group, rings, counters));
     Ok(())
 }
 
@@ -445,25 +450,25 @@ fn place_common_agents<D: Disk + 'static>(
     for receiver in rings.receivers {
         place_receiver(plan, group, receiver, counters)?;
     }
-    let (net, slot) = plan.create_network(AgentRole::Dispatcher)?;
+    let net = plan.runner(AgentRole::Dispatcher).create_network()?;
     let limits = DispatcherLimits::default();
     let dispatcher = Dispatcher::new(net, server_info.clone(), limits, rings.dispatcher, counters.clone());
-    plan.add_agent(AgentRole::Dispatcher, slot, dispatcher);
+    plan.add_agent(AgentRole::Dispatcher, dispatcher);
     core(plan, rings.batcher);
     for sender in rings.senders {
         place_sender(plan, group, sender, counters)?;
     }
-    let (net, slot) = plan.create_network(AgentRole::Delivery)?;
+    let net = plan.runner(AgentRole::Delivery).create_network()?;
     let delivery = Delivery::new(net, server_info, DeliveryLimits::default(), rings.delivery, counters);
-    plan.add_agent(AgentRole::Delivery, slot, delivery);
-    let (mut net, slot) = plan.create_network(AgentRole::Conductor)?;
+    plan.add_agent(AgentRole::Delivery, delivery);
+    let mut net = plan.runner(AgentRole::Conductor).create_network()?;
     net.set_credentials(conductor.access.credentials());
     let ports = (listeners.peer, listeners.client);
     let wakes = [AgentRole::Batcher, AgentRole::Conductor].map(|role| plan.wake_handle(role));
     let add_peer = threads.add_peers(group, wakes, rings.new_peers, counters.clone());
     let control = threads.control.clone();
     let conductor = Conductor::new(net, conductor, ports, pins, rings.conductor, control, counters)?;
-    plan.add_agent(AgentRole::Conductor, slot, conductor.with_new_peers(add_peer));
+    plan.add_agent(AgentRole::Conductor, conductor.with_new_peers(add_peer));
     Ok((rings.log_writer, rings.reader))
 }
 
@@ -486,17 +491,17 @@ fn place_agents<D: Disk + Clone + 'static>(
     let (writer, reader) =
         place_common_agents::<D>(plan, common, rings, (threads, counters), |plan, rings| {
             let batcher = Batcher::new(batcher, start, OsClock, rings, control.clone(), counters);
-            plan.add_agent_without_sockets(AgentRole::Batcher, batcher.with_service(service));
+            plan.add_agent(AgentRole::Batcher, batcher.with_service(service));
         })?;
     let (store, durability) = (parts.store, parts.durability);
     let lists = store.topic_lists(ListLimits::default());
     let writer = LogWriter::new(store, durability, OsClock, writer, control.clone(), counters);
-    plan.add_agent_without_sockets(AgentRole::LogWriter, writer);
-    plan.add_agent_without_sockets(
+    plan.add_agent(
         AgentRole::Reader,
         Reader::new(lists, SyncTask::run_elsewhere, OsClock, reader, control.clone(), counters)
             .with_service(reads),
     );
+    plan.add_log_writer(writer, counters);
     Ok(())
 }
 
@@ -512,7 +517,7 @@ fn place_repair_agents<D: Disk + 'static>(
     let common = CommonParts { conductor, pins: repair.pins.clone(), listeners };
     let place = |plan: &mut Plan, rings| {
         let repair = RepairAgent::new(repair, log_repair, rings, control.clone(), counters);
-        plan.add_agent_without_sockets(AgentRole::Batcher, repair);
+        plan.add_agent(AgentRole::Batcher, repair);
     };
     place_common_agents::<D>(plan, common, rings, (threads, counters), place).map(|_| ())
 }

@@ -84,7 +84,7 @@ impl std::fmt::Display for Durability {
 pub enum ThreadingMode {
     /// `Dedicated` if there are enough cores, otherwise `Shared`.
     Auto,
-    /// One thread for all agents except log writer and reader.
+    /// One thread for all agents except log writer and reader. On a follower, it also writes single entries.
     Shared,
     /// One thread for each agent.
     Dedicated,

@@ -68,6 +68,15 @@ impl<D: Disk> LogStore<D> {
             .is_late(self.ends.written().end_position, self.segments.active().segment.header().segment_bytes)
     }
 
+    /// Whether a seal, a checkpoint, the next segment or a sync of the reader needs a step, also while entries arrive.
+    pub fn has_background_work(&self) -> bool {
+        self.is_syncing()
+            || !self.segments.is_sealed()
+            || self.has_checkpoint_work()
+            || self.has_removed_files()
+            || self.is_preparation_due()
+    }
+
     /// Prepares one slice of the next segment. Returns `true` if more remains.
     ///
     /// # Errors

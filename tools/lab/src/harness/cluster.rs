@@ -50,6 +50,8 @@ pub struct Plan {
     pub proxied: bool,
     /// Whether the nodes use a [`faulty_disk`](super::faulty_disk), which slows their writes.
     pub has_faulty_disks: bool,
+    /// The cluster gets a temporary directory in this one.
+    pub parent_dir: PathBuf,
     pub bug: Option<&'static str>,
     /// Gives each node its own file system of this size, whose power can be cut.
     pub lossy_disk_bytes: Option<u64>,
@@ -75,6 +77,7 @@ impl Plan {
             heartbeat_interval: None,
             proxied: false,
             has_faulty_disks: false,
+            parent_dir: std::env::temp_dir(),
             bug: None,
             lossy_disk_bytes: None,
             has_host_names: false,
@@ -149,7 +152,7 @@ impl Cluster {
         prefix: impl Fn(u16) -> Vec<OsString>,
         interrupt: &Interrupt,
     ) -> LabResult<Self> {
-        let dir = tempfile::Builder::new().prefix("tercet-lab-").tempdir()?;
+        let dir = tempfile::Builder::new().prefix("tercet-lab-").tempdir_in(&plan.parent_dir)?;
         let network = if plan.proxied { Some(Network::start(direct)?) } else { None };
         let (mut nodes, mut disks) = (Vec::new(), Vec::new());
         for own in direct {

@@ -98,6 +98,7 @@ pub mod rare {
         "entry_mended",
         "mending_answer",
         "trim",
+        "single_entry",
         "checkpoint",
         "checkpoint_installed",
         "checkpoint_reached",

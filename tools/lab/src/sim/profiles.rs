@@ -46,7 +46,7 @@ impl Profile {
         name: "default",
         about: "each run draws its features and its faults",
         has_other_features: true,
-        reaches: &["checkpoint", "cold_read", "duplicate"],
+        reaches: &["checkpoint", "cold_read", "duplicate", "single_entry"],
         ..Self::PLAIN
     };
 

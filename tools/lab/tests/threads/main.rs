@@ -26,12 +26,16 @@ mod mutations;
 mod ring_model;
 mod small;
 mod sync_model;
+mod takeovers;
 mod wakes;
 
 // `src/agent/ring.rs` imports `rtrb`. Here this is the model's ring.
 extern crate self as rtrb;
 use ring_model::{Consumer, Producer, PushError, RingBuffer};
 
+#[allow(dead_code)]
+#[path = "../../../../src/base/clock.rs"]
+mod clock;
 #[allow(dead_code)]
 #[path = "../../../../src/agent/control.rs"]
 mod control;
@@ -51,14 +55,23 @@ mod published;
 #[path = "../../../../src/agent/ring.rs"]
 mod ring;
 #[allow(dead_code)]
+#[path = "../../../../src/runtime/takeover.rs"]
+mod takeover;
+#[allow(dead_code)]
 #[path = "../../../../src/base/tls.rs"]
 mod tls;
 #[allow(dead_code)]
 #[path = "../../../../src/agent/wake.rs"]
 mod wake;
 
+/// Replaces `crate::agent` for `takeover.rs`.
+mod agent {
+    pub(crate) use crate::wake;
+}
+
 /// Replaces `crate::base` for the checked files.
 mod base {
+    pub(crate) use crate::clock;
     pub(crate) use crate::ids;
     pub(crate) use crate::sync_model as sync;
     pub(crate) use crate::tls;

@@ -4,7 +4,7 @@
 
 use crate::checker::{Model, explore};
 use crate::sync_model::{Line, Mutation};
-use crate::{logs, small, wakes};
+use crate::{logs, small, takeovers, wakes};
 
 struct Checked {
     file: &'static str,
@@ -68,6 +68,13 @@ const GAUGE: Checked = Checked {
         ("fetch_sub", "a count; only its atomicity matters"),
         ("load(", ALONE),
     ],
+};
+
+const TAKEOVER: Checked = Checked {
+    file: "src/runtime/takeover.rs",
+    text: include_str!("../../../../src/runtime/takeover.rs"),
+    models: &[&[takeovers::HANGING]],
+    unneeded: &[],
 };
 
 /// Replaces `rtrb` in the models. This checks that its assumptions are needed.
@@ -177,6 +184,13 @@ fn incomplete_wake_up_fails() {
     }
     WAKE.must_fail(Mutation::Delayed, "sleeping.store(true");
     WAKE.must_fail(Mutation::Removed, "sleeping.store(true");
+}
+
+#[test]
+fn incomplete_takeover_fails() {
+    TAKEOVER.must_fail(Mutation::Removed, "writing_since_ns.store(now_ns");
+    TAKEOVER.must_fail(Mutation::Removed, "writing_since_ns.store(NOT_WRITING");
+    TAKEOVER.must_fail(Mutation::Delayed, "writing_since_ns.store(NOT_WRITING");
 }
 
 #[test]

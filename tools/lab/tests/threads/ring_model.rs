@@ -77,11 +77,13 @@ impl<T> Producer<T> {
 }
 
 impl<T> Consumer<T> {
+    pub fn slots(&self) -> usize {
+        self.seen_tail.set(self.ring.tail.load(Ordering::Acquire));
+        self.seen_tail.get() - self.head.get()
+    }
+
     fn has_next(&self) -> bool {
-        if self.head.get() == self.seen_tail.get() {
-            self.seen_tail.set(self.ring.tail.load(Ordering::Acquire));
-        }
-        self.head.get() != self.seen_tail.get()
+        self.head.get() != self.seen_tail.get() || self.slots() > 0
     }
 
     pub fn pop(&mut self) -> Result<T, Empty> {

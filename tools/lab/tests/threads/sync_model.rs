@@ -2,7 +2,7 @@
 //! one step ([`Mutation`]) without a copy of the file.
 
 use std::cell::{Cell, RefCell};
-use std::ops::Deref;
+use std::ops::{Deref, DerefMut};
 use std::panic::Location;
 use std::sync::Arc as StdArc;
 pub use std::sync::atomic::Ordering;
@@ -282,5 +282,68 @@ impl<T> Deref for Arc<T> {
 impl<T: Default> Default for Arc<T> {
     fn default() -> Self {
         Self::new(T::default())
+    }
+}
+
+/// Loom's own `try_lock` can block its thread, which would look like a deadlock.
+pub struct Mutex<T> {
+    is_locked: loom::sync::Mutex<bool>,
+    unlocked: loom::sync::Condvar,
+    value: std::sync::Mutex<T>,
+}
+
+pub struct MutexGuard<'a, T> {
+    // The first field, so it is dropped before another thread can lock.
+    value: std::sync::MutexGuard<'a, T>,
+    _unlock: Unlock<'a, T>,
+}
+
+struct Unlock<'a, T>(&'a Mutex<T>);
+
+impl<T> Mutex<T> {
+    pub fn new(value: T) -> Self {
+        Self { is_locked: Default::default(), unlocked: Default::default(), value: value.into() }
+    }
+
+    pub fn lock(&self) -> Result<MutexGuard<'_, T>, ()> {
+        self.acquire(true)
+    }
+
+    pub fn try_lock(&self) -> Result<MutexGuard<'_, T>, ()> {
+        self.acquire(false)
+    }
+
+    fn acquire(&self, waits: bool) -> Result<MutexGuard<'_, T>, ()> {
+        let mut is_locked = self.is_locked.lock().unwrap();
+        while waits && *is_locked {
+            is_locked = self.unlocked.wait(is_locked).unwrap();
+        }
+        if std::mem::replace(&mut *is_locked, true) {
+            return Err(());
+        }
+        Ok(MutexGuard { value: self.value.lock().unwrap(), _unlock: Unlock(self) })
+    }
+}
+
+impl<T> Drop for Unlock<'_, T> {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            *self.0.is_locked.lock().unwrap() = false;
+            self.0.unlocked.notify_one();
+        }
+    }
+}
+
+impl<T> Deref for MutexGuard<'_, T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+impl<T> DerefMut for MutexGuard<'_, T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.value
     }
 }

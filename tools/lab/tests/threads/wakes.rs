@@ -19,16 +19,16 @@ const ACK: u32 = 9;
 pub struct EventFd(Mutex<bool>, Condvar);
 
 impl EventFd {
-    fn new() -> Arc<Self> {
+    pub fn new() -> Arc<Self> {
         Arc::new(Self(Mutex::new(false), Condvar::new()))
     }
 
-    fn signal(&self) {
+    pub fn signal(&self) {
         *self.0.lock().unwrap() = true;
         self.1.notify_one();
     }
 
-    fn wait(&self) {
+    pub fn wait(&self) {
         let mut is_signalled = self.0.lock().unwrap();
         while !*is_signalled {
             is_signalled = self.1.wait(is_signalled).unwrap();

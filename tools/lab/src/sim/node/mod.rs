@@ -41,8 +41,9 @@ use tercet::node::{NewNode, NodeFailure, Restored, restore_to};
 use tercet::raft::is_unknown_tail;
 
 /// Rare states, with the agents' counters that count them.
-const COUNTED: [(&str, &str); 26] = [
+const COUNTED: [(&str, &str); 27] = [
     ("trim", "batcher_trims"),
+    ("single_entry", "log_writer_single_entries"),
     ("checkpoint", "log_writer_checkpoints"),
     ("checkpoint_installed", "batcher_checkpoints_installed"),
     ("checkpoint_reached", "batcher_checkpoints_reached"),
@@ -630,7 +631,13 @@ impl SimNode {
         if is_due(self.writer_due_ns, serving.writer.next_deadline_ns()) {
             serving.forward_commands(&mut self.archive);
             let syncs = self.disk.syncs();
-            let work = serving.writer.do_work(own_ns, &[]);
+            // As the thread `node` does, unless it is busy.
+            let work = if serving.writer.has_single_entry() && self.prng.chance(750_000) {
+                serving.writer.write_single_entry(own_ns);
+                1
+            } else {
+                serving.writer.do_work(own_ns, &[])
+            };
             let flushes_ns = (self.disk.syncs() - syncs) * self.flush_ns;
             self.stalled_until_ns = self.stalled_until_ns.max(now_ns + flushes_ns);
             self.writer_due_ns = (work > 0).then_some(now_ns + delay_ns);

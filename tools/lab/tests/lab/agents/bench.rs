@@ -44,11 +44,13 @@ const ELECTION_NS: u64 = 250 * NS_PER_MS;
 pub struct TestClock {
     pub mono_ns: Rc<Cell<u64>>,
     pub unix_ns: Rc<Cell<u64>>,
+    /// Each reading moves the monotonic time by so much.
+    pub step_ns: Rc<Cell<u64>>,
 }
 
 impl Clock for TestClock {
     fn now_ns(&self) -> u64 {
-        self.mono_ns.get()
+        self.mono_ns.replace(self.mono_ns.get() + self.step_ns.get())
     }
 
     fn unix_ns(&self) -> u64 {

@@ -7,6 +7,7 @@ use tercet::agent::control::{Control, Fatal};
 use tercet::agent::log_writer::LogWriter;
 use tercet::agent::ring::WakeHandle;
 use tercet::agent::rings::{BatcherRings, NodeRings, ReaderRings, make_rings};
+use tercet::base::clock::NS_PER_S;
 use tercet::base::ids::{LogIndex, Term};
 use tercet::entry::{Durability, Entry};
 use tercet::log::hard_state::boot_id_hash;
@@ -20,6 +21,7 @@ use super::bench::{TestClock, batch_after, data_dir, first_entry, formatted, opt
 
 struct Harness {
     disk: SimDisk,
+    clock: TestClock,
     counters: Counters,
     writer: LogWriter<SimDisk, TestClock>,
     control: Control,
@@ -41,11 +43,11 @@ impl Harness {
         let counters = Counters::new();
         let control = Control::new();
         let rings: NodeRings<(), SimFile> = make_rings(&[], |_| WakeHandle::none(), &counters);
-        let ends = rings.log_writer;
-        let writer =
-            LogWriter::new(store, durability, TestClock::default(), ends, control.clone(), &counters);
+        let (ends, clock) = (rings.log_writer, TestClock::default());
+        let writer = LogWriter::new(store, durability, clock.clone(), ends, control.clone(), &counters);
         let mut harness = Self {
             disk,
+            clock,
             counters,
             writer,
             control,
@@ -61,6 +63,20 @@ impl Harness {
 
     fn hand(&mut self, command: LogCommand) {
         assert!(self.batcher.to_writer.push(command).is_ok());
+    }
+
+    /// Writes as the two threads of `shared` mode do. Returns whether `node` has written.
+    fn write(&mut self, entry: Entry) -> bool {
+        let report = progress(0, entry.index().0);
+        self.hand(LogCommand::Append(entry));
+        let is_single = self.writer.has_single_entry();
+        if is_single {
+            self.writer.write_single_entry(self.now_ns);
+            assert_eq!(self.batcher.from_writer.pop(), Some(report));
+        } else {
+            assert!(self.turn().contains(&report));
+        }
+        is_single
     }
 
     fn turn(&mut self) -> Vec<LogEvent> {
@@ -113,6 +129,58 @@ fn pitfall_28_flush_reports_contain_the_generation() {
     );
     harness.hand(LogCommand::Append(new[0].clone()));
     assert_eq!(harness.turn(), [progress(1, 2)]);
+}
+
+#[test]
+fn node_writes_only_single_awaited_entries() {
+    let mut harness = Harness::new();
+    let mut entries = run_after_first(4, 1).into_iter();
+    let mut next = || entries.next().unwrap();
+    assert!(!harness.writer.has_single_entry());
+    assert!(harness.write(next()));
+    harness.hand(LogCommand::Append(next()));
+    assert!(!harness.write(next()), "two entries");
+    harness.hand(LogCommand::LimitSegmentAge(None));
+    assert!(!harness.writer.has_single_entry());
+    harness.turn();
+    harness.batcher.commit_tail.await_disk(false);
+    assert!(!harness.write(next()), "a leader");
+}
+
+#[test]
+fn node_leaves_new_segments_to_the_writer() {
+    let mut harness = Harness::new();
+    let mut entries = large_run_after_first(3, 1);
+    (4..=7).for_each(|sequence| entries.push(batch_after(entries.last().unwrap(), 1, sequence, 100)));
+    let by_node: Vec<bool> = entries.into_iter().map(|entry| harness.write(entry)).collect();
+    // The new segment, the second slot of the seal, and the next file. Its zeros pause after this burst.
+    assert_eq!(by_node, [true, true, false, false, false, true, true]);
+}
+
+#[test]
+fn node_does_not_write_to_a_slow_disk() {
+    let mut harness = Harness::new();
+    let mut entries = run_after_first(200, 1).into_iter();
+    let mut write = |step_ns| -> Vec<bool> {
+        harness.clock.step_ns.set(step_ns);
+        entries.by_ref().take(100).map(|entry| harness.write(entry)).collect()
+    };
+    let (slow, fast_again) = (write(NS_PER_S), write(0));
+    assert!(slow[0] && slow[1] && !slow[10..].contains(&true), "{slow:?}");
+    assert!(!fast_again[0] && !fast_again[50..].contains(&false), "{fast_again:?}");
+}
+
+#[test]
+fn pitfall_55_failed_write_of_node_is_final() {
+    let mut harness = Harness::new();
+    let entries = run_after_first(2, 1);
+    harness.disk.plan(2, Fault::Io);
+    harness.hand(LogCommand::Append(entries[0].clone()));
+    harness.writer.write_single_entry(harness.now_ns);
+    assert!(matches!(harness.control.fatal(), Some(Fatal::Disk(_))));
+    harness.hand(LogCommand::Append(entries[1].clone()));
+    assert!(!harness.writer.has_single_entry());
+    assert_eq!(harness.turn(), []);
 }
 
 #[test]
