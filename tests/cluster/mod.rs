@@ -312,6 +312,12 @@ impl TestNode {
             NodeProcess::start(command, &self.config, arguments, on_line).expect("the binary starts");
     }
 
+    /// Waits until the log contains `text`, and returns all of it. A line can arrive later than the answer to its request.
+    pub fn wait_log(&self, text: &str) -> String {
+        let what = format!("node {} logs '{text}'", self.id);
+        wait_for(&what, || Some(self.stderr()).filter(|log| log.contains(text)))
+    }
+
     pub fn stderr(&self) -> String {
         self.stderr.lock().expect("no panic").join("\n")
     }

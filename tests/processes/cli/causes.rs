@@ -130,7 +130,7 @@ fn mistaken_directories_are_refused() {
     fs::rename(&data_dir, format!("{data_dir}\r")).unwrap();
     assert!(run(&["format", "--config", node.config()]).expect_code(0).text().contains("already formatted"));
     node.start();
-    assert!(node.stderr().contains("has a control character in its name"), "{}", node.stderr());
+    node.wait_log("has a control character in its name");
     assert_eq!(cluster.read(0, "t"), b"one\n");
 }
 

@@ -59,7 +59,7 @@ fn leader_with_expired_certificate_is_replaced() {
     wait_for("another leader", || (metric(http, "tercet_is_leader") == 0.0).then_some(()));
     cluster.publish("a\n");
     assert_eq!(metric(http, "tercet_refuses_clients"), 1.0);
-    let log = cluster.nodes[leader].stderr();
+    let log = cluster.nodes[leader].wait_log(".pem has expired");
     let own = files.path().join(format!("node-{}.pem", cluster.nodes[leader].id));
     let cause = format!("the certificate in {} has expired", own.display());
     assert_eq!(log.matches(&cause).count(), 1, "{log}");

@@ -342,7 +342,7 @@ fn permissions_are_explained_and_taken_away() {
     publish("orders.new", &[]).expect_code(1).expect_line(
         "may not publish to 'orders.new'; change the clients file of the nodes; no line was published",
     );
-    let log = cluster.nodes[0].stderr();
+    let log = cluster.nodes[0].wait_log("refused a request");
     let refusal = log.lines().find(|line| line.contains("refused a request")).expect("a line");
     assert!(
         refusal.contains(" from 127.0.0.1:") && refusal.contains("(billing.client.tercet.internal, sha256:")
@@ -351,7 +351,7 @@ fn permissions_are_explained_and_taken_away() {
         .expect_code(1)
         .expect_line("may not use the producer 'usgs'");
     run(&["producer", "delete", "old", "--servers", &server]).expect_code(0);
-    let log = cluster.nodes[0].stderr();
+    let log = cluster.nodes[0].wait_log("deletion of producer");
     assert!(log.contains("deletion of producer 'old' from 127.0.0.1:"), "{log}");
     run(&["subscribe", "--topic", "invoices.*", "--until-end", "--servers", &server]).expect_code(0);
     run(&["subscribe", "--until-end", "--servers", &server]).expect_code(1).expect_line("may not read '*'");

@@ -133,7 +133,7 @@ fn file_size_limit_is_named() {
         status.contains("file size limit reached").then_some(status)
     });
     assert!(status.contains("LimitFSIZE=") && !status.contains("disk full"), "{status}");
-    assert!(cluster.nodes[0].stderr().contains("file size limit reached"), "{}", cluster.nodes[0].stderr());
+    cluster.nodes[0].wait_log("file size limit reached");
 }
 
 #[test]

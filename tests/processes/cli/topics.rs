@@ -121,7 +121,10 @@ fn every_node_lists_what_a_subscriber_counts() {
     wait_for("new lists", || {
         (lists(&cluster, 0).iter().filter(|it| is_made_again(it)).count() > 1).then_some(())
     });
-    assert_eq!(cluster.nodes[1].stderr().matches("until this node can write topic lists").count(), 1);
+    assert_eq!(
+        cluster.nodes[1].wait_log("topic lists").matches("until this node can write topic lists").count(),
+        1
+    );
     cluster.stop_and_verify();
 }
 

@@ -202,7 +202,7 @@ fn pitfall_48_wiped_and_stale_nodes_elect_nobody() {
     let refused = member(&["replace", "--node", &id, "--timeout", "3s"], &cluster.servers());
     refused.expect_code(3).expect_line("no leader");
     // The wiped node reports which node refuses it, and does not wait for a new cluster.
-    let stderr = cluster.nodes[wiped].stderr();
+    let stderr = cluster.nodes[wiped].wait_log("it was refused by node");
     let by = format!("takes no part: it was refused by node {}, whose cluster", cluster.nodes[stale].id);
     let advice = format!("`tercet member replace --servers LIST --node {id}`");
     assert!(stderr.lines().any(|line| line.contains(&by) && line.contains(&advice)), "{stderr}");
@@ -257,7 +257,7 @@ fn pitfall_48_new_cluster_needs_all_voters() {
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
     assert_no_leader(&cluster, &[0, 1]);
-    let stderr = cluster.nodes[0].stderr();
+    let stderr = cluster.nodes[0].wait_log("waiting for node 3:");
     let shown = run(&["status", "--servers", &cluster.server(0)]).expect_code(3).text();
     assert!(shown.contains("waiting for nodes"), "{shown}");
     assert!(stderr.contains("waiting for node 3:") && !stderr.contains("waiting for node 2"), "{stderr}");
@@ -497,7 +497,7 @@ fn node_is_replaced_from_checkpoint_alone() {
         (flushed >= rows[wiped]["last_index"].as_u64()).then_some(())
     });
     member(&["promote", "--node", &id, "--timeout", "5s"], &cluster.servers()).expect_code(0);
-    let stderr = cluster.nodes[wiped].stderr();
+    let stderr = cluster.nodes[wiped].wait_log("restored from");
     assert!(stderr.contains("restored from the leader's checkpoint"), "{stderr}");
 }
 

@@ -90,7 +90,7 @@ fn pitfall_61_damage_is_repaired_at_start() {
     sealed.damage();
     locations[locations.len() - 1].damage();
     cluster.nodes[follower].start();
-    assert!(cluster.nodes[follower].stderr().contains("repaired"), "{}", cluster.nodes[follower].stderr());
+    cluster.nodes[follower].wait_log("repaired");
     // Without the leader, the repaired node is needed for a quorum.
     cluster.nodes[leader].kill();
     cluster.publish(b"after the damage\n");
@@ -230,7 +230,7 @@ fn damaged_uncommitted_entries_are_truncated() {
     }
     let ended = publisher.wait();
     ended.expect_code(0);
-    let stderr = cluster.nodes[leader].stderr();
+    let stderr = cluster.nodes[leader].wait_log("never committed");
     assert!(stderr.contains("were never committed"), "{stderr}");
     cluster.assert_events(&input);
     cluster.stop_and_verify();
@@ -300,7 +300,7 @@ fn missing_segment_is_rebuilt() {
     flip(&files[0], 40);
     fs::remove_file(&files[1]).unwrap();
     cluster.nodes[follower].start();
-    let stderr = cluster.nodes[follower].stderr();
+    let stderr = cluster.nodes[follower].wait_log("repaired");
     assert!(stderr.contains("rebuilt the damaged header of") && stderr.contains("repaired"), "{stderr}");
     cluster.assert_events(&input);
     cluster.stop_and_verify();

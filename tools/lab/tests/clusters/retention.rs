@@ -152,11 +152,7 @@ fn follower_behind_log_start_gets_checkpoint() {
     lines = publish(&cluster, lines, 4);
     // Now that the follower is back, the others delete the segment that they kept for it.
     let rows = cluster.wait_log_start();
-    assert!(
-        cluster.nodes[away].stderr().contains("restored from the leader's checkpoint"),
-        "{}",
-        cluster.nodes[away].stderr()
-    );
+    cluster.nodes[away].wait_log("restored from the leader's checkpoint");
     for row in &rows {
         for name in ["first_offset", "last_offset", "producers_checksum", "producers"] {
             assert_eq!(row[name], rows[0][name], "{name}");
@@ -223,7 +219,7 @@ fn pitfall_64_one_settings_file_deletes_nothing() {
         transfer(&cluster, leader);
         let rows = cluster.wait_log_start();
         assert_eq!(number(&rows[0], "first_offset"), 1, "node {} leads", leader + 1);
-        let log = cluster.nodes[leader].stderr();
+        let log = cluster.nodes[leader].wait_log("node 3: not set");
         let what = "log.retention_bytes is not set for the whole cluster (node 1: 8MiB, node 2: 8MiB, node 3: not set)";
         assert_eq!(log.matches(what).count(), 1, "{log}");
     }
@@ -238,7 +234,7 @@ fn pitfall_64_one_settings_file_deletes_nothing() {
         (number(&rows[0], "first_offset") > 2000).then_some(rows)
     });
     assert_eq!(number(&rows[0], "last_offset"), lines as u64);
-    let log = cluster.nodes[cluster.leader()].stderr();
+    let log = cluster.nodes[cluster.leader()].wait_log("deleted the events 1 to ");
     let what = "deleted the events 1 to ";
     let line = log.lines().find(|line| line.contains(what)).unwrap_or_else(|| panic!("{log}"));
     assert!(line.ends_with("the log is larger than log.retention_bytes = 8MiB"), "{line}");
@@ -260,7 +256,7 @@ fn quiet_log_deletes_old_events() {
         let is_empty = |row: &Value| number(row, "first_offset") == 0 && number(row, "last_offset") == 3;
         rows.iter().all(is_empty).then_some(())
     });
-    let log = cluster.nodes[cluster.leader()].stderr();
+    let log = cluster.nodes[cluster.leader()].wait_log("deleted the events 1 to 3");
     assert!(log.contains("deleted the events 1 to 3: they are older than log.retention_age = 1s"), "{log}");
     let read = |cluster: &TestCluster, position: usize| {
         let server = cluster.server(position);

@@ -82,11 +82,7 @@ fn rollback_can_be_accepted_as_loss() {
     cluster.nodes[2].wait_ready();
     cluster.leader();
     cluster.publish("after\n");
-    assert!(
-        cluster.nodes[2].stderr().contains("gave up the entries that it may have lost"),
-        "{}",
-        cluster.nodes[2].stderr()
-    );
+    cluster.nodes[2].wait_log("gave up the entries that it may have lost");
     for position in [1, 2] {
         assert!(cluster.read(position, "t") == b"before\nafter\n", "node {}", position + 1);
     }

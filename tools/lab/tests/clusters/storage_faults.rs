@@ -91,11 +91,7 @@ fn full_disk_ends_leadership_without_losses() {
         70_000,
         "all events are acknowledged, although one of three disks is full"
     );
-    assert!(
-        cluster.nodes[leader].stderr().contains("No space left on device"),
-        "{}",
-        cluster.nodes[leader].stderr()
-    );
+    cluster.nodes[leader].wait_log("No space left on device");
     let rows = wait_for("a status of every node", || {
         let rows = cluster.status();
         rows.iter().all(|row| row["error"].is_null()).then_some(rows)
@@ -122,7 +118,7 @@ fn full_disk_ends_leadership_without_losses() {
 
     fs::remove_file(ballast).unwrap();
     cluster.assert_events(&events);
-    assert!(cluster.nodes[leader].stderr().contains("the log accepts entries again"));
+    cluster.nodes[leader].wait_log("the log accepts entries again");
     cluster.stop_and_verify();
 }
 
@@ -239,7 +235,7 @@ fn idle_clients_cannot_exhaust_file_descriptors() {
     cluster.nodes.iter_mut().for_each(TestNode::launch);
     cluster.nodes.iter_mut().for_each(TestNode::wait_ready);
     let leader = cluster.leader();
-    assert!(cluster.nodes[leader].stderr().contains("raise it"), "{}", cluster.nodes[leader].stderr());
+    cluster.nodes[leader].wait_log("raise it");
     let servers = cluster.servers();
     let mut publisher = spawn(&["publish", "--servers", &servers, "--topic", "t", "--producer", "p"]);
     let events = lines(30_000);
@@ -656,13 +652,13 @@ fn read_error_is_repaired_without_exit() {
     });
     let _ = strace.kill();
     let _ = strace.wait();
-    let stderr = cluster.nodes[follower].stderr();
     // The node restarts its threads. If that closes the connection before the error is sent, the client retries and gets the event.
     if refused.code != Some(0) {
         refused.expect_code(1).expect_line("cannot read its log at offset 1");
-    } else if !stderr.contains("Input/output error") {
+    } else if reader.exists() && !cluster.nodes[follower].stderr().contains("Input/output error") {
         return skip(Skip::NotPermitted, "strace can't attach to a process");
     }
+    let stderr = cluster.nodes[follower].wait_log("Input/output error");
     assert!(
         stderr.contains("Input/output error") && stderr.contains("group-0/seg-"),
         "the file is named: {stderr}"
