@@ -8,7 +8,7 @@
 //! # Rules for these files
 //!
 //! * Use atomics only from `base::sync`.
-//! * Use only paths to `crate::base`, to neighbours that are included too, and to other crates.
+//! * Use only paths to `crate::base`, to files that are included too, and to other crates.
 //! * Put unit tests beside the file, because this program would run them outside a model.
 //!
 //! # Alternatives
