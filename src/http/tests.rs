@@ -1,11 +1,13 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::{Exchange, HttpServer, Limits};
 
 const LIMITS: Limits = Limits {
-    connections_max: 4,
+    // More than a test opens: a closed connection counts until its thread has ended.
+    connections_max: 64,
     head_bytes_max: 1024,
     timeout: Duration::from_secs(10),
     idle_timeout: Some(Duration::from_secs(10)),
@@ -109,13 +111,14 @@ fn client_is_asked_for_its_body_only_if_it_is_read() {
 
 #[test]
 fn only_idle_connections_close_for_new_ones() {
-    let (server, address) = start(LIMITS);
+    let limits = Limits { connections_max: 4, ..LIMITS };
+    let (server, address) = start(limits);
     let connect = |text: &str| {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.write_all(text.as_bytes()).unwrap();
         stream
     };
-    let mut busy: Vec<TcpStream> = (0..LIMITS.connections_max - 1)
+    let mut busy: Vec<TcpStream> = (0..limits.connections_max - 1)
         .map(|_| {
             let mut stream = connect("POST / HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n");
             stream.read_exact(&mut [0; 25]).unwrap();
@@ -125,9 +128,12 @@ fn only_idle_connections_close_for_new_ones() {
     for _ in 0..3 {
         let mut stream = connect("GET / HTTP/1.1\r\n\r\n");
         stream.read_exact(&mut [0; 15]).unwrap();
-        // It is idle soon.
         std::mem::forget(stream);
-        std::thread::sleep(Duration::from_millis(20));
+        let deadline = Instant::now() + LIMITS.timeout;
+        while server.open.lock().iter().all(|open| open.has_request.load(Ordering::SeqCst)) {
+            assert!(Instant::now() < deadline, "the connection does not become idle");
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
     for stream in &mut busy {
         stream.write_all(b"x").unwrap();
