@@ -57,7 +57,10 @@ pub fn set_leadership(leadership: impl Fn() -> Option<(bool, u64)> + Send + 'sta
 /// ignored, so logging never blocks or ends the node.
 fn stderr_thread() -> SyncSender<Message> {
     let (sender, receiver) = sync_channel(QUEUED_LINES_MAX);
-    std::thread::spawn(move || write_lines(&receiver, &mut io::stderr(), REPEAT_TIME));
+    // Without a name, it would have that of the thread that logs first.
+    let thread = std::thread::Builder::new().name("stderr".to_owned());
+    // If the system refuses it, the lines are dropped.
+    let _ = thread.spawn(move || write_lines(&receiver, &mut io::stderr(), REPEAT_TIME));
     sender
 }
 
