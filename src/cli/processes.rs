@@ -1,5 +1,6 @@
 //! Resource usage of node processes on this machine, read from `/proc`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -117,6 +118,49 @@ impl MachineTicks {
     }
 }
 
+/// How many interrupts of devices each core has handled since the start of this machine.
+#[derive(Clone, Debug, Default)]
+pub struct Interrupts(BTreeMap<usize, u64>);
+
+impl Interrupts {
+    /// Empty if `/proc/interrupts` can't be read.
+    pub fn now() -> Self {
+        Self::parse(&fs::read_to_string("/proc/interrupts").unwrap_or_default())
+    }
+
+    fn parse(table: &str) -> Self {
+        let mut lines = table.lines().map(str::split_whitespace);
+        // Cores that are offline have no column.
+        let cores: Vec<usize> = lines
+            .next()
+            .into_iter()
+            .flatten()
+            .map_while(|name| name.strip_prefix("CPU")?.parse().ok())
+            .collect();
+        let mut counts = BTreeMap::new();
+        for mut fields in lines {
+            // Devices have numbers. Timers and other cores have names.
+            if fields.next().is_some_and(|name| name.trim_end_matches(':').parse::<u32>().is_ok()) {
+                for (core, count) in cores.iter().zip(fields.map_while(|count| count.parse::<u64>().ok())) {
+                    *counts.entry(*core).or_default() += count;
+                }
+            }
+        }
+        Self(counts)
+    }
+
+    /// The core that has handled most of them since `before`.
+    pub fn busiest_core_since(&self, before: &Self) -> Option<usize> {
+        let growth = |core| self.0[core].saturating_sub(before.0.get(core).copied().unwrap_or(0));
+        self.0.keys().filter(|core| growth(*core) > 0).max_by_key(|core| growth(*core)).copied()
+    }
+}
+
+/// The cores on which this thread may run.
+pub fn own_cores() -> Vec<usize> {
+    core_affinity::get_core_ids().unwrap_or_default().iter().map(|core| core.id).collect()
+}
+
 fn cpu_s(stat: &str) -> Option<f64> {
     // The process name can contain parentheses, so the fields are counted from the last one.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
@@ -135,8 +179,8 @@ mod tests {
     use std::net::TcpListener;
 
     use super::{
-        Duration, MachineTicks, cpu_s, find_throttled_time, fs, listener, listening_inode, status_bytes,
-        usage,
+        Duration, Interrupts, MachineTicks, cpu_s, find_throttled_time, fs, listener, listening_inode,
+        status_bytes, usage,
     };
 
     #[test]
@@ -169,6 +213,20 @@ mod tests {
         for broken in ["", "cpu0 1 2 3 4 5 6 7 8", "cpu  1 2 3 4 5 6 7", "cpu  1 2 3 4 5 6 7 x"] {
             assert_eq!(MachineTicks::parse(broken), None, "{broken}");
         }
+    }
+
+    #[test]
+    fn core_with_most_new_interrupts_is_found() {
+        let at = |network: u32, disk: u32, timer: u32| {
+            Interrupts::parse(&format!(
+                "      CPU0 CPU2\n 35: {network} 0 PCI-MSIX 1-edge eth0\n 36: 4 {disk} 17 Edge disk\nLOC: {timer} 0 Local timer\nERR: 0\n"
+            ))
+        };
+        let before = at(9_000, 10, 0);
+        assert_eq!(at(9_005, 50, 700).busiest_core_since(&before), Some(2));
+        assert_eq!(at(9_500, 50, 700).busiest_core_since(&before), Some(0));
+        assert_eq!(at(9_000, 10, 700).busiest_core_since(&before), None);
+        assert_eq!(Interrupts::parse("garbage\n1: 5\n").busiest_core_since(&before), None);
     }
 
     #[test]

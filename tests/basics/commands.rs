@@ -565,6 +565,7 @@ fn bench_counts_the_wait_for_its_next_send() {
     // An event waits for up to 10 ms. A busy machine can only add to that.
     let report = bench("2000", "10ms").json();
     assert!(report["p90_us"].as_f64().unwrap() >= 8_000.0, "{report}");
+    assert_eq!(report["send_interval_us"], 10_000.0);
     bench("2000", "11ms").expect_code(2).expect_line("--send-interval is over 1/200 of --duration");
     bench("max", "1ms").expect_code(2).expect_line("omit --send-interval");
 }

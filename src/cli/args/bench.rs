@@ -25,7 +25,7 @@ pub enum Rate {
 The exit code is 1 if the result is not valid:\n\
 - a connection failed,\n\
 - more than 1 % of the events were not acknowledged in time, or\n\
-- this machine was too busy to send the events in time.\n\
+- this machine was too busy: 1 % of the events were sent over 1 ms late, and later than half of the p99.\n\
 With --rate ladder, it is 1 only if no rate below the maximum gave a valid result.\n\
 If nodes run on this machine, the command first measures its disk and its network for about 2 seconds."
 )]
@@ -62,8 +62,8 @@ pub struct BenchOptions {
     /// Duration of the load before the measurement
     #[arg(long, default_value = "2s", value_parser = parse_duration)]
     pub warmup: Duration,
-    /// Fixed time between two sends of a connection, for example 200us. Default: after a send, wait for an acknowledgement, but
-    /// at most 1 ms
+    /// Fixed time between two sends of a connection, for example 200us; at most 1/200 of --duration. Default: after a send, wait
+    /// for an acknowledgement, but at most 1 ms
     #[arg(long, value_parser = parse_duration)]
     pub send_interval: Option<Duration>,
     /// Print one JSON object

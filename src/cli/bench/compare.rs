@@ -42,7 +42,7 @@ fn warnings(before: &Value, after: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     // The rates of a ladder depend on its maximum.
     let rate = before["steps"].is_null().then_some("rate");
-    let settings = ["size", "connections", "duration_s", "durability", "environment"];
+    let settings = ["size", "connections", "send_interval_us", "duration_s", "durability", "environment"];
     for setting in rate.into_iter().chain(settings).filter(|setting| before[*setting] != after[*setting]) {
         let (old, new) = (&before[setting], &after[setting]);
         warnings.push(format!("the results differ in {setting}: {old} and {new}"));
@@ -194,6 +194,8 @@ mod tests {
     fn different_loads_and_invalid_results_are_reported() {
         let fixed = json!({ "rate": 5_000.0, "size": 512 });
         assert!(warnings(&fixed, &fixed).is_empty());
+        let paced = json!({ "rate": 5_000.0, "size": 512, "send_interval_us": 200.0 });
+        assert_eq!(warnings(&fixed, &paced), ["the results differ in send_interval_us: null and 200.0"]);
         let killed = json!({ "size": 512, "leader_kill": {}, "problem": "the rate was missed" });
         let found = warnings(&fixed, &killed);
         assert_eq!(

@@ -210,6 +210,8 @@ fn environment(report: &Report) -> String {
         ("Processor".to_owned(), format!("{}, {} cores", machine.cpu, machine.cores)),
         ("System".to_owned(), machine.kernel.clone()),
     ];
+    let interval = run.send_interval.map(|interval| show::time(interval.as_nanos() as f64));
+    rows.extend(interval.map(|interval| ("Time between two sends".to_owned(), interval)));
     rows.extend(report.file_system.clone().map(|kind| ("File system".to_owned(), kind)));
     if let Some(stolen) = run.costs.stolen_pct {
         let name = "Used by other virtual machines".to_owned();

@@ -14,7 +14,7 @@ use crate::cli::exit::{FAILED, Failure, INTERRUPTED};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output;
 use crate::cli::pace::Pace;
-use crate::cli::processes::{self, MachineTicks, Usage};
+use crate::cli::processes::{self, Interrupts, MachineTicks, Usage};
 use crate::cli::status::ANSWER_TIMEOUT;
 use crate::{Cluster, Publisher};
 
@@ -123,7 +123,7 @@ fn watch(
     sleep_until(plan.start + plan.warmup, interrupt);
     let latency_before = cluster.latency().ok();
     let (before, own_before, machine_before) = (usages(nodes), own_cpu_s(), MachineTicks::now());
-    let throttled_before = processes::throttled_time();
+    let (throttled_before, interrupts_before) = (processes::throttled_time(), Interrupts::now());
     let (mut kill, mut restart) = (None, None);
     if kill_leader && !interrupt.is_set() {
         let half = plan.duration / 2;
@@ -144,15 +144,17 @@ fn watch(
     }
     sleep_until(plan.start + plan.end(), interrupt);
     let costs = nodes.iter().zip(before).filter_map(|(node, before)| cost(node, before?, restart.as_ref()));
-    let costs = costs.collect();
+    let nodes = costs.collect();
     let (own_after, machine_after) = (own_cpu_s(), MachineTicks::now());
     let stolen_pct = machine_before.zip(machine_after).map(|(before, after)| after.stolen_pct_since(&before));
     let throttled =
         processes::throttled_time().zip(throttled_before).map(|(after, before)| after.saturating_sub(before));
+    let interrupt_core = Interrupts::now().busiest_core_since(&interrupts_before);
+    let (own_cpu_s, own_cores) = (own_after - own_before, processes::own_cores());
     // Without an answer, the result only lacks the stages.
     let latency = cluster.latency().ok();
     let stages = latency.map(|after| Stages::between(latency_before.as_ref(), after, plan.duration));
-    Ok((Costs { nodes: costs, own_cpu_s: own_after - own_before, stolen_pct, throttled }, kill, stages))
+    Ok((Costs { nodes, own_cpu_s, own_cores, interrupt_core, stolen_pct, throttled }, kill, stages))
 }
 
 /// A killed node has a new process.

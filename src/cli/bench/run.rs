@@ -64,6 +64,10 @@ impl NodeCost {
 pub struct Costs {
     pub nodes: Vec<NodeCost>,
     pub own_cpu_s: f64,
+    /// The cores on which this program may run.
+    pub own_cores: Vec<usize>,
+    /// The core that has handled most interrupts of devices, if known. Each flush wakes it, wherever the nodes run.
+    pub interrupt_core: Option<usize>,
     /// Share of CPU time that the hypervisor gave to other virtual machines, if known. A high value makes the result
     /// useless.
     pub stolen_pct: Option<f64>,
@@ -92,6 +96,8 @@ pub struct Run {
     pub size: u64,
     pub duration: Duration,
     pub connections: u16,
+    /// `None`: natural batches.
+    pub send_interval: Option<Duration>,
     pub latency: Timeline,
     pub late_p99_ns: u64,
     pub scheduled: u64,
@@ -121,6 +127,7 @@ impl Run {
             size: options.size,
             duration: options.duration,
             connections: options.connections,
+            send_interval: options.send_interval,
             latency,
             late_p99_ns: lateness.quantile_ns(0.99),
             scheduled: sum(|one| one.scheduled),
@@ -165,15 +172,24 @@ impl Run {
         if self.late_p99_ns <= LATE_MAX.as_nanos() as u64 {
             return None;
         }
-        let throttled = self.costs.throttled.unwrap_or_default();
-        let cause = if throttled >= self.duration.mul_f64(PAUSED_PCT_MIN / 100.0) {
-            format!("the CPU limit of its cgroup stopped it for {}", show::time(throttled.as_nanos() as f64))
+        let Costs { own_cores, interrupt_core, stolen_pct, throttled, .. } = &self.costs;
+        let (throttled, own_core) = (throttled.unwrap_or_default(), own_cores.first().copied());
+        let (cause, core) = if throttled >= self.duration.mul_f64(PAUSED_PCT_MIN / 100.0) {
+            let time = show::time(throttled.as_nanos() as f64);
+            (format!("the CPU limit of its cgroup stopped it for {time}"), own_core)
         } else {
-            let stolen_pct = self.costs.stolen_pct.filter(|pct| *pct >= PAUSED_PCT_MIN)?;
-            format!("the host took {stolen_pct:.1} % of the CPU time (steal)")
+            let stolen_pct = stolen_pct.filter(|pct| *pct >= PAUSED_PCT_MIN)?;
+            (format!("the host took {stolen_pct:.1} % of the CPU time (steal)"), interrupt_core.or(own_core))
+        };
+        let advice = match core.filter(|core| *own_cores != [*core]) {
+            Some(core) if Some(core) == *interrupt_core => {
+                format!("on the core that handles the disk, with `taskset -c {core}`, or ")
+            }
+            Some(core) => format!("on one core with `taskset -c {core}`, or "),
+            None => String::new(),
         };
         Some(format!(
-            "This machine paused the load: {cause}. Measure on one core with `taskset -c 0`, or on real machines with --servers."
+            "This machine paused the load: {cause}. Measure {advice}on real machines with --servers."
         ))
     }
 
@@ -236,6 +252,8 @@ impl Run {
             "generator_cpu_s": self.costs.own_cpu_s,
             "stolen_pct": self.costs.stolen_pct,
             "throttled_s": self.costs.throttled.map(|time| time.as_secs_f64()),
+            "interrupt_core": self.costs.interrupt_core,
+            "send_interval_us": self.send_interval.map(|interval| us(interval.as_nanos() as u64)),
             "size": self.size,
             "connections": self.connections,
             "duration_s": self.duration.as_secs_f64(),
@@ -285,6 +303,7 @@ pub mod tests {
             size: 512,
             duration: DURATION,
             connections: 1,
+            send_interval: None,
             latency,
             late_p99_ns: 100_000,
             scheduled: 10_000,
@@ -292,7 +311,14 @@ pub mod tests {
             acknowledged: 10_000,
             unacknowledged: 0,
             failures: 0,
-            costs: Costs { nodes: Vec::new(), own_cpu_s: 0.1, stolen_pct: Some(2.5), throttled: None },
+            costs: Costs {
+                nodes: Vec::new(),
+                own_cpu_s: 0.1,
+                own_cores: vec![0, 1],
+                interrupt_core: None,
+                stolen_pct: Some(2.5),
+                throttled: None,
+            },
             end_to_end: None,
             kill: None,
             stages: None,
@@ -329,6 +355,29 @@ pub mod tests {
         assert!(describe(9_000_000, 14.0, 800).unwrap().contains("cgroup stopped it for 800"));
         assert_eq!(describe(900_000, 14.0, 800), None, "the load was in time");
         assert_eq!(describe(9_000_000, 0.3, 20), None, "the machine was only busy");
+    }
+
+    #[test]
+    fn advice_names_only_a_core_that_helps() {
+        let advise = |own_cores: &[usize], interrupt_core, throttled_ms| {
+            let (own_cores, throttled) = (own_cores.to_vec(), Some(Duration::from_millis(throttled_ms)));
+            let costs = Costs { own_cores, interrupt_core, throttled, ..run().costs };
+            let line = Run { late_p99_ns: 9_000_000, costs, ..run() }.describe_pauses().unwrap();
+            assert!(line.ends_with("on real machines with --servers."), "{line}");
+            line.split('`').nth(1).map(str::to_owned)
+        };
+        assert_eq!(advise(&[0, 1], Some(1), 0).unwrap(), "taskset -c 1");
+        assert_eq!(advise(&[0], Some(1), 0).unwrap(), "taskset -c 1", "the disk keeps a second core awake");
+        assert_eq!(advise(&[2, 3], None, 0).unwrap(), "taskset -c 2");
+        assert_eq!(
+            advise(&[2, 3], Some(1), 800).unwrap(),
+            "taskset -c 2",
+            "a cgroup doesn't pay for interrupts"
+        );
+        assert_eq!(
+            [advise(&[1], Some(1), 0), advise(&[0], None, 0), advise(&[0], Some(1), 800)],
+            [None, None, None]
+        );
     }
 
     #[test]
