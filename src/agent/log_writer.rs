@@ -36,7 +36,7 @@ const SYNC_LIMIT_NS: u64 = 250 * NS_PER_MS;
 const PREPARE_EVERY_NS: u64 = 5 * NS_PER_MS;
 /// Beside such a write, two wake-ups hardly matter, but the other agents would wait too long.
 const SLOW_WRITE_NS: u64 = 2 * NS_PER_MS;
-/// With so many slow writes among the last 32, only this agent's own thread writes.
+/// With so many slow writes among the last 32, only this agent's own thread writes, and zeros pause sooner.
 const SLOW_WRITES_LIMIT: u32 = 3;
 
 counter_set!(LogWriterCounters {
@@ -198,9 +198,13 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         self.rings.commit_tail.is_disk_awaited()
             && !self.failed
             && self.retry_at_ns.is_none()
-            && self.slow_writes.count_ones() < SLOW_WRITES_LIMIT
+            && self.are_writes_quick()
             && !self.store.needs_roll(entry)
             && !self.store.has_background_work()
+    }
+
+    const fn are_writes_quick(&self) -> bool {
+        self.slow_writes.count_ones() < SLOW_WRITES_LIMIT
     }
 
     /// Makes that entry stable and reports it. Other work would delay the acknowledgement, so it waits for the next turn.
@@ -341,7 +345,9 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             }
         }
         self.counters.bytes_written.add(bytes as u64);
-        self.store.note_growth(bytes as u64, now_ns);
+        // In a `memory` cluster, the time of a write says nothing about the disk.
+        let is_disk_quick = self.durability == Durability::Disk && self.are_writes_quick();
+        self.store.note_growth(bytes as u64, is_disk_quick, now_ns);
         Ok((commands, hard_state))
     }
 

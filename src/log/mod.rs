@@ -102,7 +102,7 @@ use crate::base::limits::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
 /// How much of the end of a log is read at the start. That takes a fraction of a second on a slow disk.
 const START_READ_BYTES: u64 = 128 << 20;
-/// Above this rate, zeros for the next segment cost the entries more time than they save (decision 0002).
+/// Above this rate, zeros for the next segment cost the entries on a slow disk more time than they save (decision 0002).
 const SLOW_BYTES_PER_S: u64 = 8_000_000;
 
 /// Group and segment size of a log, and how it is read and recycled.

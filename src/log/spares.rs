@@ -52,8 +52,8 @@ impl<F: DiskFile> Spares<F> {
         Self { spare: None, free: Vec::new(), refusal: None, is_reported: false, growth }
     }
 
-    pub fn note_growth(&mut self, bytes: u64, now_ns: u64) {
-        self.growth.add(bytes, now_ns);
+    pub fn note_growth(&mut self, bytes: u64, is_disk_quick: bool, now_ns: u64) {
+        self.growth.add(bytes, is_disk_quick, now_ns);
     }
 
     /// While the preparation pauses for a log that grows fast: when it continues, if no more entries follow.

@@ -41,7 +41,7 @@ impl<D: Disk> LogStore<D> {
             self.begin_sync_of_active()?;
         }
         self.spares.retry_if_due(now_ns);
-        self.spares.note_growth(0, now_ns);
+        self.spares.note_growth(0, false, now_ns);
         let preparing = self.prepare_slice()?;
         let deadlines =
             [self.watermark.deadline_ns(), self.spares.plan_retry(now_ns), self.spares.paused_until_ns()];
@@ -57,8 +57,8 @@ impl<D: Disk> LogStore<D> {
     }
 
     /// Counts appended bytes. While the log grows fast, the next segment is not filled with zeros.
-    pub fn note_growth(&mut self, bytes: u64, now_ns: u64) {
-        self.spares.note_growth(bytes, now_ns);
+    pub fn note_growth(&mut self, bytes: u64, is_disk_quick: bool, now_ns: u64) {
+        self.spares.note_growth(bytes, is_disk_quick, now_ns);
     }
 
     /// Whether the next segment would be late at the current pace. Then the writer should prepare a slice between

@@ -202,6 +202,27 @@ fn next_segment_gets_zeros_only_after_a_burst() {
 }
 
 #[test]
+fn only_a_quick_disk_gets_zeros_under_load() {
+    // Three times the limit, for a little over one segment.
+    let is_paused = |durability, step_ns| {
+        let mut harness = Harness::of(durability);
+        harness.clock.step_ns.set(step_ns);
+        for entry in run_of(300, 1, 4_000) {
+            harness.hand(LogCommand::Append(entry));
+            harness.turn();
+        }
+        assert_eq!(harness.writer.store().segment_count(), 2);
+        (0..50).for_each(|_| drop(harness.turn()));
+        let before = harness.disk.operations();
+        (0..200).for_each(|_| drop(harness.turn()));
+        harness.disk.operations() - before >= options().segment_bytes() / PREPARE_SLICE_BYTES
+    };
+    assert!(!is_paused(Durability::Disk, 0));
+    assert!(is_paused(Durability::Disk, NS_PER_S), "a slow disk");
+    assert!(is_paused(Durability::Memory, 0));
+}
+
+#[test]
 fn pitfall_55_header_of_a_new_segment_survives_a_failed_sync() {
     for nth in 1..=4 {
         let mut harness = Harness::new();
