@@ -56,6 +56,13 @@ pub(super) const SCENARIOS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "deposed-leader",
+        about: "a new leader is cut off before its first commit, and refuses publishers long after the next one was elected",
+        script: Some(publish_to_deposed_leader),
+        reaches: &[rare::DEPOSED_LEADER_REFUSED],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "undone-change",
         about: "a leader that is cut off is asked for two changes of members, and loses the first one",
         script: Some(change_members_in_vain),
@@ -310,6 +317,34 @@ fn lead_again_after_truncation(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.coverage.count(rare::LED_AFTER_TRUNCATION);
     cluster.publishers = publishers;
     cluster.run_for(NS_PER_S)
+}
+
+/// Until its first commit, a leader needs seconds to notice that it has no quorum (decision 0004).
+fn publish_to_deposed_leader(cluster: &mut Cluster) -> Result<(), Violation> {
+    let has_many_gaps = |cluster: &Cluster| cluster.publishers.iter().any(Publisher::has_many_gaps);
+    for _ in 0..ROUNDS_MAX {
+        cluster.world.borrow_mut().heal_all();
+        let old = cluster.reach_leader()?;
+        let (deposed, third) = ((old + 1) % 3, (old + 2) % 3);
+        let job = Job::Transfer(cluster.nodes[deposed].id);
+        cluster.operator.request(cluster.now_ns(), cluster.nodes[old].id, job);
+        cluster.watch(NS_PER_S, |cluster| leads(cluster, deposed))?;
+        cluster.isolate_only(deposed);
+        let before = cluster.acknowledgements;
+        cluster.watch(2 * NS_PER_S, |cluster| cluster.acknowledgements > before + 200)?;
+        // Now only the deposed leader answers.
+        let restart_ns = cluster.now_ns() + NS_PER_S;
+        for place in [old, third] {
+            cluster.nodes[place].crash(Crash::Killed);
+            cluster.nodes[place].restart_at_ns = Some(restart_ns);
+        }
+        cluster.watch(NS_PER_S, has_many_gaps)?;
+        if has_many_gaps(cluster) {
+            cluster.coverage.count(rare::DEPOSED_LEADER_REFUSED);
+            return Ok(());
+        }
+    }
+    Err(Violation::new(REACHES_ITS_STATE, "a deposed leader that refuses a publisher several times"))
 }
 
 fn change_members_in_vain(cluster: &mut Cluster) -> Result<(), Violation> {

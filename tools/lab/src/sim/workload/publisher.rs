@@ -8,7 +8,7 @@ use crate::sim::net::SimNet;
 use crate::sim::node::client_address;
 use crate::sim::report::Violation;
 use tercet::base::clock::NS_PER_MS;
-use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId, Sequence};
+use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId, Sequence, Term};
 use tercet::base::prng::Prng;
 use tercet::entry::{EventParts, ID_ATTRIBUTE, encode_event};
 use tercet::protocol::client::{
@@ -72,7 +72,7 @@ const OVERDUE_NS: u64 = 500 * NS_PER_MS;
 /// Greater than the number of publishers in a run, so that new producer names are unique.
 const PUBLISHERS_MAX: u16 = 8;
 
-/// After more sequence gaps in a row than this, acknowledged events count as lost.
+/// After more sequence gaps in a row than this, acknowledged events count as lost, unless the node is a deposed leader.
 const GAPS_MAX: u32 = 3;
 
 pub struct Publisher {
@@ -100,6 +100,10 @@ pub struct Publisher {
     unanswered: Vec<Unanswered>,
     /// Limit of `unanswered`, as granted by the node.
     credit: usize,
+    /// As the node of this connection has reported it.
+    term: Term,
+    /// The term in which a leader has last committed a request. One of an older term may lack these entries.
+    committed_term: Term,
     /// Sequence gaps in a row that begin before acknowledged events.
     gaps: u32,
     /// Until then, no gap is counted: a deposed leader that was paused needs some time to notice.
@@ -130,6 +134,8 @@ impl Publisher {
             timeout_at_ns: 0,
             unanswered: Vec::new(),
             credit: 0,
+            term: Term::ZERO,
+            committed_term: Term::ZERO,
             gaps: 0,
             next_gap_ns: 0,
             first_with_id: None,
@@ -163,6 +169,12 @@ impl Publisher {
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.first_unacknowledged > self.last_to_send
+    }
+
+    /// Whether a deposed leader has refused its events again and again.
+    #[must_use]
+    pub const fn has_many_gaps(&self) -> bool {
+        self.gaps > GAPS_MAX
     }
 
     #[must_use]
@@ -271,7 +283,7 @@ impl Publisher {
                 if leader.is_some() && self.prng.chance(800_000) {
                     return Step::Leave(leader);
                 }
-                self.credit = accept.credit_events as usize;
+                (self.credit, self.term) = (accept.credit_events as usize, accept.term);
                 self.begin(now_ns);
                 Step::Continue
             }
@@ -281,7 +293,7 @@ impl Publisher {
             }
             ServerMessage::PublishAck(ack) => {
                 self.timeout_at_ns = now_ns + self.net.client_timeout_ns();
-                self.gaps = 0;
+                (self.gaps, self.committed_term) = (0, self.term);
                 for run in ack.runs.iter() {
                     if let Err(violation) = self.acknowledged(&run, facts) {
                         return Step::Fail(violation);
@@ -299,6 +311,10 @@ impl Publisher {
                     self.remove_unanswered(error.sequence.0 + place);
                 }
                 self.refused(now_ns, error.code)
+            }
+            ServerMessage::LeaderUpdate(leader) => {
+                self.term = leader.term;
+                Step::Continue
             }
             ServerMessage::Redirect(leader) => Step::Leave(leader.leader_id),
             ServerMessage::RequestError { .. } => Step::Leave(None),
@@ -341,7 +357,7 @@ impl Publisher {
         if next.0 < self.first_unacknowledged {
             return Step::Fail(self.lost_events(next));
         }
-        self.identity = Some((id, epoch));
+        (self.identity, self.committed_term) = (Some((id, epoch)), self.term);
         self.stage = Stage::Publishing;
         self.deadline_ns = now_ns;
         self.timeout_at_ns = now_ns + self.net.client_timeout_ns();
@@ -422,14 +438,15 @@ impl Publisher {
 
     fn refused(&mut self, now_ns: u64, code: PublishErrorCode) -> Step {
         match code {
-            // A deposed leader expects an older sequence until it learns of the new term. The real client retries
-            // too.
+            // A deposed leader expects an older sequence until it learns of the new term. The real client doesn't return
+            // to an older term.
             PublishErrorCode::SequenceGap { expected } if expected.0 < self.first_unacknowledged => {
                 if now_ns >= self.next_gap_ns {
                     self.gaps += 1;
                     self.next_gap_ns = now_ns + 100 * NS_PER_MS;
                 }
-                if self.gaps > GAPS_MAX { Step::Fail(self.lost_events(expected)) } else { Step::Leave(None) }
+                let is_lost = self.has_many_gaps() && self.term >= self.committed_term;
+                if is_lost { Step::Fail(self.lost_events(expected)) } else { Step::Leave(None) }
             }
             // An earlier leader lost events before this one: send again from the first unacknowledged one.
             PublishErrorCode::SequenceGap { .. } => {
@@ -438,6 +455,7 @@ impl Publisher {
             }
             // A delayed request of this publisher has opened the producer again.
             PublishErrorCode::Fenced { .. } => Step::Reopen,
+            PublishErrorCode::UnknownProducer if self.term < self.committed_term => Step::Leave(None),
             // The cluster has forgotten the name before its first event.
             PublishErrorCode::UnknownProducer if self.first_unacknowledged == 1 => Step::Reopen,
             // It was idle for too long, and another name needed the place.
