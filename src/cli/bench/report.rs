@@ -134,13 +134,15 @@ impl Report {
             writeln!(out, "{}\nstep {}:", output::table(&self.steps()), self.headline().label)?;
         }
         let run = self.headline();
+        let interval = run.send_interval.map(|interval| show::time(interval.as_nanos() as f64));
+        let interval = interval.map(|interval| format!(", a send every {interval}")).unwrap_or_default();
         let (kind, offered) = match run.rate {
             Some(_) => ("open loop", format!("offered {:.0}/s, ", run.offered())),
             None => ("closed window", String::new()),
         };
         writeln!(
             out,
-            "{} events of {} B in {:.1} s, connections: {}, {kind}, acknowledged = {}",
+            "{} events of {} B in {:.1} s, connections: {}, {kind}{interval}, acknowledged = {}",
             run.latency.total.count(),
             run.size,
             run.duration.as_secs_f64(),
