@@ -1,13 +1,14 @@
 //! Requests to the leader. They are repeated, at a new leader if there is one, until an answer settles them.
 
 use std::sync::Once;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use super::check::{CHECK_INTERVAL, Check};
 use super::cluster::Cluster;
 use super::error::Error;
-use super::links::{Flow, Handler, LinkRef, Links, ns};
+use super::links::{Flow, Handler, LinkRef, Links};
 use super::notice::{Notice, warn};
+use super::system::unix_ns;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
 use crate::entry::CONSUMERS_SINCE;
@@ -90,8 +91,8 @@ impl Admin {
         request: impl Fn(u64, NodeId) -> ClientMessage<'a>,
         judge: impl Fn(&ServerMessage<'_>) -> Option<Verdict<T>>,
     ) -> Result<T, Error> {
-        let (links, timeout, started) = (&mut self.links, self.timeout, Instant::now());
-        let (cluster, mut notice) = (&self.cluster, Notice::new(timeout));
+        let (links, timeout, started) = (&mut self.links, self.timeout, self.cluster.start_stopwatch());
+        let (cluster, mut notice) = (&self.cluster, Notice::new(&self.cluster, timeout));
         let mut round = Round {
             request,
             judge,
@@ -156,7 +157,7 @@ impl Cluster {
     /// # Errors
     /// A node is too old for this, or there is no leader in time.
     pub fn offset_at(&self, time: SystemTime) -> Result<u64, Error> {
-        let started = Instant::now();
+        let started = self.start_stopwatch();
         loop {
             match self.window_end(time)? {
                 WindowEnd::At(offset) => return Ok(offset),
@@ -215,10 +216,6 @@ impl Cluster {
             |answer| judge_offset(answer, |offset| offset),
         )
     }
-}
-
-pub(super) fn unix_ns(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).map_or(0, ns)
 }
 
 fn judge_offset<T>(answer: &ServerMessage<'_>, found: impl Fn(u64) -> T) -> Option<Verdict<T>> {

@@ -1,15 +1,15 @@
 //! A cluster as its clients see it. The files that carry out its calls define them.
 
-use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, TryLockError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::check::Check;
 use super::error::Error;
 use super::links::KnownAddresses;
 use super::notice::warn;
+use super::system::{Os, Stopwatch, System};
 use crate::base::address::{Address, AddressError};
 use crate::base::ids::ClusterId;
 use crate::base::limits::NODES_MAX;
@@ -85,6 +85,7 @@ pub struct Cluster {
     pub(crate) check: Option<Check>,
     /// Where the nodes are now. All clients of this cluster use it.
     pub(super) addresses: KnownAddresses,
+    pub(super) system: Arc<dyn System>,
 }
 
 impl Cluster {
@@ -142,7 +143,20 @@ impl Cluster {
             cluster_id: None,
             check: None,
             addresses: KnownAddresses::default(),
+            system: Arc::new(Os(Instant::now())),
         }
+    }
+
+    /// Its clients run on this machine.
+    #[cfg(feature = "internals")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_system(self, system: Arc<dyn System>) -> Self {
+        Self { system, ..self }
+    }
+
+    pub(super) fn start_stopwatch(&self) -> Stopwatch {
+        Stopwatch::start(&self.system)
     }
 
     /// Removes repeated servers, and checks the number of the others.
@@ -289,11 +303,6 @@ impl Cluster {
     pub(super) fn for_control(&self) -> Self {
         Self { connect_timeout: self.connect_timeout.min(self.timeout), ..self.clone() }
     }
-}
-
-/// A random number; the standard library gets it from the system. Forked processes have the same state, but another id.
-pub(super) fn random_u64() -> u64 {
-    RandomState::new().hash_one((std::process::id(), Instant::now()))
 }
 
 /// Locks for a moment. `None`: a thread of the parent process had the lock during a fork, so in this child it is never free.

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::error::Error;
-use super::links::{LinkRef, Links, ns};
+use super::links::{LinkRef, Links};
+use super::system::ns;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{NodeId, Term};
 

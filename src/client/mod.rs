@@ -10,6 +10,9 @@
 //!                          │
 //!                          ▼
 //!                        links: one poll, a connection to each node, handshakes, reconnects, timeouts
+//!                          │
+//!                          ▼
+//!                        system: sockets, clock and random numbers, of the machine or of the simulator
 //! ```
 //!
 //! Everything happens inside of the caller's calls, except that publishers and consumers have a thread (`background`) for the time
@@ -39,6 +42,7 @@ mod query;
 mod queue;
 mod service;
 mod subscriber;
+pub mod system;
 mod topics;
 mod transfer;
 mod wait;
@@ -48,8 +52,6 @@ pub(crate) use self::admin::WindowEnd;
 #[cfg(feature = "cli")]
 pub(crate) use self::backup::LogSource;
 pub use self::cluster::Cluster;
-#[cfg(feature = "internals")]
-pub use self::consumer::Lease;
 pub use self::consumer::{Consumer, Outputs, Reject};
 pub use self::consumers::{ConsumerStatus, WorkerStatus};
 pub use self::error::Error;

@@ -2,11 +2,12 @@
 
 use std::fmt::Display;
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::error::Error;
 use super::query::NodeStatus;
+use super::system::Stopwatch;
 
 /// After this time a call says what it waits for.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
@@ -28,14 +29,17 @@ pub(super) fn warn(text: impl Display) {
 
 /// Logs once what a call waits for.
 pub(super) struct Notice {
-    due: Option<Instant>,
+    clock: Stopwatch,
+    due: Option<Duration>,
     timeout: Duration,
 }
 
 impl Notice {
     /// For a call that begins now.
-    pub(super) fn new(timeout: Duration) -> Self {
-        Self { due: (timeout >= TIMEOUT_MIN).then(|| Instant::now() + NOTICE_AFTER), timeout }
+    pub(super) fn new(cluster: &Cluster, timeout: Duration) -> Self {
+        let mut notice = Self { clock: cluster.start_stopwatch(), due: None, timeout };
+        notice.restart();
+        notice
     }
 
     /// Call this at least once a second. `explain` gets the time that the call has waited.
@@ -47,13 +51,13 @@ impl Notice {
 
     /// The time after which the notice is due. Returned once.
     pub(super) fn take_due(&mut self) -> Option<Duration> {
-        self.due.take_if(|due| Instant::now() >= *due).map(|_| NOTICE_AFTER)
+        self.due.take_if(|due| self.clock.elapsed() >= *due).map(|_| NOTICE_AFTER)
     }
 
     /// Another wait begins. Returns whether the notice for the last one was given.
     pub(super) fn restart(&mut self) -> bool {
         let was_given = self.due.is_none() && self.timeout >= TIMEOUT_MIN;
-        *self = Self::new(self.timeout);
+        self.due = (self.timeout >= TIMEOUT_MIN).then(|| self.clock.elapsed() + NOTICE_AFTER);
         was_given
     }
 }

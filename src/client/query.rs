@@ -1,7 +1,7 @@
 //! The status of nodes, and the last committed offset.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::cluster::Cluster;
 #[cfg(feature = "cli")]
@@ -239,7 +239,7 @@ impl Cluster {
         links.connect_to_all();
         let count = self.servers.len();
         let mut round = StatusRound { answers: vec![None; count], clusters: vec![None; count] };
-        let started = Instant::now();
+        let started = self.start_stopwatch();
         loop {
             let is_settled = |slot: usize| round.answers[slot].is_some() || links.has_failed(slot);
             let left = timeout.saturating_sub(started.elapsed());

@@ -6,12 +6,13 @@
 //! 3. A wait fails if the leader has answered nothing for the cluster's timeout. The requests stay, so it can be repeated.
 //! 4. An error in an answer ends the queue.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::error::Error;
 use super::leader_link::LeaderLink;
-use super::links::{Flow, Handler, LinkRef, Links, ns};
+use super::links::{Flow, Handler, LinkRef, Links};
+use super::system::ns;
 use crate::base::clock::NS_PER_MS;
 use crate::protocol::client::{ClientHelloAccept, Leader, ServerMessage};
 
@@ -184,7 +185,7 @@ impl<R: Requests> Queue<R> {
 
     /// Waits a little for the last answers.
     pub(super) fn finish(&mut self) {
-        let started = Instant::now();
+        let started = self.cluster.start_stopwatch();
         while self.has_work() {
             let left = DROP_LIMIT.saturating_sub(started.elapsed());
             if left.is_zero() || self.turn(left).is_err() {

@@ -47,23 +47,33 @@ impl Request {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Load {
     /// Events that are done.
-    pub done: usize,
+    done: usize,
     /// Encoded outputs.
-    pub bytes: usize,
+    bytes: usize,
+}
+
+impl Load {
+    pub const fn done(self) -> usize {
+        self.done
+    }
+
+    pub const fn bytes(self) -> usize {
+        self.bytes
+    }
 }
 
 /// The unanswered requests. They are numbered, also across epochs.
 #[derive(Default)]
 pub(super) struct Advances {
-    pub producer_id: ProducerId,
+    producer_id: ProducerId,
     epoch: Epoch,
-    pub next_sequence: Sequence,
+    next_sequence: Sequence,
     /// Those of the lease when the partition was opened.
-    pub renewals: u32,
+    renewals: u32,
     list: VecDeque<Request>,
     first_number: u64,
     /// How many of them were sent on the current connection.
-    pub sent: usize,
+    sent: usize,
     /// The first one that was never sent.
     first_new_number: u64,
 }
@@ -77,6 +87,34 @@ impl Advances {
     pub fn open(&mut self, opened: &ConsumerOpened, renewals: u32) {
         (self.producer_id, self.epoch, self.renewals) = (opened.producer_id, opened.epoch, renewals);
         self.next_sequence = opened.next_sequence.max(Sequence(1));
+    }
+
+    pub fn check_invariants(&self) {
+        assert!(self.sent <= self.list.len());
+        for (request, next) in self.list.iter().zip(self.list.iter().skip(1)) {
+            assert_eq!(request.next_sequence.plus(request.output_count.into()), next.next_sequence);
+        }
+    }
+
+    pub const fn producer_id(&self) -> ProducerId {
+        self.producer_id
+    }
+
+    pub const fn next_sequence(&self) -> Sequence {
+        self.next_sequence
+    }
+
+    pub const fn renewals(&self) -> u32 {
+        self.renewals
+    }
+
+    pub const fn has_sent(&self) -> bool {
+        self.sent > 0
+    }
+
+    /// The connection is lost.
+    pub const fn rewind(&mut self) {
+        self.sent = 0;
     }
 
     pub fn is_empty(&self) -> bool {

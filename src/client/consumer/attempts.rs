@@ -21,16 +21,37 @@ const OUTAGE_MAX: u32 = 64 + 2;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Attempts {
     /// The number that the cluster stores.
-    pub count: u32,
+    count: u32,
     /// After so many, the program gives up an event. Zero: never. `None`: the default.
-    pub max: Option<u32>,
+    max: Option<u32>,
     /// An event was given up after failures, and none has succeeded since then.
-    pub is_outage: bool,
+    is_outage: bool,
 }
 
 impl Attempts {
     pub const fn new(count: u32) -> Self {
         Self { count, max: None, is_outage: false }
+    }
+
+    /// The same rules for another event.
+    pub const fn with_count(self, count: u32) -> Self {
+        Self { count, ..self }
+    }
+
+    pub const fn count(&self) -> u32 {
+        self.count
+    }
+
+    pub const fn set_max(&mut self, max: u32) {
+        self.max = Some(max);
+    }
+
+    pub const fn set_outage(&mut self, is_outage: bool) {
+        self.is_outage = is_outage;
+    }
+
+    pub const fn are_endless(&self) -> bool {
+        matches!(self.max, Some(0))
     }
 
     const fn has_long_trouble(&self) -> bool {

@@ -25,6 +25,16 @@ impl Shared {
         // Only the program's own functions panic under the lock, and they change nothing.
         self.engine.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    fn turn(&self) {
+        let mut engine = self.lock();
+        // If an error has ended the consumer, the next call returns it.
+        if !engine.is_armed()
+            && let Err(error) = engine.update()
+        {
+            tracing::debug!("consumer '{}': {error}", engine.worker().name());
+        }
+    }
 }
 
 /// Owns an engine and its thread.
@@ -41,6 +51,9 @@ impl Handle {
     }
 
     pub fn start_thread(&mut self) {
+        if !self.shared.lock().storage().cluster().system.has_threads() {
+            return;
+        }
         self.shared.is_thread_wanted.store(true, Ordering::Relaxed);
         // So a forked child, where the thread doesn't exist, still closes its descriptors.
         let shared = Arc::downgrade(&self.shared);
@@ -51,6 +64,13 @@ impl Handle {
         self.thread = spawned.inspect_err(explain).ok();
     }
 
+    /// One turn of the thread. Returns the pause before the next one.
+    #[cfg(feature = "internals")]
+    pub fn turn_as_thread(&self) -> Duration {
+        self.shared.turn();
+        INTERVAL
+    }
+
     pub const fn has_thread(&self) -> bool {
         self.thread.is_some()
     }
@@ -59,7 +79,7 @@ impl Handle {
     pub fn lock(&self) -> Result<MutexGuard<'_, Engine>, Error> {
         self.process.check()?;
         let mut engine = self.shared.lock();
-        engine.is_armed = false;
+        engine.set_armed(false);
         Ok(engine)
     }
 
@@ -82,12 +102,6 @@ fn run(shared: &Weak<Shared>) {
         else {
             return;
         };
-        let mut engine = shared.lock();
-        // If an error has ended the consumer, the next call returns it.
-        if !engine.is_armed
-            && let Err(error) = engine.update()
-        {
-            tracing::debug!("consumer '{}': {error}", engine.worker().name);
-        }
+        shared.turn();
     }
 }

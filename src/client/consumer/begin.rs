@@ -1,14 +1,12 @@
 //! The attempts to process an event: begin, then commit or fail.
 
 use std::error::Error as StdError;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use super::find::Call;
 use super::readers::Found;
-use super::{Consumer, Limit, Outputs};
+use super::{Call, Consumer, Outputs};
 use crate::client::error::Error;
 use crate::client::subscriber::StoredEvent;
-use crate::entry::partitions_in;
 
 /// An event that the program has.
 #[derive(Clone, Copy)]
@@ -16,8 +14,6 @@ pub(super) struct Attempt {
     found: Found,
     /// How often it was tried before.
     before: u32,
-    /// How many partitions were opened before.
-    opens: u64,
 }
 
 impl Consumer {
@@ -57,19 +53,14 @@ impl Consumer {
         }
         let mut call =
             Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
-        let Some(found) = call.prepare_attempt(Limit::new(timeout))? else {
+        let Some(found) = call.prepare_attempt(timeout)? else {
             call.receive()?;
             return Ok(None);
         };
         let Call { mut engine, readers, .. } = call;
         let Some(event) = readers.event(found) else { return Ok(None) };
-        let attempts = engine.attempts(found.partition);
-        engine.start_event(found.partition, found.offset);
-        // Now. So a panic counts, even if the program catches it and continues.
-        engine.partitions.list[found.partition].attempts = attempts.next();
-        self.attempt = Some(Attempt { found, before: attempts.count, opens: engine.opens.0 });
-        let mut outputs = engine.storage.outputs_of(found.partition, found.offset, attempts.count);
-        outputs.is_takeover = engine.opens.0 != engine.opens.1;
+        self.attempt = Some(Attempt { found, before: engine.attempts(found.partition).count() });
+        let outputs = engine.begin_attempt(found.partition, found.offset);
         Ok(Some((event, outputs)))
     }
 
@@ -87,9 +78,9 @@ impl Consumer {
         self.watch_event_time();
         let mut call =
             Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
-        let Attempt { found, before, opens } = self.attempt.ok_or(Error::NotBegun)?;
-        call.engine.storage.check()?;
-        if !call.engine.storage.can_store(found.partition, &outputs, (found.offset, before)) {
+        let Attempt { found, before } = self.attempt.ok_or(Error::NotBegun)?;
+        call.engine.storage().check()?;
+        if !call.engine.storage().can_store(found.partition, &outputs, (found.offset, before)) {
             return Err(Error::NotBegun);
         }
         if let Err(error) = outputs.check() {
@@ -100,7 +91,7 @@ impl Consumer {
         if !call.end_attempt(found)? {
             return Ok(());
         }
-        (call.engine.policy.is_outage, call.engine.opens.1) = (false, opens);
+        call.engine.note_success();
         call.reports.on_success(&self.name, found.partition, found.offset.0);
         call.finish_with(found, outputs)
     }
@@ -118,14 +109,14 @@ impl Consumer {
         let (text, is_rejected) = (super::run::explain(&*error), super::run::has_rejected(&*error));
         let mut call =
             Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
-        let Attempt { found, before, .. } = self.attempt.take().ok_or(Error::NotBegun)?;
+        let Attempt { found, before } = self.attempt.take().ok_or(Error::NotBegun)?;
         if !call.end_attempt(found)? {
             return Ok(());
         }
         if !is_rejected {
-            let name = call.engine.storage.requests().name_of(found.partition);
+            let name = call.engine.storage().requests().name_of(found.partition);
             call.reports.on_failure(
-                call.engine.storage.now_ns(),
+                call.engine.storage().now_ns(),
                 &name,
                 found.partition,
                 found.offset.0,
@@ -137,8 +128,7 @@ impl Consumer {
             return call.give_up(found, &text, is_rejected);
         }
         call.retry_later(found, before, attempts.pause());
-        call.engine.store(found.partition, attempts.count);
-        call.engine.storage.send_soon(1 << found.partition)
+        call.engine.store_attempts(found.partition)
     }
 
     /// The program ends during an attempt, or during the pause after a failure, which the end may have caused. So this attempt doesn't
@@ -148,107 +138,63 @@ impl Consumer {
     /// The consumer has ended.
     #[doc(hidden)]
     pub fn abandon(&mut self) -> Result<(), Error> {
-        let (attempt, mut engine) = (self.attempt.take(), self.engine.lock()?);
-        let failed = partitions_in(engine.partitions.failed);
-        let failed =
-            failed.filter_map(|partition| Some((partition, engine.partitions.list[partition].failure?.0)));
-        let taken_back: Vec<_> = match attempt {
-            Some(Attempt { found, before, .. }) => vec![(found.partition, before)],
-            None => failed.collect(),
-        };
-        if attempt.is_some() {
-            engine.set_running(0);
-        }
-        for (partition, before) in taken_back {
-            let state = &mut engine.partitions.list[partition];
-            (state.attempts, state.is_resumed) = (before, false);
-            state.failure = state.failure.map(|_| (before, Instant::now()));
-        }
-        engine.follow()?;
-        engine.store_all(0);
-        engine.storage.turn(Duration::ZERO)
+        let attempt = self.attempt.take().map(|attempt| (attempt.found.partition, attempt.before));
+        self.engine.lock()?.abandon(attempt)
     }
 }
 
 impl Call<'_> {
     /// Waits until an event can begin. `None`: the time is over, or a waker has ended the wait.
-    fn prepare_attempt(&mut self, limit: Limit) -> Result<Option<Found>, Error> {
-        while let Some(found) = self.find_event(limit, false)? {
-            if self.engine.storage.take_woken() {
+    fn prepare_attempt(&mut self, timeout: Duration) -> Result<Option<Found>, Error> {
+        let deadline = self.engine.storage().deadline_after(timeout);
+        while let Some(found) = self.find_event(deadline, false)? {
+            if self.engine.storage_mut().take_woken() {
                 break;
             }
-            let mut attempts = self.engine.attempts(found.partition);
-            let state = &mut self.engine.partitions.list[found.partition];
-            let needs_pause = !std::mem::replace(&mut state.is_resumed, true) && attempts.resume();
-            state.attempts = attempts.count;
+            let needs_pause = self.engine.resume(found.partition);
+            let attempts = self.engine.attempts(found.partition);
             if attempts.are_exhausted() {
                 self.give_up(found, "the program ended before the event was done", false)?;
             } else if needs_pause {
-                self.retry_later(found, attempts.count, attempts.pause());
-            } else if self.is_start_stored(found)? {
+                self.retry_later(found, attempts.count(), attempts.pause());
+            } else if self.engine.is_start_stored(found.partition, found.offset)? {
                 return Ok(Some(found));
             }
         }
         Ok(None)
     }
 
-    /// An event that kills this process must count too. Later events can't have ended the process before: it would have met
-    /// them earlier, because the stored position is never much older.
-    ///
-    /// False: the attempt is requested now, and `find_event` waits for the answer.
-    fn is_start_stored(&mut self, Found { partition, offset, .. }: Found) -> Result<bool, Error> {
-        let (engine, attempts) = (&*self.engine, self.engine.attempts(partition));
-        let state = &engine.partitions.list[partition];
-        let (until_ns, last) = state.counted_until;
-        let is_early =
-            engine.counted_events > 0 && engine.storage.last_turn_ns() < until_ns && offset <= last;
-        if !is_early || attempts.max == Some(0) || state.requested == (offset, attempts.next()) {
-            return Ok(true);
-        }
-        self.engine.store(partition, attempts.next());
-        self.engine.is_draining = true;
-        self.engine.storage.turn(Duration::ZERO).map(|()| false)
-    }
-
     /// The program gives the event back. False: another program has taken over its partition.
     fn end_attempt(&mut self, found: Found) -> Result<bool, Error> {
         let followed = self.engine.follow();
-        self.engine.set_running(0);
-        followed.map(|()| found.is_current(&self.engine.partitions))
+        self.engine.end_events();
+        followed.map(|()| found.is_current(self.engine.partitions()))
     }
 
     /// The event comes again after a pause. Meanwhile the other partitions go on.
     fn retry_later(&mut self, found: Found, before: u32, pause: Duration) {
-        self.engine.partitions.set_failure(found.partition, Some((before, Instant::now() + pause)));
-        self.readers.keep(found, &mut self.engine.partitions);
+        self.engine.pause_partition(found.partition, before, pause);
+        self.readers.keep(found, self.engine.partitions_mut());
     }
 
     /// The event becomes a dead letter.
     fn give_up(&mut self, found: Found, error: &str, is_rejected: bool) -> Result<(), Error> {
         let Some(event) = self.readers.event(found) else { return Ok(()) };
-        let (name, attempts) = (&self.engine.worker().name, self.engine.attempts(found.partition));
-        let mut outputs = self.engine.storage.outputs_of(found.partition, found.offset, attempts.count);
+        let (name, storage) = (self.engine.worker().name(), self.engine.storage());
+        let outputs =
+            storage.outputs_of(found.partition, found.offset, self.engine.attempts(found.partition).count());
+        let mut outputs = outputs.with_time(storage.cluster().system.unix_ns());
         outputs.send_dead_letter(name, &event, error)?;
         self.reports.on_dead_letter(name, found.partition, event.offset, error, is_rejected);
-        self.engine.policy.is_outage |= !is_rejected;
+        if !is_rejected {
+            self.engine.note_outage();
+        }
         self.finish_with(found, outputs)
     }
 
     /// The event is done. Its outputs are written with the new position.
     fn finish_with(&mut self, found: Found, outputs: Outputs) -> Result<(), Error> {
-        let (engine, partition) = (&mut *self.engine, found.partition);
-        self.readers.take_event(found, &mut engine.partitions);
-        engine.partitions.set_failure(partition, None);
-        let state = &mut engine.partitions.list[partition];
-        (state.position, state.attempts) = (found.offset.next(), 0);
-        // Otherwise this attempt would count if an event of another partition kills the process.
-        let has_stored_attempt = state.requested.1 > 0 && engine.worker().is_shared;
-        engine.count_event(partition);
-        engine.counted_events = engine.counted_events.saturating_sub(1);
-        if outputs.is_empty() && !has_stored_attempt {
-            return Ok(());
-        }
-        engine.request(partition, 0, Some(outputs).filter(|outputs| !outputs.is_empty()));
-        engine.storage.send_soon(1 << partition)
+        self.readers.take_event(found, self.engine.partitions_mut());
+        self.engine.finish_event(found.partition, found.offset, outputs)
     }
 }

@@ -16,9 +16,9 @@ struct Sent {
     held: u64,
 }
 
-/// Decides when to send `work`, and whether events may start. It has no clock and no connection, so the simulator uses it too.
+/// Decides when to send `work`, and whether events may start.
 #[derive(Default, Debug)]
-pub struct Lease {
+pub(super) struct Lease {
     assigned: u64,
     sent: Option<Sent>,
     last_id: u64,

@@ -27,13 +27,12 @@ mod wait;
 mod worker;
 
 use std::fmt;
-use std::time::{Duration, Instant};
+use std::sync::MutexGuard;
+use std::time::Duration;
 
 use self::background::Handle;
 use self::begin::Attempt;
-use self::find::Call;
-#[cfg(feature = "internals")]
-pub use self::lease::Lease;
+use self::engine::Engine;
 pub(super) use self::open::check_name;
 pub use self::outputs::Outputs;
 use self::readers::{Found, Readers};
@@ -45,7 +44,6 @@ use super::links::Waker;
 use super::notice::warn;
 use super::subscriber::StoredEvent;
 use crate::base::clock::NS_PER_S;
-use crate::entry::partitions_in;
 
 /// With a pause of this length, a program can be silent for 3 s: its last request can be a second older.
 const SLOW_EVENT_NS: u64 = 2 * NS_PER_S;
@@ -137,21 +135,11 @@ pub struct Consumer {
     reports: Reports,
 }
 
-/// How long a call may wait.
-#[derive(Clone, Copy)]
-struct Limit {
-    started: Instant,
-    timeout: Duration,
-}
-
-impl Limit {
-    fn new(timeout: Duration) -> Self {
-        Self { started: Instant::now(), timeout }
-    }
-
-    fn left(self) -> Duration {
-        self.timeout.saturating_sub(self.started.elapsed())
-    }
+/// A consumer during a call of the program. Meanwhile its thread does nothing.
+struct Call<'a> {
+    engine: MutexGuard<'a, Engine>,
+    readers: &'a mut Readers,
+    reports: &'a mut Reports,
 }
 
 impl Consumer {
@@ -166,7 +154,7 @@ impl Consumer {
             return;
         }
         let is_slow = |storage: &Storage| storage.now_ns() >= storage.last_turn_ns() + SLOW_EVENT_NS;
-        if self.engine.lock().is_ok_and(|engine| is_slow(&engine.storage)) {
+        if self.engine.lock().is_ok_and(|engine| is_slow(engine.storage())) {
             warn(format_args!(
                 "consumer '{}' had no call for over 2s during an event, so another program may repeat it; from now on, a thread \
                  reports that this one is alive",
@@ -199,36 +187,33 @@ impl Consumer {
             Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
         if self.attempt.take().is_some() {
             // Its event is still the next one.
-            call.engine.set_running(0);
+            call.engine.end_events();
         }
-        if let Some(last) = self.returned_last.take_if(|_| is_last_done) {
-            call.finish_returned(last, true);
+        if self.returned_last.take_if(|_| is_last_done).is_some() {
+            call.engine.finish_returned(None);
         }
-        let Some(found) = call.find_event(Limit::new(timeout), true)? else {
+        let deadline = call.engine.storage().deadline_after(timeout);
+        let Some(found) = call.find_event(deadline, true)? else {
             call.receive()?;
             return Ok(None);
         };
         let Call { mut engine, readers, .. } = call;
         engine.start_event(found.partition, found.offset);
-        engine.count_event(found.partition);
+        engine.partitions_mut().count_event(found.partition);
         self.returned_last = Some(found);
-        Ok(readers.take_event(found, &mut engine.partitions))
+        Ok(readers.take_event(found, engine.partitions_mut()))
     }
 
     /// The returned events are done. The last one is only if it is before this offset; otherwise it comes again.
     pub(crate) fn finish_before(&mut self, offset: u64) {
-        if let (Some(last), Ok(mut call)) = (self.returned_last.take(), self.call()) {
-            call.finish_returned(last, last.offset.0 < offset);
+        if let (Some(last), Ok(mut engine)) = (self.returned_last.take(), self.engine.lock()) {
+            engine.finish_returned((last.offset.0 >= offset).then_some((last.partition, last.offset)));
         }
     }
 
     /// The offset of the next event that this program reads. `None`: it has no partitions.
     pub(crate) fn position(&self) -> Option<u64> {
-        let engine = self.engine.lock().ok()?;
-        let partitions = &engine.partitions;
-        let read = partitions.read_by.iter().zip(partitions.read_at).filter(|(set, _)| **set != 0);
-        let position = read.map(|(_, at)| at).min().or_else(|| partitions.lowest().map(|(lowest, _)| lowest));
-        position.map(|position| position.0)
+        self.engine.lock().ok()?.partitions().next_read().map(|position| position.0)
     }
 
     /// The last committed event, as the node that it reads has reported it.
@@ -243,10 +228,10 @@ impl Consumer {
     pub fn flush(&mut self) -> Result<(), Error> {
         self.finish_before(u64::MAX);
         let mut engine = self.engine.lock()?;
-        engine.storage.check()?;
+        engine.storage().check()?;
         engine.follow()?;
         engine.store_all(0);
-        engine.storage.wait_until_stored()
+        engine.storage_mut().wait_until_stored()
     }
 
     /// Ends [`run`](Self::run), [`begin`](Self::begin) or [`next`](Self::next) from another thread.
@@ -258,30 +243,7 @@ impl Consumer {
     /// As if the program had run for long.
     #[cfg(test)]
     pub(super) fn end_counting(&mut self) {
-        self.engine
-            .lock()
-            .unwrap()
-            .partitions
-            .list
-            .iter_mut()
-            .for_each(|partition| partition.counted_until.0 = 0);
-    }
-}
-
-impl Call<'_> {
-    /// The events that `next` has returned are done, except perhaps the last one.
-    fn finish_returned(&mut self, last: Found, is_last_done: bool) {
-        let partitions = &mut self.engine.partitions;
-        for partition in partitions_in(partitions.running & partitions.open) {
-            let state = &mut partitions.list[partition];
-            (state.position, state.attempts, state.is_resumed) = (state.position.next(), 0, true);
-            partitions.set_failure(partition, None);
-        }
-        if !is_last_done {
-            partitions.detach(1 << last.partition);
-            partitions.list[last.partition].position = last.offset;
-        }
-        self.engine.set_running(0);
+        self.engine.lock().unwrap().partitions_mut().end_counting();
     }
 }
 
@@ -290,16 +252,14 @@ impl Drop for Consumer {
         self.engine.end_thread();
         let Ok(mut engine) = self.engine.lock() else { return };
         // A panic counts as a failed attempt. But if the program ends later than soon after its start, the leader takes one back.
-        let mut running =
-            partitions_in(engine.partitions.running).map(|partition| &engine.partitions.list[partition]);
-        let is_late = running.all(|partition| engine.storage.now_ns() >= partition.counted_until.0);
+        let is_late = engine.is_past_start();
         engine.store_last(u32::from(std::thread::panicking() && is_late));
     }
 }
 
 impl fmt::Debug for Consumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.engine.lock().ok().and_then(|engine| engine.partitions.lowest()) {
+        match self.engine.lock().ok().and_then(|engine| engine.partitions().lowest()) {
             Some((position, _)) => write!(f, "Consumer('{}' at {position})", self.name),
             None => write!(f, "Consumer('{}')", self.name),
         }

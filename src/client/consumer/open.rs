@@ -1,17 +1,16 @@
 //! Opens a consumer: checks the name and the start, and waits for the leader's first assignment.
 
-use std::os::fd::AsFd;
 use std::time::Duration;
 
 use super::background::Handle;
 use super::engine::Engine;
-use super::find::Call;
 use super::outputs::dead_letter_topic;
+use super::partitions::State;
 use super::readers::Readers;
 use super::reports::Reports;
 use super::storage::Storage;
 use super::worker::Worker;
-use super::{Consumer, Limit};
+use super::{Call, Consumer};
 use crate::base::ids::Offset;
 use crate::client::admin::Admin;
 use crate::client::cluster::Cluster;
@@ -109,11 +108,12 @@ fn open(
     let expected = Cluster { cluster_id: Some(position.cluster_id), ..cluster.clone() };
     if is_shared {
         list.push(Subscriber::paused(&expected, filter)?);
-        list[0].add_descriptor(list[1].as_fd())?;
+        list[0].links().watch_other(list[1].links())?;
         list.iter_mut().for_each(|reader| reader.exclude_outputs(name, None));
     }
-    let storage = Storage::new(cluster, &expected, Worker::new(name, filter, is_shared, start.is_some()))?;
-    list[0].add_descriptor(storage.as_fd())?;
+    let worker = Worker::new(name, filter, is_shared, start.is_some(), &*cluster.system);
+    let storage = Storage::new(cluster, &expected, worker)?;
+    list[0].links().watch_other(storage.links())?;
     let mut consumer = Consumer {
         name: name.to_owned(),
         waker: storage.waker(),
@@ -130,8 +130,7 @@ fn open(
         call.wait_for_creation(&mut admin)?;
     }
     call.wait_for_subscription()?;
-    call.engine.storage.tolerate_refusals();
-    call.engine.storage.requests_mut().worker.is_new = false;
+    call.engine.finish_opening();
     drop(call);
     consumer.engine.start_thread();
     Ok(consumer)
@@ -166,36 +165,38 @@ fn stored_positions(admin: &mut Admin, name: &str) -> Result<Vec<u64>, Error> {
 impl Call<'_> {
     /// Waits until the assigned partitions are open, or another program is known to have some.
     fn wait_for_assignment(&mut self) -> Result<(), Error> {
-        let limit = Limit::new(self.engine.storage.cluster().timeout);
+        let deadline = self.engine.storage().deadline_after(self.engine.storage().cluster().timeout);
         loop {
             self.engine.follow()?;
-            let Engine { storage, partitions, .. } = &mut *self.engine;
+            let left = self.engine.storage().until(deadline);
             // A new leader knows only after a while that there is no other program.
-            let is_decided =
-                partitions.open != 0 || storage.requests().worker.other.is_some() || limit.left().is_zero();
+            let is_decided = self.engine.partitions().all_in(State::Open) != 0
+                || self.engine.worker().other().is_some()
+                || left.is_zero();
+            let storage = self.engine.storage_mut();
             if !storage.is_allowed() {
                 storage.check_allowed(Duration::MAX)?;
             } else if is_decided && storage.is_idle() {
                 return Ok(());
             }
-            let until_decided = Some(limit.left()).filter(|left| !left.is_zero()).unwrap_or(TURN_MAX);
+            let until_decided = Some(left).filter(|left| !left.is_zero()).unwrap_or(TURN_MAX);
             storage.wait_for_answers(until_decided.min(storage.until_not_allowed()))?;
         }
     }
 
     /// Waits until all partitions have a position, whoever has them. If some began later, they would lack events.
     fn wait_for_creation(&mut self, admin: &mut Admin) -> Result<(), Error> {
-        let limit = Limit::new(self.engine.storage.cluster().timeout);
-        let name = self.engine.worker().name.clone();
+        let deadline = self.engine.storage().deadline_after(self.engine.storage().cluster().timeout);
+        let name = self.engine.worker().name().to_owned();
         while stored_positions(admin, &name)?.len() < PARTITIONS {
-            if limit.left().is_zero() {
+            if self.engine.storage().until(deadline).is_zero() {
                 let text = format!("another worker has not stored where consumer '{name}' starts; try again");
                 return Err(Error::NotReady { text });
             }
-            self.engine.storage.turn(CREATION_INTERVAL)?;
+            self.engine.storage_mut().turn(CREATION_INTERVAL)?;
             self.engine.follow()?;
         }
-        self.engine.start = None;
+        self.engine.forget_start();
         Ok(())
     }
 
@@ -205,7 +206,7 @@ impl Call<'_> {
         while self.readers.front().is_subscribing() {
             if let Err(error) = self.readers.front_mut().receive(TURN_MAX) {
                 self.explain_gap(error, Duration::MAX)?;
-                self.readers.pause(&mut self.engine.partitions);
+                self.readers.pause(self.engine.partitions_mut());
             }
         }
         Ok(())

@@ -24,19 +24,27 @@ pub struct Outputs {
     first_sequence: Sequence,
     /// `None` in a service.
     position: Option<String>,
-    /// In a service, the time of outputs that have none of their own. A clock would give each node other bytes.
+    /// The time of outputs that have none of their own. In a service, a clock would give each node other bytes.
     written_unix_ns: Option<u64>,
     bytes: Vec<u8>,
     count: u16,
     /// Where the last one starts.
     last_at: usize,
     error: Option<Error>,
-    pub(super) is_takeover: bool,
+    is_takeover: bool,
 }
 
 impl Outputs {
     pub(super) fn new(event: Offset, attempts: u32, first_sequence: Sequence) -> Self {
         Self { attempts, position: Some(event.next().to_string()), ..Self::empty(event, first_sequence) }
+    }
+
+    pub(super) fn with_takeover(self, is_takeover: bool) -> Self {
+        Self { is_takeover, ..self }
+    }
+
+    pub(super) fn with_time(self, unix_ns: u64) -> Self {
+        Self { written_unix_ns: Some(unix_ns), ..self }
     }
 
     #[cfg(feature = "node")]

@@ -7,10 +7,9 @@
 //! A consumer that isn't shared has one partition. A reader passes no event of its partitions that the program hasn't had. So the
 //! reader's place is also the position of those that are waiting for their next event.
 
-use std::time::Instant;
-
 use crate::base::ids::Offset;
 use crate::entry::partitions_in;
+use crate::protocol::client::ConsumerOpened;
 
 /// The reader of most partitions.
 pub(super) const FRONT: usize = 0;
@@ -19,53 +18,239 @@ pub(super) const BEHIND: usize = 1;
 /// A reader passes so many events rather than subscribe again. Partitions that are not further apart can share it.
 pub(super) const NEAR: u64 = 10_000;
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum State {
+    Closed,
+    Opening,
+    Open,
+    Leaving,
+}
+
+/// The next event of a partition has failed.
+#[derive(Clone, Copy)]
+pub(super) struct Failure {
+    /// How often it was tried before that.
+    pub before: u32,
+    pub retry_ns: u64,
+}
+
 #[derive(Clone, Copy, Default)]
-pub(super) struct Partition {
+struct Partition {
     /// All events before it are done.
-    pub position: Offset,
+    position: Offset,
     /// How often the next event was started and not finished.
-    pub attempts: u32,
+    attempts: u32,
     /// The position and attempts of the last request.
-    pub requested: (Offset, u32),
+    requested: (Offset, u32),
     /// Events that were returned since then.
-    pub returned: usize,
+    returned: usize,
     /// This program knows why the next event has these attempts.
-    pub is_resumed: bool,
-    /// The next event has failed. It was tried so often before that, and comes again at this time.
-    pub failure: Option<(u32, Instant)>,
+    is_resumed: bool,
+    failure: Option<Failure>,
     /// Attempts are stored before their event starts until this time, and up to this event.
-    pub counted_until: (u64, Offset),
+    counted_until: (u64, Offset),
 }
 
 /// Each set has a bit for each partition.
 pub(super) struct Partitions {
-    pub list: Vec<Partition>,
-    pub open: u64,
-    pub leaving: u64,
+    list: Vec<Partition>,
+    /// The partitions in each [`State`]. Each event needs these sets, so they aren't computed from the list.
+    states: [u64; 4],
     /// The program has an event of these. They can have been lost meanwhile.
-    pub running: u64,
+    running: u64,
     /// Those with a failure. No reader serves them.
-    pub failed: u64,
+    failed: u64,
     /// The partitions of each reader,
-    pub read_by: [u64; 2],
+    read_by: [u64; 2],
     /// and the next event that it reads.
-    pub read_at: [Offset; 2],
+    read_at: [Offset; 2],
     /// A reader has lost partitions, or some have no reader.
-    pub needs_plan: bool,
+    needs_plan: bool,
+    /// Events that were returned, and are in no request yet.
+    returned: usize,
 }
 
 impl Partitions {
     pub fn new(count: usize) -> Self {
         Self {
             list: vec![Partition::default(); count],
-            open: 0,
-            leaving: 0,
+            states: [u64::MAX, 0, 0, 0],
             running: 0,
             failed: 0,
             read_by: [0; 2],
             read_at: [Offset::ZERO; 2],
             needs_plan: true,
+            returned: 0,
         }
+    }
+
+    pub fn check_invariants(&self) {
+        let (open, [front, behind]) = (self.all_in(State::Open), self.read_by);
+        assert_eq!(self.failed, self.select(open, |partition| self.list[partition].failure.is_some()));
+        assert_eq!(
+            (front | behind) & !(open & !self.failed),
+            0,
+            "readers serve only open partitions that work"
+        );
+        assert_eq!(front & behind, 0, "a partition has one reader");
+        assert_eq!(self.returned, self.list.iter().map(|partition| partition.returned).sum::<usize>());
+        let ahead =
+            self.select(open, |partition| self.list[partition].requested.0 > self.position(partition));
+        assert_eq!(ahead, 0, "no request passes an event that isn't done");
+    }
+
+    pub const fn all_in(&self, state: State) -> u64 {
+        self.states[state as usize]
+    }
+
+    /// Those that no other program may get.
+    pub const fn held(&self) -> u64 {
+        !self.all_in(State::Closed) | self.running
+    }
+
+    pub const fn running(&self) -> u64 {
+        self.running
+    }
+
+    pub const fn failed(&self) -> u64 {
+        self.failed
+    }
+
+    pub const fn returned(&self) -> usize {
+        self.returned
+    }
+
+    pub const fn read_by(&self, reader: usize) -> u64 {
+        self.read_by[reader]
+    }
+
+    pub fn attempts(&self, partition: usize) -> u32 {
+        self.list[partition].attempts
+    }
+
+    pub fn failure(&self, partition: usize) -> Option<Failure> {
+        self.list[partition].failure
+    }
+
+    /// Whether the attempts of this event must be stored before it starts.
+    pub fn is_counted(&self, partition: usize, offset: Offset, now_ns: u64) -> bool {
+        let (until_ns, last) = self.list[partition].counted_until;
+        now_ns < until_ns && offset <= last
+    }
+
+    #[cfg(test)]
+    pub fn end_counting(&mut self) {
+        self.list.iter_mut().for_each(|partition| partition.counted_until.0 = 0);
+    }
+
+    /// Those of `set` that are in the state `from` get the state `to`. Only [`open`](Self::open) opens one.
+    pub fn change(&mut self, set: u64, from: State, to: State) {
+        let set = set & self.all_in(from);
+        if from == State::Open && set != 0 {
+            let returned = partitions_in(set).map(|it| std::mem::take(&mut self.list[it].returned));
+            self.returned -= returned.sum::<usize>();
+            self.detach(set);
+            self.failed &= !set;
+        }
+        self.states[from as usize] &= !set;
+        self.states[to as usize] |= set;
+    }
+
+    /// The leader has opened it, and it continues at `position`.
+    pub fn open(
+        &mut self,
+        partition: usize,
+        opened: &ConsumerOpened,
+        position: Offset,
+        counted_until: (u64, Offset),
+    ) {
+        assert_ne!(self.all_in(State::Opening) & 1 << partition, 0, "only requested partitions are opened");
+        self.change(1 << partition, State::Opening, State::Open);
+        let (attempts, requested) = (opened.attempts, (opened.position, opened.attempts));
+        self.list[partition] =
+            Partition { position, attempts, requested, counted_until, ..Partition::default() };
+        self.needs_plan = true;
+    }
+
+    /// The position and attempts of the last request.
+    pub fn requested(&self, partition: usize) -> (Offset, u32) {
+        self.list[partition].requested
+    }
+
+    /// The position is requested with these attempts. Returns how many more events are done with that.
+    pub fn note_request(&mut self, partition: usize, attempts: u32) -> usize {
+        self.list[partition].requested = (self.position(partition), attempts);
+        let done = std::mem::take(&mut self.list[partition].returned);
+        self.returned -= done;
+        done
+    }
+
+    /// The program gets an event.
+    pub fn start_event(&mut self, partition: usize, offset: Offset) {
+        if self.running & 1 << partition == 0 {
+            self.list[partition].position = offset;
+        }
+        self.running |= 1 << partition;
+    }
+
+    /// The program has no event any more.
+    pub const fn end_events(&mut self) {
+        self.running = 0;
+    }
+
+    /// One more event of this partition counts for the next request.
+    pub fn count_event(&mut self, partition: usize) {
+        self.list[partition].returned += 1;
+        self.returned += 1;
+    }
+
+    pub fn set_attempts(&mut self, partition: usize, attempts: u32) {
+        self.list[partition].attempts = attempts;
+    }
+
+    /// Returns whether the attempts of the next event were unexplained until now.
+    pub fn resume(&mut self, partition: usize) -> bool {
+        !std::mem::replace(&mut self.list[partition].is_resumed, true)
+    }
+
+    /// The last attempt doesn't count, and needs no pause.
+    pub fn take_back(&mut self, partition: usize, before: u32) {
+        let state = &mut self.list[partition];
+        (state.attempts, state.is_resumed) = (before, false);
+        state.failure = state.failure.map(|_| Failure { before, retry_ns: 0 });
+    }
+
+    pub fn finish_event(&mut self, partition: usize, offset: Offset) {
+        self.set_failure(partition, None);
+        let state = &mut self.list[partition];
+        (state.position, state.attempts, state.is_resumed) = (offset.next(), 0, true);
+    }
+
+    /// All events that the program has are done, except `repeated`.
+    pub fn finish_running(&mut self, repeated: Option<(usize, Offset)>) {
+        for partition in partitions_in(self.running & self.all_in(State::Open)) {
+            self.finish_event(partition, self.list[partition].position);
+        }
+        if let Some((partition, offset)) = repeated {
+            self.detach(1 << partition);
+            self.list[partition].position = offset;
+        }
+    }
+
+    /// The reader's next event.
+    pub const fn note_read(&mut self, reader: usize, at: Offset) {
+        self.read_at[reader] = at;
+    }
+
+    /// Whether this event is for the program, if this reader finds it.
+    pub fn is_wanted(&self, reader: usize, partition: usize, offset: Offset) -> bool {
+        self.read_by[reader] & 1 << partition != 0 && offset >= self.list[partition].position
+    }
+
+    /// The next event that the program reads. `None`: it has no partitions.
+    pub fn next_read(&self) -> Option<Offset> {
+        let read = self.read_by.iter().zip(self.read_at).filter(|(set, _)| **set != 0);
+        read.map(|(_, at)| at).min().or_else(|| self.lowest().map(|(lowest, _)| lowest))
     }
 
     /// The first event that isn't done.
@@ -77,12 +262,12 @@ impl Partitions {
 
     /// The lowest position. `None`: no partition is open.
     pub fn lowest(&self) -> Option<(Offset, usize)> {
-        partitions_in(self.open).map(|partition| (self.position(partition), partition)).min()
+        partitions_in(self.all_in(State::Open)).map(|partition| (self.position(partition), partition)).min()
     }
 
     /// Those whose position is not the last one that was requested.
     pub fn moved(&self) -> u64 {
-        self.select(self.open, |partition| self.position(partition) != self.list[partition].requested.0)
+        self.select(self.all_in(State::Open), |it| self.position(it) != self.list[it].requested.0)
     }
 
     fn select(&self, set: u64, is_chosen: impl Fn(usize) -> bool) -> u64 {
@@ -97,12 +282,7 @@ impl Partitions {
         (self.read_by, self.needs_plan) = (self.read_by.map(|read| read & !set), true);
     }
 
-    pub fn close(&mut self, set: u64) {
-        self.detach(set);
-        (self.open, self.failed) = (self.open & !set, self.failed & !set);
-    }
-
-    pub fn set_failure(&mut self, partition: usize, failure: Option<(u32, Instant)>) {
+    pub fn set_failure(&mut self, partition: usize, failure: Option<Failure>) {
         if failure.is_some() || self.failed & 1 << partition != 0 {
             self.detach(1 << partition);
         }
@@ -111,8 +291,8 @@ impl Partitions {
     }
 
     /// The failed event that comes again first.
-    pub fn next_retry(&self) -> Option<(Instant, usize)> {
-        let retry = |partition: usize| self.list[partition].failure.map(|(_, at)| (at, partition));
+    pub fn next_retry(&self) -> Option<(u64, usize)> {
+        let retry = |partition: usize| self.list[partition].failure.map(|it| (it.retry_ns, partition));
         partitions_in(self.failed & !self.running).filter_map(retry).min()
     }
 
@@ -124,7 +304,7 @@ impl Partitions {
 
     /// Divides the partitions between the readers. Returns the lowest position of each one's partitions.
     pub fn plan(&mut self) -> [Option<Offset>; 2] {
-        let (readable, is_front_used) = (self.open & !self.failed, self.read_by[FRONT] != 0);
+        let (readable, is_front_used) = (self.all_in(State::Open) & !self.failed, self.read_by[FRONT] != 0);
         self.detach(readable);
         let positions = |set: u64| partitions_in(set).map(|partition| self.list[partition].position);
         let near_newest = Offset(positions(readable).max().map_or(0, |newest| newest.0.saturating_sub(NEAR)));
@@ -140,14 +320,12 @@ impl Partitions {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
-    use super::{BEHIND, FRONT, NEAR, Partitions};
+    use super::{BEHIND, FRONT, Failure, NEAR, Partitions, State};
     use crate::base::ids::Offset;
 
     fn open(partitions: &mut Partitions, partition: usize, position: u64) {
         partitions.list[partition].position = Offset(position);
-        partitions.open |= 1 << partition;
+        partitions.change(1 << partition, State::Closed, State::Open);
     }
 
     fn plan(partitions: &mut Partitions) -> ([u64; 2], [u64; 2]) {
@@ -165,7 +343,7 @@ mod tests {
         assert_eq!([0, 1, 2].map(|it| partitions.position(it).0), [100, 3 * NEAR + 4, 3 * NEAR + 9]);
         open(partitions, 3, 3 * NEAR + 3);
         assert_eq!(plan(partitions), ([6, 9], [3 * NEAR + 4, 100]));
-        partitions.set_failure(0, Some((0, Instant::now())));
+        partitions.set_failure(0, Some(Failure { before: 0, retry_ns: 0 }));
         assert_eq!(plan(partitions), ([6, 8], [3 * NEAR + 4, 3 * NEAR + 3]));
         assert!(!partitions.is_plan_due());
         partitions.read_at[BEHIND] = partitions.read_at[FRONT];

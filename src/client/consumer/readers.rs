@@ -1,9 +1,9 @@
 //! Where the events of a consumer come from: one or two subscriptions, and copies of events that have failed.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use super::partitions::{BEHIND, FRONT, NEAR, Partitions};
+use super::partitions::{BEHIND, FRONT, NEAR, Partitions, State};
 use crate::base::ids::Offset;
 use crate::client::error::Error;
 use crate::client::subscriber::{KeptEvent, StoredEvent, Subscriber};
@@ -23,8 +23,8 @@ impl Found {
     /// False: the program has lost the partition meanwhile.
     pub const fn is_current(self, partitions: &Partitions) -> bool {
         let set = match self.reader {
-            Some(reader) => partitions.read_by[reader],
-            None => partitions.failed,
+            Some(reader) => partitions.read_by(reader),
+            None => partitions.failed(),
         };
         set & 1 << self.partition != 0
     }
@@ -38,7 +38,7 @@ pub(super) struct Readers {
     /// The readers take turns.
     first: usize,
     /// Unread events are deleted. The leader has not confirmed the positions since then.
-    pub gap: Option<Error>,
+    gap: Option<Error>,
 }
 
 impl Readers {
@@ -56,7 +56,7 @@ impl Readers {
 
     /// Lets the readers subscribe where their partitions are.
     pub fn arrange(&mut self, partitions: &mut Partitions) {
-        self.kept.retain(|partition, _| partitions.failed & 1 << partition != 0);
+        self.kept.retain(|partition, _| partitions.failed() & 1 << partition != 0);
         for (number, (reader, lowest)) in self.list.iter_mut().zip(partitions.plan()).enumerate() {
             let at = reader.position().offset;
             match lowest {
@@ -64,24 +64,24 @@ impl Readers {
                     reader.seek(lowest)
                 }
                 // After a failed event, it continues there.
-                None if number == BEHIND || partitions.open == 0 => reader.pause(),
+                None if number == BEHIND || partitions.all_in(State::Open) == 0 => reader.pause(),
                 _ => {}
             }
-            partitions.read_at[number] = Offset(reader.position().offset);
+            partitions.note_read(number, Offset(reader.position().offset));
         }
     }
 
-    /// The next event, without waiting. `is_hurried`: a failed event comes again without its pause.
-    pub fn search(&mut self, partitions: &mut Partitions, is_hurried: bool) -> Result<Option<Found>, Error> {
-        if let Some((retry_at, partition)) = partitions.next_retry()
-            && (is_hurried || retry_at <= Instant::now())
+    /// The next event, without waiting. A failed event comes again if its pause ends at `now_ns` or earlier.
+    pub fn search(&mut self, partitions: &mut Partitions, now_ns: u64) -> Result<Option<Found>, Error> {
+        if let Some((retry_ns, partition)) = partitions.next_retry()
+            && retry_ns <= now_ns
         {
-            return Ok(Some(Found { partition, offset: partitions.list[partition].position, reader: None }));
+            return Ok(Some(Found { partition, offset: partitions.position(partition), reader: None }));
         }
         for reader in [self.first, 1 - self.first] {
-            if partitions.read_by[reader] != 0 {
+            if partitions.read_by(reader) != 0 {
                 let found = self.scan(reader, partitions);
-                partitions.read_at[reader] = Offset(self.list[reader].position().offset);
+                partitions.note_read(reader, Offset(self.list[reader].position().offset));
                 if !matches!(found, Ok(None)) {
                     return found;
                 }
@@ -105,9 +105,7 @@ impl Readers {
             let offset = Offset(subscriber.position().offset);
             let event = if is_shared { subscriber.event() } else { None };
             let partition = event.map_or(0, |event| partition_of(Offset(event.offset), event.attributes));
-            if partitions.read_by[reader] & 1 << partition != 0
-                && offset >= partitions.list[partition].position
-            {
+            if partitions.is_wanted(reader, partition, offset) {
                 return Ok(Some(Found { partition, offset, reader: Some(reader) }));
             }
             subscriber.take_event();
@@ -124,7 +122,8 @@ impl Readers {
     /// Returns the same event, and moves behind it.
     pub fn take_event(&mut self, found: Found, partitions: &mut Partitions) -> Option<StoredEvent<'_>> {
         let Some(reader) = found.reader else { return self.event(found) };
-        (partitions.read_at[reader], self.first) = (found.offset.next(), 1 - reader);
+        partitions.note_read(reader, found.offset.next());
+        self.first = 1 - reader;
         self.list[reader].take_event()
     }
 
@@ -138,11 +137,12 @@ impl Readers {
 
     /// The time until a reader needs a call. `are_wanted`: an event that has arrived counts.
     pub fn prepare_wait(&mut self, partitions: &Partitions, are_wanted: bool) -> Duration {
-        let limits =
-            self.list.iter_mut().zip(partitions.read_by).map(|(reader, set)| match are_wanted && set != 0 {
+        let limits = self.list.iter_mut().enumerate().map(|(number, reader)| {
+            match are_wanted && partitions.read_by(number) != 0 {
                 true => reader.prepare_wait(),
                 false => reader.prepare_wait_for_more(),
-            });
+            }
+        });
         limits.fold(Duration::MAX, Duration::min)
     }
 
@@ -161,7 +161,21 @@ impl Readers {
 
     /// Ends both subscriptions. The next plan begins them at the positions of their partitions.
     pub fn pause(&mut self, partitions: &mut Partitions) {
-        partitions.detach(partitions.open);
+        partitions.detach(partitions.all_in(State::Open));
         self.list.iter_mut().for_each(Subscriber::pause);
+    }
+
+    /// Events are deleted. The readers pause, and the error waits for [`take_gap`](Self::take_gap).
+    pub fn note_gap(&mut self, error: Error, partitions: &mut Partitions) {
+        self.gap = Some(error);
+        self.pause(partitions);
+    }
+
+    pub const fn has_gap(&self) -> bool {
+        self.gap.is_some()
+    }
+
+    pub const fn take_gap(&mut self) -> Option<Error> {
+        self.gap.take()
     }
 }

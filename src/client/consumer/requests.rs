@@ -1,6 +1,7 @@
 //! All requests of a consumer to the leader, without the connections: `work`, opening partitions, and their positions.
 
 use super::advances::{Advances, Load, split_id};
+use super::outputs::Outputs;
 use super::worker::{WORK_ID, Worker};
 use crate::base::ids::Offset;
 use crate::client::admin::Verdict;
@@ -18,24 +19,24 @@ const OPEN_ID: u64 = 1 << 62;
 
 /// Each set has a bit for each partition.
 pub(super) struct ConsumerRequests {
-    pub worker: Worker,
+    worker: Worker,
     /// One for each partition.
-    pub advances: Vec<Advances>,
+    advances: Vec<Advances>,
     /// Those that aren't empty.
-    pub storing: u64,
-    pub load: Load,
+    storing: u64,
+    load: Load,
     /// Partitions to open,
-    pub opening: u64,
+    opening: u64,
     /// and those of them whose request was sent on this connection.
-    pub opening_sent: u64,
+    opening_sent: u64,
     /// Answers that the engine hasn't seen yet.
-    pub opened: Vec<(usize, ConsumerOpened)>,
+    opened: Vec<(usize, ConsumerOpened)>,
     /// Other programs have opened these, and the engine hasn't seen it yet.
-    pub lost: u64,
+    lost: u64,
     /// Why the leader has not opened a partition yet.
-    pub obstacle: Option<Error>,
+    obstacle: Option<Error>,
     /// The cluster has refused outputs. This ends the consumer, after a last request.
-    pub refusal: Option<Error>,
+    refusal: Option<Error>,
 }
 
 impl Requests for ConsumerRequests {
@@ -44,24 +45,24 @@ impl Requests for ConsumerRequests {
     }
 
     fn waiting_events(&self) -> usize {
-        self.load.done
+        self.load.done()
     }
 
     fn expects_answer(&self) -> bool {
         self.opening_sent != 0
-            || partitions_in(self.storing).any(|partition| self.advances[partition].sent > 0)
+            || partitions_in(self.storing).any(|partition| self.advances[partition].has_sent())
     }
 
     fn rewind(&mut self) {
-        partitions_in(self.storing).for_each(|partition| self.advances[partition].sent = 0);
+        partitions_in(self.storing).for_each(|partition| self.advances[partition].rewind());
         self.opening_sent = 0;
-        self.worker.lease.interrupt();
+        self.worker.interrupt();
     }
 
     fn send(&mut self, links: &mut Links, link: LinkRef) {
         self.worker.send(links, link);
         // Opening a name takes it from the program that has it.
-        let unsent = self.opening & !self.opening_sent & self.worker.lease.assigned();
+        let unsent = self.opening & !self.opening_sent & self.worker.lease().assigned();
         if unsent != 0 && self.worker.is_allowed(links.now_ns()) {
             for partition in partitions_in(unsent) {
                 let (request_id, name) = (OPEN_ID | partition as u64, &self.name_of(partition));
@@ -97,7 +98,7 @@ impl Requests for ConsumerRequests {
                 self.worker.on_refusal(text, links.now_ns());
             }
             ServerMessage::RequestError { text, .. } => {
-                match judge_error::<()>(&self.worker.name, message) {
+                match judge_error::<()>(self.worker.name(), message) {
                     Some(Verdict::Failed(error)) => return Err(error),
                     Some(Verdict::Retry(obstacle)) => self.obstacle = obstacle,
                     _ => {}
@@ -112,7 +113,7 @@ impl Requests for ConsumerRequests {
 
 impl ConsumerRequests {
     pub fn new(worker: Worker) -> Self {
-        let count = if worker.is_shared { PARTITIONS } else { 1 };
+        let count = if worker.is_shared() { PARTITIONS } else { 1 };
         Self {
             worker,
             advances: (0..count).map(|_| Advances::default()).collect(),
@@ -129,8 +130,86 @@ impl ConsumerRequests {
 
     /// The name under which the cluster stores a partition.
     pub fn name_of(&self, partition: usize) -> String {
-        let Worker { name, is_shared, .. } = &self.worker;
-        if *is_shared { partition_name(name, partition) } else { name.clone() }
+        let name = self.worker.name();
+        if self.worker.is_shared() { partition_name(name, partition) } else { name.to_owned() }
+    }
+
+    pub fn check_invariants(&self) {
+        for (partition, advances) in self.advances.iter().enumerate() {
+            assert_eq!(self.storing & 1 << partition == 0, advances.is_empty());
+            advances.check_invariants();
+        }
+        assert_eq!(self.opening_sent & !self.opening, 0);
+        assert!(self.storing != 0 || self.load.done() + self.load.bytes() == 0);
+    }
+
+    pub const fn worker(&self) -> &Worker {
+        &self.worker
+    }
+
+    pub const fn worker_mut(&mut self) -> &mut Worker {
+        &mut self.worker
+    }
+
+    /// One for each partition.
+    pub fn advances(&self) -> &[Advances] {
+        &self.advances
+    }
+
+    pub const fn storing(&self) -> u64 {
+        self.storing
+    }
+
+    pub const fn opening(&self) -> u64 {
+        self.opening
+    }
+
+    pub const fn load(&self) -> Load {
+        self.load
+    }
+
+    /// The most requests that one of these partitions hasn't sent.
+    pub fn most_unsent(&self, partitions: u64) -> usize {
+        partitions_in(partitions).map(|partition| self.advances[partition].unsent()).max().unwrap_or(0)
+    }
+
+    pub const fn open(&mut self, partitions: u64) {
+        self.opening |= partitions;
+    }
+
+    /// Partitions to open that aren't assigned any more, and whose request wasn't sent.
+    pub const fn unwanted_opens(&self) -> u64 {
+        self.opening & !self.opening_sent & !self.worker.lease().assigned()
+    }
+
+    pub const fn cancel_unwanted_opens(&mut self) {
+        self.opening &= !self.unwanted_opens();
+    }
+
+    /// Adds a request for a position and its attempts, with which `done` more events are done. The outputs are written with it.
+    pub fn add(&mut self, partition: usize, to: (Offset, u32), done: usize, outputs: Option<Outputs>) {
+        self.advances[partition].add(to, done, outputs, &mut self.load);
+        self.storing |= 1 << partition;
+    }
+
+    pub const fn has_lost(&self) -> bool {
+        self.lost != 0
+    }
+
+    pub fn take_lost(&mut self) -> u64 {
+        std::mem::take(&mut self.lost)
+    }
+
+    pub fn take_opened(&mut self) -> Vec<(usize, ConsumerOpened)> {
+        std::mem::take(&mut self.opened)
+    }
+
+    pub const fn take_obstacle(&mut self) -> Option<Error> {
+        self.obstacle.take()
+    }
+
+    pub const fn take_refusal(&mut self) -> Option<Error> {
+        self.refusal.take()
     }
 
     fn on_opened(&mut self, opened: ConsumerOpened) -> Answer<'static> {
@@ -140,7 +219,7 @@ impl ConsumerRequests {
         }
         self.opening &= !(1 << partition);
         self.opening_sent &= !(1 << partition);
-        self.advances[partition].open(&opened, self.worker.lease.renewals());
+        self.advances[partition].open(&opened, self.worker.lease().renewals());
         self.opened.push((partition, opened));
         self.obstacle = None;
         Answer::Progress
@@ -157,8 +236,8 @@ impl ConsumerRequests {
         let Some(advances) = self.advances.get_mut(partition) else { return Ok(Answer::Unexpected) };
         let worker = &mut self.worker;
         let was_always_allowed =
-            worker.lease.is_valid(now_ns) && worker.lease.renewals() == advances.renewals;
-        let name = || worker.name.clone();
+            worker.lease().is_valid(now_ns) && worker.lease().renewals() == advances.renewals();
+        let name = || worker.name().to_owned();
         let answer = match outcome {
             _ if advances.is_settled(number) => Answer::Nothing,
             AdvanceOutcome::Done { .. } => advances.on_done(number, &mut self.load),
@@ -168,14 +247,13 @@ impl ConsumerRequests {
             }
             // The other program doesn't ask the leader, so the two would take the name from each other for ever.
             AdvanceOutcome::Fenced { epoch, .. }
-                if !worker.is_shared && (was_always_allowed || worker.refusal.is_some()) =>
+                if !worker.is_shared() && (was_always_allowed || worker.refusal().is_some()) =>
             {
                 return Err(Error::ConsumerFenced { name: name(), epoch: epoch.0 });
             }
             AdvanceOutcome::Fenced { .. } => {
                 advances.clear(&mut self.load);
-                worker.lease.forget(1 << partition);
-                worker.held &= worker.running | !(1 << partition);
+                worker.note_lost(partition);
                 self.lost |= 1 << partition;
                 Answer::Progress
             }

@@ -108,7 +108,7 @@ impl Consumer {
     pub fn end_run(&mut self) -> Result<(), Error> {
         let mut engine = self.engine.lock()?;
         engine.store_last(0);
-        engine.storage.check()
+        engine.storage().check()
     }
 
     /// The thread continues after [`wait`](crate::wait) and [`arm`](crate::arm). For clients in other languages, which use these for
@@ -120,12 +120,19 @@ impl Consumer {
         self
     }
 
+    /// Does the work of the thread, on a system without threads. Returns the time until the next call.
+    #[cfg(feature = "internals")]
+    #[doc(hidden)]
+    pub fn turn_as_thread(&self) -> Duration {
+        self.engine.turn_as_thread()
+    }
+
     /// After so many failed attempts, [`run`](Self::run) gives up an event, in an outage too. 0: never, so one event can stop all
     /// others for ever, and attempts that kill the program aren't counted.
     #[must_use]
     pub fn with_attempts(self, attempts: u32) -> Self {
         if let Ok(mut engine) = self.engine.lock() {
-            engine.policy.max = Some(attempts);
+            engine.limit_attempts(attempts);
         }
         self
     }

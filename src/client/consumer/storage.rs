@@ -1,9 +1,7 @@
 //! A consumer's queue to the leader: when it sends and receives, and how calls wait for it.
 
-use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
-use super::Limit;
 use super::outputs::Outputs;
 use super::requests::ConsumerRequests;
 use super::worker::Worker;
@@ -12,15 +10,19 @@ use crate::base::ids::Offset;
 use crate::client::admin::Admin;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::client::links::{Waker, ns};
+use crate::client::links::{Links, Waker};
 use crate::client::queue::{Queue, Requests};
-use crate::entry::partitions_in;
+use crate::client::system::ns;
 use crate::protocol::client::Purpose;
 
 /// Most bytes of unanswered outputs, before those of one more event.
 const BYTES_MAX: usize = 8 << 20;
 /// A busy caller sends and receives at least this often.
 const TURN_INTERVAL_NS: u64 = NS_PER_MS;
+
+/// Until when a call may wait, in the time of [`Storage::now_ns`].
+#[derive(Clone, Copy)]
+pub(super) struct Deadline(u64);
 
 pub(super) struct Storage {
     queue: Queue<ConsumerRequests>,
@@ -76,6 +78,18 @@ impl Storage {
         self.queue.links.now_ns()
     }
 
+    pub(super) fn deadline_after(&self, timeout: Duration) -> Deadline {
+        Deadline(self.now_ns().saturating_add(ns(timeout)))
+    }
+
+    pub(super) fn until(&self, deadline: Deadline) -> Duration {
+        Duration::from_nanos(deadline.0.saturating_sub(self.now_ns()))
+    }
+
+    pub(super) const fn links(&self) -> &Links {
+        &self.queue.links
+    }
+
     /// During a call, this is at most a millisecond ago.
     pub(super) const fn last_turn_ns(&self) -> u64 {
         self.queue.turned_ns()
@@ -91,36 +105,33 @@ impl Storage {
 
     /// Whether the leader lets this program start events.
     pub(super) fn is_allowed(&self) -> bool {
-        self.queue.requests.worker.is_allowed(self.now_ns())
+        self.queue.requests.worker().is_allowed(self.now_ns())
     }
 
     /// The outputs of an event, of which there are none yet. It was tried `attempts` times before.
     pub(super) fn outputs_of(&self, partition: usize, event: Offset, attempts: u32) -> Outputs {
-        Outputs::new(event, attempts, self.queue.requests.advances[partition].next_sequence)
+        Outputs::new(event, attempts, self.queue.requests.advances()[partition].next_sequence())
     }
 
     /// Whether these are the outputs of this attempt, and no others were stored since it began.
     pub(super) fn can_store(&self, partition: usize, outputs: &Outputs, attempt: (Offset, u32)) -> bool {
         outputs.before() == attempt
-            && outputs.first_sequence() == self.queue.requests.advances[partition].next_sequence
+            && outputs.first_sequence() == self.queue.requests.advances()[partition].next_sequence()
     }
 
     /// Adds requests that open these partitions.
     pub(super) fn open(&mut self, partitions: u64) {
-        self.queue.for_adding().opening |= partitions;
+        self.queue.for_adding().open(partitions);
     }
 
-    /// Adds a request for a position and its attempts, with which `done` more events are done. The outputs are written with it.
     pub(super) fn add(&mut self, partition: usize, to: (Offset, u32), done: usize, outputs: Option<Outputs>) {
-        let requests = self.queue.for_adding();
-        requests.advances[partition].add(to, done, outputs, &mut requests.load);
-        requests.storing |= 1 << partition;
+        self.queue.for_adding().add(partition, to, done, outputs);
     }
 
     /// Sends the new requests of these partitions now, unless later outputs can join them.
     pub(super) fn send_soon(&mut self, partitions: u64) -> Result<(), Error> {
         let requests = &self.queue.requests;
-        let is_full = partitions_in(partitions).any(|partition| requests.advances[partition].unsent() > 1);
+        let is_full = requests.most_unsent(partitions) > 1;
         if is_full || !requests.expects_answer() { self.turn(Duration::ZERO) } else { self.turn_if_due() }
     }
 
@@ -136,19 +147,19 @@ impl Storage {
     }
 
     fn until_worker_is_due(&self) -> Duration {
-        let (worker, now_ns) = (&self.queue.requests.worker, self.now_ns());
+        let (worker, now_ns) = (self.queue.requests.worker(), self.now_ns());
         worker.until_silent(now_ns).min(worker.until_retry(now_ns))
     }
 
     fn end_turn(&mut self) -> Result<(), Error> {
-        let (worker, now_ns) = (&self.queue.requests.worker, self.queue.turned_ns());
+        let (worker, now_ns) = (self.queue.requests.worker(), self.queue.turned_ns());
         if worker.is_allowed(now_ns) {
             self.allowed_ns = self.queue.links.active_ns();
         } else if let Some(link) = self.queue.open_link().filter(|_| worker.until_silent(now_ns).is_zero()) {
             self.queue.links.disconnect(link, "the node is silent");
             self.queue.step();
         }
-        let Some(refusal) = self.queue.requests.refusal.take() else { return Ok(()) };
+        let Some(refusal) = self.queue.requests.take_refusal() else { return Ok(()) };
         self.queue.finish();
         Err(self.end(refusal))
     }
@@ -160,8 +171,7 @@ impl Storage {
     /// The caller then waits for the descriptor, for at most the returned time.
     pub(super) fn prepare_wait(&mut self) -> Result<Duration, Error> {
         let requests = &self.queue.requests;
-        let has_unsent =
-            partitions_in(requests.storing).any(|partition| requests.advances[partition].unsent() > 0);
+        let has_unsent = requests.most_unsent(requests.storing()) > 0;
         if has_unsent || self.queue.links.prepare_wait().min(self.until_worker_is_due()).is_zero() {
             // Otherwise a timer has expired, for example.
             self.turn(Duration::ZERO)?;
@@ -187,7 +197,7 @@ impl Storage {
         }
         self.allowed_ns = self.queue.links.active_ns();
         let timeout = self.cluster().timeout;
-        let obstacle = self.queue.requests.obstacle.take();
+        let obstacle = self.queue.requests.take_obstacle();
         Err(obstacle.unwrap_or_else(|| {
             self.cluster().explain(self.queue.explain_timeout(timeout), limit.min(timeout))
         }))
@@ -203,9 +213,9 @@ impl Storage {
 
     /// Waits until at most `done_max` events are done without an answer. Zero: until there is no request. False: the time is over, or
     /// a waker has ended the wait.
-    pub(super) fn wait_unless_woken(&mut self, done_max: usize, limit: Limit) -> Result<bool, Error> {
+    pub(super) fn wait_unless_woken(&mut self, done_max: usize, deadline: Deadline) -> Result<bool, Error> {
         while !self.has_stored(done_max) {
-            let left = limit.left();
+            let left = self.until(deadline);
             self.wait_for_answers(left)?;
             if self.take_woken() {
                 return Ok(false);
@@ -218,9 +228,8 @@ impl Storage {
     }
 
     pub(super) fn has_stored(&self, done_max: usize) -> bool {
-        let is_below =
-            self.queue.requests.load.done <= done_max && self.queue.requests.load.bytes <= BYTES_MAX;
-        is_below && (done_max > 0 || self.is_idle())
+        let load = self.queue.requests.load();
+        load.done() <= done_max && load.bytes() <= BYTES_MAX && (done_max > 0 || self.is_idle())
     }
 
     /// The time until a wait for answers fails.
@@ -232,7 +241,7 @@ impl Storage {
         self.check()?;
         let result = self.queue.wait(limit.min(self.until_worker_is_due()));
         let result = result.map_err(|error| match error.is_temporary() {
-            true => self.queue.requests.obstacle.take().unwrap_or(error),
+            true => self.queue.requests.take_obstacle().unwrap_or(error),
             false => error,
         });
         self.end_turn().and(result)
@@ -249,11 +258,5 @@ impl Storage {
     pub(super) fn check(&self) -> Result<(), Error> {
         self.queue.check()?;
         self.queue.links.check_process()
-    }
-}
-
-impl AsFd for Storage {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.queue.links.as_fd()
     }
 }

@@ -17,7 +17,7 @@ impl Wait for Consumer {
         // An event that the program has comes again only if the program gives it up, so it is no reason to wake it.
         let can_start = self.attempt.is_none();
         let limit = self.call().and_then(|mut call| {
-            call.engine.is_armed = true;
+            call.engine.set_armed(true);
             call.prepare_wait(can_start)
         });
         // The next call returns the error.
@@ -26,7 +26,7 @@ impl Wait for Consumer {
 
     fn finish_wait(&mut self) {
         if let Ok(mut call) = self.call() {
-            call.engine.storage.finish_wait();
+            call.engine.storage_mut().finish_wait();
             call.readers.finish_wait();
         }
     }

@@ -1,14 +1,13 @@
 //! The `work` requests: this program reports what it works on, and the leader replies what it should work on.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use super::lease::Lease;
-use crate::base::clock::NS_PER_S;
+use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::Offset;
-use crate::client::admin::unix_ns;
-use crate::client::cluster::random_u64;
 use crate::client::links::{LinkRef, Links};
 use crate::client::notice::warn;
+use crate::client::system::System;
 use crate::protocol::client::{Assignment, ClientMessage, Work};
 use crate::protocol::frame::FEATURE_WORKERS;
 
@@ -16,45 +15,49 @@ use crate::protocol::frame::FEATURE_WORKERS;
 pub(super) const WORK_ID: u64 = 1 << 63;
 /// After a refusal, the program asks so often whether all nodes are upgraded.
 const RETRY_NS: u64 = NS_PER_S;
+/// A worker that has found no event counts as free for so long, unless one arrives.
+const FREE_NS: u64 = 2 * NS_PER_S;
+/// After an event it still counts as free for so long, so that many short events don't hide its spare time.
+const BUSY_AFTER_NS: u64 = 20 * NS_PER_MS;
 
 pub(super) struct Worker {
-    pub name: String,
-    pub is_shared: bool,
+    name: String,
+    is_shared: bool,
     /// The consumer may lack positions.
-    pub is_new: bool,
+    is_new: bool,
     id: u64,
     filter_crc: u32,
     /// The program knows that another one has another filter.
     has_warned: bool,
     started_unix_ns: u64,
-    pub lease: Lease,
+    lease: Lease,
     /// The partitions that are open, or whose event the program has.
-    pub held: u64,
-    pub running: u64,
-    pub offset: Offset,
+    held: u64,
+    running: u64,
+    offset: Offset,
     /// Until then, it counts as a worker with nothing to do.
-    pub free_until_ns: u64,
+    free_until_ns: u64,
     /// Why the leader divides no work, and when to ask again.
-    pub refusal: Option<(String, u64)>,
+    refusal: Option<(String, u64)>,
     /// From the last reply: the end of the log,
-    pub last_offset: Offset,
+    last_offset: Offset,
     /// a number that changes with each reset,
-    pub resets: u32,
+    resets: u32,
     /// and the address and start of a program that has partitions, if this one has none.
-    pub other: Option<(String, u64)>,
+    other: Option<(String, u64)>,
 }
 
 impl Worker {
-    pub fn new(name: &str, filter: &str, is_shared: bool, is_new: bool) -> Self {
+    pub fn new(name: &str, filter: &str, is_shared: bool, is_new: bool, system: &dyn System) -> Self {
         Self {
             name: name.to_owned(),
             is_shared,
             is_new,
-            id: random_u64(),
+            id: system.random(),
             filter_crc: crc32fast::hash(if filter.is_empty() { b"*" } else { filter.as_bytes() }),
             has_warned: false,
             resets: 0,
-            started_unix_ns: unix_ns(SystemTime::now()),
+            started_unix_ns: system.unix_ns(),
             lease: Lease::default(),
             held: 0,
             running: 0,
@@ -64,6 +67,75 @@ impl Worker {
             last_offset: Offset::ZERO,
             other: None,
         }
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub const fn is_shared(&self) -> bool {
+        self.is_shared
+    }
+
+    pub const fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    /// The end of the log at the last reply.
+    pub const fn last_offset(&self) -> Offset {
+        self.last_offset
+    }
+
+    /// Why the leader divides no work.
+    pub fn refusal(&self) -> Option<&str> {
+        self.refusal.as_ref().map(|(text, _)| &**text)
+    }
+
+    /// If this program has no partitions: the address and start of one that has.
+    pub const fn other(&self) -> Option<&(String, u64)> {
+        self.other.as_ref()
+    }
+
+    pub const fn held(&self) -> u64 {
+        self.held
+    }
+
+    pub const fn set_held(&mut self, held: u64) {
+        self.held = held;
+    }
+
+    pub const fn set_running(&mut self, running: u64) {
+        self.running = running;
+    }
+
+    /// All partitions have a position.
+    pub const fn end_creation(&mut self) {
+        self.is_new = false;
+    }
+
+    /// If the program makes no call, it looks as if it hangs at the first position.
+    pub fn note_opened(&mut self, position: Offset) {
+        self.offset = if self.offset == Offset::ZERO { position } else { self.offset };
+    }
+
+    pub fn note_event(&mut self, offset: Offset, now_ns: u64) {
+        (self.offset, self.free_until_ns) = (offset, self.free_until_ns.min(now_ns + BUSY_AFTER_NS));
+    }
+
+    /// The readers have no event for the program.
+    pub const fn note_free(&mut self, now_ns: u64) {
+        self.free_until_ns = now_ns + FREE_NS;
+    }
+
+    /// Another program has opened this partition.
+    pub const fn note_lost(&mut self, partition: usize) {
+        self.lease.forget(1 << partition);
+        self.held &= self.running | !(1 << partition);
+    }
+
+    /// The connection is lost.
+    pub const fn interrupt(&mut self) {
+        self.lease.interrupt();
     }
 
     /// Whether the assigned partitions belong to this program now.

@@ -4,7 +4,6 @@ use super::link::Stage;
 use super::{Credit, GROUP, Handler, LinkRef, Links, REFUSED};
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::ClusterId;
-use crate::base::net::NetStream;
 use crate::client::error::Error;
 use crate::client::notice::warn;
 use crate::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Leader};

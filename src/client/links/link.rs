@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use crate::base::ids::NodeId;
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::client::error::Error;
-use crate::net::{InBuffer, MioStream, OutQueue, Resolver};
+use crate::client::system::Stream;
+use crate::net::{InBuffer, OutQueue, Resolver};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
@@ -49,7 +50,7 @@ pub(super) struct Link {
     pub(super) place: usize,
     pub(super) generation: u32,
     pub(super) stage: Stage,
-    pub(super) stream: Option<MioStream>,
+    pub(super) stream: Option<Stream>,
     pub(super) inbox: InBuffer,
     pub(super) out: OutQueue<&'static [u8]>,
     /// The socket may have data.

@@ -18,30 +18,27 @@ mod members;
 mod publish;
 #[cfg(test)]
 mod tests;
-mod timer;
 mod tls;
 mod waker;
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::time::{Duration, Instant};
-
-use mio::{Events, Poll};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::time::Duration;
 
 use self::link::{Link, Silence, Stage, Watch};
-use self::timer::{TIMER_BELOW, Timer};
 use super::check::{CHECK_INTERVAL, Check};
-use super::cluster::{Cluster, Server, random_u64};
+use super::cluster::{Cluster, Server};
 use super::error::Error;
 use super::leader::Leadership;
+use super::system::{Poll, Stopwatch, Wakeup, ns};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{ClusterId, GroupId, NodeId};
 use crate::base::limits::FRAME_BYTES_MAX;
-use crate::base::net::{Net, NetStream, Readiness, Token};
+use crate::base::net::Token;
 use crate::base::prng::Prng;
 use crate::base::tls::TlsError;
-use crate::net::{CredentialFiles, Credentials, InBuffer, LookUp, MioNet, ReadUntil, Resolver};
+use crate::net::{InBuffer, LookUp, ReadUntil, Resolver};
 use crate::protocol::client::{ClientHelloAccept, ClientMessage, Purpose, ServerMessage};
 use crate::protocol::frame::{FrameHeader, HELLO_FRAME_BYTES_MAX, ProtocolError, split_frame_within};
 
@@ -62,10 +59,6 @@ const PAUSE_COUNTED_NS: u64 = 10 * NS_PER_MS;
 const READ_BUDGET: usize = 1 << 20;
 /// The failure of a connection that a node refuses for now starts like this.
 const REFUSED: &str = "refused: ";
-const AGENT_SLOT: u32 = 0;
-const WAKER_SLOT: u32 = 1;
-const TIMER_SLOT: u32 = 2;
-const OTHER_SLOT: u32 = 3;
 const GROUP: GroupId = GroupId(0);
 /// How often to check whether the lookup of a host name has ended.
 const LOOKUP_CHECK_NS: u64 = 2 * NS_PER_MS;
@@ -116,8 +109,6 @@ struct Policy {
     purpose: Purpose,
     look_up: LookUp,
     name: String,
-    /// Use TLS with this certificate.
-    credentials: Option<CredentialFiles>,
     connect_timeout_ns: u64,
     inbox_bytes: usize,
     follow_members: bool,
@@ -141,26 +132,20 @@ pub(super) struct Idle {
 
 /// All connections of one client.
 pub(super) struct Links {
-    poll: Poll,
-    events: Events,
-    readiness: Vec<Readiness>,
+    poll: Box<dyn Poll>,
+    wakeups: Vec<Wakeup>,
     waker: Waker,
     woken: bool,
     /// A signal has interrupted a wait.
     signalled: bool,
-    /// The descriptor of [`Links::add_descriptor`] was readable.
+    /// The links of [`Links::watch_other`] have something new.
     is_other_ready: bool,
     /// The handler would keep its messages again, so they don't end a wait.
     is_busy: bool,
-    /// Created for the first short wait.
-    timer: Option<Timer>,
-    net: MioNet,
-    /// Those of the latest connection attempt.
-    credentials: Option<Credentials>,
     links: Vec<Link>,
     addresses: KnownAddresses,
     prng: Prng,
-    started: Instant,
+    started: Stopwatch,
     pub(super) idle: Idle,
     check: Option<Check>,
     /// When to run the check next.
@@ -183,26 +168,20 @@ impl Links {
         inbox_bytes: usize,
         follow_members: bool,
     ) -> Result<Self, Error> {
-        let poll = Poll::new().map_err(Error::system("open a poll"))?;
-        let registry = poll.registry().try_clone().map_err(Error::system("open a poll"))?;
-        let token = MioNet::poll_token(WAKER_SLOT, Token(0));
-        let waker = mio::Waker::new(&registry, token).map_err(Error::system("create a waker"))?;
+        let poll =
+            cluster.system.open_poll(cluster.credentials.clone()).map_err(Error::system("open a poll"))?;
         let mut links = Self {
+            waker: Waker::new(poll.waker()),
             poll,
-            events: Events::with_capacity(64),
-            readiness: Vec::new(),
-            waker: Waker::new(waker),
+            wakeups: Vec::new(),
             woken: false,
             signalled: false,
             is_other_ready: false,
             is_busy: false,
-            timer: None,
-            net: MioNet::new(registry, AGENT_SLOT),
-            credentials: None,
             links: Vec::new(),
             addresses: cluster.addresses.clone(),
-            prng: Prng::new(random_u64()),
-            started: Instant::now(),
+            prng: Prng::new(cluster.system.random()),
+            started: cluster.start_stopwatch(),
             idle: Idle::default(),
             check: cluster.check.clone(),
             check_due_ns: 0,
@@ -210,7 +189,6 @@ impl Links {
                 purpose,
                 look_up: cluster.look_up,
                 name: cluster.client_name.clone(),
-                credentials: cluster.credentials.clone(),
                 connect_timeout_ns: ns(cluster.connect_timeout),
                 inbox_bytes,
                 follow_members,
@@ -288,7 +266,7 @@ impl Links {
 
     /// Time since this client was created.
     pub(super) fn now_ns(&self) -> u64 {
-        ns(self.started.elapsed())
+        self.started.elapsed_ns()
     }
 
     /// Like [`now_ns`](Self::now_ns), without long pauses between calls. A caller that is busy elsewhere causes no timeout.
@@ -481,42 +459,26 @@ impl Links {
     }
 
     fn wait(&mut self, timeout: Duration) -> Result<(), Error> {
-        if !timeout.is_zero() && timeout < TIMER_BELOW {
-            self.set_timer(timeout).map_err(Error::system("set a timer"))?;
-        }
-        match self.poll.poll(&mut self.events, Some(timeout)) {
-            Ok(()) => {}
-            // The caller may have to react to the signal.
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
-                (self.signalled, self.check_due_ns) = (true, 0);
-            }
-            Err(error) => return Err(Error::system("wait for the network")(error)),
-        }
-        self.readiness.clear();
-        for event in &self.events {
-            let (agent_slot, readiness) = MioNet::readiness(event);
-            match agent_slot {
-                WAKER_SLOT => self.woken = true,
-                TIMER_SLOT => {}
-                OTHER_SLOT => self.is_other_ready = true,
-                _ => self.readiness.push(readiness),
-            }
-        }
-        for readiness in &self.readiness {
-            if let Some(link) = self.links.get_mut(readiness.token.0 as usize) {
-                link.readable |= readiness.readable;
-                link.writable |= readiness.writable;
+        self.poll.wait(timeout, &mut self.wakeups).map_err(Error::system("wait for the network"))?;
+        for wakeup in self.wakeups.drain(..) {
+            match wakeup {
+                Wakeup::Socket(readiness) => {
+                    if let Some(link) = self.links.get_mut(readiness.token.0 as usize) {
+                        link.readable |= readiness.readable;
+                        link.writable |= readiness.writable;
+                    }
+                }
+                Wakeup::Waker => self.woken = true,
+                Wakeup::OtherPoll => self.is_other_ready = true,
+                // The caller may have to react to it.
+                Wakeup::Signal => (self.signalled, self.check_due_ns) = (true, 0),
             }
         }
         Ok(())
     }
 
     pub(super) fn set_timer(&mut self, after: Duration) -> io::Result<()> {
-        if self.timer.is_none() {
-            let token = MioNet::poll_token(TIMER_SLOT, Token(0));
-            self.timer = Some(Timer::new(self.poll.registry(), token)?);
-        }
-        self.timer.as_ref().map_or(Ok(()), |timer| timer.set(after))
+        self.poll.set_timer(after)
     }
 
     fn connect_due(&mut self, now_ns: u64) {
@@ -544,10 +506,7 @@ impl Links {
         let link = &mut self.links[slot];
         let Some(address) = link.resolver_mut().next_address() else { return Ok(false) };
         link.address = address?;
-        let address = link.address;
-        let mut stream = self.start_stream(address)?;
-        self.net.register(&mut stream, Token(slot as u32))?;
-        self.links[slot].stream = Some(stream);
+        link.stream = Some(self.poll.connect(link.address, Token(slot as u32))?);
         Ok(true)
     }
 
@@ -589,7 +548,7 @@ impl Links {
                     Err(error) => over = Some(error.to_string()),
                 }
                 if budget < READ_BUDGET {
-                    link.note_received(ns(self.started.elapsed()));
+                    link.note_received(self.started.elapsed_ns());
                 }
             }
             self.process_frames(slot, handler)?;
@@ -738,10 +697,8 @@ impl Links {
 
     fn close(&mut self, slot: usize, due_ns: u64) {
         let link = &mut self.links[slot];
-        if let Some(mut stream) = link.stream.take() {
-            // The descriptor is closed even if this fails.
-            let _ = self.net.deregister(&mut stream);
-            stream.shutdown();
+        if let Some(stream) = link.stream.take() {
+            self.poll.close(stream);
         }
         link.generation = link.generation.wrapping_add(1);
         link.stage = Stage::Waiting { due_ns };
@@ -755,7 +712,7 @@ impl Links {
 impl AsFd for Links {
     fn as_fd(&self) -> BorrowedFd<'_> {
         // SAFETY: `self.poll` keeps the descriptor open for as long as `self` is borrowed.
-        unsafe { BorrowedFd::borrow_raw(self.poll.as_raw_fd()) }
+        unsafe { BorrowedFd::borrow_raw(self.poll.descriptor()) }
     }
 }
 
@@ -769,9 +726,4 @@ fn decode(bytes: &[u8], limit: usize) -> Result<Option<(ServerMessage<'_>, usize
 /// The part of a pause between calls that doesn't count as waiting.
 fn pause_ns(since_ns: Option<u64>, now_ns: u64) -> u64 {
     since_ns.map_or(0, |since_ns| (now_ns - since_ns).saturating_sub(PAUSE_COUNTED_NS))
-}
-
-/// Nanoseconds of a duration, at most `u64::MAX`.
-pub(super) fn ns(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

@@ -1,26 +1,20 @@
 //! Ends a wait from another thread.
 
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::Arc;
 
-use mio::Interest;
-use mio::unix::SourceFd;
-
-use super::{Links, OTHER_SLOT};
-use crate::base::net::Token;
+use super::Links;
 use crate::client::error::Error;
 use crate::client::process::Process;
-use crate::net::MioNet;
 
 /// Interrupts a [`Publisher`](crate::Publisher) or [`Subscriber`](crate::Subscriber) that waits, from any thread. Cheap to
 /// clone.
 #[derive(Clone, Debug)]
-pub struct Waker(Arc<mio::Waker>, Process);
+pub struct Waker(Option<Arc<mio::Waker>>, Process);
 
 impl Waker {
-    pub(super) fn new(waker: mio::Waker) -> Self {
-        Self(Arc::new(waker), Process::current())
+    pub(super) fn new(waker: Option<Arc<mio::Waker>>) -> Self {
+        Self(waker, Process::current())
     }
 
     pub(super) fn check_process(&self) -> Result<(), Error> {
@@ -34,19 +28,17 @@ impl Waker {
     /// The system refuses it, or the client belongs to the parent process. Then the call returns at its timeout.
     pub fn wake(&self) -> io::Result<()> {
         self.1.check().map_err(io::Error::other)?;
-        self.0.wake()
+        self.0.as_ref().map_or(Ok(()), |waker| waker.wake())
     }
 }
 
 impl Links {
-    /// From now on, a wait also ends when this descriptor becomes readable.
-    pub(in super::super) fn add_descriptor(&self, descriptor: BorrowedFd<'_>) -> Result<(), Error> {
-        let (token, descriptor) = (MioNet::poll_token(OTHER_SLOT, Token(0)), descriptor.as_raw_fd());
-        let added = self.poll.registry().register(&mut SourceFd(&descriptor), token, Interest::READABLE);
-        added.map_err(Error::system("open a poll"))
+    /// From now on, a wait also ends when the other links have something new.
+    pub(in super::super) fn watch_other(&self, other: &Self) -> Result<(), Error> {
+        self.poll.add(other.poll.descriptor()).map_err(Error::system("open a poll"))
     }
 
-    /// Whether that descriptor became readable since the last call.
+    /// Whether they had something since the last call.
     pub(in super::super) const fn take_other_ready(&mut self) -> bool {
         std::mem::replace(&mut self.is_other_ready, false)
     }

@@ -23,9 +23,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::engine::Engine;
 use super::worker::{LINGER, LastWork, Left, State, Worker};
 use crate::client::error::Error;
-use crate::client::links::{Waker, ns};
+use crate::client::links::Waker;
 use crate::client::notice::warn;
 use crate::client::process::Process;
+use crate::client::system::ns;
 
 /// The longest pause while calls do the work.
 const PAUSE_MAX: Duration = Duration::from_millis(4);

@@ -81,7 +81,7 @@ impl Core {
             event_bytes_max: usize::MAX,
             last_with_id: Sequence::ZERO,
             old_leader: None,
-            notice: Notice::new(cluster.timeout),
+            notice: Notice::new(cluster, cluster.timeout),
         }
     }
 

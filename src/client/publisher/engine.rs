@@ -1,12 +1,12 @@
 //! The publisher's queue. Calls and the publisher's thread use it in turns.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::core::Core;
 use super::event::Event;
 use super::outbox::{FRAME_BYTES, FRAME_EVENTS, Outbox, forget_offsets};
 use super::waiters::Waiters;
-use super::worker::{LastWork, Worker};
+use super::worker::{LastWork, State, Worker};
 use crate::base::ids::Sequence;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
@@ -44,10 +44,11 @@ pub(super) struct Engine {
 impl Engine {
     pub(super) fn open(cluster: &Cluster, name: &str, is_anonymous: bool) -> Result<Self, Error> {
         let links = Links::new(cluster, Purpose::Publisher, INBOX_BYTES, true)?;
+        let state = if cluster.system.has_threads() { State::None } else { State::Unwanted };
         let mut engine = Self {
             queue: Queue::new(cluster, links, Core::new(cluster, name, is_anonymous)),
             window: WINDOW_EVENTS,
-            worker: Worker::default(),
+            worker: Worker { state, ..Worker::default() },
             last_work: LastWork::new(),
             unnoticed: 0,
             is_polled: false,
@@ -59,7 +60,7 @@ impl Engine {
     }
 
     fn wait_until_open(&mut self, cluster: &Cluster) -> Result<(), Error> {
-        let (started, mut notice) = (Instant::now(), Notice::new(cluster.timeout));
+        let (started, mut notice) = (cluster.start_stopwatch(), Notice::new(cluster, cluster.timeout));
         while self.queue.requests.identity.is_none() {
             let left = cluster.timeout.saturating_sub(started.elapsed());
             let explain = |waited| cluster.explain(self.queue.explain_timeout(waited), waited);

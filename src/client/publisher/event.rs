@@ -1,9 +1,9 @@
 //! Events and their acknowledgements.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use crate::base::ids::{Offset, Sequence};
-use crate::client::links::ns;
+use crate::client::system::unix_ns;
 use crate::entry::EventParts;
 
 /// An event to publish.
@@ -60,17 +60,13 @@ impl<'a> Event<'a> {
     pub(in super::super) fn to_parts(self, sequence: Sequence) -> EventParts<'a> {
         EventParts {
             sequence,
-            timestamp_unix_ns: self.timestamp_unix_ns.unwrap_or_else(unix_ns),
+            timestamp_unix_ns: self.timestamp_unix_ns.unwrap_or_else(|| unix_ns(SystemTime::now())),
             priority: self.priority,
             topic: self.topic,
             attributes: self.attributes,
             body: self.body,
         }
     }
-}
-
-fn unix_ns() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, ns)
 }
 
 /// The cluster has written an event durably.

@@ -15,14 +15,14 @@ mod worker;
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use self::background::Handle;
 use self::engine::Engine;
 use self::event::AckRange;
 pub use self::event::{Ack, Event};
 pub use self::shared::SharedPublisher;
-use super::cluster::{Cluster, random_u64};
+use super::cluster::Cluster;
 use super::error::Error;
 use super::links::Waker;
 use super::wait::{Client, sealed::Wait};
@@ -182,8 +182,9 @@ impl Publisher {
     /// # Errors
     /// Events are in flight, and nothing was acknowledged for the cluster's timeout. Or an error that ends this publisher.
     pub fn poll(&mut self, timeout: Duration) -> Result<impl Iterator<Item = Ack> + '_, Error> {
-        let started = Instant::now();
         let mut engine = self.handle.lock()?;
+        let started_ns = engine.queue.links.now_ns();
+        let waited = |engine: &Engine| Duration::from_nanos(engine.queue.links.now_ns() - started_ns);
         engine.is_polled = true;
         // Otherwise a program that only waits for the end, and takes nothing, would never wait.
         let first = self.acks.front().map(|run| run.first_sequence);
@@ -191,7 +192,7 @@ impl Publisher {
         loop {
             // Another call may have noticed a wake.
             let limit = if engine.queue.links.is_woken() { Duration::ZERO } else { timeout };
-            let left = limit.saturating_sub(started.elapsed());
+            let left = limit.saturating_sub(waited(&engine));
             let has_old = !self.acks.is_empty() && !are_ignored;
             let has_acks = has_old || !engine.queue.requests.acks.is_empty();
             let turned = engine.queue.check().and_then(|()| match has_acks {
@@ -204,7 +205,7 @@ impl Publisher {
             if !has_acks {
                 turned?;
             }
-            if engine.queue.links.take_woken() || has_acks || started.elapsed() >= timeout {
+            if engine.queue.links.take_woken() || has_acks || waited(&engine) >= timeout {
                 break;
             }
         }
@@ -354,7 +355,7 @@ impl Cluster {
     pub fn anonymous_publisher(&self) -> Result<Publisher, Error> {
         // With a certificate, only names that start with the client's name are always allowed.
         let owner = self.certificate_name.as_ref().map_or_else(String::new, |name| format!("{name}/"));
-        let name = format!("{owner}anonymous-{:016x}{:016x}", random_u64(), random_u64());
+        let name = format!("{owner}anonymous-{:016x}{:016x}", self.system.random(), self.system.random());
         Publisher::open(self, &name, true)
     }
 }

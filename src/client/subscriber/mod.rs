@@ -4,16 +4,17 @@ mod feed;
 
 use std::fmt;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use self::feed::Feed;
 pub use self::feed::StoredEvent;
 pub(super) use self::feed::{Filter, KeptEvent};
 use super::cluster::Cluster;
 use super::error::Error;
-use super::links::{Links, Waker, ns};
+use super::links::{Links, Waker};
 use super::notice::Notice;
 use super::position::Position;
+use super::system::ns;
 use super::wait::{Client, sealed::Wait};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{COUNTER_MAX, Offset, ProducerId};
@@ -132,7 +133,7 @@ impl Subscriber {
         Ok(subscriber)
     }
 
-    /// Ends the subscription. Waits still notice the descriptors that were added.
+    /// Ends the subscription. Waits still notice the links that it watches.
     pub(super) fn pause(&mut self) {
         self.links.close_all();
         self.feed.unsubscribe();
@@ -162,7 +163,7 @@ impl Subscriber {
 
     pub(super) fn open(cluster: &Cluster, start: StartAt, filter: &str) -> Result<Self, Error> {
         let mut subscriber = Self::new(cluster, start, filter)?;
-        let mut notice = Notice::new(cluster.timeout);
+        let mut notice = Notice::new(cluster, cluster.timeout);
         while subscriber.feed.position.is_none() {
             if subscriber.feed.link.is_none() {
                 notice.give_when_due(|waited| subscriber.links.explain_no_connection(waited));
@@ -201,15 +202,16 @@ impl Subscriber {
     pub fn next(&mut self, timeout: Duration) -> Result<Option<StoredEvent<'_>>, Error> {
         self.links.check_process()?;
         if !self.feed.has_event(&mut self.links)? {
-            let started = Instant::now();
+            let started_ns = self.links.now_ns();
+            let waited = |links: &Links| Duration::from_nanos(links.now_ns() - started_ns);
             loop {
                 // An earlier call may have noticed a wake.
                 let limit = if self.links.is_woken() { Duration::ZERO } else { timeout };
-                self.turn(limit.saturating_sub(started.elapsed()))?;
+                self.turn(limit.saturating_sub(waited(&self.links)))?;
                 if self.feed.has_event(&mut self.links)? {
                     break;
                 }
-                if self.links.take_woken() || started.elapsed() >= timeout {
+                if self.links.take_woken() || waited(&self.links) >= timeout {
                     return Ok(None);
                 }
             }
@@ -256,12 +258,11 @@ impl Subscriber {
         self.feed.excluded = Some((name.to_owned(), consumer));
     }
 
-    /// Each wait also ends when this descriptor becomes readable.
-    pub(super) fn add_descriptor(&self, descriptor: BorrowedFd<'_>) -> Result<(), Error> {
-        self.links.add_descriptor(descriptor)
+    pub(super) const fn links(&self) -> &Links {
+        &self.links
     }
 
-    /// Whether that descriptor became readable since the last call.
+    /// Whether the links that it watches had something since the last call.
     pub(super) const fn take_other_ready(&mut self) -> bool {
         self.links.take_other_ready()
     }

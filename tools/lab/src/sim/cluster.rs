@@ -9,10 +9,11 @@ use super::invariants::{Invariants, View};
 use super::net::{Host, SharedWorld, SimNet, World};
 use super::node::{Crash, Outcome, Serving, Shape, SimNode, client_owner};
 use super::plan::{Feature, Plan};
+use super::program::{Kind, Program};
 use super::report::Violation;
 use super::workers::Workers;
 use super::workload::{
-    Backup, CommitReader, Consumer, Delivered, Fact, Inputs, Job, Operator, Publisher, PublisherPlan,
+    Ack, Backup, CommitReader, Delivered, Fact, Inputs, Job, Operator, Publisher, PublisherPlan,
     ShortSubscriber, Subscriber,
 };
 use tercet::agent::batcher::RetentionSettings;
@@ -32,6 +33,8 @@ const FIRST_CONTACT_NS: u64 = 25_000 * NS_PER_MS;
 /// Events that each publisher adds in a phase after most faults.
 pub const LATE_EVENTS: u64 = 20;
 const PUBLISHERS: Host = 100;
+/// The producer of the real client, which follows the other publishers.
+const LIBRARY: u16 = 4;
 const BACKUP: Host = 108;
 const OPERATOR: Host = 109;
 const SUBSCRIBERS: Host = 200;
@@ -49,8 +52,8 @@ pub struct Cluster {
     pub subscribers: Vec<Subscriber>,
     pub short_subscribers: Vec<ShortSubscriber>,
     pub commit_readers: Vec<CommitReader>,
-    /// Two programs for each name; none in some runs.
-    pub consumers: Vec<Consumer>,
+    /// In some runs: a publisher, and two programs for each consumer.
+    pub programs: Vec<Program>,
     pub workers: Option<Workers>,
     pub inputs: Inputs,
     pub operator: Operator,
@@ -100,9 +103,13 @@ impl Cluster {
             CommitReader::new(id, net(COMMIT_READERS + id.0), prng(COMMIT_READERS + id.0), pause_ns)
         });
         let names = if plan.has(Feature::Consumers) { plan.generator("consumers").between(1, 2) } else { 0 };
-        let consumers = (0..2 * names as u16).map(|place| {
-            Consumer::new(place / 2, shape.nodes, net(CONSUMERS + place), prng(CONSUMERS + place))
-        });
+        let consumers =
+            (0..2 * names as u16).map(|place| ((Kind::OldConsumer, place / 2), CONSUMERS + place));
+        let library =
+            plan.has(Feature::Library).then_some(((Kind::Publisher, LIBRARY), PUBLISHERS + LIBRARY));
+        let programs = consumers
+            .chain(library)
+            .map(|(role, host)| Program::new(role, shape.nodes, (&world, host), prng(host)));
         let workers = || Workers::new(Rc::clone(&world), shape.nodes, plan.generator("workers"));
         let adversary = Adversary::new(plan);
         let transfers_leadership = plan.faults.is_some() && adversary.is_enabled(fault::TRANSFER);
@@ -113,7 +120,7 @@ impl Cluster {
             subscribers: subscribers.collect(),
             short_subscribers: short_subscribers.collect(),
             commit_readers: commit_readers.collect(),
-            consumers: consumers.collect(),
+            programs: programs.collect(),
             workers: plan.has(Feature::Workers).then(workers),
             inputs: Inputs::default(),
             operator: Operator::new(shape.nodes, net(OPERATOR), prng(OPERATOR), transfers_leadership),
@@ -222,7 +229,7 @@ impl Cluster {
             .chain(self.subscribers.iter().map(Subscriber::next_due_ns))
             .chain(self.short_subscribers.iter().map(ShortSubscriber::next_due_ns))
             .chain(self.commit_readers.iter().map(CommitReader::next_due_ns))
-            .chain(self.consumers.iter().map(Consumer::next_due_ns))
+            .chain(self.programs.iter().map(Program::next_due_ns))
             .chain(self.workers.as_ref().map(Workers::next_due_ns))
             .chain([self.operator.next_due_ns()])
             .chain(self.backup.as_ref().map(Backup::next_due_ns));
@@ -471,7 +478,7 @@ impl Cluster {
             }
         }
         self.step_readers(now_ns, &mut facts)?;
-        self.step_consumers(now_ns, &mut facts)?;
+        self.step_programs(now_ns, &mut facts)?;
         if let Some(backup) = &mut self.backup {
             let events = self.world.borrow_mut().take_ready(client_owner(BACKUP));
             if !events.is_empty() || backup.next_due_ns() <= now_ns {
@@ -489,13 +496,17 @@ impl Cluster {
             if matches!(fact, Fact::ConsumerOpened { position: Offset(2..), .. }) {
                 self.coverage.count(rare::CONSUMER_CONTINUED);
             }
+            if matches!(fact, Fact::Acknowledged(Ack { producer: LIBRARY, .. })) {
+                self.coverage.count(rare::LIBRARY_ACKNOWLEDGED);
+            }
             self.invariants.check_fact(fact)?;
         }
         Ok(())
     }
 
-    fn step_consumers(&mut self, now_ns: u64, facts: &mut Vec<Fact>) -> Result<(), Violation> {
-        if self.consumers.is_empty() && self.workers.is_none() {
+    fn step_programs(&mut self, now_ns: u64, facts: &mut Vec<Fact>) -> Result<(), Violation> {
+        self.programs.iter_mut().try_for_each(|program| program.turn(now_ns, facts))?;
+        if self.workers.is_none() {
             return Ok(());
         }
         for fact in &*facts {
@@ -503,13 +514,7 @@ impl Cluster {
                 self.inputs.add(*offset, *is_input);
             }
         }
-        for (place, consumer) in self.consumers.iter_mut().enumerate() {
-            let events = self.world.borrow_mut().take_ready(client_owner(CONSUMERS + place as u16));
-            if !events.is_empty() || consumer.next_due_ns() <= now_ns {
-                consumer.turn(now_ns, &self.inputs, facts)?;
-            }
-        }
-        let now = (now_ns, self.workers.is_some() && self.leading_place().is_some());
+        let now = (now_ns, self.leading_place().is_some());
         self.workers.iter_mut().try_for_each(|workers| workers.step(now, &self.inputs, facts))
     }
 
@@ -631,7 +636,7 @@ impl Cluster {
         let now_ns = self.now_ns();
         self.adversary.end_faults(now_ns, &self.world, &mut self.nodes);
         self.publishers.iter_mut().for_each(Publisher::stop_new_events);
-        self.consumers.iter_mut().for_each(|consumer| consumer.set_stopping(true));
+        self.programs.iter().for_each(|program| program.record_mut().is_stopping = true);
         self.workers.iter_mut().for_each(Workers::kill_all);
         self.subscribers.iter_mut().for_each(Subscriber::stop_disconnects);
         self.operator.stop_transfers();

@@ -2,6 +2,7 @@
 
 use super::cluster::Cluster;
 use super::node::Serving;
+use super::program::Program;
 use super::workload::Backup;
 use tercet::base::ids::{Incarnation, NodeId};
 
@@ -47,8 +48,8 @@ impl Cluster {
         if let Some(publisher) = self.publishers.iter().find(|publisher| !publisher.is_done()) {
             return Some(publisher.describe());
         }
-        if let Some(consumer) = self.consumers.iter().find(|consumer| !consumer.is_done()) {
-            return Some(consumer.describe());
+        if let Some(unfinished) = self.programs.iter().find_map(Program::find_unfinished) {
+            return Some(unfinished);
         }
         if !self.adversary.damaged_disks.is_clear() {
             return Some(self.adversary.damaged_disks.describe());

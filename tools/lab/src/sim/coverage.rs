@@ -43,6 +43,8 @@ pub mod rare {
     pub const RECYCLED: &str = "segment_recycled";
     /// A consumer's name was opened again, and continues at a stored position.
     pub const CONSUMER_CONTINUED: &str = "consumer_continued";
+    /// The real client has got an acknowledgement.
+    pub const LIBRARY_ACKNOWLEDGED: &str = "library_acknowledged";
     /// Workers have shared a consumer during faults of their own, and have handled all events.
     pub const WORKERS_DONE: &str = "workers_done";
 
@@ -80,6 +82,7 @@ pub mod rare {
         RESTORED,
         RECYCLED,
         CONSUMER_CONTINUED,
+        LIBRARY_ACKNOWLEDGED,
         WORKERS_DONE,
         "duplicate_id",
         "service_state_saved",

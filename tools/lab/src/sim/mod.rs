@@ -20,6 +20,7 @@ pub mod net;
 pub mod node;
 pub mod plan;
 pub mod profiles;
+pub mod program;
 pub mod report;
 mod restore;
 mod run;

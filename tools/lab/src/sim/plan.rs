@@ -34,6 +34,8 @@ pub enum Feature {
     SmallShares,
     /// Short subscriptions, and linearizable reads.
     Readers,
+    /// A publisher of the real client.
+    Library,
     Consumers,
     Workers,
     Service,
@@ -64,6 +66,7 @@ impl Feature {
         (Self::Names, 500_000),
         (Self::SmallShares, 35_000),
         (Self::Readers, 1_000_000),
+        (Self::Library, 150_000),
         (Self::Consumers, 200_000),
         (Self::Workers, 125_000),
         (Self::Service, 100_000),

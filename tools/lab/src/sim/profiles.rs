@@ -344,6 +344,14 @@ const CLIENTS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "library",
+        about: "a program publishes with the real client, and crashes",
+        features: &[Feature::Library],
+        adjust: |plan| plan.publishers.truncate(1),
+        reaches: &[rare::LIBRARY_ACKNOWLEDGED],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "consumers",
         about: "programs of consumers crash and replace each other",
         features: &[Feature::Consumers],
@@ -357,7 +365,7 @@ const CLIENTS: &[Profile] = &[
         features: &[Feature::Workers],
         adjust: |plan| {
             publish_little(plan);
-            plan.faults_ns = 2 * NS_PER_S;
+            (plan.faults_ns, plan.shape.retention) = (2 * NS_PER_S, [RetentionSettings::default(); 2]);
         },
         reaches: &[rare::WORKERS_DONE],
         ..Profile::PLAIN

@@ -29,7 +29,7 @@ impl Cluster {
         self.invariants.note_restored();
         self.adversary.begin_again(now_ns, &self.shape);
         self.publishers.iter_mut().for_each(Publisher::resume);
-        self.consumers.iter_mut().for_each(|consumer| consumer.set_stopping(false));
+        self.programs.iter().for_each(|program| program.record_mut().is_stopping = false);
         self.advance(now_ns + SAFETY_NS, |_| false)?;
         self.end_faults();
         advance_until(self, "after the last fault of the restored cluster", Self::is_converged)?;

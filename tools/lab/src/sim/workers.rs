@@ -2,21 +2,22 @@
 //! end they get a phase of their own, in which they join, leave, crash, freeze and lose the leader, and leaders are killed. There the
 //! simulator knows who was frozen or cut off, so it also checks who works on which partition, and when.
 
-use std::rc::Rc;
-
 use super::cluster::Cluster;
 use super::coverage::rare;
-use super::net::{Host, SharedWorld, SimNet};
-use super::node::{Crash, client_owner};
+use super::net::{Host, SharedWorld};
+use super::node::Crash;
+use super::program::{Kind, Program};
 use super::report::Violation;
 use super::run::{LIVENESS_LIMIT_NS, advance_until};
-use super::workload::{FIRST_PARTITION, Fact, Inputs, Worker, has_outputs};
+use super::workload::{Fact, Inputs, has_outputs};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::Offset;
 use tercet::base::prng::Prng;
-use tercet::entry::{CONSUMERS_SINCE, PARTITIONS};
+use tercet::entry::{CONSUMERS_SINCE, PARTITIONS, partitions_in};
 
 const HOSTS: Host = 600;
+/// In facts, the partitions are consumers from this number on.
+const FIRST_PARTITION: u16 = 100;
 /// Number of faults in the workers' phase.
 const FAULTS: usize = 14;
 /// No partition waits longer while a worker is free.
@@ -28,10 +29,12 @@ pub struct Workers {
     nodes: u16,
     is_shared: bool,
     /// One for each host. `None`: no program runs there.
-    list: Vec<Option<Worker>>,
+    list: Vec<Option<Program>>,
     /// Until then, each host can't reach a node.
     cut_until_ns: Vec<u64>,
     is_checked: bool,
+    /// Retention has deleted events that the workers have not read, so they can't continue.
+    is_overtaken: bool,
     /// For each partition: the highest position that is known to be stored,
     stored: [Offset; PARTITIONS],
     /// and since when it has an event that a free worker could begin.
@@ -52,6 +55,7 @@ impl Workers {
             list: (0..hosts).map(|_| None).collect(),
             cut_until_ns: vec![0; hosts],
             is_checked: false,
+            is_overtaken: false,
             stored,
             waiting_since_ns,
             checked_ns: 0,
@@ -61,9 +65,11 @@ impl Workers {
     }
 
     fn start(&mut self, place: usize) {
-        let net = SimNet::new(Rc::clone(&self.world), client_owner(HOSTS + place as Host));
-        let (prng, now_ns) = (Prng::new(self.prng.next_u64()), self.world.borrow().now_ns());
-        self.list[place] = Some(Worker::new(net, prng, self.nodes, self.is_shared, now_ns));
+        // The old program must end first: it has the same host.
+        self.list[place] = None;
+        let role = (if self.is_shared { Kind::Shared } else { Kind::Standby }, FIRST_PARTITION);
+        let (host, prng) = (HOSTS + place as Host, Prng::new(self.prng.next_u64()));
+        self.list[place] = Some(Program::new(role, self.nodes, (&self.world, host), prng));
     }
 
     fn start_all(&mut self) {
@@ -84,11 +90,11 @@ impl Workers {
 
     #[must_use]
     pub fn next_due_ns(&self) -> u64 {
-        self.list.iter().flatten().map(Worker::next_due_ns).min().unwrap_or(u64::MAX)
+        self.list.iter().flatten().map(Program::next_due_ns).min().unwrap_or(u64::MAX)
     }
 
     /// # Errors
-    /// A node sent an invalid reply, or the partitions are not divided as promised.
+    /// The client has broken a promise, or the partitions are not divided as promised.
     pub fn step(
         &mut self,
         (now_ns, has_leader): (u64, bool),
@@ -96,17 +102,15 @@ impl Workers {
         facts: &mut Vec<Fact>,
     ) -> Result<(), Violation> {
         for place in 0..self.list.len() {
-            let events = self.world.borrow_mut().take_ready(client_owner(HOSTS + place as Host));
             let Some(worker) = &mut self.list[place] else { continue };
-            if now_ns < worker.frozen_until_ns || (events.is_empty() && now_ns < worker.next_due_ns()) {
-                continue;
+            worker.turn(now_ns, facts)?;
+            if now_ns < self.cut_until_ns[place] {
+                excuse(worker);
             }
-            let mut started = Vec::new();
-            worker.turn(now_ns, inputs, facts, &mut started)?;
-            let is_cut = now_ns < self.cut_until_ns[place];
-            worker.running.iter_mut().for_each(|running| running.is_excused |= is_cut);
-            self.list[place].take_if(|worker| worker.is_stopping && worker.is_done());
+            let started = std::mem::take(&mut worker.record_mut().started);
+            self.is_overtaken |= worker.record().is_overtaken;
             started.into_iter().try_for_each(|event| self.check_start(place, event, now_ns))?;
+            self.list[place].take_if(|worker| worker.record().has_stopped);
         }
         for fact in facts {
             if let Fact::PositionStored { consumer, position, .. }
@@ -129,8 +133,16 @@ impl Workers {
         if !self.is_checked {
             return Ok(());
         }
+        let lease_ns =
+            self.list[place].as_ref().and_then(|worker| worker.record().leases_ns.get(&partition).copied());
+        if lease_ns.is_none_or(|until_ns| now_ns >= until_ns) {
+            let what =
+                format!("worker {place} begins event {offset}, but may have lost partition {partition}");
+            return Err(Violation::new("events begin only with a lease", what));
+        }
         let others = self.list.iter().enumerate().filter(|(other, _)| *other != place);
-        let mut running = others.filter_map(|(other, worker)| Some((other, worker.as_ref()?.running?)));
+        let mut running =
+            others.filter_map(|(other, worker)| Some((other, worker.as_ref()?.record().running?)));
         if let Some((other, running)) = running.find(|(_, it)| it.partition == partition && !it.is_excused) {
             let what = format!("worker {place} begins event {offset} while worker {other} has {running:?}");
             return Err(Violation::new("one worker for each partition", what));
@@ -152,19 +164,34 @@ impl Workers {
         (0..if self.is_shared { PARTITIONS } else { 1 }).filter(has_event).collect()
     }
 
+    /// Whether it could begin an event, but its partitions have none.
+    fn is_free(&self, worker: &Program, inputs: &Inputs) -> bool {
+        let record = worker.record();
+        let Some(next) = record.next.as_ref().filter(|_| record.running.is_none() && !record.is_stopping)
+        else {
+            return false;
+        };
+        partitions_in(record.assigned).all(|partition| {
+            let position = self.stored[partition].max(next.get(&partition).copied().unwrap_or_default());
+            inputs.next_of(self.is_shared.then_some(partition), position).is_none()
+        })
+    }
+
     fn check_waits(&mut self, now_ns: u64, has_leader: bool, inputs: &Inputs) -> Result<(), Violation> {
-        if !self.is_checked || now_ns < self.checked_ns + 100 * NS_PER_MS {
+        if !self.is_checked || self.is_overtaken || now_ns < self.checked_ns + 100 * NS_PER_MS {
             return Ok(());
         }
         let passed_ns = now_ns - std::mem::replace(&mut self.checked_ns, now_ns);
         let connected = || self.list.iter().zip(&self.cut_until_ns).filter(|(_, cut_ns)| now_ns >= **cut_ns);
         let able = || connected().filter_map(|(it, _)| it.as_ref()).filter(|it| now_ns >= it.frozen_until_ns);
-        let has_free = able().any(|worker| worker.is_free && !worker.is_stopping);
+        let has_free = able().any(|worker| self.is_free(worker, inputs));
         let mut waiting = if has_free { self.pending(inputs) } else { Vec::new() };
         // A worker that is cut off from an earlier leader can have its lease from the current one.
-        let owners = || able().chain(self.list.iter().flatten().filter(|it| it.has_lease(now_ns)));
-        waiting
-            .retain(|partition| !owners().any(|it| it.running.is_some_and(|it| it.partition == *partition)));
+        let owners =
+            || able().chain(self.list.iter().flatten().filter(|it| now_ns < it.record().alive_until_ns));
+        waiting.retain(|partition| {
+            !owners().any(|it| it.record().running.is_some_and(|it| it.partition == *partition))
+        });
         for (partition, since_ns) in self.waiting_since_ns.iter_mut().enumerate() {
             if !waiting.contains(&partition) {
                 *since_ns = now_ns;
@@ -172,8 +199,10 @@ impl Workers {
                 // No event can start, so this time doesn't count.
                 *since_ns += passed_ns;
             } else if now_ns > *since_ns + WAIT_NS_MAX {
-                let workers =
-                    self.list.iter().map(|it| it.as_ref().map(|it| (it.running, it.frozen_until_ns)));
+                let workers = self
+                    .list
+                    .iter()
+                    .map(|it| it.as_ref().map(|it| (it.record().running, it.frozen_until_ns)));
                 let workers: Vec<_> = workers.zip(&self.cut_until_ns).collect();
                 let what = format!(
                     "partition {partition} has waited since {since_ns} ns, although a worker is free; their events, and until when \
@@ -191,7 +220,7 @@ impl Workers {
         let Some(worker) = &mut self.list[place] else { return self.start(place) };
         let until_ns = now_ns + [1500, 3500, 5000, 16_000][self.prng.below(4) as usize] * NS_PER_MS;
         match (self.prng.below(5), leader) {
-            (0, _) => return worker.is_stopping = true,
+            (0, _) => return worker.record_mut().is_stopping = true,
             (1, _) => worker.frozen_until_ns = until_ns,
             (2, Some(leader)) if now_ns >= self.cut_until_ns[place] => {
                 self.cut_until_ns[place] = until_ns;
@@ -203,21 +232,26 @@ impl Workers {
             (3, _) => return self.start(place),
             _ => return self.list[place] = None,
         }
-        worker.running.iter_mut().for_each(|running| running.is_excused = true);
+        excuse(worker);
     }
+}
+
+fn excuse(worker: &Program) {
+    worker.record_mut().running.iter_mut().for_each(|running| running.is_excused = true);
 }
 
 impl Cluster {
     /// Waits until a worker has begun an event with outputs, and makes that take `duration_ns`. Returns its place.
     fn reach_busy_worker(&mut self, duration_ns: u64) -> Result<usize, Violation> {
-        let is_busy = |it: &Option<Worker>| {
-            it.as_ref().and_then(|it| it.running).is_some_and(|it| has_outputs(it.offset))
+        let is_busy = |it: &Option<Program>| {
+            it.as_ref().and_then(|it| it.record().running).is_some_and(|it| has_outputs(it.offset))
         };
         let find = |cluster: &Self| cluster.workers.as_ref()?.list.iter().position(is_busy);
         self.reach("a busy worker", |cluster| find(cluster).is_some())?;
         let (place, until_ns) = (find(self).unwrap_or_default(), self.now_ns() + duration_ns);
-        let worker = self.workers.iter_mut().flat_map(|workers| &mut workers.list[place]);
-        worker.flat_map(|worker| &mut worker.running).for_each(|running| running.until_ns = until_ns);
+        for worker in self.workers.iter().flat_map(|workers| &workers.list[place]) {
+            worker.record_mut().running.iter_mut().for_each(|running| running.until_ns = until_ns);
+        }
         Ok(place)
     }
 
@@ -229,7 +263,7 @@ impl Cluster {
         let (place, until_ns) = (self.reach_busy_worker(0)?, self.now_ns() + 12 * NS_PER_S);
         for worker in self.workers.iter_mut().flat_map(|workers| &mut workers.list[place]) {
             worker.frozen_until_ns = until_ns;
-            worker.running.iter_mut().for_each(|running| running.is_excused = true);
+            excuse(worker);
         }
         self.run_for(8 * NS_PER_S)?;
         let all = self.workers.iter_mut().flat_map(|workers| workers.list.iter_mut().enumerate());
@@ -267,7 +301,9 @@ impl Cluster {
         let leader = self.leading_place().and_then(|place| self.nodes[place].serving());
         let version = leader.map(|leader| leader.batcher.configurations().committed().cluster_version);
         let now_ns = self.now_ns();
-        let Some(workers) = self.workers.as_mut().filter(|_| version >= Some(CONSUMERS_SINCE)) else {
+        let Some(workers) =
+            self.workers.as_mut().filter(|it| version >= Some(CONSUMERS_SINCE) && !it.is_overtaken)
+        else {
             return Ok(());
         };
         workers.begin_checks(now_ns);
@@ -300,6 +336,9 @@ impl Cluster {
             self.advance(self.now_ns() + NS_PER_S, is_done)?;
             if is_done(self) {
                 self.coverage.count(rare::WORKERS_DONE);
+                return self.end_workers();
+            }
+            if self.workers.as_ref().is_some_and(|workers| workers.is_overtaken) {
                 return self.end_workers();
             }
             if stored(self) != progress.0 {

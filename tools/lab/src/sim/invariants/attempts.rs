@@ -11,7 +11,7 @@ type Leader = (NodeId, Term);
 pub(super) struct Attempts {
     /// Who has opened each epoch of a consumer, and the attempts that its program got.
     opened: BTreeMap<(u16, Epoch), (Leader, u32)>,
-    replaced: BTreeMap<(u16, Epoch), Leader>,
+    replaced: BTreeMap<(u16, Epoch), (Leader, u32)>,
 }
 
 impl Invariant for Attempts {
@@ -23,8 +23,8 @@ impl Invariant for Attempts {
         self.opened.insert((consumer, epoch), (leader, attempts));
     }
 
-    fn note_replaced(&mut self, consumer: u16, epoch: Epoch, leader: Leader) {
-        self.replaced.insert((consumer, epoch), leader);
+    fn note_replaced(&mut self, consumer: u16, epoch: Epoch, leader: Leader, attempts: u32) {
+        self.replaced.insert((consumer, epoch), (leader, attempts));
     }
 
     /// The log of the new disks may lack some epochs.
@@ -32,11 +32,13 @@ impl Invariant for Attempts {
         *self = Self::default();
     }
 
-    /// Only now, because the replaced program may notice it first. The programs store at most one attempt.
+    /// Only now, because the replaced program may notice it first.
     fn finish(&mut self, _: &End) -> Result<(), String> {
-        for ((consumer, epoch), leader) in &self.replaced {
+        for ((consumer, epoch), (leader, most)) in &self.replaced {
             let next = self.opened.get(&(*consumer, Epoch(epoch.0 + 1)));
-            if let Some((_, attempts)) = next.filter(|(by, attempts)| by == leader && *attempts > 0) {
+            if let Some((_, attempts)) =
+                next.filter(|(by, attempts)| by == leader && *attempts >= (*most).max(1))
+            {
                 return Err(format!(
                     "{leader:?} reported {attempts} attempts of c{consumer}, but had replaced the connected program of {epoch:?}"
                 ));

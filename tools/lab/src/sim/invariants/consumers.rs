@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{End, Invariant};
+use crate::sim::program::filter_of;
 use crate::sim::workload::{Output, SERVICE, has_outputs, partition_of_input};
 use tercet::base::ids::{Epoch, Offset, ProducerId};
 use tercet::entry::{Entry, EntryKind, split_partition};
@@ -16,6 +17,8 @@ struct Known {
     position: Offset,
     /// `None`: it handles all inputs.
     partition: Option<usize>,
+    /// The prefix of its topics.
+    filter: &'static str,
 }
 
 #[derive(Default)]
@@ -63,21 +66,24 @@ impl Invariant for Consumers {
 }
 
 #[derive(Default)]
-struct Log {
+struct Log<'a> {
     consumers: BTreeMap<String, Known>,
     publishers: BTreeSet<ProducerId>,
-    /// The offsets of events that need outputs.
-    inputs: Vec<Offset>,
+    /// The events that need outputs, with their topics.
+    inputs: Vec<(Offset, &'a str)>,
+    /// A new consumer may start after the first event.
+    is_trimmed: bool,
 }
 
-impl Log {
-    fn add(&mut self, entry: &Entry) -> Result<(), String> {
+impl<'a> Log<'a> {
+    fn add(&mut self, entry: &'a Entry) -> Result<(), String> {
         match entry.header().kind {
             EntryKind::OpenProducer => {
                 let open = entry.open_producer().map_err(|error| error.to_string())?;
                 if open.consumer.is_some() {
                     let partition = split_partition(open.name).map(|(_, partition)| partition);
-                    let first = Known { id: ProducerId(entry.index().0), partition, ..Known::default() };
+                    let (id, filter) = (ProducerId(entry.index().0), filter_of(open.name));
+                    let first = Known { id, partition, filter, ..Known::default() };
                     self.consumers.entry(open.name.to_owned()).or_insert(first).epoch.0 += 1;
                 } else {
                     self.publishers.insert(ProducerId(entry.index().0));
@@ -89,16 +95,20 @@ impl Log {
                     let known = self.consumers.values_mut().find(|known| known.id == to.id);
                     let known = known.ok_or("the position of an unknown consumer")?;
                     check_epoch(known, to.epoch)?;
+                    if known.position == Offset::ZERO && self.is_trimmed {
+                        known.position = to.position;
+                    }
                     move_position(known, to.position, &self.inputs)?;
                 }
             }
+            EntryKind::Trim => self.is_trimmed = true,
             EntryKind::Events => self.add_events(entry)?,
             _ => {}
         }
         Ok(())
     }
 
-    fn add_events(&mut self, entry: &Entry) -> Result<(), String> {
+    fn add_events(&mut self, entry: &'a Entry) -> Result<(), String> {
         let events = entry.events().map_err(|error| error.to_string())?;
         // The last output of each consumer in this entry.
         let mut last: BTreeMap<ProducerId, Output> = BTreeMap::new();
@@ -106,12 +116,15 @@ impl Log {
             let producer = events.producers().get(event.producer_slot).ok_or("an event has no producer")?;
             let Some(known) = self.consumers.get_mut(producer.name) else {
                 if has_outputs(offset) && producer.name != SERVICE {
-                    self.inputs.push(offset);
+                    self.inputs.push((offset, event.topic));
                 }
                 continue;
             };
             check_epoch(known, producer.epoch)?;
-            let output = Output::decode(event.body).ok_or("an output has a wrong body")?;
+            let output = match event.consumer_position().filter(|_| event.topic.ends_with(".dead-letter")) {
+                Some(position) => Output { input: position.prev(), attempt: 0, number: 0, count: 1 },
+                None => Output::decode(event.body).ok_or("an output has a wrong body")?,
+            };
             let before = last.insert(known.id, output);
             let is_next = match before.filter(|before| before.number + 1 < before.count) {
                 Some(before) => output == Output { number: before.number + 1, ..before },
@@ -137,12 +150,14 @@ fn check_epoch(known: &Known, epoch: Epoch) -> Result<(), String> {
 }
 
 /// Moves the position over events that need no outputs.
-fn move_position(known: &mut Known, position: Offset, inputs: &[Offset]) -> Result<(), String> {
-    let next = inputs.partition_point(|input| *input < known.position);
-    let is_own =
-        |input: &&Offset| known.partition.is_none_or(|partition| partition_of_input(**input) == partition);
+fn move_position(known: &mut Known, position: Offset, inputs: &[(Offset, &str)]) -> Result<(), String> {
+    let next = inputs.partition_point(|(input, _)| *input < known.position);
+    let is_own = |(input, topic): &&(Offset, &str)| {
+        topic.starts_with(known.filter)
+            && known.partition.is_none_or(|partition| partition_of_input(*input) == partition)
+    };
     match inputs[next..].iter().find(is_own) {
-        Some(input) if *input < position => {
+        Some((input, _)) if *input < position => {
             Err(format!("the position moves to {position}, without outputs for {input}"))
         }
         _ => {

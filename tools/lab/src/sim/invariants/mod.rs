@@ -186,8 +186,8 @@ trait Invariant {
     /// This leader has opened a consumer's name, and reported so many attempts.
     fn note_attempts(&mut self, _consumer: u16, _epoch: Epoch, _leader: (NodeId, Term), _attempts: u32) {}
 
-    /// The program of this epoch was replaced while it was connected to this leader.
-    fn note_replaced(&mut self, _consumer: u16, _epoch: Epoch, _leader: (NodeId, Term)) {}
+    /// The program of this epoch was replaced while it was connected to this leader. It had at most so many attempts.
+    fn note_replaced(&mut self, _consumer: u16, _epoch: Epoch, _leader: (NodeId, Term), _attempts: u32) {}
 
     /// All disks were replaced. The new ones have the same committed log, and one more entry.
     fn note_restored(&mut self) {}
@@ -319,8 +319,8 @@ impl Invariants {
                 invariant.note_attempts(*consumer, *epoch, *leader, *attempts);
                 invariant.check_consumer(*consumer, *epoch, *position)
             }
-            Fact::ConsumerReplaced { consumer, epoch, leader } => {
-                invariant.note_replaced(*consumer, *epoch, *leader);
+            Fact::ConsumerReplaced { consumer, epoch, attempts, leader } => {
+                invariant.note_replaced(*consumer, *epoch, *leader, *attempts);
                 Ok(())
             }
             Fact::PositionStored { consumer, epoch, position } => {

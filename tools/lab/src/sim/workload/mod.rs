@@ -1,10 +1,8 @@
-//! The clients of the simulation, which speak the client protocol over simulated streams:
+//! Clients that check the nodes. Unlike a [program](super::program), they speak the protocol themselves:
 //!
-//! - publishers, which retry until everything is acknowledged
+//! - publishers, which also repeat events, leave some out, and ask deposed leaders
 //! - one subscriber per node, which reads everything
 //! - one short subscriber per node, which opens brief subscriptions of all kinds
-//! - in some runs consumers, whose programs crash and replace each other
-//! - in some runs workers, which share a consumer or stand by
 //! - one commit reader per node, which asks for the commit position
 //! - in some runs a backup
 //! - an operator, which transfers leadership and replaces members
@@ -13,24 +11,22 @@
 
 mod backup;
 mod commit_reader;
-mod consumer;
+mod inputs;
 mod link;
 mod operator;
 mod publisher;
 mod service;
 mod short_subscriber;
 mod subscriber;
-mod worker;
 
 pub use backup::Backup;
 pub use commit_reader::CommitReader;
-pub use consumer::{Consumer, Inputs};
+pub use inputs::Inputs;
 pub use operator::{Job, Operator, OperatorCounts};
 pub use publisher::{Publisher, PublisherPlan};
 pub use service::{SERVICE, ServiceKind, ServiceRecord, plan_counter};
 pub use short_subscriber::ShortSubscriber;
 pub use subscriber::Subscriber;
-pub use worker::{FIRST_PARTITION, Worker};
 
 use std::hash::BuildHasher;
 
@@ -94,6 +90,8 @@ pub enum Fact {
     ConsumerReplaced {
         consumer: u16,
         epoch: Epoch,
+        /// The most that it has had or requested.
+        attempts: u32,
         leader: (NodeId, Term),
     },
     /// A consumer's position is stored.

@@ -1,0 +1,142 @@
+//! What happens to a partition when the program begins, finishes or fails an event.
+
+use std::time::Duration;
+
+use super::Engine;
+use crate::base::ids::Offset;
+use crate::client::consumer::attempts::Attempts;
+use crate::client::consumer::outputs::Outputs;
+use crate::client::consumer::partitions::Failure;
+use crate::client::error::Error;
+use crate::client::system::ns;
+use crate::entry::partitions_in;
+
+impl Engine {
+    pub fn attempts(&self, partition: usize) -> Attempts {
+        self.policy.with_count(self.partitions.attempts(partition))
+    }
+
+    pub const fn limit_attempts(&mut self, max: u32) {
+        self.policy.set_max(max);
+    }
+
+    /// The readers have no event for the program.
+    pub fn note_free(&mut self) {
+        let now_ns = self.storage.now_ns();
+        self.worker_mut().note_free(now_ns);
+    }
+
+    /// The next event may have attempts of an earlier program. Returns whether it needs a pause first.
+    pub fn resume(&mut self, partition: usize) -> bool {
+        let mut attempts = self.attempts(partition);
+        let needs_pause = self.partitions.resume(partition) && attempts.resume();
+        self.partitions.set_attempts(partition, attempts.count());
+        needs_pause
+    }
+
+    /// An event that kills this process must count too. Later events can't have ended the process before: it would have met
+    /// them earlier, because the stored position is never much older.
+    ///
+    /// False: the attempt is requested now, and the event must wait for the answer.
+    pub fn is_start_stored(&mut self, partition: usize, offset: Offset) -> Result<bool, Error> {
+        let attempts = self.attempts(partition);
+        let is_early = self.counted_events > 0
+            && self.partitions.is_counted(partition, offset, self.storage.last_turn_ns());
+        if !is_early
+            || attempts.are_endless()
+            || self.partitions.requested(partition) == (offset, attempts.next())
+        {
+            return Ok(true);
+        }
+        self.store(partition, attempts.next());
+        self.is_draining = true;
+        self.storage.turn(Duration::ZERO).map(|()| false)
+    }
+
+    /// Whether the partitions of the program's events were opened over a minute ago.
+    pub fn is_past_start(&self) -> bool {
+        let is_early = |partition| self.partitions.is_counted(partition, Offset::ZERO, self.storage.now_ns());
+        !partitions_in(self.partitions.running()).any(is_early)
+    }
+
+    /// The program gets an event.
+    pub fn start_event(&mut self, partition: usize, offset: Offset) {
+        self.partitions.start_event(partition, offset);
+        let (running, now_ns) = (self.partitions.running(), self.storage.last_turn_ns());
+        self.event_ns = now_ns;
+        self.worker_mut().set_running(running);
+        self.worker_mut().note_event(offset, now_ns);
+    }
+
+    /// The same, for a program that says whether the event has failed.
+    pub fn begin_attempt(&mut self, partition: usize, offset: Offset) -> Outputs {
+        let attempts = self.attempts(partition);
+        self.start_event(partition, offset);
+        // Now. So a panic counts, even if the program catches it and continues.
+        self.partitions.set_attempts(partition, attempts.next());
+        self.is_takeover |= std::mem::take(&mut self.has_opened);
+        self.storage.outputs_of(partition, offset, attempts.count()).with_takeover(self.is_takeover)
+    }
+
+    /// The program has no event any more.
+    pub const fn end_events(&mut self) {
+        self.partitions.end_events();
+        self.worker_mut().set_running(0);
+    }
+
+    /// The events that `next` has returned are done, except `repeated`.
+    pub fn finish_returned(&mut self, repeated: Option<(usize, Offset)>) {
+        self.partitions.finish_running(repeated);
+        self.end_events();
+    }
+
+    pub const fn note_success(&mut self) {
+        self.policy.set_outage(false);
+        self.is_takeover = false;
+    }
+
+    /// An event was given up after failures.
+    pub const fn note_outage(&mut self) {
+        self.policy.set_outage(true);
+    }
+
+    /// The event is done. Its outputs are written with the new position.
+    pub fn finish_event(&mut self, partition: usize, offset: Offset, outputs: Outputs) -> Result<(), Error> {
+        self.partitions.finish_event(partition, offset);
+        self.partitions.count_event(partition);
+        self.counted_events = self.counted_events.saturating_sub(1);
+        // Otherwise this attempt would count if an event of another partition kills the process.
+        let has_stored_attempt = self.partitions.requested(partition).1 > 0 && self.worker().is_shared();
+        if outputs.is_empty() && !has_stored_attempt {
+            return Ok(());
+        }
+        self.request(partition, 0, Some(outputs).filter(|outputs| !outputs.is_empty()));
+        self.storage.send_soon(1 << partition)
+    }
+
+    /// Its next event, which had `before` attempts before the last one, comes again after a pause.
+    pub fn pause_partition(&mut self, partition: usize, before: u32, pause: Duration) {
+        let retry_ns = self.storage.now_ns() + ns(pause);
+        self.partitions.set_failure(partition, Some(Failure { before, retry_ns }));
+    }
+
+    pub fn store_attempts(&mut self, partition: usize) -> Result<(), Error> {
+        self.store_each(1 << partition);
+        self.storage.send_soon(1 << partition)
+    }
+
+    /// Takes back this attempt, with its partition and the attempts before it. Without one, takes back the last failures.
+    pub fn abandon(&mut self, attempt: Option<(usize, u32)>) -> Result<(), Error> {
+        if let Some((partition, before)) = attempt {
+            self.end_events();
+            self.partitions.take_back(partition, before);
+        }
+        for partition in partitions_in(self.partitions.failed()).filter(|_| attempt.is_none()) {
+            let failure = self.partitions.failure(partition);
+            failure.into_iter().for_each(|failure| self.partitions.take_back(partition, failure.before));
+        }
+        self.follow()?;
+        self.store_all(0);
+        self.storage.turn(Duration::ZERO)
+    }
+}

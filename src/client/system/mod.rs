@@ -1,0 +1,94 @@
+//! All that a client needs from its machine: time, random numbers, connections and threads. The simulator has a machine of its
+//! own, so it runs the client that ships (decision 0025).
+
+mod os;
+mod timer;
+
+use std::fmt::Debug;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::RawFd;
+use std::panic::RefUnwindSafe;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+pub(super) use self::os::Os;
+use crate::base::clock::Clock;
+use crate::base::net::{NetStream, Readiness, Token};
+use crate::net::CredentialFiles;
+
+pub type Stream = Box<dyn NetStream + Send + Sync>;
+
+pub trait System: Clock + Debug + Send + Sync + RefUnwindSafe {
+    fn random(&self) -> u64;
+
+    /// False: clients start no threads, and the program does their work.
+    fn has_threads(&self) -> bool;
+
+    /// With a certificate, the connections of this poll use TLS.
+    fn open_poll(&self, certificate: Option<CredentialFiles>) -> io::Result<Box<dyn Poll>>;
+}
+
+/// What has ended a wait.
+#[derive(Clone, Copy, Debug)]
+pub enum Wakeup {
+    Socket(Readiness),
+    Waker,
+    /// The poll of [`Poll::add`] has something.
+    OtherPoll,
+    Signal,
+}
+
+/// Opens the connections of one client, and waits for them. Readiness is edge-triggered.
+pub trait Poll: Send + Sync {
+    /// Starts a connection attempt.
+    fn connect(&mut self, address: SocketAddr, token: Token) -> io::Result<Stream>;
+
+    /// No later wait reports this stream.
+    fn close(&mut self, stream: Stream);
+
+    /// Waits for at most `timeout`, and adds what has happened to `wakeups`.
+    fn wait(&mut self, timeout: Duration, wakeups: &mut Vec<Wakeup>) -> io::Result<()>;
+
+    /// Makes the descriptor readable after this time, which isn't zero.
+    fn set_timer(&mut self, after: Duration) -> io::Result<()>;
+
+    /// It stays open for as long as this poll exists.
+    fn descriptor(&self) -> RawFd;
+
+    /// From now on, a wait also ends when the poll with this descriptor has something new.
+    fn add(&self, other: RawFd) -> io::Result<()>;
+
+    /// `None` on a system without threads.
+    fn waker(&self) -> Option<Arc<mio::Waker>>;
+}
+
+/// Measures the time since its start.
+#[derive(Clone, Debug)]
+pub(super) struct Stopwatch {
+    system: Arc<dyn System>,
+    started_ns: u64,
+}
+
+impl Stopwatch {
+    pub fn start(system: &Arc<dyn System>) -> Self {
+        Self { system: Arc::clone(system), started_ns: system.now_ns() }
+    }
+
+    pub fn elapsed_ns(&self) -> u64 {
+        self.system.now_ns().saturating_sub(self.started_ns)
+    }
+
+    pub fn elapsed(&self) -> Duration {
+        Duration::from_nanos(self.elapsed_ns())
+    }
+}
+
+/// Nanoseconds of a duration, at most `u64::MAX`.
+pub(super) fn ns(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
+
+pub(super) fn unix_ns(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).map_or(0, ns)
+}

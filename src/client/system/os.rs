@@ -1,0 +1,137 @@
+//! The operating system, for clients.
+
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use mio::unix::SourceFd;
+use mio::{Events, Interest};
+
+use super::timer::{TIMER_BELOW, Timer};
+use super::{Poll, Stream, System, Wakeup, ns, unix_ns};
+use crate::base::clock::Clock;
+use crate::base::net::{Net, Token};
+use crate::base::tls::ANY_NODE;
+use crate::net::{CredentialFiles, Credentials, MioNet, SharedCredentials};
+
+const SOCKET_SLOT: u32 = 0;
+const WAKER_SLOT: u32 = 1;
+const TIMER_SLOT: u32 = 2;
+const OTHER_SLOT: u32 = 3;
+
+/// Its time counts from this instant.
+#[derive(Debug)]
+pub(in super::super) struct Os(pub Instant);
+
+impl Clock for Os {
+    fn now_ns(&self) -> u64 {
+        ns(self.0.elapsed())
+    }
+
+    fn unix_ns(&self) -> u64 {
+        unix_ns(SystemTime::now())
+    }
+}
+
+impl System for Os {
+    /// The standard library gets it from the system. Forked processes have the same state, but another id.
+    fn random(&self) -> u64 {
+        RandomState::new().hash_one((std::process::id(), Instant::now()))
+    }
+
+    fn has_threads(&self) -> bool {
+        true
+    }
+
+    fn open_poll(&self, certificate: Option<CredentialFiles>) -> io::Result<Box<dyn Poll>> {
+        let poll = mio::Poll::new()?;
+        let registry = poll.registry().try_clone()?;
+        let waker = Arc::new(mio::Waker::new(&registry, MioNet::poll_token(WAKER_SLOT, Token(0)))?);
+        let (events, net) = (Events::with_capacity(64), MioNet::new(registry, SOCKET_SLOT));
+        Ok(Box::new(OsPoll { poll, events, waker, timer: None, net, certificate, credentials: None }))
+    }
+}
+
+struct OsPoll {
+    poll: mio::Poll,
+    events: Events,
+    waker: Arc<mio::Waker>,
+    /// Created for the first short wait.
+    timer: Option<Timer>,
+    net: MioNet,
+    certificate: Option<CredentialFiles>,
+    /// Those of the latest connection attempt.
+    credentials: Option<Credentials>,
+}
+
+impl OsPoll {
+    /// It may have been renewed. To parse it each time would take longer than the rest, and keep many clients of a dead node busy.
+    fn read_certificate(&mut self) -> io::Result<()> {
+        let Some(files) = &self.certificate else { return Ok(()) };
+        let newer = match &self.credentials {
+            Some(known) => known.read_again(files),
+            None => Credentials::read(files).map(Some),
+        };
+        if let Some(newer) = newer.map_err(io::Error::other)? {
+            self.net.set_credentials(Some(SharedCredentials::new(newer.clone())));
+            self.credentials = Some(newer);
+        }
+        Ok(())
+    }
+}
+
+impl Poll for OsPoll {
+    fn connect(&mut self, address: SocketAddr, token: Token) -> io::Result<Stream> {
+        self.read_certificate()?;
+        let mut stream = self.net.connect(address, self.certificate.as_ref().map(|_| ANY_NODE))?;
+        self.net.register(&mut stream, token)?;
+        Ok(Box::new(stream))
+    }
+
+    fn close(&mut self, mut stream: Stream) {
+        // The descriptor is closed even if this fails.
+        let _ = self.poll.registry().deregister(&mut SourceFd(&(stream.descriptor() as RawFd)));
+        stream.shutdown();
+    }
+
+    fn wait(&mut self, timeout: Duration, wakeups: &mut Vec<Wakeup>) -> io::Result<()> {
+        if !timeout.is_zero() && timeout < TIMER_BELOW {
+            self.set_timer(timeout)?;
+        }
+        match self.poll.poll(&mut self.events, Some(timeout)) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => wakeups.push(Wakeup::Signal),
+            polled => polled?,
+        }
+        wakeups.extend(self.events.iter().filter_map(|event| match MioNet::readiness(event) {
+            (WAKER_SLOT, _) => Some(Wakeup::Waker),
+            (TIMER_SLOT, _) => None,
+            (OTHER_SLOT, _) => Some(Wakeup::OtherPoll),
+            (_, readiness) => Some(Wakeup::Socket(readiness)),
+        }));
+        Ok(())
+    }
+
+    fn set_timer(&mut self, after: Duration) -> io::Result<()> {
+        if self.timer.is_none() {
+            let token = MioNet::poll_token(TIMER_SLOT, Token(0));
+            self.timer = Some(Timer::new(self.poll.registry(), token)?);
+        }
+        self.timer.as_ref().map_or(Ok(()), |timer| timer.set(after))
+    }
+
+    fn descriptor(&self) -> RawFd {
+        self.poll.as_raw_fd()
+    }
+
+    fn add(&self, other: RawFd) -> io::Result<()> {
+        let token = MioNet::poll_token(OTHER_SLOT, Token(0));
+        self.poll.registry().register(&mut SourceFd(&other), token, Interest::READABLE)
+    }
+
+    fn waker(&self) -> Option<Arc<mio::Waker>> {
+        Some(Arc::clone(&self.waker))
+    }
+}

@@ -1,0 +1,111 @@
+//! A program that has random outputs for the events of the publishers. Some attempts fail, and some take many seconds.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::machine::Machine;
+use super::{Kind, Running, run_until_stop};
+use crate::sim::workload::{Output, has_outputs, is_consumer, partition_of_input};
+use tercet::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet::base::ids::Offset;
+use tercet::{Cluster, Consumer, Error, Event, Outputs, Reject, StartAt};
+
+/// A program checks so often whether it should stop.
+const WAIT: Duration = Duration::from_millis(300);
+/// For so long after its start, a program certainly stores its attempts first.
+const COUNTED_NS: u64 = 50 * NS_PER_S;
+
+/// The prefix of the topics that a consumer reads.
+#[must_use]
+pub fn filter_of(name: &str) -> &'static str {
+    if name == "c1" { "t/" } else { "" }
+}
+
+pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
+    let (kind, number) = (machine.record.borrow().kind, machine.record.borrow().number);
+    let (name, started_ns) = (format!("c{number}"), machine.now_ns());
+    let open = if kind == Kind::Shared { Cluster::shared_consumer } else { Cluster::consumer };
+    let mut consumer =
+        open(cluster, &name, StartAt::Earliest, &format!("{}*", filter_of(&name)))?.keep_thread();
+    // Each counted attempt needs a commit, so a slow cluster would need hours.
+    let mut is_counted = !machine.is_slow() && machine.chance(400_000);
+    if !is_counted {
+        consumer = consumer.with_attempts(0);
+    }
+    machine.record.borrow_mut().next = Some(BTreeMap::new());
+    let step = |consumer: &mut Consumer| {
+        let Some((event, outputs)) = consumer.begin(WAIT)? else { return Ok(()) };
+        let (offset, is_input) = (Offset(event.offset), !is_consumer(event.producer));
+        let mut record = machine.record.borrow_mut();
+        let is_first = std::mem::take(&mut is_counted) && machine.now_ns() < started_ns + COUNTED_NS;
+        if is_first && kind != Kind::Shared && !(record.stored.0 == offset && record.stored.1 > 0) {
+            let what = format!("{name} begins event {offset}, but the cluster has {:?}", record.stored);
+            record.fail("an event that kills its program counts as an attempt", what);
+        }
+        let partition = if kind == Kind::Shared { partition_of_input(offset) } else { 0 };
+        let until_ns = machine.now_ns() + if is_input { draw_time_ms(machine, kind) * NS_PER_MS } else { 0 };
+        record.running = Some(Running { partition, offset, until_ns, is_excused: false });
+        record.started.extend((kind != Kind::OldConsumer).then_some((partition, offset)));
+        record.next.get_or_insert_default().insert(partition, offset.next());
+        drop(record);
+        work(machine, consumer);
+        if is_input { finish(machine, kind, consumer, (offset, outputs)) } else { consumer.commit(outputs) }
+    };
+    run_until_stop(machine, &mut consumer, step, Consumer::flush)
+}
+
+fn draw_time_ms(machine: &Machine, kind: Kind) -> u64 {
+    match (kind, machine.between(0, 2999)) {
+        (Kind::OldConsumer, 0..100) => machine.between(1, 300),
+        (Kind::OldConsumer, 100..1000) => machine.between(1, 20),
+        (Kind::OldConsumer, _) => 0,
+        (_, 0) => 15_000,
+        (_, 1..=10) => machine.between(0, 2500),
+        (_, 11..=70) => machine.between(0, 200),
+        _ => 0,
+    }
+}
+
+/// Meanwhile the consumer's thread would run.
+fn work(machine: &Machine, consumer: &Consumer) {
+    let left_ns = || {
+        let running = machine.record.borrow().running.filter(|_| machine.check().is_ok());
+        running.map_or(0, |running| running.until_ns.saturating_sub(machine.now_ns()))
+    };
+    let mut pause_ns = if left_ns() > 0 { machine.between(1, 100) * NS_PER_MS } else { 0 };
+    while left_ns() > 0 {
+        machine.sleep(left_ns().min(pause_ns));
+        if left_ns() > 0 {
+            pause_ns = consumer.turn_as_thread().as_nanos() as u64;
+        }
+    }
+    machine.record.borrow_mut().running = None;
+}
+
+/// Another attempt chooses other outputs.
+fn finish(
+    machine: &Machine,
+    kind: Kind,
+    consumer: &mut Consumer,
+    (input, mut outputs): (Offset, Outputs),
+) -> Result<(), Error> {
+    let count =
+        if has_outputs(input) { machine.between(1, if machine.chance(20_000) { 64 } else { 3 }) } else { 0 };
+    let attempt = machine.between(0, u64::from(u32::MAX));
+    for number in 0..count {
+        let body = Output { input, attempt, number, count }.encode();
+        let mut event = Event::new("outputs", &body);
+        event.timestamp_unix_ns = Some(machine.now_ns());
+        outputs.send(event)?;
+    }
+    match machine.between(0, 999) {
+        0..2 => consumer.fail(Reject::new("the event is malformed")),
+        2..7 => consumer.fail("the database is down"),
+        // Workers crash in their own phase.
+        7..12 if kind == Kind::OldConsumer => {
+            machine.crash();
+            Ok(())
+        }
+        _ => consumer.commit(outputs),
+    }
+}

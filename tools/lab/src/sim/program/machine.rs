@@ -1,0 +1,302 @@
+//! The machine of a program that uses the real client (decision 0025). The program is a coroutine: when the client waits, the
+//! simulation continues.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::RawFd;
+use std::panic::RefUnwindSafe;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corosensei::{Coroutine, Yielder};
+
+use super::Record;
+use super::tap::Tap;
+use crate::sim::net::{Host, Owner, SharedWorld, SimNet};
+use tercet::base::clock::Clock;
+use tercet::base::net::{Net, Token};
+use tercet::base::prng::Prng;
+use tercet::client::system::{Poll, Stream, System, Wakeup};
+use tercet::net::CredentialFiles;
+
+/// No real descriptor has such a number.
+const FIRST_DESCRIPTOR: RawFd = 1 << 30;
+/// With more polls in a row that don't wait, the client would use a whole core.
+const BUSY_POLLS_MAX: u32 = 200_000;
+
+/// What a program waits for.
+#[derive(Clone, Copy)]
+struct Wait {
+    until_ns: u64,
+    is_polling: bool,
+}
+
+#[derive(Default)]
+struct PollState {
+    wakeups: Vec<Wakeup>,
+    /// This poll wakes up too.
+    watcher: Option<RawFd>,
+}
+
+pub struct Machine {
+    world: SharedWorld,
+    host: Host,
+    prng: RefCell<Prng>,
+    polls: RefCell<BTreeMap<RawFd, PollState>>,
+    next_descriptor: Cell<RawFd>,
+    busy_polls: Cell<u32>,
+    yielder: Cell<*const Yielder<(), Wait>>,
+    /// The program has crashed. The client still runs its code for the end, but each call of the system fails.
+    is_down: Cell<bool>,
+    /// It never starts again.
+    is_killed: Cell<bool>,
+    pub record: RefCell<Record>,
+}
+
+impl Machine {
+    pub fn now_ns(&self) -> u64 {
+        self.world.borrow().now_ns()
+    }
+
+    pub fn is_slow(&self) -> bool {
+        self.world.borrow().client_timeout_ns > tercet::base::clock::NS_PER_S
+    }
+
+    pub fn between(&self, low: u64, high: u64) -> u64 {
+        self.prng.borrow_mut().between(low, high)
+    }
+
+    pub fn chance(&self, per_million: u64) -> bool {
+        self.prng.borrow_mut().chance(per_million)
+    }
+
+    pub fn system(self: &Rc<Self>) -> Arc<dyn System> {
+        Arc::new(Local(Rc::clone(self)))
+    }
+
+    pub fn crash(&self) {
+        self.is_down.set(true);
+    }
+
+    /// False: the program was killed.
+    pub fn restart(&self) -> bool {
+        self.is_down.set(self.is_killed.get());
+        !self.is_killed.get()
+    }
+
+    pub fn check(&self) -> io::Result<()> {
+        let is_down = self.is_down.get() || std::thread::panicking();
+        if is_down { Err(io::Error::other("the program has crashed")) } else { Ok(()) }
+    }
+
+    /// Returns at once after a crash.
+    pub fn sleep(&self, duration_ns: u64) {
+        self.suspend(Wait { until_ns: self.now_ns() + duration_ns, is_polling: false });
+    }
+
+    fn suspend(&self, wait: Wait) {
+        if self.check().is_ok() {
+            self.busy_polls.set(0);
+            // SAFETY: only the program calls this. Its coroutine has set the pointer, and the yielder exists until that ends.
+            unsafe { &*self.yielder.get() }.suspend(wait);
+        }
+    }
+
+    const fn owner(&self, descriptor: RawFd) -> Owner {
+        (self.host, descriptor as u32)
+    }
+
+    /// Passes the news of the network to all polls.
+    fn collect_wakeups(&self) {
+        let (mut polls, mut watchers) = (self.polls.borrow_mut(), Vec::new());
+        for (descriptor, poll) in &mut *polls {
+            let events = self.world.borrow_mut().take_ready(self.owner(*descriptor));
+            watchers.extend(poll.watcher.filter(|_| !events.is_empty()));
+            poll.wakeups.extend(events.into_iter().map(Wakeup::Socket));
+        }
+        for watcher in watchers {
+            polls.entry(watcher).and_modify(|poll| poll.wakeups.push(Wakeup::OtherPoll));
+        }
+    }
+}
+
+/// The client wants values that all threads can use.
+pub struct Local<T>(pub T);
+
+// SAFETY: a client on this system starts no threads, and its program is a coroutine on the thread of the simulation.
+unsafe impl<T> Send for Local<T> {}
+// SAFETY: as above.
+unsafe impl<T> Sync for Local<T> {}
+impl<T> RefUnwindSafe for Local<T> {}
+
+impl<T> std::fmt::Debug for Local<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Simulated")
+    }
+}
+
+impl Clock for Local<Rc<Machine>> {
+    fn now_ns(&self) -> u64 {
+        self.0.now_ns()
+    }
+
+    fn unix_ns(&self) -> u64 {
+        self.0.now_ns()
+    }
+}
+
+impl System for Local<Rc<Machine>> {
+    fn random(&self) -> u64 {
+        self.0.prng.borrow_mut().next_u64()
+    }
+
+    fn has_threads(&self) -> bool {
+        false
+    }
+
+    fn open_poll(&self, _: Option<CredentialFiles>) -> io::Result<Box<dyn Poll>> {
+        let descriptor = self.0.next_descriptor.replace(self.0.next_descriptor.get() + 1);
+        self.0.polls.borrow_mut().insert(descriptor, PollState::default());
+        Ok(Box::new(SimPoll { machine: Local(Rc::clone(&self.0)), descriptor }))
+    }
+}
+
+struct SimPoll {
+    machine: Local<Rc<Machine>>,
+    descriptor: RawFd,
+}
+
+impl Poll for SimPoll {
+    fn connect(&mut self, address: SocketAddr, token: Token) -> io::Result<Stream> {
+        let machine = &self.machine.0;
+        machine.check()?;
+        let mut net = SimNet::new(Rc::clone(&machine.world), machine.owner(self.descriptor));
+        let mut stream = net.connect(address, None)?;
+        net.register(&mut stream, token)?;
+        Ok(Box::new(Local(Tap::new(stream, token, Rc::clone(machine)))))
+    }
+
+    /// As with `epoll`, the events that nobody has taken go too.
+    fn close(&mut self, mut stream: Stream) {
+        let (machine, token) = (&self.machine.0, Token(stream.descriptor() as u32));
+        stream.shutdown();
+        machine.collect_wakeups();
+        machine.polls.borrow_mut().entry(self.descriptor).and_modify(|poll| {
+            poll.wakeups.retain(|wakeup| !matches!(wakeup, Wakeup::Socket(event) if event.token == token));
+        });
+    }
+
+    fn wait(&mut self, timeout: Duration, wakeups: &mut Vec<Wakeup>) -> io::Result<()> {
+        let machine = &self.machine.0;
+        let until_ns = machine.now_ns().saturating_add(timeout.as_nanos().try_into().unwrap_or(u64::MAX));
+        let busy_polls = machine.busy_polls.replace(machine.busy_polls.get() + 1);
+        assert!(busy_polls < BUSY_POLLS_MAX, "a client polls again and again, and never waits");
+        loop {
+            machine.check()?;
+            machine.collect_wakeups();
+            machine
+                .polls
+                .borrow_mut()
+                .entry(self.descriptor)
+                .and_modify(|poll| wakeups.append(&mut poll.wakeups));
+            if !wakeups.is_empty() || machine.now_ns() >= until_ns {
+                return Ok(());
+            }
+            machine.suspend(Wait { until_ns, is_polling: true });
+        }
+    }
+
+    fn set_timer(&mut self, _: Duration) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn descriptor(&self) -> RawFd {
+        self.descriptor
+    }
+
+    fn add(&self, other: RawFd) -> io::Result<()> {
+        self.machine
+            .0
+            .polls
+            .borrow_mut()
+            .entry(other)
+            .and_modify(|poll| poll.watcher = Some(self.descriptor));
+        Ok(())
+    }
+
+    fn waker(&self) -> Option<Arc<mio::Waker>> {
+        None
+    }
+}
+
+impl Drop for SimPoll {
+    fn drop(&mut self) {
+        let machine = &self.machine.0;
+        machine.polls.borrow_mut().remove(&self.descriptor);
+        machine.world.borrow_mut().take_ready(machine.owner(self.descriptor));
+    }
+}
+
+/// A running program. Dropping it kills it.
+pub struct Process {
+    pub machine: Rc<Machine>,
+    coroutine: Coroutine<(), Wait, ()>,
+    wait: Wait,
+}
+
+impl Process {
+    /// `main` must return when [`Machine::restart`] says so.
+    pub fn new(
+        world: SharedWorld,
+        host: Host,
+        prng: Prng,
+        record: Record,
+        main: impl FnOnce(&Rc<Machine>) + 'static,
+    ) -> Self {
+        let wait = Wait { until_ns: world.borrow().now_ns(), is_polling: false };
+        let machine = Rc::new(Machine {
+            world,
+            host,
+            prng: RefCell::new(prng),
+            polls: RefCell::default(),
+            next_descriptor: Cell::new(FIRST_DESCRIPTOR),
+            busy_polls: Cell::new(0),
+            yielder: Cell::new(std::ptr::null()),
+            is_down: Cell::new(false),
+            is_killed: Cell::new(false),
+            record: RefCell::new(record),
+        });
+        let own = Rc::clone(&machine);
+        let coroutine = Coroutine::new(move |yielder: &Yielder<(), Wait>, ()| {
+            own.yielder.set(yielder);
+            main(&own);
+        });
+        Self { machine, coroutine, wait }
+    }
+
+    pub const fn next_due_ns(&self) -> u64 {
+        self.wait.until_ns
+    }
+
+    /// Runs the program until its next wait, if the current one is over.
+    pub fn turn(&mut self, now_ns: u64) {
+        let has_news = || self.machine.world.borrow().host_is_ready(self.machine.host);
+        if now_ns >= self.wait.until_ns || (self.wait.is_polling && has_news()) {
+            self.wait = self.coroutine.resume(()).as_yield().expect("a program ends only when it is killed");
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.machine.is_killed.set(true);
+        self.machine.crash();
+        if !self.coroutine.done() {
+            // Nothing waits any more, so it runs to its end.
+            self.coroutine.resume(());
+        }
+    }
+}

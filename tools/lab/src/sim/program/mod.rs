@@ -1,0 +1,204 @@
+//! Programs that use the real client through its public API. They crash, and start again after each error.
+
+mod consume;
+mod machine;
+mod publish;
+mod tap;
+
+use std::cell::{Ref, RefMut};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use self::machine::{Machine, Process};
+use super::net::{Host, SharedWorld};
+use super::node::client_address;
+use super::report::Violation;
+use super::workload::Fact;
+use tercet::base::clock::NS_PER_MS;
+use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId};
+use tercet::base::prng::Prng;
+use tercet::{Cluster, Error};
+
+pub use self::consume::filter_of;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// A program that has stopped looks so often whether it should start again.
+const STOPPED_NS: u64 = 100 * NS_PER_MS;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Kind {
+    #[default]
+    Publisher,
+    /// Like release 0.2, it takes the consumer from the program that has it. Sometimes one of its requests is lost.
+    OldConsumer,
+    /// It stands by while another program has the consumer.
+    Standby,
+    Shared,
+}
+
+/// The event that a program handles.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Running {
+    pub partition: usize,
+    pub offset: Offset,
+    pub until_ns: u64,
+    /// The program was frozen or cut off meanwhile, so another one may have the partition too.
+    pub is_excused: bool,
+}
+
+/// What the simulation and a program know of each other.
+#[derive(Default)]
+pub struct Record {
+    kind: Kind,
+    /// That of its producer or consumer in facts. The other partitions follow it.
+    number: u16,
+    /// It finishes what it has begun, and starts nothing new.
+    pub is_stopping: bool,
+    pub has_stopped: bool,
+    pub running: Option<Running>,
+    /// The partitions and offsets of the events that it has begun since the last turn.
+    pub started: Vec<(usize, Offset)>,
+    /// While it has its consumer: for each partition, the event after the last one that it has begun.
+    pub next: Option<BTreeMap<usize, Offset>>,
+    /// The partitions of the leader's last reply,
+    pub assigned: u64,
+    /// and until when the leader gives each one to nobody else.
+    pub leases_ns: BTreeMap<usize, u64>,
+    /// Until then the leader counts it as alive, and waits for its event.
+    pub alive_until_ns: u64,
+    /// Retention has deleted events that it has not read.
+    pub is_overtaken: bool,
+    /// Each name that it has opened: its number in facts, and the most attempts that it has had or requested.
+    opened: BTreeMap<(ProducerId, Epoch), (u16, u32)>,
+    /// The position and the attempts of the last request that the cluster has confirmed.
+    stored: (Offset, u32),
+    /// The last event that it has published.
+    acknowledged: u64,
+    facts: Vec<Fact>,
+    violation: Option<Violation>,
+}
+
+impl Record {
+    fn fail(&mut self, invariant: &'static str, what: String) {
+        self.violation.get_or_insert(Violation::new(invariant, what));
+    }
+
+    fn note_error(&mut self, error: &Error) {
+        match *error {
+            Error::DeletedUnread { position: asked, first_offset, .. }
+            | Error::Trimmed { asked, first_offset } => {
+                self.is_overtaken = true;
+                self.facts.push(Fact::LogTrimmed { asked: Offset(asked), first: Offset(first_offset) });
+            }
+            // A late request of an earlier start can have opened the name again.
+            Error::ConsumerFenced { .. } | Error::Fenced { .. } => {}
+            // The cluster forgets a name until it has an event.
+            Error::IdentityExpired { .. } if self.acknowledged == 0 => {}
+            Error::NeedsUpgrade { .. } | Error::TooManyProducers { .. } | Error::ReadFailed { .. } => {}
+            _ if error.is_temporary() => {}
+            _ => self.fail("programs get only possible errors", format!("{:?}: {error:?}", self.kind)),
+        }
+    }
+}
+
+pub struct Program {
+    process: Process,
+    pub frozen_until_ns: u64,
+}
+
+impl Program {
+    #[must_use]
+    pub fn new(
+        (kind, number): (Kind, u16),
+        nodes: u16,
+        (world, host): (&SharedWorld, Host),
+        prng: Prng,
+    ) -> Self {
+        // After this, the client's warnings don't go to stderr.
+        drop(tracing::dispatcher::set_default(&tracing::Dispatch::none()));
+        let record = Record { kind, number, ..Record::default() };
+        let process = Process::new(Rc::clone(world), host, prng, record, move |machine| {
+            supervise(machine, kind, nodes)
+        });
+        Self { process, frozen_until_ns: 0 }
+    }
+
+    #[must_use]
+    pub fn record(&self) -> Ref<'_, Record> {
+        self.process.machine.record.borrow()
+    }
+
+    #[must_use]
+    pub fn record_mut(&self) -> RefMut<'_, Record> {
+        self.process.machine.record.borrow_mut()
+    }
+
+    #[must_use]
+    pub fn next_due_ns(&self) -> u64 {
+        self.process.next_due_ns().max(self.frozen_until_ns)
+    }
+
+    /// Why it has not stopped.
+    #[must_use]
+    pub fn find_unfinished(&self) -> Option<String> {
+        let record = self.record();
+        (!record.has_stopped).then(|| format!("{:?} {} waits for replies", record.kind, record.number))
+    }
+
+    /// # Errors
+    /// The client has broken a promise.
+    pub fn turn(&mut self, now_ns: u64, facts: &mut Vec<Fact>) -> Result<(), Violation> {
+        if now_ns >= self.frozen_until_ns {
+            self.process.turn(now_ns);
+        }
+        let mut record = self.record_mut();
+        facts.append(&mut record.facts);
+        record.violation.take().map_or(Ok(()), Err)
+    }
+}
+
+fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
+    while machine.restart() {
+        let is_stopping = machine.record.borrow().is_stopping;
+        machine.record.borrow_mut().has_stopped = is_stopping;
+        if is_stopping {
+            machine.sleep(STOPPED_NS);
+            continue;
+        }
+        let mut servers: Vec<_> = (1..=nodes).map(|id| client_address(NodeId(id))).collect();
+        servers.rotate_left(machine.between(0, u64::from(nodes) - 1) as usize);
+        let cluster = Cluster::at(&servers).expect("the list is valid").with_timeout(TIMEOUT);
+        let cluster = cluster.with_system(machine.system());
+        let run = if kind == Kind::Publisher { publish::run } else { consume::run };
+        let ended = run(machine, &cluster);
+        let mut record = machine.record.borrow_mut();
+        (record.running, record.next) = (None, None);
+        // After a crash, the errors of the client mean nothing.
+        if let (Err(error), Ok(())) = (ended, machine.check()) {
+            record.note_error(&error);
+        }
+        let pause_ms = if record.is_stopping { 0 } else { machine.between(1, 600) };
+        drop(record);
+        machine.restart();
+        machine.sleep(pause_ms * NS_PER_MS);
+    }
+}
+
+/// Takes steps until the program should stop, and then flushes. Both are repeated after temporary errors.
+fn run_until_stop<C>(
+    machine: &Machine,
+    client: &mut C,
+    mut step: impl FnMut(&mut C) -> Result<(), Error>,
+    flush: impl Fn(&mut C) -> Result<(), Error>,
+) -> Result<(), Error> {
+    while machine.check().is_ok() {
+        let is_stopping = machine.record.borrow().is_stopping;
+        match if is_stopping { flush(client) } else { step(client) } {
+            Ok(()) if is_stopping => break,
+            Err(error) if !error.is_temporary() => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,244 @@
+//! A connection of a program. The invariants learn from its messages what the cluster has promised, without asking the client.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind, Read, Write};
+use std::rc::Rc;
+
+use super::Kind;
+use super::machine::{Local, Machine};
+use crate::sim::net::SimStream;
+use crate::sim::node::GROUP;
+use crate::sim::workload::Fact;
+use tercet::base::clock::NS_PER_MS;
+use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId, Term};
+use tercet::base::net::{NetStream, Token};
+use tercet::entry::{partitions_in, split_partition};
+use tercet::protocol::client::{
+    Advance, AdvanceOutcome, ClientHelloReply, ClientMessage, ConsumerOpened, Purpose, ServerMessage,
+    WORKER_SILENCE_NS,
+};
+use tercet::protocol::frame::{FEATURE_WORKERS, FrameHeader, split_frame};
+
+/// After a lost request, the connection breaks. Otherwise the client would wait for the reply for ever.
+const BREAK_AFTER_NS: u64 = 200 * NS_PER_MS;
+
+/// A request without a reply.
+enum Sent {
+    Open { partition: usize },
+    Advance { owner: (ProducerId, Epoch), position: Offset, attempts: u32 },
+    Work { at_ns: u64 },
+}
+
+pub struct Tap {
+    stream: SimStream,
+    token: Token,
+    machine: Rc<Machine>,
+    /// Only a connection to the leader has facts.
+    is_tapped: bool,
+    /// Bytes of the current frame that aren't written yet.
+    unwritten: usize,
+    /// The start of the next message from the node.
+    received: Vec<u8>,
+    sent: BTreeMap<u64, Sent>,
+    node: (NodeId, Term),
+    /// The consumers for which the node has stored something, and in which term.
+    stored: BTreeSet<(ProducerId, Term)>,
+    /// The leader knows this connection as a worker.
+    is_working: bool,
+    broken_ns: u64,
+}
+
+impl Tap {
+    pub const fn new(stream: SimStream, token: Token, machine: Rc<Machine>) -> Self {
+        Self {
+            stream,
+            token,
+            machine,
+            is_tapped: false,
+            unwritten: 0,
+            received: Vec::new(),
+            sent: BTreeMap::new(),
+            node: (NodeId(0), Term::ZERO),
+            stored: BTreeSet::new(),
+            is_working: false,
+            broken_ns: u64::MAX,
+        }
+    }
+
+    fn check(&self) -> io::Result<()> {
+        if self.machine.now_ns() < self.broken_ns {
+            self.machine.check()
+        } else {
+            Err(ErrorKind::ConnectionReset.into())
+        }
+    }
+
+    /// Returns the bytes to send in place of this message.
+    fn note_request(&mut self, message: ClientMessage<'_>) -> Option<Vec<u8>> {
+        let (mut record, now_ns) = (self.machine.record.borrow_mut(), self.machine.now_ns());
+        let is_old = record.kind == Kind::OldConsumer;
+        match message {
+            ClientMessage::Hello(mut hello) => {
+                self.is_tapped = hello.purpose == Purpose::Publisher;
+                hello.offer.features &= if is_old { !FEATURE_WORKERS } else { u64::MAX };
+                let mut changed = Vec::new();
+                ClientMessage::Hello(hello).encode(GROUP, &mut changed);
+                return Some(changed);
+            }
+            ClientMessage::OpenConsumer { request_id, name, .. } => {
+                let partition = split_partition(name).map_or(0, |(_, partition)| partition);
+                self.sent.insert(request_id, Sent::Open { partition });
+            }
+            // The leader must refuse the requests after a lost one.
+            ClientMessage::Advance(Advance { event_count: 1.., .. })
+                if is_old && self.machine.chance(20_000) =>
+            {
+                self.broken_ns = self.broken_ns.min(now_ns + BREAK_AFTER_NS);
+                return Some(Vec::new());
+            }
+            ClientMessage::Advance(Advance {
+                request_id, producer_id, epoch, position, attempts, ..
+            }) => {
+                let owner = (producer_id, epoch);
+                record.opened.entry(owner).and_modify(|(_, most)| *most = attempts.max(*most));
+                self.sent.insert(request_id, Sent::Advance { owner, position, attempts });
+            }
+            ClientMessage::Work(work) => {
+                self.is_working = true;
+                self.sent.insert(work.request_id, Sent::Work { at_ns: now_ns });
+            }
+            _ => {}
+        }
+        None
+    }
+
+    fn note_reply(&mut self, message: &ServerMessage<'_>) {
+        match *message {
+            ServerMessage::HelloReply(ClientHelloReply::Accept(ref accept)) => {
+                self.node = (accept.node_id, accept.term)
+            }
+            ServerMessage::LeaderUpdate(ref leader) => self.node.1 = leader.term,
+            ServerMessage::Redirect(_) => self.is_working = false,
+            ServerMessage::ConsumerOpened(opened) => self.note_opened(opened),
+            ServerMessage::Advanced { request_id, outcome } => self.note_advanced(request_id, outcome),
+            ServerMessage::Assignment(ref reply) => {
+                let Some(Sent::Work { at_ns }) = self.sent.remove(&reply.request_id) else { return };
+                let mut record = self.machine.record.borrow_mut();
+                (record.assigned, record.alive_until_ns) = (reply.partitions, at_ns + WORKER_SILENCE_NS);
+                for partition in partitions_in(reply.partitions) {
+                    record.leases_ns.insert(partition, at_ns + WORKER_SILENCE_NS);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn note_opened(
+        &mut self,
+        ConsumerOpened { request_id, producer_id, epoch, position, attempts, .. }: ConsumerOpened,
+    ) {
+        let Some(Sent::Open { partition }) = self.sent.remove(&request_id) else { return };
+        let mut record = self.machine.record.borrow_mut();
+        let consumer = record.number + partition as u16;
+        record.opened.insert((producer_id, epoch), (consumer, attempts));
+        record.facts.push(Fact::ConsumerOpened { consumer, epoch, position, attempts, leader: self.node });
+    }
+
+    fn note_advanced(&mut self, request_id: u64, outcome: AdvanceOutcome) {
+        let Some(Sent::Advance { owner, position, attempts }) = self.sent.remove(&request_id) else { return };
+        let mut record = self.machine.record.borrow_mut();
+        let Some(&(consumer, most)) = record.opened.get(&owner) else { return };
+        let (epoch, stored) = (owner.1, (owner.0, self.node.1));
+        match outcome {
+            AdvanceOutcome::Done { .. } => {
+                self.stored.insert(stored);
+                record.stored = (position, attempts);
+                record.facts.push(Fact::PositionStored { consumer, epoch, position });
+            }
+            AdvanceOutcome::Fenced { .. }
+                if record.kind == Kind::OldConsumer && self.stored.contains(&stored) =>
+            {
+                record.facts.push(Fact::ConsumerReplaced {
+                    consumer,
+                    epoch,
+                    attempts: most,
+                    leader: self.node,
+                });
+            }
+            _ => {}
+        }
+    }
+
+    fn note_result(&mut self, result: &io::Result<usize>) {
+        self.is_working &=
+            result.as_ref().map_or_else(|error| error.kind() == ErrorKind::WouldBlock, |count| *count > 0);
+    }
+}
+
+impl Read for Local<Tap> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let tap = &mut self.0;
+        let result = tap.check().and_then(|()| tap.stream.read(out));
+        if let (Ok(count), true) = (&result, tap.is_tapped) {
+            let (mut received, mut at) = (std::mem::take(&mut tap.received), 0);
+            received.extend_from_slice(&out[..*count]);
+            while let Some((frame, bytes)) = split_frame(&received[at..]).expect("nodes send valid frames") {
+                tap.note_reply(&ServerMessage::decode(frame).expect("nodes send valid messages"));
+                at += bytes;
+            }
+            tap.received = received.split_off(at);
+        }
+        tap.note_result(&result);
+        result
+    }
+}
+
+impl Write for Local<Tap> {
+    /// Writes at most one frame.
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let tap = &mut self.0;
+        tap.check()?;
+        if tap.unwritten == 0 {
+            let header = FrameHeader::decode(bytes).ok().flatten().expect("the client writes whole headers");
+            let length = header.length_bytes as usize;
+            let frame = split_frame(bytes).ok().flatten().map(|(frame, _)| frame);
+            let message =
+                frame.map(|frame| ClientMessage::decode(frame).expect("the client sends valid messages"));
+            if let Some(changed) = message.and_then(|message| tap.note_request(message)) {
+                // A hello always fits into the socket.
+                return tap.stream.write_all(&changed).map(|()| length);
+            }
+            tap.unwritten = length;
+        }
+        let result = tap.stream.write(&bytes[..bytes.len().min(tap.unwritten)]);
+        tap.unwritten -= result.as_ref().copied().unwrap_or(0);
+        tap.note_result(&result);
+        result
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl NetStream for Local<Tap> {
+    fn poll_connected(&mut self) -> io::Result<bool> {
+        self.0.stream.poll_connected()
+    }
+
+    fn peer_label(&self) -> String {
+        self.0.stream.peer_label()
+    }
+
+    fn descriptor(&self) -> usize {
+        self.0.token.0 as usize
+    }
+
+    fn shutdown(&mut self) {
+        // The leader may take the closed connection for the end of the program.
+        if let Some(running) = &mut self.0.machine.record.borrow_mut().running {
+            running.is_excused |= self.0.is_working;
+        }
+        self.0.stream.shutdown();
+    }
+}
