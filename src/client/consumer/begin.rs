@@ -3,9 +3,11 @@
 use std::error::Error as StdError;
 use std::time::Duration;
 
+use super::outputs::is_dead_letter_topic;
 use super::readers::Found;
 use super::{Call, Consumer, Outputs};
 use crate::client::error::Error;
+use crate::client::notice::warn;
 use crate::client::subscriber::StoredEvent;
 
 /// An event that the program has.
@@ -184,8 +186,16 @@ impl Call<'_> {
         let outputs =
             storage.outputs_of(found.partition, found.offset, self.engine.attempts(found.partition).count());
         let mut outputs = outputs.with_time(storage.cluster().system.unix_ns());
-        outputs.send_dead_letter(name, &event, error)?;
-        self.reports.on_dead_letter(name, found.partition, event.offset, error, is_rejected);
+        // Otherwise two consumers that read everything could give up each other's dead letters for ever.
+        if is_dead_letter_topic(event.topic) && self.readers.front().filter().0 != event.topic {
+            let StoredEvent { offset, topic, .. } = event;
+            warn(format_args!(
+                "consumer '{name}' passed the dead letter at offset {offset}; it stays in '{topic}': {error}"
+            ));
+        } else {
+            outputs.send_dead_letter(name, &event, error)?;
+            self.reports.on_dead_letter(name, found.partition, event.offset, error, is_rejected);
+        }
         if !is_rejected {
             self.engine.note_outage();
         }

@@ -9,6 +9,7 @@ use crate::entry::{EventParts, encode_event, next_checked};
 
 /// The last output of an event has this attribute: the position that is stored with it, in decimal digits.
 const POSITION: &str = "tercet.position";
+const DEAD_LETTER_SUFFIX: &str = ".dead-letter";
 /// Most bytes of a dead letter's error.
 const ERROR_BYTES_MAX: usize = 1024;
 
@@ -178,5 +179,9 @@ impl Outputs {
 }
 
 pub(super) fn dead_letter_topic(consumer: &str) -> String {
-    format!("{consumer}.dead-letter")
+    format!("{consumer}{DEAD_LETTER_SUFFIX}")
+}
+
+pub(super) fn is_dead_letter_topic(topic: &str) -> bool {
+    topic.ends_with(DEAD_LETTER_SUFFIX)
 }

@@ -8,7 +8,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::consumer::{TIMEOUT, open, start, stored};
 use super::fake::FakeCluster;
-use super::subscriber::fill;
+use super::subscriber::{fill, fill_with_topics};
 use crate::client::{Client, Consumer, Error, ErrorKind, Event, Outputs, Reject, StartAt, arm, wait};
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_3;
 
@@ -43,6 +43,21 @@ fn attempts_end_by_commit_or_fail() {
     assert_eq!(begin(&mut consumer).0, 4, "a rejected event is not repeated");
     consumer.flush().unwrap();
     assert_eq!(topics(&cluster), ["copies", "mailer.dead-letter", "mailer.dead-letter"]);
+}
+
+#[test]
+fn dead_letter_gets_another_only_if_the_filter_names_it() {
+    for (filter, letters) in [("", 0), ("scores.*", 0), ("scores.dead-letter", 1)] {
+        let cluster = FakeCluster::start(1);
+        fill_with_topics(&cluster, 1, 2, |_| "scores.dead-letter");
+        cluster.state().features = FEATURE_CLUSTER_VERSION_3;
+        let mut consumer = cluster.client().consumer("mailer", StartAt::Earliest, filter).unwrap();
+        assert_eq!(begin(&mut consumer).0, 1);
+        consumer.fail(Reject::new("bad order")).unwrap();
+        assert_eq!(begin(&mut consumer).0, 2);
+        consumer.flush().unwrap();
+        assert_eq!(topics(&cluster).len(), letters, "{filter}");
+    }
 }
 
 #[test]

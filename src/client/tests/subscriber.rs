@@ -17,7 +17,12 @@ pub(super) fn fill(cluster: &FakeCluster, batches: u64, each: u64) {
     fill_with_topics(cluster, batches, each, |index| if index % 2 == 0 { "even" } else { "odd" });
 }
 
-fn fill_with_topics(cluster: &FakeCluster, batches: u64, each: u64, topic: fn(u64) -> &'static str) {
+pub(super) fn fill_with_topics(
+    cluster: &FakeCluster,
+    batches: u64,
+    each: u64,
+    topic: fn(u64) -> &'static str,
+) {
     let mut batch = BatchAccumulator::new(BatchLimits::default());
     let (mut offset, mut prev_chain) = (1, 0);
     let mut state = cluster.state();
