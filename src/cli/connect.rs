@@ -5,7 +5,6 @@ use std::time::Duration;
 use crate::Cluster;
 use crate::cli::args::TlsOptions;
 use crate::cli::exit::Failure;
-use crate::cli::output::print_stderr;
 
 /// The cluster of `--servers`. The nodes' logs show `client_name`.
 pub fn cluster(
@@ -23,12 +22,6 @@ pub fn cluster(
         )?,
         None => cluster,
     })
-}
-
-pub fn warn_of_wildcards(filter: &str) {
-    if let Some(mistake) = crate::entry::find_foreign_wildcard(filter) {
-        print_stderr(format_args!("warning: {mistake}"));
-    }
 }
 
 pub fn check_topic(topic: &str) -> Result<(), Failure> {

@@ -2,12 +2,14 @@
 
 use std::fmt::Display;
 use std::io::Write;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::error::Error;
 use super::query::NodeStatus;
 use super::system::Stopwatch;
+use crate::entry::find_foreign_wildcard;
 
 /// After this time a call says what it waits for.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
@@ -16,6 +18,8 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(4);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Value of the counter that says why a node's log can't grow.
 const DISK_FULL: u64 = 1;
+/// A process warns of at most so many filters: those of `tercet web` come from its users.
+const FILTER_WARNINGS_MAX: usize = 32;
 
 /// Logs a warning. In a program without a `tracing` subscriber, it goes to stderr: otherwise nobody would see it.
 pub(super) fn warn(text: impl Display) {
@@ -24,6 +28,18 @@ pub(super) fn warn(text: impl Display) {
     } else {
         // stderr can be closed.
         let _ = writeln!(std::io::stderr(), "tercet: {text}");
+    }
+}
+
+/// Warns once of a filter in the syntax of another system. It is valid, but probably matches nothing.
+pub(super) fn warn_of_foreign_filter(filter: &str) {
+    static WARNED: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    let Some(mistake) = find_foreign_wildcard(filter) else { return };
+    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    if warned.len() < FILTER_WARNINGS_MAX && !warned.contains(&mistake) {
+        warned.push(mistake.clone());
+        drop(warned);
+        warn(format_args!("warning: {mistake}"));
     }
 }
 

@@ -29,15 +29,26 @@ pub fn validate_topic(topic: &str) -> Result<(), EntryError> {
     Ok(())
 }
 
-/// Names a wildcard of another system in a topic filter, and ours. Here, `orders.>` is the name of a topic.
+/// Says what is wrong with a topic filter in the syntax of another system. Here, `orders.>` is the name of a topic.
 pub fn find_foreign_wildcard(filter: &str) -> Option<String> {
     let starts = std::iter::once(0).chain(filter.match_indices(['.', '/']).map(|(at, _)| at + 1));
     let mut parts = starts.map(|at| (at, filter[at..].split(['.', '/']).next().unwrap_or_default()));
-    let (at, part) = parts.find(|(_, part)| matches!(*part, ">" | "#" | "+"))?;
-    let prefix = &filter[..at];
-    Some(format!(
-        "'{part}' is no wildcard: this selects only the topic '{filter}'. Use '{prefix}*' for all topics with this prefix"
-    ))
+    let general = || "Use one topic, or a prefix that ends in '*'".to_owned();
+    let (mistake, advice) = if filter.starts_with('^') {
+        ("a filter is no regular expression".to_owned(), general())
+    } else if let Some(separator) = filter.matches([',', '|']).next() {
+        (format!("'{separator}' doesn't separate topics"), general())
+    } else {
+        let (at, part) = parts.find(|(_, part)| matches!(*part, ">" | "#" | "+"))?;
+        (
+            format!("'{part}' is no wildcard"),
+            format!("Use '{}*' for all topics with this prefix", &filter[..at]),
+        )
+    };
+    Some(match filter.strip_suffix('*') {
+        Some(prefix) => format!("{mistake}: this selects only topics that begin with '{prefix}'. {advice}"),
+        None => format!("{mistake}: this selects only the topic '{filter}'. {advice}"),
+    })
 }
 
 /// Checks the name of a producer, cluster or attribute: 1 to [`PRODUCER_NAME_BYTES_MAX`] bytes, no control

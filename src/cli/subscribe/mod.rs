@@ -42,7 +42,6 @@ const SETTLE_TIME: Duration = Duration::from_millis(100);
 
 pub fn run(options: &SubscribeOptions) -> Outcome {
     let from = Place::parse("--from", options.from.as_deref().unwrap_or("earliest"))?;
-    connect::warn_of_wildcards(&options.topic);
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet subscribe", NO_PROGRESS_TIMEOUT)?;
     let interrupt = Interrupt::install(GRACE)?;
     if options.count == Some(0) {

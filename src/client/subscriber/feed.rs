@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use crate::base::ids::{LogIndex, Offset, ProducerId};
 use crate::client::error::Error;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
+use crate::client::notice::warn_of_foreign_filter;
 use crate::entry::{
     AttributesView, EntryKind, EntryView, EventView, next_checked, split_partition, validate_topic,
 };
@@ -81,6 +82,7 @@ impl Filter {
     pub(in super::super) fn parse(text: &str) -> Result<Self, Error> {
         let topic = text.strip_suffix('*').unwrap_or(text);
         if topic.is_empty() || validate_topic(topic).is_ok() {
+            warn_of_foreign_filter(text);
             Ok(Self(text.to_owned()))
         } else {
             Err(Self::error(text))
