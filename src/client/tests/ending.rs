@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::fake::FakeCluster;
 use super::publisher::{TIMEOUT, publish_range};
 use crate::client::notice::warn;
+use crate::client::subscriber::Filter;
 use crate::client::{Error, SharedPublisher};
 
 const ENDING: &str = "TERCET_TEST_ENDING";
@@ -50,6 +51,12 @@ fn program() {
             publisher.flush().unwrap();
             std::process::exit(0);
         }
+        "filters" => {
+            drop(publisher.close());
+            for filter in ["a,b", "orders.*", "orders.>", "a,b"] {
+                Filter::parse(filter).unwrap();
+            }
+        }
         #[cfg(feature = "cli")]
         "tracing" => {
             tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
@@ -79,4 +86,10 @@ fn subscriber_of_the_program_gets_the_warnings() {
     let lines = run("tracing");
     assert!(lines.len() == 2 && lines.iter().all(|line| line.contains("WARN")), "{lines:?}");
     assert!(lines[0].ends_with("something") && lines[1].contains("3 events"), "{lines:?}");
+}
+
+#[test]
+fn foreign_filter_is_reported_once() {
+    let lines = run("filters");
+    assert!(lines.len() == 2 && lines[0].contains("'a,b'") && lines[1].contains("'orders.>'"), "{lines:?}");
 }
