@@ -2,10 +2,10 @@
 
 use std::fmt::Display;
 use std::io::Write;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, lock_unless_forked};
 use super::error::Error;
 use super::query::NodeStatus;
 use super::system::Stopwatch;
@@ -35,7 +35,7 @@ pub(super) fn warn(text: impl Display) {
 pub(super) fn warn_of_foreign_filter(filter: &str) {
     static WARNED: Mutex<Vec<String>> = Mutex::new(Vec::new());
     let Some(mistake) = find_foreign_wildcard(filter) else { return };
-    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    let Some(mut warned) = lock_unless_forked(&WARNED) else { return };
     if warned.len() < FILTER_WARNINGS_MAX && !warned.contains(&mistake) {
         warned.push(mistake.clone());
         drop(warned);
