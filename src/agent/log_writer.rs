@@ -36,7 +36,7 @@ const SYNC_LIMIT_NS: u64 = 250 * NS_PER_MS;
 const PREPARE_EVERY_NS: u64 = 5 * NS_PER_MS;
 /// Beside such a write, two wake-ups hardly matter, but the other agents would wait too long.
 const SLOW_WRITE_NS: u64 = 2 * NS_PER_MS;
-/// With so many slow writes among the last 32, only this agent's own thread writes, and zeros pause sooner.
+/// With so many slow writes among the last 32, the disk counts as slow.
 const SLOW_WRITES_LIMIT: u32 = 3;
 
 counter_set!(LogWriterCounters {

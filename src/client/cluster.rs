@@ -147,7 +147,7 @@ impl Cluster {
         }
     }
 
-    /// Its clients run on this machine.
+    /// Its clients use this system in place of the operating system.
     #[cfg(feature = "internals")]
     #[doc(hidden)]
     #[must_use]

@@ -35,7 +35,7 @@ pub fn find_foreign_wildcard(filter: &str) -> Option<String> {
     let mut parts = starts.map(|at| (at, filter[at..].split(['.', '/']).next().unwrap_or_default()));
     let general = || "Use one topic, or a prefix that ends in '*'".to_owned();
     let (mistake, advice) = if filter.starts_with('^') {
-        ("a filter is no regular expression".to_owned(), general())
+        ("a filter is not a regular expression".to_owned(), general())
     } else if let Some(separator) = filter.matches([',', '|']).next() {
         (format!("'{separator}' doesn't separate topics"), general())
     } else {

@@ -24,7 +24,7 @@ impl Growth {
 
     /// Adds the bytes since the last call, which may be none.
     pub fn add(&mut self, bytes: u64, is_disk_quick: bool, now_ns: u64) {
-        // During a pause, the disk may be quick only because it gets no zeros.
+        // While the filling pauses, the disk may be quick only because it gets no zeros.
         let factor = if is_disk_quick && self.fast_until_ns().is_none() { QUICK_DISK_FACTOR } else { 1 };
         let added_ns = bytes.saturating_mul(NS_PER_S) / self.limit_bytes_per_s / factor;
         let ahead_ns = self.caught_up_ns.saturating_sub(now_ns).saturating_add(added_ns);

@@ -96,7 +96,7 @@ pub struct Run {
     pub size: u64,
     pub duration: Duration,
     pub connections: u16,
-    /// `None`: natural batches.
+    /// `None`: after a send, a connection waits for an acknowledgement.
     pub send_interval: Option<Duration>,
     pub latency: Timeline,
     pub late_p99_ns: u64,

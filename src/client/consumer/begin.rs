@@ -190,7 +190,7 @@ impl Call<'_> {
         if is_dead_letter_topic(event.topic) && self.readers.front().filter().0 != event.topic {
             let StoredEvent { offset, topic, .. } = event;
             warn(format_args!(
-                "consumer '{name}' passed the dead letter at offset {offset}; it stays in '{topic}': {error}"
+                "consumer '{name}' skipped the dead letter at offset {offset}; it stays in '{topic}': {error}"
             ));
         } else {
             outputs.send_dead_letter(name, &event, error)?;

@@ -75,6 +75,7 @@ impl Call<'_> {
             return Ok(None);
         }
         self.arrange();
+        // Only the pause after a failure needs the clock. At `u64::MAX`, each pause is over.
         let has_failure = self.engine.partitions().failed() != 0;
         let now_ns = if has_failure && !is_hurried { self.engine.storage().now_ns() } else { u64::MAX };
         let found = self.readers.search(self.engine.partitions_mut(), now_ns);

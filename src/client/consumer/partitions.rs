@@ -90,7 +90,7 @@ impl Partitions {
         assert_eq!(
             (front | behind) & !(open & !self.failed),
             0,
-            "readers serve only open partitions that work"
+            "readers serve only open partitions without a failure"
         );
         assert_eq!(front & behind, 0, "a partition has one reader");
         assert_eq!(self.returned, self.list.iter().map(|partition| partition.returned).sum::<usize>());
@@ -143,7 +143,7 @@ impl Partitions {
         self.list.iter_mut().for_each(|partition| partition.counted_until.0 = 0);
     }
 
-    /// Those of `set` that are in the state `from` get the state `to`. Only [`open`](Self::open) opens one.
+    /// Those of `set` that are in the state `from` get the state `to`. To open one, use [`open`](Self::open).
     pub fn change(&mut self, set: u64, from: State, to: State) {
         let set = set & self.all_in(from);
         if from == State::Open && set != 0 {
@@ -208,7 +208,7 @@ impl Partitions {
         self.list[partition].attempts = attempts;
     }
 
-    /// Returns whether the attempts of the next event were unexplained until now.
+    /// Returns true only once for stored attempts: they may come from a program that has crashed.
     pub fn resume(&mut self, partition: usize) -> bool {
         !std::mem::replace(&mut self.list[partition].is_resumed, true)
     }

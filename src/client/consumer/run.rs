@@ -47,8 +47,8 @@ impl Consumer {
     /// If the handler returns an error, its outputs are dropped, and it is called again after 0.1, 1, 5 and 10 seconds. After 5
     /// attempts, the event becomes a *dead letter*: it goes to the topic `NAME.dead-letter`, and the next event follows. The
     /// attributes `tercet.topic`, `tercet.offset` and `tercet.error` say where it comes from, and why. If no attempt can succeed,
-    /// return a [`Reject`]: then the event becomes a dead letter at once. A dead letter of another consumer is only passed with a
-    /// warning, unless the filter is its topic.
+    /// return a [`Reject`]: then the event becomes a dead letter at once. If the event is a dead letter itself, it is skipped
+    /// with a warning, unless the filter is exactly its topic.
     ///
     /// If the next event fails too, perhaps a database is down. So until an event succeeds, each further one is tried for 10 minutes
     /// before it becomes a dead letter. An outage of an hour costs at most six events, and one more for each restart of the program.

@@ -1,5 +1,5 @@
-//! All that a client needs from its machine: time, random numbers, connections and threads. The simulator has a machine of its
-//! own, so it runs the client that ships (decision 0025).
+//! What a client needs from the operating system: time, random numbers and connections. The simulator implements these traits
+//! too, so it can run the real client (decision 0025).
 
 mod os;
 mod timer;

@@ -68,7 +68,8 @@ struct OsPoll {
 }
 
 impl OsPoll {
-    /// It may have been renewed. To parse it each time would take longer than the rest, and keep many clients of a dead node busy.
+    /// The certificate may have been renewed. It is parsed only if it has changed, or the clients of a dead node would be busy
+    /// with that.
     fn read_certificate(&mut self) -> io::Result<()> {
         let Some(files) = &self.certificate else { return Ok(()) };
         let newer = match &self.credentials {

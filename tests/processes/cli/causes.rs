@@ -69,7 +69,7 @@ fn wildcards_of_other_systems_are_named() {
     for (topic, mistake) in [
         ("a,b", "',' doesn't separate topics: this selects only the topic 'a,b'"),
         ("a|b", "'|' doesn't separate topics"),
-        ("^orders.*", "no regular expression: this selects only topics that begin with '^orders.'"),
+        ("^orders.*", "not a regular expression: this selects only topics that begin with '^orders.'"),
     ] {
         subscribe(topic).expect_code(0).expect_line(mistake);
         run(&["topic", "list", "--servers", &servers, "--json", topic]).expect_code(0).expect_line(mistake);

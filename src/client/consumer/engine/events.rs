@@ -72,7 +72,7 @@ impl Engine {
     pub fn begin_attempt(&mut self, partition: usize, offset: Offset) -> Outputs {
         let attempts = self.attempts(partition);
         self.start_event(partition, offset);
-        // Now. So a panic counts, even if the program catches it and continues.
+        // Counted at the start, so that a panic counts even if the program catches it.
         self.partitions.set_attempts(partition, attempts.next());
         self.is_takeover |= std::mem::take(&mut self.has_opened);
         self.storage.outputs_of(partition, offset, attempts.count()).with_takeover(self.is_takeover)
@@ -114,7 +114,7 @@ impl Engine {
         self.storage.send_soon(1 << partition)
     }
 
-    /// Its next event, which had `before` attempts before the last one, comes again after a pause.
+    /// The next event comes again after a pause. `before`: its attempts, without the one that has failed.
     pub fn pause_partition(&mut self, partition: usize, before: u32, pause: Duration) {
         let retry_ns = self.storage.now_ns() + ns(pause);
         self.partitions.set_failure(partition, Some(Failure { before, retry_ns }));
@@ -125,15 +125,18 @@ impl Engine {
         self.storage.send_soon(1 << partition)
     }
 
-    /// Takes back this attempt, with its partition and the attempts before it. Without one, takes back the last failures.
+    /// The current attempt doesn't count; it is given as its partition and the attempts before it. If there is none, the last
+    /// failure of each partition doesn't count.
     pub fn abandon(&mut self, attempt: Option<(usize, u32)>) -> Result<(), Error> {
         if let Some((partition, before)) = attempt {
             self.end_events();
             self.partitions.take_back(partition, before);
-        }
-        for partition in partitions_in(self.partitions.failed()).filter(|_| attempt.is_none()) {
-            let failure = self.partitions.failure(partition);
-            failure.into_iter().for_each(|failure| self.partitions.take_back(partition, failure.before));
+        } else {
+            for partition in partitions_in(self.partitions.failed()) {
+                if let Some(failure) = self.partitions.failure(partition) {
+                    self.partitions.take_back(partition, failure.before);
+                }
+            }
         }
         self.follow()?;
         self.store_all(0);

@@ -12,7 +12,7 @@ use tercet::{Cluster, Consumer, Error, Event, Outputs, Reject, StartAt};
 
 /// A program checks so often whether it should stop.
 const WAIT: Duration = Duration::from_millis(300);
-/// For so long after its start, a program certainly stores its attempts first.
+/// For at least so long after its start, the client stores an attempt before its event begins.
 const COUNTED_NS: u64 = 50 * NS_PER_S;
 
 /// The prefix of the topics that a consumer reads.

@@ -123,7 +123,7 @@ impl Machine {
     }
 }
 
-/// The client wants values that all threads can use.
+/// Gives a value of the simulation the `Send` and `Sync` that the client's traits require.
 pub struct Local<T>(pub T);
 
 // SAFETY: a client on this system starts no threads, and its program is a coroutine on the thread of the simulation.

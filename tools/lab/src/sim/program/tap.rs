@@ -1,4 +1,4 @@
-//! A connection of a program. The invariants learn from its messages what the cluster has promised, without asking the client.
+//! A connection of a program. Its messages tell the invariants which positions are stored, and which leases a worker has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Read, Write};
