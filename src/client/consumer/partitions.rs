@@ -298,8 +298,16 @@ impl Partitions {
 
     /// Whether [`plan`](Self::plan) would change something.
     pub fn is_plan_due(&self) -> bool {
-        let has_caught_up = self.read_by[BEHIND] != 0 && self.read_at[BEHIND] >= self.read_at[FRONT];
+        let at = self.read_at[BEHIND];
+        let has_caught_up =
+            self.read_by[BEHIND] != 0 && at >= self.read_at[FRONT] && at >= self.near_newest();
         (self.needs_plan || has_caught_up) && self.running == 0
+    }
+
+    /// Partitions before this event are too far behind the newest one to share its reader.
+    fn near_newest(&self) -> Offset {
+        let positions = partitions_in(self.all_in(State::Open) & !self.failed).map(|it| self.position(it));
+        Offset(positions.max().map_or(0, |newest| newest.0.saturating_sub(NEAR)))
     }
 
     /// Divides the partitions between the readers. Returns the lowest position of each one's partitions.
@@ -307,7 +315,7 @@ impl Partitions {
         let (readable, is_front_used) = (self.all_in(State::Open) & !self.failed, self.read_by[FRONT] != 0);
         self.detach(readable);
         let positions = |set: u64| partitions_in(set).map(|partition| self.list[partition].position);
-        let near_newest = Offset(positions(readable).max().map_or(0, |newest| newest.0.saturating_sub(NEAR)));
+        let near_newest = self.near_newest();
         // The front reader doesn't go back, because that would hold up its partitions.
         let cut = if is_front_used { near_newest.max(self.read_at[FRONT]) } else { near_newest };
         let front = self.select(readable, |partition| self.list[partition].position >= cut);
@@ -361,5 +369,18 @@ mod tests {
         plan(partitions);
         (partitions.running, partitions.read_at[FRONT]) = (1, Offset(20));
         assert_eq!([0, 1].map(|it| partitions.position(it).0), [7, 20]);
+    }
+
+    #[test]
+    fn no_plan_is_due_that_would_change_nothing() {
+        let partitions = &mut Partitions::new(3);
+        [100, 105, NEAR + 102].iter().enumerate().for_each(|(it, at)| open(partitions, it, *at));
+        assert_eq!(partitions.plan(), [Some(Offset(105)), Some(Offset(100))]);
+        // The front reader doesn't subscribe again for so few events, so both are at the same one.
+        partitions.read_at = [Offset(100); 2];
+        assert!(!partitions.is_plan_due());
+        partitions.read_at[BEHIND] = Offset(102);
+        assert!(partitions.is_plan_due());
+        assert_eq!(plan(partitions).0, [7, 0]);
     }
 }
