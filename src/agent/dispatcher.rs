@@ -97,6 +97,8 @@ struct Answers {
     outputs: Uncommitted,
     /// It has sent positions of this consumer, or of these partitions. The newest ones count.
     consumers: VecDeque<ProducerId>,
+    /// It asks for work, so it opens only what it is given.
+    is_worker: bool,
 }
 
 impl Answers {
@@ -293,8 +295,12 @@ impl<N: Net> Dispatcher<N> {
             return Handled::Later;
         };
         let text = format!("shared consumers need a newer release on node {node}; upgrade it");
-        let (request_id, code, mut frame) = (work.request_id, RequestErrorCode::NeedsUpgrade, Vec::new());
-        ServerMessage::RequestError { request_id, code, text: &text }
+        self.refuse(work.request_id, RequestErrorCode::NeedsUpgrade, &text)
+    }
+
+    fn refuse(&self, request_id: u64, code: RequestErrorCode, text: &str) -> Handled {
+        let mut frame = Vec::new();
+        ServerMessage::RequestError { request_id, code, text }
             .encode(self.clients.greeter().group(), &mut frame);
         Handled::Refusal(frame)
     }
@@ -498,7 +504,7 @@ impl<N: Net> Dispatcher<N> {
                     self.handle(
                         client.id,
                         &client.user,
-                        &mut client.state.uncommitted,
+                        &mut client.state,
                         &message,
                         frame,
                         received.as_ref(),
@@ -532,7 +538,7 @@ impl<N: Net> Dispatcher<N> {
         &mut self,
         id: ConnectionId,
         user: &User,
-        uncommitted: &mut Uncommitted,
+        Answers { uncommitted, is_worker, .. }: &mut Answers,
         message: &ClientMessage<'_>,
         frame: Frame<'_>,
         received: Option<&SharedBytes>,
@@ -543,7 +549,16 @@ impl<N: Net> Dispatcher<N> {
         {
             self.workers.note_reset(name);
         }
+        *is_worker |= matches!(message, ClientMessage::Work(_));
+        let may_open = |name| !*is_worker || self.old_node.is_some() || self.workers.may_open(id, name);
         Ok(match message {
+            ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO } if !may_open(name) => {
+                self.refuse(
+                    *request_id,
+                    RequestErrorCode::NotReady,
+                    "the leader has not given this consumer to this program",
+                )
+            }
             ClientMessage::Work(_) | ClientMessage::ListWorkers { .. }
                 if !self.clients.greeter().is_leader() =>
             {

@@ -217,6 +217,11 @@ impl Division {
         })
     }
 
+    /// The partitions that the worker has got, and hasn't given up.
+    pub fn granted(&self, id: u64) -> u64 {
+        self.place_of(id).map_or(0, |place| self.workers[place].granted)
+    }
+
     /// The worker was sent this offer.
     pub fn note_offer(&mut self, id: u64, partitions: u64) {
         if let Some(place) = self.place_of(id) {

@@ -85,6 +85,11 @@ impl Workers {
         now_ns: u64,
     ) {
         let key = (work.name.to_owned(), work.is_shared);
+        let known = self.groups.get(&key).and_then(|group| group.programs.get(&work.worker));
+        if known.is_some_and(|it| it.connection != connection && it.work.request_id > work.request_id) {
+            // The network has delayed it, and the worker has left that connection.
+            return;
+        }
         if self.connections.get(&connection).is_none_or(|(known, id)| (known, *id) != (&key, work.worker)) {
             self.close(connection, now_ns);
             self.connections.insert(connection, (key.clone(), work.worker));
@@ -104,7 +109,11 @@ impl Workers {
         let report = Report { assigned, held, running, is_free, late_at: is_late.then_some(work.offset.0) };
         group.division.report(work.worker, report, now_ns);
         let known = group.programs.remove(&work.worker).filter(|known| known.connection == connection);
-        let same_event = known.as_ref().filter(|it| it.work.running != 0 && it.work.offset == work.offset);
+        // The first event after a takeover has no offset at first.
+        let is_same = |it: &&Program| {
+            it.work.running == work.running && [work.offset, Offset::ZERO].contains(&it.work.offset)
+        };
+        let same_event = known.as_ref().filter(is_same);
         let program = Program {
             connection,
             running_since_ns: same_event.map_or(now_ns, |known| known.running_since_ns),
@@ -115,6 +124,18 @@ impl Workers {
         };
         group.programs.insert(work.worker, program);
         group.answer(now_ns, &self.commit_tail, &mut self.replies);
+    }
+
+    /// Whether the worker on this connection may open this name now. If the network has delayed its request, another one can have
+    /// the partition.
+    pub fn may_open(&self, connection: ConnectionId, name: &str) -> bool {
+        let Some((key, id)) = self.connections.get(&connection) else { return false };
+        let (consumer, partition) = split_partition(name).unwrap_or((name, 0));
+        let is_granted = |group: &Group| {
+            group.programs.get(id).is_some_and(|program| program.connection == connection)
+                && group.division.granted(*id) & 1 << partition != 0
+        };
+        key.0 != consumer || self.groups.get(key).is_some_and(is_granted)
     }
 
     /// The last event that is over a second old, or zero.

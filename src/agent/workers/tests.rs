@@ -257,6 +257,21 @@ fn last_partition_moves_only_from_a_worker_that_hangs() {
 }
 
 #[test]
+fn late_requests_open_nothing() {
+    let mut bench = Bench::with(2, false);
+    let may_open = |bench: &Bench| [1, 2, 3].map(|number| bench.workers.may_open(connection(number), "c"));
+    assert_eq!(may_open(&bench), [true, false, false]);
+    bench.frozen.push(1);
+    bench.pass(3100);
+    bench.send(1);
+    assert_eq!(may_open(&bench), [false, true, false]);
+    // The owner continues on a new connection, and a request of the old one arrives after that.
+    bench.workers.report(connection(3), &Work { request_id: 1, ..bench.programs[&2] }, String::new, 0);
+    bench.workers.report(connection(2), &bench.programs[&2], String::new, 0);
+    assert_eq!(may_open(&bench), [false, false, true]);
+}
+
+#[test]
 fn workers_learn_that_their_filters_differ() {
     let mut bench = Bench::with(1, true);
     for (filter_crc, differ) in [(0, false), (7, true)] {

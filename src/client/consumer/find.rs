@@ -81,7 +81,7 @@ impl Call<'_> {
         let found = self.readers.search(self.engine.partitions_mut(), now_ns);
         let found = self.note_gap(found)?;
         if found.is_none() {
-            self.engine.note_free();
+            self.engine.note_no_event();
         }
         Ok(found)
     }

@@ -23,6 +23,7 @@ mod reports;
 mod requests;
 mod run;
 mod storage;
+mod takeover;
 mod wait;
 mod worker;
 

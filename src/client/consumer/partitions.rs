@@ -253,6 +253,11 @@ impl Partitions {
         read.map(|(_, at)| at).min().or_else(|| self.lowest().map(|(lowest, _)| lowest))
     }
 
+    /// Whether each reader with partitions has passed this event.
+    pub fn have_read(&self, offset: Offset) -> bool {
+        self.read_by.iter().zip(self.read_at).all(|(set, at)| *set == 0 || at > offset)
+    }
+
     /// The first event that isn't done.
     pub fn position(&self, partition: usize) -> Offset {
         let waiting = |reader: usize| (self.read_by[reader] & !self.running) & 1 << partition != 0;

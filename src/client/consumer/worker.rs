@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::lease::Lease;
+use super::takeover::Takeover;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::Offset;
 use crate::client::links::{LinkRef, Links};
@@ -37,6 +38,7 @@ pub(super) struct Worker {
     offset: Offset,
     /// Until then, it counts as a worker with nothing to do.
     free_until_ns: u64,
+    takeover: Takeover,
     /// Why the leader divides no work, and when to ask again.
     refusal: Option<(String, u64)>,
     /// From the last reply: the end of the log,
@@ -63,6 +65,7 @@ impl Worker {
             running: 0,
             offset: Offset::ZERO,
             free_until_ns: 0,
+            takeover: Takeover::default(),
             refusal: None,
             last_offset: Offset::ZERO,
             other: None,
@@ -116,15 +119,23 @@ impl Worker {
     /// If the program makes no call, it looks as if it hangs at the first position.
     pub fn note_opened(&mut self, position: Offset) {
         self.offset = if self.offset == Offset::ZERO { position } else { self.offset };
+        self.expect_takeover();
+    }
+
+    /// The program may load its state at the next event.
+    pub const fn expect_takeover(&mut self) {
+        self.takeover.expect();
     }
 
     pub fn note_event(&mut self, offset: Offset, now_ns: u64) {
         (self.offset, self.free_until_ns) = (offset, self.free_until_ns.min(now_ns + BUSY_AFTER_NS));
+        self.takeover.note_event(now_ns);
     }
 
     /// The readers have no event for the program.
-    pub const fn note_free(&mut self, now_ns: u64) {
+    pub fn note_free(&mut self, now_ns: u64) {
         self.free_until_ns = now_ns + FREE_NS;
+        self.takeover.note_free(now_ns);
     }
 
     /// Another program has opened this partition.
@@ -165,7 +176,8 @@ impl Worker {
         }
         let (assigned, held) = (self.lease.assigned(), self.held | self.lease.assigned());
         let Some((id, can_wait)) = self.lease.next_request(held, now_ns) else { return };
-        let Self { is_shared, is_new, filter_crc, id: worker, started_unix_ns, running, offset, .. } = *self;
+        let Self { is_shared, is_new, filter_crc, id: worker, started_unix_ns, running, .. } = *self;
+        let offset = if is_shared && self.takeover.excuses(now_ns) { Offset::ZERO } else { self.offset };
         let (request_id, name, is_free) = (WORK_ID | id, &*self.name, now_ns < self.free_until_ns);
         let work = Work {
             request_id,

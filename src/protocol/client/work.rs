@@ -33,7 +33,7 @@ pub struct Work<'a> {
     pub held: u64,
     /// Those whose event the program has now.
     pub running: u64,
-    /// The event that the program has now, or has had last.
+    /// The event that the program has now, or has had last. Zero: it must not count as slow.
     pub offset: Offset,
     /// It has nothing to do.
     pub is_free: bool,

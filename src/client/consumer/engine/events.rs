@@ -20,10 +20,12 @@ impl Engine {
         self.policy.set_max(max);
     }
 
-    /// The readers have no event for the program.
-    pub fn note_free(&mut self) {
-        let now_ns = self.storage.now_ns();
-        self.worker_mut().note_free(now_ns);
+    /// The readers have no event for the program. If their node is behind, it isn't free: another worker may have the events.
+    pub fn note_no_event(&mut self) {
+        if self.partitions.have_read(self.worker().last_offset()) {
+            let now_ns = self.storage.now_ns();
+            self.worker_mut().note_free(now_ns);
+        }
     }
 
     /// The next event may have attempts of an earlier program. Returns whether it needs a pause first.
@@ -71,6 +73,9 @@ impl Engine {
     /// The same, for a program that says whether the event has failed.
     pub fn begin_attempt(&mut self, partition: usize, offset: Offset) -> Outputs {
         let attempts = self.attempts(partition);
+        if self.is_takeover {
+            self.worker_mut().expect_takeover();
+        }
         self.start_event(partition, offset);
         // Counted at the start, so that a panic counts even if the program catches it.
         self.partitions.set_attempts(partition, attempts.next());

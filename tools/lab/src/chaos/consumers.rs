@@ -25,9 +25,9 @@ use crate::harness::interrupt::Interrupt;
 const CONSUMERS: u64 = 2;
 const PREFIX: &str = "consumer-";
 /// The name of the shared consumer.
-const SHARED: &str = "workers";
-/// Exit codes that faults can cause: the cluster was not available, or a late request has opened the name again.
-const EXPECTED_CODES: [Option<i32>; 3] = [None, Some(1), Some(3)];
+pub(super) const SHARED: &str = "workers";
+/// Exit codes that faults can cause: it was killed, or the cluster was not available.
+const EXPECTED_CODES: [Option<i32>; 2] = [None, Some(3)];
 
 /// Processes events until it is killed. `tercet-lab chaos` starts it.
 #[derive(clap::Args, Debug)]
@@ -39,6 +39,8 @@ pub struct ConsumerArgs {
     tls_cert: Option<PathBuf>,
     #[arg(long)]
     share: bool,
+    #[arg(long, default_value_t = 0)]
+    takeover_ms: u64,
 }
 
 /// Runs one consumer.
@@ -55,6 +57,9 @@ pub fn run(args: &ConsumerArgs) -> LabResult<ExitCode> {
     let open = if args.share { Client::shared_consumer } else { Client::consumer };
     let ended = open(&cluster, &args.name, StartAt::Earliest, TOPIC).and_then(|consumer| {
         consumer.with_attempts(0).run(|event, outputs| {
+            if outputs.is_takeover() {
+                std::thread::sleep(Duration::from_millis(args.takeover_ms));
+            }
             for result in results(&event) {
                 outputs.send(Event::new("results", &result))?;
             }
@@ -88,7 +93,12 @@ pub struct Consumers {
 impl Consumers {
     /// # Errors
     /// A thread can't be started.
-    pub fn start(lab: &Path, cluster: &Cluster, workers: usize, seed: u64) -> LabResult<Self> {
+    pub fn start(
+        lab: &Path,
+        cluster: &Cluster,
+        (workers, takeover): (usize, Option<Duration>),
+        seed: u64,
+    ) -> LabResult<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let servers = cluster.servers().iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
         let mut arguments = vec!["chaos-consumer".into(), servers.into()];
@@ -106,7 +116,9 @@ impl Consumers {
         let mut threads = threads.collect::<std::io::Result<Vec<_>>>()?;
         if workers > 0 {
             arguments.extend([SHARED.into(), "--share".into()]);
-            let (supervisor, stop) = (Supervisor::new(lab.to_owned(), arguments), Arc::clone(&stop));
+            arguments.extend(takeover.map(|time| format!("--takeover-ms={}", time.as_millis()).into()));
+            let watcher = takeover.map(|_| cluster.client()).transpose()?;
+            let (supervisor, stop) = (Supervisor::new(lab.to_owned(), arguments, watcher), Arc::clone(&stop));
             let thread = std::thread::Builder::new().name("workers".to_owned());
             threads.push(thread.spawn(move || supervisor.run(workers, Prng::new(!seed), &stop))?);
         }

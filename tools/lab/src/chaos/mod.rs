@@ -62,6 +62,9 @@ pub struct Args {
     /// Number of workers that share a consumer. They are killed, frozen and restarted
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(0..=64))]
     workers: u16,
+    /// Workers load their state for so long at each takeover. After each fault of one, the partitions must stop moving within 15 s
+    #[arg(long, value_parser = duration, requires = "calm")]
+    takeover: Option<Duration>,
     /// Longest time between two faults of nodes. How soon workers take over is measured only between them [default: 600ms]
     #[arg(long, value_parser = duration)]
     calm: Option<Duration>,
@@ -190,7 +193,7 @@ fn set_up(args: &Args, lab: PathBuf, seed: u64, interrupt: &Interrupt) -> LabRes
         Reader::start(&cluster.client_at(&servers)?, args.size as usize)
     });
     let readers = readers.collect::<LabResult<Vec<Reader>>>()?;
-    let consumers = Consumers::start(&lab, &cluster, args.workers.into(), seed)?;
+    let consumers = Consumers::start(&lab, &cluster, (args.workers.into(), args.takeover), seed)?;
     Ok(Setup { cluster, loads, readers, consumers, watcher })
 }
 

@@ -5,16 +5,21 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use rustix::process::{Pid, Signal, kill_process};
+use tercet::Cluster;
 use tercet::base::prng::Prng;
 
-use super::consumers::end;
-use crate::harness::error::LabResult;
+use super::consumers::{SHARED, end};
+use crate::harness::error::{LabError, LabResult};
 
 /// A new leader gives out no partitions for so long.
 const AFTER_NODE_FAULT: Duration = Duration::from_secs(4);
+/// After a fault, partitions must stop moving within this time.
+const SETTLE_LIMIT: Duration = Duration::from_secs(15);
+/// They have stopped if none has moved for so long.
+const QUIET: Duration = Duration::from_secs(8);
 
 /// A fault of a worker.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +32,8 @@ pub struct Supervisor {
     lab: PathBuf,
     arguments: Vec<OsString>,
     children: Vec<Child>,
+    /// If it waits after each fault until the partitions have settled.
+    watcher: Option<Cluster>,
 }
 
 impl Drop for Supervisor {
@@ -36,8 +43,8 @@ impl Drop for Supervisor {
 }
 
 impl Supervisor {
-    pub const fn new(lab: PathBuf, arguments: Vec<OsString>) -> Self {
-        Self { lab, arguments, children: Vec::new() }
+    pub const fn new(lab: PathBuf, arguments: Vec<OsString>, watcher: Option<Cluster>) -> Self {
+        Self { lab, arguments, children: Vec::new(), watcher }
     }
 
     /// Runs `count` workers, with one fault at a time, until `stop` is set.
@@ -49,6 +56,7 @@ impl Supervisor {
         let mut faults = Vec::new();
         while count > 0 && !stop.load(Ordering::Acquire) {
             self.restart(count)?;
+            self.watcher.iter().try_for_each(|cluster| wait_until_settled(cluster, stop))?;
             pause(prng.between(500, 1500));
             let (place, is_freeze) = (prng.below(count as u64) as usize, prng.chance(300_000));
             faults.push(WorkerFault { at: SystemTime::now(), is_freeze });
@@ -77,6 +85,28 @@ impl Supervisor {
         }
         Ok(())
     }
+}
+
+/// Prints how long the partitions have moved. An election counts as another fault.
+fn wait_until_settled(cluster: &Cluster, stop: &AtomicBool) -> LabResult<()> {
+    let (mut fault, mut moved, mut known) = (Instant::now(), Instant::now(), (None, Vec::new()));
+    while moved.elapsed() < QUIET && !stop.load(Ordering::Acquire) {
+        std::thread::sleep(Duration::from_millis(200));
+        let Ok(workers) = cluster.consumer_workers(SHARED) else { continue };
+        let term = cluster.status()?.into_iter().filter_map(|(_, node)| Some(node.ok()?.term)).max();
+        let found = (term, workers.into_iter().map(|worker| (worker.started, worker.partitions)).collect());
+        if found.0 != known.0 {
+            fault = Instant::now();
+        }
+        if found != known {
+            (moved, known) = (Instant::now(), found);
+        }
+        if moved > fault + SETTLE_LIMIT {
+            return Err(LabError::Violation(format!("partitions still move {SETTLE_LIMIT:?} after a fault")));
+        }
+    }
+    eprintln!("partitions settled after {:.1?}", moved.saturating_duration_since(fault));
+    Ok(())
 }
 
 /// The times until all partitions had results for new events, sorted: after kills, and after freezes. Leaves out the faults

@@ -110,7 +110,8 @@ impl Cluster {
         let programs = consumers
             .chain(library)
             .map(|(role, host)| Program::new(role, shape.nodes, (&world, host), prng(host)));
-        let workers = || Workers::new(Rc::clone(&world), shape.nodes, plan.generator("workers"));
+        let workers =
+            || Workers::new(Rc::clone(&world), shape.nodes, plan.workers, plan.generator("workers"));
         let adversary = Adversary::new(plan);
         let transfers_leadership = plan.faults.is_some() && adversary.is_enabled(fault::TRANSFER);
         let is_durable = shape.durability == Durability::Disk;

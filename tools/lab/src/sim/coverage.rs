@@ -60,6 +60,8 @@ pub mod rare {
     pub const LED_AFTER_TRUNCATION: &str = "led_after_truncation";
     pub const CHANGE_TRUNCATED: &str = "change_truncated";
     pub const BUSY_WORKER_LOST_LEADER: &str = "busy_worker_lost_leader";
+    pub const PARTITIONS_SETTLED: &str = "partitions_settled";
+    pub const OPEN_DELAYED: &str = "open_delayed";
     pub const STOPPED_AHEAD: &str = "stopped_ahead";
     pub const FROZEN_WORKER_RETURNED: &str = "frozen_worker_returned";
     pub const LIMITED_BY_DISK: &str = "limited_by_disk";

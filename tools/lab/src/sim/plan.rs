@@ -6,6 +6,7 @@
 use super::faults::{FaultPlan, Focus};
 use super::node::{CLUSTER, Shape};
 use super::services::add_service;
+use super::workers::WorkersPlan;
 use super::workload::{PublisherPlan, ServiceKind};
 use tercet::agent::batcher::{BatcherLimits, RetentionSettings};
 use tercet::agent::delivery::DeliveryLimits;
@@ -94,6 +95,7 @@ pub struct Plan {
     pub features: Vec<Feature>,
     pub shape: Shape,
     pub publishers: Vec<PublisherPlan>,
+    pub workers: WorkersPlan,
     /// `None`: there are no random faults.
     pub faults: Option<FaultPlan>,
     /// Simulated time with random faults.
@@ -119,7 +121,8 @@ impl Plan {
         let mut faults = FaultPlan::draw(&mut generator(seed, "rates of faults"));
         faults.stops_nodes = has(Feature::CleanStops);
         let (features, faults_ns) = (features.to_vec(), 6 * NS_PER_S);
-        let mut plan = Self { seed, features, shape, publishers, faults: Some(faults), faults_ns };
+        let workers = WorkersPlan::draw(&mut generator(seed, "kind of workers"));
+        let mut plan = Self { seed, features, shape, publishers, workers, faults: Some(faults), faults_ns };
         if has(Feature::Focus) && nodes.is_none() {
             plan.focus_on(Focus::ALL[plan.generator("focus").below(Focus::ALL.len() as u64) as usize]);
         }

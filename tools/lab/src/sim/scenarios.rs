@@ -9,6 +9,7 @@ use super::node::{CLUSTER, Crash, SimNode};
 use super::plan::{Feature, Plan};
 use super::profiles::Profile;
 use super::report::Violation;
+use super::workers::WorkersPlan;
 use super::workload::{Job, Publisher};
 use tercet::agent::batcher::RetentionSettings;
 use tercet::agent::conductor::ConductorSettings;
@@ -120,6 +121,31 @@ pub(super) const SCENARIOS: &[Profile] = &[
         adjust: publish_slowly,
         script: Some(Cluster::kill_leaders_of_busy_workers),
         reaches: &[rare::BUSY_WORKER_LOST_LEADER],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "slow-takeover",
+        about: "three workers need 3 s to load their state at each takeover",
+        features: &[Feature::Workers],
+        adjust: |plan| {
+            publish_slowly(plan);
+            plan.publishers.truncate(1);
+            plan.workers = WorkersPlan { is_shared: true, hosts: 3, takeover_ms: 3000 };
+        },
+        script: Some(Cluster::disturb_slow_takeovers),
+        reaches: &[rare::PARTITIONS_SETTLED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "late-open",
+        about: "a request to open a consumer arrives when another program has it",
+        features: &[Feature::Workers],
+        adjust: |plan| {
+            publish_slowly(plan);
+            plan.workers.is_shared = false;
+        },
+        script: Some(Cluster::delay_an_open),
+        reaches: &[rare::OPEN_DELAYED],
         ..Profile::PLAIN
     },
     Profile {

@@ -23,11 +23,33 @@ const FAULTS: usize = 14;
 /// No partition waits longer while a worker is free.
 const WAIT_NS_MAX: u64 = 10 * NS_PER_S;
 
+/// The longest time for which a first event after a takeover may hold up the other partitions of its worker.
+const TAKEOVER_NS_MAX: u64 = 4 * NS_PER_S;
+/// After a fault, partitions stop moving within this time.
+const SETTLE_NS: u64 = 15 * NS_PER_S;
+
+#[derive(Clone, Copy, Debug)]
+pub struct WorkersPlan {
+    pub is_shared: bool,
+    pub hosts: usize,
+    /// So long a program loads its state at a takeover. If it does, no other event is slow.
+    pub takeover_ms: u64,
+}
+
+impl WorkersPlan {
+    pub fn draw(prng: &mut Prng) -> Self {
+        Self { is_shared: prng.chance(800_000), hosts: prng.between(2, 4) as usize, takeover_ms: 0 }
+    }
+}
+
 pub struct Workers {
     world: SharedWorld,
     prng: Prng,
     nodes: u16,
     is_shared: bool,
+    takeover_ms: u64,
+    /// When a partition was last opened.
+    opened_ns: u64,
     /// One for each host. `None`: no program runs there.
     list: Vec<Option<Program>>,
     /// Until then, each host can't reach a node.
@@ -44,14 +66,16 @@ pub struct Workers {
 
 impl Workers {
     #[must_use]
-    pub fn new(world: SharedWorld, nodes: u16, mut prng: Prng) -> Self {
-        let (is_shared, hosts) = (prng.chance(800_000), prng.between(2, 4) as usize);
+    pub fn new(world: SharedWorld, nodes: u16, plan: WorkersPlan, prng: Prng) -> Self {
+        let WorkersPlan { is_shared, hosts, takeover_ms } = plan;
         let (stored, waiting_since_ns) = ([Offset(1); PARTITIONS], [0; PARTITIONS]);
         let mut workers = Self {
             world,
             prng,
             nodes,
             is_shared,
+            takeover_ms,
+            opened_ns: 0,
             list: (0..hosts).map(|_| None).collect(),
             cut_until_ns: vec![0; hosts],
             is_checked: false,
@@ -69,7 +93,9 @@ impl Workers {
         self.list[place] = None;
         let role = (if self.is_shared { Kind::Shared } else { Kind::Standby }, FIRST_PARTITION);
         let (host, prng) = (HOSTS + place as Host, Prng::new(self.prng.next_u64()));
-        self.list[place] = Some(Program::new(role, self.nodes, (&self.world, host), prng));
+        let program = Program::new(role, self.nodes, (&self.world, host), prng);
+        program.record_mut().takeover_ms = self.takeover_ms;
+        self.list[place] = Some(program);
     }
 
     fn start_all(&mut self) {
@@ -112,12 +138,15 @@ impl Workers {
             started.into_iter().try_for_each(|event| self.check_start(place, event, now_ns))?;
             self.list[place].take_if(|worker| worker.record().has_stopped);
         }
-        for fact in facts {
+        for fact in &*facts {
             if let Fact::PositionStored { consumer, position, .. }
             | Fact::ConsumerOpened { consumer, position, .. } = fact
                 && let Some(partition) = consumer.checked_sub(FIRST_PARTITION).map(usize::from)
             {
                 self.stored[partition] = self.stored[partition].max(*position);
+                if matches!(fact, Fact::ConsumerOpened { .. }) {
+                    self.opened_ns = now_ns;
+                }
             }
         }
         self.check_waits(now_ns, has_leader, inputs)
@@ -192,10 +221,17 @@ impl Workers {
         waiting.retain(|partition| {
             !owners().any(|it| it.record().running.is_some_and(|it| it.partition == *partition))
         });
+        let is_loading = |it: &&Program| {
+            it.record()
+                .running
+                .and_then(|it| it.takeover_ns)
+                .is_some_and(|at_ns| now_ns < at_ns + TAKEOVER_NS_MAX)
+        };
+        let loading = owners().filter(is_loading).fold(0, |all, it| all | it.record().assigned);
         for (partition, since_ns) in self.waiting_since_ns.iter_mut().enumerate() {
             if !waiting.contains(&partition) {
                 *since_ns = now_ns;
-            } else if !has_leader {
+            } else if !has_leader || loading & 1 << partition != 0 {
                 // No event can start, so this time doesn't count.
                 *since_ns += passed_ns;
             } else if now_ns > *since_ns + WAIT_NS_MAX {
@@ -292,6 +328,45 @@ impl Cluster {
             self.coverage.count(rare::BUSY_WORKER_LOST_LEADER);
         }
         self.run_for(3 * NS_PER_S)?;
+        self.workers = None;
+        Ok(())
+    }
+
+    /// Restarts or kills workers that need long for a takeover.
+    pub(super) fn disturb_slow_takeovers(&mut self) -> Result<(), Violation> {
+        let opened_ns = |cluster: &Self| cluster.workers.as_ref().map_or(0, |workers| workers.opened_ns);
+        for round in 0..3 {
+            let fault_ns = self.now_ns();
+            self.run_for(SETTLE_NS + 6 * NS_PER_S)?;
+            if opened_ns(self) > fault_ns + SETTLE_NS {
+                let what =
+                    format!("a partition has moved {} ns after the last fault", opened_ns(self) - fault_ns);
+                return Err(Violation::new("partitions settle", what));
+            }
+            self.coverage.count(rare::PARTITIONS_SETTLED);
+            for workers in self.workers.iter_mut() {
+                if round == 0 { workers.list[0] = None } else { workers.start(0) }
+            }
+        }
+        self.workers = None;
+        Ok(())
+    }
+
+    /// The network delays a request to open the consumer, until another program has it.
+    pub(super) fn delay_an_open(&mut self) -> Result<(), Violation> {
+        let is_waiting = |cluster: &Self| {
+            cluster.workers.iter().flat_map(|it| &it.list[0]).any(|it| it.record().open_delay_ns.is_some())
+        };
+        self.run_for(4 * NS_PER_S)?;
+        for workers in self.workers.iter_mut() {
+            workers.kill_all();
+            workers.start(0);
+            workers.list[0].iter().for_each(|first| first.record_mut().open_delay_ns = Some(5 * NS_PER_S));
+        }
+        self.reach("a request to open", |cluster| !is_waiting(cluster))?;
+        self.workers.iter_mut().for_each(Workers::start_all);
+        self.run_for(9 * NS_PER_S)?;
+        self.coverage.count(rare::OPEN_DELAYED);
         self.workers = None;
         Ok(())
     }

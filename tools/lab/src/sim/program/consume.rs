@@ -43,8 +43,13 @@ pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
             record.fail("an event that kills its program counts as an attempt", what);
         }
         let partition = if kind == Kind::Shared { partition_of_input(offset) } else { 0 };
-        let until_ns = machine.now_ns() + if is_input { draw_time_ms(machine, kind) * NS_PER_MS } else { 0 };
-        record.running = Some(Running { partition, offset, until_ns, is_excused: false });
+        let takeover_ns = outputs.is_takeover().then(|| machine.now_ns());
+        let time_ms = match record.takeover_ms {
+            0 if is_input => draw_time_ms(machine, kind),
+            ms => takeover_ns.map_or(0, |_| ms),
+        };
+        let until_ns = machine.now_ns() + time_ms * NS_PER_MS;
+        record.running = Some(Running { partition, offset, until_ns, takeover_ns, is_excused: false });
         record.started.extend((kind != Kind::OldConsumer).then_some((partition, offset)));
         record.next.get_or_insert_default().insert(partition, offset.next());
         drop(record);

@@ -17,6 +17,7 @@ use super::Record;
 use super::tap::Tap;
 use crate::sim::net::{Host, Owner, SharedWorld, SimNet};
 use tercet::base::clock::Clock;
+use tercet::base::ids::NodeId;
 use tercet::base::net::{Net, Token};
 use tercet::base::prng::Prng;
 use tercet::client::system::{Poll, Stream, System, Wakeup};
@@ -75,6 +76,11 @@ impl Machine {
 
     pub fn system(self: &Rc<Self>) -> Arc<dyn System> {
         Arc::new(Local(Rc::clone(self)))
+    }
+
+    pub fn delay_requests(&self, node: NodeId, delay_ns: u64) {
+        let until_ns = self.now_ns() + delay_ns;
+        self.world.borrow_mut().clog(self.host, node.0, until_ns);
     }
 
     pub fn crash(&self) {

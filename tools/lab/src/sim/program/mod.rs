@@ -43,6 +43,8 @@ pub struct Running {
     pub partition: usize,
     pub offset: Offset,
     pub until_ns: u64,
+    /// When it began, if it is the first one after a takeover.
+    pub takeover_ns: Option<u64>,
     /// The program was frozen or cut off meanwhile, so another one may have the partition too.
     pub is_excused: bool,
 }
@@ -56,6 +58,10 @@ pub struct Record {
     /// It finishes what it has begun, and starts nothing new.
     pub is_stopping: bool,
     pub has_stopped: bool,
+    /// So long it loads its state at a takeover.
+    pub takeover_ms: u64,
+    /// The network delays its next request to open, and all later ones.
+    pub open_delay_ns: Option<u64>,
     pub running: Option<Running>,
     /// The partitions and offsets of the events that it has begun since the last turn.
     pub started: Vec<(usize, Offset)>,
@@ -91,8 +97,9 @@ impl Record {
                 self.is_overtaken = true;
                 self.facts.push(Fact::LogTrimmed { asked: Offset(asked), first: Offset(first_offset) });
             }
+            Error::ConsumerFenced { .. } if self.kind == Kind::OldConsumer => {}
             // A late request of an earlier start can have opened the name again.
-            Error::ConsumerFenced { .. } | Error::Fenced { .. } => {}
+            Error::Fenced { .. } => {}
             // The cluster forgets a name until it has an event.
             Error::IdentityExpired { .. } if self.acknowledged == 0 => {}
             Error::NeedsUpgrade { .. } | Error::TooManyProducers { .. } | Error::ReadFailed { .. } => {}

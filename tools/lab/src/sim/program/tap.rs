@@ -88,6 +88,9 @@ impl Tap {
             ClientMessage::OpenConsumer { request_id, name, .. } => {
                 let partition = split_partition(name).map_or(0, |(_, partition)| partition);
                 self.sent.insert(request_id, Sent::Open { partition });
+                if let Some(delay_ns) = record.open_delay_ns.take() {
+                    self.machine.delay_requests(self.node.0, delay_ns);
+                }
             }
             // The leader must refuse the requests after a lost one.
             ClientMessage::Advance(Advance { event_count: 1.., .. })
