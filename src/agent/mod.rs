@@ -39,6 +39,7 @@ pub mod ring;
 pub mod rings;
 pub mod service;
 mod stage_recorder;
+mod terms;
 #[cfg(test)]
 mod tests_ring;
 pub mod wake;

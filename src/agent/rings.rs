@@ -9,6 +9,7 @@ use super::control::CommitTail;
 pub use super::gauge::ConnectionGauge;
 use super::greeter::ClientAddresses;
 use super::ring::{RingReceiver, RingSender, WakeHandle, ring};
+use super::terms::CommittedTerms;
 use crate::base::ids::{NodeId, Term};
 use crate::entry::Entry;
 use crate::log::CatalogChange;
@@ -111,6 +112,7 @@ pub struct BatcherRings {
     pub to_delivery: RingSender<DeliveryNotice>,
     /// The newest commit position.
     pub commit_tail: CommitTail,
+    pub terms: CommittedTerms,
     pub clients: ConnectionGauge,
     pub client_addresses: ClientAddresses,
     /// Connections of subscribers.
@@ -158,6 +160,7 @@ pub struct DeliveryRings<S> {
     pub from_reader: RingReceiver<ColdReadReply>,
     /// The newest commit position.
     pub commit_tail: CommitTail,
+    pub terms: CommittedTerms,
     /// Open client connections.
     pub gauge: ConnectionGauge,
     pub client_addresses: ClientAddresses,
@@ -299,7 +302,7 @@ pub fn make_rings<S, F>(
     let stalls = |name| counters.register(name);
     let (gauge, client_addresses) = (ConnectionGauge::default(), ClientAddresses::default());
     let subscribers = ConnectionGauge::default();
-    let commit_tail = CommitTail::default();
+    let (commit_tail, terms) = (CommitTail::default(), CommittedTerms::default());
     let batcher_wake = wake(AgentRole::Batcher);
     let (clients_out, clients_in) =
         ring(capacity::CONNECTIONS, wake(AgentRole::Dispatcher), stalls("ring_stalls_clients"));
@@ -372,6 +375,7 @@ pub fn make_rings<S, F>(
             from_reader: caught_in,
             to_delivery: committed_out,
             commit_tail: commit_tail.clone(),
+            terms: terms.clone(),
             clients: gauge.clone(),
             client_addresses: client_addresses.clone(),
             subscribers: subscribers.clone(),
@@ -398,6 +402,7 @@ pub fn make_rings<S, F>(
             to_reader: cold_out,
             from_reader: cold_reply_in,
             commit_tail,
+            terms,
             gauge,
             client_addresses,
             subscribers,

@@ -423,6 +423,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::Workers { request_id, .. }
         | ServerMessage::TopicRows { request_id, .. }
         | ServerMessage::QueryReply { request_id, .. }
+        | ServerMessage::Terms { request_id, .. }
         | ServerMessage::RequestError { request_id, .. } => Some(*request_id),
         ServerMessage::ConsumerOpened(opened) => Some(opened.request_id),
         ServerMessage::Status(status) => Some(status.request_id),

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::position::Position;
+use crate::base::document::Document;
 use crate::base::ids::Incarnation;
 use crate::base::units::counted;
 use crate::entry::EntryError;
@@ -120,6 +121,18 @@ pub enum Error {
         position: Position,
         /// The offset of the last event, as the leader confirms it. Zero: none.
         last_offset: u64,
+    },
+    /// An operator has accepted a loss of events, and this subscriber or consumer had passed some of them. It has ended, because it
+    /// would skip the new events with their offsets.
+    #[error(
+        "the cluster has lost events that this reader had passed (it was at offset {offset}), and new events can have their \
+         offsets; open it again, as in {}",
+        Document("playbooks/power-failed-in-a-memory-cluster.md")
+    )]
+    #[non_exhaustive]
+    EventsLost {
+        /// The reader had reached this event. The loss can begin earlier.
+        offset: u64,
     },
     /// A consumer can't start or continue beyond the next event.
     #[error(
@@ -584,9 +597,11 @@ impl Error {
             | Self::BadName(_)
             | Self::BadAddress { .. }
             | Self::SequenceGap { .. } => 2,
-            Self::Corrupt { .. } | Self::OffsetGap { .. } | Self::BadCopy { .. } | Self::BeyondEnd { .. } => {
-                4
-            }
+            Self::Corrupt { .. }
+            | Self::OffsetGap { .. }
+            | Self::BadCopy { .. }
+            | Self::BeyondEnd { .. }
+            | Self::EventsLost { .. } => 4,
             Self::Refused { .. }
             | Self::Fenced { .. }
             | Self::IdentityExpired { .. }

@@ -92,6 +92,7 @@ impl Error {
             | Self::OffsetGap { .. }
             | Self::BadCopy { .. }
             | Self::BeyondEnd { .. }
+            | Self::EventsLost { .. }
             | Self::ReadFailed { .. } => ErrorKind::DataLoss,
             Self::NotDeleted { .. }
             | Self::NotAVoter { .. }

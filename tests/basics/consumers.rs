@@ -18,11 +18,11 @@ const PROGRAMS_MAX: usize = 20;
 /// The addresses for [`program_that_aborts`].
 const SERVERS: &str = "TERCET_TEST_SERVERS";
 
-fn client(cluster: &TestCluster) -> Cluster {
+pub fn client(cluster: &TestCluster) -> Cluster {
     Cluster::new(&cluster.servers()).expect("addresses").with_timeout(LIMIT)
 }
 
-fn publish(client: &Cluster, producer: &str, topic: &str, bodies: &[&str]) {
+pub fn publish(client: &Cluster, producer: &str, topic: &str, bodies: &[&str]) {
     let mut publisher = client.publisher(producer).expect("a leader");
     for body in bodies {
         publisher.send(Event::new(topic, body)).expect("a leader");
@@ -31,7 +31,7 @@ fn publish(client: &Cluster, producer: &str, topic: &str, bodies: &[&str]) {
 }
 
 /// The bodies in a topic, or in all that begin with a prefix.
-fn read(client: &Cluster, filter: &str) -> Vec<String> {
+pub fn read(client: &Cluster, filter: &str) -> Vec<String> {
     let end = client.last_offset().expect("a leader").unwrap_or(0);
     let mut subscriber = client.subscribe(StartAt::Earliest, filter).expect("a node");
     let mut found = Vec::new();

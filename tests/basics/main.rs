@@ -10,5 +10,6 @@ mod consumers;
 #[path = "../files/mod.rs"]
 mod files;
 mod layers;
+mod losses;
 mod released_api;
 mod tidy;

@@ -16,6 +16,7 @@ impl<C: Clock> Batcher<C> {
     /// Applies everything up to `commit`. Where an entry cannot be applied, the node stops and sends nothing more.
     pub(super) fn apply_committed(&mut self, commit: LogIndex) {
         assert!(commit <= self.cx.log.last().index, "only appended entries are committed");
+        self.cx.rings.terms.follow(self.cx.raft.log(), commit);
         while self.cx.log.applied().index < commit {
             let index = self.cx.log.applied().index.next();
             let entry = self.cx.log.entries().get(index).cloned();

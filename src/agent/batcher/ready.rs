@@ -53,7 +53,7 @@ impl<C: Clock> Batcher<C> {
                 }
             }
             for (token, outcome) in ready.reads {
-                self.publishing.finish_commit_query(token, outcome.is_ok(), &mut self.cx);
+                self.publishing.finish_query(token, outcome.is_ok(), &mut self.cx);
             }
         }
     }

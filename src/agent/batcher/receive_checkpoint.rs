@@ -136,6 +136,7 @@ impl<C: Clock> Batcher<C> {
         self.cx.log.restart_after(&base, self.cx.now_ns);
         self.retention.restart(log_start);
         self.peers.forget_entries();
+        self.cx.rings.terms.follow(&TermRuns::after(id), id.index);
         self.cx.rings.commit_tail.set_committed(id.index.0, base.next_offset.prev().0);
         self.cx.rings.commit_tail.set_log_start(log_start.offset.0);
         self.cx.counters.checkpoints_installed.increment();

@@ -1,5 +1,6 @@
 //! Requests from clients, as the dispatcher passes them on.
 
+use super::publishing::Query;
 use super::{Batcher, Peer, Publishing};
 use crate::agent::access::LimitedClient;
 use crate::agent::commands::{BatcherReply, BatcherRequest, ConnectionId, ReplyTo};
@@ -90,6 +91,9 @@ impl<C: Clock> Batcher<C> {
             }
             ClientMessage::CommitQuery { request_id, leader_required } => {
                 publishing.answer_commit_query(reply_to(request_id), leader_required, cx);
+            }
+            ClientMessage::ListTerms { request_id } => {
+                publishing.ask_quorum(reply_to(request_id), Query::Terms, cx)
             }
             ClientMessage::StatusQuery { request_id } => self.answer_status(reply_to(request_id), limited),
             ClientMessage::TransferLeadership { request_id, to } => self.transfer(reply_to(request_id), to),

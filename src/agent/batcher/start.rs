@@ -75,6 +75,8 @@ impl<C: Clock> Batcher<C> {
             Configurations::new(start.configurations.index(), configuration, start.committed_configuration);
         let peers = Peers::new(std::mem::take(&mut rings.peers), counters);
         show_settings(&settings.retention, counters);
+        let raft = Raft::new(core, start.restored);
+        rings.terms.follow(raft.log(), start.applied.index);
         rings.commit_tail.set_committed(start.applied.index.0, start.applied.last_offset().0);
         rings.commit_tail.set_log_start(start.log_start.offset.0);
         Self {
@@ -101,7 +103,7 @@ impl<C: Clock> Batcher<C> {
             services: Services::new(settings.limits.service, counters),
             gauges: Gauges::new(counters),
             cx: Context {
-                raft: Raft::new(core, start.restored),
+                raft,
                 log,
                 settings,
                 now_ns: 0,

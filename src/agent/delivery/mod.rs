@@ -14,7 +14,7 @@ use super::commands::Wanted;
 use super::counter_set::counter_set;
 use super::greeter::{ClientGreeter, Credits, Received, ServerInfo};
 use super::rings::{DeliveryNotice, DeliveryRings};
-use crate::base::ids::{LogIndex, Offset};
+use crate::base::ids::{LogIndex, Offset, Term};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, Readiness};
 use crate::metrics::Counters;
@@ -75,11 +75,18 @@ counter_set!(DeliveryCounters {
     subscribers_refused = "delivery_subscribers_refused",
 });
 
-/// Its state are its subscriptions.
-type Subscriber<S> = Client<S, Vec<Subscription>>;
+type Subscriber<S> = Client<S, Reading>;
+
+/// What delivery keeps of a client.
+#[derive(Default)]
+struct Reading {
+    subscriptions: Vec<Subscription>,
+    /// Its request for terms, and the newest one that it has got.
+    terms: Option<(u64, Option<Term>)>,
+}
 
 pub struct Delivery<N: Net> {
-    clients: Clients<N, Vec<Subscription>>,
+    clients: Clients<N, Reading>,
     limits: DeliveryLimits,
     rings: DeliveryRings<N::Stream>,
     /// The subscriber whose turn comes first, because the last turn had no time or no read left for it.
@@ -259,14 +266,20 @@ impl<N: Net> Delivery<N> {
                     Some(ServerMessage::RequestError { request_id, code, text })
                 }
                 ClientMessage::SubscribeCredit { subscription, bytes } => {
-                    if let Some(found) = subscriber.state.iter_mut().find(|s| s.id == subscription) {
+                    if let Some(found) =
+                        subscriber.state.subscriptions.iter_mut().find(|s| s.id == subscription)
+                    {
                         found.credit_bytes = found.credit_bytes.saturating_add(i64::from(bytes));
                     }
                     None
                 }
                 ClientMessage::Subscribe(request) => {
                     let gets_entries = user.limited().is_none_or(|client| client.may_read_all());
-                    self.subscribe(&mut subscriber.state, &request, gets_entries, now_ns)
+                    self.subscribe(&mut subscriber.state.subscriptions, &request, gets_entries, now_ns)
+                }
+                ClientMessage::ListTerms { request_id } => {
+                    subscriber.state.terms = Some((request_id, None));
+                    None
                 }
                 ClientMessage::Topics { request_id, offset, filter } => match parse_filter(filter) {
                     Some(filter) => {
@@ -289,6 +302,7 @@ impl<N: Net> Delivery<N> {
             if let Some(answer) = answer {
                 let mut bytes = Vec::new();
                 answer.encode(self.clients.greeter().group(), &mut bytes);
+                self.queue_terms(subscriber);
                 subscriber.connection.outbox.push_with(|out| out.extend_from_slice(&bytes));
             }
             subscriber.connection.inbox.consume(frame_bytes);
@@ -364,19 +378,30 @@ impl<N: Net> Delivery<N> {
         self.deadline_ns = Some(self.deadline_ns.map_or(at_ns, |earlier| earlier.min(at_ns)));
     }
 
+    /// Call this after the commit index was read. Then the client knows the term of each index that it gets.
+    fn queue_terms(&self, subscriber: &mut Subscriber<N::Stream>) {
+        let Some((request_id, sent)) = &mut subscriber.state.terms else { return };
+        let newest = self.rings.terms.newest();
+        if sent.replace(newest) != Some(newest) {
+            let terms = ServerMessage::Terms { request_id: *request_id, terms: self.rings.terms.list() };
+            subscriber.connection.outbox.push_with(|out| terms.encode(self.clients.greeter().group(), out));
+        }
+    }
+
     fn queue_entries(&mut self, subscriber: &mut Subscriber<N::Stream>, now_ns: u64) -> usize {
         let (mut work, target) = (0, self.target(now_ns));
+        self.queue_terms(subscriber);
         let outbox = &mut subscriber.connection.outbox;
         // With another filter, the reader decides whether a deleted event matches.
         let is_trimmed =
             |it: &mut Subscription| it.next_offset() < target.log_start && *it.filter() == TopicFilter::All;
-        for subscription in subscriber.state.extract_if(.., is_trimmed) {
+        for subscription in subscriber.state.subscriptions.extract_if(.., is_trimmed) {
             outbox.push_with(|out| {
                 below_log_start(subscription.id, target.log_start).encode(target.group, out)
             });
         }
         let DeliveryLimits { outbox_bytes_limit, frame_bytes_limit, .. } = self.limits;
-        for subscription in &mut subscriber.state {
+        for subscription in &mut subscriber.state.subscriptions {
             if self.turn_bytes == 0 {
                 self.again = true;
                 return work + 1;

@@ -76,11 +76,12 @@ impl<N: Net> Delivery<N> {
     fn take_entries(&mut self, connection: ConnectionId, id: u32, reply: ColdReadReply) {
         let (group, log_start) = (self.clients.greeter().group(), self.log_start());
         let Some(subscriber) = self.clients.find(connection) else { return };
-        let Some(place) = subscriber.state.iter().position(|s| s.id == id && s.cold == Some(reply.key))
+        let Some(place) =
+            subscriber.state.subscriptions.iter().position(|s| s.id == id && s.cold == Some(reply.key))
         else {
             return;
         };
-        let subscription = &mut subscriber.state[place];
+        let subscription = &mut subscriber.state.subscriptions[place];
         subscription.cold = None;
         // The window may have served the subscription meanwhile.
         let is_trimmed = reply.offset == subscription.next_offset() && reply.offset < log_start;
@@ -98,7 +99,7 @@ impl<N: Net> Delivery<N> {
             }
         };
         subscriber.connection.outbox.push_with(|out| error.encode(group, out));
-        subscriber.state.swap_remove(place);
+        subscriber.state.subscriptions.swap_remove(place);
     }
 
     fn take_topics(&mut self, connection: ConnectionId, request_id: u64, reply: &ColdReadReply) {

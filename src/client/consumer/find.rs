@@ -79,6 +79,7 @@ impl Call<'_> {
         let has_failure = self.engine.partitions().failed() != 0;
         let now_ns = if has_failure && !is_hurried { self.engine.storage().now_ns() } else { u64::MAX };
         let found = self.readers.search(self.engine.partitions_mut(), now_ns);
+        self.engine.storage_mut().requests_mut().set_passed(self.readers.passed());
         let found = self.note_gap(found)?;
         if found.is_none() {
             self.engine.note_no_event();
@@ -124,7 +125,12 @@ impl Call<'_> {
 
     /// Only the leader knows whether the consumer was reset after its events were deleted.
     fn note_gap<T: Default>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
-        let Err(error @ Error::Trimmed { .. }) = result else { return result };
+        let error = match result {
+            Err(error @ Error::Trimmed { .. }) => error,
+            // Its positions must not be stored any more.
+            Err(error @ Error::EventsLost { .. }) => return Err(self.engine.storage_mut().end(error)),
+            result => return result,
+        };
         self.readers.note_gap(error, self.engine.partitions_mut());
         self.engine.confirm_positions();
         Ok(T::default())

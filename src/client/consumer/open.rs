@@ -104,6 +104,9 @@ fn open(
         cluster.check_offset(offset)?;
     }
     let mut list = vec![Subscriber::open(cluster, start.unwrap_or(StartAt::Latest), filter)?];
+    if start.is_none() {
+        list[0].forget_passed();
+    }
     let position = list[0].position();
     let expected = Cluster { cluster_id: Some(position.cluster_id), ..cluster.clone() };
     if is_shared {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::partitions::{BEHIND, FRONT, NEAR, Partitions, State};
 use crate::base::ids::Offset;
 use crate::client::error::Error;
-use crate::client::subscriber::{KeptEvent, StoredEvent, Subscriber};
+use crate::client::subscriber::{KeptEvent, Passed, StoredEvent, Subscriber};
 use crate::client::wait::sealed::Wait;
 use crate::entry::partition_of;
 
@@ -54,8 +54,16 @@ impl Readers {
         &mut self.list[FRONT]
     }
 
+    /// The newest entry on which a position can depend.
+    pub fn passed(&self) -> Passed {
+        self.list.iter().map(Subscriber::passed).max_by_key(|passed| passed.entry.index).unwrap_or_default()
+    }
+
     /// Lets the readers subscribe where their partitions are.
     pub fn arrange(&mut self, partitions: &mut Partitions) {
+        if partitions.all_in(State::Open) == 0 {
+            self.list.iter_mut().for_each(Subscriber::forget_passed);
+        }
         self.kept.retain(|partition, _| partitions.failed() & 1 << partition != 0);
         for (number, (reader, lowest)) in self.list.iter_mut().zip(partitions.plan()).enumerate() {
             let at = reader.position().offset;

@@ -3,16 +3,18 @@
 use super::advances::{Advances, Load, split_id};
 use super::outputs::Outputs;
 use super::worker::{WORK_ID, Worker};
-use crate::base::ids::Offset;
+use crate::base::ids::{Offset, Term};
 use crate::client::admin::Verdict;
 use crate::client::consumers::judge_error;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
 use crate::client::queue::{Answer, Requests};
+use crate::client::subscriber::Passed;
 use crate::entry::{PARTITIONS, partition_name, partitions_in};
 use crate::protocol::client::{
     AdvanceOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
 };
+use crate::protocol::frame::FEATURE_TERMS;
 
 /// Marks the ids of requests that open a partition.
 const OPEN_ID: u64 = 1 << 62;
@@ -37,6 +39,12 @@ pub(super) struct ConsumerRequests {
     obstacle: Option<Error>,
     /// The cluster has refused outputs. This ends the consumer, after a last request.
     refusal: Option<Error>,
+    /// The positions are valid only in a log with this entry.
+    passed: Passed,
+    /// The leader of this term has it.
+    checked_term: Term,
+    /// The leader is asked for that.
+    is_checking: bool,
 }
 
 impl Requests for ConsumerRequests {
@@ -50,12 +58,13 @@ impl Requests for ConsumerRequests {
 
     fn expects_answer(&self) -> bool {
         self.opening_sent != 0
+            || self.is_checking
             || partitions_in(self.storing).any(|partition| self.advances[partition].has_sent())
     }
 
     fn rewind(&mut self) {
         partitions_in(self.storing).for_each(|partition| self.advances[partition].rewind());
-        self.opening_sent = 0;
+        (self.opening_sent, self.is_checking) = (0, false);
         self.worker.interrupt();
     }
 
@@ -70,8 +79,10 @@ impl Requests for ConsumerRequests {
             }
             self.opening_sent |= unsent;
         }
-        partitions_in(self.storing)
-            .for_each(|partition| self.advances[partition].send(partition, links, link));
+        if self.storing != 0 && self.has_checked_log(links, link) {
+            partitions_in(self.storing)
+                .for_each(|partition| self.advances[partition].send(partition, links, link));
+        }
         links.flush(link);
     }
 
@@ -85,6 +96,11 @@ impl Requests for ConsumerRequests {
         match *message {
             // It is no progress of the other requests.
             ServerMessage::Assignment(ref reply) => self.worker.on_reply(reply, links.now_ns()),
+            ServerMessage::Terms { ref terms, .. } => {
+                self.passed.check(terms)?;
+                (self.checked_term, self.is_checking) =
+                    (terms.last().map_or(Term::ZERO, |last| last.term), false);
+            }
             ServerMessage::ConsumerOpened(opened) => return Ok(self.on_opened(opened)),
             ServerMessage::Advanced { request_id, outcome } => {
                 return self.on_advanced(request_id, outcome, links.now_ns(), refused);
@@ -125,6 +141,9 @@ impl ConsumerRequests {
             lost: 0,
             obstacle: None,
             refusal: None,
+            passed: Passed::default(),
+            checked_term: Term::ZERO,
+            is_checking: false,
         }
     }
 
@@ -210,6 +229,21 @@ impl ConsumerRequests {
 
     pub const fn take_refusal(&mut self) -> Option<Error> {
         self.refusal.take()
+    }
+
+    pub const fn set_passed(&mut self, passed: Passed) {
+        self.passed = passed;
+    }
+
+    /// False: the leader must first show that its log has the events that the readers have passed. Only a later term can lack them.
+    fn has_checked_log(&mut self, links: &mut Links, link: LinkRef) -> bool {
+        let is_checked = self.passed == Passed::default()
+            || self.passed.entry.term.max(self.checked_term) >= links.leader().1
+            || links.credit_of(link).features & FEATURE_TERMS == 0;
+        if !is_checked && !std::mem::replace(&mut self.is_checking, true) {
+            links.send(link, &ClientMessage::ListTerms { request_id: 0 });
+        }
+        is_checked
     }
 
     fn on_opened(&mut self, opened: ConsumerOpened) -> Answer<'static> {

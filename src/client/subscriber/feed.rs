@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use crate::base::ids::{LogIndex, Offset, ProducerId};
+use super::passed::Passed;
+use crate::base::ids::{EntryId, LogIndex, Offset, ProducerId};
 use crate::client::error::Error;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
 use crate::client::notice::warn_of_foreign_filter;
@@ -17,6 +18,7 @@ use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, EventRun, ServerMessage, Subscribe, SubscribeFrom, SubscriptionError,
     SubscriptionErrorCode,
 };
+use crate::protocol::frame::FEATURE_TERMS;
 
 /// Entry bytes that the node can send before the caller takes them.
 const CREDIT_BYTES: u32 = 4 << 20;
@@ -191,6 +193,11 @@ pub(super) struct Feed {
     /// Taken bytes that were not returned as credit yet.
     owed_bytes: u32,
     last: Option<Taken>,
+    pub(super) passed: Passed,
+    /// Those of the connected node.
+    terms: Vec<EntryId>,
+    /// The log lacks an entry that was passed.
+    pub(super) loss: Option<Error>,
     /// The next entry can start before `position`: it is the first one, or a part of it was taken.
     may_start_before: bool,
     /// The entries of one frame, or runs of events, and where the next one starts.
@@ -219,6 +226,9 @@ impl Feed {
             is_subscribed: false,
             owed_bytes: 0,
             last: None,
+            passed: Passed::default(),
+            terms: Vec::new(),
+            loss: None,
             may_start_before: true,
             frame: Vec::new(),
             has_runs: false,
@@ -244,6 +254,10 @@ impl Feed {
         self.subscription = self.subscription.wrapping_add(1);
         self.drop_frame();
         (self.owed_bytes, self.may_start_before, self.is_subscribed) = (0, true, false);
+        self.terms.clear();
+        if links.credit_of(link).features & FEATURE_TERMS != 0 {
+            links.send(link, &ClientMessage::ListTerms { request_id: 0 });
+        }
         let request = Subscribe {
             subscription: self.subscription,
             from: self.position.map_or(self.from, SubscribeFrom::Offset),
@@ -375,6 +389,7 @@ impl Feed {
             None => Error::OffsetGap { server, expected: offset.0, found: entry.header().base_offset.0 },
         })?;
         let header = *entry.header();
+        self.passed.note(header.id(), header.next_offset().prev());
         let mut current = Current {
             entry: Taken { index: header.index, chain: entry.chain() },
             written_unix_ns: header.timestamp_unix_ns,
@@ -405,6 +420,7 @@ impl Feed {
             return Err(Error::OffsetGap { server, expected: offset, found: run.first_offset.0 });
         }
         self.entry_at += bytes;
+        self.passed.note_index(&self.terms, run.index, run.first_offset);
         self.current = Some(Current {
             entry: Taken { index: run.index, chain: 0 },
             written_unix_ns: run.written_unix_ns,
@@ -435,13 +451,23 @@ impl Feed {
         if starts_late || starts_early || is_repeated { Err(None) } else { Ok(()) }
     }
 
-    /// The node has examined everything up to `last_offset`, and has sent what matches.
-    fn on_progress(&mut self, last_offset: Offset) {
+    fn on_terms(&mut self, links: &mut Links, link: LinkRef, terms: &[EntryId]) -> Result<(), Error> {
+        terms.clone_into(&mut self.terms);
+        self.passed.check(terms).inspect_err(|error| {
+            links.disconnect(link, "its log lacks events that were read");
+            self.drop_frame();
+            self.loss = Some(error.clone());
+        })
+    }
+
+    /// The node has examined everything up to this entry and its `last_offset`, and has sent what matches.
+    fn on_progress(&mut self, index: LogIndex, last_offset: Offset) {
         // While a node reads old entries, it has committed more than it reports here.
         self.last_offset = self.last_offset.max(last_offset);
         let next = last_offset.next();
         if self.position.is_some_and(|position| position < next) && !self.filter.matches_all() {
             self.position = Some(next);
+            self.passed.note_index(&self.terms, index, last_offset);
         }
         if last_offset > Offset::ZERO && self.position <= Some(next) {
             self.unable.clear();
@@ -539,9 +565,15 @@ impl Handler for Feed {
     ) -> Result<Flow, Error> {
         let is_own = |subscription: u32| subscription == self.subscription && self.link == Some(link);
         match message {
-            ServerMessage::Subscribed { subscription, start_offset, last_offset, .. }
+            ServerMessage::Subscribed { subscription, start_offset, commit_index, last_offset }
                 if is_own(*subscription) =>
             {
+                if self.position.is_none()
+                    && *last_offset > Offset::ZERO
+                    && *start_offset == last_offset.next()
+                {
+                    self.passed.note_index(&self.terms, *commit_index, *last_offset);
+                }
                 self.position.get_or_insert((*start_offset).max(Offset(1)));
                 (self.last_offset, self.is_subscribed) = (*last_offset, true);
             }
@@ -555,8 +587,11 @@ impl Handler for Feed {
             ServerMessage::Progress { .. } | ServerMessage::SubscriptionError(_) if self.has_entries() => {
                 return Ok(Flow::Keep);
             }
-            ServerMessage::Progress { subscription, last_offset, .. } if is_own(*subscription) => {
-                self.on_progress(*last_offset);
+            ServerMessage::Progress { subscription, commit_index, last_offset } if is_own(*subscription) => {
+                self.on_progress(*commit_index, *last_offset);
+            }
+            ServerMessage::Terms { terms, .. } if self.link == Some(link) => {
+                self.on_terms(links, link, terms)?
             }
             ServerMessage::SubscriptionError(error) if is_own(error.subscription) => {
                 self.on_error(links, link, error)?;

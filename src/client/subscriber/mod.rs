@@ -1,6 +1,7 @@
 //! Subscribing to committed events.
 
 mod feed;
+mod passed;
 
 use std::fmt;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
@@ -9,6 +10,7 @@ use std::time::Duration;
 use self::feed::Feed;
 pub use self::feed::StoredEvent;
 pub(super) use self::feed::{Filter, KeptEvent};
+pub(super) use self::passed::Passed;
 use super::cluster::Cluster;
 use super::error::Error;
 use super::links::{Links, Waker};
@@ -152,6 +154,15 @@ impl Subscriber {
         self.use_server(self.server);
     }
 
+    pub(super) const fn passed(&self) -> Passed {
+        self.feed.passed
+    }
+
+    /// No position depends on what it has read so far.
+    pub(super) fn forget_passed(&mut self) {
+        self.feed.passed = Passed::default();
+    }
+
     pub(super) const fn filter(&self) -> &Filter {
         &self.feed.filter
     }
@@ -198,7 +209,7 @@ impl Subscriber {
     /// # Errors
     /// No node of the list can be read in time, a node sent damaged data, or the events are deleted. Every call continues at
     /// [`position`](Self::position), at the next node if necessary. So you can call it again, except if the events are deleted
-    /// ([`Trimmed`](Error::Trimmed)).
+    /// ([`Trimmed`](Error::Trimmed)), or the cluster has lost some that were read ([`EventsLost`](Error::EventsLost)).
     pub fn next(&mut self, timeout: Duration) -> Result<Option<StoredEvent<'_>>, Error> {
         self.links.check_process()?;
         if !self.feed.has_event(&mut self.links)? {
@@ -288,6 +299,8 @@ impl Subscriber {
     }
 
     fn turn(&mut self, timeout: Duration) -> Result<(), Error> {
+        // The next node may be too old to notice it.
+        self.feed.loss.clone().map_or(Ok(()), Err)?;
         let is_connected =
             self.feed.is_subscribed && self.feed.link.is_some_and(|link| self.links.is_live(link));
         let timeout = if is_connected { timeout } else { timeout.min(self.until_no_connection()) };

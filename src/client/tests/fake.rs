@@ -390,6 +390,7 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         | ClientMessage::ListWorkers { .. }
         | ClientMessage::Topics { .. }
         | ClientMessage::Query { .. }
+        | ClientMessage::ListTerms { .. }
         | ClientMessage::LatencyQuery { .. }
         | ClientMessage::Copy { .. } => close(stream),
         ClientMessage::ListMembers { request_id } => {

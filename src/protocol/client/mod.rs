@@ -47,7 +47,7 @@ pub use work::{Assignment, WORKER_SILENCE_NS, WORKERS_MAX, Work, WorkerRow};
 use std::borrow::Cow;
 
 use crate::base::bytes::ByteWriter;
-use crate::base::ids::{GroupId, LogIndex, NodeId, Offset};
+use crate::base::ids::{EntryId, GroupId, LogIndex, NodeId, Offset};
 use crate::base::limits::{PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX};
 use crate::entry::Durability;
 
@@ -70,6 +70,8 @@ pub const ACK_RUNS_MAX: usize = 1024;
 pub const COUNTERS_MAX: usize = 512;
 /// Longest name of a counter, and longest version of a build.
 pub const COUNTER_NAME_BYTES_MAX: usize = 64;
+/// Most terms in one reply.
+pub const TERMS_MAX: usize = 64;
 /// Longest topic filter: the longest topic and a `*`.
 pub const FILTER_BYTES_MAX: usize = crate::base::limits::TOPIC_BYTES_MAX + 1;
 
@@ -276,6 +278,9 @@ wire_messages! {
             offset: Offset,
             request: &'a [u8] as bytes(QUERY_BYTES_MAX),
         },
+        /// Requests [`ServerMessage::Terms`]. A subscriber gets them at once, and again before each new term. Others must ask the
+        /// leader, which confirms that it leads. Requires the feature `FEATURE_TERMS`.
+        LIST_TERMS => ListTerms { request_id: u64 },
     }
 }
 
@@ -449,6 +454,12 @@ wire_messages! {
             request_id: u64,
             outcome: QueryOutcome<'a>,
         },
+        /// The reply to `ListTerms`.
+        TERMS => Terms {
+            request_id: u64,
+            /// The newest terms of the committed log, ascending, each with its first entry that is known.
+            terms: Vec<EntryId> as list(TERMS_MAX),
+        },
     }
 }
 
@@ -470,6 +481,7 @@ impl<'a> ClientMessage<'a> {
             Self::Ping { .. } | Self::StatusQuery { .. } | Self::CommitQuery { .. } => {
                 (&[Publisher, Subscriber, Control], Permission::None)
             }
+            Self::ListTerms { .. } => (&[Publisher, Subscriber], Permission::None),
             // The reader leaves out topics that the client may not read.
             Self::SubscribeCredit { .. } | Self::Topics { .. } => (&[Subscriber], Permission::None),
             Self::ListMembers { .. }
@@ -521,6 +533,7 @@ impl<'a> ClientMessage<'a> {
             | Self::ListWorkers { request_id, .. }
             | Self::Topics { request_id, .. }
             | Self::Query { request_id, .. }
+            | Self::ListTerms { request_id }
             | Self::LatencyQuery { request_id } => *request_id,
             Self::Work(work) => work.request_id,
             Self::Advance(advance) => advance.request_id,

@@ -8,10 +8,10 @@
 //! | `0x22-0x27` | checkpoint transfer |
 //! | `0x28` | a part of a service's state |
 //! | `0x29-0x3f` | reserved for nodes |
-//! | `0x40-0x57`, `0x60-0x6a` | client to node |
-//! | `0x58-0x5f`, `0x6b-0x7f` | reserved for clients |
-//! | `0x80-0xa3` | node to client |
-//! | `0xa4-0xbf` | reserved for replies |
+//! | `0x40-0x57`, `0x60-0x6b` | client to node |
+//! | `0x58-0x5f`, `0x6c-0x7f` | reserved for clients |
+//! | `0x80-0xa4` | node to client |
+//! | `0xa5-0xbf` | reserved for replies |
 //! | `0x00`, `0xc0-0xff` | never used |
 
 macro_rules! kinds {
@@ -27,7 +27,7 @@ macro_rules! kinds {
                 $($code => $name,)*
                 0x23..=0x3f => "reserved for nodes",
                 0x58..=0x7f => "reserved for clients",
-                0xa4..=0xbf => "reserved for answers",
+                0xa5..=0xbf => "reserved for answers",
                 _ => "unknown",
             }
         }
@@ -112,6 +112,7 @@ kinds! {
     LIST_WORKERS = 0x68, "list_workers";
     TOPICS = 0x69, "topics";
     QUERY = 0x6a, "query";
+    LIST_TERMS = 0x6b, "list_terms";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";
@@ -145,6 +146,7 @@ kinds! {
     WORKERS = 0xa1, "workers";
     TOPIC_ROWS = 0xa2, "topic_rows";
     QUERY_REPLY = 0xa3, "query_reply";
+    TERMS = 0xa4, "terms";
 }
 
 #[cfg(test)]
@@ -154,7 +156,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x28 | 0x40..=0x57 | 0x60..=0x6a | 0x80..=0xa3), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x28 | 0x40..=0x57 | 0x60..=0x6b | 0x80..=0xa4), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

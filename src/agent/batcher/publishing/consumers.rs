@@ -1,7 +1,7 @@
 //! Requests of consumers: opening a name, and storing a position together with its outputs.
 
 use super::producers::consumer_row;
-use super::{Publishing, WaitingRequest, accepts_events, release};
+use super::{Publishing, Query, WaitingRequest, accepts_events, release};
 use crate::agent::access::LimitedClient;
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::{AdvanceFrame, BatcherReply, ConnectionId, PublishFrame, ReplyTo};
@@ -117,12 +117,17 @@ impl<C: Clock> Publishing<C> {
         }
         let admit = self.producers.classify_output(id, epoch, frame.next_sequence);
         match admit {
-            Admit::Gap { expected } => return Some(AdvanceOutcome::SequenceGap { expected }),
             Admit::Fenced { current } => {
                 let is_reset = self.producers.is_reset(id);
                 return Some(AdvanceOutcome::Fenced { epoch: current, is_reset });
             }
             Admit::UnknownProducer => return Some(AdvanceOutcome::UnknownConsumer),
+            _ if self.is_beyond_end(id, frame.position) => {
+                let last = self.producers.tail_next_offset().prev();
+                self.ask_quorum(reply_to, Query::BeyondEnd(frame.position, last), cx);
+                return None;
+            }
+            Admit::Gap { expected } => return Some(AdvanceOutcome::SequenceGap { expected }),
             _ if frame.position == Offset::ZERO => return Some(AdvanceOutcome::BadOutputs),
             _ => self.programs.note_request(id, epoch, connection, cx.now_ns),
         }
@@ -152,6 +157,13 @@ impl<C: Clock> Publishing<C> {
             _ => Offset::ZERO,
         };
         Some(AdvanceOutcome::Done { first_offset })
+    }
+
+    /// Whether the consumer would skip events that don't exist yet. Release 0.2 could store such a position, which then stays.
+    fn is_beyond_end(&self, id: ProducerId, position: Offset) -> bool {
+        let stored = || self.producers.find(self.producers.name_of(id)?)?.consumer;
+        position > self.producers.tail_next_offset()
+            && stored().is_none_or(|stored| position > stored.position)
     }
 
     fn add_position(&mut self, reply_to: ReplyTo, to: ConsumerPosition, cx: &mut Context) {

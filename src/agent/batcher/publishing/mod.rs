@@ -11,11 +11,12 @@ mod queries;
 mod service;
 mod waiters;
 
+pub use queries::Query;
 pub use waiters::WaitingRequest;
 
 use self::positions::OpenPositions;
 use self::programs::Programs;
-use self::queries::CommitQueries;
+use self::queries::Queries;
 use self::waiters::{Waiter, Waiters};
 use super::context::Context;
 use super::log_tail::LogPosition;
@@ -94,7 +95,7 @@ pub struct Publishing<C> {
     opened: Vec<Opened>,
     waiters: Waiters,
     programs: Programs,
-    queries: CommitQueries,
+    queries: Queries,
     /// When a no-op may next move the log's time on, to let producers expire.
     next_time_entry_ns: u64,
 }
@@ -121,7 +122,7 @@ impl<C: Clock> Publishing<C> {
             opened: Vec::new(),
             waiters: Waiters::new(applied.index),
             programs: Programs::default(),
-            queries: CommitQueries::default(),
+            queries: Queries::default(),
             next_time_entry_ns: 0,
         }
     }

@@ -1,39 +1,73 @@
-//! Queries for the commit position.
+//! Replies that wait until a quorum has confirmed this leader.
 
 use super::Publishing;
 use crate::agent::batcher::context::Context;
-use crate::agent::commands::ReplyTo;
-use crate::protocol::client::{CommitAnswer, ServerMessage};
+use crate::agent::commands::{BatcherReply, ReplyTo};
+use crate::base::ids::Offset;
+use crate::protocol::client::{CommitAnswer, RequestErrorCode, ServerMessage};
 
 /// Queries that wait at a time. More are answered with 'no leader'.
 const QUERIES_MAX: usize = 1024;
 
-/// Those that wait until a quorum has confirmed this leader.
+#[derive(Clone, Copy, Debug)]
+pub enum Query {
+    Commit,
+    Terms,
+    /// A consumer has sent this position, when the log had this last event. A deposed leader may only lack the events.
+    BeyondEnd(Offset, Offset),
+}
+
 #[derive(Debug, Default)]
-pub struct CommitQueries {
+pub struct Queries {
     /// With the core's tokens.
-    waiting: Vec<(u64, ReplyTo)>,
+    waiting: Vec<(u64, ReplyTo, Query)>,
     next_token: u64,
 }
 
 impl<C> Publishing<C> {
     pub fn answer_commit_query(&mut self, reply_to: ReplyTo, leader_required: bool, cx: &mut Context) {
-        let queries = &mut self.queries;
-        if leader_required && cx.raft.is_leader() && queries.waiting.len() < QUERIES_MAX {
-            queries.waiting.push((queries.next_token, reply_to));
-            cx.raft.read_index(queries.next_token);
-            queries.next_token += 1;
-            return;
+        if leader_required {
+            self.ask_quorum(reply_to, Query::Commit, cx)
+        } else {
+            answer(reply_to, true, false, cx)
         }
-        answer(reply_to, !leader_required, false, cx);
+    }
+
+    pub fn ask_quorum(&mut self, reply_to: ReplyTo, query: Query, cx: &mut Context) {
+        let queries = &mut self.queries;
+        if !cx.raft.is_leader() || queries.waiting.len() >= QUERIES_MAX {
+            return finish(reply_to, query, false, cx);
+        }
+        queries.waiting.push((queries.next_token, reply_to, query));
+        cx.raft.read_index(queries.next_token);
+        queries.next_token += 1;
     }
 
     /// A quorum has confirmed this leader, or leadership was lost.
-    pub fn finish_commit_query(&mut self, token: u64, is_confirmed: bool, cx: &mut Context) {
+    pub fn finish_query(&mut self, token: u64, is_confirmed: bool, cx: &mut Context) {
         let waiting = &mut self.queries.waiting;
         let Some(place) = waiting.iter().position(|query| query.0 == token) else { return };
-        let (_, reply_to) = waiting.swap_remove(place);
-        answer(reply_to, is_confirmed, is_confirmed, cx);
+        let (_, reply_to, query) = waiting.swap_remove(place);
+        finish(reply_to, query, is_confirmed, cx);
+    }
+}
+
+fn finish(reply_to: ReplyTo, query: Query, is_confirmed: bool, cx: &mut Context) {
+    let ReplyTo { connection, request_id } = reply_to;
+    match query {
+        Query::Commit => answer(reply_to, is_confirmed, is_confirmed, cx),
+        _ if !is_confirmed => cx.reply(BatcherReply::NotLeader { connection }),
+        Query::Terms => {
+            cx.answer(connection, &ServerMessage::Terms { request_id, terms: cx.rings.terms.list() })
+        }
+        Query::BeyondEnd(position, last) => {
+            let text = format!(
+                "position {position} is beyond the end of the log: the last event is {last}, so the cluster has lost events; \
+                 open the consumer again"
+            );
+            // Clients of all releases end at this code.
+            cx.refuse(reply_to, RequestErrorCode::NotAllowed, &text);
+        }
     }
 }
 

@@ -417,6 +417,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::ListWorkers { request_id: 5, name: "mailer" }),
         ("", ClientMessage::Topics { request_id: 5, offset: Offset::ZERO, filter: "orders.*" }),
         ("", ClientMessage::Query { request_id: 5, name: "ledger", offset: Offset(1707), request: b"bob" }),
+        ("", ClientMessage::ListTerms { request_id: 5 }),
         ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
         (
             "",
@@ -713,6 +714,7 @@ fn publish_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
         ("", ServerMessage::Assignment(ASSIGNMENT)),
         ("", ServerMessage::Workers { request_id: 5, workers: vec![WORKER] }),
         ("", topic_rows()),
+        ("", ServerMessage::Terms { request_id: 5, terms: vec![id(1, 1), id(3, 40)] }),
         ("", ServerMessage::QueryReply { request_id: 5, outcome: answered }),
         ("", ServerMessage::ProducerOpened(opened)),
         ("", ServerMessage::Producers { request_id: 5, producers: vec![row] }),
