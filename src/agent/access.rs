@@ -63,10 +63,9 @@ impl LimitedClient {
                 );
             }
             Permission::Read(filter) => {
-                let filter = if filter.is_empty() { "*" } else { filter };
                 // Delivery reports an invalid filter.
-                let topics = TopicFilter::parse(filter).ok()?;
-                (may.may_read(&topics), format!("read '{filter}'"))
+                let topics = TopicFilter::parse_list(filter)?;
+                (false, format!("read '{}'", topics.parts().iter().find(|part| !may.may_read(part))?))
             }
             Permission::Administer => (false, "administer the cluster".to_owned()),
         };

@@ -7,6 +7,8 @@
 pub const EVENT_BODY_BYTES_MAX: usize = 1 << 20;
 /// Longest topic name.
 pub const TOPIC_BYTES_MAX: usize = 255;
+/// Most filters of one reader.
+pub const FILTERS_MAX: usize = 32;
 /// Longest producer name.
 pub const PRODUCER_NAME_BYTES_MAX: usize = 255;
 /// Largest encoded attributes of one event, all together.

@@ -1,14 +1,11 @@
 //! Requests to the leader. They are repeated, at a new leader if there is one, until an answer settles them.
 
-use std::sync::Once;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use super::check::{CHECK_INTERVAL, Check};
 use super::cluster::Cluster;
 use super::error::Error;
 use super::links::{Flow, Handler, LinkRef, Links};
-use super::notice::{Notice, warn};
-use super::system::unix_ns;
+use super::notice::Notice;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
 use crate::entry::CONSUMERS_SINCE;
@@ -17,13 +14,11 @@ use crate::protocol::client::{
     Purpose, RequestErrorCode, ServerMessage, TransferOutcome,
 };
 use crate::protocol::frame::{
-    FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3, FEATURE_CONSUMER_DETAILS, FEATURE_TOPICS,
-    FEATURE_WORKERS,
+    FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3, FEATURE_CONSUMER_DETAILS, FEATURE_FILTERS,
+    FEATURE_TOPICS, FEATURE_WORKERS,
 };
 
 const INBOX_BYTES: usize = 32 << 10;
-/// With an older leader, an event can get a time that is so long ago.
-const LATE_EVENTS: Duration = Duration::from_secs(60);
 /// Pause before a request is repeated.
 const RETRY_NS: u64 = 20 * NS_PER_MS;
 
@@ -134,97 +129,6 @@ impl Cluster {
     pub fn last_offset(&self) -> Result<Option<u64>, Error> {
         let (_, last_offset) = Admin::new(self)?.committed()?;
         Ok((last_offset != Offset::ZERO).then_some(last_offset.0))
-    }
-}
-
-/// Where a time window ends.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum WindowEnd {
-    /// Before this offset, whatever is written later.
-    At(u64),
-    /// The leader's clock reaches that time after this pause.
-    In(Duration),
-}
-
-impl Cluster {
-    /// The offset of the first event that was written at this time or later, for [`StartAt::Offset`](crate::StartAt::Offset). If there
-    /// is none yet, that of the next event. No event that is written later belongs before it. So if one program reads up to an
-    /// offset of this call, and another one starts there, each event is read exactly once.
-    ///
-    /// The time is that of the leader's clock. If that has not reached it, the call waits, unless it would take longer than the
-    /// cluster's [timeout](Self::with_timeout): then it returns the offset of the next event at once.
-    ///
-    /// # Errors
-    /// A node is too old for this, or there is no leader in time.
-    pub fn offset_at(&self, time: SystemTime) -> Result<u64, Error> {
-        let started = self.start_stopwatch();
-        loop {
-            match self.window_end(time)? {
-                WindowEnd::At(offset) => return Ok(offset),
-                WindowEnd::In(wait) if wait > self.timeout.saturating_sub(started.elapsed()) => {
-                    return self.offset_now(time);
-                }
-                WindowEnd::In(wait) => {
-                    self.check.as_ref().map_or(Ok(()), Check::run)?;
-                    std::thread::sleep(wait.min(CHECK_INTERVAL));
-                }
-            }
-        }
-    }
-
-    /// Where a time window ends, as the leader knows it now.
-    pub(crate) fn window_end(&self, time: SystemTime) -> Result<WindowEnd, Error> {
-        let unix_ns = unix_ns(time);
-        let found = Admin::new(self)?.ask(
-            |request_id, _| ClientMessage::WindowEnd { request_id, unix_ns },
-            |answer| match answer {
-                ServerMessage::NotYet { wait_ns, .. } => {
-                    Some(Verdict::Done(WindowEnd::In(Duration::from_nanos(*wait_ns))))
-                }
-                answer => judge_offset(answer, WindowEnd::At),
-            },
-        );
-        match found {
-            Err(Error::OldClusterVersion) => self.window_end_of_old_leader(time),
-            found => found,
-        }
-    }
-
-    /// An older release doesn't know its clock's time, so that of this machine decides.
-    fn window_end_of_old_leader(&self, time: SystemTime) -> Result<WindowEnd, Error> {
-        static WARNING: Once = Once::new();
-        let now = SystemTime::now();
-        let offset = self.offset_now(time)?;
-        if let Ok(wait) = time.duration_since(now)
-            && !wait.is_zero()
-        {
-            return Ok(WindowEnd::In(wait));
-        }
-        if now.duration_since(time).is_ok_and(|age| age < LATE_EVENTS) {
-            WARNING.call_once(|| {
-                warn("the leader runs an older release, so a time window can lack its last events; upgrade the nodes");
-            });
-        }
-        Ok(WindowEnd::At(offset))
-    }
-
-    /// The same offset, but an event that is written later can belong before it.
-    fn offset_now(&self, time: SystemTime) -> Result<u64, Error> {
-        let unix_ns = unix_ns(time);
-        Admin::new(self)?.ask(
-            |request_id, _| ClientMessage::OffsetAt { request_id, unix_ns },
-            |answer| judge_offset(answer, |offset| offset),
-        )
-    }
-}
-
-fn judge_offset<T>(answer: &ServerMessage<'_>, found: impl Fn(u64) -> T) -> Option<Verdict<T>> {
-    match answer {
-        ServerMessage::OffsetFound { offset, .. } => Some(Verdict::Done(found(offset.0))),
-        ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {
-            Some(Verdict::Retry(Some(Error::NotReady { text: (*text).to_owned() })))
-        }
-        _ => None,
     }
 }
 
@@ -395,6 +299,7 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
         | ClientMessage::OffsetAt { .. } => FEATURE_CLUSTER_VERSION_3,
         ClientMessage::WindowEnd { .. } | ClientMessage::DescribeConsumers { .. } => FEATURE_CONSUMER_DETAILS,
         ClientMessage::ListWorkers { .. } => FEATURE_WORKERS,
+        ClientMessage::Topics { filter, .. } if filter.contains(' ') => FEATURE_FILTERS,
         ClientMessage::Topics { .. } => FEATURE_TOPICS,
         _ => 0,
     }

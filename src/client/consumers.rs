@@ -211,7 +211,7 @@ impl Cluster {
             // A subscriber's node may not know the latest events.
             StartAt::Latest => self.last_offset()?.unwrap_or(0) + 1,
             // Not every client may subscribe to all topics.
-            StartAt::Earliest => self.offset_at(UNIX_EPOCH)?,
+            StartAt::Earliest => self.first_offset()?,
             StartAt::Position(_) => self.subscribe(to, "")?.position().offset,
         };
         let mut admin = Admin::new(self)?;
@@ -222,7 +222,7 @@ impl Cluster {
     /// A consumer can continue at each event that is kept, and at the next one. Beyond that, it would leave out new events. The
     /// leader decides, because other nodes can be behind.
     pub(super) fn check_offset(&self, offset: u64) -> Result<u64, Error> {
-        let (asked, first_offset) = (offset.max(1), self.offset_at(UNIX_EPOCH)?);
+        let (asked, first_offset) = (offset.max(1), self.first_offset()?);
         let last_offset = self.last_offset()?.unwrap_or(0);
         if asked < first_offset {
             Err(Error::Trimmed { asked, first_offset })

@@ -6,7 +6,7 @@
 //!           ─▶ Consumer: Subscribers, and requests that store its positions and outputs
 //!                Publishers and consumers each have a queue: order, failover and timeouts of their requests.
 //!           ─▶ ServiceClient: queries, at any node
-//!           ─▶ admin (requests to the leader): query, transfer, members, topics, latency
+//!           ─▶ admin (requests to the leader): query, transfer, members, times, topics, latency
 //!                          │
 //!                          ▼
 //!                        links: one poll, a connection to each node, handshakes, reconnects, timeouts
@@ -27,6 +27,7 @@ mod consumer;
 mod consumers;
 mod error;
 mod error_kind;
+mod filter;
 #[cfg(feature = "cli")]
 mod latency;
 mod leader;
@@ -43,12 +44,11 @@ mod queue;
 mod service;
 mod subscriber;
 pub mod system;
+mod times;
 mod topics;
 mod transfer;
 mod wait;
 
-#[cfg(feature = "cli")]
-pub(crate) use self::admin::WindowEnd;
 #[cfg(feature = "cli")]
 pub(crate) use self::backup::LogSource;
 pub use self::cluster::Cluster;
@@ -67,6 +67,8 @@ pub use self::service::ServiceClient;
 #[cfg(feature = "node")]
 pub(crate) use self::service::check_service_name;
 pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
+#[cfg(feature = "cli")]
+pub(crate) use self::times::{EndTime, WindowEnd};
 pub use self::topics::TopicStatus;
 pub use self::wait::{Client, Readable, arm, wait};
 

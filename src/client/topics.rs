@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::admin::{Admin, Verdict};
 use super::cluster::Cluster;
 use super::error::Error;
-use super::subscriber::Filter;
+use super::filter::Filter;
 use crate::base::ids::Offset;
 use crate::entry::{TopicCounts, TopicRow};
 use crate::protocol::client::{ClientMessage, Purpose, RequestErrorCode, ServerMessage};
@@ -44,7 +44,7 @@ impl Cluster {
     /// # Errors
     /// The filter is not valid, the nodes are too old for this, or there is no leader in time.
     pub fn topics(&self, filter: &str) -> Result<Vec<TopicStatus>, Error> {
-        Filter::parse(filter)?;
+        Filter::parse(&[filter])?;
         let end = Offset(self.last_offset()?.unwrap_or(0)).next();
         let (counts, _) = self.count_topics(filter, Offset::ZERO, end)?;
         let to_status = |(name, row): (Box<str>, TopicRow)| TopicStatus {
@@ -62,6 +62,13 @@ impl Cluster {
         let (counts, is_complete) = self.count_topics(filter, offset, log_start).ok()?;
         let events = counts.into_rows().iter().fold(0, |sum: u64, (_, row)| sum.saturating_add(row.events));
         is_complete.then_some(events.min(log_start.0 - offset.0))
+    }
+
+    /// When the event before `log_start` was written. `None`: the node has no topic list for it.
+    pub(super) fn time_of_last_deleted(&self, log_start: u64) -> Option<u64> {
+        let last = Offset(log_start).prev();
+        let mut rows = self.count_topics("", last, last.next()).ok()?.0.into_rows().into_iter();
+        rows.find(|(_, row)| row.last_offset == last).map(|(_, row)| row.last_written_unix_ns)
     }
 
     /// Counts from `offset` until at least `end`. Also returns whether no deleted events were left out.

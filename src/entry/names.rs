@@ -33,7 +33,7 @@ pub fn validate_topic(topic: &str) -> Result<(), EntryError> {
 pub fn find_foreign_wildcard(filter: &str) -> Option<String> {
     let starts = std::iter::once(0).chain(filter.match_indices(['.', '/']).map(|(at, _)| at + 1));
     let mut parts = starts.map(|at| (at, filter[at..].split(['.', '/']).next().unwrap_or_default()));
-    let general = || "Use one topic, or a prefix that ends in '*'".to_owned();
+    let general = || "Use topics, or prefixes that end in '*', each as a filter of its own".to_owned();
     let (mistake, advice) = if filter.starts_with('^') {
         ("a filter is not a regular expression".to_owned(), general())
     } else if let Some(separator) = filter.matches([',', '|']).next() {

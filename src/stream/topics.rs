@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
+use crate::base::limits::FILTERS_MAX;
 use crate::entry::{EntryError, validate_topic};
 
 /// Selects one topic, all topics with a prefix, or all topics.
@@ -17,6 +18,8 @@ pub enum TopicFilter {
     Exact(Box<str>),
     /// `orders.*`: all topics that start with `orders.`
     Prefix(Box<str>),
+    /// `fills orders.*`: the topics of any of these.
+    Any(Box<[Self]>),
 }
 
 /// Why a topic filter is not valid.
@@ -48,13 +51,35 @@ impl TopicFilter {
         Ok(if is_prefix { Self::Prefix(topic.into()) } else { Self::Exact(topic.into()) })
     }
 
+    /// Parses the filter of a request: one or more with spaces between them, or none for all topics. `None`: it is invalid.
+    pub fn parse_list(text: &str) -> Option<Self> {
+        if text.is_empty() {
+            return Some(Self::All);
+        }
+        let list: Vec<Self> = text.split(' ').map(|part| Self::parse(part).ok()).collect::<Option<_>>()?;
+        (list.len() <= FILTERS_MAX).then(|| Self::any_of(list))
+    }
+
+    pub fn any_of(mut list: Vec<Self>) -> Self {
+        match list.len() {
+            _ if list.contains(&Self::All) => Self::All,
+            1 => list.remove(0),
+            _ => Self::Any(list.into()),
+        }
+    }
+
+    /// The filters of a list, or this one.
+    pub fn parts(&self) -> &[Self] {
+        if let Self::Any(list) = self { list } else { std::slice::from_ref(self) }
+    }
+
     /// Whether each topic that matches `other` also matches this filter.
     pub fn covers(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::All, _) => true,
             (_, Self::Exact(topic)) => self.matches(topic),
             (Self::Prefix(prefix), Self::Prefix(longer)) => longer.starts_with(&**prefix),
-            (Self::Exact(_) | Self::Prefix(_), _) => false,
+            _ => false,
         }
     }
 
@@ -63,6 +88,7 @@ impl TopicFilter {
             Self::All => true,
             Self::Exact(wanted) => **wanted == *topic,
             Self::Prefix(prefix) => topic.starts_with(&**prefix),
+            Self::Any(list) => list.iter().any(|filter| filter.matches(topic)),
         }
     }
 }
@@ -81,6 +107,7 @@ impl fmt::Display for TopicFilter {
             Self::All => f.write_str("*"),
             Self::Exact(topic) => f.write_str(topic),
             Self::Prefix(prefix) => write!(f, "{prefix}*"),
+            Self::Any(list) => f.write_str(&list.iter().map(Self::to_string).collect::<Vec<_>>().join(" ")),
         }
     }
 }

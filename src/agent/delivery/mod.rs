@@ -281,7 +281,8 @@ impl<N: Net> Delivery<N> {
                     subscriber.state.terms = Some((request_id, None));
                     None
                 }
-                ClientMessage::Topics { request_id, offset, filter } => match parse_filter(filter) {
+                ClientMessage::Topics { request_id, offset, filter } => match TopicFilter::parse_list(filter)
+                {
                     Some(filter) => {
                         let asker = (subscriber.id, Asker::Topics(request_id));
                         let wanted = Wanted::Topics(user.limited().cloned());
@@ -334,7 +335,7 @@ impl<N: Net> Delivery<N> {
                 "too many subscriptions on this connection; open another one",
             );
         }
-        let Some(filter) = parse_filter(request.filter) else {
+        let Some(filter) = TopicFilter::parse_list(request.filter) else {
             return refuse(SubscriptionErrorCode::BadFilter, BAD_FILTER);
         };
         let target = self.target(now_ns);
@@ -436,10 +437,6 @@ impl<N: Net> Delivery<N> {
         }
         work
     }
-}
-
-fn parse_filter(text: &str) -> Option<TopicFilter> {
-    if text.is_empty() { Some(TopicFilter::All) } else { TopicFilter::parse(text).ok() }
 }
 
 const fn below_log_start(subscription: u32, first_offset: Offset) -> ServerMessage<'static> {

@@ -403,20 +403,23 @@ pub struct SubscribeOptions {
     /// If the time is in the future, the command waits for it [default: earliest]
     #[arg(long, allow_hyphen_values = true)]
     pub from: Option<String>,
+    /// Fail if retention has deleted events from the time in --from on. Otherwise that is only a warning
+    #[arg(long, requires = "from")]
+    pub strict: bool,
     /// Continue where the consumer with this name stopped, on whatever machine. The cluster stores its position. A new consumer
     /// starts at --from. While another program uses the name, this one waits
     #[arg(long, value_name = "NAME")]
     pub consumer: Option<String>,
     /// Divide the events with all programs that share this consumer. Events with the same attribute `key` keep their order.
-    /// Not with --until-end or --until-time: a worker can always get more partitions
-    #[arg(long, requires = "consumer", conflicts_with_all = ["until_end", "until_time"])]
+    /// Not with --until-end or another end: a worker can always get more partitions
+    #[arg(long, requires = "consumer", conflicts_with_all = ["until_end", "until_time", "until_offset"])]
     pub share: bool,
     /// After each event, wait for a line on stdin. Only then is the event done, and the next one printed
     #[arg(long, requires = "consumer")]
     pub confirm: bool,
-    /// Topic, or a prefix that ends in *
+    /// Topic, or a prefix that ends in *. Repeat it for up to 32
     #[arg(long, default_value = "*")]
-    pub topic: String,
+    pub topic: Vec<String>,
     /// Stop after this many events
     #[arg(long)]
     pub count: Option<u64>,
@@ -426,6 +429,9 @@ pub struct SubscribeOptions {
     /// Stop before the first event that was written at this time or later
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = parse_end_time, conflicts_with = "until_end")]
     pub until_time: Option<SystemTime>,
+    /// Stop before the event with this offset. If it is in the future, wait for the events before it
+    #[arg(long, value_name = "OFFSET", value_parser = clap::value_parser!(u64).range(1..))]
+    pub until_offset: Option<u64>,
     /// Print one JSON object per line
     #[arg(long)]
     pub json: bool,

@@ -1,12 +1,11 @@
-//! `subscribe --until-end` and `--until-time`: finds the last offset to print.
+//! `subscribe --until-end`: finds the last offset to print.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
+use crate::Cluster;
 use crate::cli::exit::{Failure, UNAVAILABLE};
 use crate::cli::problems::counter;
-use crate::client::WindowEnd;
 use crate::metrics::names;
-use crate::{Cluster, Error};
 
 /// How long to look for a leader before the commit index of the node itself is used.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,42 +42,5 @@ pub fn find_end(cluster: &Cluster) -> Result<(u64, Option<String>), Failure> {
             Err(error) if started.elapsed() >= 3 * LEADER_TIMEOUT => return Err(error.into()),
             Err(_) => std::thread::sleep(Duration::from_millis(100)),
         }
-    }
-}
-
-/// Events that were written at this time or later aren't printed.
-pub struct EndTime {
-    time: SystemTime,
-    /// The leader's clock decides. It can be behind this one.
-    ask_at: Instant,
-}
-
-impl EndTime {
-    pub fn new(time: SystemTime) -> Self {
-        Self { time, ask_at: Instant::now() }
-    }
-
-    pub fn is_before(&self, written: SystemTime) -> bool {
-        written >= self.time
-    }
-
-    /// The last offset before the time, once no event can be added there.
-    pub fn find_last(&mut self, cluster: &Cluster) -> Result<Option<u64>, Error> {
-        if !self.pause().is_zero() {
-            return Ok(None);
-        }
-        match cluster.window_end(self.time)? {
-            WindowEnd::At(offset) => Ok(Some(offset - 1)),
-            WindowEnd::In(wait) => {
-                self.ask_at = Instant::now() + wait;
-                Ok(None)
-            }
-        }
-    }
-
-    /// Until the leader is to be asked.
-    pub fn pause(&self) -> Duration {
-        let left = self.time.duration_since(SystemTime::now()).unwrap_or_default();
-        left.max(self.ask_at.saturating_duration_since(Instant::now()))
     }
 }

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use self::confirm::Confirmations;
-pub use self::end::{EndTime, find_end};
+pub use self::end::find_end;
 pub use self::print::{Printer, attributes_json};
 use self::source::Source;
 use self::start::wait_for_start;
@@ -24,6 +24,7 @@ use crate::cli::output::{
     wait_until_stdout_is_taken, was_stdout_closed,
 };
 use crate::cli::place::Place;
+use crate::client::EndTime;
 use crate::{Cluster, StartAt};
 
 /// The longest time without a connection, or without progress towards `--until-end`.
@@ -84,6 +85,7 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
         confirmations: options.confirm.then(Confirmations::default),
         remaining: options.count,
         end,
+        until_offset: options.until_offset.unwrap_or(u64::MAX),
         failure: None,
         last_progress: Instant::now(),
         is_noted: false,
@@ -152,6 +154,8 @@ struct Output {
     remaining: Option<u64>,
     /// The last offset to print.
     end: Option<u64>,
+    /// The first one not to print. It can be in the future.
+    until_offset: u64,
     /// The error of the last write to stdout.
     failure: Option<io::Error>,
     /// When the position last changed.
@@ -170,7 +174,7 @@ impl Output {
             if let Some(time) = self.end_time.as_mut().filter(|_| self.end.is_none()) {
                 self.end = time.find_last(cluster)?;
             }
-            if self.failure.is_some() || self.remaining == Some(0) || self.at_end(source) {
+            if self.failure.is_some() || self.remaining == Some(0) || self.is_past_end(source.position()) {
                 return Ok(());
             }
             if interrupt.is_set() {
@@ -257,8 +261,8 @@ impl Output {
         Ok(())
     }
 
-    fn at_end(&self, source: &Source) -> bool {
-        self.end.is_some_and(|end| source.position() > end)
+    fn is_past_end(&self, offset: u64) -> bool {
+        offset >= self.until_offset || self.end.is_some_and(|end| offset > end)
     }
 
     /// Prints the events that have arrived, or waits for one. False if there was none.
@@ -271,7 +275,7 @@ impl Output {
             if self.end_time.as_ref().is_some_and(|end| end.is_before(written)) {
                 self.remaining = Some(0);
             }
-            if self.remaining == Some(0) || self.end.is_some_and(|end| event.offset > end) {
+            if self.remaining == Some(0) || self.is_past_end(event.offset) {
                 return Ok(true);
             }
             if let Some(confirmations) = &mut self.confirmations {
@@ -313,6 +317,7 @@ mod tests {
             confirmations: None,
             remaining: None,
             end: Some(9),
+            until_offset: u64::MAX,
             failure: None,
             last_progress: Instant::now(),
             is_noted: false,

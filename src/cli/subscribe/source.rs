@@ -15,12 +15,13 @@ pub enum Source {
 impl Source {
     /// Says so if `--from` has no effect, because the consumer is known.
     pub fn open(options: &SubscribeOptions, cluster: &Cluster, from: StartAt) -> Result<Self, Error> {
+        let filters: Vec<&str> = options.topic.iter().map(String::as_str).collect();
         let Some(name) = &options.consumer else {
-            return Ok(Self::Subscriber(Box::new(cluster.subscribe(from, &options.topic)?)));
+            return Ok(Self::Subscriber(Box::new(cluster.subscribe_to(from, &filters)?)));
         };
         let ignored = options.from.as_ref().filter(|_| cluster.consumer_status(name).is_ok());
-        let open = if options.share { Cluster::shared_consumer } else { Cluster::consumer };
-        let consumer = open(cluster, name, from, &options.topic)?;
+        let open = if options.share { Cluster::shared_consumer_of } else { Cluster::consumer_of };
+        let consumer = open(cluster, name, from, &filters)?;
         if let Some((from, position)) = ignored.zip(consumer.position()) {
             tracing::info!(
                 "consumer '{name}' continues at offset {position}: --from is only for new consumers. To start there, first use \

@@ -34,7 +34,10 @@ impl Guards {
         if let Some(origin) = allowed {
             exchange.add_header("Access-Control-Allow-Origin", origin);
             exchange.add_header("Access-Control-Allow-Credentials", "true");
-            exchange.add_header("Access-Control-Expose-Headers", "Tercet-Searched-From, Tercet-Next-Offset");
+            exchange.add_header(
+                "Access-Control-Expose-Headers",
+                "Tercet-Searched-From, Tercet-Next-Offset, Tercet-Deleted-Before, Tercet-Warning",
+            );
             if exchange.request.method == "OPTIONS" {
                 // A browser asks this without the token.
                 exchange.add_header("Access-Control-Allow-Methods", "GET, HEAD, POST");

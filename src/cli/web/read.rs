@@ -10,9 +10,11 @@ use super::error::WebError;
 use super::parameters::Parameters;
 use super::search::search;
 use crate::cli::place::{Place, parse_end_time};
-use crate::cli::subscribe::{EndTime, Printer, find_end};
+use crate::cli::subscribe::{Printer, find_end};
+use crate::client::EndTime;
+use crate::entry::find_foreign_wildcard;
 use crate::http::{Exchange, Stream};
-use crate::{Cluster, Position, StartAt, StoredEvent, Subscriber};
+use crate::{Cluster, Error, Position, StartAt, StoredEvent, Subscriber};
 
 /// Answers that continue at the end of the log.
 const STREAMS_MAX: usize = 128;
@@ -83,7 +85,10 @@ impl Drop for Opened<'_> {
 
 /// Which events, and how they are printed.
 pub struct Selection {
-    pub topic: String,
+    /// Empty: all.
+    topics: Vec<String>,
+    /// A time whose events are deleted is an error.
+    is_strict: bool,
     text: Option<String>,
     printer: Printer,
 }
@@ -91,10 +96,35 @@ pub struct Selection {
 impl Selection {
     fn take(parameters: &mut Parameters) -> Result<Self, WebError> {
         Ok(Self {
-            topic: parameters.take("topic").unwrap_or_default(),
+            topics: std::iter::from_fn(|| parameters.take("topic")).collect(),
+            is_strict: parameters.take_flag("strict")?,
             text: parameters.take("contains"),
             printer: parameters.take_number("body_max")?.map_or(Printer::Json, Printer::Shortened),
         })
+    }
+
+    pub fn subscribe(&self, cluster: &Cluster, from: StartAt) -> Result<Subscriber, Error> {
+        let filters: Vec<&str> = self.topics.iter().map(String::as_str).collect();
+        cluster.subscribe_to(from, if filters.is_empty() { &[""] } else { &filters })
+    }
+
+    /// If the place is a time whose events are deleted, a header says so.
+    pub fn find_start(
+        &self,
+        cluster: &Cluster,
+        from: Place,
+        exchange: Option<&mut Exchange>,
+    ) -> Result<StartAt, WebError> {
+        let Place::Time(time) = from else { return Ok(from.find(cluster)?) };
+        Ok(StartAt::Offset(match cluster.offset_at_strict(time) {
+            Err(Error::Trimmed { first_offset, .. }) if !self.is_strict => {
+                exchange
+                    .into_iter()
+                    .for_each(|it| it.add_header("Tercet-Deleted-Before", &first_offset.to_string()));
+                first_offset
+            }
+            found => found?,
+        }))
     }
 
     pub fn matches(&self, event: &StoredEvent<'_>) -> bool {
@@ -114,6 +144,7 @@ impl Selection {
 struct Range {
     from: Place,
     until: Option<SystemTime>,
+    until_offset: Option<u64>,
     count: Option<u64>,
     follows: bool,
 }
@@ -125,6 +156,9 @@ pub fn read(
     streams: &Streams,
 ) -> Result<(), WebError> {
     let selection = Selection::take(&mut parameters)?;
+    if let Some(mistake) = selection.topics.iter().find_map(|topic| find_foreign_wildcard(topic)) {
+        exchange.add_header("Tercet-Warning", &mistake.replace(|it: char| !matches!(it, ' '..='~'), "?"));
+    }
     let from = parameters.take("from");
     let from = from.map(|from| Place::parse("from", &from)).transpose()?;
     let (last, before) = (parameters.take_number("last")?, parameters.take("before"));
@@ -144,6 +178,7 @@ pub fn read(
     let range = Range {
         from: last_id.or(from).unwrap_or(Place::At(StartAt::Earliest)),
         until: until.transpose()?,
+        until_offset: parameters.take_number("until_offset")?,
         count: parameters.take_number("count")?,
         follows: parameters.take_flag("follow")? || accepted,
     };
@@ -158,7 +193,7 @@ pub fn read(
         return serve_event_source(exchange, cluster, streams, &selection, &range);
     }
     let end = if range.follows { None } else { Some(find_end(cluster)?.0) };
-    let mut subscriber = subscribe(cluster, &selection, &range)?;
+    let mut subscriber = subscribe(cluster, &selection, &range, Some(exchange))?;
     let mut output = Output::new(exchange.start_stream(LINES)?, &selection, &range, streams);
     output.end = end;
     match output.run(cluster, &mut subscriber) {
@@ -168,8 +203,16 @@ pub fn read(
     }
 }
 
-fn subscribe(cluster: &Cluster, selection: &Selection, range: &Range) -> Result<Subscriber, WebError> {
-    Ok(cluster.subscribe(range.from.find(cluster)?, &selection.topic)?)
+fn subscribe(
+    cluster: &Cluster,
+    selection: &Selection,
+    range: &Range,
+    exchange: Option<&mut Exchange>,
+) -> Result<Subscriber, WebError> {
+    let mut subscriber =
+        selection.subscribe(cluster, selection.find_start(cluster, range.from, exchange)?)?;
+    range.until_offset.into_iter().for_each(|offset| subscriber.end_before(offset));
+    Ok(subscriber)
 }
 
 /// An `EventSource` connects again after a lost connection, but gives up at any status except 200. So if no node can be reached, it
@@ -182,7 +225,7 @@ fn serve_event_source(
     range: &Range,
 ) -> Result<(), WebError> {
     let cluster = &cluster.clone().with_timeout(EVENT_SOURCE_TIMEOUT);
-    let mut subscriber = match subscribe(cluster, selection, range) {
+    let mut subscriber = match subscribe(cluster, selection, range, Some(exchange)) {
         Err(error) if !error.is_temporary() => return Err(error),
         opened => opened.ok(),
     };
@@ -194,7 +237,7 @@ fn serve_event_source(
         let is_finished = match &mut subscriber {
             // After an error, it continues where it was.
             Some(subscriber) => output.run(cluster, subscriber).map(|()| true),
-            None => subscribe(cluster, selection, range).map(|opened| {
+            None => subscribe(cluster, selection, range, None).map(|opened| {
                 subscriber = Some(opened);
                 false
             }),
@@ -249,7 +292,10 @@ impl<'a> Output<'a> {
                 self.end_time = None;
             }
             let position = subscriber.position();
-            if self.remaining == Some(0) || self.end.is_some_and(|end| position.offset > end) {
+            if self.remaining == Some(0)
+                || subscriber.has_ended()
+                || self.end.is_some_and(|end| position.offset > end)
+            {
                 return Ok(());
             }
             if self.is_event_source && self.position_sent.is_none_or(|at| at.elapsed() >= POSITION_INTERVAL) {

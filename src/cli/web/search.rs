@@ -42,14 +42,16 @@ pub fn search(
         return Err(WebError::bad_input(format!("bad last '{count}': use 1 to {COUNT_MAX}")));
     }
     let log_end = find_end(cluster)?.0 + 1;
-    let find = |place: Place| match place.find(cluster)? {
-        StartAt::Earliest => Ok(1),
-        StartAt::Latest => Ok(log_end),
-        StartAt::Offset(offset) | StartAt::Position(Position { offset, .. }) => {
-            Ok::<u64, WebError>(offset.clamp(1, log_end))
-        }
+    let to_offset = |start| match start {
+        StartAt::Earliest => 1,
+        StartAt::Latest => log_end,
+        StartAt::Offset(offset) | StartAt::Position(Position { offset, .. }) => offset.clamp(1, log_end),
     };
-    let (first, end) = (from.map_or(Ok(1), find)?, before.map_or(Ok(log_end), find)?);
+    let first = from
+        .map(|from| selection.find_start(cluster, from, Some(exchange)))
+        .transpose()?
+        .map_or(1, to_offset);
+    let end = before.map(|before| before.find(cluster)).transpose()?.map_or(log_end, to_offset);
     let (mut searched_from, mut step, mut found) = (end, FIRST_STEP, Found::default());
     let started = Instant::now();
     let mut deadline = started + FIRST_STEP_TIMEOUT;
@@ -84,14 +86,14 @@ fn search_step(
     deadline: Instant,
 ) -> Result<Option<(Found, u64)>, Error> {
     let (mut found, mut from) = (Found::default(), range.start);
-    let mut subscriber = match cluster.subscribe(StartAt::Offset(from), &selection.topic) {
+    let mut subscriber = match selection.subscribe(cluster, StartAt::Offset(from)) {
         // Retention has deleted the first events of the range, or all.
         Err(Error::Trimmed { first_offset, .. }) if first_offset >= range.end => {
             return Ok(Some((found, range.end)));
         }
         Err(Error::Trimmed { first_offset, .. }) => {
             from = first_offset;
-            cluster.subscribe(StartAt::Offset(first_offset), &selection.topic)?
+            selection.subscribe(cluster, StartAt::Offset(first_offset))?
         }
         opened => opened?,
     };

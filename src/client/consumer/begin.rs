@@ -187,7 +187,7 @@ impl Call<'_> {
             storage.outputs_of(found.partition, found.offset, self.engine.attempts(found.partition).count());
         let mut outputs = outputs.with_time(storage.cluster().system.unix_ns());
         // Otherwise two consumers that read everything could give up each other's dead letters for ever.
-        if is_dead_letter_topic(event.topic) && self.readers.front().filter().0 != event.topic {
+        if is_dead_letter_topic(event.topic) && !self.readers.front().filter().names(event.topic) {
             let StoredEvent { offset, topic, .. } = event;
             warn(format_args!(
                 "consumer '{name}' skipped the dead letter at offset {offset}; it stays in '{topic}': {error}"

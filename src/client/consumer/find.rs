@@ -1,6 +1,6 @@
 //! Waits for the next event that the program may have.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use super::Call;
 use super::partitions::State;
@@ -161,13 +161,13 @@ impl Call<'_> {
         let cluster = self.engine.storage().cluster();
         let cluster = (!limit.is_zero()).then(|| cluster.clone().with_timeout(limit.min(cluster.timeout)));
         // The reader's node may be behind, and its answer comes only after the events that were sent before it.
-        let newest = cluster.as_ref().and_then(|cluster| cluster.offset_at(UNIX_EPOCH).ok());
+        let newest = cluster.as_ref().and_then(|cluster| cluster.first_offset().ok());
         let (first_offset, filter) = (first_offset.max(newest.unwrap_or(0)), self.readers.front().filter());
         let matching = cluster
             .filter(|_| newest.is_some() && !filter.matches_all())
-            .and_then(|cluster| cluster.count_deleted(&filter.0, position, Offset(first_offset)))
+            .and_then(|cluster| cluster.count_deleted(filter.text(), position, Offset(first_offset)))
             .filter(|events| *events > 0);
-        let (position, filter) = (position.0, filter.0.clone());
+        let (position, filter) = (position.0, filter.text().to_owned());
         Err(Error::DeletedUnread { name, position, first_offset, filter, matching })
     }
 }

@@ -15,9 +15,10 @@ use crate::base::ids::Offset;
 use crate::client::admin::Admin;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
+use crate::client::filter::Filter;
 use crate::client::notice::warn;
 use crate::client::queue::TURN_MAX;
-use crate::client::subscriber::{Filter, StartAt, Subscriber};
+use crate::client::subscriber::{StartAt, Subscriber};
 use crate::entry::{PARTITIONS, validate_topic};
 
 /// So often a worker asks whether another one has stored the start of a new consumer.
@@ -36,7 +37,7 @@ impl Cluster {
     /// The name or the filter is not allowed, a node is too old for consumers, unread events were deleted, the log doesn't have the
     /// offset where a new consumer starts, or there is no leader in time.
     pub fn consumer(&self, name: &str, start: StartAt, filter: &str) -> Result<Consumer, Error> {
-        open(self, name, false, start, filter)
+        self.consumer_of(name, start, &[filter])
     }
 
     /// Like [`consumer`](Self::consumer), but all programs with this name share the events, and take over from each other.
@@ -61,7 +62,28 @@ impl Cluster {
     /// # Errors
     /// The same. Also if a consumer that isn't shared has this name, or a node has a release without shared consumers.
     pub fn shared_consumer(&self, name: &str, start: StartAt, filter: &str) -> Result<Consumer, Error> {
-        open(self, name, true, start, filter)
+        self.shared_consumer_of(name, start, &[filter])
+    }
+
+    /// Like [`consumer`](Self::consumer), with [several filters](Self::subscribe_to).
+    ///
+    /// # Errors
+    /// The same.
+    pub fn consumer_of(&self, name: &str, start: StartAt, filters: &[&str]) -> Result<Consumer, Error> {
+        open(self, name, false, start, filters)
+    }
+
+    /// Like [`shared_consumer`](Self::shared_consumer), with [several filters](Self::subscribe_to).
+    ///
+    /// # Errors
+    /// The same.
+    pub fn shared_consumer_of(
+        &self,
+        name: &str,
+        start: StartAt,
+        filters: &[&str],
+    ) -> Result<Consumer, Error> {
+        open(self, name, true, start, filters)
     }
 }
 
@@ -88,11 +110,11 @@ fn open(
     name: &str,
     is_shared: bool,
     start: StartAt,
-    filter: &str,
+    filters: &[&str],
 ) -> Result<Consumer, Error> {
     check_name(name)?;
-    Filter::parse(filter)?;
-    if filter == dead_letter_topic(name) {
+    let filter = Filter::parse(filters)?;
+    if filter.names(&dead_letter_topic(name)) {
         warn(format_args!(
             "consumer '{name}' doesn't receive its own dead letters; use another name to read them"
         ));
@@ -103,18 +125,18 @@ fn open(
     if let Some(StartAt::Offset(offset)) = start {
         cluster.check_offset(offset)?;
     }
-    let mut list = vec![Subscriber::open(cluster, start.unwrap_or(StartAt::Latest), filter)?];
+    let mut list = vec![Subscriber::open(cluster, start.unwrap_or(StartAt::Latest), filter.clone())?];
     if start.is_none() {
         list[0].forget_passed();
     }
     let position = list[0].position();
     let expected = Cluster { cluster_id: Some(position.cluster_id), ..cluster.clone() };
     if is_shared {
-        list.push(Subscriber::paused(&expected, filter)?);
+        list.push(Subscriber::paused(&expected, filter.clone())?);
         list[0].links().watch_other(list[1].links())?;
         list.iter_mut().for_each(|reader| reader.exclude_outputs(name, None));
     }
-    let worker = Worker::new(name, filter, is_shared, start.is_some(), &*cluster.system);
+    let worker = Worker::new(name, filter.text(), is_shared, start.is_some(), &*cluster.system);
     let storage = Storage::new(cluster, &expected, worker)?;
     list[0].links().watch_other(storage.links())?;
     let mut consumer = Consumer {

@@ -9,16 +9,14 @@ use std::net::SocketAddr;
 use super::passed::Passed;
 use crate::base::ids::{EntryId, LogIndex, Offset, ProducerId};
 use crate::client::error::Error;
+use crate::client::filter::Filter;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
-use crate::client::notice::warn_of_foreign_filter;
-use crate::entry::{
-    AttributesView, EntryKind, EntryView, EventView, next_checked, split_partition, validate_topic,
-};
+use crate::entry::{AttributesView, EntryKind, EntryView, EventView, next_checked, split_partition};
 use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, EventRun, ServerMessage, Subscribe, SubscribeFrom, SubscriptionError,
     SubscriptionErrorCode,
 };
-use crate::protocol::frame::FEATURE_TERMS;
+use crate::protocol::frame::{FEATURE_FILTERS, FEATURE_TERMS};
 
 /// Entry bytes that the node can send before the caller takes them.
 const CREDIT_BYTES: u32 = 4 << 20;
@@ -73,37 +71,6 @@ impl<'a> StoredEvent<'a> {
     /// Names and values, in the producer's order.
     pub fn attributes(&self) -> impl Iterator<Item = (&'a str, &'a [u8])> + use<'a> {
         self.attributes.iter()
-    }
-}
-
-/// A topic, a prefix that ends in `*`, or empty for everything.
-#[derive(Clone, Debug)]
-pub(in super::super) struct Filter(pub(in super::super) String);
-
-impl Filter {
-    pub(in super::super) fn parse(text: &str) -> Result<Self, Error> {
-        let topic = text.strip_suffix('*').unwrap_or(text);
-        if topic.is_empty() || validate_topic(topic).is_ok() {
-            warn_of_foreign_filter(text);
-            Ok(Self(text.to_owned()))
-        } else {
-            Err(Self::error(text))
-        }
-    }
-
-    fn error(text: &str) -> Error {
-        Error::BadName(format!("bad filter '{text}': use a topic, or a prefix that ends in '*'"))
-    }
-
-    pub(in super::super) fn matches_all(&self) -> bool {
-        matches!(self.0.as_str(), "" | "*")
-    }
-
-    fn matches(&self, topic: &str) -> bool {
-        match self.0.strip_suffix('*') {
-            Some(prefix) => topic.starts_with(prefix),
-            None => self.0.is_empty() || self.0 == topic,
-        }
     }
 }
 
@@ -262,10 +229,15 @@ impl Feed {
             subscription: self.subscription,
             from: self.position.map_or(self.from, SubscribeFrom::Offset),
             credit_bytes: CREDIT_BYTES,
-            filter: &self.filter.0,
+            filter: if self.filters_alone(links, link) { "" } else { self.filter.text() },
         };
         links.send(link, &ClientMessage::Subscribe(request));
         links.set_silence_limit(link, Some(SILENCE_LIMIT_NS));
+    }
+
+    /// Whether the node can't apply the filter, and must send all events.
+    fn filters_alone(&self, links: &Links, link: LinkRef) -> bool {
+        self.filter.is_list() && links.credit_of(link).features & FEATURE_FILTERS == 0
     }
 
     /// The connection is closed, and the next one may begin anywhere.
@@ -482,7 +454,7 @@ impl Feed {
     ) -> Result<(), Error> {
         let requested = if let SubscribeFrom::Offset(offset) = self.from { Some(offset) } else { None };
         let offset = self.position.or(requested).unwrap_or(Offset(1)).0;
-        let server = links.address_of(link);
+        let (server, filters_alone) = (links.address_of(link), self.filters_alone(links, link));
         links.disconnect(link, error.text);
         match error.code {
             SubscriptionErrorCode::BelowLogStart { first_offset } => {
@@ -493,10 +465,17 @@ impl Feed {
                 // Another node may have the topic lists which show that no deleted event matches.
                 self.note_unable(links, link, error);
             }
-            SubscriptionErrorCode::BadFilter => return Err(Filter::error(&self.filter.0)),
+            SubscriptionErrorCode::BadFilter => return Err(Filter::error(self.filter.text())),
             SubscriptionErrorCode::ReadFailed => {
                 let text = error.text.to_owned();
                 self.note_unable(links, link, Error::ReadFailed { server, offset, text });
+            }
+            SubscriptionErrorCode::NotAllowed if filters_alone => {
+                let text = format!(
+                    "several filters need a newer release on {server}, because this client may not read all topics; upgrade it, \
+                     or use one filter"
+                );
+                self.note_unable(links, link, Error::NeedsUpgrade { text });
             }
             SubscriptionErrorCode::NotAllowed => {
                 return Err(Error::Refused { server, text: error.text.to_owned() });

@@ -1,5 +1,6 @@
 //! Subscribing to committed events.
 
+mod end;
 mod feed;
 mod passed;
 
@@ -8,15 +9,17 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
 use self::feed::Feed;
+pub(super) use self::feed::KeptEvent;
 pub use self::feed::StoredEvent;
-pub(super) use self::feed::{Filter, KeptEvent};
 pub(super) use self::passed::Passed;
 use super::cluster::Cluster;
 use super::error::Error;
+use super::filter::Filter;
 use super::links::{Links, Waker};
 use super::notice::Notice;
 use super::position::Position;
 use super::system::ns;
+use super::times::EndTime;
 use super::wait::{Client, sealed::Wait};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{COUNTER_MAX, Offset, ProducerId};
@@ -67,40 +70,29 @@ pub enum StartAt {
 /// # Ok::<(), tercet::Error>(())
 /// ```
 ///
-/// To read only what is there now, compare the position with the end of the log:
-///
-/// ```no_run
-/// # use std::time::Duration;
-/// # let cluster = tercet::Cluster::new("127.0.0.1:9001")?;
-/// # let mut subscriber = cluster.subscribe(tercet::StartAt::Earliest, "")?;
-/// let end = cluster.last_offset()?.unwrap_or(0);
-/// while subscriber.position().offset <= end {
-///     if let Some(event) = subscriber.next(Duration::from_millis(20))? {
-///         println!("{}", event.offset);
-///     }
-/// }
-/// # Ok::<(), tercet::Error>(())
-/// ```
+/// To read only what is there now, give it an [end](Self::end_before).
 ///
 /// A subscriber has no thread: it works only during calls. It needs no majority; without one there are no new events.
 pub struct Subscriber {
     links: Links,
     feed: Feed,
-    servers: usize,
+    cluster: Cluster,
     server: usize,
     /// How often connections to this server had ended when it was chosen.
     closed_count: u32,
     /// When that was, in the time of [`Links::now_ns`].
     chosen_ns: u64,
     connected_ns: u64,
-    timeout: Duration,
+    /// The first offset that it doesn't return.
+    end: u64,
+    /// An end whose offset isn't known yet.
+    end_time: Option<EndTime>,
     /// It has no connection, and opens none.
     is_paused: bool,
 }
 
 impl Subscriber {
-    fn new(cluster: &Cluster, start: StartAt, filter: &str) -> Result<Self, Error> {
-        let filter = Filter::parse(filter)?;
+    fn new(cluster: &Cluster, start: StartAt, filter: Filter) -> Result<Self, Error> {
         let mut expected = cluster.clone();
         if let StartAt::Position(position) = start {
             expected.cluster_id = Some(position.cluster_id);
@@ -115,20 +107,21 @@ impl Subscriber {
         let mut links = Links::new(&expected, Purpose::Subscriber, INBOX_BYTES, false)?;
         links.connect_only_to(0);
         Ok(Self {
-            servers: cluster.servers.len(),
+            cluster: cluster.clone(),
             server: 0,
             closed_count: links.closed_count(0),
             chosen_ns: links.now_ns(),
             connected_ns: links.active_ns(),
             links,
             feed: Feed::new(filter, from),
-            timeout: cluster.timeout,
+            end: u64::MAX,
+            end_time: None,
             is_paused: false,
         })
     }
 
     /// A subscriber that begins with [`seek`](Self::seek).
-    pub(super) fn paused(cluster: &Cluster, filter: &str) -> Result<Self, Error> {
+    pub(super) fn paused(cluster: &Cluster, filter: Filter) -> Result<Self, Error> {
         let mut subscriber = Self::new(cluster, StartAt::Latest, filter)?;
         subscriber.links.tolerate_refusals();
         subscriber.pause();
@@ -172,7 +165,7 @@ impl Subscriber {
         !self.is_paused && !self.feed.is_subscribed
     }
 
-    pub(super) fn open(cluster: &Cluster, start: StartAt, filter: &str) -> Result<Self, Error> {
+    pub(super) fn open(cluster: &Cluster, start: StartAt, filter: Filter) -> Result<Self, Error> {
         let mut subscriber = Self::new(cluster, start, filter)?;
         let mut notice = Notice::new(cluster, cluster.timeout);
         while subscriber.feed.position.is_none() {
@@ -203,8 +196,8 @@ impl Subscriber {
         if is_beyond { Err(Error::BeyondEnd { position, last_offset }) } else { Ok(()) }
     }
 
-    /// The next event that matches the filter. `None`: none has arrived within `timeout`, or a [`Waker`] has ended the call. The
-    /// node may still be searching the log.
+    /// The next event that matches the filter. `None`: none has arrived within `timeout`, a [`Waker`] has ended the call, or the
+    /// subscriber [has ended](Self::has_ended). The node may still be searching the log.
     ///
     /// # Errors
     /// No node of the list can be read in time, a node sent damaged data, or the events are deleted. Every call continues at
@@ -212,14 +205,18 @@ impl Subscriber {
     /// ([`Trimmed`](Error::Trimmed)), or the cluster has lost some that were read ([`EventsLost`](Error::EventsLost)).
     pub fn next(&mut self, timeout: Duration) -> Result<Option<StoredEvent<'_>>, Error> {
         self.links.check_process()?;
-        if !self.feed.has_event(&mut self.links)? {
+        if !self.has_event_before_end()? {
             let started_ns = self.links.now_ns();
             let waited = |links: &Links| Duration::from_nanos(links.now_ns() - started_ns);
             loop {
+                self.find_end()?;
+                if self.has_ended() {
+                    return Ok(None);
+                }
                 // An earlier call may have noticed a wake.
                 let limit = if self.links.is_woken() { Duration::ZERO } else { timeout };
-                self.turn(limit.saturating_sub(waited(&self.links)))?;
-                if self.feed.has_event(&mut self.links)? {
+                self.turn(limit.saturating_sub(waited(&self.links)).min(self.until_end_time()))?;
+                if self.has_event_before_end()? {
                     break;
                 }
                 if self.links.take_woken() || waited(&self.links) >= timeout {
@@ -307,7 +304,7 @@ impl Subscriber {
         let timeout = timeout.min(self.until_next_server());
         self.links.set_busy(self.feed.has_entries());
         let turned = self.links.run_once(&mut self.feed, timeout);
-        if self.servers > 1 {
+        if self.cluster.servers.len() > 1 {
             self.feed.leave_if_leaderless(&mut self.links);
         }
         self.choose_server();
@@ -316,19 +313,19 @@ impl Subscriber {
             self.connected_ns = self.links.active_ns();
         } else if self.until_no_connection().is_zero() {
             self.connected_ns = self.links.active_ns();
-            return Err(self.links.explain_no_connection(self.timeout));
+            return Err(self.links.explain_no_connection(self.cluster.timeout));
         }
-        self.feed.take_error(self.servers, self.links.now_ns()).map_or(Ok(()), Err)
+        self.feed.take_error(self.cluster.servers.len(), self.links.now_ns()).map_or(Ok(()), Err)
     }
 
     fn until_no_connection(&self) -> Duration {
-        let deadline_ns = self.connected_ns.saturating_add(ns(self.timeout));
+        let deadline_ns = self.connected_ns.saturating_add(ns(self.cluster.timeout));
         Duration::from_nanos(deadline_ns.saturating_sub(self.links.active_ns()))
     }
 
     /// The time until another server is tried too.
     fn until_next_server(&self) -> Duration {
-        if self.feed.link.is_some() || self.servers == 1 || self.is_paused {
+        if self.feed.link.is_some() || self.cluster.servers.len() == 1 || self.is_paused {
             return Duration::MAX;
         }
         let waited_ns = self.links.now_ns() - self.chosen_ns;
@@ -347,7 +344,7 @@ impl Subscriber {
         };
         if is_lost || self.until_next_server().is_zero() {
             self.feed.link = None;
-            self.use_server((self.server + 1) % self.servers);
+            self.use_server((self.server + 1) % self.cluster.servers.len());
         }
     }
 
@@ -365,7 +362,21 @@ impl Cluster {
     /// # Errors
     /// The filter is not allowed, deleted events from that offset on may have matched it, or no node answers in time.
     pub fn subscribe(&self, from: StartAt, filter: &str) -> Result<Subscriber, Error> {
-        Subscriber::open(self, from, filter)
+        self.subscribe_to(from, &[filter])
+    }
+
+    /// The same for the events that match any of 1 to 32 filters, in the order of the log.
+    ///
+    /// ```no_run
+    /// # let cluster = tercet::Cluster::new("127.0.0.1:9001")?;
+    /// let subscriber = cluster.subscribe_to(tercet::StartAt::Earliest, &["fills", "orders.*"])?;
+    /// # Ok::<(), tercet::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The same. A node of release 0.3.0 sends all events, so there the client must be allowed to read all topics.
+    pub fn subscribe_to(&self, from: StartAt, filters: &[&str]) -> Result<Subscriber, Error> {
+        Subscriber::open(self, from, Filter::parse(filters)?)
     }
 }
 
@@ -376,7 +387,7 @@ impl Wait for Subscriber {
         if self.feed.has_entries() || self.links.is_woken() {
             return Duration::ZERO;
         }
-        self.links.prepare_wait().min(self.until_next_server())
+        self.links.prepare_wait().min(self.until_next_server()).min(self.until_end_time())
     }
 
     fn finish_wait(&mut self) {
@@ -404,6 +415,6 @@ impl AsRawFd for Subscriber {
 
 impl fmt::Debug for Subscriber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Subscriber('{}' at {})", self.feed.filter.0, self.position())
+        write!(f, "Subscriber('{}' at {})", self.feed.filter.text(), self.position())
     }
 }

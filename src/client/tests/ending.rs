@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::fake::FakeCluster;
 use super::publisher::{TIMEOUT, publish_range};
+use crate::client::filter::Filter;
 use crate::client::notice::warn;
-use crate::client::subscriber::Filter;
 use crate::client::{Error, SharedPublisher};
 
 const ENDING: &str = "TERCET_TEST_ENDING";
@@ -54,7 +54,7 @@ fn program() {
         "filters" => {
             drop(publisher.close());
             for filter in ["a,b", "orders.*", "orders.>", "a,b"] {
-                Filter::parse(filter).unwrap();
+                Filter::parse(&[filter]).unwrap();
             }
         }
         #[cfg(feature = "cli")]

@@ -48,7 +48,7 @@ use std::borrow::Cow;
 
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{EntryId, GroupId, LogIndex, NodeId, Offset};
-use crate::base::limits::{PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX};
+use crate::base::limits::{FILTERS_MAX, PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX, TOPIC_BYTES_MAX};
 use crate::entry::Durability;
 
 use super::frame::{
@@ -72,8 +72,8 @@ pub const COUNTERS_MAX: usize = 512;
 pub const COUNTER_NAME_BYTES_MAX: usize = 64;
 /// Most terms in one reply.
 pub const TERMS_MAX: usize = 64;
-/// Longest topic filter: the longest topic and a `*`.
-pub const FILTER_BYTES_MAX: usize = crate::base::limits::TOPIC_BYTES_MAX + 1;
+/// Longest list of filters: each has the longest topic and a `*`, and spaces stand between them.
+pub const FILTER_BYTES_MAX: usize = FILTERS_MAX * (TOPIC_BYTES_MAX + 2) - 1;
 
 wire_enum! {
     /// The reason why a request failed.

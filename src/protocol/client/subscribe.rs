@@ -30,7 +30,7 @@ pub struct Subscribe<'a> {
     pub from: SubscribeFrom,
     /// Bytes of entries that the node may send before it gets more credit. The last frame may exceed the credit.
     pub credit_bytes: u32,
-    /// A topic, a prefix that ends in `*`, or empty for all topics. At most [`FILTER_BYTES_MAX`] bytes.
+    /// A topic, a prefix that ends in `*`, or empty for all topics. With `FEATURE_FILTERS`, also several with spaces between them.
     pub filter: &'a str,
 }
 

@@ -40,6 +40,8 @@ pub const FEATURE_CLUSTER_VERSION_4: u64 = 2048;
 pub const FEATURE_CLUSTER_VERSION_5: u64 = 4096;
 /// Feature bit: clients may send the node `list_terms`.
 pub const FEATURE_TERMS: u64 = 8192;
+/// Feature bit: a filter can be a list of them.
+pub const FEATURE_FILTERS: u64 = 16_384;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {
@@ -65,7 +67,8 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_TOPICS
     | FEATURE_CLUSTER_VERSION_4
     | FEATURE_CLUSTER_VERSION_5
-    | FEATURE_TERMS;
+    | FEATURE_TERMS
+    | FEATURE_FILTERS;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.

@@ -121,7 +121,7 @@ pub fn hash_topics<'a>(rows: impl Iterator<Item = (&'a str, TopicRow)>) -> u64 {
 /// If it is not valid.
 #[must_use]
 pub fn parse_filter(text: &str) -> TopicFilter {
-    TopicFilter::parse(if text.is_empty() { "*" } else { text }).expect("the simulator's filters are valid")
+    TopicFilter::parse_list(text).expect("the simulator's filters are valid")
 }
 
 /// The start of a short subscription.

@@ -21,7 +21,7 @@ const CREDIT_BYTES_MAX: u64 = 48 << 10;
 /// Every connection uses the same numbers, so that late replies for an earlier subscription are noticed.
 const FIRST_NUMBER: u32 = 7;
 const SUBSCRIPTIONS_MAX: u64 = 4;
-const FILTERS: [&str; 8] = ["", "quakes", "flights", "t/*", "t/a", "q*", "t/rare", "unused"];
+const FILTERS: [&str; 9] = ["", "quakes", "flights", "t/*", "t/a", "q*", "t/rare", "unused", "q* t/rare"];
 
 enum Step {
     Continue,

@@ -1,0 +1,69 @@
+//! Which topics a reader wants.
+
+use super::error::Error;
+use super::notice::warn_of_foreign_filter;
+use crate::base::limits::FILTERS_MAX;
+use crate::entry::validate_topic;
+
+/// One or more topics, or prefixes that end in `*`. An empty one selects everything.
+#[derive(Clone, Debug)]
+pub(super) struct Filter {
+    /// Sorted, so that copies of a program have the same list.
+    parts: Vec<String>,
+    /// As in a request. No topic contains a space.
+    text: String,
+}
+
+impl Filter {
+    pub fn parse(list: &[&str]) -> Result<Self, Error> {
+        if !(1..=FILTERS_MAX).contains(&list.len()) {
+            let count = list.len();
+            return Err(Error::BadName(format!(
+                "bad list of filters: it has {count}; use 1 to {FILTERS_MAX}"
+            )));
+        }
+        for text in list {
+            let topic = text.strip_suffix('*').unwrap_or(text);
+            if !topic.is_empty() && validate_topic(topic).is_err() {
+                return Err(Self::error(text));
+            }
+            warn_of_foreign_filter(text);
+        }
+        let mut parts: Vec<String> = list.iter().map(|text| (*text).to_owned()).collect();
+        parts.sort_unstable();
+        parts.dedup();
+        if let Some(all) = parts.iter().position(|part| matches!(&**part, "" | "*")) {
+            parts = vec![parts.swap_remove(all)];
+        }
+        Ok(Self { text: parts.join(" "), parts })
+    }
+
+    pub fn error(text: &str) -> Error {
+        Error::BadName(format!("bad filter '{text}': use a topic, or a prefix that ends in '*'"))
+    }
+
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// Older nodes know only single filters.
+    pub const fn is_list(&self) -> bool {
+        self.parts.len() > 1
+    }
+
+    pub fn matches_all(&self) -> bool {
+        matches!(self.text(), "" | "*")
+    }
+
+    /// Whether it selects this topic without a wildcard.
+    pub fn names(&self, topic: &str) -> bool {
+        self.parts.iter().any(|part| part == topic)
+    }
+
+    pub fn matches(&self, topic: &str) -> bool {
+        self.parts.iter().any(|part| match part.strip_suffix('*') {
+            Some(prefix) => topic.starts_with(prefix),
+            None => part.is_empty() || part == topic,
+        })
+    }
+}

@@ -1,0 +1,201 @@
+//! Which event was written at a time.
+
+use std::sync::Once;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use super::admin::{Admin, Verdict};
+use super::check::{CHECK_INTERVAL, Check};
+use super::cluster::Cluster;
+use super::error::Error;
+use super::notice::warn;
+use super::system::unix_ns;
+use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
+
+/// With an older leader, an event can get a time that is so long ago.
+const LATE_EVENTS: Duration = Duration::from_secs(60);
+
+/// Where a time window ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum WindowEnd {
+    /// Before this offset, whatever is written later.
+    At(u64),
+    /// The leader's clock reaches that time after this pause.
+    In(Duration),
+}
+
+impl Cluster {
+    /// The offset of the first event that was written at this time or later, for [`StartAt::Offset`](crate::StartAt::Offset). If there
+    /// is none yet, that of the next event. No event that is written later belongs before it. So if one program reads up to an
+    /// offset of this call, and another one starts there, each event is read exactly once.
+    ///
+    /// The time is that of the leader's clock. If that has not reached it, the call waits, unless it would take longer than the
+    /// cluster's [timeout](Self::with_timeout): then it returns the offset of the next event at once.
+    ///
+    /// If retention has deleted events of that time, this logs a warning, and returns the oldest event that is kept. For a start,
+    /// prefer [`offset_at_strict`](Self::offset_at_strict).
+    ///
+    /// # Errors
+    /// A node is too old for this, or there is no leader in time.
+    pub fn offset_at(&self, time: SystemTime) -> Result<u64, Error> {
+        self.wait_for_time(time).inspect(|offset| self.warn_if_deleted(time, *offset))
+    }
+
+    /// The same, but a reader that starts there misses no event.
+    ///
+    /// ```no_run
+    /// # use std::time::{Duration, SystemTime};
+    /// # let cluster = tercet::Cluster::new("127.0.0.1:9001")?;
+    /// let offset = cluster.offset_at_strict(SystemTime::now() - Duration::from_secs(3600))?;
+    /// let last_hour = cluster.subscribe(tercet::StartAt::Offset(offset), "orders.*")?;
+    /// # Ok::<(), tercet::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Also [`Trimmed`](Error::Trimmed): retention has deleted events of any topic from this time on, or the node can't rule that
+    /// out.
+    pub fn offset_at_strict(&self, time: SystemTime) -> Result<u64, Error> {
+        let offset = self.wait_for_time(time)?;
+        self.check_kept(time, offset).map(|()| offset)
+    }
+
+    /// An error if the events from `time` on began before `offset`, which is the first one of them that the log has.
+    pub(crate) fn check_kept(&self, time: SystemTime, offset: u64) -> Result<(), Error> {
+        let first_offset = if offset > 1 { self.first_offset()? } else { 1 };
+        let is_earlier = |written_ns| written_ns < unix_ns(time);
+        if first_offset == 1
+            || offset > first_offset
+            || self.time_of_last_deleted(first_offset).is_some_and(is_earlier)
+        {
+            return Ok(());
+        }
+        Err(Error::Trimmed { asked: first_offset - 1, first_offset })
+    }
+
+    pub(crate) fn warn_if_deleted(&self, time: SystemTime, offset: u64) {
+        // This time asks for the oldest event.
+        if time != UNIX_EPOCH
+            && let Err(Error::Trimmed { first_offset, .. }) = self.check_kept(time, offset)
+        {
+            warn(format_args!(
+                "warning: the log doesn't reach back to this time: retention has deleted the events before offset {first_offset}"
+            ));
+        }
+    }
+
+    /// The oldest event that the leader keeps, or the next one.
+    pub(super) fn first_offset(&self) -> Result<u64, Error> {
+        self.wait_for_time(UNIX_EPOCH)
+    }
+
+    fn wait_for_time(&self, time: SystemTime) -> Result<u64, Error> {
+        let started = self.start_stopwatch();
+        loop {
+            match self.window_end(time)? {
+                WindowEnd::At(offset) => return Ok(offset),
+                WindowEnd::In(wait) if wait > self.timeout.saturating_sub(started.elapsed()) => {
+                    return self.offset_now(time);
+                }
+                WindowEnd::In(wait) => {
+                    self.check.as_ref().map_or(Ok(()), Check::run)?;
+                    std::thread::sleep(wait.min(CHECK_INTERVAL));
+                }
+            }
+        }
+    }
+
+    /// Where a time window ends, as the leader knows it now.
+    pub(crate) fn window_end(&self, time: SystemTime) -> Result<WindowEnd, Error> {
+        let unix_ns = unix_ns(time);
+        let found = Admin::new(self)?.ask(
+            |request_id, _| ClientMessage::WindowEnd { request_id, unix_ns },
+            |answer| match answer {
+                ServerMessage::NotYet { wait_ns, .. } => {
+                    Some(Verdict::Done(WindowEnd::In(Duration::from_nanos(*wait_ns))))
+                }
+                answer => judge_offset(answer, WindowEnd::At),
+            },
+        );
+        match found {
+            Err(Error::OldClusterVersion) => self.window_end_of_old_leader(time),
+            found => found,
+        }
+    }
+
+    /// An older release doesn't know its clock's time, so that of this machine decides.
+    fn window_end_of_old_leader(&self, time: SystemTime) -> Result<WindowEnd, Error> {
+        static WARNING: Once = Once::new();
+        let now = SystemTime::now();
+        let offset = self.offset_now(time)?;
+        if let Ok(wait) = time.duration_since(now)
+            && !wait.is_zero()
+        {
+            return Ok(WindowEnd::In(wait));
+        }
+        if now.duration_since(time).is_ok_and(|age| age < LATE_EVENTS) {
+            WARNING.call_once(|| {
+                warn("the leader runs an older release, so a time window can lack its last events; upgrade the nodes");
+            });
+        }
+        Ok(WindowEnd::At(offset))
+    }
+
+    /// The same offset, but an event that is written later can belong before it.
+    fn offset_now(&self, time: SystemTime) -> Result<u64, Error> {
+        let unix_ns = unix_ns(time);
+        Admin::new(self)?.ask(
+            |request_id, _| ClientMessage::OffsetAt { request_id, unix_ns },
+            |answer| judge_offset(answer, |offset| offset),
+        )
+    }
+}
+
+fn judge_offset<T>(answer: &ServerMessage<'_>, found: impl Fn(u64) -> T) -> Option<Verdict<T>> {
+    match answer {
+        ServerMessage::OffsetFound { offset, .. } => Some(Verdict::Done(found(offset.0))),
+        ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {
+            Some(Verdict::Retry(Some(Error::NotReady { text: (*text).to_owned() })))
+        }
+        _ => None,
+    }
+}
+
+/// Events that were written at this time or later aren't printed.
+pub(crate) struct EndTime {
+    time: SystemTime,
+    /// The leader's clock decides. It can be behind this one.
+    ask_at: Instant,
+}
+
+impl EndTime {
+    pub fn new(time: SystemTime) -> Self {
+        Self { time, ask_at: Instant::now() }
+    }
+
+    pub fn is_before(&self, written: SystemTime) -> bool {
+        written >= self.time
+    }
+
+    /// The last offset before the time, once no event can be added there.
+    pub fn find_last(&mut self, cluster: &Cluster) -> Result<Option<u64>, Error> {
+        if !self.pause().is_zero() {
+            return Ok(None);
+        }
+        match cluster.window_end(self.time)? {
+            WindowEnd::At(offset) => Ok(Some(offset - 1)),
+            WindowEnd::In(wait) => {
+                self.ask_after(wait);
+                Ok(None)
+            }
+        }
+    }
+
+    pub fn ask_after(&mut self, pause: Duration) {
+        self.ask_at = Instant::now() + pause;
+    }
+
+    /// Until the leader is to be asked.
+    pub fn pause(&self) -> Duration {
+        let left = self.time.duration_since(SystemTime::now()).unwrap_or_default();
+        left.max(self.ask_at.saturating_duration_since(Instant::now()))
+    }
+}
