@@ -87,8 +87,8 @@ use modules::*;
 
 pub use base::ids::{ClusterId, Incarnation};
 pub use client::{
-    Ack, Client, Cluster, Consumer, ConsumerStatus, Error, ErrorKind, Event, Member, MemberStep, Members,
-    NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher, Readable, Reject, ServiceClient,
+    Ack, Batch, Client, Cluster, Consumer, ConsumerStatus, Error, ErrorKind, Event, Member, MemberStep,
+    Members, NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher, Readable, Reject, ServiceClient,
     SharedPublisher, StartAt, StoredEvent, Subscriber, TopicStatus, Waker, WorkerStatus, arm, wait,
 };
 #[cfg(feature = "node")]

@@ -52,7 +52,7 @@ mod wait;
 #[cfg(feature = "cli")]
 pub(crate) use self::backup::LogSource;
 pub use self::cluster::Cluster;
-pub use self::consumer::{Consumer, Outputs, Reject};
+pub use self::consumer::{Batch, Consumer, Outputs, Reject};
 pub use self::consumers::{ConsumerStatus, WorkerStatus};
 pub use self::error::Error;
 pub use self::error_kind::ErrorKind;

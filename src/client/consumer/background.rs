@@ -30,6 +30,7 @@ impl Shared {
         let mut engine = self.lock();
         // If an error has ended the consumer, the next call returns it.
         if !engine.is_armed()
+            && !engine.is_released()
             && let Err(error) = engine.update()
         {
             tracing::debug!("consumer '{}': {error}", engine.worker().name());

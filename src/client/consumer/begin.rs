@@ -49,21 +49,34 @@ impl Consumer {
     /// # Errors
     /// Those of [`next`](Self::next).
     pub fn begin(&mut self, timeout: Duration) -> Result<Option<(StoredEvent<'_>, Outputs)>, Error> {
+        self.end_last_event()?;
+        self.drop_batch()?;
+        let begun = self.begin_attempt(timeout, false)?;
+        Ok(begun.and_then(|(found, outputs)| Some((self.readers.event(found)?, outputs))))
+    }
+
+    /// The event of `next` is done, and an attempt without an end has failed.
+    pub(super) fn end_last_event(&mut self) -> Result<(), Error> {
         self.finish_before(u64::MAX);
-        if self.attempt.is_some() {
+        if self.attempt.is_some() || self.collection.is_given() {
             self.fail("the program has called neither `commit` nor `fail`, for example because of a panic")?;
         }
+        Ok(())
+    }
+
+    pub(super) fn begin_attempt(
+        &mut self,
+        timeout: Duration,
+        has_batches: bool,
+    ) -> Result<Option<(Found, Outputs)>, Error> {
         let mut call =
             Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
-        let Some(found) = call.prepare_attempt(timeout)? else {
+        let Some(found) = call.prepare_attempt(timeout, has_batches)? else {
             call.receive()?;
             return Ok(None);
         };
-        let Call { mut engine, readers, .. } = call;
-        let Some(event) = readers.event(found) else { return Ok(None) };
-        self.attempt = Some(Attempt { found, before: engine.attempts(found.partition).count() });
-        let outputs = engine.begin_attempt(found.partition, found.offset);
-        Ok(Some((event, outputs)))
+        self.attempt = Some(Attempt { found, before: call.engine.attempts(found.partition).count() });
+        Ok(Some((found, call.engine.begin_attempt(found.partition, found.offset))))
     }
 
     /// The event is done. The cluster writes its outputs together with the new position, or not at all. Doesn't wait for this:
@@ -109,6 +122,9 @@ impl Consumer {
         // It can run code of the program, so the lock comes later.
         let error = error.into();
         let (text, is_rejected) = (super::run::explain(&*error), super::run::has_rejected(&*error));
+        if self.collection.is_given() {
+            return self.fail_batch(&text);
+        }
         let mut call =
             Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
         let Attempt { found, before } = self.attempt.take().ok_or(Error::NotBegun)?;
@@ -140,14 +156,55 @@ impl Consumer {
     /// The consumer has ended.
     #[doc(hidden)]
     pub fn abandon(&mut self) -> Result<(), Error> {
+        self.drop_batch()?;
         let attempt = self.attempt.take().map(|attempt| (attempt.found.partition, attempt.before));
         self.engine.lock()?.abandon(attempt)
+    }
+
+    /// The event or the batch that the program has isn't done, and comes again: at the next call, or at the next start. It doesn't
+    /// count as a failed attempt. Without an event, this does nothing.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # let is_stopping = || true;
+    /// # let mut orders = tercet::Cluster::new("127.0.0.1:9001")?.consumer("mailer", tercet::StartAt::Latest, "")?;
+    /// while let Some(order) = orders.next(Duration::MAX)? {
+    ///     if is_stopping() {
+    ///         orders.give_back()?;
+    ///         break;
+    ///     }
+    ///     println!("{}", order.offset);
+    /// }
+    /// orders.flush()?;
+    /// # Ok::<(), tercet::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The consumer has ended, as for [`next`](Self::next).
+    pub fn give_back(&mut self) -> Result<(), Error> {
+        self.finish_before(0);
+        if self.attempt.is_some() || self.collection.is_given() { self.abandon() } else { Ok(()) }
+    }
+
+    /// Lets other programs continue, as if this one had dropped the consumer. The current event is [given back](Self::give_back).
+    /// The next call that asks for an event takes the consumer again, or stands by. Waits for at most a second.
+    ///
+    /// # Errors
+    /// The consumer has ended, as for [`next`](Self::next).
+    pub fn release(&mut self) -> Result<(), Error> {
+        self.give_back()?;
+        self.drop_batch()?;
+        let mut call = self.call()?;
+        call.engine.release();
+        call.readers.pause(call.engine.partitions_mut());
+        call.arrange();
+        call.engine.storage().check()
     }
 }
 
 impl Call<'_> {
     /// Waits until an event can begin. `None`: the time is over, or a waker has ended the wait.
-    fn prepare_attempt(&mut self, timeout: Duration) -> Result<Option<Found>, Error> {
+    fn prepare_attempt(&mut self, timeout: Duration, has_batches: bool) -> Result<Option<Found>, Error> {
         let deadline = self.engine.storage().deadline_after(timeout);
         while let Some(found) = self.find_event(deadline, false)? {
             if self.engine.storage_mut().take_woken() {
@@ -155,7 +212,8 @@ impl Call<'_> {
             }
             let needs_pause = self.engine.resume(found.partition);
             let attempts = self.engine.attempts(found.partition);
-            if attempts.are_exhausted() {
+            // The only attempt may have been that of a batch, in which another event has ended the program.
+            if attempts.are_exhausted() && !(has_batches && attempts.count() == 1) {
                 self.give_up(found, "the program ended before the event was done", false)?;
             } else if needs_pause {
                 self.retry_later(found, attempts.count(), attempts.pause());

@@ -14,6 +14,7 @@ impl Call<'_> {
     /// `None`: the time is over, or a waker has ended the wait. `is_hurried`: a failed event comes again without its pause.
     pub fn find_event(&mut self, deadline: Deadline, is_hurried: bool) -> Result<Option<Found>, Error> {
         self.engine.storage().check()?;
+        self.engine.end_release();
         let mut wait = None;
         loop {
             let found = self.search(wait.take(), is_hurried)?;

@@ -11,6 +11,7 @@
 mod advances;
 mod attempts;
 mod background;
+mod batch;
 mod begin;
 mod engine;
 mod find;
@@ -32,6 +33,8 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 use self::background::Handle;
+pub use self::batch::Batch;
+use self::batch::Collection;
 use self::begin::Attempt;
 use self::engine::Engine;
 pub(super) use self::open::check_name;
@@ -67,7 +70,7 @@ const SLOW_EVENT_NS: u64 = 2 * NS_PER_S;
 /// # At least once
 ///
 /// Each call of [`next`](Self::next) marks the event before it as done. So after a crash, the last event is repeated, and up to
-/// 1,000 events before it.
+/// 1,000 events before it. So don't collect events with `next`: use [`run_batch`](Self::run_batch).
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -131,6 +134,7 @@ pub struct Consumer {
     attempt: Option<Attempt>,
     /// The event that `next` has returned last, until it is done.
     returned_last: Option<Found>,
+    collection: Collection,
     /// `wait` and `arm` don't end the thread, because events can be slow.
     keeps_thread: bool,
     reports: Reports,
@@ -150,7 +154,7 @@ impl Consumer {
 
     /// Without a thread, each program would lose a slow event to the next one, for ever. So the first such event starts it again.
     fn watch_event_time(&mut self) {
-        let has_event = self.attempt.is_some() || self.returned_last.is_some();
+        let has_event = self.attempt.is_some() || self.returned_last.is_some() || self.collection.is_given();
         if self.engine.has_thread() || self.keeps_thread || !has_event {
             return;
         }
@@ -184,6 +188,7 @@ impl Consumer {
 
     fn take_next(&mut self, timeout: Duration, is_last_done: bool) -> Result<Option<StoredEvent<'_>>, Error> {
         self.watch_event_time();
+        self.drop_batch()?;
         let mut call =
             Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
         if self.attempt.take().is_some() {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::background::Handle;
+use super::batch::Collection;
 use super::engine::Engine;
 use super::outputs::dead_letter_topic;
 use super::partitions::State;
@@ -146,6 +147,7 @@ fn open(
         readers: Readers::new(list),
         attempt: None,
         returned_last: None,
+        collection: Collection::default(),
         keeps_thread: false,
         reports: Reports::default(),
     };

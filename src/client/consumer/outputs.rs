@@ -5,7 +5,7 @@ use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
 use crate::client::error::Error;
 use crate::client::publisher::Event;
 use crate::client::subscriber::StoredEvent;
-use crate::entry::{EventParts, encode_event, next_checked};
+use crate::entry::{EventParts, EventView, checked_events, encode_event, next_checked};
 
 /// The last output of an event has this attribute: the position that is stored with it, in decimal digits.
 const POSITION: &str = "tercet.position";
@@ -118,16 +118,26 @@ impl Outputs {
     fn unmark_last(&mut self) {
         let last = self.bytes.split_off(self.last_at);
         if let Some((event, _)) = next_checked(&last) {
-            let attributes: Vec<_> = event.attributes.iter().skip(1).collect();
-            let parts = EventParts {
-                sequence: event.sequence,
-                timestamp_unix_ns: event.timestamp_unix_ns,
-                priority: event.priority,
-                topic: event.topic,
-                attributes: &attributes,
-                body: event.body,
-            };
-            encode_event(&mut self.bytes, &parts).expect("it was valid with one more attribute");
+            self.add_again(&event, event.sequence, 1);
+        }
+    }
+
+    /// Adds an earlier output, without its first `skipped` attributes.
+    fn add_again(&mut self, event: &EventView<'_>, sequence: Sequence, skipped: usize) {
+        let attributes: Vec<_> = event.attributes.iter().skip(skipped).collect();
+        let EventView { timestamp_unix_ns, priority, topic, body, .. } = *event;
+        let parts =
+            EventParts { sequence, timestamp_unix_ns, priority, topic, attributes: &attributes, body };
+        encode_event(&mut self.bytes, &parts).expect("it was valid before");
+    }
+
+    /// In a batch, the sequences depend on the outputs of the events before.
+    pub(super) fn renumber(&mut self, first: Sequence) {
+        if std::mem::replace(&mut self.first_sequence, first) != first {
+            let bytes = std::mem::take(&mut self.bytes);
+            (0..)
+                .zip(checked_events(&bytes))
+                .for_each(|(number, event)| self.add_again(&event, first.plus(number), 0));
         }
     }
 

@@ -47,6 +47,8 @@ struct Partition {
     /// This program knows why the next event has these attempts.
     is_resumed: bool,
     failure: Option<Failure>,
+    /// Its last event in a batch that has failed.
+    failed_batch_end: Offset,
     /// Attempts are stored before their event starts until this time, and up to this event.
     counted_until: (u64, Offset),
 }
@@ -206,6 +208,16 @@ impl Partitions {
 
     pub fn set_attempts(&mut self, partition: usize, attempts: u32) {
         self.list[partition].attempts = attempts;
+    }
+
+    pub fn note_failed_batch(&mut self, partition: usize, offset: Offset) {
+        self.list[partition].failed_batch_end = offset;
+    }
+
+    /// Whether this is the partition's next event and has had an attempt, or was in a batch that has failed.
+    pub fn has_failed_before(&self, partition: usize, offset: Offset) -> bool {
+        let Partition { attempts, failure, failed_batch_end, .. } = self.list[partition];
+        attempts > 0 || failure.is_some() || offset <= failed_batch_end
     }
 
     /// Returns true only once for stored attempts: they may come from a program that has crashed.

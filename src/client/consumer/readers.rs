@@ -127,6 +127,13 @@ impl Readers {
         }
     }
 
+    pub fn copy_event(&self, found: Found) -> Option<KeptEvent> {
+        match found.reader {
+            Some(reader) => self.list[reader].copy_event(),
+            None => self.kept.get(&found.partition).cloned(),
+        }
+    }
+
     /// Returns the same event, and moves behind it.
     pub fn take_event(&mut self, found: Found, partitions: &mut Partitions) -> Option<StoredEvent<'_>> {
         let Some(reader) = found.reader else { return self.event(found) };

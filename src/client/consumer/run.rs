@@ -48,7 +48,7 @@ impl Consumer {
     /// attempts, the event becomes a *dead letter*: it goes to the topic `NAME.dead-letter`, and the next event follows. The
     /// attributes `tercet.topic`, `tercet.offset` and `tercet.error` say where it comes from, and why. If no attempt can succeed,
     /// return a [`Reject`]: then the event becomes a dead letter at once. If the event is a dead letter itself, it is skipped
-    /// with a warning, unless the filter is exactly its topic.
+    /// with a warning, unless a filter is exactly its topic.
     ///
     /// If the next event fails too, perhaps a database is down. So until an event succeeds, each further one is tried for 10 minutes
     /// before it becomes a dead letter. An outage of an hour costs at most six events, and one more for each restart of the program.
@@ -107,6 +107,7 @@ impl Consumer {
     /// The cluster refuses the last outputs, or the consumer has ended.
     #[doc(hidden)]
     pub fn end_run(&mut self) -> Result<(), Error> {
+        self.drop_batch()?;
         let mut engine = self.engine.lock()?;
         engine.store_last(0);
         engine.storage().check()

@@ -21,8 +21,12 @@ const BYTES_MAX: usize = 8 << 20;
 const TURN_INTERVAL_NS: u64 = NS_PER_MS;
 
 /// Until when a call may wait, in the time of [`Storage::now_ns`].
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Deadline(u64);
+
+impl Deadline {
+    pub(super) const PAST: Self = Self(0);
+}
 
 pub(super) struct Storage {
     queue: Queue<ConsumerRequests>,
@@ -252,6 +256,15 @@ impl Storage {
         self.queue.finish();
         // `check` returns the error.
         let _ = self.end_turn();
+    }
+
+    /// Drops all requests, and closes the connection on which the leader knows this program.
+    pub(super) fn leave(&mut self) {
+        if let Some(link) = self.queue.open_link() {
+            self.queue.links.disconnect(link, "the program has released the consumer");
+        }
+        let worker = self.queue.requests.worker().successor(&*self.cluster().system);
+        self.queue.requests = ConsumerRequests::new(worker);
     }
 
     /// The error that has ended this consumer, if there is one.

@@ -15,10 +15,15 @@ impl Wait for Consumer {
             self.engine.end_thread();
         }
         // An event that the program has comes again only if the program gives it up, so it is no reason to wake it.
-        let can_start = self.attempt.is_none();
+        let (can_start, due) = (self.attempt.is_none() && !self.collection.is_given(), self.collection.due());
         let limit = self.call().and_then(|mut call| {
             call.engine.set_armed(true);
-            call.prepare_wait(can_start)
+            if call.engine.is_released() {
+                return Ok(Duration::ZERO);
+            }
+            let limit = call.prepare_wait(can_start)?;
+            let due = due.filter(|_| !call.engine.needs_answers());
+            Ok(due.map_or(limit, |due| limit.min(call.engine.storage().until(due))))
         });
         // The next call returns the error.
         limit.unwrap_or(Duration::ZERO)

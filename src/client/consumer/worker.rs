@@ -27,7 +27,7 @@ pub(super) struct Worker {
     /// The consumer may lack positions.
     is_new: bool,
     id: u64,
-    filter_crc: u32,
+    filter: String,
     /// The program knows that another one has another filter.
     has_warned: bool,
     started_unix_ns: u64,
@@ -56,7 +56,7 @@ impl Worker {
             is_shared,
             is_new,
             id: system.random(),
-            filter_crc: crc32fast::hash(if filter.is_empty() { b"*" } else { filter.as_bytes() }),
+            filter: if filter.is_empty() { "*" } else { filter }.to_owned(),
             has_warned: false,
             resets: 0,
             started_unix_ns: system.unix_ns(),
@@ -70,6 +70,11 @@ impl Worker {
             last_offset: Offset::ZERO,
             other: None,
         }
+    }
+
+    /// The same program, as one that the leader doesn't know.
+    pub fn successor(&self, system: &dyn System) -> Self {
+        Self::new(&self.name, &self.filter, self.is_shared, self.is_new, system)
     }
 
     pub fn name(&self) -> &str {
@@ -176,7 +181,7 @@ impl Worker {
         }
         let (assigned, held) = (self.lease.assigned(), self.held | self.lease.assigned());
         let Some((id, can_wait)) = self.lease.next_request(held, now_ns) else { return };
-        let Self { is_shared, is_new, filter_crc, id: worker, started_unix_ns, running, .. } = *self;
+        let Self { is_shared, is_new, id: worker, started_unix_ns, running, .. } = *self;
         let offset = if is_shared && self.takeover.excuses(now_ns) { Offset::ZERO } else { self.offset };
         let (request_id, name, is_free) = (WORK_ID | id, &*self.name, now_ns < self.free_until_ns);
         let work = Work {
@@ -184,7 +189,7 @@ impl Worker {
             name,
             is_shared,
             is_new,
-            filter_crc,
+            filter_crc: crc32fast::hash(self.filter.as_bytes()),
             worker,
             started_unix_ns,
             assigned,

@@ -82,6 +82,7 @@ struct Taken {
 }
 
 /// The entry whose events are being returned.
+#[derive(Clone)]
 struct Current {
     entry: Taken,
     written_unix_ns: u64,
@@ -130,12 +131,17 @@ impl Current {
 }
 
 /// An event that outlives its frame.
+#[derive(Clone)]
 pub(in super::super) struct KeptEvent {
     entry: Current,
     encoded: Vec<u8>,
 }
 
 impl KeptEvent {
+    pub(in super::super) const fn bytes(&self) -> usize {
+        self.encoded.len()
+    }
+
     pub(in super::super) fn event(&self) -> Option<StoredEvent<'_>> {
         next_checked(&self.encoded).map(|(event, _)| self.entry.stored(event, self.entry.next_offset))
     }

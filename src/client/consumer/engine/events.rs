@@ -41,6 +41,12 @@ impl Engine {
     ///
     /// False: the attempt is requested now, and the event must wait for the answer.
     pub fn is_start_stored(&mut self, partition: usize, offset: Offset) -> Result<bool, Error> {
+        let is_stored = self.store_start(partition, offset);
+        self.wait_unless(is_stored)
+    }
+
+    /// False: it has added a request.
+    pub(super) fn store_start(&mut self, partition: usize, offset: Offset) -> bool {
         let attempts = self.attempts(partition);
         let is_early = self.counted_events > 0
             && self.partitions.is_counted(partition, offset, self.storage.last_turn_ns());
@@ -48,9 +54,16 @@ impl Engine {
             || attempts.are_endless()
             || self.partitions.requested(partition) == (offset, attempts.next())
         {
-            return Ok(true);
+            return true;
         }
         self.store(partition, attempts.next());
+        false
+    }
+
+    pub(super) fn wait_unless(&mut self, is_stored: bool) -> Result<bool, Error> {
+        if is_stored {
+            return Ok(true);
+        }
         self.is_draining = true;
         self.storage.turn(Duration::ZERO).map(|()| false)
     }
@@ -64,23 +77,33 @@ impl Engine {
     /// The program gets an event.
     pub fn start_event(&mut self, partition: usize, offset: Offset) {
         self.partitions.start_event(partition, offset);
-        let (running, now_ns) = (self.partitions.running(), self.storage.last_turn_ns());
-        self.event_ns = now_ns;
+        let running = self.partitions.running();
         self.worker_mut().set_running(running);
+        self.note_event(offset);
+    }
+
+    pub(super) fn note_event(&mut self, offset: Offset) {
+        let now_ns = self.storage.last_turn_ns();
+        self.event_ns = now_ns;
         self.worker_mut().note_event(offset, now_ns);
+    }
+
+    /// Whether the attempt that begins now is the first one after a takeover, or follows only failed ones.
+    pub(super) const fn begin_takeover(&mut self) -> bool {
+        self.is_takeover |= std::mem::replace(&mut self.has_opened, false);
+        if self.is_takeover {
+            self.worker_mut().expect_takeover();
+        }
+        self.is_takeover
     }
 
     /// The same, for a program that says whether the event has failed.
     pub fn begin_attempt(&mut self, partition: usize, offset: Offset) -> Outputs {
-        let attempts = self.attempts(partition);
-        if self.is_takeover {
-            self.worker_mut().expect_takeover();
-        }
+        let (attempts, is_takeover) = (self.attempts(partition), self.begin_takeover());
         self.start_event(partition, offset);
         // Counted at the start, so that a panic counts even if the program catches it.
         self.partitions.set_attempts(partition, attempts.next());
-        self.is_takeover |= std::mem::take(&mut self.has_opened);
-        self.storage.outputs_of(partition, offset, attempts.count()).with_takeover(self.is_takeover)
+        self.storage.outputs_of(partition, offset, attempts.count()).with_takeover(is_takeover)
     }
 
     /// The program has no event any more.
@@ -107,16 +130,26 @@ impl Engine {
 
     /// The event is done. Its outputs are written with the new position.
     pub fn finish_event(&mut self, partition: usize, offset: Offset, outputs: Outputs) -> Result<(), Error> {
+        if self.add_finished(partition, offset, outputs) {
+            self.storage.send_soon(1 << partition)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns whether that needs a request now.
+    pub(super) fn add_finished(&mut self, partition: usize, offset: Offset, outputs: Outputs) -> bool {
+        self.events_since_crash += usize::from(self.crashed & 1 << partition != 0);
         self.partitions.finish_event(partition, offset);
         self.partitions.count_event(partition);
         self.counted_events = self.counted_events.saturating_sub(1);
         // Otherwise this attempt would count if an event of another partition kills the process.
         let has_stored_attempt = self.partitions.requested(partition).1 > 0 && self.worker().is_shared();
         if outputs.is_empty() && !has_stored_attempt {
-            return Ok(());
+            return false;
         }
         self.request(partition, 0, Some(outputs).filter(|outputs| !outputs.is_empty()));
-        self.storage.send_soon(1 << partition)
+        true
     }
 
     /// The next event comes again after a pause. `before`: its attempts, without the one that has failed.
@@ -142,6 +175,9 @@ impl Engine {
                     self.partitions.take_back(partition, failure.before);
                 }
             }
+        }
+        if self.is_released {
+            return Ok(());
         }
         self.follow()?;
         self.store_all(0);

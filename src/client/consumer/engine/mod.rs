@@ -1,5 +1,6 @@
 //! The part of a consumer that calls and its thread share: it opens and leaves partitions, and decides when positions are stored.
 
+mod batches;
 mod events;
 
 use std::time::Duration;
@@ -50,6 +51,12 @@ pub(super) struct Engine {
     has_opened: bool,
     /// One was opened before that attempt, and no attempt has succeeded since.
     is_takeover: bool,
+    /// These partitions had attempts when they were opened, perhaps of a batch,
+    crashed: u64,
+    /// and so many of their events are done since.
+    events_since_crash: usize,
+    /// The program has given up its partitions, and asks for none.
+    is_released: bool,
     stored_ns: u64,
     event_ns: u64,
     /// The value of [`Worker::changes`] when the positions were last confirmed.
@@ -70,6 +77,9 @@ impl Engine {
             is_armed: false,
             has_opened: false,
             is_takeover: false,
+            crashed: 0,
+            events_since_crash: 0,
+            is_released: false,
             stored_ns: 0,
             event_ns: 0,
             changes: (0, 0),
@@ -234,6 +244,11 @@ impl Engine {
         };
         self.counted_events = (self.counted_events + counted).min(REPEATED_EVENTS_MAX);
         self.partitions.open(partition, opened, position, (self.storage.now_ns() + COUNTED_NS, last));
+        if opened.attempts > 0 {
+            (self.crashed, self.events_since_crash) = (self.crashed | 1 << partition, 0);
+        } else {
+            self.crashed &= !(1 << partition);
+        }
         // The program may read its own outputs at the next event.
         (self.has_opened, self.is_draining) = (true, true);
         (self.has_warned, self.stored_ns) = (false, self.storage.now_ns());
@@ -359,5 +374,22 @@ impl Engine {
             self.store_all(extra);
             self.storage.finish();
         }
+    }
+
+    /// Leaves the partitions to other programs, as if this one had ended.
+    pub fn release(&mut self) {
+        self.store_last(0);
+        self.storage.leave();
+        self.partitions = Partitions::new(self.storage.requests().advances().len());
+        (self.changes, self.is_released) = (self.worker().changes(), true);
+    }
+
+    pub const fn is_released(&self) -> bool {
+        self.is_released
+    }
+
+    /// The program asks for partitions again.
+    pub const fn end_release(&mut self) {
+        self.is_released = false;
     }
 }
