@@ -264,6 +264,8 @@ pub enum Error {
     },
     /// Another program has opened this consumer, and has replaced this one. It didn't stand by, because its library or a node has
     /// release 0.2. Don't open it again while the other one runs, because that would end the other one.
+    ///
+    /// Or this program has taken over with [an old state](crate::Outputs::is_takeover). Then start it again.
     #[error(
         "consumer '{name}' was opened again elsewhere (epoch {epoch}); let only one program use the name"
     )]

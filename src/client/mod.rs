@@ -42,6 +42,7 @@ mod publisher;
 mod query;
 mod queue;
 mod service;
+mod standby;
 mod subscriber;
 pub mod system;
 mod times;

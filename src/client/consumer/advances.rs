@@ -100,6 +100,10 @@ impl Advances {
         self.producer_id
     }
 
+    pub const fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
     pub const fn next_sequence(&self) -> Sequence {
         self.next_sequence
     }

@@ -188,6 +188,7 @@ impl Consumer {
             return self.fail(error);
         }
         self.watch_event_time();
+        self.check_state(&all)?;
         let (places, mut engine) = (std::mem::take(&mut self.collection).places, self.engine.lock()?);
         engine.finish_batch(places.iter().map(|place| place.0).zip(all))
     }

@@ -91,6 +91,9 @@ impl Consumer {
     /// * The consumer has ended, as for [`next`](Self::next), or the cluster refuses earlier outputs.
     pub fn commit(&mut self, outputs: Outputs) -> Result<(), Error> {
         self.watch_event_time();
+        if self.standby.is_some() && self.attempt.is_some() {
+            self.check_state(std::slice::from_ref(&outputs))?;
+        }
         let mut call =
             Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
         let Attempt { found, before } = self.attempt.ok_or(Error::NotBegun)?;
@@ -109,6 +112,28 @@ impl Consumer {
         call.engine.note_success();
         call.reports.on_success(&self.name, found.partition, found.offset.0);
         call.finish_with(found, outputs)
+    }
+
+    /// Ends a program that has stood by, before it writes outputs from an old state.
+    pub(super) fn check_state(&mut self, outputs: &[Outputs]) -> Result<(), Error> {
+        let has_asked = outputs.iter().any(Outputs::was_asked);
+        let standby = self.standby.take_if(|_| has_asked || !outputs.iter().all(Outputs::is_empty));
+        let Some(standby) = standby.filter(|_| !has_asked) else { return Ok(()) };
+        // Without the lock, so that the thread keeps the consumer meanwhile.
+        let cluster = self.engine.lock()?.storage().cluster().clone();
+        if !standby.is_stale(&cluster) {
+            return Ok(());
+        }
+        warn(format_args!(
+            "this program has read the outputs of consumer '{}' while it stood by, and another copy has written more; it ends, \
+             because its state may be old. Read the state when `is_takeover` is true",
+            self.name
+        ));
+        self.abandon()?;
+        let mut engine = self.engine.lock()?;
+        let epoch = engine.storage().requests().advances()[0].epoch().0;
+        engine.release();
+        Err(engine.storage_mut().end(Error::ConsumerFenced { name: self.name.clone(), epoch }))
     }
 
     /// The attempt has failed, and its outputs are dropped. The same event comes again after a pause, or becomes a dead letter: see

@@ -29,7 +29,7 @@ mod wait;
 mod worker;
 
 use std::fmt;
-use std::sync::MutexGuard;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use self::background::Handle;
@@ -46,6 +46,7 @@ use self::storage::Storage;
 use super::error::Error;
 use super::links::Waker;
 use super::notice::warn;
+use super::standby::Standby;
 use super::subscriber::StoredEvent;
 use crate::base::clock::NS_PER_S;
 
@@ -135,6 +136,8 @@ pub struct Consumer {
     /// The event that `next` has returned last, until it is done.
     returned_last: Option<Found>,
     collection: Collection,
+    /// It began by standing by, and has written nothing yet.
+    standby: Option<Arc<Standby>>,
     /// `wait` and `arm` don't end the thread, because events can be slow.
     keeps_thread: bool,
     reports: Reports,

@@ -19,6 +19,7 @@ use crate::client::error::Error;
 use crate::client::filter::Filter;
 use crate::client::notice::warn;
 use crate::client::queue::TURN_MAX;
+use crate::client::standby::Standby;
 use crate::client::subscriber::{StartAt, Subscriber};
 use crate::entry::{PARTITIONS, validate_topic};
 
@@ -148,6 +149,7 @@ fn open(
         attempt: None,
         returned_last: None,
         collection: Collection::default(),
+        standby: None,
         keeps_thread: false,
         reports: Reports::default(),
     };
@@ -158,7 +160,11 @@ fn open(
     }
     call.wait_for_subscription()?;
     call.engine.finish_opening();
+    let stands_by = !is_shared && call.engine.partitions().all_in(State::Open) == 0;
+    let standby = stands_by.then(|| Standby::add(position.cluster_id, name));
+    standby.iter().for_each(|standby| call.engine.report_takeover_to(standby));
     drop(call);
+    consumer.standby = standby;
     consumer.engine.start_thread();
     Ok(consumer)
 }

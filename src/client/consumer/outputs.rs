@@ -1,5 +1,7 @@
 //! The events that a consumer or a service publishes for one event.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
 use crate::client::error::Error;
@@ -33,6 +35,8 @@ pub struct Outputs {
     last_at: usize,
     error: Option<Error>,
     is_takeover: bool,
+    /// The program has asked for that.
+    was_asked: AtomicBool,
 }
 
 impl Outputs {
@@ -68,6 +72,7 @@ impl Outputs {
             last_at: 0,
             error: None,
             is_takeover: false,
+            was_asked: AtomicBool::new(false),
         }
     }
 
@@ -76,9 +81,17 @@ impl Outputs {
     /// A program that keeps state in memory, such as a sum, must read it again then. Reading it once at its start is too early, because
     /// it may stand by for long. All earlier outputs are in the log by now, and no later ones of others are accepted. In a shared
     /// consumer, this holds for the partitions that the program has.
+    ///
+    /// A program that doesn't ask gets [`ConsumerFenced`](Error::ConsumerFenced) before it writes, if it clearly has an old state: it has
+    /// read its outputs while it stood by, has closed that subscriber, and the other copy has written more.
     #[must_use]
-    pub const fn is_takeover(&self) -> bool {
+    pub fn is_takeover(&self) -> bool {
+        self.was_asked.store(true, Ordering::Relaxed);
         self.is_takeover
+    }
+
+    pub(super) fn was_asked(&self) -> bool {
+        self.was_asked.load(Ordering::Relaxed)
     }
 
     /// Adds an event. It has at most 63 attributes.

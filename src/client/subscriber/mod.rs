@@ -18,6 +18,7 @@ use super::filter::Filter;
 use super::links::{Links, Waker};
 use super::notice::Notice;
 use super::position::Position;
+use super::standby::OutputWatch;
 use super::system::ns;
 use super::times::EndTime;
 use super::wait::{Client, sealed::Wait};
@@ -89,6 +90,7 @@ pub struct Subscriber {
     end_time: Option<EndTime>,
     /// It has no connection, and opens none.
     is_paused: bool,
+    outputs: OutputWatch,
 }
 
 impl Subscriber {
@@ -117,6 +119,7 @@ impl Subscriber {
             end: u64::MAX,
             end_time: None,
             is_paused: false,
+            outputs: OutputWatch::default(),
         })
     }
 
@@ -211,6 +214,7 @@ impl Subscriber {
             loop {
                 self.find_end()?;
                 if self.has_ended() {
+                    self.close_outputs();
                     return Ok(None);
                 }
                 // An earlier call may have noticed a wake.
@@ -224,7 +228,14 @@ impl Subscriber {
                 }
             }
         }
-        Ok(self.feed.take_event())
+        Ok(self
+            .feed
+            .take_event()
+            .inspect(|event| self.outputs.note_event(self.links.cluster_id(), event.producer)))
+    }
+
+    fn close_outputs(&mut self) {
+        self.outputs.close(self.position().offset, &self.feed.filter);
     }
 
     /// Moves to the next event. False: none has arrived.
@@ -377,6 +388,12 @@ impl Cluster {
     /// The same. A node of release 0.3.0 sends all events, so there the client must be allowed to read all topics.
     pub fn subscribe_to(&self, from: StartAt, filters: &[&str]) -> Result<Subscriber, Error> {
         Subscriber::open(self, from, Filter::parse(filters)?)
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        self.close_outputs();
     }
 }
 

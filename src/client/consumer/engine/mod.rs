@@ -3,6 +3,7 @@
 mod batches;
 mod events;
 
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::attempts::Attempts;
@@ -15,6 +16,7 @@ use crate::base::ids::Offset;
 use crate::client::admin::Admin;
 use crate::client::error::Error;
 use crate::client::notice::warn;
+use crate::client::standby::Standby;
 use crate::entry::partitions_in;
 use crate::protocol::client::ConsumerOpened;
 
@@ -63,6 +65,7 @@ pub(super) struct Engine {
     changes: (u32, u32),
     /// The program knows that it waits for another one.
     has_warned: bool,
+    standby: Weak<Standby>,
 }
 
 impl Engine {
@@ -84,6 +87,7 @@ impl Engine {
             event_ns: 0,
             changes: (0, 0),
             has_warned: false,
+            standby: Weak::new(),
         }
     }
 
@@ -131,6 +135,10 @@ impl Engine {
 
     pub const fn set_armed(&mut self, is_armed: bool) {
         self.is_armed = is_armed;
+    }
+
+    pub fn report_takeover_to(&mut self, standby: &Arc<Standby>) {
+        self.standby = Arc::downgrade(standby);
     }
 
     /// All partitions have a position.
@@ -253,6 +261,7 @@ impl Engine {
         (self.has_opened, self.is_draining) = (true, true);
         (self.has_warned, self.stored_ns) = (false, self.storage.now_ns());
         self.worker_mut().note_opened(position);
+        self.standby.upgrade().iter().for_each(|standby| standby.note_takeover());
         // Otherwise a restart could begin elsewhere.
         self.store(partition, opened.attempts);
     }

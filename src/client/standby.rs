@@ -1,0 +1,124 @@
+//! Catches a program that has read its state from its own outputs too early: while another copy still worked.
+//!
+//! The library can't see a program's state, so this is only the clear case. While the consumer stood by, a subscriber of this process
+//! returned its outputs. That subscriber is closed, and the log has later outputs for it.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use super::cluster::{Cluster, lock_unless_forked};
+use super::error::Error;
+use super::filter::Filter;
+use super::subscriber::{StartAt, Subscriber};
+use crate::base::ids::ClusterId;
+
+/// The consumers of this process that began by standing by.
+static ALL: Mutex<Vec<Weak<Standby>>> = Mutex::new(Vec::new());
+/// How many were added. So subscribers need no lock for an event.
+static ADDED: AtomicU64 = AtomicU64::new(0);
+
+pub(super) struct Standby {
+    cluster_id: ClusterId,
+    name: String,
+    reading: Mutex<Reading>,
+}
+
+/// The subscribers that have returned outputs of the consumer.
+#[derive(Default)]
+struct Reading {
+    has_taken_over: bool,
+    open: usize,
+    /// The position and filter of the closed one that has come furthest.
+    closed: Option<(u64, Filter)>,
+}
+
+impl Standby {
+    pub fn add(cluster_id: ClusterId, name: &str) -> Arc<Self> {
+        let standby = Arc::new(Self { cluster_id, name: name.to_owned(), reading: Mutex::default() });
+        if let Some(mut all) = lock_unless_forked(&ALL) {
+            all.retain(|other| other.strong_count() > 0);
+            all.push(Arc::downgrade(&standby));
+            ADDED.fetch_add(1, Ordering::Relaxed);
+        }
+        standby
+    }
+
+    pub fn note_takeover(&self) {
+        lock_unless_forked(&self.reading).iter_mut().for_each(|reading| reading.has_taken_over = true);
+    }
+
+    /// Whether the program lacks outputs of another copy. If the log can't be read, it may.
+    pub fn is_stale(&self, cluster: &Cluster) -> bool {
+        let reading = lock_unless_forked(&self.reading).filter(|reading| reading.open == 0);
+        let Some((position, filter)) = reading.and_then(|reading| reading.closed.clone()) else {
+            return false;
+        };
+        let find_output = || -> Result<bool, Error> {
+            let mut later = Subscriber::open(cluster, StartAt::Offset(position), filter)?;
+            later.end_before(cluster.last_offset()?.unwrap_or(0) + 1);
+            while !later.has_ended() {
+                if later.next(Duration::MAX)?.is_some_and(|event| event.producer == self.name) {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        find_output().unwrap_or(true)
+    }
+
+    /// False: the state that this subscriber reads is new enough.
+    fn begin_reading(&self) -> bool {
+        let Some(mut reading) = lock_unless_forked(&self.reading) else { return false };
+        let counts = !reading.has_taken_over || reading.open > 0 || reading.closed.is_some();
+        reading.open += usize::from(counts);
+        counts
+    }
+}
+
+/// Tells these consumers what a subscriber returns.
+#[derive(Default)]
+pub(super) struct OutputWatch {
+    added: u64,
+    /// The name of each one whose outputs it has not returned yet,
+    unread: Vec<(String, Weak<Standby>)>,
+    /// and the others.
+    read: Vec<Weak<Standby>>,
+}
+
+impl OutputWatch {
+    #[inline]
+    pub fn note_event(&mut self, cluster_id: Option<ClusterId>, producer: &str) {
+        if self.added != ADDED.load(Ordering::Relaxed) || !self.unread.is_empty() {
+            self.compare(cluster_id, producer);
+        }
+    }
+
+    fn compare(&mut self, cluster_id: Option<ClusterId>, producer: &str) {
+        let added = ADDED.load(Ordering::Relaxed);
+        if std::mem::replace(&mut self.added, added) != added
+            && let Some(all) = lock_unless_forked(&ALL)
+        {
+            let unread = all
+                .iter()
+                .filter(|it| !self.read.iter().any(|read| read.ptr_eq(it)))
+                .filter_map(Weak::upgrade);
+            let own = unread.filter(|standby| Some(standby.cluster_id) == cluster_id);
+            self.unread = own.map(|standby| (standby.name.clone(), Arc::downgrade(&standby))).collect();
+        }
+        for (_, standby) in self.unread.extract_if(.., |(name, _)| name == producer) {
+            self.read.extend(standby.upgrade().is_some_and(|it| it.begin_reading()).then_some(standby));
+        }
+    }
+
+    /// The subscriber returns no more events.
+    pub fn close(&mut self, position: u64, filter: &Filter) {
+        for standby in self.read.drain(..).filter_map(|standby| standby.upgrade()) {
+            let Some(mut reading) = lock_unless_forked(&standby.reading) else { continue };
+            reading.open -= 1;
+            if reading.closed.as_ref().is_none_or(|(furthest, _)| *furthest <= position) {
+                reading.closed = Some((position, filter.clone()));
+            }
+        }
+    }
+}
