@@ -240,6 +240,8 @@ pub enum BatcherRequest {
         connection: ConnectionId,
         consumer: ProducerId,
     },
+    /// A connection for publishing has closed.
+    PublisherClosed(ConnectionId),
     /// Any other message, as the client has sent it. The dispatcher has checked that it can be decoded and is allowed.
     Message {
         connection: ConnectionId,

@@ -464,17 +464,19 @@ impl<N: Net> Dispatcher<N> {
     }
 
     fn close(&mut self, client: Client<N::Stream>) {
-        let connection = client.id;
+        let (connection, purpose) = (client.id, client.purpose);
         let Answers { mut uncommitted, mut outputs, consumers, .. } = self.clients.close(client);
         self.shares.release(&mut uncommitted, u64::MAX, self.now_ns);
         self.shares.release(&mut outputs, u64::MAX, self.now_ns);
         self.wake_full_clients();
         self.workers.close(connection, self.now_ns);
-        for consumer in consumers {
-            // After its requests, and before those of the program that continues. No publisher is read while this is held.
-            self.held.push_back(BatcherRequest::ConsumerClosed { connection, consumer });
-            self.retry_held_requests();
-        }
+        // After its requests, and before those of the program that continues. No publisher is read while these are held.
+        self.held.extend(
+            consumers.into_iter().map(|consumer| BatcherRequest::ConsumerClosed { connection, consumer }),
+        );
+        self.held
+            .extend((purpose == Purpose::Publisher).then_some(BatcherRequest::PublisherClosed(connection)));
+        self.retry_held_requests();
     }
 
     fn handle_frames(&mut self, client: &mut Client<N::Stream>) -> Result<usize, String> {

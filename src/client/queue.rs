@@ -42,7 +42,7 @@ pub(super) trait Requests {
     fn rewind(&mut self);
 
     /// A node has accepted a connection.
-    fn on_connected(&mut self, _: &Links, _: LinkRef) {}
+    fn on_connected(&mut self, _: &mut Links, _: LinkRef) {}
 
     /// Takes a message of the leader.
     fn on_answer<'a>(

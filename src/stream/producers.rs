@@ -511,6 +511,14 @@ impl Producers {
         expired.chain(self.table.dispensable_since(0)).find(is_unchanged)
     }
 
+    /// The active anonymous producers without uncommitted changes, the longest idle first.
+    pub fn anonymous_by_idle_time(&self) -> impl Iterator<Item = KnownProducer<'_>> {
+        let unchanged = self.table.longest_idle().filter(|(_, id)| self.overlay.get(*id).is_none());
+        unchanged
+            .filter_map(|(_, id)| self.describe(id))
+            .filter(|known| known.is_anonymous && known.is_active)
+    }
+
     /// True if expired names are kept, as of the end of the log.
     pub fn remembers_names(&self) -> bool {
         self.tail().remembers_names()

@@ -47,6 +47,7 @@ impl<C: Clock> Batcher<C> {
             BatcherRequest::ConsumerClosed { connection, consumer } => {
                 self.publishing.note_closed_consumer(consumer, connection, &self.cx);
             }
+            BatcherRequest::PublisherClosed(connection) => self.publishing.note_closed_publisher(connection),
             BatcherRequest::Message { connection, limited, header, payload } => {
                 let message = ClientMessage::decode(Frame { header, payload: &payload });
                 self.answer(
@@ -71,6 +72,7 @@ impl<C: Clock> Batcher<C> {
                 let open = OpenProducer { name, is_anonymous, consumer: None, service: None };
                 publishing.open_producer(reply_to(request_id), open, cx);
             }
+            ClientMessage::UseProducer { name } => publishing.note_publisher(connection, name),
             ClientMessage::DeleteProducer { request_id, name } => {
                 publishing.delete_producer(reply_to(request_id), name, cx);
             }

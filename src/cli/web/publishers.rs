@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
 use super::error::WebError;
 use super::publish::{Source, compare};
 use crate::cli::interrupt::Interrupt;
+use crate::protocol::client::ABANDONED_AFTER_NS;
 use crate::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher};
 
 /// So many producers keep their publishers.
@@ -138,7 +139,7 @@ impl Publishers {
             return self.publish_first(event);
         }
         loop {
-            let (number, publisher) = self.shared()?;
+            let ((number, publisher), started) = (self.shared()?, Instant::now());
             let error = match publisher.publish(event) {
                 Ok(ack) => return Ok(ack),
                 Err(error) => error,
@@ -150,8 +151,9 @@ impl Publishers {
                     *shared = (number + 1, None);
                 }
             }
-            // The cluster has forgotten the producer after a long pause, so it has not stored this event.
-            if !matches!(reason(&error), Error::IdentityExpired { .. }) {
+            // The cluster forgets a producer only after a pause. If the call was shorter, the event isn't stored.
+            let is_short = started.elapsed() < Duration::from_nanos(ABANDONED_AFTER_NS / 2);
+            if !(is_short && matches!(reason(&error), Error::IdentityExpired { .. })) {
                 return Err(to_web_error(error));
             }
         }

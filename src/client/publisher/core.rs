@@ -18,7 +18,7 @@ use crate::client::notice::{Notice, warn};
 use crate::client::queue::{Answer, Requests};
 use crate::entry::{ID_ATTRIBUTE, IDS_SINCE};
 use crate::protocol::client::{ClientMessage, Publish, ServerMessage};
-use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_5, FEATURE_PRODUCER_NAMES};
+use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_5, FEATURE_PRODUCER_NAMES, FEATURE_USE_PRODUCER};
 
 /// A write takes no more frames after so many bytes. Those that the socket doesn't accept are copied.
 const WRITE_BYTES: usize = 256 << 10;
@@ -206,7 +206,12 @@ impl Requests for Core {
         self.outbox.rewind();
     }
 
-    fn on_connected(&mut self, links: &Links, link: LinkRef) {
+    fn on_connected(&mut self, links: &mut Links, link: LinkRef) {
+        // Any node can become the leader while this publisher is idle.
+        if self.is_anonymous && links.credit_of(link).features & FEATURE_USE_PRODUCER != 0 {
+            links.send(link, &ClientMessage::UseProducer { name: &self.name });
+            links.flush(link);
+        }
         self.event_bytes_max = self.event_bytes_max.min(links.credit_of(link).event_bytes_max);
     }
 

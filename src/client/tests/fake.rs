@@ -391,6 +391,7 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         | ClientMessage::Topics { .. }
         | ClientMessage::Query { .. }
         | ClientMessage::ListTerms { .. }
+        | ClientMessage::UseProducer { .. }
         | ClientMessage::LatencyQuery { .. }
         | ClientMessage::Copy { .. } => close(stream),
         ClientMessage::ListMembers { request_id } => {

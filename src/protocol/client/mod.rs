@@ -32,7 +32,7 @@ pub use latency::{
 pub use leader::{Leader, TransferOutcome};
 pub use list::{List, WireItem};
 pub use members::{ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow, MembersAnswer};
-pub use producers::{PRODUCERS_PAGE_MAX, ProducerRow};
+pub use producers::{ABANDONED_AFTER_NS, PRODUCERS_PAGE_MAX, ProducerRow};
 pub use publish::{
     AckKind, AckRun, EventsError, ProducerOpened, Publish, PublishAck, PublishError, PublishErrorCode,
 };
@@ -281,6 +281,9 @@ wire_messages! {
         /// Requests [`ServerMessage::Terms`]. A subscriber gets them at once, and again before each new term. Others must ask the
         /// leader, which confirms that it leads. Requires the feature `FEATURE_TERMS`.
         LIST_TERMS => ListTerms { request_id: u64 },
+        /// Says that this anonymous producer is in use while the connection is open. It has no reply. Requires the feature
+        /// `FEATURE_USE_PRODUCER`.
+        USE_PRODUCER => UseProducer { name: &'a str as name(PRODUCER_NAME_BYTES_MAX) },
     }
 }
 
@@ -481,6 +484,7 @@ impl<'a> ClientMessage<'a> {
             Self::Ping { .. } | Self::StatusQuery { .. } | Self::CommitQuery { .. } => {
                 (&[Publisher, Subscriber, Control], Permission::None)
             }
+            Self::UseProducer { .. } => (&[Publisher], Permission::None),
             Self::ListTerms { .. } => (&[Publisher, Subscriber], Permission::None),
             // The reader leaves out topics that the client may not read.
             Self::SubscribeCredit { .. } | Self::Topics { .. } => (&[Subscriber], Permission::None),
@@ -537,7 +541,11 @@ impl<'a> ClientMessage<'a> {
             | Self::LatencyQuery { request_id } => *request_id,
             Self::Work(work) => work.request_id,
             Self::Advance(advance) => advance.request_id,
-            Self::Hello(_) | Self::Publish(_) | Self::Subscribe(_) | Self::SubscribeCredit { .. } => 0,
+            Self::Hello(_)
+            | Self::Publish(_)
+            | Self::Subscribe(_)
+            | Self::SubscribeCredit { .. }
+            | Self::UseProducer { .. } => 0,
         }
     }
 

@@ -42,6 +42,8 @@ pub const FEATURE_CLUSTER_VERSION_5: u64 = 4096;
 pub const FEATURE_TERMS: u64 = 8192;
 /// Feature bit: a filter can be a list of them.
 pub const FEATURE_FILTERS: u64 = 16_384;
+/// Feature bit: clients may send the node `use_producer`.
+pub const FEATURE_USE_PRODUCER: u64 = 32_768;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {
@@ -68,7 +70,8 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_CLUSTER_VERSION_4
     | FEATURE_CLUSTER_VERSION_5
     | FEATURE_TERMS
-    | FEATURE_FILTERS;
+    | FEATURE_FILTERS
+    | FEATURE_USE_PRODUCER;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.

@@ -11,6 +11,8 @@ mod queries;
 mod service;
 mod waiters;
 
+use std::collections::BTreeMap;
+
 pub use queries::Query;
 pub use waiters::WaitingRequest;
 
@@ -98,6 +100,9 @@ pub struct Publishing<C> {
     queries: Queries,
     /// When a no-op may next move the log's time on, to let producers expire.
     next_time_entry_ns: u64,
+    /// The producer that each open connection uses.
+    connected: BTreeMap<ConnectionId, Box<str>>,
+    elected_ns: u64,
 }
 
 /// Whether this node accepts events now.
@@ -124,6 +129,8 @@ impl<C: Clock> Publishing<C> {
             programs: Programs::default(),
             queries: Queries::default(),
             next_time_entry_ns: 0,
+            connected: BTreeMap::new(),
+            elected_ns: 0,
         }
     }
 
@@ -184,6 +191,7 @@ impl<C: Clock> Publishing<C> {
             cx.reply(BatcherReply::NotLeader { connection: frame.connection });
             return release(frame, cx);
         }
+        self.note_events_of(frame.connection, frame.producer_id);
         while at < frame.events.len() {
             if !self.has_capacity(cx) {
                 self.batch.unfinished = Some((frame, at));
@@ -376,6 +384,7 @@ impl<C: Clock> Publishing<C> {
 
     /// The new leader commits the entries that it already has, so it must recognize duplicates of their events.
     pub fn start_leading(&mut self, cx: &Context) {
+        self.elected_ns = cx.now_ns;
         self.producers.drop_overlay();
         let (state, last) = (self.position(&cx.log).index, cx.log.last().index);
         let mut index = cx.log.applied().index.max(state).next();

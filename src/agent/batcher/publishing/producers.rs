@@ -1,15 +1,16 @@
 //! Requests to open, list and delete producers.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use super::{Publishing, WaitingRequest, accepts_events};
 use crate::agent::batcher::context::Context;
-use crate::agent::commands::{BatcherReply, ReplyTo};
+use crate::agent::commands::{BatcherReply, ConnectionId, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_S};
-use crate::base::ids::Offset;
+use crate::base::ids::{Offset, ProducerId};
 use crate::entry::{OpenProducer, encode_delete_producer, encode_noop, encode_open_producer, validate_name};
 use crate::protocol::client::{
-    ConsumerRow, PRODUCERS_PAGE_MAX, ProducerRow, RequestErrorCode, ServerMessage,
+    ABANDONED_AFTER_NS, ConsumerRow, PRODUCERS_PAGE_MAX, ProducerRow, RequestErrorCode, ServerMessage,
 };
 use crate::stream::{ConsumerState, KnownProducer, OpenError};
 
@@ -35,7 +36,15 @@ impl<C: Clock> Publishing<C> {
             return cx.refuse(reply_to, RequestErrorCode::BadProducerName, &text);
         }
         if let Err(error) = self.make_space_for(open, cx) {
-            return cx.refuse(reply_to, RequestErrorCode::TooManyProducers, &error.to_string());
+            return match self.find_abandoned() {
+                Some(_) => {
+                    cx.refuse(reply_to, RequestErrorCode::NotReady, "it waits for space for another producer")
+                }
+                None => cx.refuse(reply_to, RequestErrorCode::TooManyProducers, &error.to_string()),
+            };
+        }
+        if open.is_anonymous {
+            self.note_publisher(connection, open.name);
         }
         let known = self.producers.find(open.name).filter(|_| open.consumer == Some(Offset::ZERO));
         let uncounted = known.is_some_and(|known| !self.programs.open(known.id, cx.now_ns));
@@ -57,6 +66,7 @@ impl<C: Clock> Publishing<C> {
     ///
     /// Producers expire by the log's time, which stands still while nothing is appended. So a no-op moves it on before a
     /// client is refused. Then producers without events and expired anonymous ones are deleted, the longest idle first.
+    /// Last come anonymous ones whose programs have gone.
     fn make_space_for(&mut self, open: OpenProducer<'_>, cx: &mut Context) -> Result<(), OpenError> {
         let mut outcome = self.producers.check_open(open);
         if outcome.is_err()
@@ -67,9 +77,15 @@ impl<C: Clock> Publishing<C> {
             outcome = self.producers.check_open(open);
         }
         // Anonymous producers can exceed the limit of names, so one deletion may not be enough.
+        let has_waited = cx.now_ns >= self.elected_ns + ABANDONED_AFTER_NS;
         for _ in 0..DELETED_PER_OPEN_MAX {
             let Err(refusal) = outcome else { break };
-            let Some(id) = self.producers.find_dispensable(refusal) else { break };
+            let is_needed = !open.is_anonymous || matches!(refusal, OpenError::TooMany { .. });
+            let abandoned = || {
+                let known = (is_needed && has_waited).then(|| self.find_abandoned())??;
+                (known.idle_ns >= ABANDONED_AFTER_NS).then_some(known.id)
+            };
+            let Some(id) = self.producers.find_dispensable(refusal).or_else(abandoned) else { break };
             if self.append_request(cx, |context| encode_delete_producer(context, id)).is_none() {
                 break;
             }
@@ -81,6 +97,27 @@ impl<C: Clock> Publishing<C> {
             Err(OpenError::TooManyNames { .. }) if open.is_anonymous => Ok(()),
             outcome => outcome.map(|_| ()),
         }
+    }
+
+    /// The longest idle anonymous producer that no connection uses.
+    fn find_abandoned(&self) -> Option<KnownProducer<'_>> {
+        let used: BTreeSet<&str> = self.connected.values().map(|name| &**name).collect();
+        self.producers.anonymous_by_idle_time().find(|known| !used.contains(known.name))
+    }
+
+    pub fn note_publisher(&mut self, connection: ConnectionId, name: &str) {
+        self.connected.insert(connection, name.into());
+    }
+
+    /// Older clients show only by their events which producer they use.
+    pub(super) fn note_events_of(&mut self, connection: ConnectionId, id: ProducerId) {
+        if !self.connected.contains_key(&connection) {
+            self.connected.extend(self.producers.name_of(id).map(|name| (connection, name.into())));
+        }
+    }
+
+    pub fn note_closed_publisher(&mut self, connection: ConnectionId) {
+        self.connected.remove(&connection);
     }
 
     pub fn delete_producer(&mut self, reply_to: ReplyTo, name: &str, cx: &mut Context) {

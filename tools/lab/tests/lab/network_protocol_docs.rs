@@ -418,6 +418,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::Topics { request_id: 5, offset: Offset::ZERO, filter: "orders.*" }),
         ("", ClientMessage::Query { request_id: 5, name: "ledger", offset: Offset(1707), request: b"bob" }),
         ("", ClientMessage::ListTerms { request_id: 5 }),
+        ("", ClientMessage::UseProducer { name: "publish-1" }),
         ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
         (
             "",
