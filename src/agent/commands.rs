@@ -13,7 +13,7 @@ use crate::entry::{Configuration, Entry, LogBase, Member};
 use crate::log::{CheckpointRequest, Corruption, DiskErrorKind, ReadError, SegmentStart, StoredHardState};
 use crate::net::SharedBytes;
 use crate::protocol::client::{
-    AckRun, COUNTERS_MAX, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage, StatusReply,
+    AckRun, COUNTERS_MAX, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage, StatusReply, Waiting,
 };
 use crate::protocol::frame::{Frame, FrameHeader};
 use crate::protocol::peer::{CheckpointChunk, PeerHello, RepairMessage, Report};
@@ -496,6 +496,29 @@ pub struct CatchUpReply {
     pub first: LogIndex,
     /// Contiguous entries from `first` (at least one), or the error.
     pub entries: Result<Vec<Entry>, ReadError>,
+}
+
+/// Batcher to reader, and back with the results: find the oldest event that waits for each of these consumers.
+#[derive(Debug)]
+pub struct WaitingSearch {
+    /// `None`: it is for the metrics.
+    pub reply_to: Option<ReplyTo>,
+    pub consumers: Vec<SearchedConsumer>,
+    /// Last index to read. It is committed.
+    pub upto: LogIndex,
+    /// The first event that doesn't count.
+    pub end: Offset,
+    pub log_time_ns: u64,
+}
+
+#[derive(Debug)]
+pub struct SearchedConsumer {
+    pub name: String,
+    pub filter: TopicFilter,
+    /// One for each partition.
+    pub positions: Vec<Offset>,
+    /// The reader works on those that are `Searching`.
+    pub result: Waiting,
 }
 
 /// Delivery to reader: search the committed log.

@@ -554,7 +554,10 @@ impl<N: Net> Dispatcher<N> {
         *is_worker |= matches!(message, ClientMessage::Work(_));
         let may_open = |name| !*is_worker || self.old_node.is_some() || self.workers.may_open(id, name);
         Ok(match message {
-            ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO } if !may_open(name) => {
+            ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO }
+            | ClientMessage::OpenWithFilter { request_id, name, .. }
+                if !may_open(name) =>
+            {
                 self.refuse(
                     *request_id,
                     RequestErrorCode::NotReady,

@@ -3,7 +3,7 @@
 use super::commands::{
     BatcherReply, BatcherRequest, CatchUpReply, CatchUpRequest, ColdReadReply, ColdReadRequest,
     ConductorNotice, ConductorRequest, LinkClosed, LinkState, LogCommand, LogEvent, NewClient, NewPeer,
-    PeerMessage, SenderCommand,
+    PeerMessage, SenderCommand, WaitingSearch,
 };
 use super::control::CommitTail;
 pub use super::gauge::ConnectionGauge;
@@ -108,6 +108,8 @@ pub struct BatcherRings {
     pub to_reader: RingSender<CatchUpRequest>,
     /// Entries from the log.
     pub from_reader: RingReceiver<CatchUpReply>,
+    /// Searches for the events that wait for consumers, and their results.
+    pub searches: (RingSender<WaitingSearch>, RingReceiver<WaitingSearch>),
     /// Committed entries.
     pub to_delivery: RingSender<DeliveryNotice>,
     /// The newest commit position.
@@ -142,6 +144,8 @@ pub struct ReaderRings<F> {
     pub from_batcher: RingReceiver<CatchUpRequest>,
     /// Entries for peers.
     pub to_batcher: RingSender<CatchUpReply>,
+    /// The results of searches for the events that wait for consumers, and the requests.
+    pub searches: (RingSender<WaitingSearch>, RingReceiver<WaitingSearch>),
     /// Requests for a subscriber's entries.
     pub from_delivery: RingReceiver<ColdReadRequest>,
     /// Entries for subscribers.
@@ -224,6 +228,8 @@ mod capacity {
     pub const SEGMENTS: usize = 1024;
     /// Each peer and each subscription has one request at a time.
     pub const READS: usize = 1024;
+    /// Each has up to 64 consumers.
+    pub const SEARCHES: usize = 32;
     /// Committed entries for subscribers.
     pub const COMMITTED: usize = 4096;
     /// Messages to a peer. The replication window keeps fewer in flight.
@@ -327,6 +333,10 @@ pub fn make_rings<S, F>(
         ring(capacity::READS, wake(AgentRole::Reader), stalls("ring_stalls_catch_up_requests"));
     let (caught_out, caught_in) =
         ring(capacity::READS, batcher_wake.clone(), stalls("ring_stalls_catch_up_replies"));
+    let (search_out, search_in) =
+        ring(capacity::SEARCHES, wake(AgentRole::Reader), stalls("ring_stalls_searches"));
+    let (result_out, result_in) =
+        ring(capacity::SEARCHES, batcher_wake.clone(), stalls("ring_stalls_search_results"));
     let (new_peers, new_peers_in) = ring(capacity::NEW_PEERS, batcher_wake, stalls("ring_stalls_new_peers"));
     let (cold_out, cold_in) =
         ring(capacity::READS, wake(AgentRole::Reader), stalls("ring_stalls_cold_requests"));
@@ -373,6 +383,7 @@ pub fn make_rings<S, F>(
             from_writer: events_in,
             to_reader: catch_up_out,
             from_reader: caught_in,
+            searches: (search_out, result_in),
             to_delivery: committed_out,
             commit_tail: commit_tail.clone(),
             terms: terms.clone(),
@@ -392,6 +403,7 @@ pub fn make_rings<S, F>(
             from_writer: catalog_in,
             from_batcher: catch_up_in,
             to_batcher: caught_out,
+            searches: (result_out, search_in),
             from_delivery: cold_in,
             to_delivery: cold_reply_out,
             commit_tail: commit_tail.clone(),

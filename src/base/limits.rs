@@ -9,6 +9,8 @@ pub const EVENT_BODY_BYTES_MAX: usize = 1 << 20;
 pub const TOPIC_BYTES_MAX: usize = 255;
 /// Most filters of one reader.
 pub const FILTERS_MAX: usize = 32;
+/// The longest filter of a consumer that the cluster stores. A checkpoint must hold one for each name.
+pub const STORED_FILTER_BYTES_MAX: usize = 800;
 /// Longest producer name.
 pub const PRODUCER_NAME_BYTES_MAX: usize = 255;
 /// Largest encoded attributes of one event, all together.
@@ -32,7 +34,7 @@ pub const NODES_MAX: usize = 7;
 /// The cluster version of a new cluster (decision 0006).
 pub const CLUSTER_VERSION_FIRST: u32 = 1;
 /// The newest cluster version that this build supports.
-pub const CLUSTER_VERSION_MAX: u32 = 5;
+pub const CLUSTER_VERSION_MAX: u32 = 6;
 /// Most attributes of one event.
 pub const ATTRIBUTES_COUNT_MAX: usize = 64;
 /// Longest id of an event.

@@ -14,8 +14,8 @@ use crate::protocol::client::{
     Purpose, RequestErrorCode, ServerMessage, TransferOutcome,
 };
 use crate::protocol::frame::{
-    FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3, FEATURE_CONSUMER_DETAILS, FEATURE_FILTERS,
-    FEATURE_TOPICS, FEATURE_WORKERS,
+    FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3, FEATURE_CLUSTER_VERSION_6,
+    FEATURE_CONSUMER_DETAILS, FEATURE_FILTERS, FEATURE_TOPICS, FEATURE_WORKERS,
 };
 
 const INBOX_BYTES: usize = 32 << 10;
@@ -298,6 +298,7 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
         | ClientMessage::DeleteConsumer { .. }
         | ClientMessage::OffsetAt { .. } => FEATURE_CLUSTER_VERSION_3,
         ClientMessage::WindowEnd { .. } | ClientMessage::DescribeConsumers { .. } => FEATURE_CONSUMER_DETAILS,
+        ClientMessage::FindWaiting { .. } => FEATURE_CLUSTER_VERSION_6,
         ClientMessage::ListWorkers { .. } => FEATURE_WORKERS,
         ClientMessage::Topics { filter, .. } if filter.contains(' ') => FEATURE_FILTERS,
         ClientMessage::Topics { .. } => FEATURE_TOPICS,
@@ -329,6 +330,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::TopicRows { request_id, .. }
         | ServerMessage::QueryReply { request_id, .. }
         | ServerMessage::Terms { request_id, .. }
+        | ServerMessage::Waiting { request_id, .. }
         | ServerMessage::RequestError { request_id, .. } => Some(*request_id),
         ServerMessage::ConsumerOpened(opened) => Some(opened.request_id),
         ServerMessage::Status(status) => Some(status.request_id),

@@ -11,11 +11,14 @@ use super::subscriber::StartAt;
 use crate::base::ids::Offset;
 use crate::entry::{consumer_of, partitions_in, split_partition};
 use crate::protocol::client::{
-    ClientMessage, ConsumerDetails, ConsumerOpened, ConsumerRow, RequestErrorCode, ServerMessage, WorkerRow,
+    ClientMessage, ConsumerDetails, ConsumerName, ConsumerOpened, ConsumerRow, RequestErrorCode,
+    SEARCHED_MAX, ServerMessage, Waiting, WorkerRow,
 };
 
 /// How long to wait for an event that only tells the time.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the leader may search for waiting events. The next call continues there.
+const SEARCH_NS: u64 = 3 * crate::base::clock::NS_PER_S;
 
 /// A consumer that the cluster knows, and how far it is behind. For a shared one, each value is that of its worst partition.
 ///
@@ -37,6 +40,9 @@ pub struct ConsumerStatus {
     pub events_behind: u64,
     /// Time since the event at `position` was written. Zero: it is not behind. `None`: that event can't be read.
     pub time_behind: Option<Duration>,
+    /// Time since the oldest event was written that it still has to handle: only of its own topics, and not its outputs. Zero: no
+    /// event waits. `None`: not known, for example because a program of release 0.3.0 has opened it last.
+    pub time_waiting: Option<Duration>,
     /// Number of unread events that retention has deleted. If there are any, the consumer gets no more events until it is
     /// [reset](Cluster::reset_consumer).
     pub deleted_unread: u64,
@@ -113,7 +119,8 @@ impl Cluster {
                 Err(error) => return Err(error),
             }
             if after.is_empty() {
-                return Ok(merge_partitions(all));
+                let mut all = merge_partitions(all);
+                return admin.find_waiting(&mut all).map(|()| all);
             }
         }
     }
@@ -123,10 +130,12 @@ impl Cluster {
     /// # Errors
     /// No consumer has this name, a node is too old for consumers, or there is no leader in time.
     pub fn consumer_status(&self, name: &str) -> Result<ConsumerStatus, Error> {
-        let mut rows = self.rows_of(&mut Admin::new(self)?, name)?;
+        let mut admin = Admin::new(self)?;
+        let mut rows = self.rows_of(&mut admin, name)?;
         if split_partition(name).is_none() {
             rows = merge_partitions(rows);
         }
+        admin.find_waiting(&mut rows)?;
         rows.pop().ok_or_else(|| Error::UnknownConsumer { name: name.to_owned(), is_deleted: false })
     }
 
@@ -292,6 +301,34 @@ impl Admin {
         )
     }
 
+    /// Adds how long events wait. It stays unknown with an older leader, or if the search takes too long.
+    fn find_waiting(&mut self, consumers: &mut [ConsumerStatus]) -> Result<(), Error> {
+        let started_ns = self.links().now_ns();
+        for page in consumers.chunks_mut(SEARCHED_MAX) {
+            let results = loop {
+                let names = || page.iter().map(|consumer| ConsumerName { name: &consumer.name }).collect();
+                let found = self.ask(
+                    |request_id, _| ClientMessage::FindWaiting { request_id, consumers: names() },
+                    |answer| match answer {
+                        ServerMessage::Waiting { results, .. } => Some(Verdict::Done(results.clone())),
+                        answer => judge_error("", answer),
+                    },
+                );
+                match found {
+                    Err(Error::OldClusterVersion) => return Ok(()),
+                    Ok(results)
+                        if results.contains(&Waiting::Searching)
+                            && self.links().now_ns() < started_ns + SEARCH_NS => {}
+                    found => break found?,
+                }
+            };
+            for (consumer, result) in page.iter_mut().zip(results) {
+                consumer.time_waiting = result.age_ns().map(Duration::from_nanos);
+            }
+        }
+        Ok(())
+    }
+
     /// Some of the consumers with names after `after`, sorted by name. Empty: there are no more.
     fn list_consumers(&mut self, after: &str) -> Result<Vec<ConsumerStatus>, Error> {
         self.ask(
@@ -401,6 +438,7 @@ impl From<&ConsumerDetails<'_>> for ConsumerStatus {
             position: has_position.then_some(details.position.0),
             events_behind: details.events_behind,
             time_behind: is_known.then(|| Duration::from_nanos(details.time_behind_ns)),
+            time_waiting: None,
             deleted_unread: details.deleted_unread,
             attempts: details.attempts,
             epoch: details.epoch.0,
@@ -417,6 +455,7 @@ impl From<&ConsumerRow<'_>> for ConsumerStatus {
             position: (row.position != Offset::ZERO).then_some(row.position.0),
             events_behind: 0,
             time_behind: None,
+            time_waiting: None,
             deleted_unread: 0,
             attempts: row.attempts,
             epoch: row.epoch.0,

@@ -24,6 +24,8 @@ pub const CONSUMERS_SINCE: u32 = 3;
 pub const SERVICES_SINCE: u32 = 4;
 /// The first cluster version with ids of events.
 pub const IDS_SINCE: u32 = 5;
+/// The first cluster version that stores the filters of consumers.
+pub const FILTERS_SINCE: u32 = 6;
 
 layout! {
     pub(super) struct ConfigurationHeader {

@@ -40,7 +40,9 @@ mod view;
 pub use advance::{ConsumerPosition, POSITION_ATTRIBUTE, POSITIONS_MAX, PositionsView};
 pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE};
 pub use batch::BatchAccumulator;
-pub use configuration::{CONSUMERS_SINCE, Configuration, IDS_SINCE, Member, MemberAddresses, SERVICES_SINCE};
+pub use configuration::{
+    CONSUMERS_SINCE, Configuration, FILTERS_SINCE, IDS_SINCE, Member, MemberAddresses, SERVICES_SINCE,
+};
 pub use error::EntryError;
 pub use event::{
     EVENT_BYTES_MIN, EventParts, EventView, check_event, checked_events, encode_event, encoded_event_bytes,
@@ -52,7 +54,7 @@ pub use header::{
     TRAILER_MAGIC, chain64,
 };
 pub use names::{find_foreign_wildcard, validate_name, validate_topic};
-pub use open_producer::OpenProducer;
+pub use open_producer::{OpenProducer, put_filter, read_filter};
 pub use owned::Entry;
 pub use partition::{
     KEY_ATTRIBUTE, PARTITIONS, consumer_of, partition_name, partition_of, partitions_in, split_partition,

@@ -9,16 +9,18 @@ use super::trim::LogStart;
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, Offset, ProducerId};
 use crate::base::layout::layout;
+use crate::base::limits::STORED_FILTER_BYTES_MAX;
 
 const ANONYMOUS: u8 = 1;
 const CONSUMER: u8 = 2;
 const SERVICE: u8 = 3;
+const FILTERED_CONSUMER: u8 = 4;
 
 layout! {
     pub(super) struct OpenProducerHeader {
         name_bytes: u8, from 1;
-        /// 0: publisher; 1: anonymous publisher, whose name is used only once; 2: consumer; 3: service.
-        kind: u8, to SERVICE, reserved 6;
+        /// 0: publisher; 1: anonymous publisher, whose name is used only once; 2: consumer; 3: service; 4: consumer with its filter.
+        kind: u8, to FILTERED_CONSUMER, reserved 6;
     }
 }
 
@@ -36,6 +38,8 @@ pub struct OpenProducer<'a> {
     pub is_anonymous: bool,
     /// For a consumer: its new position. Zero: it continues at the stored one. Only from cluster version 3 on.
     pub consumer: Option<Offset>,
+    /// For a consumer that continues: its filter, as in a request. Empty: not known. Only from cluster version 6 on.
+    pub filter: &'a str,
     /// For a service: where it begins. Only from cluster version 4 on.
     pub service: Option<LogStart>,
 }
@@ -43,7 +47,7 @@ pub struct OpenProducer<'a> {
 impl<'a> From<&'a str> for OpenProducer<'a> {
     /// A name that will be used again.
     fn from(name: &'a str) -> Self {
-        Self { name, is_anonymous: false, consumer: None, service: None }
+        Self { name, is_anonymous: false, consumer: None, filter: "", service: None }
     }
 }
 
@@ -57,7 +61,11 @@ impl<'a> OpenProducer<'a> {
         let mut reader = ByteReader::new(body);
         let OpenProducerHeader { name_bytes, kind } = OpenProducerHeader::parse(&mut reader)?;
         let name = decode_name(reader.take(usize::from(name_bytes))?)?;
-        let consumer = if kind == CONSUMER { Some(Offset(reader.u64()?)) } else { None };
+        let (consumer, filter) = match kind {
+            CONSUMER => (Some(Offset(reader.u64()?)), ""),
+            FILTERED_CONSUMER => (Some(Offset::ZERO), read_filter(&mut reader)?),
+            _ => (None, ""),
+        };
         let service = if kind == SERVICE { Some(LogStart::parse(&mut reader)?) } else { None };
         if reader.left() != 0 {
             return Err(EntryError::Malformed("bytes follow the last field of open_producer"));
@@ -65,12 +73,28 @@ impl<'a> OpenProducer<'a> {
         if consumer.is_some_and(|position| position.0 > COUNTER_MAX) {
             return Err(EntryError::OutOfRange("position"));
         }
-        Ok(Self { name, is_anonymous: kind == ANONYMOUS, consumer, service })
+        Ok(Self { name, is_anonymous: kind == ANONYMOUS, consumer, filter, service })
     }
+}
+
+/// Appends a consumer's filter, with its length.
+pub fn put_filter(out: &mut Vec<u8>, filter: &str) {
+    assert!((1..=STORED_FILTER_BYTES_MAX).contains(&filter.len()), "the leader stores no longer filter");
+    out.put_u16(filter.len() as u16);
+    out.put(filter.as_bytes());
+}
+
+pub fn read_filter<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, EntryError> {
+    let bytes = usize::from(reader.u16()?);
+    let filter = std::str::from_utf8(reader.take(bytes)?)
+        .ok()
+        .filter(|_| (1..=STORED_FILTER_BYTES_MAX).contains(&bytes));
+    filter.ok_or(EntryError::Malformed("a consumer has an invalid filter"))
 }
 
 pub(super) const fn body_bytes(open: OpenProducer<'_>) -> usize {
     let rest = match (open.consumer, open.service) {
+        (Some(_), _) if !open.filter.is_empty() => 2 + open.filter.len(),
         (Some(_), _) => 8,
         (None, Some(_)) => LogStart::BYTES,
         (None, None) => 0,
@@ -82,6 +106,7 @@ pub(super) const fn body_bytes(open: OpenProducer<'_>) -> usize {
 pub(super) fn encode_body(out: &mut Vec<u8>, open: OpenProducer<'_>) {
     assert!(open.name.len() <= 255, "the name must be valid");
     let kind = match open.consumer {
+        Some(_) if !open.filter.is_empty() => FILTERED_CONSUMER,
         Some(_) => CONSUMER,
         None if open.service.is_some() => SERVICE,
         None if open.is_anonymous => ANONYMOUS,
@@ -89,7 +114,9 @@ pub(super) fn encode_body(out: &mut Vec<u8>, open: OpenProducer<'_>) {
     };
     out.put(&OpenProducerHeader { name_bytes: open.name.len() as u8, kind }.encode());
     out.put(open.name.as_bytes());
-    if let Some(position) = open.consumer {
+    if kind == FILTERED_CONSUMER {
+        put_filter(out, open.filter);
+    } else if let Some(position) = open.consumer {
         out.put_u64(position.0);
     } else if let Some(start) = open.service {
         out.put(&start.encode());

@@ -66,6 +66,8 @@ pub struct ConsumerGauges {
     pub name: String,
     /// Time since its first unread event was written.
     pub behind_ms: u64,
+    /// The same for the events that it has to handle. Zero: none waits. `None`: not known.
+    pub waiting_ms: Option<u64>,
     /// How often it has started this event.
     pub attempts: u32,
     /// Unread events that were deleted.

@@ -14,13 +14,14 @@ use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
 use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::{Layout, LayoutError, layout};
 use crate::base::limits::PRODUCER_RUNS_MAX;
-use crate::entry::{IDS_SINCE, validate_name};
+use crate::entry::{IDS_SINCE, put_filter, read_filter, validate_name};
 
 const FLAG_ANONYMOUS: u8 = 1;
 const FLAG_EXPIRED: u8 = 2;
 const FLAG_CONSUMER: u8 = 4;
 const FLAG_RESET: u8 = 8;
 const FLAG_SERVICE: u8 = 16;
+const FLAG_FILTER: u8 = 32;
 
 /// For the tables of `docs/PROTOCOL.md`.
 pub const LAYOUTS: &[Layout] = &[
@@ -56,7 +57,7 @@ layout! {
         epoch: Epoch, from 1;
         name_bytes: u8, from 1;
         run_count: u8, to PRODUCER_RUNS_MAX;
-        /// 1: anonymous; 2: expired; 4: consumer; 8: consumer whose last opening was a reset; 16: consumer that is a service. 0 where names are not remembered.
+        /// 1: anonymous; 2: expired; 4: consumer; 8: consumer whose last opening was a reset; 16: consumer that is a service; 32: consumer with a filter. 0 where names are not remembered.
         flags: u8, reserved 1;
         next_sequence: Sequence;
         /// The log time at which it was last active.
@@ -134,6 +135,7 @@ impl Producers {
             if let Some(ConsumerState { position, attempts, service, .. }) = producer.consumer {
                 out.put(&ConsumerRow { position, attempts }.encode());
                 service.iter().for_each(|saved| out.put(&saved.encode()));
+                producer.filter.iter().for_each(|filter| put_filter(out, filter));
             }
         }
         out.reserve(self.table().ids.len() * IdRow::BYTES);
@@ -196,6 +198,7 @@ fn flags_of(producer: &Producer) -> u8 {
         (producer.consumer.is_some(), FLAG_CONSUMER),
         (producer.consumer.is_some_and(|consumer| consumer.is_reset), FLAG_RESET),
         (producer.saved_state().is_some(), FLAG_SERVICE),
+        (producer.filter.is_some(), FLAG_FILTER),
     ];
     flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum()
 }
@@ -206,7 +209,8 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut Table) -> Result<Pro
     let is_expired = flags & FLAG_EXPIRED != 0;
     // A consumer is neither anonymous nor expired.
     let is_valid = flags <= FLAG_ANONYMOUS | FLAG_EXPIRED
-        || [0, FLAG_RESET, FLAG_SERVICE].contains(&(flags - FLAG_CONSUMER));
+        || [0, FLAG_RESET, FLAG_SERVICE, FLAG_FILTER, FLAG_FILTER | FLAG_RESET]
+            .contains(&(flags - FLAG_CONSUMER));
     if !is_valid || (flags != 0 && !table.log_state.remembers_names()) || (is_expired && run_count > 0) {
         return Err(StateError::Malformed("a producer has invalid flags or counts"));
     }
@@ -221,6 +225,11 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut Table) -> Result<Pro
         let service = (flags & FLAG_SERVICE != 0).then(|| SavedState::parse(reader)).transpose()?;
         let is_reset = flags & FLAG_RESET != 0;
         producer.consumer = Some(ConsumerState { position, attempts, is_reset, service });
+        if flags & FLAG_FILTER != 0 {
+            producer.set_filter(
+                read_filter(reader).map_err(|_| StateError::Malformed("a consumer has an invalid filter"))?,
+            );
+        }
     }
     let known = id.0 <= table.log_state.index.0 && last_active_ns <= table.log_state.log_time_ns;
     if !known || !table.insert(id, producer) {

@@ -84,7 +84,10 @@ impl ConsumerState {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Producer {
     pub(super) name: Arc<str>,
+    /// Also of the filter.
     name_hash: u64,
+    /// Of the program that has opened this consumer last. `None`: not known.
+    pub(super) filter: Option<Arc<str>>,
     /// Increased each time the name is opened.
     pub(super) epoch: Epoch,
     /// The next sequence; 1 for a new producer.
@@ -104,7 +107,8 @@ impl Producer {
     pub(super) fn new(name: &str, epoch: Epoch, next_sequence: Sequence, last_active_ns: u64) -> Self {
         Self {
             name: Arc::from(name),
-            name_hash: hash64(0, name.as_bytes()),
+            name_hash: hash_name(name, None),
+            filter: None,
             epoch,
             next_sequence,
             runs: Runs::default(),
@@ -113,6 +117,12 @@ impl Producer {
             is_expired: false,
             consumer: None,
         }
+    }
+
+    /// Empty: it isn't known.
+    pub(super) fn set_filter(&mut self, filter: &str) {
+        self.filter = (!filter.is_empty()).then(|| filter.into());
+        self.name_hash = hash_name(&self.name, self.filter.as_deref());
     }
 
     /// The leader can delete it to make space for a new name: it has no events, or its name will not be used again.
@@ -154,6 +164,10 @@ impl Producer {
         let Some(SavedState { next_index, first_part, bytes }) = service else { return hash };
         [next_index.0, first_part.0, bytes].into_iter().fold(hash, fold64)
     }
+}
+
+fn hash_name(name: &str, filter: Option<&str>) -> u64 {
+    filter.into_iter().fold(hash64(0, name.as_bytes()), |hash, filter| hash64(hash, filter.as_bytes()))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -303,7 +317,7 @@ impl Table {
     #[cfg(test)]
     pub(super) fn recompute_checksum(&self) -> u64 {
         self.producers.iter().fold(self.ids.checksum(), |sum, (id, producer)| {
-            let name_hash = hash64(0, producer.name.as_bytes());
+            let name_hash = hash_name(&producer.name, producer.filter.as_deref());
             sum ^ producer.hash_with(*id, name_hash, producer.runs.recompute_hash())
         })
     }
@@ -392,6 +406,9 @@ impl Table {
                     producer.is_anonymous &= open.is_anonymous;
                     if let Some(consumer) = &mut producer.consumer {
                         consumer.open(open.consumer.unwrap_or_default());
+                        if !consumer.is_reset {
+                            producer.set_filter(open.filter);
+                        }
                     }
                 });
                 return OpenOutcome::Opened(id);
@@ -408,6 +425,7 @@ impl Table {
             producer.is_anonymous = open.is_anonymous;
             let consumer = open.consumer.map(|_| ConsumerState::default());
             producer.consumer = consumer.or(open.service.map(ConsumerState::of_service));
+            producer.set_filter(open.filter);
         }
         assert!(self.insert(index_id, producer), "the id is the index of this entry, so it is unique");
         OpenOutcome::Opened(index_id)
@@ -511,6 +529,11 @@ impl Producers {
     /// The committed consumers that have started their event more than once, those with the most attempts first.
     pub fn retrying_consumers(&self) -> impl Iterator<Item = (&str, ConsumerState)> {
         self.table().retrying.iter().rev().filter_map(|(_, id)| self.table().describe_consumer(*id))
+    }
+
+    /// The committed filter of a consumer, as in a request. `None`: it isn't known.
+    pub fn filter_of(&self, id: ProducerId) -> Option<&str> {
+        self.table().get(id)?.filter.as_deref()
     }
 
     /// The committed consumers that have a position, the one that is furthest behind first.

@@ -92,7 +92,7 @@ impl TestLog {
     }
 
     pub(super) fn open_anonymous(&mut self, name: &str) -> Entry {
-        let open = OpenProducer { name, is_anonymous: true, consumer: None, service: None };
+        let open = OpenProducer { name, is_anonymous: true, consumer: None, filter: "", service: None };
         let entry = encode_open_producer(&self.context(), open).unwrap();
         self.add(entry)
     }
@@ -170,7 +170,13 @@ impl TestLog {
 }
 
 pub(super) const fn consumer(reset_to: u64) -> OpenProducer<'static> {
-    OpenProducer { name: CONSUMER, is_anonymous: false, consumer: Some(Offset(reset_to)), service: None }
+    OpenProducer {
+        name: CONSUMER,
+        is_anonymous: false,
+        consumer: Some(Offset(reset_to)),
+        filter: "",
+        service: None,
+    }
 }
 
 /// `classify` with plain numbers, for publishers and consumers.

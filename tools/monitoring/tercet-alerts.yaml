@@ -138,7 +138,10 @@ groups:
 
       - alert: TercetConsumerBehind
         # Add your consumers that are always behind, for example nightly jobs: consumer!~"nightly-report|backup-.*"
-        expr: max by (job, consumer) (max_over_time(tercet_consumer_behind_seconds{consumer!~"nightly-.*"}[5m])) > 900
+        # Events of other topics count only if the leader doesn't know the consumer's filter.
+        expr: >-
+          (max by (job, consumer) (max_over_time(tercet_consumer_waiting_seconds{consumer!~"nightly-.*"}[5m]))
+          or max by (job, consumer) (max_over_time(tercet_consumer_behind_seconds{consumer!~"nightly-.*"}[5m]))) > 900
         labels: { severity: warning }
         annotations:
           summary: "Consumer {{ $labels.consumer }} is {{ $value | humanizeDuration }} behind"

@@ -151,7 +151,7 @@ impl<C: Clock> Batcher<C> {
             .set(late.iter().map(|consumer| consumer.attempts).max().unwrap_or(0).into());
         counters.consumers_failing.set(count(|consumer| consumer.attempts >= FAILING_ATTEMPTS));
         counters.consumers_deleted_unread.set(count(|consumer| consumer.deleted_unread > 0));
-        self.cx.registry.set_consumers(late);
+        self.set_consumer_gauges(late);
     }
 
     /// The commit index of the current leader, if it has sent one.

@@ -47,6 +47,7 @@ mod start;
 mod timers;
 mod times;
 mod transfer;
+mod waiting;
 
 pub use log_tail::LogPosition;
 pub(super) use members::recovery_advice;
@@ -103,6 +104,7 @@ pub struct Batcher<C> {
     /// Clients that wait for the end of a time window, in the order of the log.
     window_ends: VecDeque<WindowEnd>,
     write_times: WriteTimes,
+    waiting_times: waiting::WaitingTimes,
     retention: Retention,
     disk_watch: DiskWatch,
     leader_watch: LeaderWatch,
@@ -130,7 +132,7 @@ impl<C: Clock> Agent for Batcher<C> {
         if self.disk_watch.watch(&self.members, &self.peers, &mut self.cx) {
             self.notify_subscribers();
         }
-        work += self.receive_from_peers();
+        work += self.receive_from_peers() + self.receive_searches();
         work += self.fire_timers();
         // Publishers must not be served after a loss of leadership.
         self.handle_ready();

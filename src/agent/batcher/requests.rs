@@ -6,8 +6,8 @@ use crate::agent::access::LimitedClient;
 use crate::agent::commands::{BatcherReply, BatcherRequest, ConnectionId, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::Offset;
-use crate::base::limits::ID_BYTES_MAX;
-use crate::entry::{CONSUMERS_SINCE, IDS_SINCE, OpenProducer};
+use crate::base::limits::{ID_BYTES_MAX, STORED_FILTER_BYTES_MAX};
+use crate::entry::{CONSUMERS_SINCE, FILTERS_SINCE, IDS_SINCE, OpenProducer};
 use crate::protocol::client::{
     ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, PublishErrorCode, RequestErrorCode,
     ServerMessage, StatusReply,
@@ -69,7 +69,7 @@ impl<C: Clock> Batcher<C> {
         let reply_to = |request_id| ReplyTo { connection, request_id };
         match message {
             ClientMessage::OpenProducer { request_id, name, is_anonymous } => {
-                let open = OpenProducer { name, is_anonymous, consumer: None, service: None };
+                let open = OpenProducer { name, is_anonymous, consumer: None, filter: "", service: None };
                 publishing.open_producer(reply_to(request_id), open, cx);
             }
             ClientMessage::UseProducer { name } => publishing.note_publisher(connection, name),
@@ -80,7 +80,13 @@ impl<C: Clock> Batcher<C> {
                 publishing.list_producers(reply_to(request_id), after, cx);
             }
             ClientMessage::OpenConsumer { request_id, name, reset_to } => {
-                self.open_consumer(reply_to(request_id), name, reset_to);
+                self.open_consumer(reply_to(request_id), name, (reset_to, ""));
+            }
+            ClientMessage::OpenWithFilter { request_id, name, filter } => {
+                self.open_consumer(reply_to(request_id), name, (Offset::ZERO, filter));
+            }
+            ClientMessage::FindWaiting { request_id, consumers } => {
+                self.find_waiting(reply_to(request_id), &consumers, limited)
             }
             ClientMessage::DeleteConsumer { request_id, name } => {
                 self.delete_consumer(reply_to(request_id), name)
@@ -99,13 +105,7 @@ impl<C: Clock> Batcher<C> {
             }
             ClientMessage::StatusQuery { request_id } => self.answer_status(reply_to(request_id), limited),
             ClientMessage::TransferLeadership { request_id, to } => self.transfer(reply_to(request_id), to),
-            ClientMessage::ListMembers { request_id } => {
-                let answer = Box::new(match cx.raft.is_leader() {
-                    true => MembersAnswer::Members(self.members.list(&self.peers, cx)),
-                    false => MembersAnswer::NotLeader(cx.other_leader()),
-                });
-                cx.answer(connection, &ServerMessage::Members { request_id, answer });
-            }
+            ClientMessage::ListMembers { request_id } => self.list_members(reply_to(request_id)),
             ClientMessage::ChangeMember { request_id, change } => {
                 self.change_member(reply_to(request_id), change);
             }
@@ -143,11 +143,22 @@ impl<C: Clock> Batcher<C> {
         obstacle.filter(|_| self.cx.raft.is_leader()).map(|(_, text)| (PublishErrorCode::NeedsUpgrade, text))
     }
 
-    fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, reset_to: Offset) {
+    fn list_members(&mut self, ReplyTo { connection, request_id }: ReplyTo) {
+        let answer = Box::new(match self.cx.raft.is_leader() {
+            true => MembersAnswer::Members(self.members.list(&self.peers, &self.cx)),
+            false => MembersAnswer::NotLeader(self.cx.other_leader()),
+        });
+        self.cx.answer(connection, &ServerMessage::Members { request_id, answer });
+    }
+
+    fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, (reset_to, filter): (Offset, &str)) {
+        let can_store = self.members.configurations().newest().cluster_version >= FILTERS_SINCE
+            && filter.len() <= STORED_FILTER_BYTES_MAX;
+        let filter = if can_store { filter } else { "" };
         let obstacle = self.members.obstacle_to("consumers", CONSUMERS_SINCE, &self.peers, &self.cx);
         match obstacle.filter(|_| self.cx.raft.is_leader()) {
             Some((code, text)) => self.cx.refuse(reply_to, code, &text),
-            None => self.publishing.open_consumer(reply_to, name, reset_to, &mut self.cx),
+            None => self.publishing.open_consumer(reply_to, name, (reset_to, filter), &mut self.cx),
         }
     }
 

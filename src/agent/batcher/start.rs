@@ -95,6 +95,7 @@ impl<C: Clock> Batcher<C> {
             backup_checkpoint: None,
             window_ends: VecDeque::new(),
             write_times: start.write_times,
+            waiting_times: super::waiting::WaitingTimes::default(),
             retention: Retention::new(start.log_start, start.marks),
             disk_watch: DiskWatch::new(start.disk_progress, settings.election.disk_stall_limit_ns),
             leader_watch: LeaderWatch::default(),

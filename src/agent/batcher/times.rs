@@ -164,6 +164,7 @@ impl<C: Clock> Batcher<C> {
         let gauges = found.into_iter().map(|(name, (position, attempts))| ConsumerGauges {
             name: name.to_owned(),
             behind_ms: self.time_behind_ns(position) / NS_PER_MS,
+            waiting_ms: None,
             attempts,
             deleted_unread: log_start.0.saturating_sub(position.0),
         });

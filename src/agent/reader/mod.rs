@@ -2,12 +2,14 @@
 //! page fault or a bad sector stops this thread and never Raft (rule 9). In between, it writes the topic lists.
 
 mod search;
+mod waiting;
 
 use std::sync::Arc;
 
 use self::search::{Matches, Search};
+use self::waiting::Searched;
 use super::Agent;
-use super::commands::{CatchUpPurpose, CatchUpReply, ColdReadError, ColdReadReply, ColdReadRequest};
+use super::commands::{self, CatchUpPurpose, CatchUpReply, ColdReadError, ColdReadReply, ColdReadRequest};
 use super::control::Control;
 use super::counter_set::counter_set;
 use super::rings::ReaderRings;
@@ -18,6 +20,7 @@ use crate::base::net::Readiness;
 use crate::entry::{Entry, EntryKind, EntryView};
 use crate::log::{CatalogChange, Corruption, Disk, ListStep, LogReader, ReadError, SyncTask, TopicLists};
 use crate::metrics::Counters;
+use crate::stream::TopicFilter;
 
 /// Size and interval of the background reads: at most 100 MB a second.
 const SCRUB_BYTES: u64 = 1 << 20;
@@ -28,6 +31,7 @@ const COMMIT_CHECK_NS: u64 = 50 * NS_PER_MS;
 const LIST_RETRY_NS: u64 = 5 * NS_PER_S;
 /// A search stops after this time, because followers wait for the reader too.
 const SEARCH_NS: u64 = 5 * NS_PER_MS;
+const PIECE_BYTES: usize = 256 << 10;
 const REQUESTS_LIMIT: usize = 16;
 
 counter_set!(ReaderCounters {
@@ -41,6 +45,7 @@ pub struct Reader<D: Disk, C> {
     log: LogReader<D::File>,
     lists: TopicLists<D>,
     matches: Matches,
+    searched: Searched,
     /// When the next step for the lists may run.
     lists_due_ns: u64,
     /// The last list could not be written, and the log says so.
@@ -79,7 +84,7 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
 
     fn do_work(&mut self, now_ns: u64, _readiness: &[Readiness]) -> usize {
         let urgent = self.apply_segment_changes() + self.serve_peers();
-        let searched = self.serve_delivery() + self.serve_service();
+        let searched = self.serve_delivery() + self.serve_service() + self.find_waiting();
         // Searches don't delay the lists. Without lists they would take even longer, and deletions would stop consumers.
         let work = searched + if urgent == 0 { self.write_lists(now_ns) } else { urgent };
         if work == 0 { self.scrub(now_ns) } else { work }
@@ -95,7 +100,7 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
 
     fn is_stalled(&self) -> bool {
         let has_request = self.service.as_ref().is_some_and(|rings| !rings.requests.is_empty());
-        self.caught_up.is_some() || self.cold.is_some() || has_request
+        self.caught_up.is_some() || self.cold.is_some() || has_request || !self.rings.searches.1.is_empty()
     }
 }
 
@@ -114,6 +119,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             log: LogReader::new(),
             lists,
             matches: Matches::default(),
+            searched: Searched::default(),
             lists_due_ns: 0,
             is_failing: false,
             run_sync,
@@ -290,17 +296,44 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         1
     }
 
+    fn find_waiting(&mut self) -> usize {
+        let (results, requests) = &mut self.rings.searches;
+        let Some(mut waiting) = (results.slots() > 0).then(|| requests.pop()).flatten() else { return 0 };
+        let (wanted, filter, upto) = (commands::Wanted::Entries, TopicFilter::All, waiting.upto);
+        let request =
+            ColdReadRequest { key: 0, wanted, filter, offset: Offset::ZERO, upto, bytes_max: PIECE_BYTES };
+        let mut searched = std::mem::take(&mut self.searched);
+        // After an error, the result is unknown. Damage is reported.
+        let _ = self.run_search(&request, |search, is_over| {
+            search.find_waiting(&mut waiting, &mut searched, is_over)
+        });
+        self.searched = searched;
+        assert!(self.rings.searches.0.push(waiting).is_ok(), "the ring had a free slot");
+        1
+    }
+
     fn search(&mut self, request: &ColdReadRequest) -> ColdReadReply {
+        let found = self.run_search(request, |search, is_over| search.run(is_over));
+        ColdReadReply { key: request.key, offset: request.offset, found }
+    }
+
+    /// `run` also gets a function that says when its time is over.
+    fn run_search<T>(
+        &mut self,
+        request: &ColdReadRequest,
+        run: impl FnOnce(&mut Search<'_, D>, &dyn Fn() -> bool) -> Result<T, ColdReadError>,
+    ) -> Result<T, ColdReadError> {
         self.apply_segment_changes();
         let log_start = Offset(self.rings.commit_tail.log_start_offset().max(1));
         let Self { log, lists, matches, counters, clock, .. } = self;
         let end_ns = clock.now_ns() + SEARCH_NS;
-        let mut search = Search { log, lists, matches, counters, request, log_start };
-        let found = search.run(|| clock.now_ns() >= end_ns);
+        let found = run(&mut Search { log, lists, matches, counters, request, log_start }, &|| {
+            clock.now_ns() >= end_ns
+        });
         if let Err(ColdReadError::Corrupt(damage)) = &found {
             self.report(damage);
         }
-        ColdReadReply { key: request.key, offset: request.offset, found }
+        found
     }
 }
 

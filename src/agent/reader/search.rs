@@ -12,11 +12,11 @@ use crate::protocol::client::TOPIC_ROWS_BYTES;
 use crate::stream::{Cursor, TopicFilter};
 
 /// Most lists and pieces of the log for one request. In a real node, the time usually ends first.
-const STEPS_MAX: usize = 64;
+pub(super) const STEPS_MAX: usize = 64;
 const MATCHES_MAX: usize = 16;
 
 /// The first and the last event of a list that match a filter.
-type Span = Option<(Offset, Offset)>;
+pub(super) type Span = Option<(Offset, Offset)>;
 
 /// The latest results. A subscriber of a common topic needs the same one for each piece of a segment.
 #[derive(Default)]
@@ -71,7 +71,7 @@ impl<D: Disk> Search<'_, D> {
         let (mut first, mut last) = (found.next_offset, Offset(COUNTER_MAX));
         let list = self.lists.find(first, *upto).filter(|list| list.first_offset <= first);
         if let Some(list) = list.filter(|_| *filter != TopicFilter::All)
-            && let Some(span) = self.find_span(&list)?
+            && let Some(span) = self.find_span(&list, filter)?
         {
             let Some(span) = span.filter(|(_, last)| *last >= first) else {
                 self.counters.deleted_lists_skipped.add(u64::from(first < self.log.first_offset()));
@@ -95,8 +95,11 @@ impl<D: Disk> Search<'_, D> {
     }
 
     /// `None`: the list can't be used.
-    fn find_span(&mut self, list: &ListHeader) -> Result<Option<Span>, ColdReadError> {
-        let filter = &self.request.filter;
+    pub fn find_span(
+        &mut self,
+        list: &ListHeader,
+        filter: &TopicFilter,
+    ) -> Result<Option<Span>, ColdReadError> {
         if let Some((.., span)) = self.matches.0.iter().find(|known| (&known.0, &known.1) == (list, filter)) {
             return Ok(Some(*span));
         }
@@ -173,7 +176,7 @@ impl<D: Disk> Search<'_, D> {
     }
 
     /// Passes entries to `take`, from the one that contains `offset`, or only comes closer to it. False: the log ends before.
-    fn read_piece(
+    pub fn read_piece(
         &mut self,
         offset: Offset,
         take: impl FnMut(&EntryView<'_>) -> bool,

@@ -40,7 +40,7 @@ fn print(options: &MemberListOptions, consumers: &[ConsumerStatus], json: &Value
     if options.json {
         output::print_json(json)?;
     } else {
-        let head = ["NAME", "POSITION", "EVENTS BEHIND", "TIME BEHIND", "IDLE", "ATTEMPTS"];
+        let head = ["NAME", "POSITION", "EVENTS BEHIND", "TIME BEHIND", "IDLE", "ATTEMPTS", "WAITING"];
         let head = head.map(str::to_owned).to_vec();
         let rows: Vec<Vec<String>> = std::iter::once(head).chain(consumers.iter().map(to_cells)).collect();
         output::print_stdout(output::table(&rows))?;
@@ -100,6 +100,8 @@ fn to_json(consumer: &ConsumerStatus) -> Value {
         "position": consumer.position,
         "events_behind": consumer.events_behind,
         "time_behind_ms": consumer.time_behind.map(|time| time.as_millis() as u64),
+        "has_waiting_events": consumer.time_waiting.map(|time| !time.is_zero()),
+        "time_waiting_ms": consumer.time_waiting.map(|time| time.as_millis() as u64),
         "deleted_unread": consumer.deleted_unread,
         "attempts": consumer.attempts,
         "epoch": consumer.epoch,
@@ -121,5 +123,10 @@ fn to_cells(consumer: &ConsumerStatus) -> Vec<String> {
         consumer.time_behind.map_or_else(|| unmeasured.to_owned(), age_text),
         age_text(consumer.idle),
         consumer.attempts.to_string(),
+        match consumer.time_waiting {
+            None => "unknown".to_owned(),
+            Some(Duration::ZERO) => "none".to_owned(),
+            Some(time) => age_text(time),
+        },
     ]
 }

@@ -309,17 +309,19 @@ const ROWS_MAX = 200;
 const compareNames = (one, other) => one.name < other.name ? -1 : 1;
 
 const CONSUMER_COLUMNS = [
-  ["Name", "name"], ["Behind", "n"], ["Time behind", "n"], ["Position", "n rare"], ["Idle", "n rare"], ["", "n"],
+  ["Name", "name"], ["Behind", "n"], ["Time behind", "n"], ["Waiting", "n"], ["Position", "n rare"],
+  ["Idle", "n rare"], ["", "n"],
 ];
 // A nightly job is always behind, so only a program that runs can be late.
 const isLate = consumer => consumer.deleted_unread > 0 || consumer.attempts > 1 ||
-  consumer.time_behind_ms > 1e4 && consumer.idle_ms < 6e4;
+  (consumer.time_waiting_ms ?? consumer.time_behind_ms) > 1e4 && consumer.idle_ms < 6e4;
 const consumerRow = consumer => {
   const style = isLate(consumer) ? "late" : "", { attempts, deleted_unread: deleted, time_behind_ms: behind } = consumer;
   const note = deleted > 0 ? `${count(deleted)} unread events deleted, perhaps of other topics` : attempts > 1 ? `attempt ${attempts}` : "";
   return [
     named(consumer.name), mark(style, count(consumer.events_behind)),
     mark(style, [behind === null ? "" : duration(behind), note].filter(Boolean).join(" · ")),
+    mark(style, consumer.has_waiting_events ? duration(consumer.time_waiting_ms) : consumer.time_waiting_ms === null ? "unknown" : "none"),
     count(consumer.position), duration(consumer.idle_ms),
     link({ topic: consumer.name + ".dead-letter" }, "dead letters"),
   ];

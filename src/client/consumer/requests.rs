@@ -14,7 +14,7 @@ use crate::entry::{PARTITIONS, partition_name, partitions_in};
 use crate::protocol::client::{
     AdvanceOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
 };
-use crate::protocol::frame::FEATURE_TERMS;
+use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_6, FEATURE_TERMS};
 
 /// Marks the ids of requests that open a partition.
 const OPEN_ID: u64 = 1 << 62;
@@ -75,7 +75,11 @@ impl Requests for ConsumerRequests {
         if unsent != 0 && self.worker.is_allowed(links.now_ns()) {
             for partition in partitions_in(unsent) {
                 let (request_id, name) = (OPEN_ID | partition as u64, &self.name_of(partition));
-                links.send(link, &ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO });
+                let open = match links.credit_of(link).features & FEATURE_CLUSTER_VERSION_6 {
+                    0 => ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO },
+                    _ => ClientMessage::OpenWithFilter { request_id, name, filter: self.worker.filter() },
+                };
+                links.send(link, &open);
             }
             self.opening_sent |= unsent;
         }

@@ -81,6 +81,10 @@ impl Worker {
         &self.name
     }
 
+    pub fn filter(&self) -> &str {
+        &self.filter
+    }
+
     pub const fn is_shared(&self) -> bool {
         self.is_shared
     }

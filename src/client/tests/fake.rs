@@ -392,6 +392,8 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         | ClientMessage::Query { .. }
         | ClientMessage::ListTerms { .. }
         | ClientMessage::UseProducer { .. }
+        | ClientMessage::OpenWithFilter { .. }
+        | ClientMessage::FindWaiting { .. }
         | ClientMessage::LatencyQuery { .. }
         | ClientMessage::Copy { .. } => close(stream),
         ClientMessage::ListMembers { request_id } => {

@@ -62,7 +62,7 @@ enum Source {
     /// A signed counter of each peer.
     Peers(&'static str, f64),
     /// A value of each consumer that is behind or fails.
-    Consumers(fn(&ConsumerGauges) -> f64),
+    Consumers(fn(&ConsumerGauges) -> Option<f64>),
     Histogram(&'static str),
     /// The values of a label, each with its histogram.
     Histograms(&'static str, &'static [(&'static str, &'static str)]),
@@ -274,18 +274,27 @@ pub static FAMILIES: &[Family] = &[
             "consumer_behind",
             "Time since the first unread event of a consumer was written, at the leader. Only consumers that are at least 10 s \
              behind, or repeat an event: at most 100",
-            Source::Consumers(|consumer| consumer.behind_ms as f64 / 1e3),
+            Source::Consumers(|consumer| Some(consumer.behind_ms as f64 / 1e3)),
+        ),
+    ),
+    in_unit(
+        BaseUnit::Seconds,
+        gauge(
+            "consumer_waiting",
+            "Time since the oldest event of their own topics was written that the same consumers have not handled. 0: none waits. \
+             Missing if that is not known",
+            Source::Consumers(|consumer| consumer.waiting_ms.map(|ms| ms as f64 / 1e3)),
         ),
     ),
     gauge(
         "consumer_attempts",
         "How often the same consumers have started this event without finishing it",
-        Source::Consumers(|consumer| consumer.attempts.into()),
+        Source::Consumers(|consumer| Some(consumer.attempts.into())),
     ),
     gauge(
         "consumer_deleted_events",
         "Events of all topics that were deleted before the same consumers had passed them",
-        Source::Consumers(|consumer| consumer.deleted_unread as f64),
+        Source::Consumers(|consumer| Some(consumer.deleted_unread as f64)),
     ),
     gauge(
         "service_condition",
@@ -450,7 +459,8 @@ impl Reading {
                 one(&mut out.encode_family(&label)?, value)
             }),
             Source::Consumers(value) => self.consumers.iter().try_for_each(|consumer| {
-                one(&mut out.encode_family(&[("consumer", escape(&consumer.name))])?, value(consumer))
+                let Some(value) = value(consumer) else { return Ok(()) };
+                one(&mut out.encode_family(&[("consumer", escape(&consumer.name))])?, value)
             }),
             Source::Histogram(name) => encode_times(&mut out, self.times(name, None)),
             Source::Histograms(label, values) => values.iter().try_for_each(|(value, name)| {
@@ -511,8 +521,8 @@ mod tests {
                 "{name} is not in:\n{text}"
             );
         }
-        // 30 for every node, three for its certificate and its clients file, four for consumers, three for the service, one for ids.
-        assert!(FAMILIES.len() <= 41, "{} metrics are too many to find the right one", FAMILIES.len());
+        // 30 for every node, three for its certificate and its clients file, five for consumers, three for the service, one for ids.
+        assert!(FAMILIES.len() <= 42, "{} metrics are too many to find the right one", FAMILIES.len());
         assert!(text.ends_with("# EOF\n"));
     }
 
@@ -571,12 +581,14 @@ mod tests {
         counters.set_consumers(vec![ConsumerGauges {
             name,
             behind_ms: 1_500,
+            waiting_ms: Some(500),
             attempts: 4,
             deleted_unread: 0,
         }]);
         let text = render(&monitor);
         for line in [
             r#"tercet_consumer_behind_seconds{consumer="a\"b\\c"} 1.5"#,
+            r#"tercet_consumer_waiting_seconds{consumer="a\"b\\c"} 0.5"#,
             r#"tercet_consumer_attempts{consumer="a\"b\\c"} 4.0"#,
             r#"tercet_consumer_deleted_events{consumer="a\"b\\c"} 0.0"#,
         ] {

@@ -12,6 +12,8 @@ use crate::base::bytes::ByteWriter;
 
 /// Most consumers in one reply.
 pub const CONSUMERS_PAGE_MAX: usize = 256;
+/// Most consumers in one search for waiting events.
+pub const SEARCHED_MAX: usize = 64;
 
 /// The reply to opening or resetting a consumer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -103,6 +105,46 @@ pub struct ConsumerDetails<'a> {
     /// Number of events that retention has deleted before they were read.
     pub deleted_unread: u64,
 }
+
+/// A consumer, or one partition of a shared one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ConsumerName<'a> {
+    pub name: &'a str,
+}
+
+/// Whether the log has events that a consumer still has to handle.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Waiting {
+    /// Its filter or position isn't stored, or unread events that may match are deleted.
+    Unknown,
+    /// Ask again. The search continues where it has stopped.
+    Searching,
+    Nothing,
+    /// The oldest one was written so long ago.
+    Since {
+        age_ns: u64,
+    },
+}
+
+impl Waiting {
+    /// Zero: no event waits. `None`: not known.
+    pub const fn age_ns(self) -> Option<u64> {
+        match self {
+            Self::Unknown | Self::Searching => None,
+            Self::Nothing => Some(0),
+            Self::Since { age_ns } => Some(age_ns),
+        }
+    }
+}
+
+wire_struct!(ConsumerName<'a> { name: name(PRODUCER_NAME_BYTES_MAX) });
+
+wire_choice!(Waiting {
+    1 => Unknown,
+    2 => Searching,
+    3 => Nothing,
+    4 => Since { age_ns },
+});
 
 wire_struct!(ConsumerOpened { request_id, producer_id, epoch, next_sequence, position, attempts });
 

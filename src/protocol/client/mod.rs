@@ -19,7 +19,8 @@ mod subscribe;
 mod work;
 
 pub use consumers::{
-    Advance, AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerDetails, ConsumerOpened, ConsumerRow,
+    Advance, AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerDetails, ConsumerName, ConsumerOpened, ConsumerRow,
+    SEARCHED_MAX, Waiting,
 };
 pub use hello::{
     CLIENT_MAGIC, CLIENT_NAME_BYTES_MAX, ClientHello, ClientHelloAccept, ClientHelloReply, MemberAddress,
@@ -284,6 +285,19 @@ wire_messages! {
         /// Says that this anonymous producer is in use while the connection is open. It has no reply. Requires the feature
         /// `FEATURE_USE_PRODUCER`.
         USE_PRODUCER => UseProducer { name: &'a str as name(PRODUCER_NAME_BYTES_MAX) },
+        /// Like `OpenConsumer` without a reset, and the cluster stores the filter. Requires the feature `FEATURE_CLUSTER_VERSION_6`.
+        OPEN_WITH_FILTER => OpenWithFilter {
+            request_id: u64,
+            name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
+            /// As for a subscription, but `*` for all topics.
+            filter: &'a str as name(FILTER_BYTES_MAX),
+        },
+        /// Requests whether events wait for these consumers. Leader only. The reply is [`ServerMessage::Waiting`]. Requires the
+        /// feature `FEATURE_CLUSTER_VERSION_6`.
+        FIND_WAITING => FindWaiting {
+            request_id: u64,
+            consumers: Vec<ConsumerName<'a>> as list(SEARCHED_MAX),
+        },
     }
 }
 
@@ -463,6 +477,12 @@ wire_messages! {
             /// The newest terms of the committed log, ascending, each with its first entry that is known.
             terms: Vec<EntryId> as list(TERMS_MAX),
         },
+        /// The reply to `FindWaiting`.
+        WAITING => Waiting {
+            request_id: u64,
+            /// In the order of the request.
+            results: Vec<Waiting> as list(SEARCHED_MAX),
+        },
     }
 }
 
@@ -501,10 +521,13 @@ impl<'a> ClientMessage<'a> {
             Self::DeleteConsumer { name, .. } | Self::ListWorkers { name, .. } => {
                 (&[Control], Permission::UseConsumer(name))
             }
+            Self::OpenWithFilter { name, .. } => (&[Publisher], Permission::UseConsumer(name)),
             Self::Work(work) => (&[Publisher], Permission::UseConsumer(work.name)),
             Self::Advance(advance) => (&[Publisher], Permission::PublishOutputs(advance.outputs())),
             // The batcher leaves out consumers of others.
-            Self::ListConsumers { .. } | Self::DescribeConsumers { .. } => (&[Control], Permission::None),
+            Self::ListConsumers { .. } | Self::DescribeConsumers { .. } | Self::FindWaiting { .. } => {
+                (&[Control], Permission::None)
+            }
             Self::Query { name, .. } => (&[Control], Permission::Read(name)),
             Self::Copy { .. } => (&[Control], Permission::Read("")),
             Self::ListProducers { .. }
@@ -538,6 +561,8 @@ impl<'a> ClientMessage<'a> {
             | Self::Topics { request_id, .. }
             | Self::Query { request_id, .. }
             | Self::ListTerms { request_id }
+            | Self::OpenWithFilter { request_id, .. }
+            | Self::FindWaiting { request_id, .. }
             | Self::LatencyQuery { request_id } => *request_id,
             Self::Work(work) => work.request_id,
             Self::Advance(advance) => advance.request_id,

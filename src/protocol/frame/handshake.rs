@@ -44,6 +44,8 @@ pub const FEATURE_TERMS: u64 = 8192;
 pub const FEATURE_FILTERS: u64 = 16_384;
 /// Feature bit: clients may send the node `use_producer`.
 pub const FEATURE_USE_PRODUCER: u64 = 32_768;
+/// Feature bit: the node supports cluster version 6, which stores the filters of consumers, and its settings allow it.
+pub const FEATURE_CLUSTER_VERSION_6: u64 = 65_536;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {
@@ -51,7 +53,8 @@ pub const fn cluster_version_features(version: u32) -> u64 {
         2 => FEATURE_CLUSTER_VERSION_2,
         3 => cluster_version_features(2) | FEATURE_CLUSTER_VERSION_3,
         4 => cluster_version_features(3) | FEATURE_CLUSTER_VERSION_4,
-        _ => cluster_version_features(4) | FEATURE_CLUSTER_VERSION_5,
+        5 => cluster_version_features(4) | FEATURE_CLUSTER_VERSION_5,
+        _ => cluster_version_features(5) | FEATURE_CLUSTER_VERSION_6,
     }
 }
 
@@ -71,7 +74,8 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_CLUSTER_VERSION_5
     | FEATURE_TERMS
     | FEATURE_FILTERS
-    | FEATURE_USE_PRODUCER;
+    | FEATURE_USE_PRODUCER
+    | FEATURE_CLUSTER_VERSION_6;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.

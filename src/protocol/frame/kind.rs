@@ -8,10 +8,10 @@
 //! | `0x22-0x27` | checkpoint transfer |
 //! | `0x28` | a part of a service's state |
 //! | `0x29-0x3f` | reserved for nodes |
-//! | `0x40-0x57`, `0x60-0x6c` | client to node |
-//! | `0x58-0x5f`, `0x6d-0x7f` | reserved for clients |
-//! | `0x80-0xa4` | node to client |
-//! | `0xa5-0xbf` | reserved for replies |
+//! | `0x40-0x57`, `0x60-0x6e` | client to node |
+//! | `0x58-0x5f`, `0x6f-0x7f` | reserved for clients |
+//! | `0x80-0xa5` | node to client |
+//! | `0xa6-0xbf` | reserved for replies |
 //! | `0x00`, `0xc0-0xff` | never used |
 
 macro_rules! kinds {
@@ -27,7 +27,7 @@ macro_rules! kinds {
                 $($code => $name,)*
                 0x23..=0x3f => "reserved for nodes",
                 0x58..=0x7f => "reserved for clients",
-                0xa5..=0xbf => "reserved for answers",
+                0xa6..=0xbf => "reserved for answers",
                 _ => "unknown",
             }
         }
@@ -114,6 +114,8 @@ kinds! {
     QUERY = 0x6a, "query";
     LIST_TERMS = 0x6b, "list_terms";
     USE_PRODUCER = 0x6c, "use_producer";
+    OPEN_WITH_FILTER = 0x6d, "open_with_filter";
+    FIND_WAITING = 0x6e, "find_waiting";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";
@@ -148,6 +150,7 @@ kinds! {
     TOPIC_ROWS = 0xa2, "topic_rows";
     QUERY_REPLY = 0xa3, "query_reply";
     TERMS = 0xa4, "terms";
+    WAITING = 0xa5, "waiting";
 }
 
 #[cfg(test)]
@@ -157,7 +160,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x28 | 0x40..=0x57 | 0x60..=0x6c | 0x80..=0xa4), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x28 | 0x40..=0x57 | 0x60..=0x6e | 0x80..=0xa5), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

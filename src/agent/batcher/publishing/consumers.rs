@@ -17,8 +17,14 @@ use crate::protocol::client::{
 use crate::stream::{Admit, KnownProducer};
 
 impl<C: Clock> Publishing<C> {
-    /// `reset_to` is the consumer's new position, or zero.
-    pub fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, reset_to: Offset, cx: &mut Context) {
+    /// `reset_to` is the consumer's new position, or zero. `filter` is empty if it is not to be stored.
+    pub fn open_consumer(
+        &mut self,
+        reply_to: ReplyTo,
+        name: &str,
+        (reset_to, filter): (Offset, &str),
+        cx: &mut Context,
+    ) {
         let refusal = match self.producers.find(name) {
             _ if !accepts_events(cx) => None,
             Some(known) if known.is_service => {
@@ -46,8 +52,13 @@ impl<C: Clock> Publishing<C> {
         match refusal {
             Some((code, text)) => cx.refuse(reply_to, code, text),
             None => {
-                let open =
-                    OpenProducer { name, is_anonymous: false, consumer: Some(reset_to), service: None };
+                let open = OpenProducer {
+                    name,
+                    is_anonymous: false,
+                    consumer: Some(reset_to),
+                    filter,
+                    service: None,
+                };
                 self.open_producer(reply_to, open, cx);
             }
         }

@@ -19,12 +19,12 @@ use tercet::entry::{
 use tercet::protocol::client::{
     ACK_RUNS_MAX, ADDRESS_BYTES_MAX, AckKind, AckRun, Advance, AdvanceOutcome, Assignment, COUNTERS_MAX,
     ChangeKind, ChangeOutcome, ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, CommitAnswer,
-    ConsumerDetails, ConsumerOpened, ConsumerRow, CopyKind, Counter, Entries, EventRun, EventTimes, Events,
-    FILTER_BYTES_MAX, GoodbyeReason, LatencyReply, Leader, LeaderMembers, List, MemberAddress, MemberChange,
-    MemberRow, MembersAnswer, NodeRole, PUBLISH_EVENTS_MAX, PeerState, PeerStatus, ProducerOpened,
-    ProducerRow, Publish, PublishAck, PublishError, PublishErrorCode, Purpose, QueryOutcome,
-    RequestErrorCode, ServerMessage, StatusReply, Subscribe, SubscribeFrom, SubscriptionError,
-    SubscriptionErrorCode, TimeCount, TimeHistogram, TransferOutcome, Work, WorkerRow,
+    ConsumerDetails, ConsumerName, ConsumerOpened, ConsumerRow, CopyKind, Counter, Entries, EventRun,
+    EventTimes, Events, FILTER_BYTES_MAX, GoodbyeReason, LatencyReply, Leader, LeaderMembers, List,
+    MemberAddress, MemberChange, MemberRow, MembersAnswer, NodeRole, PUBLISH_EVENTS_MAX, PeerState,
+    PeerStatus, ProducerOpened, ProducerRow, Publish, PublishAck, PublishError, PublishErrorCode, Purpose,
+    QueryOutcome, RequestErrorCode, ServerMessage, StatusReply, Subscribe, SubscribeFrom, SubscriptionError,
+    SubscriptionErrorCode, TimeCount, TimeHistogram, TransferOutcome, Waiting, Work, WorkerRow,
 };
 use tercet::protocol::frame::{
     Frame, HELLO_FRAME_BYTES_MAX, ProtocolOffer, RefuseCode, TEXT_BYTES_MAX, kind, split_frame,
@@ -419,6 +419,8 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::Query { request_id: 5, name: "ledger", offset: Offset(1707), request: b"bob" }),
         ("", ClientMessage::ListTerms { request_id: 5 }),
         ("", ClientMessage::UseProducer { name: "publish-1" }),
+        ("", ClientMessage::OpenWithFilter { request_id: 5, name: "mailer", filter: "orders.*" }),
+        ("", ClientMessage::FindWaiting { request_id: 5, consumers: vec![ConsumerName { name: "mailer" }] }),
         ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
         (
             "",
@@ -715,6 +717,13 @@ fn publish_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
         ("", ServerMessage::Assignment(ASSIGNMENT)),
         ("", ServerMessage::Workers { request_id: 5, workers: vec![WORKER] }),
         ("", topic_rows()),
+        (
+            "",
+            ServerMessage::Waiting {
+                request_id: 5,
+                results: vec![Waiting::Since { age_ns: 95_000_000_000 }],
+            },
+        ),
         ("", ServerMessage::Terms { request_id: 5, terms: vec![id(1, 1), id(3, 40)] }),
         ("", ServerMessage::QueryReply { request_id: 5, outcome: answered }),
         ("", ServerMessage::ProducerOpened(opened)),

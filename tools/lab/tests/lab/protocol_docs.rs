@@ -108,12 +108,18 @@ fn entries() -> [(&'static str, Entry); 11] {
     let after =
         |index, before: &Entry| SealContext { base_offset: Offset(3), ..context(index, before.chain()) };
     let names = encode_configuration(&after(6, &events), &remembering()).expect("within the limits");
-    let anonymous = OpenProducer { name: "publish-1", is_anonymous: true, consumer: None, service: None };
+    let anonymous =
+        OpenProducer { name: "publish-1", is_anonymous: true, consumer: None, filter: "", service: None };
     let anonymous = encode_open_producer(&after(7, &names), anonymous).expect("within the limits");
     let deleted = encode_delete_producer(&after(8, &anonymous), ProducerId(7));
     let addresses = encode_configuration(&after(9, &deleted), &with_addresses()).expect("within the limits");
-    let consumer =
-        OpenProducer { name: "mailer", is_anonymous: false, consumer: Some(Offset(0)), service: None };
+    let consumer = OpenProducer {
+        name: "mailer",
+        is_anonymous: false,
+        consumer: Some(Offset(0)),
+        filter: "",
+        service: None,
+    };
     let consumer = encode_open_producer(&after(10, &addresses), consumer).expect("within the limits");
     let position = ConsumerPosition { id: ProducerId(10), epoch: Epoch(1), position: Offset(3), attempts: 0 };
     let advance = encode_advance(&after(11, &consumer), [position].into_iter());

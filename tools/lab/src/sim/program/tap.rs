@@ -85,7 +85,8 @@ impl Tap {
                 ClientMessage::Hello(hello).encode(GROUP, &mut changed);
                 return Some(changed);
             }
-            ClientMessage::OpenConsumer { request_id, name, .. } => {
+            ClientMessage::OpenConsumer { request_id, name, .. }
+            | ClientMessage::OpenWithFilter { request_id, name, .. } => {
                 let partition = split_partition(name).map_or(0, |(_, partition)| partition);
                 self.sent.insert(request_id, Sent::Open { partition });
                 if let Some(delay_ns) = record.open_delay_ns.take() {

@@ -1,0 +1,133 @@
+//! Whether events wait for consumers. The batcher knows their filters and positions, and the reader searches the log.
+
+use std::collections::BTreeMap;
+
+use super::Batcher;
+use crate::agent::access::LimitedClient;
+use crate::agent::commands::{BatcherReply, ReplyTo, SearchedConsumer, WaitingSearch};
+use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
+use crate::base::ids::{COUNTER_MAX, Offset};
+use crate::entry::{PARTITIONS, consumer_of, split_partition};
+use crate::metrics::ConsumerGauges;
+use crate::protocol::client::{ConsumerName, RequestErrorCode, ServerMessage, Waiting};
+use crate::stream::TopicFilter;
+
+/// The metrics are searched at most so often. A busy log has topic lists for most new events by then.
+const INTERVAL_NS: u64 = 5 * NS_PER_S;
+
+/// The results for the metrics.
+#[derive(Default, Debug)]
+pub struct WaitingTimes {
+    /// The log time of each consumer's oldest event. `None`: no event waits.
+    known: BTreeMap<String, Option<u64>>,
+    /// When the next search may begin. `u64::MAX` while one runs.
+    next_ns: u64,
+}
+
+impl<C: Clock> Batcher<C> {
+    /// As leader. `limited` learns only of its own consumers.
+    pub(super) fn find_waiting(
+        &mut self,
+        reply_to: ReplyTo,
+        consumers: &[ConsumerName<'_>],
+        limited: Option<&LimitedClient>,
+    ) {
+        if !self.cx.raft.is_leader() {
+            return self.cx.reply(BatcherReply::NotLeader { connection: reply_to.connection });
+        }
+        let is_visible = |name| limited.is_none_or(|client| client.may_use(name));
+        let names = consumers.iter().map(|it| if is_visible(it.name) { it.name } else { "" });
+        // It includes each event that was acknowledged before.
+        let search = self.plan_search(Some(reply_to), names, self.cx.log.applied().next_offset);
+        if self.cx.rings.searches.0.push(search).is_err() {
+            self.cx.refuse(reply_to, RequestErrorCode::NotReady, "the node searches its log for others");
+        }
+    }
+
+    /// Sets the metrics of these consumers, and starts a search for the next ones if that is due.
+    pub(super) fn set_consumer_gauges(&mut self, mut late: Vec<ConsumerGauges>) {
+        if late.is_empty() {
+            self.waiting_times.known.clear();
+        } else if self.cx.now_ns >= self.waiting_times.next_ns {
+            let search =
+                self.plan_search(None, late.iter().map(|it| &*it.name), self.cx.log.readable().1.next());
+            self.search_for_metrics(search);
+        }
+        let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns);
+        let age_ms = |written_ns| (log_time_ns.saturating_sub(written_ns) / NS_PER_MS).max(1);
+        for consumer in &mut late {
+            consumer.waiting_ms =
+                self.waiting_times.known.get(&consumer.name).map(|oldest| oldest.map_or(0, age_ms));
+        }
+        self.cx.registry.set_consumers(late);
+    }
+
+    fn search_for_metrics(&mut self, search: WaitingSearch) {
+        let is_sent = self.cx.rings.searches.0.push(search).is_ok();
+        self.waiting_times.next_ns = if is_sent { u64::MAX } else { 0 };
+    }
+
+    pub(super) fn receive_searches(&mut self) -> usize {
+        let mut work = 0;
+        while let Some(search) = self.cx.rings.searches.1.pop() {
+            work += 1;
+            let results: Vec<_> = search.consumers.iter().map(|consumer| consumer.result).collect();
+            if let Some(ReplyTo { connection, request_id }) = search.reply_to {
+                self.cx.answer(connection, &ServerMessage::Waiting { request_id, results });
+            } else if results.contains(&Waiting::Searching) && self.cx.raft.is_leader() {
+                self.search_for_metrics(search);
+            } else {
+                let to_known = |SearchedConsumer { name, result, .. }| {
+                    result
+                        .age_ns()
+                        .map(|age_ns| (name, (age_ns > 0).then(|| search.log_time_ns.saturating_sub(age_ns))))
+                };
+                let known = search.consumers.into_iter().filter_map(to_known).collect();
+                self.waiting_times = WaitingTimes { known, next_ns: self.cx.now_ns + INTERVAL_NS };
+                self.set_consumer_gauges(self.cx.registry.consumers());
+            }
+        }
+        work
+    }
+
+    fn plan_search<'a>(
+        &self,
+        reply_to: Option<ReplyTo>,
+        names: impl Iterator<Item = &'a str>,
+        end: Offset,
+    ) -> WaitingSearch {
+        let plan = |name: &str| {
+            let (result, (filter, positions)) = match self.find_filter_and_positions(name) {
+                Some(found) => (Waiting::Searching, found),
+                None => (Waiting::Unknown, Default::default()),
+            };
+            SearchedConsumer { name: name.to_owned(), filter, positions, result }
+        };
+        let (upto, log_time_ns) = (self.cx.log.readable().0, self.cx.log.log_time_ns(self.cx.now_ns));
+        WaitingSearch { reply_to, consumers: names.map(plan).collect(), upto, end, log_time_ns }
+    }
+
+    /// `None`: one of its partitions lacks them. If workers have different filters, all of these count.
+    fn find_filter_and_positions(&self, name: &str) -> Option<(TopicFilter, Vec<Offset>)> {
+        let producers = self.publishing.producers();
+        let rows: Vec<_> = match producers.find(name) {
+            Some(known) => vec![known],
+            None => producers
+                .consumers_after(&format!("{name}*"))
+                .take_while(|it| consumer_of(it.name) == name)
+                .collect(),
+        };
+        let count = if split_partition(rows.first()?.name).is_some() { PARTITIONS } else { 1 };
+        let (mut texts, mut positions) = (Vec::new(), vec![Offset(COUNTER_MAX); count]);
+        for row in rows {
+            let partition = split_partition(row.name).map_or(0, |(_, partition)| partition);
+            positions[partition] =
+                Some(row.consumer?.position).filter(|position| *position > Offset::ZERO)?;
+            texts.push(producers.filter_of(row.id)?);
+        }
+        texts.sort_unstable();
+        texts.dedup();
+        let filters = texts.into_iter().map(TopicFilter::parse_list).collect::<Option<_>>()?;
+        Some((TopicFilter::any_of(filters), positions))
+    }
+}

@@ -1,0 +1,142 @@
+//! Finds the oldest event that waits for a consumer. All consumers of a request share one pass over the log.
+
+use std::collections::BTreeMap;
+
+use super::search::{STEPS_MAX, Search};
+use crate::agent::commands::{ColdReadError, SearchedConsumer, WaitingSearch};
+use crate::base::ids::Offset;
+use crate::entry::{EntryView, consumer_of, partition_of};
+use crate::log::{Disk, ListHeader};
+use crate::protocol::client::Waiting;
+use crate::stream::TopicFilter;
+
+/// With more consumers, all searches start again.
+const REMEMBERED_MAX: usize = 4096;
+
+/// For each consumer: its filter and positions at the last search, and the first event that may wait.
+#[derive(Default)]
+pub(super) struct Searched(BTreeMap<String, (TopicFilter, Vec<Offset>, Offset)>);
+
+impl Searched {
+    fn find_start(&self, SearchedConsumer { name, filter, positions, .. }: &SearchedConsumer) -> Offset {
+        // After a reset, or with another filter, earlier events can wait.
+        let known = self.0.get(name).filter(|(old_filter, old, _)| {
+            old_filter == filter
+                && old.len() == positions.len()
+                && old.iter().zip(positions).all(|(old, new)| old <= new)
+        });
+        let lowest = positions.iter().min().copied().unwrap_or_default();
+        known.map_or(lowest, |(.., next)| lowest.max(*next))
+    }
+}
+
+/// The search for one consumer.
+struct Scan<'a> {
+    consumer: &'a mut SearchedConsumer,
+    /// No earlier event waits.
+    next: Offset,
+    /// Up to this event, the topic list is of no more use.
+    listed_to: Offset,
+}
+
+fn unfinished<'s, 'a>(scans: &'s mut [Scan<'a>]) -> impl Iterator<Item = &'s mut Scan<'a>> {
+    scans.iter_mut().filter(|scan| scan.consumer.result == Waiting::Searching)
+}
+
+impl<D: Disk> Search<'_, D> {
+    /// Works until all consumers have a result, or `is_over` holds.
+    pub fn find_waiting(
+        &mut self,
+        search: &mut WaitingSearch,
+        searched: &mut Searched,
+        is_over: impl Fn() -> bool,
+    ) -> Result<(), ColdReadError> {
+        if searched.0.len() > REMEMBERED_MAX {
+            searched.0.clear();
+        }
+        let consumers = search.consumers.iter_mut().filter(|consumer| consumer.result == Waiting::Searching);
+        let mut scans: Vec<_> = consumers
+            .map(|consumer| Scan { next: searched.find_start(consumer), listed_to: Offset::ZERO, consumer })
+            .collect();
+        let mut outcome = Ok(true);
+        for step in 0..=STEPS_MAX {
+            unfinished(&mut scans)
+                .filter(|scan| scan.next >= search.end)
+                .for_each(|scan| scan.consumer.result = Waiting::Nothing);
+            let Some(first) = unfinished(&mut scans).map(|scan| scan.next).min() else { break };
+            if step == STEPS_MAX || (step > 0 && is_over()) || !matches!(outcome, Ok(true)) {
+                break;
+            }
+            outcome = self.scan_from(first, &mut scans, search.log_time_ns);
+            if let Err(error) = &outcome {
+                unfinished(&mut scans)
+                    .filter(|scan| scan.next == first)
+                    .for_each(|scan| scan.consumer.result = Waiting::Unknown);
+                outcome = if matches!(error, ColdReadError::Trimmed) { Ok(true) } else { outcome };
+            }
+        }
+        for Scan { consumer, next, .. } in scans {
+            searched
+                .0
+                .insert(consumer.name.clone(), (consumer.filter.clone(), consumer.positions.clone(), next));
+        }
+        outcome.map(drop)
+    }
+
+    /// One step. False: the files end before `first`.
+    fn scan_from(
+        &mut self,
+        first: Offset,
+        scans: &mut [Scan<'_>],
+        log_time_ns: u64,
+    ) -> Result<bool, ColdReadError> {
+        if let Some(list) =
+            self.lists.find(first, self.request.upto).filter(|list| list.first_offset <= first)
+        {
+            let mut covered =
+                unfinished(scans).filter(|scan| scan.listed_to < scan.next && scan.next < list.next_offset);
+            covered.try_for_each(|scan| self.skip_by_list(scan, &list))?;
+            drop(covered);
+            if unfinished(scans).all(|scan| scan.next > first) {
+                return Ok(true);
+            }
+        }
+        let log_start = self.log_start;
+        self.read_piece(first, |entry| {
+            scan_entry(entry, scans, log_start, log_time_ns);
+            unfinished(scans).next().is_some()
+        })
+    }
+
+    fn skip_by_list(&mut self, scan: &mut Scan<'_>, list: &ListHeader) -> Result<(), ColdReadError> {
+        (scan.next, scan.listed_to) = match self.find_span(list, &scan.consumer.filter)? {
+            Some(Some((first, last))) if last >= scan.next => (scan.next.max(first), last),
+            Some(_) => (list.next_offset, list.next_offset.prev()),
+            None => (scan.next, list.next_offset.prev()),
+        };
+        Ok(())
+    }
+}
+
+fn scan_entry(entry: &EntryView<'_>, scans: &mut [Scan<'_>], log_start: Offset, log_time_ns: u64) {
+    let Ok(events) = entry.events() else { return };
+    let age_ns = log_time_ns.saturating_sub(entry.header().log_time_ns).max(1);
+    for (offset, event) in &events {
+        for Scan { consumer, next, .. } in unfinished(scans).filter(|scan| scan.next <= offset) {
+            let is_unread = || match consumer.positions[..] {
+                [position] => offset >= position,
+                ref positions => offset >= positions[partition_of(offset, event.attributes)],
+            };
+            let is_output = || {
+                let producer = events.producers().get(event.producer_slot);
+                producer.is_some_and(|producer| consumer_of(producer.name) == consumer_of(&consumer.name))
+            };
+            if consumer.filter.matches(event.topic) && is_unread() && !is_output() {
+                consumer.result =
+                    if offset < log_start { Waiting::Unknown } else { Waiting::Since { age_ns } };
+            } else {
+                *next = offset.next();
+            }
+        }
+    }
+}
