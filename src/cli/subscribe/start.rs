@@ -23,24 +23,26 @@ pub fn wait_for_start(
     cluster: &Cluster,
     interrupt: &Interrupt,
 ) -> Result<Option<StartAt>, Failure> {
-    // A known consumer ignores --from.
-    if options.consumer.as_ref().is_some_and(|name| cluster.consumer_status(name).is_ok()) {
-        return Ok(Some(StartAt::Latest));
-    }
+    // It ignores --from.
+    let is_known_consumer =
+        || options.consumer.as_ref().is_some_and(|name| cluster.consumer_status(name).is_ok());
     let mut is_explained = false;
     loop {
         interrupt.check()?;
         let wait = match cluster.window_end(time)? {
             WindowEnd::At(offset) => {
-                if options.strict {
-                    cluster.check_kept(time, offset)?
-                } else {
-                    cluster.warn_if_deleted(time, offset)
+                match cluster.check_kept(time, offset) {
+                    Err(error) if options.strict && !is_known_consumer() => return Err(error.into()),
+                    Err(_) if !is_known_consumer() => cluster.warn_if_deleted(time, offset),
+                    _ => {}
                 }
                 return Ok(Some(StartAt::Offset(offset)));
             }
             WindowEnd::In(wait) => wait,
         };
+        if is_known_consumer() {
+            return Ok(Some(StartAt::Latest));
+        }
         if options.until_end {
             print_stderr("tercet: the time in --from is in the future, so there is no event to print");
             return Ok(None);

@@ -115,7 +115,7 @@ fn c_type(rust: &str) -> String {
     } else if let Some(value) = rust.strip_prefix("Out<").and_then(|rest| rest.strip_suffix('>')) {
         c_type(value) + " *"
     } else if let Some(value) = rust.strip_prefix("*const ") {
-        format!("const {} *", c_type(value))
+        format!("{} const *", c_type(value))
     } else if let Some(value) = rust.strip_prefix("*mut ") {
         c_type(value) + " *"
     } else if let Some(borrowed) = inner("Option<&") {

@@ -113,8 +113,11 @@ int tercet_cluster_set_client_name(tercet_cluster *cluster, const char *name);
 int tercet_cluster_set_check(tercet_cluster *cluster, int (*check)(void *context), void *context);
 /* The offset of the last event; 0: the log is empty. */
 int tercet_cluster_last_offset(tercet_cluster *cluster, uint64_t *offset);
-/* The offset of the first event that was written at this time or later. */
+/* The offset of the first event that was written at this time or later. If retention has deleted events of that
+ * time, this logs a warning, and returns the oldest event. */
 int tercet_cluster_offset_at(tercet_cluster *cluster, uint64_t unix_ns, uint64_t *offset);
+/* The same, but deleted events are the error TERCET_NOT_FOUND. Use it for a start. */
+int tercet_cluster_offset_at_strict(tercet_cluster *cluster, uint64_t unix_ns, uint64_t *offset);
 /* Asks the service that runs in the nodes. The answer includes the event at `offset`; with 0, all events that
  * were acknowledged before this call. `answer` is valid until this thread asks again or ends. Don't free it.
  * The cluster keeps the connections for later queries, until you free it or change a setting. */
@@ -169,7 +172,16 @@ void tercet_shared_publisher_free(tercet_shared_publisher *publisher);
  * tercet_subscriber_position(). `filter` is a topic, a prefix that ends in '*', or "" for all events. */
 int tercet_subscriber_open(tercet_cluster *cluster, const char *start, const char *filter,
                            tercet_subscriber **subscriber);
-/* 1: `event` is the next one. 0: none has arrived yet, or `wake` has ended the call. */
+/* The same with 1 to 32 filters. Events keep the order of the log. */
+int tercet_subscriber_open_list(tercet_cluster *cluster, const char *start, const char *const *filters,
+                                size_t count, tercet_subscriber **subscriber);
+/* Ends before the event with this offset. It can be in the future. `next` then returns 0 without waiting. */
+int tercet_subscriber_end_before(tercet_subscriber *subscriber, uint64_t offset);
+/* Ends before the first event that is written at this time or later. */
+int tercet_subscriber_end_before_time(tercet_subscriber *subscriber, uint64_t unix_ns);
+/* 1: it has returned all events before its end. */
+int tercet_subscriber_has_ended(tercet_subscriber *subscriber);
+/* 1: `event` is the next one. 0: none has arrived yet, `wake` has ended the call, or the subscriber has ended. */
 int tercet_subscriber_next(tercet_subscriber *subscriber, int64_t timeout_ms,
                            const tercet_stored_event **event);
 /* The offset of the next event. */
@@ -191,6 +203,11 @@ int tercet_consumer_open(tercet_cluster *cluster, const char *name, const char *
  * after the other, in order. */
 int tercet_consumer_open_shared(tercet_cluster *cluster, const char *name, const char *start,
                                 const char *filter, tercet_consumer **consumer);
+/* Both with 1 to 32 filters. */
+int tercet_consumer_open_list(tercet_cluster *cluster, const char *name, const char *start,
+                              const char *const *filters, size_t count, tercet_consumer **consumer);
+int tercet_consumer_open_shared_list(tercet_cluster *cluster, const char *name, const char *start,
+                                     const char *const *filters, size_t count, tercet_consumer **consumer);
 /* After so many failed attempts, an event goes to the topic NAME.dead-letter. 0: never. Default: 5, and more in an
  * outage. */
 int tercet_consumer_set_attempts(tercet_consumer *consumer, uint32_t attempts);
@@ -215,7 +232,23 @@ int tercet_consumer_reject(tercet_consumer *consumer, const char *reason);
  * an error if the cluster has refused the last outputs. */
 int tercet_consumer_end_run(tercet_consumer *consumer);
 
-/* At least once, without outputs. Each call marks the event before it as done. */
+/* Like `begin`, for a batch of up to `events_max` events. Returns their number. After the first one, it waits at
+ * most `wait_ms` for more. If `timeout_ms` ends earlier, it returns 0, and the next call continues to collect.
+ * `commit` ends the whole batch. The outputs of each event are written with its own position, so after a crash only
+ * a part of the batch may come again. After `fail` or `reject`, its events come again one by one. */
+int tercet_consumer_begin_batch(tercet_consumer *consumer, size_t events_max, int64_t wait_ms, int64_t timeout_ms);
+/* The event at this place, from 0. It is valid until the end of the batch. */
+int tercet_consumer_batch_event(tercet_consumer *consumer, size_t place, const tercet_stored_event **event);
+/* Like `send`, for the event at this place. */
+int tercet_consumer_send_for(tercet_consumer *consumer, size_t place, tercet_bytes topic, tercet_bytes body,
+                             const tercet_options *options);
+
+/* The current event or batch isn't done, and comes again. It doesn't count as a failed attempt. */
+int tercet_consumer_give_back(tercet_consumer *consumer);
+/* The same, and other programs can take over, until this one asks for an event again. */
+int tercet_consumer_release(tercet_consumer *consumer);
+
+/* At least once, without outputs. Each call marks the event before it as done, so don't collect events with it. */
 int tercet_consumer_next(tercet_consumer *consumer, int64_t timeout_ms, const tercet_stored_event **event);
 /* Marks the last event as done, and returns when the position is stored. */
 int tercet_consumer_flush(tercet_consumer *consumer);

@@ -70,6 +70,19 @@ inline std::string_view view(tercet_bytes bytes) {
   return {static_cast<const char *>(bytes.data), bytes.size};
 }
 
+inline std::uint64_t unix_ns(std::chrono::system_clock::time_point time) {
+  const auto ns = std::chrono::duration_cast<std::chrono::nanoseconds>(time.time_since_epoch()).count();
+  return ns > 0 ? static_cast<std::uint64_t>(ns) : 0;
+}
+
+/// Never empty, because C takes no null.
+inline std::vector<const char *> texts(const std::vector<std::string> &list) {
+  std::vector<const char *> texts(list.size() + 1);
+  for (std::size_t at = 0; at < list.size(); at++)
+    texts[at] = list[at].c_str();
+  return texts;
+}
+
 template <class T, void (*Free)(T *)> struct deleter {
   void operator()(T *handle) const noexcept { Free(handle); }
 };
@@ -326,7 +339,16 @@ class subscriber {
 public:
   explicit subscriber(tercet_subscriber *handle) : handle_(handle) {}
 
-  /// The next event. Empty: none has arrived yet, or `wake` has ended the call.
+  /// Ends before the event with this offset. It can be in the future. `next` then returns without waiting.
+  void end_before(std::uint64_t offset) { detail::check(tercet_subscriber_end_before(handle_.get(), offset)); }
+  /// Ends before the first event that is written at this time or later.
+  void end_before_time(std::chrono::system_clock::time_point time) {
+    detail::check(tercet_subscriber_end_before_time(handle_.get(), detail::unix_ns(time)));
+  }
+  /// It has returned all events before its end.
+  bool has_ended() { return detail::check(tercet_subscriber_has_ended(handle_.get())) > 0; }
+
+  /// The next event. Empty: none has arrived yet, `wake` has ended the call, or the subscriber has ended.
   std::optional<stored_event> next(std::chrono::milliseconds timeout) {
     const tercet_stored_event *event = nullptr;
     if (detail::check(tercet_subscriber_next(handle_.get(), timeout.count(), &event)) == 0)
@@ -366,14 +388,15 @@ public:
 /// The events that a handler publishes for one event.
 class outputs {
 public:
-  explicit outputs(tercet_consumer *consumer) : consumer_(consumer) {}
+  explicit outputs(tercet_consumer *consumer, std::size_t place = 0) : consumer_(consumer), place_(place) {}
 
   void send(std::string_view topic, std::string_view body) {
-    detail::check(tercet_consumer_send(consumer_, detail::bytes(topic), detail::bytes(body), nullptr));
+    detail::check(
+        tercet_consumer_send_for(consumer_, place_, detail::bytes(topic), detail::bytes(body), nullptr));
   }
   void send(const event &event) {
     event.apply([&](auto topic, auto body, auto options) {
-      return tercet_consumer_send(consumer_, topic, body, options);
+      return tercet_consumer_send_for(consumer_, place_, topic, body, options);
     });
   }
 
@@ -383,6 +406,32 @@ public:
 
 private:
   tercet_consumer *consumer_;
+  std::size_t place_;
+};
+
+/// The events of one call of `run_batch`, in order. There is at least one. Valid until the batch ends.
+class batch {
+public:
+  batch(tercet_consumer *consumer, std::size_t size) : consumer_(consumer) {
+    events_.reserve(size);
+    for (std::size_t place = 0; place < size; place++) {
+      const tercet_stored_event *event = nullptr;
+      detail::check(tercet_consumer_batch_event(consumer, place, &event));
+      events_.emplace_back(*event);
+    }
+  }
+
+  std::size_t size() const noexcept { return events_.size(); }
+  const stored_event &operator[](std::size_t place) const { return events_[place]; }
+  std::vector<stored_event>::const_iterator begin() const noexcept { return events_.begin(); }
+  std::vector<stored_event>::const_iterator end() const noexcept { return events_.end(); }
+  /// Those of the event at this place, from 0.
+  tercet::outputs outputs(std::size_t place) const { return tercet::outputs(consumer_, place); }
+  bool is_takeover() const { return outputs(0).is_takeover(); }
+
+private:
+  tercet_consumer *consumer_;
+  std::vector<stored_event> events_;
 };
 
 /// A subscriber whose position the cluster stores. So it continues where it stopped, on any machine.
@@ -394,39 +443,34 @@ public:
   /// outputs are written together with the position, or not at all.
   ///
   /// After a std::exception, the outputs are dropped, and the same event comes again after 0.1, 1, 5 and 10
-  /// seconds. Then it goes to the topic NAME.dead-letter. Other exceptions end `run`, and count as a failed
-  /// attempt too.
+  /// seconds. Then it goes to the topic NAME.dead-letter. Other exceptions count as a failed attempt too. They
+  /// end `run`, and `release` the consumer.
   template <class Handler> void run(Handler &&handler) {
-    while (run_once(forever, handler)) {
-    }
-    detail::check(tercet_consumer_end_run(handle_.get()));
+    repeat([&] { return run_once(forever, handler); });
   }
 
-  /// The same for at most one event, for programs with a loop of their own. False: no attempt could begin in
+  /// Like `run`, but calls `handler(const batch &)` with up to `events_max` events. After the first one, it waits
+  /// at most `wait` for more. No event is done before the handler returns.
+  ///
+  /// The outputs of each event are written with its own position. So no output is doubled, but after a crash,
+  /// only a part of a batch may come again. After an exception, the events come again one by one, so only the
+  /// bad one becomes a dead letter.
+  template <class Handler>
+  void run_batch(std::size_t events_max, std::chrono::milliseconds wait, Handler &&handler) {
+    repeat([&] {
+      auto batch = begin_batch(events_max, wait, forever);
+      if (batch) attempt([&] { handler(*batch); });
+      return batch.has_value();
+    });
+  }
+
+  /// Like `run` for at most one event, for programs with a loop of their own. False: no attempt could begin in
   /// time. An event can still be there, for example if it has failed and comes again later.
   template <class Handler> bool run_once(std::chrono::milliseconds timeout, Handler &&handler) {
     const auto event = begin(timeout);
-    if (!event) return false;
-    void (consumer::*end)(const std::string &) = nullptr;
-    std::string why;
-    try {
-      tercet::outputs outputs = this->outputs();
-      handler(*event, outputs);
-    } catch (const tercet::reject &error) {
-      end = &consumer::reject;
-      why = error.what();
-    } catch (const std::exception &error) {
-      end = &consumer::fail;
-      why = error.what();
-    } catch (...) {
-      tercet_consumer_fail(handle_.get(), "the handler threw no std::exception");
-      throw;
-    }
-    if (end)
-      (this->*end)(why);
-    else
-      commit();
-    return true;
+    tercet::outputs outputs = this->outputs();
+    if (event) attempt([&] { handler(*event, outputs); });
+    return event.has_value();
   }
 
   /// The parts of `run_once`, for programs that end an attempt later: the next event. Empty: no attempt could
@@ -437,9 +481,17 @@ public:
       return std::nullopt;
     return stored_event(*event);
   }
+  /// The same for a batch. If `timeout` ends before `wait`, the next call continues to collect.
+  std::optional<tercet::batch> begin_batch(std::size_t events_max, std::chrono::milliseconds wait,
+                                           std::chrono::milliseconds timeout) {
+    const int size =
+        detail::check(tercet_consumer_begin_batch(handle_.get(), events_max, wait.count(), timeout.count()));
+    if (size == 0) return std::nullopt;
+    return tercet::batch(handle_.get(), static_cast<std::size_t>(size));
+  }
   /// Of the current attempt.
   tercet::outputs outputs() { return tercet::outputs(handle_.get()); }
-  /// The event is done.
+  /// The event is done, or the whole batch.
   void commit() { detail::check(tercet_consumer_commit(handle_.get())); }
   /// The event comes again later.
   void fail(const std::string &error) { detail::check(tercet_consumer_fail(handle_.get(), error.c_str())); }
@@ -447,6 +499,10 @@ public:
   void reject(const std::string &reason) {
     detail::check(tercet_consumer_reject(handle_.get(), reason.c_str()));
   }
+  /// The current event or batch isn't done, and comes again. It doesn't count as a failed attempt.
+  void give_back() { detail::check(tercet_consumer_give_back(handle_.get())); }
+  /// The same, and other programs can take over, until this one asks for an event again.
+  void release() { detail::check(tercet_consumer_release(handle_.get())); }
 
   /// After so many failed attempts, an event becomes a dead letter. 0: never. Default: 5, and more in an
   /// outage.
@@ -471,6 +527,42 @@ public:
   void wake() const noexcept { tercet_consumer_wake(handle_.get()); }
 
 private:
+  /// Ends the attempt as the handler's result says.
+  template <class Call> void attempt(Call &&call) {
+    void (consumer::*end)(const std::string &) = nullptr;
+    std::string why;
+    try {
+      call();
+    } catch (const tercet::reject &error) {
+      end = &consumer::reject;
+      why = error.what();
+    } catch (const std::exception &error) {
+      end = &consumer::fail;
+      why = error.what();
+    } catch (...) {
+      tercet_consumer_fail(handle_.get(), "the handler threw no std::exception");
+      throw;
+    }
+    if (end)
+      (this->*end)(why);
+    else
+      commit();
+  }
+
+  template <class Step> void repeat(Step &&step) {
+    try {
+      while (step()) {
+      }
+    } catch (const tercet::error &) {
+      // After a temporary error, the program continues without a repeated event.
+      throw;
+    } catch (...) {
+      tercet_consumer_release(handle_.get());
+      throw;
+    }
+    detail::check(tercet_consumer_end_run(handle_.get()));
+  }
+
   detail::owned<tercet_consumer, tercet_consumer_free> handle_;
 };
 
@@ -538,27 +630,34 @@ public:
   tercet::publisher anonymous_publisher() const { return open_publisher(nullptr); }
   /// `filter` is a topic, or a prefix that ends in '*'. An empty one selects everything.
   tercet::subscriber subscribe(const start_at &start, const std::string &filter) const {
+    return subscribe_to(start, {filter});
+  }
+  /// The same with 1 to 32 filters. Events keep the order of the log.
+  tercet::subscriber subscribe_to(const start_at &start, const std::vector<std::string> &filters) const {
     tercet_subscriber *subscriber = nullptr;
-    detail::check(tercet_subscriber_open(handle_.get(), start.c_str(), filter.c_str(), &subscriber));
+    detail::check(tercet_subscriber_open_list(handle_.get(), start.c_str(), detail::texts(filters).data(),
+                                              filters.size(), &subscriber));
     return tercet::subscriber(subscriber);
   }
 
   /// `start` is only for a new name. While another program uses the name, this one stands by.
   tercet::consumer consumer(const std::string &name, const start_at &start, const std::string &filter) const {
-    tercet_consumer *consumer = nullptr;
-    detail::check(
-        tercet_consumer_open(handle_.get(), name.c_str(), start.c_str(), filter.c_str(), &consumer));
-    return tercet::consumer(consumer);
+    return consumer_of(name, start, {filter});
+  }
+  tercet::consumer consumer_of(const std::string &name, const start_at &start,
+                               const std::vector<std::string> &filters) const {
+    return open_consumer(tercet_consumer_open_list, name, start, filters);
   }
 
   /// The same, but all programs with this name share the events. Those with the same attribute "key" are
   /// handled one after the other, in order.
   tercet::consumer shared_consumer(const std::string &name, const start_at &start,
                                    const std::string &filter) const {
-    tercet_consumer *consumer = nullptr;
-    detail::check(
-        tercet_consumer_open_shared(handle_.get(), name.c_str(), start.c_str(), filter.c_str(), &consumer));
-    return tercet::consumer(consumer);
+    return shared_consumer_of(name, start, {filter});
+  }
+  tercet::consumer shared_consumer_of(const std::string &name, const start_at &start,
+                                      const std::vector<std::string> &filters) const {
+    return open_consumer(tercet_consumer_open_shared_list, name, start, filters);
   }
 
   /// The offset of the last event. Empty: the log has none.
@@ -567,12 +666,17 @@ public:
     detail::check(tercet_cluster_last_offset(handle_.get(), &offset));
     return detail::known(offset);
   }
-  /// The offset of the first event that was written at this time or later.
+  /// The offset of the first event that was written at this time or later. If retention has deleted events of
+  /// that time, this logs a warning, and returns the oldest event.
   std::uint64_t offset_at(std::chrono::system_clock::time_point time) const {
-    const auto ns = std::chrono::duration_cast<std::chrono::nanoseconds>(time.time_since_epoch()).count();
     std::uint64_t offset = 0;
-    detail::check(
-        tercet_cluster_offset_at(handle_.get(), ns > 0 ? static_cast<std::uint64_t>(ns) : 0, &offset));
+    detail::check(tercet_cluster_offset_at(handle_.get(), detail::unix_ns(time), &offset));
+    return offset;
+  }
+  /// The same, but deleted events are the error `not_found`. Use it for a start.
+  std::uint64_t offset_at_strict(std::chrono::system_clock::time_point time) const {
+    std::uint64_t offset = 0;
+    detail::check(tercet_cluster_offset_at_strict(handle_.get(), detail::unix_ns(time), &offset));
     return offset;
   }
 
@@ -592,6 +696,14 @@ private:
     tercet_publisher *publisher = nullptr;
     detail::check(tercet_publisher_open(handle_.get(), name, &publisher));
     return tercet::publisher(publisher);
+  }
+
+  tercet::consumer open_consumer(decltype(&tercet_consumer_open_list) open, const std::string &name,
+                                 const start_at &start, const std::vector<std::string> &filters) const {
+    tercet_consumer *consumer = nullptr;
+    detail::check(open(handle_.get(), name.c_str(), start.c_str(), detail::texts(filters).data(), filters.size(),
+                       &consumer));
+    return tercet::consumer(consumer);
   }
 
   detail::owned<tercet_cluster, tercet_cluster_free> handle_;

@@ -164,6 +164,18 @@ extern "C" fn tercet_cluster_offset_at(cluster: Option<&Cluster>, unix_ns: u64, 
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn tercet_cluster_offset_at_strict(
+    cluster: Option<&Cluster>,
+    unix_ns: u64,
+    offset: Out<u64>,
+) -> c_int {
+    guard(|| {
+        put(offset, Cluster::get(cluster)?.offset_at_strict(UNIX_EPOCH + Duration::from_nanos(unix_ns))?);
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn tercet_cluster_query(
     cluster: Option<&Cluster>,
     service: Text,

@@ -4,13 +4,13 @@ use std::ffi::c_int;
 use std::os::fd::AsRawFd;
 use std::ptr;
 
-use client::{Error, Outputs, Reject};
+use client::{Batch, Error, Outputs, Reject};
 
 use crate::cluster::{Cluster, free, open, put, text, timeout};
-use crate::error::guard;
+use crate::error::{bad_input, guard};
 use crate::handle::{Handle, none};
 use crate::publisher::with_event;
-use crate::subscriber::{Shown, start_at};
+use crate::subscriber::{Shown, filter_list, start_at};
 use crate::types::{Bytes, Options, Out, StoredEvent, Text};
 
 pub type Consumer = Handle<Worker>;
@@ -19,20 +19,43 @@ pub struct Worker {
     /// `None` only while its settings change.
     consumer: Option<client::Consumer>,
     shown: Shown,
-    /// Of the current attempt.
-    outputs: Option<Outputs>,
+    attempt: Option<Attempt>,
+}
+
+enum Attempt {
+    Event(Outputs),
+    /// With its events as C sees them.
+    Batch(Batch, Vec<Shown>),
+}
+
+fn bad_place(place: usize) -> Error {
+    bad_input(format!("the batch has no event at place {place}; places begin at 0"))
 }
 
 impl Worker {
     fn wrap(consumer: client::Consumer) -> Box<Consumer> {
         Handle::new(
             consumer.waker(),
-            Self { consumer: Some(consumer), shown: Shown::nothing(), outputs: None },
+            Self { consumer: Some(consumer), shown: Shown::nothing(), attempt: None },
         )
     }
 
     fn consumer(&mut self) -> Result<&mut client::Consumer, Error> {
         self.consumer.as_mut().ok_or_else(none)
+    }
+
+    fn outputs(&mut self, place: usize) -> Result<&mut Outputs, Error> {
+        let outputs = match self.attempt.as_mut().ok_or(Error::NotBegun)? {
+            Attempt::Event(outputs) => (place == 0).then_some(outputs),
+            Attempt::Batch(batch, _) => batch.outputs(place),
+        };
+        outputs.ok_or_else(|| bad_place(place))
+    }
+
+    /// For calls that end the attempt.
+    fn end_attempt(&mut self) -> Result<&mut client::Consumer, Error> {
+        self.attempt = None;
+        self.consumer()
     }
 }
 
@@ -44,8 +67,22 @@ extern "C" fn tercet_consumer_open(
     filter: Text,
     consumer: Out<Option<Box<Consumer>>>,
 ) -> c_int {
+    tercet_consumer_open_list(cluster, name, start, &raw const filter, 1, consumer)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_open_list(
+    cluster: Option<&Cluster>,
+    name: Text,
+    start: Text,
+    filters: *const Text,
+    count: usize,
+    consumer: Out<Option<Box<Consumer>>>,
+) -> c_int {
     open(consumer, || {
-        Cluster::get(cluster)?.consumer(text(&name)?, start_at(&start)?, text(&filter)?).map(Worker::wrap)
+        Cluster::get(cluster)?
+            .consumer_of(text(&name)?, start_at(&start)?, &filter_list(&filters, count)?)
+            .map(Worker::wrap)
     })
 }
 
@@ -57,9 +94,21 @@ extern "C" fn tercet_consumer_open_shared(
     filter: Text,
     consumer: Out<Option<Box<Consumer>>>,
 ) -> c_int {
+    tercet_consumer_open_shared_list(cluster, name, start, &raw const filter, 1, consumer)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_open_shared_list(
+    cluster: Option<&Cluster>,
+    name: Text,
+    start: Text,
+    filters: *const Text,
+    count: usize,
+    consumer: Out<Option<Box<Consumer>>>,
+) -> c_int {
     open(consumer, || {
         Cluster::get(cluster)?
-            .shared_consumer(text(&name)?, start_at(&start)?, text(&filter)?)
+            .shared_consumer_of(text(&name)?, start_at(&start)?, &filter_list(&filters, count)?)
             .map(Worker::wrap)
     })
 }
@@ -81,8 +130,8 @@ extern "C" fn tercet_consumer_next(
 ) -> c_int {
     guard(|| {
         let mut worker = Handle::lock(consumer)?;
-        let Worker { consumer, shown, outputs } = &mut *worker;
-        *outputs = None;
+        let Worker { consumer, shown, attempt } = &mut *worker;
+        *attempt = None;
         let found = consumer.as_mut().ok_or_else(none)?.next(timeout(timeout_ms))?;
         let result = c_int::from(found.is_some());
         put(event, found.map_or(ptr::null(), |found| shown.show(&found)));
@@ -103,13 +152,49 @@ extern "C" fn tercet_consumer_begin(
 ) -> c_int {
     guard(|| {
         let mut worker = Handle::lock(consumer)?;
-        let Worker { consumer, shown, outputs } = &mut *worker;
-        *outputs = None;
+        let Worker { consumer, shown, attempt } = &mut *worker;
+        *attempt = None;
         let (found, empty) = consumer.as_mut().ok_or_else(none)?.begin(timeout(timeout_ms))?.unzip();
-        *outputs = empty;
+        *attempt = empty.map(Attempt::Event);
         let result = c_int::from(found.is_some());
         put(event, found.map_or(ptr::null(), |found| shown.show(&found)));
         Ok(result)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_begin_batch(
+    consumer: Option<&Consumer>,
+    events_max: usize,
+    wait_ms: i64,
+    timeout_ms: i64,
+) -> c_int {
+    guard(|| {
+        let mut worker = Handle::lock(consumer)?;
+        let events_max = events_max.min(c_int::MAX as usize);
+        let begun = worker.end_attempt()?.begin_batch(events_max, timeout(wait_ms), timeout(timeout_ms))?;
+        let Some(batch) = begun else { return Ok(0) };
+        let mut all: Vec<_> = batch.events().map(|_| Shown::nothing()).collect();
+        for (shown, event) in all.iter_mut().zip(batch.events()) {
+            shown.show(&event);
+        }
+        let count = all.len() as c_int;
+        worker.attempt = Some(Attempt::Batch(batch, all));
+        Ok(count)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_batch_event(
+    consumer: Option<&Consumer>,
+    place: usize,
+    event: Out<*const StoredEvent>,
+) -> c_int {
+    guard(|| {
+        let worker = Handle::lock(consumer)?;
+        let Some(Attempt::Batch(_, shown)) = &worker.attempt else { return Err(Error::NotBegun) };
+        put(event, shown.get(place).ok_or_else(|| bad_place(place))?.as_ptr());
+        Ok(0)
     })
 }
 
@@ -120,43 +205,73 @@ extern "C" fn tercet_consumer_send(
     body: Bytes,
     options: Option<&Options>,
 ) -> c_int {
+    guard(|| match Handle::lock(consumer)?.attempt.as_mut().ok_or(Error::NotBegun)? {
+        Attempt::Event(outputs) => {
+            with_event(&topic, &body, options, |event| outputs.send(event)).map(|()| 0)
+        }
+        Attempt::Batch(..) => {
+            Err(bad_input("each event of a batch has its own outputs; use `tercet_consumer_send_for`"))
+        }
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_send_for(
+    consumer: Option<&Consumer>,
+    place: usize,
+    topic: Bytes,
+    body: Bytes,
+    options: Option<&Options>,
+) -> c_int {
     guard(|| {
         let mut worker = Handle::lock(consumer)?;
-        let outputs = worker.outputs.as_mut().ok_or(Error::NotBegun)?;
+        let outputs = worker.outputs(place)?;
         with_event(&topic, &body, options, |event| outputs.send(event)).map(|()| 0)
     })
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn tercet_consumer_is_takeover(consumer: Option<&Consumer>) -> c_int {
-    guard(|| Ok(Handle::lock(consumer)?.outputs.as_ref().ok_or(Error::NotBegun)?.is_takeover().into()))
+    guard(|| Ok(Handle::lock(consumer)?.outputs(0)?.is_takeover().into()))
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn tercet_consumer_commit(consumer: Option<&Consumer>) -> c_int {
     guard(|| {
         let mut worker = Handle::lock(consumer)?;
-        let outputs = worker.outputs.take().ok_or(Error::NotBegun)?;
-        worker.consumer()?.commit(outputs).map(|()| 0)
+        match worker.attempt.take().ok_or(Error::NotBegun)? {
+            Attempt::Event(outputs) => worker.consumer()?.commit(outputs)?,
+            Attempt::Batch(batch, _) => worker.consumer()?.commit_batch(batch)?,
+        }
+        Ok(0)
     })
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn tercet_consumer_fail(consumer: Option<&Consumer>, error: Text) -> c_int {
     guard(|| {
-        let mut worker = Handle::lock(consumer)?;
-        worker.outputs = None;
-        worker.consumer()?.fail(error.to_lossy()).map(|()| 0)
+        // The text can be a part of the event.
+        let error = error.to_lossy();
+        Handle::lock(consumer)?.end_attempt()?.fail(error).map(|()| 0)
     })
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn tercet_consumer_reject(consumer: Option<&Consumer>, reason: Text) -> c_int {
     guard(|| {
-        let mut worker = Handle::lock(consumer)?;
-        worker.outputs = None;
-        worker.consumer()?.fail(Reject::new(reason.to_lossy())).map(|()| 0)
+        let reason = Reject::new(reason.to_lossy());
+        Handle::lock(consumer)?.end_attempt()?.fail(reason).map(|()| 0)
     })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_give_back(consumer: Option<&Consumer>) -> c_int {
+    guard(|| Handle::lock(consumer)?.end_attempt()?.give_back().map(|()| 0))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_release(consumer: Option<&Consumer>) -> c_int {
+    guard(|| Handle::lock(consumer)?.end_attempt()?.release().map(|()| 0))
 }
 
 #[unsafe(no_mangle)]

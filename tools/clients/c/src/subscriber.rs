@@ -2,12 +2,13 @@
 
 use std::ffi::{CString, c_char, c_int};
 use std::os::fd::AsRawFd;
-use std::ptr;
+use std::time::{Duration, UNIX_EPOCH};
+use std::{ptr, slice};
 
 use client::StartAt;
 
 use crate::cluster::{Cluster, free, open, put, text, timeout};
-use crate::error::guard;
+use crate::error::{bad_input, guard};
 use crate::handle::Handle;
 use crate::types::{Attribute, Bytes, Out, StoredEvent, Text};
 
@@ -62,12 +63,25 @@ impl Shown {
             attribute_count: self.attributes.len(),
             priority: event.priority,
         };
+        self.as_ptr()
+    }
+
+    pub const fn as_ptr(&self) -> *const StoredEvent {
         &raw const self.event
     }
 }
 
 pub fn start_at(start: &Text) -> Result<StartAt, client::Error> {
     text(start)?.parse()
+}
+
+/// The texts of the caller's array. The client checks their number.
+pub fn filter_list(filters: &*const Text, count: usize) -> Result<Vec<&str>, client::Error> {
+    if filters.is_null() || count > u16::MAX.into() {
+        return Err(bad_input("the list of filters is NULL or has no valid size"));
+    }
+    // SAFETY: the caller of the C function has passed so many, and keeps them until the function returns.
+    unsafe { slice::from_raw_parts(*filters, count) }.iter().map(text).collect()
 }
 
 #[unsafe(no_mangle)]
@@ -77,11 +91,44 @@ extern "C" fn tercet_subscriber_open(
     filter: Text,
     subscriber: Out<Option<Box<Subscriber>>>,
 ) -> c_int {
+    tercet_subscriber_open_list(cluster, start, &raw const filter, 1, subscriber)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_subscriber_open_list(
+    cluster: Option<&Cluster>,
+    start: Text,
+    filters: *const Text,
+    count: usize,
+    subscriber: Out<Option<Box<Subscriber>>>,
+) -> c_int {
     open(subscriber, || {
-        let subscriber = Cluster::get(cluster)?.subscribe(start_at(&start)?, text(&filter)?)?;
+        let subscriber =
+            Cluster::get(cluster)?.subscribe_to(start_at(&start)?, &filter_list(&filters, count)?)?;
         let waker = subscriber.waker();
         Ok(Handle::new(waker, Reader { subscriber, shown: Shown::nothing(), position: CString::default() }))
     })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_subscriber_end_before(subscriber: Option<&Subscriber>, offset: u64) -> c_int {
+    guard(|| {
+        Handle::lock(subscriber)?.subscriber.end_before(offset);
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_subscriber_end_before_time(subscriber: Option<&Subscriber>, unix_ns: u64) -> c_int {
+    guard(|| {
+        Handle::lock(subscriber)?.subscriber.end_before_time(UNIX_EPOCH + Duration::from_nanos(unix_ns));
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_subscriber_has_ended(subscriber: Option<&Subscriber>) -> c_int {
+    guard(|| Ok(Handle::lock(subscriber)?.subscriber.has_ended().into()))
 }
 
 #[unsafe(no_mangle)]

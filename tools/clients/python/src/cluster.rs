@@ -1,18 +1,16 @@
 //! `tercet.Cluster`.
 
 use std::path::PathBuf;
-use std::time::SystemTime;
 
-use client::StartAt;
-use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDateTime, PyDict, PyTzInfoAccess};
+use pyo3::types::{PyBytes, PyDict};
 
 use crate::call::{Timeout, call, check_signals};
 use crate::consumer::Consumer;
 use crate::error::{bad_input, to_exception};
 use crate::event::Data;
 use crate::publisher::Publisher;
+use crate::selection::{Filters, Start, Time, Until};
 use crate::services::Services;
 use crate::status::{ConsumerStatus, NodeStatus};
 use crate::subscriber::Subscriber;
@@ -105,55 +103,82 @@ impl Cluster {
 
     /// Reads events in order. The subscriber is an iterator, which waits for new events.
     ///
-    /// `filter` is a topic, or a prefix that ends in "*"; an empty one selects everything. `start` is
+    /// `filter` is a topic, a prefix that ends in "*", or a list of up to 32; "" selects everything. `start` is
     /// "earliest", "latest", an offset, a position (`Subscriber.position`), or a `datetime` with a time zone.
-    /// With `until_end`, the iteration ends after the events that the log has at the time of this call.
-    #[pyo3(signature = (filter="", *, start=Start::EARLIEST, until_end=false),
-        text_signature = "($self, filter='', *, start='earliest', until_end=False)")]
-    fn subscribe(&self, py: Python<'_>, filter: &str, start: Start, until_end: bool) -> PyResult<Subscriber> {
-        let (subscriber, end) = call(py, || {
-            let subscriber = self.cluster.subscribe(start.find(&self.cluster)?, filter)?;
-            let end = if until_end { Some(self.cluster.last_offset()?.unwrap_or(0)) } else { None };
-            Ok((subscriber, end))
+    /// If retention has deleted events of that time, this logs a warning. With `strict`, it raises `NotFound`.
+    ///
+    /// The iteration ends before `until`, which is an offset or a `datetime`. With `until_end`, it ends after
+    /// the events that the log has at the time of this call.
+    #[pyo3(signature = (filter=Filters::all(), *, start=Start::EARLIEST, strict=false, until=None, until_end=false),
+        text_signature = "($self, filter='', *, start='earliest', strict=False, until=None, until_end=False)")]
+    fn subscribe(
+        &self,
+        py: Python<'_>,
+        filter: Filters,
+        start: Start,
+        strict: bool,
+        until: Option<Until>,
+        until_end: bool,
+    ) -> PyResult<Subscriber> {
+        let (subscriber, is_start_deleted) = call(py, || {
+            let (start, is_start_deleted) = start.find(&self.cluster, strict, None)?;
+            let mut subscriber = self.cluster.subscribe_to(start, &filter.list())?;
+            match until {
+                Some(Until::Offset(offset)) => subscriber.end_before(offset),
+                Some(Until::Time(Time(time))) => subscriber.end_before_time(time),
+                None => {}
+            }
+            if until_end {
+                subscriber.end_before(self.cluster.last_offset()?.unwrap_or(0) + 1);
+            }
+            Ok((subscriber, is_start_deleted))
         })?;
-        Ok(Subscriber::new(subscriber, end))
+        Ok(Subscriber::new(subscriber, until_end || until.is_some(), is_start_deleted))
     }
 
     /// Opens a consumer: it continues where it stopped, on whatever machine, because the cluster stores its
     /// position.
     ///
-    /// Only a new consumer begins at `start`, which is one of those of `subscribe`. While another program uses
-    /// the name, this one stands by and gets no events. `attempts` says how often an event is tried before it
-    /// becomes a dead letter; 0 is for ever. By default, it is tried five times, or for 10 minutes while all
-    /// events fail.
-    #[pyo3(signature = (name, filter="", *, start=Start::EARLIEST, attempts=None),
-        text_signature = "($self, name, filter='', *, start='earliest', attempts=None)")]
+    /// `filter`, `start` and `strict` are those of `subscribe`, but only a new consumer begins at `start`. While
+    /// another program uses the name, this one stands by and gets no events. `attempts` says how often an event
+    /// is tried before it becomes a dead letter; 0 is for ever. By default, it is tried five times, or for 10
+    /// minutes while all events fail.
+    #[pyo3(signature = (name, filter=Filters::all(), *, start=Start::EARLIEST, strict=false, attempts=None),
+        text_signature = "($self, name, filter='', *, start='earliest', strict=False, attempts=None)")]
     fn consumer(
         &self,
         py: Python<'_>,
         name: &str,
-        filter: &str,
+        filter: Filters,
         start: Start,
+        strict: bool,
         attempts: Option<u32>,
     ) -> PyResult<Consumer> {
-        let opened = call(py, || self.cluster.consumer(name, start.find(&self.cluster)?, filter))?;
+        let opened = call(py, || {
+            let (start, _) = start.find(&self.cluster, strict, Some(name))?;
+            self.cluster.consumer_of(name, start, &filter.list())
+        })?;
         Ok(Consumer::new(opened, attempts))
     }
 
     /// Like `consumer`, but all programs with this name share the events, and take over from each other.
     ///
     /// Events with the same attribute "key" are handled one after the other, in order. Others have no order.
-    #[pyo3(signature = (name, filter="", *, start=Start::EARLIEST, attempts=None),
-        text_signature = "($self, name, filter='', *, start='earliest', attempts=None)")]
+    #[pyo3(signature = (name, filter=Filters::all(), *, start=Start::EARLIEST, strict=false, attempts=None),
+        text_signature = "($self, name, filter='', *, start='earliest', strict=False, attempts=None)")]
     fn shared_consumer(
         &self,
         py: Python<'_>,
         name: &str,
-        filter: &str,
+        filter: Filters,
         start: Start,
+        strict: bool,
         attempts: Option<u32>,
     ) -> PyResult<Consumer> {
-        let opened = call(py, || self.cluster.shared_consumer(name, start.find(&self.cluster)?, filter))?;
+        let opened = call(py, || {
+            let (start, _) = start.find(&self.cluster, strict, Some(name))?;
+            self.cluster.shared_consumer_of(name, start, &filter.list())
+        })?;
         Ok(Consumer::new(opened, attempts))
     }
 
@@ -179,6 +204,17 @@ impl Cluster {
         call(py, || self.cluster.last_offset())
     }
 
+    /// The offset of the first event that was written at this time or later, or that of the next event.
+    ///
+    /// If retention has deleted events of that time, this logs a warning. With `strict`, it raises `NotFound`.
+    #[pyo3(signature = (time, *, strict=false))]
+    fn offset_at(&self, py: Python<'_>, time: Time, strict: bool) -> PyResult<u64> {
+        call(
+            py,
+            || if strict { self.cluster.offset_at_strict(time.0) } else { self.cluster.offset_at(time.0) },
+        )
+    }
+
     /// All consumers that the cluster knows, sorted by name.
     fn consumers(&self, py: Python<'_>) -> PyResult<Vec<ConsumerStatus>> {
         let found = call(py, || self.cluster.consumers())?;
@@ -188,7 +224,7 @@ impl Cluster {
     /// Lets a consumer continue somewhere else, and returns the offset. `to` is one of the starts of
     /// `subscribe`. A program that uses the consumer gets an error, and must open it again.
     fn reset_consumer(&self, py: Python<'_>, name: &str, to: Start) -> PyResult<u64> {
-        call(py, || self.cluster.reset_consumer(name, to.find(&self.cluster)?))
+        call(py, || self.cluster.reset_consumer(name, to.find(&self.cluster, false, None)?.0))
     }
 
     /// Deletes a consumer, and returns what was known of it. If a program opens the name again, it is a new
@@ -217,52 +253,5 @@ impl Cluster {
 
     fn __repr__(&self) -> String {
         format!("Cluster('{}')", self.settings.servers)
-    }
-}
-
-/// Where a reader starts.
-#[derive(Clone, Copy)]
-enum Start {
-    At(StartAt),
-    Time(SystemTime),
-}
-
-impl Start {
-    const EARLIEST: Self = Self::At(StartAt::Earliest);
-
-    /// The leader knows which event was the first one at a time.
-    fn find(self, cluster: &client::Cluster) -> Result<StartAt, client::Error> {
-        match self {
-            Self::At(start) => Ok(start),
-            Self::Time(time) => cluster.offset_at(time).map(StartAt::Offset),
-        }
-    }
-}
-
-impl FromPyObject<'_, '_> for Start {
-    type Error = PyErr;
-
-    fn extract(start: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
-        if let Ok(text) = start.extract::<&str>() {
-            return text.parse().map(Self::At).map_err(to_exception);
-        }
-        // Also the numbers of numpy.
-        if start.hasattr("__index__")? {
-            let offset = start
-                .extract()
-                .map_err(|_| bad_input(format!("bad offset {}: offsets begin at 1", *start)))?;
-            return Ok(Self::At(StartAt::Offset(offset)));
-        }
-        let Ok(time) = start.cast::<PyDateTime>() else {
-            let kind = start.get_type().name()?;
-            return Err(PyTypeError::new_err(format!("start must be str, int or datetime, not {kind}")));
-        };
-        if time.get_tzinfo().is_none() {
-            let text =
-                format!("the time {} has no time zone; use `datetime.now(timezone.utc)`, for example", *time);
-            return Err(bad_input(text));
-        }
-        // An earlier one is before all events.
-        Ok(Self::Time(time.extract().unwrap_or(SystemTime::UNIX_EPOCH)))
     }
 }

@@ -2,67 +2,24 @@
 
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use client::{Client, Error, Reject};
 use pyo3::exceptions::{PyBaseException, PyException, PyKeyError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
+use pyo3::types::PyTuple;
 
 use crate::call::{AsClient, Found, Timeout, arm, call, call_for, wait_for};
 use crate::error::{bad_input, class, to_exception};
-use crate::event::{Data, Event, Options, Texts};
+use crate::event::{Event, Texts};
 use crate::handle::Handle;
-
-/// The events that a consumer publishes for one event. They are written together with its position, or not at
-/// all.
-#[pyclass(frozen, module = "tercet")]
-pub struct Outputs(Mutex<Option<client::Outputs>>);
-
-impl Outputs {
-    fn take(&self) -> Result<client::Outputs, Error> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take().ok_or(Error::NotBegun)
-    }
-}
-
-#[pymethods]
-impl Outputs {
-    /// Whether other programs may have handled events since the last one that this program has finished, or
-    /// before its first one. Then read the state that you keep in memory again.
-    #[getter]
-    fn is_takeover(&self) -> PyResult<bool> {
-        let outputs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        outputs.as_ref().map(client::Outputs::is_takeover).ok_or_else(|| to_exception(Error::NotBegun))
-    }
-
-    /// Adds an event. All outputs of an event together have at most 64 events and 1 MiB. The arguments are
-    /// those of `Publisher.send`.
-    #[pyo3(signature = (topic, body, *, attributes=None, priority=0, timestamp_ns=None))]
-    fn send(
-        &self,
-        topic: &str,
-        body: Data<'_>,
-        attributes: Option<&Bound<'_, PyAny>>,
-        priority: u8,
-        timestamp_ns: Option<u64>,
-    ) -> PyResult<()> {
-        let options = Options { attributes, priority, timestamp_ns };
-        options.with_event(topic, &body, |event| {
-            let mut outputs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            outputs
-                .as_mut()
-                .ok_or(Error::NotBegun)
-                .and_then(|outputs| outputs.send(event))
-                .map_err(to_exception)
-        })
-    }
-}
+use crate::outputs::Outputs;
 
 /// Reads events, and continues where it stopped: the cluster stores its position. For one thread at a time.
 ///
 /// `run` calls a function for each event, and writes its results exactly once. As an iterator, the consumer
 /// marks an event as done when the next one is taken, or when its `with` block ends without an exception.
-/// So an event is repeated only if the exception leaves that block, and the consumer is opened again.
+/// To get the event again, call `give_back`, or let an exception leave that block.
 #[pyclass(frozen, module = "tercet")]
 pub struct Consumer {
     worker: Handle<Worker>,
@@ -119,21 +76,36 @@ impl Consumer {
         }
     }
 
+    /// Whether the program has called `stop`.
+    fn take_stop(&self, worker: &mut Worker) -> PyResult<bool> {
+        let is_stopped = self.worker.take_stop();
+        // The client must notice this too. Then a failure doesn't count if the end of the program may have caused it.
+        if is_stopped && worker.consumer.begin(Duration::ZERO).map_err(to_exception)?.is_some() {
+            worker.consumer.abandon().map_err(to_exception)?;
+        }
+        Ok(is_stopped)
+    }
+
     /// Like `begin`. Never waits.
     fn find_attempt(&self, py: Python<'_>, worker: &mut Worker) -> PyResult<Found<(Event, Outputs)>> {
-        if self.worker.take_stop() {
-            // The client must notice this too. Then a failure doesn't count if the end of the program may have caused it.
-            if worker.consumer.begin(Duration::ZERO).map_err(to_exception)?.is_some() {
-                worker.consumer.abandon().map_err(to_exception)?;
-            }
+        if self.take_stop(worker)? {
             return Ok(Found::End);
         }
         match worker.consumer.begin(Duration::ZERO).map_err(to_exception)? {
             Some((event, outputs)) => {
-                Ok(Found::Some((worker.texts.copy(py, &event)?, Outputs(Mutex::new(Some(outputs))))))
+                Ok(Found::Some((worker.texts.copy(py, &event)?, Outputs::new(outputs))))
             }
             None => Ok(Found::Later),
         }
+    }
+
+    /// Ctrl-C has ended a call. Its traceback can keep this object for long, for example in a notebook.
+    fn release_if_interrupted<T>(&self, py: Python<'_>, result: PyResult<T>) -> PyResult<T> {
+        if result.as_ref().is_err_and(|error| !error.is_instance_of::<PyException>(py)) {
+            // The first error matters more.
+            let _ = self.call(py, client::Consumer::release);
+        }
+        result
     }
 
     fn begin_attempt(&self, py: Python<'_>, timeout: &Timeout) -> PyResult<Option<(Event, Outputs)>> {
@@ -157,17 +129,22 @@ impl Consumer {
 }
 
 /// Otherwise a mistake here would make each event a dead letter.
-fn check_handler(handler: &Bound<'_, PyAny>) -> PyResult<()> {
+fn check_handler(handler: &Bound<'_, PyAny>, has_batches: bool) -> PyResult<()> {
+    let (count, expected) = if has_batches {
+        (1, "a list of events with their outputs")
+    } else {
+        (2, "an event and its outputs")
+    };
     let py = handler.py();
     let checked = match py.import("inspect")?.call_method1("signature", (handler,)) {
-        Ok(signature) => signature.call_method1("bind", ((), ())),
+        Ok(signature) => signature.call_method1("bind", PyTuple::new(py, vec![0; count])?),
         // Some functions in C have none.
         Err(error) if error.is_instance_of::<PyValueError>(py) => return Ok(()),
         Err(error) => Err(error),
     };
-    checked.map(drop).map_err(|error| {
-        PyTypeError::new_err(format!("a handler takes an event and its outputs: {}", error.value(py)))
-    })
+    checked
+        .map(drop)
+        .map_err(|error| PyTypeError::new_err(format!("a handler takes {expected}: {}", error.value(py))))
 }
 
 #[pymethods]
@@ -180,7 +157,7 @@ impl Consumer {
     #[pyo3(signature = (timeout=Timeout::FOREVER), text_signature = "($self, timeout=None)")]
     fn begin(&self, py: Python<'_>, timeout: Timeout) -> PyResult<Option<(Event, Outputs)>> {
         self.check_idle()?;
-        self.begin_attempt(py, &timeout)
+        self.release_if_interrupted(py, self.begin_attempt(py, &timeout))
     }
 
     /// The event is done. Its outputs are written with the new position, or not at all. Doesn't wait for
@@ -202,13 +179,31 @@ impl Consumer {
     #[pyo3(signature = (timeout=Timeout::FOREVER), text_signature = "($self, timeout=None)")]
     fn next(&self, py: Python<'_>, timeout: Timeout) -> PyResult<Option<Event>> {
         self.check_idle()?;
-        self.worker.with(|worker| wait_for(py, worker, &timeout, |worker| self.find_next(py, worker)))
+        let found =
+            self.worker.with(|worker| wait_for(py, worker, &timeout, |worker| self.find_next(py, worker)));
+        self.release_if_interrupted(py, found)
     }
 
     /// Marks the last event as done, and waits until the position and all outputs are stored.
     fn flush(&self, py: Python<'_>) -> PyResult<()> {
         self.check_idle()?;
         self.call(py, client::Consumer::flush)
+    }
+
+    /// The current event isn't done, and comes again: at the next call, or at the next start. It doesn't count
+    /// as a failed attempt. Call it before you leave a loop without handling the event.
+    fn give_back(&self, py: Python<'_>) -> PyResult<()> {
+        self.check_idle()?;
+        self.call(py, client::Consumer::give_back)
+    }
+
+    /// Stores the position, for at most a second, and lets other programs continue. The current event isn't
+    /// done: for that, call `flush` before.
+    fn close(&self, py: Python<'_>) -> PyResult<()> {
+        self.check_idle()?;
+        // It may have ended, or be closed.
+        let _ = self.worker.with(|worker| Ok(py.detach(|| worker.consumer.give_back())));
+        self.worker.close()
     }
 
     /// Ends the current loop or call, or the next one. For any thread, and for signal handlers.
@@ -252,6 +247,28 @@ impl Consumer {
         self.begin_attempt(py, &Timeout::FOREVER)
     }
 
+    /// For `run_batch`.
+    fn _wait_for_batch(
+        &self,
+        py: Python<'_>,
+        size: i64,
+        wait: Timeout,
+    ) -> PyResult<Option<Vec<(Event, Outputs)>>> {
+        let size = usize::try_from(size).unwrap_or(0);
+        let find = |worker: &mut Worker| {
+            if self.take_stop(worker)? {
+                return Ok(Found::End);
+            }
+            let begun =
+                worker.consumer.begin_batch(size, wait.get(), Duration::ZERO).map_err(to_exception)?;
+            let Some(batch) = begun else { return Ok(Found::Later) };
+            let events: Vec<_> =
+                batch.events().map(|event| worker.texts.copy(py, &event)).collect::<PyResult<_>>()?;
+            Ok(Found::Some(events.into_iter().zip(Outputs::of_batch(batch)).collect()))
+        };
+        self.worker.with(|worker| wait_for(py, worker, &Timeout::FOREVER, find))
+    }
+
     fn _arm(&self) -> PyResult<bool> {
         self.worker.with(arm)
     }
@@ -260,9 +277,9 @@ impl Consumer {
         self.worker.with(|worker| Ok(worker.consumer.as_raw_fd()))
     }
 
-    fn _start_run(&self, handler: &Bound<'_, PyAny>) -> PyResult<()> {
+    fn _start_run(&self, handler: &Bound<'_, PyAny>, has_batches: bool) -> PyResult<()> {
         self.check_idle()?;
-        check_handler(handler)?;
+        check_handler(handler, has_batches)?;
         self.is_running.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -275,17 +292,17 @@ impl Consumer {
     ) -> PyResult<()> {
         match error {
             Some(error) => self.fail_attempt(py, error),
-            None => self.call(py, |consumer| consumer.commit(outputs.take()?)),
+            None => self.call(py, |consumer| outputs.commit(consumer)),
         }
     }
 
-    /// `error` has ended the run. If it isn't one of the client, the current attempt doesn't count.
+    /// `error` has ended the run. If it isn't one of the client, the current attempt doesn't count, and others can continue.
     fn _end_run(&self, py: Python<'_>, error: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
         self.is_running.store(false, Ordering::Relaxed);
         let Some(error) = error else { return self.call(py, client::Consumer::end_run) };
         if !error.is_instance(class(py, "Error")?.as_any())? {
             // The first error matters more.
-            let _ = self.call(py, client::Consumer::abandon);
+            let _ = self.call(py, |consumer| consumer.abandon().and_then(|()| consumer.release()));
         }
         Ok(())
     }
@@ -307,7 +324,7 @@ impl Consumer {
             // Ctrl-C is no failure of the attempt. The program's exception matters more than an error here.
             let _ = self.call(py, client::Consumer::abandon);
         }
-        let flushed = if kind.is_none() { self.flush(py) } else { Ok(()) };
+        let flushed = if kind.is_none() && !self.worker.is_closed() { self.flush(py) } else { Ok(()) };
         self.worker.close()?;
         flushed
     }

@@ -52,8 +52,14 @@ impl<T: Send> Handle<T> {
         work(client.as_mut().ok_or_else(|| bad_input(format!("this {kind} is closed")))?)
     }
 
+    pub fn is_closed(&self) -> bool {
+        self.client.try_lock().is_ok_and(|client| client.is_none())
+    }
+
     pub fn close(&self) -> PyResult<()> {
-        self.with(|_| Ok(()))?;
+        if !self.is_closed() {
+            self.with(|_| Ok(()))?;
+        }
         let client = self.client.lock().unwrap_or_else(PoisonError::into_inner).take();
         release(client);
         Ok(())

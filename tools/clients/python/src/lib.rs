@@ -8,7 +8,9 @@ mod error;
 mod event;
 mod handle;
 mod log;
+mod outputs;
 mod publisher;
+mod selection;
 #[path = "../../common/services.rs"]
 mod services;
 mod status;
@@ -20,9 +22,11 @@ mod module {
     #[pymodule_export]
     use crate::cluster::Cluster;
     #[pymodule_export]
-    use crate::consumer::{Consumer, Outputs};
+    use crate::consumer::Consumer;
     #[pymodule_export]
     use crate::event::{Ack, Event};
+    #[pymodule_export]
+    use crate::outputs::Outputs;
     #[pymodule_export]
     use crate::publisher::Publisher;
     #[pymodule_export]

@@ -15,6 +15,9 @@ pub struct ConsumerStatus {
     events_behind: u64,
     /// Time since the event at `position` was written. `None`: that event can't be read.
     time_behind: Option<Duration>,
+    /// Time since the oldest event of its own topics was written that it still has to handle. Zero: no event
+    /// waits. `None`: not known.
+    time_waiting: Option<Duration>,
     /// How often the event at `position` was started and not finished.
     attempts: u32,
     /// It is a shared consumer. Then each value is that of its worst partition.
@@ -32,9 +35,16 @@ impl ConsumerStatus {
 impl From<client::ConsumerStatus> for ConsumerStatus {
     fn from(status: client::ConsumerStatus) -> Self {
         let client::ConsumerStatus {
-            name, position, events_behind, time_behind, attempts, is_shared, ..
+            name,
+            position,
+            events_behind,
+            time_behind,
+            time_waiting,
+            attempts,
+            is_shared,
+            ..
         } = status;
-        Self { name, position, events_behind, time_behind, attempts, is_shared }
+        Self { name, position, events_behind, time_behind, time_waiting, attempts, is_shared }
     }
 }
 

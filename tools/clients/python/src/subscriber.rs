@@ -21,26 +21,17 @@ pub struct Subscriber(Handle<Reader>);
 struct Reader {
     subscriber: client::Subscriber,
     texts: Texts,
-    /// The last offset that the program wants.
-    end: Option<u64>,
+    has_end: bool,
+    is_start_deleted: bool,
     /// `to_arrow` has taken events, and has not returned them.
     has_unfinished_table: bool,
 }
 
-impl Reader {
-    fn is_over(&self) -> bool {
-        self.end.is_some_and(|end| self.subscriber.position().offset > end)
-    }
-}
-
 impl Subscriber {
-    pub fn new(subscriber: client::Subscriber, end: Option<u64>) -> Self {
-        let waker = subscriber.waker();
-        Self(Handle::new(
-            "subscriber",
-            waker,
-            Reader { subscriber, texts: Texts::default(), end, has_unfinished_table: false },
-        ))
+    pub fn new(subscriber: client::Subscriber, has_end: bool, is_start_deleted: bool) -> Self {
+        let (waker, texts) = (subscriber.waker(), Texts::default());
+        let reader = Reader { subscriber, texts, has_end, is_start_deleted, has_unfinished_table: false };
+        Self(Handle::new("subscriber", waker, reader))
     }
 }
 
@@ -57,12 +48,12 @@ impl Subscriber {
         reader: &mut Reader,
         copy: impl FnOnce(&StoredEvent<'_>, &mut Texts) -> PyResult<T>,
     ) -> PyResult<Found<T>> {
-        if reader.is_over() || self.0.take_stop() {
+        if self.0.take_stop() && !reader.subscriber.has_ended() {
             return Ok(Found::End);
         }
         match reader.subscriber.next(Duration::ZERO).map_err(to_exception)? {
             Some(event) => copy(&event, &mut reader.texts).map(Found::Some),
-            None => Ok(Found::Later),
+            None => Ok(if reader.subscriber.has_ended() { Found::End } else { Found::Later }),
         }
     }
 }
@@ -78,18 +69,18 @@ impl Subscriber {
         })
     }
 
-    /// All events until the end as a `pyarrow.Table`, for example for pandas and polars. Needs `until_end`,
+    /// All events until the end as a `pyarrow.Table`, for example for pandas and polars. Needs an end,
     /// and the package pyarrow.
     ///
     /// It has the columns `offset`, `topic`, `body`, `producer`, `sequence`, `priority`, `timestamp`,
     /// `written` and `attributes`. After an error, subscribe again.
     fn to_arrow<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
-        slf.get().0.with(|reader| match reader.end {
-            Some(_) if reader.has_unfinished_table => Err(bad_input(
+        slf.get().0.with(|reader| match reader.has_end {
+            true if reader.has_unfinished_table => Err(bad_input(
                 "an earlier `to_arrow` has failed, so this table would lack events; subscribe again",
             )),
-            Some(_) => Ok(()),
-            None => Err(bad_input("a table needs an end; subscribe with `until_end=True`")),
+            true => Ok(()),
+            false => Err(bad_input("a table needs an end; subscribe with `until_end=True` or `until`")),
         })?;
         slf.py().import("tercet._arrow")?.call_method1("read", (slf,))
     }
@@ -98,6 +89,12 @@ impl Subscriber {
     #[getter]
     fn position(&self) -> PyResult<String> {
         self.0.with(|reader| Ok(reader.subscriber.position().to_string()))
+    }
+
+    /// Whether `start` was a time whose events retention has deleted. Then it began at the oldest event.
+    #[getter]
+    fn is_start_deleted(&self) -> PyResult<bool> {
+        self.0.with(|reader| Ok(reader.is_start_deleted))
     }
 
     /// Ends the current loop or call, or the next one. For any thread, and for signal handlers.
@@ -143,7 +140,7 @@ impl Subscriber {
                 }
                 Ok(Found::Some(()))
             })?;
-            reader.has_unfinished_table = full.is_some() || !reader.is_over();
+            reader.has_unfinished_table = full.is_some() || !reader.subscriber.has_ended();
             match full {
                 // The program has called `stop`.
                 None if reader.has_unfinished_table => Err(to_exception(Error::Interrupted)),

@@ -18,6 +18,7 @@ from ._errors import (
 from ._tercet import Ack, Cluster, Consumer, ConsumerStatus, Event, NodeStatus, Outputs, Publisher, Subscriber
 
 Consumer.run = _loops.run
+Consumer.run_batch = _loops.run_batch
 Publisher.send_many = _loops.send_many
 
 __all__ = [

@@ -32,6 +32,7 @@ __all__ = [
     "Unavailable",
 ]
 
+_Filter: TypeAlias = str | Iterable[str]
 _Start: TypeAlias = str | SupportsIndex | datetime
 _Data: TypeAlias = bytes | bytearray | memoryview | str
 _Attributes: TypeAlias = Mapping[str, _Data] | Iterable[tuple[str, _Data]]
@@ -150,26 +151,49 @@ class Cluster:
         its next sequence, and writes events that are sent again only once. `first_sequence` repeats events
         from there on. Without a name, the publisher gets a random one.
         """
-    def subscribe(self, filter: str = "", *, start: _Start = "earliest", until_end: bool = False) -> Subscriber:
+    def subscribe(
+        self,
+        filter: _Filter = "",
+        *,
+        start: _Start = "earliest",
+        strict: bool = False,
+        until: SupportsIndex | datetime | None = None,
+        until_end: bool = False,
+    ) -> Subscriber:
         """Reads events in order. The subscriber is an iterator, which waits for new events.
 
-        `filter` is a topic, or a prefix that ends in "*"; an empty one selects everything. `start` is
+        `filter` is a topic, a prefix that ends in "*", or a list of up to 32; "" selects everything. `start` is
         "earliest", "latest", an offset, a position (`Subscriber.position`), or a `datetime` with a time zone.
-        With `until_end`, the iteration ends after the events that the log has at the time of this call.
+        If retention has deleted events of that time, this logs a warning. With `strict`, it raises `NotFound`.
+
+        The iteration ends before `until`, which is an offset or a `datetime`. With `until_end`, it ends after
+        the events that the log has at the time of this call.
         """
     def consumer(
-        self, name: str, filter: str = "", *, start: _Start = "earliest", attempts: int | None = None
+        self,
+        name: str,
+        filter: _Filter = "",
+        *,
+        start: _Start = "earliest",
+        strict: bool = False,
+        attempts: int | None = None,
     ) -> Consumer:
         """Opens a consumer: it continues where it stopped, on whatever machine, because the cluster stores its
         position.
 
-        Only a new consumer begins at `start`, which is one of those of `subscribe`. While another program uses
-        the name, this one stands by and gets no events. `attempts` says how often an event is tried before it
-        becomes a dead letter; 0 is for ever. By default, it is tried five times, or for 10 minutes while all
-        events fail.
+        `filter`, `start` and `strict` are those of `subscribe`, but only a new consumer begins at `start`. While
+        another program uses the name, this one stands by and gets no events. `attempts` says how often an event
+        is tried before it becomes a dead letter; 0 is for ever. By default, it is tried five times, or for 10
+        minutes while all events fail.
         """
     def shared_consumer(
-        self, name: str, filter: str = "", *, start: _Start = "earliest", attempts: int | None = None
+        self,
+        name: str,
+        filter: _Filter = "",
+        *,
+        start: _Start = "earliest",
+        strict: bool = False,
+        attempts: int | None = None,
     ) -> Consumer:
         """Like `consumer`, but all programs with this name share the events, and take over from each other.
 
@@ -184,6 +208,11 @@ class Cluster:
         """
     def last_offset(self) -> int | None:
         """The offset of the last event, or `None` if there is none."""
+    def offset_at(self, time: datetime, *, strict: bool = False) -> int:
+        """The offset of the first event that was written at this time or later, or that of the next event.
+
+        If retention has deleted events of that time, this logs a warning. With `strict`, it raises `NotFound`.
+        """
     def status(self) -> dict[str, NodeStatus | Error]:
         """Asks each server for its status, for at most two seconds. A server that doesn't answer has an error
         instead.
@@ -269,7 +298,7 @@ class Subscriber(Iterator[Event], AsyncIterator[Event]):
         timeout, it waits for ever.
         """
     def to_arrow(self) -> pyarrow.Table:
-        """All events until the end as a `pyarrow.Table`, for example for pandas and polars. Needs `until_end`,
+        """All events until the end as a `pyarrow.Table`, for example for pandas and polars. Needs an end,
         and the package pyarrow.
 
         It has the columns `offset`, `topic`, `body`, `producer`, `sequence`, `priority`, `timestamp`,
@@ -278,6 +307,9 @@ class Subscriber(Iterator[Event], AsyncIterator[Event]):
     @property
     def position(self) -> str:
         """Where the next event is. Store this text, and pass it as `start` to continue there later."""
+    @property
+    def is_start_deleted(self) -> bool:
+        """Whether `start` was a time whose events retention has deleted. Then it began at the oldest event."""
     def stop(self) -> None:
         """Ends the current loop or call, or the next one. For any thread, and for signal handlers."""
     def __next__(self) -> Event: ...
@@ -317,7 +349,7 @@ class Consumer(Iterator[Event], AsyncIterator[Event]):
 
     `run` calls a function for each event, and writes its results exactly once. As an iterator, the consumer
     marks an event as done when the next one is taken, or when its `with` block ends without an exception.
-    So an event is repeated only if the exception leaves that block, and the consumer is opened again.
+    To get the event again, call `give_back`, or let an exception leave that block.
     """
     def run(self, handler: Callable[[Event, Outputs], object]) -> None:
         """Calls `handler(event, outputs)` for each event, until `stop` or an exception such as
@@ -326,7 +358,18 @@ class Consumer(Iterator[Event], AsyncIterator[Event]):
         What the handler sends to `outputs` is written together with the position, so the log has the results
         of exactly one attempt. If the handler raises an `Exception`, it is called again later. After several
         attempts, the event goes to the topic "NAME.dead-letter", and after `tercet.Reject` at once.
-        `KeyboardInterrupt` and `SystemExit` end `run`, and the attempt doesn't count.
+        `KeyboardInterrupt` and `SystemExit` end `run`, and the attempt doesn't count. Other programs can then
+        take over, until the next call.
+        """
+    def run_batch(
+        self, handler: Callable[[list[tuple[Event, Outputs]]], object], size: int = 100, wait: float = 0.05
+    ) -> None:
+        """Like `run`, but `handler(batch)` gets a list of up to `size` pairs of an event and its outputs. After
+        the first event, it waits at most `wait` seconds for more. No event is done before the handler returns.
+
+        The outputs of each event are written with its own position. So no output is doubled, but after a crash,
+        only a part of a batch may come again. After an `Exception`, the events come again one by one, so only
+        the bad one becomes a dead letter.
         """
     def run_async(self, handler: Callable[[Event, Outputs], object]) -> Coroutine[Any, Any, None]:
         """Like `run`, in an event loop: the handler can be a coroutine function, and other tasks run while it
@@ -353,6 +396,14 @@ class Consumer(Iterator[Event], AsyncIterator[Event]):
         """
     def flush(self) -> None:
         """Marks the last event as done, and waits until the position and all outputs are stored."""
+    def give_back(self) -> None:
+        """The current event isn't done, and comes again: at the next call, or at the next start. It doesn't count
+        as a failed attempt. Call it before you leave a loop without handling the event.
+        """
+    def close(self) -> None:
+        """Stores the position, for at most a second, and lets other programs continue. The current event isn't
+        done: for that, call `flush` before.
+        """
     def stop(self) -> None:
         """Ends the current loop or call, or the next one. For any thread, and for signal handlers."""
     def __next__(self) -> Event: ...
@@ -367,7 +418,8 @@ class Consumer(Iterator[Event], AsyncIterator[Event]):
     def _fileno(self) -> int: ...
     def _find_attempt(self) -> tuple[Event, Outputs] | None: ...
     def _wait_for_attempt(self) -> tuple[Event, Outputs] | None: ...
-    def _start_run(self, handler: Callable[[Event, Outputs], object]) -> None: ...
+    def _wait_for_batch(self, size: int, wait: float) -> list[tuple[Event, Outputs]] | None: ...
+    def _start_run(self, handler: Callable[..., object], has_batches: bool) -> None: ...
     def _end_attempt(self, outputs: Outputs, error: BaseException | None) -> None: ...
     def _end_run(self, error: BaseException | None) -> None: ...
 
@@ -386,6 +438,11 @@ class ConsumerStatus:
     @property
     def time_behind(self) -> timedelta | None:
         """Time since the event at `position` was written. `None`: that event can't be read."""
+    @property
+    def time_waiting(self) -> timedelta | None:
+        """Time since the oldest event of its own topics was written that it still has to handle. Zero: no event
+        waits. `None`: not known.
+        """
     @property
     def attempts(self) -> int:
         """How often the event at `position` was started and not finished."""

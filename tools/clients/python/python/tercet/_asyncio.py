@@ -39,7 +39,7 @@ async def find_next(client: Subscriber | Consumer) -> Event:
 
 async def run(consumer: Consumer, handler: Callable[[Event, Outputs], object]) -> None:
     """`Consumer.run_async`."""
-    consumer._start_run(handler)
+    consumer._start_run(handler, False)
     try:
         while True:
             while (attempt := consumer._find_attempt()) is None:

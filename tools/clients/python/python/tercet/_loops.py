@@ -37,25 +37,50 @@ def run(self: Consumer, /, handler: Callable[[Event, Outputs], object]) -> None:
     What the handler sends to `outputs` is written together with the position, so the log has the results
     of exactly one attempt. If the handler raises an `Exception`, it is called again later. After several
     attempts, the event goes to the topic "NAME.dead-letter", and after `tercet.Reject` at once.
-    `KeyboardInterrupt` and `SystemExit` end `run`, and the attempt doesn't count.
+    `KeyboardInterrupt` and `SystemExit` end `run`, and the attempt doesn't count. Other programs can then
+    take over, until the next call.
     """
-    self._start_run(handler)
+    self._start_run(handler, False)
     try:
         while (attempt := self._wait_for_attempt()) is not None:
-            result, failure = None, None
-            try:
-                result = handler(*attempt)
-            except Exception as error:  # noqa: BLE001 (the handler's own)
-                failure = error
-            if result is not None:
-                if hasattr(result, "__await__"):
-                    raise TypeError("the handler is a coroutine function; use `run_async`")
-                check_result(result)
-            self._end_attempt(attempt[1], failure)
+            self._end_attempt(attempt[1], _call(handler, *attempt))
     except BaseException as error:
         self._end_run(error)
         raise
     self._end_run(None)
+
+
+def run_batch(
+    self: Consumer, /, handler: Callable[[list[tuple[Event, Outputs]]], object], size: int = 100, wait: float = 0.05
+) -> None:
+    """Like `run`, but `handler(batch)` gets a list of up to `size` pairs of an event and its outputs. After
+    the first event, it waits at most `wait` seconds for more. No event is done before the handler returns.
+
+    The outputs of each event are written with its own position. So no output is doubled, but after a crash,
+    only a part of a batch may come again. After an `Exception`, the events come again one by one, so only
+    the bad one becomes a dead letter.
+    """
+    self._start_run(handler, True)
+    try:
+        while (batch := self._wait_for_batch(size, wait)) is not None:
+            self._end_attempt(batch[0][1], _call(handler, batch))
+    except BaseException as error:
+        self._end_run(error)
+        raise
+    self._end_run(None)
+
+
+def _call(handler: Callable[..., object], *arguments: object) -> Exception | None:
+    """Returns why the handler has failed."""
+    try:
+        result = handler(*arguments)
+    except Exception as error:  # noqa: BLE001 (the handler's own)
+        return error
+    if result is not None:
+        if hasattr(result, "__await__"):
+            raise TypeError("the handler is a coroutine function; use `run_async`, or a plain function")
+        check_result(result)
+    return None
 
 
 def check_result(result: object) -> None:

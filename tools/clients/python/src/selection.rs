@@ -1,0 +1,133 @@
+//! The arguments that say which events a reader gets.
+
+use std::time::SystemTime;
+
+use client::{Error, StartAt};
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+use pyo3::types::{PyDateTime, PyString, PyTzInfoAccess};
+
+use crate::error::{bad_input, to_exception};
+
+fn wrong_type<T>(expected: &str, found: &Bound<'_, PyAny>) -> PyResult<T> {
+    Err(PyTypeError::new_err(format!("{expected}, not {}", found.get_type().name()?)))
+}
+
+/// One filter, or several.
+pub struct Filters(Vec<String>);
+
+impl Filters {
+    pub fn all() -> Self {
+        Self(vec![String::new()])
+    }
+
+    pub fn list(&self) -> Vec<&str> {
+        self.0.iter().map(String::as_str).collect()
+    }
+}
+
+impl FromPyObject<'_, '_> for Filters {
+    type Error = PyErr;
+
+    fn extract(filter: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        if filter.is_instance_of::<PyString>() {
+            return Ok(Self(vec![filter.extract()?]));
+        }
+        let list = filter.try_iter().and_then(|parts| parts.map(|part| part?.extract()).collect());
+        list.map(Self).or_else(|_| wrong_type("filter must be str or a list of str", &filter))
+    }
+}
+
+/// A `datetime` with a time zone.
+#[derive(Clone, Copy)]
+pub struct Time(pub SystemTime);
+
+impl FromPyObject<'_, '_> for Time {
+    type Error = PyErr;
+
+    fn extract(time: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        let time = time.cast::<PyDateTime>()?;
+        if time.get_tzinfo().is_none() {
+            let text =
+                format!("the time {} has no time zone; use `datetime.now(timezone.utc)`, for example", *time);
+            return Err(bad_input(text));
+        }
+        // An earlier one is before all events.
+        Ok(Self(time.extract().unwrap_or(SystemTime::UNIX_EPOCH)))
+    }
+}
+
+/// Where a subscriber ends.
+#[derive(Clone, Copy)]
+pub enum Until {
+    Offset(u64),
+    Time(Time),
+}
+
+impl Until {
+    /// `expected` is the text for other types.
+    fn parse(place: Borrowed<'_, '_, PyAny>, expected: &str) -> PyResult<Self> {
+        // Also the numbers of numpy.
+        if place.hasattr("__index__")? {
+            let error = |_| bad_input(format!("bad offset {}: offsets begin at 1", *place));
+            return place.extract().map(Self::Offset).map_err(error);
+        }
+        match place.is_instance_of::<PyDateTime>() {
+            true => place.extract().map(Self::Time),
+            false => wrong_type(expected, &place),
+        }
+    }
+}
+
+impl FromPyObject<'_, '_> for Until {
+    type Error = PyErr;
+
+    fn extract(until: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        Self::parse(until, "until must be int or datetime")
+    }
+}
+
+/// Where a reader starts.
+#[derive(Clone, Copy)]
+pub enum Start {
+    At(StartAt),
+    Time(Time),
+}
+
+impl Start {
+    pub const EARLIEST: Self = Self::At(StartAt::Earliest);
+
+    /// Also returns whether retention has deleted events of the time. That doesn't matter for a consumer with a position.
+    pub fn find(
+        self,
+        cluster: &client::Cluster,
+        is_strict: bool,
+        consumer: Option<&str>,
+    ) -> Result<(StartAt, bool), Error> {
+        let time = match self {
+            Self::At(start) => return Ok((start, false)),
+            Self::Time(Time(time)) => time,
+        };
+        let has_position = |name| cluster.consumer_status(name).is_ok_and(|known| known.position.is_some());
+        match cluster.offset_at_strict(time) {
+            Err(Error::Trimmed { .. }) if consumer.is_some_and(has_position) => Ok((StartAt::Earliest, true)),
+            // This call logs the warning.
+            Err(Error::Trimmed { .. }) if !is_strict => Ok((StartAt::Offset(cluster.offset_at(time)?), true)),
+            found => Ok((StartAt::Offset(found?), false)),
+        }
+    }
+}
+
+impl FromPyObject<'_, '_> for Start {
+    type Error = PyErr;
+
+    fn extract(start: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        if let Ok(text) = start.extract::<&str>() {
+            return text.parse().map(Self::At).map_err(to_exception);
+        }
+        Ok(match Until::parse(start, "start must be str, int or datetime")? {
+            Until::Offset(offset) => Self::At(StartAt::Offset(offset)),
+            Until::Time(time) => Self::Time(time),
+        })
+    }
+}
