@@ -11,6 +11,8 @@ pub const TOPIC_BYTES_MAX: usize = 255;
 pub const FILTERS_MAX: usize = 32;
 /// The longest filter of a consumer that the cluster stores. A checkpoint must hold one for each name.
 pub const STORED_FILTER_BYTES_MAX: usize = 800;
+/// When the leader needs space, it deletes an anonymous producer only if that has been idle for so long, and it has led for so long.
+pub const ABANDONED_AFTER_NS: u64 = 3 * super::clock::NS_PER_S;
 /// Longest producer name.
 pub const PRODUCER_NAME_BYTES_MAX: usize = 255;
 /// Largest encoded attributes of one event, all together.

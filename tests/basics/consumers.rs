@@ -43,12 +43,12 @@ pub fn read(client: &Cluster, filter: &str) -> Vec<String> {
     found
 }
 
-fn open(client: &Cluster) -> Consumer {
+pub fn open(client: &Cluster) -> Consumer {
     client.consumer("worker", StartAt::Earliest, "jobs").expect("a leader")
 }
 
 /// Opens the name without asking for work, as release 0.2 does. It stores nothing.
-fn replace(cluster: &TestCluster) {
+pub fn replace(cluster: &TestCluster) {
     let (offer, purpose) = (ProtocolOffer::OURS, Purpose::Publisher);
     let mut frames = Vec::new();
     ClientMessage::Hello(ClientHello { offer, purpose, cluster_id: ClusterId(0), name: "old" })
@@ -134,7 +134,7 @@ fn outage_costs_one_event() {
 }
 
 /// One node with certificates. `billing` may do what `table` says.
-fn start_with_clients(dir: &std::path::Path, table: &str) -> TestCluster {
+pub fn start_with_clients(dir: &std::path::Path, table: &str) -> TestCluster {
     let authority = Authority::new();
     for name in ["admin", "billing"] {
         authority.client(dir, name);
@@ -148,7 +148,7 @@ fn start_with_clients(dir: &std::path::Path, table: &str) -> TestCluster {
 }
 
 fn allow(dir: &std::path::Path, table: &str) {
-    let clients = format!("[admin]\nadmin = true\n[billing]\nread = ['jobs']\n{table}\n");
+    let clients = format!("[admin]\nadmin = true\n[billing]\nread = ['jobs', 'prices.*']\n{table}\n");
     std::fs::write(dir.join("clients.toml"), clients).expect("a file");
 }
 

@@ -1,6 +1,7 @@
 //! The tests of `cargo test` besides the unit tests: real nodes, the released API, and rules for the repository. They need no
 //! other program than Cargo and a shell.
 
+mod batches;
 #[path = "../certificates/mod.rs"]
 mod certificates;
 #[path = "../cluster/mod.rs"]
@@ -12,4 +13,7 @@ mod files;
 mod layers;
 mod losses;
 mod released_api;
+mod selections;
+mod takeovers;
 mod tidy;
+mod waiting;

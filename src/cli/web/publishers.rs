@@ -8,8 +8,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::error::WebError;
 use super::publish::{Source, compare};
+use crate::base::limits::ABANDONED_AFTER_NS;
 use crate::cli::interrupt::Interrupt;
-use crate::protocol::client::ABANDONED_AFTER_NS;
 use crate::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher};
 
 /// So many producers keep their publishers.

@@ -33,7 +33,7 @@ pub use latency::{
 pub use leader::{Leader, TransferOutcome};
 pub use list::{List, WireItem};
 pub use members::{ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow, MembersAnswer};
-pub use producers::{ABANDONED_AFTER_NS, PRODUCERS_PAGE_MAX, ProducerRow};
+pub use producers::{PRODUCERS_PAGE_MAX, ProducerRow};
 pub use publish::{
     AckKind, AckRun, EventsError, ProducerOpened, Publish, PublishAck, PublishError, PublishErrorCode,
 };

@@ -8,8 +8,6 @@ use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
 
 use super::super::frame::{Field, Fields, ProtocolError, put_bool, put_text};
 
-/// When the leader needs space, it deletes an anonymous producer only if that has been idle for so long, and it has led for so long.
-pub const ABANDONED_AFTER_NS: u64 = 3 * crate::base::clock::NS_PER_S;
 /// Most producers in one reply.
 pub const PRODUCERS_PAGE_MAX: usize = 256;
 

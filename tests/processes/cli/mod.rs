@@ -21,6 +21,7 @@ mod publish;
 mod reference;
 mod releases;
 mod security;
+mod selections;
 mod start;
 mod time_windows;
 mod topics;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Pid, Signal, kill_process};
+use tercet::protocol::frame::FEATURE_CONSUMER_DETAILS;
 use tercet::{Cluster, Event};
 
 use crate::cluster::{TestCluster, run, tercet};
@@ -94,8 +95,8 @@ fn future_start_is_awaited() {
     assert_eq!(next.text(), "1\n");
 }
 
-/// Forwards connections to a node, which seems to lack the feature `window_end`.
-fn start_old_node(node: String) -> String {
+/// Forwards connections to a node, which seems to lack a feature.
+pub fn start_old_node(node: String, feature: u64) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
     let forward = move |client: TcpStream| -> io::Result<()> {
@@ -111,8 +112,8 @@ fn start_old_node(node: String) -> String {
         let mut hello = length.to_vec();
         hello.resize(u32::from_le_bytes(length) as usize, 0);
         answers.read_exact(&mut hello[4..])?;
-        // Bit 8 of the common features.
-        hello[20] &= !1;
+        // The common features.
+        hello[19..].iter_mut().zip(feature.to_le_bytes()).for_each(|(byte, bits)| *byte &= !bits);
         hello[12..16].fill(0);
         let checksum = crc32(&hello);
         hello[12..16].copy_from_slice(&checksum.to_le_bytes());
@@ -138,7 +139,7 @@ fn crc32(bytes: &[u8]) -> u32 {
 fn leader_of_an_older_release_is_reported_once() {
     let cluster = TestCluster::start(1);
     cluster.publish("1\n2\n");
-    let old = start_old_node(cluster.server(0));
+    let old = start_old_node(cluster.server(0), FEATURE_CONSUMER_DETAILS);
     let subscribe = |from: SystemTime, to: SystemTime| {
         run(&["subscribe", "--servers", &old, "--from", &text(from), "--until-time", &text(to)])
             .expect_code(0)

@@ -2,6 +2,7 @@
 
 mod browser;
 mod keys;
+mod selections;
 mod webdriver;
 
 use std::io::{BufRead, BufReader, Read, Write};

@@ -8,9 +8,10 @@ use crate::agent::batcher::context::Context;
 use crate::agent::commands::{BatcherReply, ConnectionId, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{Offset, ProducerId};
+use crate::base::limits::ABANDONED_AFTER_NS;
 use crate::entry::{OpenProducer, encode_delete_producer, encode_noop, encode_open_producer, validate_name};
 use crate::protocol::client::{
-    ABANDONED_AFTER_NS, ConsumerRow, PRODUCERS_PAGE_MAX, ProducerRow, RequestErrorCode, ServerMessage,
+    ConsumerRow, PRODUCERS_PAGE_MAX, ProducerRow, RequestErrorCode, ServerMessage,
 };
 use crate::stream::{ConsumerState, KnownProducer, OpenError};
 
@@ -37,9 +38,11 @@ impl<C: Clock> Publishing<C> {
         }
         if let Err(error) = self.make_space_for(open, cx) {
             return match self.find_abandoned() {
-                Some(_) => {
-                    cx.refuse(reply_to, RequestErrorCode::NotReady, "it waits for space for another producer")
-                }
+                Some(_) => cx.refuse(
+                    reply_to,
+                    RequestErrorCode::NotReady,
+                    "it has too many producers, and will soon delete an unused one",
+                ),
                 None => cx.refuse(reply_to, RequestErrorCode::TooManyProducers, &error.to_string()),
             };
         }

@@ -132,7 +132,7 @@ fn shorten(rules: &str) -> String {
             ("        for: ".to_owned(), duration, String::new())
         } else if let Some((start, (duration, end))) =
             line.split_once('[').and_then(|(start, rest)| Some((start, rest.split_once(']')?)))
-            && line.contains("expr: ")
+            && (line.contains("expr: ") || line.contains("_over_time("))
         {
             (format!("{start}["), duration, format!("]{end}"))
         } else {

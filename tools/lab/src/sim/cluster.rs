@@ -14,7 +14,7 @@ use super::report::Violation;
 use super::workers::Workers;
 use super::workload::{
     Ack, Backup, CommitReader, Delivered, Fact, Inputs, Job, Operator, Publisher, PublisherPlan,
-    ShortSubscriber, Subscriber,
+    ShortSubscriber,
 };
 use tercet::agent::batcher::RetentionSettings;
 use tercet::base::clock::NS_PER_MS;
@@ -49,7 +49,8 @@ pub struct Cluster {
     pub shape: Shape,
     pub nodes: Vec<SimNode>,
     pub publishers: Vec<Publisher>,
-    pub subscribers: Vec<Subscriber>,
+    /// One for each node, which reads everything.
+    pub subscribers: Vec<Program>,
     pub short_subscribers: Vec<ShortSubscriber>,
     pub commit_readers: Vec<CommitReader>,
     /// In some runs: a publisher, and two programs for each consumer.
@@ -92,8 +93,8 @@ impl Cluster {
             let publisher = PublisherPlan { nodes: shape.nodes, ..*publisher };
             Publisher::new(place, publisher, net(PUBLISHERS + place), prng(PUBLISHERS + place))
         });
-        let subscribers =
-            shape.ids().map(|id| Subscriber::new(id, net(SUBSCRIBERS + id.0), prng(SUBSCRIBERS + id.0)));
+        let program = |(role, host)| Program::new(role, shape.nodes, (&world, host), prng(host));
+        let subscribers = shape.ids().map(|id| program(((Kind::Subscriber, id.0), SUBSCRIBERS + id.0)));
         let readers = || shape.ids().filter(|_| plan.has(Feature::Readers));
         let short_subscribers = readers().map(|id| {
             ShortSubscriber::new(id, net(SHORT_SUBSCRIBERS + id.0), prng(SHORT_SUBSCRIBERS + id.0))
@@ -107,9 +108,7 @@ impl Cluster {
             (0..2 * names as u16).map(|place| ((Kind::OldConsumer, place / 2), CONSUMERS + place));
         let library =
             plan.has(Feature::Library).then_some(((Kind::Publisher, LIBRARY), PUBLISHERS + LIBRARY));
-        let programs = consumers
-            .chain(library)
-            .map(|(role, host)| Program::new(role, shape.nodes, (&world, host), prng(host)));
+        let programs = consumers.chain(library).map(program);
         let workers =
             || Workers::new(Rc::clone(&world), shape.nodes, plan.workers, plan.generator("workers"));
         let adversary = Adversary::new(plan);
@@ -227,7 +226,7 @@ impl Cluster {
             .publishers
             .iter()
             .map(Publisher::next_due_ns)
-            .chain(self.subscribers.iter().map(Subscriber::next_due_ns))
+            .chain(self.subscribers.iter().map(Program::next_due_ns))
             .chain(self.short_subscribers.iter().map(ShortSubscriber::next_due_ns))
             .chain(self.commit_readers.iter().map(CommitReader::next_due_ns))
             .chain(self.programs.iter().map(Program::next_due_ns))
@@ -472,12 +471,7 @@ impl Cluster {
                 publisher.turn(now_ns, &mut facts)?;
             }
         }
-        for (place, subscriber) in self.subscribers.iter_mut().enumerate() {
-            let events = self.world.borrow_mut().take_ready(client_owner(SUBSCRIBERS + 1 + place as u16));
-            if !events.is_empty() || subscriber.next_due_ns() <= now_ns {
-                subscriber.turn(now_ns, &mut facts)?;
-            }
-        }
+        self.subscribers.iter_mut().try_for_each(|subscriber| subscriber.turn(now_ns, &mut facts))?;
         self.step_readers(now_ns, &mut facts)?;
         self.step_programs(now_ns, &mut facts)?;
         if let Some(backup) = &mut self.backup {
@@ -639,7 +633,7 @@ impl Cluster {
         self.publishers.iter_mut().for_each(Publisher::stop_new_events);
         self.programs.iter().for_each(|program| program.record_mut().is_stopping = true);
         self.workers.iter_mut().for_each(Workers::kill_all);
-        self.subscribers.iter_mut().for_each(Subscriber::stop_disconnects);
+        self.subscribers.iter().for_each(|subscriber| subscriber.record_mut().stays_subscribed = true);
         self.operator.stop_transfers();
     }
 

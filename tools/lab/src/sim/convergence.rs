@@ -97,9 +97,10 @@ impl Cluster {
             return Some(format!("the backup ends at {copied:?}; the log ends at {last}"));
         }
         let mut places = 0..self.subscribers.len();
-        let late = places.find(|&at| !is_faulty(at) && self.subscribers[at].next_offset() != next_offset);
+        let late = places
+            .find(|&at| !is_faulty(at) && self.subscribers[at].record().last_read.next() != next_offset);
         late.map(|place| {
-            let at = self.subscribers[place].next_offset();
+            let at = self.subscribers[place].record().last_read.next();
             format!(
                 "the subscriber of node {} expects offset {at}; the log's next offset is {next_offset}",
                 place + 1

@@ -410,11 +410,17 @@ fn fail_power_after_each_start(cluster: &mut Cluster) -> Result<(), Violation> {
 }
 
 fn interrupt_saves(cluster: &mut Cluster) -> Result<(), Violation> {
-    let count_saves = |cluster: &Cluster| -> u64 {
+    let count = |cluster: &Cluster, counter| -> u64 {
         let running = cluster.nodes.iter().flat_map(|node| &node.running);
-        running.filter_map(|running| running.counters.value("service_states_saved")).sum()
+        running.filter_map(|running| running.counters.value(counter)).sum()
     };
-    for _ in 0..4 {
+    let count_saves = |cluster: &Cluster| count(cluster, "service_states_saved");
+    let mut has_interrupted = false;
+    for round in 0..20 {
+        // The leader isn't always cut off during a save.
+        if round >= 4 && has_interrupted {
+            break;
+        }
         let old = cluster.reach_leader()?;
         cluster.isolate_only(old);
         cluster
@@ -422,6 +428,7 @@ fn interrupt_saves(cluster: &mut Cluster) -> Result<(), Violation> {
         cluster.world.borrow_mut().heal_all();
         let before = count_saves(cluster);
         cluster.reach("a saved state", |cluster| count_saves(cluster) > before)?;
+        has_interrupted |= count(cluster, "service_parts_sent_again") > 0;
         let now_ns = cluster.now_ns();
         for node in &mut cluster.nodes {
             node.crash(Crash::Killed);

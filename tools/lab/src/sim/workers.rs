@@ -172,7 +172,9 @@ impl Workers {
         let others = self.list.iter().enumerate().filter(|(other, _)| *other != place);
         let mut running =
             others.filter_map(|(other, worker)| Some((other, worker.as_ref()?.record().running?)));
-        if let Some((other, running)) = running.find(|(_, it)| it.partition == partition && !it.is_excused) {
+        if let Some((other, running)) =
+            running.find(|(_, it)| it.partitions & 1 << partition != 0 && !it.is_excused)
+        {
             let what = format!("worker {place} begins event {offset} while worker {other} has {running:?}");
             return Err(Violation::new("one worker for each partition", what));
         }
@@ -219,7 +221,7 @@ impl Workers {
         let owners =
             || able().chain(self.list.iter().flatten().filter(|it| now_ns < it.record().alive_until_ns));
         waiting.retain(|partition| {
-            !owners().any(|it| it.record().running.is_some_and(|it| it.partition == *partition))
+            !owners().any(|it| it.record().running.is_some_and(|it| it.partitions & 1 << *partition != 0))
         });
         let is_loading = |it: &&Program| {
             it.record()

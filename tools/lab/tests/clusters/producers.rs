@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tercet::base::clock::NS_PER_MS;
 
@@ -129,4 +130,35 @@ fn names_without_events_lock_nobody_out() {
     assert_eq!(early.wait().expect_code(0).json()["acknowledged"], 1, "it opens its name again");
     assert_eq!(publish(&cluster, &["--producer", "job"], b"1\n").expect_code(0).json()["duplicates"], 1);
     assert_eq!(cluster.read(0, "t"), b"1\n2\n");
+}
+
+#[test]
+fn abandoned_anonymous_producers_make_space() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.producers.max = 3);
+    let client = tercet::Cluster::new(&cluster.servers()).expect("addresses");
+    let arguments = ["publish", "--servers", &cluster.servers(), "--topic", "t"];
+    let count = |cluster: &TestCluster| cluster.read(0, "t").len() / 2;
+    // The first one is idle the longest, but it has a connection.
+    let [mut idle, mut frozen, killed] = [1, 2, 3].map(|events| {
+        let mut publisher = spawn(&arguments);
+        publisher.feed(b"1\n");
+        wait_for("its event", || (count(&cluster) == events).then_some(()));
+        publisher
+    });
+    publish(&cluster, &[], b"x\n").expect_code(1).expect_line("`producers.max`");
+    killed.signal(Signal::KILL);
+    frozen.signal(Signal::STOP);
+    cluster.kill_and_restart();
+    let new = [(); 2].map(|()| {
+        let mut publisher = client.anonymous_publisher().expect("space");
+        publisher.publish(tercet::Event::new("t", "2")).expect("a leader");
+        publisher
+    });
+    drop(new);
+    frozen.signal(Signal::CONT);
+    frozen.feed(b"3\n");
+    idle.feed(b"4\n");
+    idle.wait().expect_code(0);
+    assert_ne!(frozen.wait().code, Some(0));
+    assert_eq!(cluster.read(0, "t"), b"1\n1\n1\n2\n2\n4\n");
 }

@@ -589,6 +589,7 @@ fn server_samples(entry: &Entry) -> Vec<(&'static str, ServerMessage<'_>)> {
     let asked_elsewhere = MembersAnswer::NotLeader(leader());
     let changed_elsewhere = ChangeOutcome::NotLeader(leader());
     let mut all = publish_samples();
+    all.extend(consumer_samples());
     all.extend([
         ("", ServerMessage::HelloReply(ClientHelloReply::Accept(accept()))),
         (" (refused)", ServerMessage::HelloReply(refuse)),
@@ -679,6 +680,16 @@ fn publish_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
     };
     let code = RequestErrorCode::BadProducerName;
     let text = "a producer's name has 1 to 255 bytes";
+    vec![
+        ("", ServerMessage::ProducerOpened(opened)),
+        ("", ServerMessage::Producers { request_id: 5, producers: vec![row] }),
+        ("", ServerMessage::PublishAck(ack)),
+        ("", ServerMessage::PublishError(gap)),
+        ("", ServerMessage::RequestError { request_id: 5, code, text }),
+    ]
+}
+
+fn consumer_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
     let consumer = ConsumerOpened {
         request_id: 5,
         producer_id: ProducerId(2),
@@ -726,11 +737,6 @@ fn publish_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
         ),
         ("", ServerMessage::Terms { request_id: 5, terms: vec![id(1, 1), id(3, 40)] }),
         ("", ServerMessage::QueryReply { request_id: 5, outcome: answered }),
-        ("", ServerMessage::ProducerOpened(opened)),
-        ("", ServerMessage::Producers { request_id: 5, producers: vec![row] }),
-        ("", ServerMessage::PublishAck(ack)),
-        ("", ServerMessage::PublishError(gap)),
-        ("", ServerMessage::RequestError { request_id: 5, code, text }),
     ]
 }
 

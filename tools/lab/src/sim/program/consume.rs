@@ -1,4 +1,5 @@
 //! A program that has random outputs for the events of the publishers. Some attempts fail, and some take many seconds.
+//! Some programs take batches.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use super::{Kind, Running, run_until_stop};
 use crate::sim::workload::{Output, has_outputs, is_consumer, partition_of_input};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::Offset;
-use tercet::{Cluster, Consumer, Error, Event, Outputs, Reject, StartAt};
+use tercet::{Cluster, Consumer, Error, Event, Outputs, Reject, StartAt, StoredEvent};
 
 /// A program checks so often whether it should stop.
 const WAIT: Duration = Duration::from_millis(300);
@@ -33,30 +34,68 @@ pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
         consumer = consumer.with_attempts(0);
     }
     machine.record.borrow_mut().next = Some(BTreeMap::new());
-    let step = |consumer: &mut Consumer| {
-        let Some((event, outputs)) = consumer.begin(WAIT)? else { return Ok(()) };
-        let (offset, is_input) = (Offset(event.offset), !is_consumer(event.producer));
-        let mut record = machine.record.borrow_mut();
+    let mut begin = |events: &[Begun], is_takeover: bool| {
         let is_first = std::mem::take(&mut is_counted) && machine.now_ns() < started_ns + COUNTED_NS;
+        let (mut record, offset) = (machine.record.borrow_mut(), events[0].offset);
         if is_first && kind != Kind::Shared && !(record.stored.0 == offset && record.stored.1 > 0) {
             let what = format!("{name} begins event {offset}, but the cluster has {:?}", record.stored);
             record.fail("an event that kills its program counts as an attempt", what);
         }
-        let partition = if kind == Kind::Shared { partition_of_input(offset) } else { 0 };
-        let takeover_ns = outputs.is_takeover().then(|| machine.now_ns());
-        let time_ms = match record.takeover_ms {
-            0 if is_input => draw_time_ms(machine, kind),
-            ms => takeover_ns.map_or(0, |_| ms),
-        };
-        let until_ns = machine.now_ns() + time_ms * NS_PER_MS;
-        record.running = Some(Running { partition, offset, until_ns, takeover_ns, is_excused: false });
-        record.started.extend((kind != Kind::OldConsumer).then_some((partition, offset)));
-        record.next.get_or_insert_default().insert(partition, offset.next());
         drop(record);
+        note_running(machine, events, is_takeover);
+    };
+    let (batch_max, wait) = (machine.between(1, 30) as usize, Duration::from_millis(machine.between(0, 40)));
+    let has_batches = machine.chance(300_000);
+    let step = |consumer: &mut Consumer| {
+        if has_batches {
+            let Some(mut batch) = consumer.begin_batch(batch_max, wait, WAIT)? else { return Ok(()) };
+            let events: Vec<_> = batch.events().map(|event| Begun::of(&event)).collect();
+            begin(&events, batch.is_takeover());
+            work(machine, consumer);
+            batch
+                .iter_mut()
+                .try_for_each(|(event, outputs)| add_outputs(machine, Begun::of(&event), outputs))?;
+            return finish(machine, consumer, &events, |consumer| consumer.commit_batch(batch));
+        }
+        let Some((event, mut outputs)) = consumer.begin(WAIT)? else { return Ok(()) };
+        let event = Begun::of(&event);
+        begin(&[event], outputs.is_takeover());
         work(machine, consumer);
-        if is_input { finish(machine, kind, consumer, (offset, outputs)) } else { consumer.commit(outputs) }
+        add_outputs(machine, event, &mut outputs)?;
+        finish(machine, consumer, &[event], |consumer| consumer.commit(outputs))
     };
     run_until_stop(machine, &mut consumer, step, Consumer::flush)
+}
+
+#[derive(Clone, Copy)]
+struct Begun {
+    offset: Offset,
+    /// It comes from a publisher.
+    is_input: bool,
+}
+
+impl Begun {
+    fn of(event: &StoredEvent<'_>) -> Self {
+        Self { offset: Offset(event.offset), is_input: !is_consumer(event.producer) }
+    }
+}
+
+fn note_running(machine: &Machine, events: &[Begun], is_takeover: bool) {
+    let (mut record, mut partitions) = (machine.record.borrow_mut(), 0);
+    let kind = record.kind;
+    for &Begun { offset, .. } in events {
+        let partition = if kind == Kind::Shared { partition_of_input(offset) } else { 0 };
+        partitions |= 1 << partition;
+        record.started.extend((kind != Kind::OldConsumer).then_some((partition, offset)));
+        record.next.get_or_insert_default().insert(partition, offset.next());
+    }
+    let takeover_ns = is_takeover.then(|| machine.now_ns());
+    let time_ms = match record.takeover_ms {
+        0 if events[0].is_input => draw_time_ms(machine, kind),
+        ms => takeover_ns.map_or(0, |_| ms),
+    };
+    let (offset, until_ns) = (events[0].offset, machine.now_ns() + time_ms * NS_PER_MS);
+    record.running = Some(Running { partitions, offset, until_ns, takeover_ns, is_excused: false });
 }
 
 fn draw_time_ms(machine: &Machine, kind: Kind) -> u64 {
@@ -88,22 +127,33 @@ fn work(machine: &Machine, consumer: &Consumer) {
 }
 
 /// Another attempt chooses other outputs.
-fn finish(
+fn add_outputs(
     machine: &Machine,
-    kind: Kind,
-    consumer: &mut Consumer,
-    (input, mut outputs): (Offset, Outputs),
+    Begun { offset: input, is_input }: Begun,
+    outputs: &mut Outputs,
 ) -> Result<(), Error> {
-    let count =
-        if has_outputs(input) { machine.between(1, if machine.chance(20_000) { 64 } else { 3 }) } else { 0 };
+    if !is_input || !has_outputs(input) {
+        return Ok(());
+    }
+    let count = machine.between(1, if machine.chance(20_000) { 64 } else { 3 });
     let attempt = machine.between(0, u64::from(u32::MAX));
-    for number in 0..count {
+    (0..count).try_for_each(|number| {
         let body = Output { input, attempt, number, count }.encode();
         let mut event = Event::new("outputs", &body);
         event.timestamp_unix_ns = Some(machine.now_ns());
-        outputs.send(event)?;
-    }
+        outputs.send(event)
+    })
+}
+
+fn finish(
+    machine: &Machine,
+    consumer: &mut Consumer,
+    events: &[Begun],
+    commit: impl FnOnce(&mut Consumer) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let (kind, takeover_ms) = (machine.record.borrow().kind, machine.record.borrow().takeover_ms);
     match machine.between(0, 999) {
+        _ if !events[0].is_input => commit(consumer),
         0..2 => consumer.fail(Reject::new("the event is malformed")),
         2..7 => consumer.fail("the database is down"),
         // Workers crash in their own phase.
@@ -111,6 +161,8 @@ fn finish(
             machine.crash();
             Ok(())
         }
-        _ => consumer.commit(outputs),
+        12..17 => consumer.give_back(),
+        17 if takeover_ms == 0 => consumer.release(),
+        _ => commit(consumer),
     }
 }

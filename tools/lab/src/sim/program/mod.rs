@@ -3,6 +3,7 @@
 mod consume;
 mod machine;
 mod publish;
+mod subscribe;
 mod tap;
 
 use std::cell::{Ref, RefMut};
@@ -30,6 +31,8 @@ const STOPPED_NS: u64 = 100 * NS_PER_MS;
 pub enum Kind {
     #[default]
     Publisher,
+    /// Of the node with the program's number.
+    Subscriber,
     /// Like release 0.2, it takes the consumer from the program that has it. Sometimes one of its requests is lost.
     OldConsumer,
     /// It stands by while another program has the consumer.
@@ -37,10 +40,12 @@ pub enum Kind {
     Shared,
 }
 
-/// The event that a program handles.
+/// The event or the batch that a program handles.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Running {
-    pub partition: usize,
+    /// A set.
+    pub partitions: u64,
+    /// The first event.
     pub offset: Offset,
     pub until_ns: u64,
     /// When it began, if it is the first one after a takeover.
@@ -58,6 +63,10 @@ pub struct Record {
     /// It finishes what it has begun, and starts nothing new.
     pub is_stopping: bool,
     pub has_stopped: bool,
+    /// A subscriber no longer ends its subscription.
+    pub stays_subscribed: bool,
+    /// The last event that it has received.
+    pub last_read: Offset,
     /// So long it loads its state at a takeover.
     pub takeover_ms: u64,
     /// The network delays its next request to open, and all later ones.
@@ -175,17 +184,23 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
         }
         let mut servers: Vec<_> = (1..=nodes).map(|id| client_address(NodeId(id))).collect();
         servers.rotate_left(machine.between(0, u64::from(nodes) - 1) as usize);
+        if kind == Kind::Subscriber {
+            servers = vec![client_address(NodeId(machine.record.borrow().number))];
+        }
         let cluster = Cluster::at(&servers).expect("the list is valid").with_timeout(TIMEOUT);
         let cluster = cluster.with_system(machine.system());
-        let run = if kind == Kind::Publisher { publish::run } else { consume::run };
-        let ended = run(machine, &cluster);
+        let (ended, pause_ms_max) = match kind {
+            Kind::Publisher => (publish::run(machine, &cluster), 600),
+            Kind::Subscriber => (subscribe::run(machine, &cluster), 50),
+            _ => (consume::run(machine, &cluster), 600),
+        };
         let mut record = machine.record.borrow_mut();
         (record.running, record.next) = (None, None);
         // After a crash, the errors of the client mean nothing.
         if let (Err(error), Ok(())) = (ended, machine.check()) {
             record.note_error(&error);
         }
-        let pause_ms = if record.is_stopping { 0 } else { machine.between(1, 600) };
+        let pause_ms = if record.is_stopping { 0 } else { machine.between(1, pause_ms_max) };
         drop(record);
         machine.restart();
         machine.sleep(pause_ms * NS_PER_MS);

@@ -1,7 +1,6 @@
 //! Clients that check the nodes. Unlike a [program](super::program), they speak the protocol themselves:
 //!
 //! - publishers, which also repeat events, leave some out, and ask deposed leaders
-//! - one subscriber per node, which reads everything
 //! - one short subscriber per node, which opens brief subscriptions of all kinds
 //! - one commit reader per node, which asks for the commit position
 //! - in some runs a backup
@@ -17,7 +16,6 @@ mod operator;
 mod publisher;
 mod service;
 mod short_subscriber;
-mod subscriber;
 
 pub use backup::Backup;
 pub use commit_reader::CommitReader;
@@ -26,7 +24,6 @@ pub use operator::{Job, Operator, OperatorCounts};
 pub use publisher::{Publisher, PublisherPlan};
 pub use service::{SERVICE, ServiceKind, ServiceRecord, plan_counter};
 pub use short_subscriber::ShortSubscriber;
-pub use subscriber::Subscriber;
 
 use std::hash::BuildHasher;
 

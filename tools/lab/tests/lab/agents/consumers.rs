@@ -11,6 +11,7 @@ use tercet::protocol::frame::{FEATURE_CLUSTER_VERSION_3, FEATURES_KNOWN};
 
 use super::bench::{Bench, CLIENT, formatted};
 use super::members::elect_with;
+use super::reads::{receive_heartbeat_reply, round_to};
 
 fn open(bench: &mut Bench, term: u64, reset_to: u64) -> ConsumerOpened {
     bench.ask(&ClientMessage::OpenConsumer { request_id: 1, name: "c", reset_to: Offset(reset_to) });
@@ -68,6 +69,8 @@ pub fn leader() -> (Bench, u64) {
 fn pitfall_65_position_moves_with_its_outputs() {
     let (mut bench, term) = leader();
     let (producer, epoch) = bench.open_producer(term, "p");
+    (1..=10).for_each(|sequence| bench.publish(producer, epoch, sequence));
+    bench.settle(term);
     let opened = open(&mut bench, term, 0);
     let state = (opened.epoch, opened.next_sequence, opened.position, opened.attempts);
     assert_eq!(state, (Epoch(1), Sequence(1), Offset(0), 0));
@@ -75,9 +78,9 @@ fn pitfall_65_position_moves_with_its_outputs() {
     assert_eq!(advance(&mut bench, term, &opened, (1, 0, 1)), done(0));
     assert_eq!(bench.delivered()[0].header().kind, EntryKind::Advance);
     // An entry is in flight, so the publisher's events wait in the open batch.
-    (1..=40).for_each(|sequence| bench.publish(producer, epoch, sequence));
-    assert_eq!(advance(&mut bench, term, &opened, (1, 64, 9)), done(41), "the outputs share an entry");
-    assert_eq!(advance(&mut bench, term, &opened, (1, 64, 9)), done(41), "the same request again");
+    (11..=50).for_each(|sequence| bench.publish(producer, epoch, sequence));
+    assert_eq!(advance(&mut bench, term, &opened, (1, 64, 9)), done(51), "the outputs share an entry");
+    assert_eq!(advance(&mut bench, term, &opened, (1, 64, 9)), done(51), "the same request again");
     assert_eq!(advance(&mut bench, term, &opened, (1, 0, 2)), done(0), "a late copy of an older one");
     let expected = Sequence(65);
     let gap = AdvanceOutcome::SequenceGap { expected };
@@ -196,6 +199,9 @@ fn consumers_need_a_cluster_version_that_all_nodes_support() {
 #[test]
 fn position_after_open_events_is_not_stored_before_them() {
     let (mut bench, term) = leader();
+    let (producer, epoch) = bench.open_producer(term, "p");
+    (1..=2).for_each(|sequence| bench.publish(producer, epoch, sequence));
+    bench.settle(term);
     let opened = open(&mut bench, term, 0);
     let ConsumerOpened { producer_id, epoch, .. } = opened;
     let last = bench.batcher.raft().last_id().index;
@@ -216,6 +222,24 @@ fn position_after_open_events_is_not_stored_before_them() {
     assert_eq!(kinds, [(EntryKind::Events, 1), (EntryKind::Advance, 0)]);
     assert_eq!(bench.answers().len(), 3);
     assert_eq!(open(&mut bench, term, 0).position, Offset(3));
+}
+
+#[test]
+fn position_beyond_the_log_is_refused_by_a_confirmed_leader() {
+    let (mut bench, term) = leader();
+    let opened = open(&mut bench, term, 0);
+    [2, 3].into_iter().for_each(|peer| bench.connect(peer));
+    bench.push(request(opened.producer_id, opened.epoch, (1, 0, 2)));
+    bench.settle(term);
+    assert_eq!(bench.answers(), [], "a newer leader may have the event");
+    let round = round_to(&mut bench, 3).unwrap();
+    receive_heartbeat_reply(&mut bench, 3, term, round);
+    let answers = bench.answers();
+    assert!(
+        matches!(answers[..], [ServerMessage::RequestError { text, .. }] if text.contains("beyond the end")),
+        "{answers:?}"
+    );
+    assert_eq!(open(&mut bench, term, 0).position, Offset::ZERO);
 }
 
 pub fn request(

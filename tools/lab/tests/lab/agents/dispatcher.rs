@@ -80,6 +80,7 @@ fn client_that_exceeds_its_credits_blocks_no_other() {
         drop(end);
         requests.extend(std::iter::from_fn(|| rings.batcher.from_dispatcher.pop()));
     }
+    requests.retain(|request| !matches!(request, BatcherRequest::PublisherClosed(_)));
     let [BatcherRequest::Publish(frame)] = &requests[..] else { panic!("one frame is accepted") };
     assert_eq!(frame.last_sequence, Sequence(2), "the frame of the second client");
 }
@@ -126,7 +127,12 @@ fn end_of_a_consumer_is_not_lost_when_the_ring_is_full() {
         agent.do_work(1, &[]);
     });
     let later: Vec<_> = std::iter::from_fn(|| rings.batcher.from_dispatcher.pop()).collect();
-    let [BatcherRequest::ConsumerClosed { consumer, .. }, BatcherRequest::Message { .. }] = &later[..] else {
+    let [
+        BatcherRequest::ConsumerClosed { consumer, .. },
+        BatcherRequest::PublisherClosed(_),
+        BatcherRequest::Message { .. },
+    ] = &later[..]
+    else {
         panic!("{first} requests, then {}", later.len())
     };
     assert_eq!((first, *consumer), (REQUESTS, ProducerId(7)));

@@ -29,7 +29,7 @@ fn answers(bench: &mut Bench) -> Answers {
 }
 
 /// The newest round of heartbeats sent to a peer since the last call.
-fn round_to(bench: &mut Bench, peer: u16) -> Option<u64> {
+pub fn round_to(bench: &mut Bench, peer: u16) -> Option<u64> {
     let rounds = bench.messages_to(peer).into_iter().filter_map(|message| match message {
         Message::Heartbeat { round, .. } => Some(round),
         _ => None,
@@ -37,7 +37,7 @@ fn round_to(bench: &mut Bench, peer: u16) -> Option<u64> {
     rounds.max()
 }
 
-fn receive_heartbeat_reply(bench: &mut Bench, from: u16, term: u64, round: u64) {
+pub fn receive_heartbeat_reply(bench: &mut Bench, from: u16, term: u64, round: u64) {
     let stable = bench.batcher.applied().0;
     bench.receive(from, Message::HeartbeatReply { term: Term(term), round, matched: stable, stable });
 }

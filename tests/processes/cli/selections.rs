@@ -1,0 +1,59 @@
+//! Which events `subscribe` prints: several filters, an end, and a time whose events are deleted.
+
+use tercet::protocol::frame::FEATURE_FILTERS;
+
+use super::time_windows::start_old_node;
+use crate::cluster::{TestCluster, run, run_with, wait_for};
+
+/// Publishes each name to the topic with this name.
+pub fn publish_names(cluster: &TestCluster, topics: &[&str]) {
+    for topic in topics {
+        run_with(&["publish", "--servers", &cluster.servers(), "--topic", topic], topic.as_bytes())
+            .expect_code(0);
+    }
+}
+
+/// A cluster that has deleted its first event, and keeps its last one, in the topic `kept`. Returns a time between both.
+pub fn start_trimmed() -> (TestCluster, String) {
+    let cluster = TestCluster::start_with(1, |settings| {
+        (settings.log.retention_bytes, settings.log.retention_slack_bytes) = (Some(8 << 20), Some(0));
+    });
+    cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat().repeat(35));
+    wait_for("retention", || {
+        cluster.publish("tick\n");
+        (cluster.status()[0]["first_offset"].as_u64() > Some(1)).then_some(())
+    });
+    let time = format!("@{:.9}", std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_secs_f64());
+    publish_names(&cluster, &["kept"]);
+    (cluster, time)
+}
+
+#[test]
+fn several_topics_are_read_also_from_an_old_node() {
+    let cluster = TestCluster::start(1);
+    publish_names(&cluster, &["b.1", "c", "a", "b.2"]);
+    for server in [cluster.server(0), start_old_node(cluster.server(0), FEATURE_FILTERS)] {
+        let command =
+            ["subscribe", "--servers", &server, "--topic", "a", "--topic", "b.*", "--until-offset", "4"];
+        assert_eq!(run(&command).expect_code(0).text(), "b.1\na\n");
+    }
+}
+
+#[test]
+fn deleted_start_time_is_reported() {
+    let (cluster, kept) = start_trimmed();
+    let subscribe = |from: &str, more: &[&str]| {
+        let command =
+            ["subscribe", "--servers", &cluster.servers(), "--topic", "kept", "--until-end", "--from", from];
+        run(&[&command[..], more].concat())
+    };
+    let deleted = "2020-01-01T00:00:00Z";
+    assert_eq!(subscribe(deleted, &[]).expect_code(0).expect_line("retention has deleted").text(), "kept\n");
+    for more in [&["--strict"][..], &["--strict", "--consumer", "c"]] {
+        assert_eq!(subscribe(deleted, more).expect_code(1).expect_line("no longer kept").text(), "");
+        let ended = subscribe(&kept, more).expect_code(0);
+        assert_eq!((ended.text().as_str(), ended.stderr.as_str()), ("kept\n", ""));
+    }
+    // It has a position now.
+    subscribe(deleted, &["--strict", "--consumer", "c"]).expect_code(0);
+}
