@@ -1,6 +1,7 @@
 """What the table can't show.
 
-The test sets the servers, the process of their only node, an address without a node, and that of a node with a service.
+The test sets the servers, the process of their only node, an address without a node, that of a node with a service,
+and that of one whose first events are deleted.
 """
 
 import ast
@@ -27,6 +28,7 @@ import tercet
 CLUSTER = tercet.Cluster()
 NOBODY = tercet.Cluster(os.environ["NOBODY"])
 LEDGER = tercet.Cluster(os.environ["LEDGER"])
+TRIMMED = tercet.Cluster(os.environ["TRIMMED"])
 NODE = int(os.environ["NODE_PID"])
 
 
@@ -132,6 +134,23 @@ class CtrlC(unittest.TestCase):
         self.assertEqual(next(CLUSTER.consumer("last-attempt")).body, b"1")
         self.assertEqual(read("receipts") + read("last-attempt.dead-letter"), [])
 
+    def test_interrupted_consumer_is_free_for_others(self) -> None:
+        publish("cells", "1", "2")
+
+        def interrupted(*_: object) -> None:
+            raise KeyboardInterrupt
+
+        # A notebook keeps them in the traceback.
+        kept = [CLUSTER.consumer("notebook", "cells")]
+        self.assertRaises(KeyboardInterrupt, kept[-1].run, interrupted)
+        kept.append(CLUSTER.consumer("notebook", "cells"))
+        self.assertRaises(KeyboardInterrupt, kept[-1].run_batch, interrupted)
+        kept.append(CLUSTER.consumer("notebook", "cells"))
+        self.assertEqual([next(kept[-1]).body, next(kept[-1]).body], [b"1", b"2"])
+        self.check(kept[-1].next)
+        publish("cells", "3")
+        self.assertEqual(next(kept[0]).body, b"3")
+
 
 class Arguments(unittest.TestCase):
     def test_mistakes_become_errors(self) -> None:
@@ -145,6 +164,8 @@ class Arguments(unittest.TestCase):
             ("seconds", lambda: subscriber.next(-1)),
             ("time zone", lambda: CLUSTER.subscribe(start=datetime.datetime(2026, 1, 1))),
             ("begin at 1", lambda: CLUSTER.subscribe(start=-1)),
+            ("1 to 32", lambda: CLUSTER.subscribe([])),
+            ("1 or more", lambda: CLUSTER.consumer("mistakes-batch").run_batch(print, -1)),
             ("begin", lambda: CLUSTER.consumer("mistakes").fail("nothing was begun")),
         ]
         for text, call in mistakes:
@@ -154,6 +175,33 @@ class Arguments(unittest.TestCase):
             publisher.send("t", 1)  # type: ignore[arg-type]
         publisher.close()
         self.assertEqual(read("t"), [])
+
+
+class Selections(unittest.TestCase):
+    def test_no_event_after_the_end(self) -> None:
+        publish("ends.a", "1")
+        publish("ends.other", "2")
+        publish("ends.b", "3")
+        publish("ends.other", "4")
+        now = datetime.datetime.now(datetime.UTC)
+        topics, end = ["ends.a", "ends.b"], CLUSTER.offset_at(now)
+        subscribers = [CLUSTER.subscribe(topics, until=until) for until in (end, now)]
+        subscribers.append(CLUSTER.subscribe(topics, until_end=True))
+        publish("ends.a", "5")
+        for subscriber in subscribers:
+            self.assertEqual([event.body for event in subscriber], [b"1", b"3"])
+
+    def test_deleted_time_is_reported(self) -> None:
+        early = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
+        with self.assertLogs("tercet") as logs:
+            self.assertTrue(TRIMMED.subscribe("none", start=early).is_start_deleted)
+        self.assertIn("retention has deleted", logs.output[0])
+        self.assertFalse(CLUSTER.subscribe("none", start=early, strict=True).is_start_deleted)
+        self.assertRaises(tercet.NotFound, TRIMMED.subscribe, start=early, strict=True)
+        self.assertRaises(tercet.NotFound, TRIMMED.offset_at, early, strict=True)
+        self.assertRaises(tercet.NotFound, TRIMMED.consumer, "c", start=early, strict=True)
+        TRIMMED.consumer("c", start="latest").close()
+        TRIMMED.consumer("c", start=early, strict=True).close()
 
 
 class SendMany(unittest.TestCase):
@@ -231,6 +279,39 @@ class Consumers(unittest.TestCase):
         with consumer() as jobs:
             self.assertEqual([next(jobs).body, next(jobs).body], [b"3", b"4"])
         self.assertIsNone(consumer().next(0.1))
+
+    def test_event_that_is_given_back_is_not_done(self) -> None:
+        publish("returned", "1", "2")
+        with CLUSTER.consumer("returned-worker", "returned") as jobs:
+            for job in jobs:
+                if job.body == b"2":
+                    jobs.give_back()
+                    break
+        for _ in range(2):
+            with CLUSTER.consumer("returned-worker", "returned") as jobs:
+                self.assertEqual(next(jobs).body, b"2")
+                jobs.close()
+        [status] = [found for found in CLUSTER.consumers() if found.name == "returned-worker"]
+        self.assertTrue(status.time_waiting)
+
+    def test_failed_batch_comes_one_by_one(self) -> None:
+        publish("rows", "1", "x", "3", "4", "5", "6")
+        consumer, calls = CLUSTER.consumer("rows-worker", "rows"), []
+
+        def insert(batch: list[tuple[tercet.Event, tercet.Outputs]]) -> None:
+            calls.append(b"".join(row.body for row, _ in batch))
+            while batch:
+                row, outputs = batch.pop()
+                outputs.send("inserted", row.body)
+            if b"x" in calls[-1]:
+                raise tercet.Reject("no number")
+            if b"6" in calls[-1]:
+                consumer.stop()
+
+        consumer.run_batch(insert, size=3, wait=60)
+        self.assertEqual(calls, [b"1x3", b"1", b"x", b"3", b"456"])
+        self.assertEqual(read("inserted"), [b"1", b"3", b"4", b"5", b"6"])
+        self.assertEqual(read("rows-worker.dead-letter"), [b"x"])
 
     def test_failure_before_the_end_does_not_count(self) -> None:
         publish("last", "1")

@@ -18,8 +18,10 @@ const PAGE: &str = "docs/PYTHON.md";
 #[test]
 fn edges_of_python() {
     let mut program = program(&root().join("tests/clients/edges.py"));
-    let (cluster, ledger) = (TestCluster::start(1), LedgerNode::start());
+    let (cluster, ledger, trimmed) =
+        (TestCluster::start(1), LedgerNode::start(), TestCluster::start_trimmed());
     program.env("TERCET_SERVERS", cluster.servers()).env("NOBODY", unused_address());
+    program.env("TRIMMED", trimmed.servers());
     program.env("NODE_PID", cluster.nodes[0].pid().to_string()).env("LEDGER", &ledger.servers);
     let output = program.output().expect("it starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -116,6 +118,11 @@ fn programs_of_the_page_for_python_work() {
         running.wait().expect_code(0);
     }
     assert!(page.run("watch.py").text().contains("leader\nlimits is "));
+    let running = page.start("batches.py");
+    page.expect("stored", "1000002");
+    running.signal(Signal::TERM);
+    running.wait().expect_code(0);
+    fs::remove_file(page.dir.join("events.db")).expect("its database");
     let running = page.start("archive.py");
     wait_for("both alarms", || (page.count_files("alarm-") == 2).then_some(()));
     running.signal(Signal::INT);

@@ -537,6 +537,20 @@ impl TestCluster {
         status.json()["nodes"].as_array().expect("a list").clone()
     }
 
+    /// One node whose first events retention has deleted.
+    pub fn start_trimmed() -> Self {
+        let cluster = Self::start_with(1, |settings| {
+            (settings.log.retention_bytes, settings.log.retention_slack_bytes) = (Some(8 << 20), Some(0));
+        });
+        cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat().repeat(35));
+        wait_for("retention", || {
+            // The leader looks only when there is something to do.
+            cluster.publish("tick\n");
+            (cluster.status()[0]["first_offset"].as_u64() > Some(1)).then_some(())
+        });
+        cluster
+    }
+
     /// Waits until retention has deleted the event at `offset` on all running nodes. A new leader first needs the settings of
     /// the others.
     pub fn wait_deleted(&self, offset: u64) {

@@ -431,12 +431,28 @@ fn repeated_order_is_stored_once() {
 }
 
 #[test]
+fn archive_saves_its_topics() {
+    let cluster = TestCluster::start(1);
+    let mut publisher = Cluster::new(&cluster.servers()).and_then(|it| it.publisher("p")).expect("a leader");
+    for topic in ["orders.new", "mails", "invoices"] {
+        publisher.publish(tercet::Event::new(topic, topic)).expect("a leader");
+    }
+    let directory = cluster.path("saved");
+    let mut archive = Program::start(&cluster, "archive", directory.to_str().expect("UTF-8"));
+    let read = |offset| read_to_string(directory.join(offset)).unwrap_or_default();
+    wait_for("the last event", || (read("3") == "invoices").then_some(()));
+    archive.terminate();
+    assert_eq!(["1", "2"].map(read), ["orders.new", ""]);
+}
+
+#[test]
 fn page_shows_the_tested_programs() {
     let read = |path: &str| {
         let text = std::fs::read_to_string(root().join(path)).expect("a file");
         text.lines().map(str::trim).collect::<Vec<_>>().join("\n")
     };
-    let programs = ["orders_web", "orders_worker", "orders_report", "mailer", "invoices", "order_once"];
+    let programs =
+        ["orders_web", "orders_worker", "orders_report", "mailer", "invoices", "order_once", "archive"];
     let programs = programs.map(|name| read(&format!("tools/examples/{name}.rs")));
     for part in read("docs/BUILD_AN_APPLICATION.md").split("```rust\n").skip(1) {
         let code = part.split("```").next().expect("the end of the code");

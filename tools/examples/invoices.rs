@@ -50,15 +50,14 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 fn read_last_number(cluster: &Cluster) -> Result<u64, Box<dyn Error>> {
-    let (end, mut last_number) = (cluster.last_offset()?.unwrap_or(0), 0);
+    let mut last_number = 0;
     let mut invoices = cluster.subscribe(StartAt::Earliest, "invoices")?;
-    while invoices.position().offset <= end {
-        if let Some(event) = invoices.next(Duration::from_millis(20))? {
-            match serde_json::from_slice::<Invoice>(event.body) {
-                Ok(invoice) => last_number = invoice.number,
-                // The log keeps it, so an error would stop each later copy too.
-                Err(error) => eprintln!("invoices: ignored the event at offset {}: {error}", event.offset),
-            }
+    invoices.end_before(cluster.last_offset()?.unwrap_or(0) + 1);
+    while let Some(event) = invoices.next(Duration::MAX)? {
+        match serde_json::from_slice::<Invoice>(event.body) {
+            Ok(invoice) => last_number = invoice.number,
+            // The log keeps it, so an error would stop each later copy too.
+            Err(error) => eprintln!("invoices: ignored the event at offset {}: {error}", event.offset),
         }
     }
     Ok(last_number)

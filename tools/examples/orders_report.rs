@@ -59,16 +59,14 @@ fn main() -> Result<(), Box<dyn Error>> {
 /// The last totals of each product.
 fn read_totals(cluster: &Cluster, topic: &str) -> Result<HashMap<String, Total>, Box<dyn Error>> {
     let mut totals = HashMap::new();
-    let end = cluster.last_offset()?.unwrap_or(0);
     let mut events = cluster.subscribe(StartAt::Earliest, topic)?;
-    while events.position().offset <= end {
-        if let Some(event) = events.next(Duration::from_millis(20))? {
-            match serde_json::from_slice::<Total>(event.body) {
-                Ok(total) => drop(totals.insert(total.product.clone(), total)),
-                // The log keeps it, so an error would end each later start too.
-                Err(error) => {
-                    eprintln!("orders_report: ignored the event at offset {}: {error}", event.offset)
-                }
+    events.end_before(cluster.last_offset()?.unwrap_or(0) + 1);
+    while let Some(event) = events.next(Duration::MAX)? {
+        match serde_json::from_slice::<Total>(event.body) {
+            Ok(total) => drop(totals.insert(total.product.clone(), total)),
+            // The log keeps it, so an error would end each later start too.
+            Err(error) => {
+                eprintln!("orders_report: ignored the event at offset {}: {error}", event.offset)
             }
         }
     }

@@ -56,18 +56,14 @@ fn main() -> Result<(), Box<dyn Error>> {
 /// The ids of all orders that have a result.
 fn read_done(cluster: &Cluster) -> Result<HashSet<String>, Box<dyn Error>> {
     let mut done = HashSet::new();
-    let end = cluster.last_offset()?.unwrap_or(0);
-    let mut results = cluster.subscribe(StartAt::Earliest, "orders.*")?;
-    while results.position().offset <= end {
-        if let Some(event) = results.next(Duration::from_millis(20))?
-            && ["orders.paid", "orders.declined"].contains(&event.topic)
-        {
-            match serde_json::from_slice::<Order>(event.body) {
-                Ok(order) => drop(done.insert(order.id)),
-                // The log keeps it, so an error would end each later start too.
-                Err(error) => {
-                    eprintln!("orders_worker: ignored the event at offset {}: {error}", event.offset)
-                }
+    let mut results = cluster.subscribe_to(StartAt::Earliest, &["orders.paid", "orders.declined"])?;
+    results.end_before(cluster.last_offset()?.unwrap_or(0) + 1);
+    while let Some(event) = results.next(Duration::MAX)? {
+        match serde_json::from_slice::<Order>(event.body) {
+            Ok(order) => drop(done.insert(order.id)),
+            // The log keeps it, so an error would end each later start too.
+            Err(error) => {
+                eprintln!("orders_worker: ignored the event at offset {}: {error}", event.offset)
             }
         }
     }

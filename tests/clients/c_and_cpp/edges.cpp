@@ -77,6 +77,51 @@ static void check_open_attempt(const char *servers) {
   }
 }
 
+static std::string read_to_end(const tercet::cluster &cluster, const std::vector<std::string> &filters) {
+  auto subscriber = cluster.subscribe_to(tercet::earliest, filters);
+  subscriber.end_before(cluster.last_offset().value_or(0) + 1);
+  std::string bodies;
+  while (auto event = subscriber.next(tercet::forever))
+    bodies += event->body;
+  expect(subscriber.has_ended(), "the subscriber has ended");
+  return bodies;
+}
+
+static void check_batches(const tercet::cluster &cluster) {
+  auto publisher = cluster.anonymous_publisher();
+  const auto start = cluster.offset_at_strict(std::chrono::system_clock::now());
+  for (const char *body : {"1", "x", "3", "4", "5", "6"})
+    publisher.publish(*body == '3' ? "rows.a" : "rows.b", body);
+  expect(kind_of([&] { cluster.subscribe_to(start, {}); }) == tercet::error_kind::bad_input, "a list is empty");
+  auto early = cluster.subscribe(tercet::earliest, "rows.*");
+  early.end_before_time(std::chrono::system_clock::now() - 24h);
+  expect(!early.next(tercet::forever) && early.has_ended(), "all events are later");
+
+  // An exception that ends `run` lets another program continue.
+  auto first = cluster.consumer_of("rows", start, {"rows.a", "rows.b"});
+  expect(first.begin_batch(2, tercet::forever, tercet::forever)->size() == 2, "a batch is full");
+  first.give_back();
+  try {
+    first.run([](const tercet::stored_event &, tercet::outputs &) { throw 1; });
+  } catch (int) {
+  }
+  auto rows = cluster.consumer_of("rows", start, {"rows.a", "rows.b"});
+  std::string last;
+  rows.run_batch(3, 10ms, [&](const tercet::batch &batch) {
+    for (std::size_t place = 0; place < batch.size(); place++) {
+      batch.outputs(place).send("inserted", last = batch[place].body);
+      if (last == "x") throw tercet::reject("no number");
+    }
+    expect(kind_of([&] { batch.outputs(batch.size()).send("t", ""); }) == tercet::error_kind::bad_input,
+           "there is no such place");
+    if (last == "6") rows.wake();
+  });
+  expect(read_to_end(cluster, {"inserted"}) == "13456", "each output is written once");
+  expect(read_to_end(cluster, {"rows.a", "rows.dead-letter"}) == "3x", "only the bad event is given up");
+  while (tercet::next_log_line()) {
+  }
+}
+
 static void check_options(const char *servers) {
   tercet_cluster *cluster = nullptr;
   tercet_publisher *publisher = nullptr;
@@ -134,6 +179,7 @@ int main(int, char **arguments) {
   check_options(arguments[1]);
   check_broken_stderr(arguments[2]);
   check_open_attempt(arguments[1]);
+  check_batches(cluster);
   check_queries(arguments[3]);
 
   // Another thread can't use the subscriber, but it can end the call.

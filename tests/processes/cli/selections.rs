@@ -3,7 +3,7 @@
 use tercet::protocol::frame::FEATURE_FILTERS;
 
 use super::time_windows::start_old_node;
-use crate::cluster::{TestCluster, run, run_with, wait_for};
+use crate::cluster::{TestCluster, run, run_with};
 
 /// Publishes each name to the topic with this name.
 pub fn publish_names(cluster: &TestCluster, topics: &[&str]) {
@@ -15,14 +15,7 @@ pub fn publish_names(cluster: &TestCluster, topics: &[&str]) {
 
 /// A cluster that has deleted its first event, and keeps its last one, in the topic `kept`. Returns a time between both.
 pub fn start_trimmed() -> (TestCluster, String) {
-    let cluster = TestCluster::start_with(1, |settings| {
-        (settings.log.retention_bytes, settings.log.retention_slack_bytes) = (Some(8 << 20), Some(0));
-    });
-    cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat().repeat(35));
-    wait_for("retention", || {
-        cluster.publish("tick\n");
-        (cluster.status()[0]["first_offset"].as_u64() > Some(1)).then_some(())
-    });
+    let cluster = TestCluster::start_trimmed();
     let time = format!("@{:.9}", std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_secs_f64());
     publish_names(&cluster, &["kept"]);
     (cluster, time)
