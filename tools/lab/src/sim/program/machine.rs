@@ -182,7 +182,7 @@ impl Poll for SimPoll {
         let mut net = SimNet::new(Rc::clone(&machine.world), machine.owner(self.descriptor));
         let mut stream = net.connect(address, None)?;
         net.register(&mut stream, token)?;
-        Ok(Box::new(Local(Tap::new(stream, token, Rc::clone(machine)))))
+        Ok(Box::new(Local(Tap::new(stream, token, Rc::clone(machine), net.expected_cluster().1))))
     }
 
     /// As with `epoll`, the events that nobody has taken go too.

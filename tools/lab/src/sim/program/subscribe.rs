@@ -16,6 +16,9 @@ pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     }
     let start = StartAt::Offset(record.last_read.next().0);
     drop(record);
+    // With a short timeout it connects often, and finds a node right after its start.
+    let is_patient = machine.is_slow() || machine.chance(10_000);
+    let cluster = if is_patient { cluster } else { &cluster.clone().with_timeout(Duration::from_millis(60)) };
     let ended = cluster.subscribe(start, "").and_then(|subscriber| read(machine, subscriber));
     match ended {
         Err(Error::Trimmed { first_offset, .. }) => {

@@ -33,8 +33,10 @@ pub struct Tap {
     stream: SimStream,
     token: Token,
     machine: Rc<Machine>,
-    /// Only a connection to the leader has facts.
-    is_tapped: bool,
+    purpose: Purpose,
+    /// The backups that were restored before this connection.
+    restores: usize,
+    is_accepted: bool,
     /// Bytes of the current frame that aren't written yet.
     unwritten: usize,
     /// The start of the next message from the node.
@@ -49,12 +51,14 @@ pub struct Tap {
 }
 
 impl Tap {
-    pub const fn new(stream: SimStream, token: Token, machine: Rc<Machine>) -> Self {
+    pub const fn new(stream: SimStream, token: Token, machine: Rc<Machine>, restores: usize) -> Self {
         Self {
             stream,
             token,
             machine,
-            is_tapped: false,
+            purpose: Purpose::Control,
+            restores,
+            is_accepted: false,
             unwritten: 0,
             received: Vec::new(),
             sent: BTreeMap::new(),
@@ -79,7 +83,7 @@ impl Tap {
         let is_old = record.kind == Kind::OldConsumer;
         match message {
             ClientMessage::Hello(mut hello) => {
-                self.is_tapped = hello.purpose == Purpose::Publisher;
+                self.purpose = hello.purpose;
                 hello.offer.features &= if is_old { !FEATURE_WORKERS } else { u64::MAX };
                 let mut changed = Vec::new();
                 ClientMessage::Hello(hello).encode(GROUP, &mut changed);
@@ -119,7 +123,11 @@ impl Tap {
     fn note_reply(&mut self, message: &ServerMessage<'_>) {
         match *message {
             ServerMessage::HelloReply(ClientHelloReply::Accept(ref accept)) => {
-                self.node = (accept.node_id, accept.term)
+                (self.node, self.is_accepted) = ((accept.node_id, accept.term), true);
+                if !self.stream.is_right_cluster(accept.cluster_id, self.restores) {
+                    let what = format!("the cluster's id has changed: {message:?}");
+                    self.machine.record.borrow_mut().fail("nodes send valid messages", what);
+                }
             }
             ServerMessage::LeaderUpdate(ref leader) => self.node.1 = leader.term,
             ServerMessage::Redirect(_) => self.is_working = false,
@@ -183,7 +191,10 @@ impl Read for Local<Tap> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let tap = &mut self.0;
         let result = tap.check().and_then(|()| tap.stream.read(out));
-        if let (Ok(count), true) = (&result, tap.is_tapped) {
+        // Only a connection to the leader has facts. Control connections get the id in the data directory.
+        let is_tapped =
+            tap.purpose == Purpose::Publisher || (tap.purpose == Purpose::Subscriber && !tap.is_accepted);
+        if let (Ok(count), true) = (&result, is_tapped) {
             let (mut received, mut at) = (std::mem::take(&mut tap.received), 0);
             received.extend_from_slice(&out[..*count]);
             while let Some((frame, bytes)) = split_frame(&received[at..]).expect("nodes send valid frames") {
