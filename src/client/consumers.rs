@@ -11,8 +11,8 @@ use super::subscriber::StartAt;
 use crate::base::ids::Offset;
 use crate::entry::{consumer_of, partitions_in, split_partition};
 use crate::protocol::client::{
-    ClientMessage, ConsumerDetails, ConsumerName, ConsumerOpened, ConsumerRow, RequestErrorCode,
-    SEARCHED_MAX, ServerMessage, Waiting, WorkerRow,
+    ClientMessage, ConsumerDetails, ConsumerOpened, ConsumerRow, RequestErrorCode, SEARCHED_MAX,
+    ServerMessage, Waiting, WorkerRow,
 };
 
 /// How long to wait for an event that only tells the time.
@@ -305,10 +305,10 @@ impl Admin {
     fn find_waiting(&mut self, consumers: &mut [ConsumerStatus]) -> Result<(), Error> {
         let started_ns = self.links().now_ns();
         for page in consumers.chunks_mut(SEARCHED_MAX) {
+            let names = page.iter().map(|consumer| &*consumer.name).collect::<Vec<_>>().join("\n");
             let results = loop {
-                let names = || page.iter().map(|consumer| ConsumerName { name: &consumer.name }).collect();
                 let found = self.ask(
-                    |request_id, _| ClientMessage::FindWaiting { request_id, consumers: names() },
+                    |request_id, _| ClientMessage::FindWaiting { request_id, names: &names },
                     |answer| match answer {
                         ServerMessage::Waiting { results, .. } => Some(Verdict::Done(results.clone())),
                         answer => judge_error("", answer),

@@ -83,13 +83,21 @@ impl TopicFilter {
         }
     }
 
+    #[inline]
     pub fn matches(&self, topic: &str) -> bool {
         match self {
             Self::All => true,
             Self::Exact(wanted) => **wanted == *topic,
             Self::Prefix(prefix) => topic.starts_with(&**prefix),
-            Self::Any(list) => list.iter().any(|filter| filter.matches(topic)),
+            Self::Any(list) => Self::matches_any(list, topic),
         }
+    }
+
+    /// Not inlined, so that the usual single filter is.
+    #[cold]
+    #[inline(never)]
+    fn matches_any(list: &[Self], topic: &str) -> bool {
+        list.iter().any(|filter| filter.matches(topic))
     }
 }
 

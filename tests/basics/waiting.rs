@@ -2,7 +2,7 @@
 
 use tercet::{Cluster, Event, StartAt};
 
-use crate::cluster::{LIMIT, TestCluster};
+use crate::cluster::{LIMIT, TestCluster, wait_for};
 use crate::consumers::{client, open, publish, replace};
 
 fn has_waiting(client: &Cluster) -> Option<bool> {
@@ -33,8 +33,9 @@ fn only_events_of_its_topics_wait() {
     }
     drop(client.consumer("worker", StartAt::Earliest, "nothing").expect("a leader"));
     assert_eq!(has_waiting(&client), Some(false));
+    // An older program may have another filter.
     replace(&cluster);
-    assert_eq!(has_waiting(&client), None, "an older program may have another filter");
+    wait_for("the end of the stored filter", || has_waiting(&client).is_none().then_some(()));
 }
 
 #[test]

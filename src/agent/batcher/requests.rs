@@ -85,8 +85,8 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::OpenWithFilter { request_id, name, filter } => {
                 self.open_consumer(reply_to(request_id), name, (Offset::ZERO, filter));
             }
-            ClientMessage::FindWaiting { request_id, consumers } => {
-                self.find_waiting(reply_to(request_id), &consumers, limited)
+            ClientMessage::FindWaiting { request_id, names } => {
+                self.find_waiting(reply_to(request_id), names, limited)
             }
             ClientMessage::DeleteConsumer { request_id, name } => {
                 self.delete_consumer(reply_to(request_id), name)

@@ -9,7 +9,7 @@ use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::entry::{PARTITIONS, consumer_of, split_partition};
 use crate::metrics::ConsumerGauges;
-use crate::protocol::client::{ConsumerName, RequestErrorCode, ServerMessage, Waiting};
+use crate::protocol::client::{RequestErrorCode, SEARCHED_MAX, ServerMessage, Waiting};
 use crate::stream::TopicFilter;
 
 /// The metrics are searched at most so often. A busy log has topic lists for most new events by then.
@@ -26,17 +26,12 @@ pub struct WaitingTimes {
 
 impl<C: Clock> Batcher<C> {
     /// As leader. `limited` learns only of its own consumers.
-    pub(super) fn find_waiting(
-        &mut self,
-        reply_to: ReplyTo,
-        consumers: &[ConsumerName<'_>],
-        limited: Option<&LimitedClient>,
-    ) {
+    pub(super) fn find_waiting(&mut self, reply_to: ReplyTo, names: &str, limited: Option<&LimitedClient>) {
         if !self.cx.raft.is_leader() {
             return self.cx.reply(BatcherReply::NotLeader { connection: reply_to.connection });
         }
         let is_visible = |name| limited.is_none_or(|client| client.may_use(name));
-        let names = consumers.iter().map(|it| if is_visible(it.name) { it.name } else { "" });
+        let names = names.lines().take(SEARCHED_MAX).map(|name| if is_visible(name) { name } else { "" });
         // It includes each event that was acknowledged before.
         let search = self.plan_search(Some(reply_to), names, self.cx.log.applied().next_offset);
         if self.cx.rings.searches.0.push(search).is_err() {

@@ -14,6 +14,8 @@ use crate::base::bytes::ByteWriter;
 pub const CONSUMERS_PAGE_MAX: usize = 256;
 /// Most consumers in one search for waiting events.
 pub const SEARCHED_MAX: usize = 64;
+/// Longest list of their names.
+pub const SEARCHED_BYTES_MAX: usize = SEARCHED_MAX * (PRODUCER_NAME_BYTES_MAX + 1);
 
 /// The reply to opening or resetting a consumer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -106,12 +108,6 @@ pub struct ConsumerDetails<'a> {
     pub deleted_unread: u64,
 }
 
-/// A consumer, or one partition of a shared one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ConsumerName<'a> {
-    pub name: &'a str,
-}
-
 /// Whether the log has events that a consumer still has to handle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Waiting {
@@ -136,8 +132,6 @@ impl Waiting {
         }
     }
 }
-
-wire_struct!(ConsumerName<'a> { name: name(PRODUCER_NAME_BYTES_MAX) });
 
 wire_choice!(Waiting {
     1 => Unknown,

@@ -19,8 +19,8 @@ mod subscribe;
 mod work;
 
 pub use consumers::{
-    Advance, AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerDetails, ConsumerName, ConsumerOpened, ConsumerRow,
-    SEARCHED_MAX, Waiting,
+    Advance, AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerDetails, ConsumerOpened, ConsumerRow,
+    SEARCHED_BYTES_MAX, SEARCHED_MAX, Waiting,
 };
 pub use hello::{
     CLIENT_MAGIC, CLIENT_NAME_BYTES_MAX, ClientHello, ClientHelloAccept, ClientHelloReply, MemberAddress,
@@ -296,7 +296,8 @@ wire_messages! {
         /// feature `FEATURE_CLUSTER_VERSION_6`.
         FIND_WAITING => FindWaiting {
             request_id: u64,
-            consumers: Vec<ConsumerName<'a>> as list(SEARCHED_MAX),
+            /// A line for each consumer or partition. Only the first [`SEARCHED_MAX`] count.
+            names: &'a str as name(SEARCHED_BYTES_MAX),
         },
     }
 }

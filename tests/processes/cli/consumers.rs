@@ -37,11 +37,12 @@ fn consumer_continues_where_its_output_ended() {
     assert_eq!(command("subscribe --consumer mailer --count 3").expect_code(0).text(), lines(11..=13));
 
     let shown = command("consumer show mailer --json").expect_code(0).json();
-    let times = [&shown["time_behind_ms"], &shown["idle_ms"]];
+    let times = [&shown["time_behind_ms"], &shown["idle_ms"], &shown["time_waiting_ms"]];
     assert!(times.iter().all(|time| time.as_u64().is_some_and(|time| time < 60_000)), "{shown}");
     let expected = json!({
         "name": "mailer", "position": 14, "events_behind": 7, "attempts": 0, "epoch": 3,
         "time_behind_ms": times[0], "idle_ms": times[1], "deleted_unread": 0, "is_shared": false, "workers": [],
+        "has_waiting_events": true, "time_waiting_ms": times[2],
     });
     assert_eq!(shown, expected);
     let listed = command("consumer list --json").expect_code(0).json();

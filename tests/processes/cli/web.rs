@@ -134,6 +134,7 @@ fn web_shows_what_the_commands_print() {
             for row in rows {
                 row["idle_ms"] = Value::Null;
                 row["time_behind_ms"] = Value::Null;
+                row["time_waiting_ms"] = Value::Null;
             }
         }
         assert_eq!(shown[format!("{list}s")], printed[format!("{list}s")]);

@@ -19,11 +19,11 @@ use tercet::entry::{
 use tercet::protocol::client::{
     ACK_RUNS_MAX, ADDRESS_BYTES_MAX, AckKind, AckRun, Advance, AdvanceOutcome, Assignment, COUNTERS_MAX,
     ChangeKind, ChangeOutcome, ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, CommitAnswer,
-    ConsumerDetails, ConsumerName, ConsumerOpened, ConsumerRow, CopyKind, Counter, Entries, EventRun,
-    EventTimes, Events, FILTER_BYTES_MAX, GoodbyeReason, LatencyReply, Leader, LeaderMembers, List,
-    MemberAddress, MemberChange, MemberRow, MembersAnswer, NodeRole, PUBLISH_EVENTS_MAX, PeerState,
-    PeerStatus, ProducerOpened, ProducerRow, Publish, PublishAck, PublishError, PublishErrorCode, Purpose,
-    QueryOutcome, RequestErrorCode, ServerMessage, StatusReply, Subscribe, SubscribeFrom, SubscriptionError,
+    ConsumerDetails, ConsumerOpened, ConsumerRow, CopyKind, Counter, Entries, EventRun, EventTimes, Events,
+    FILTER_BYTES_MAX, GoodbyeReason, LatencyReply, Leader, LeaderMembers, List, MemberAddress, MemberChange,
+    MemberRow, MembersAnswer, NodeRole, PUBLISH_EVENTS_MAX, PeerState, PeerStatus, ProducerOpened,
+    ProducerRow, Publish, PublishAck, PublishError, PublishErrorCode, Purpose, QueryOutcome,
+    RequestErrorCode, ServerMessage, StatusReply, Subscribe, SubscribeFrom, SubscriptionError,
     SubscriptionErrorCode, TimeCount, TimeHistogram, TransferOutcome, Waiting, Work, WorkerRow,
 };
 use tercet::protocol::frame::{
@@ -420,7 +420,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::ListTerms { request_id: 5 }),
         ("", ClientMessage::UseProducer { name: "publish-1" }),
         ("", ClientMessage::OpenWithFilter { request_id: 5, name: "mailer", filter: "orders.*" }),
-        ("", ClientMessage::FindWaiting { request_id: 5, consumers: vec![ConsumerName { name: "mailer" }] }),
+        ("", ClientMessage::FindWaiting { request_id: 5, names: "mailer" }),
         ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
         (
             "",
