@@ -186,6 +186,7 @@ fn log() -> Vec<Entry> {
         producers_window_ns: 1 << 40,
         producers_max: 10,
         producers_names_max: 0,
+        ids_max: 0,
         voters: vec![Member { node_id: NodeId(1), incarnation: Incarnation(0) }],
         learners: Vec::new(),
         addresses: std::collections::BTreeMap::new(),

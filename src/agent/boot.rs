@@ -112,19 +112,19 @@ impl RecoveryVisitor for Rebuild {
     /// of the log.
     fn checkpoint(&mut self, stored: &StoredCheckpoint) {
         let checkpoint = &stored.checkpoint;
-        let configuration = checkpoint.configuration();
-        let (names_max, version) =
-            configuration.as_ref().map_or((0, 0), |it| (it.producers_names_max, it.cluster_version));
-        match (Producers::decode_state(&checkpoint.producers, names_max, version), configuration) {
-            (Ok(producers), Ok(configuration)) if producers.applied_index() == checkpoint.id.index => {
+        let configuration = match checkpoint.configuration() {
+            Ok(configuration) => configuration,
+            Err(error) => return self.fail(format!("the checkpoint at {}: {error}", checkpoint.id)),
+        };
+        match Producers::decode_state(&checkpoint.producers, &configuration) {
+            Ok(producers) if producers.applied_index() == checkpoint.id.index => {
                 self.producers = producers;
                 let index = checkpoint.configuration.index();
                 self.configurations = Some(InForce::new(index, configuration));
             }
-            (Ok(_), Ok(_)) => self
+            Ok(_) => self
                 .fail(format!("the checkpoint at {}: its producers belong to another index", checkpoint.id)),
-            (Err(error), _) => self.fail(format!("the checkpoint at {}: {error}", checkpoint.id)),
-            (_, Err(error)) => self.fail(format!("the checkpoint at {}: {error}", checkpoint.id)),
+            Err(error) => self.fail(format!("the checkpoint at {}: {error}", checkpoint.id)),
         }
         self.configuration_entry = Some(checkpoint.configuration.clone());
         let Checkpoint { id, chain, next_offset, .. } = *checkpoint;

@@ -336,7 +336,7 @@ pub enum SenderCommand {
     Checkpoint {
         /// Identifies the checkpoint and the part.
         chunk: CheckpointChunk,
-        image: Arc<[u8]>,
+        image: Arc<Vec<u8>>,
         /// End of the part (exclusive).
         end: usize,
     },

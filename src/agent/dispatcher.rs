@@ -30,7 +30,7 @@ use crate::protocol::client::{
     AckKind, AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Publish, PublishAck, PublishError,
     PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, TimeCount, TimeHistogram, Work,
 };
-use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_5, Frame};
+use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_5, FEATURE_NOT_STORED, Frame};
 
 #[derive(Clone, Copy, Debug)]
 pub struct DispatcherLimits {
@@ -661,9 +661,10 @@ enum Handled {
     Answer(ServerMessage<'static>),
 }
 
-/// Older clients don't know the kind for duplicates of ids.
+/// Older clients don't know the kinds for ids.
 fn run_kind_for(run: &AckRun, features: u64) -> AckKind {
-    match (run.kind, run.first_offset) {
+    let is_unknown = run.kind == AckKind::NotStored && features & FEATURE_NOT_STORED == 0;
+    match (if is_unknown { AckKind::DuplicateId } else { run.kind }, run.first_offset) {
         (kind, _) if features & FEATURE_CLUSTER_VERSION_5 != 0 => kind,
         (AckKind::DuplicateId, Offset::ZERO) => AckKind::DuplicateOffsetUnknown,
         (AckKind::DuplicateId, _) => AckKind::Duplicate,

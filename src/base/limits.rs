@@ -37,6 +37,8 @@ pub const NODES_MAX: usize = 7;
 pub const CLUSTER_VERSION_FIRST: u32 = 1;
 /// The newest cluster version that this build supports.
 pub const CLUSTER_VERSION_MAX: u32 = 6;
+/// The highest limit of remembered ids of events.
+pub const IDS_MAX: u32 = 1_000_000;
 /// Most attributes of one event.
 pub const ATTRIBUTES_COUNT_MAX: usize = 64;
 /// Longest id of an event.

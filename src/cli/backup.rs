@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::base::ids::LogIndex;
+use crate::Cluster;
+use crate::base::ids::{LogIndex, Offset};
 use crate::cli::args::{BackupOptions, RestoreOptions};
 use crate::cli::connect;
 use crate::cli::exit::{FAILED, Failure, Outcome, UNAVAILABLE};
@@ -17,13 +18,14 @@ use crate::cli::status::checksum_text;
 use crate::client::LogSource;
 use crate::entry::Entry;
 use crate::log::{Checkpoint, RealDisk};
-use crate::node::{LogCopy, remove_copy, restore};
+use crate::node::{LogCopy, add_deleted_topics, remove_copy, restore};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the log's start may pass the copy.
 const ATTEMPTS_MAX: usize = 3;
 const CHECKPOINT_ATTEMPTS_MAX: usize = 20;
 const CHECKPOINT_PAUSE: Duration = Duration::from_millis(250);
+const LISTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Copied {
     last: Entry,
@@ -36,7 +38,7 @@ pub fn run_backup(options: &BackupOptions) -> Outcome {
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet backup", options.timeout)?;
     let mut source = cluster.log_source()?;
     for _ in 0..ATTEMPTS_MAX {
-        if let Some(copied) = copy_log(&mut source, &options.output, &interrupt)? {
+        if let Some(copied) = copy_log((&cluster, &mut source), &options.output, &interrupt)? {
             return report(options, &copied);
         }
         output::print_stderr("retention has deleted entries that were not copied yet; starting again");
@@ -47,7 +49,11 @@ pub fn run_backup(options: &BackupOptions) -> Outcome {
 }
 
 /// Copies the log up to the current commit index. `None`: retention was faster. Leaves no incomplete copy.
-fn copy_log(source: &mut LogSource, dir: &Path, interrupt: &Interrupt) -> Result<Option<Copied>, Failure> {
+fn copy_log(
+    (cluster, source): (&Cluster, &mut LogSource),
+    dir: &Path,
+    interrupt: &Interrupt,
+) -> Result<Option<Copied>, Failure> {
     let mut end = source.commit_index()?;
     let entries = source.read_log(LogIndex(1))?;
     let mut checkpoint = None;
@@ -58,12 +64,35 @@ fn copy_log(source: &mut LogSource, dir: &Path, interrupt: &Interrupt) -> Result
         checkpoint = Some(read);
     }
     let cluster_id = source.cluster_id().expect("a node has answered");
+    let topics = read_deleted_topics(cluster, entries[0].header().base_offset);
     let copy = LogCopy::create(RealDisk, dir, cluster_id, &entries[0], checkpoint)?;
-    let copied = fill(copy, entries, end, source, interrupt);
+    let added = add_deleted_topics(dir, &entries[0], &topics).map_err(Failure::from);
+    let copied = added.and_then(|()| fill(copy, entries, end, source, interrupt));
     if !matches!(copied, Ok(Some(_))) {
         remove_copy(dir)?;
     }
     copied
+}
+
+/// What the topic lists say of the events before `end`. With that, a consumer of a rare topic continues after a restore.
+fn read_deleted_topics(cluster: &Cluster, end: Offset) -> Vec<(Offset, Vec<u8>)> {
+    let start = |parts: &[(Offset, Vec<u8>)]| parts.first().map_or(end, |(offset, _)| *offset);
+    // A node that has joined later lacks older lists. So does one of an older release.
+    let single = cluster.servers.iter().map(|server| {
+        let mut single = cluster.clone().with_timeout(LISTS_TIMEOUT);
+        single.servers = vec![server.clone()];
+        single
+    });
+    let mut best = Vec::new();
+    for cluster in std::iter::once(cluster.clone()).chain(single) {
+        if start(&best) > Offset(1)
+            && let Ok(parts) = cluster.read_deleted_topics(end)
+            && start(&parts) < start(&best)
+        {
+            best = parts;
+        }
+    }
+    best
 }
 
 fn fill(

@@ -14,6 +14,7 @@ mod dev;
 mod doctor;
 mod exit;
 mod format;
+mod ids;
 mod interrupt;
 mod log;
 mod log_lines;
@@ -31,6 +32,7 @@ mod problems;
 pub mod processes;
 mod producer;
 mod publish;
+mod query;
 mod security;
 mod service;
 mod slowest;
@@ -107,6 +109,8 @@ fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, command:
         Command::Node(options) => node::run(disk, extend, &options),
         Command::Publish(options) => publish::run(&options),
         Command::Subscribe(options) => subscribe::run(&options),
+        Command::Query(options) => query::run(&options),
+        Command::Ids(options) => ids::run(&options),
         Command::Status(options) => status::run(&options),
         Command::Top(options) => top::run(&options),
         Command::Web(options) => web::run(&options),

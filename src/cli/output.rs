@@ -74,7 +74,12 @@ fn wait_and_retry(
 
 /// Prints text to stdout. A closed pipe is not an error, because the command has done its work.
 pub fn print_stdout(text: impl Display) -> io::Result<()> {
-    Stdout.write_all(text.to_string().as_bytes()).or_else(|error| match is_broken_pipe(&error) {
+    print_bytes(text.to_string().as_bytes())
+}
+
+/// Like [`print_stdout`].
+pub fn print_bytes(bytes: &[u8]) -> io::Result<()> {
+    Stdout.write_all(bytes).or_else(|error| match is_broken_pipe(&error) {
         true => Ok(()),
         false => Err(io::Error::new(error.kind(), format!("cannot write to standard output: {error}"))),
     })

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::service::{describe_services, service_to_json};
+use super::service::{describe_services, require_service, service_to_json};
 use crate::base::document::Document;
 use crate::cli::args::StatusOptions;
 use crate::cli::connect;
@@ -64,6 +64,9 @@ pub fn run(options: &StatusOptions) -> Outcome {
         output::print_stderr(format!("warning: the slowest events are unknown: {error}"));
     }
     check_can_commit(cluster, &rows)?;
+    if options.check_service {
+        require_service(&rows)?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -298,7 +298,7 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
         | ClientMessage::DeleteConsumer { .. }
         | ClientMessage::OffsetAt { .. } => FEATURE_CLUSTER_VERSION_3,
         ClientMessage::WindowEnd { .. } | ClientMessage::DescribeConsumers { .. } => FEATURE_CONSUMER_DETAILS,
-        ClientMessage::FindWaiting { .. } => FEATURE_CLUSTER_VERSION_6,
+        ClientMessage::FindWaiting { .. } | ClientMessage::SetIdsMax { .. } => FEATURE_CLUSTER_VERSION_6,
         ClientMessage::ListWorkers { .. } => FEATURE_WORKERS,
         ClientMessage::Topics { filter, .. } if filter.contains(' ') => FEATURE_FILTERS,
         ClientMessage::Topics { .. } => FEATURE_TOPICS,

@@ -12,6 +12,8 @@ use super::publisher::check_name;
 use super::query::NodeStatus;
 use crate::base::address::{Address, AddressError};
 use crate::base::ids::{Incarnation, NodeId};
+use crate::base::limits::IDS_MAX;
+use crate::entry::IDS_MAX_SINCE;
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, ClientMessage, LeaderMembers, MemberChange, MemberRow, MembersAnswer,
     ProducerRow, RequestErrorCode, ServerMessage,
@@ -450,6 +452,42 @@ impl Admin {
             |request_id, _| ClientMessage::ChangeMember { request_id, change },
             |answer| judge_answer((change.node, change.incarnation), answer),
         )
+    }
+}
+
+impl Cluster {
+    /// Lets the cluster remember the last `max` ids of events, from 1 to 1,000,000. Each needs about 170 bytes on every node.
+    ///
+    /// # Errors
+    /// The number is out of range, the nodes are too old for this, or there is no leader in time.
+    pub fn set_ids_max(&self, max: u32) -> Result<(), Error> {
+        if !(1..=IDS_MAX).contains(&max) {
+            return Err(Error::BadName(format!("bad limit of ids {max}: use 1 to {IDS_MAX}")));
+        }
+        let set = Admin::new(self)?.ask(
+            |request_id, _| ClientMessage::SetIdsMax { request_id, ids_max: max },
+            |answer| match *answer {
+                ServerMessage::RequestError { code: RequestErrorCode::NeedsUpgrade, text, .. } => {
+                    Some(Verdict::Failed(Error::NeedsUpgrade { text: text.to_owned() }))
+                }
+                ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {
+                    Some(Verdict::Retry(Some(Error::NotReady { text: text.to_owned() })))
+                }
+                ServerMessage::ChangeMemberReply { outcome: ChangeOutcome::NoQuorum, .. } => {
+                    Some(Verdict::Retry(None))
+                }
+                _ => judge_answer((NodeId(0), Incarnation(0)), answer),
+            },
+        );
+        set.map_err(|error| match error {
+            Error::OldClusterVersion => Error::NeedsUpgrade {
+                text: format!(
+                    "limits of ids need cluster version {IDS_MAX_SINCE}; upgrade all nodes, or remove cluster_version_max from \
+                     their settings"
+                ),
+            },
+            error => error,
+        })
     }
 }
 

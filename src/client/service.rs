@@ -19,6 +19,8 @@ use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
 const RETRY_NS: u64 = 10 * NS_PER_MS;
 /// After this silence the client leaves a node. It sends a ping after half of it.
 const SILENCE_LIMIT_NS: u64 = NS_PER_S;
+/// A node begins a query within this time, or returns it.
+const QUICK: Duration = Duration::from_millis(250);
 
 /// Asks the service that runs in the nodes. It keeps its connections, so open it once.
 ///
@@ -69,11 +71,13 @@ impl ServiceClient {
     /// With `None`, the answer includes everything that was acknowledged before this call. That needs a leader, and one more round
     /// trip. No answer is older than an earlier one of this client.
     ///
-    /// Any listed node can answer. If its service is behind or has stopped, the client asks the next one.
+    /// Any listed node can answer. If its service is behind, busy or has stopped, the client asks the next one. A query that a
+    /// service may have begun goes to no other node, because it could hold up or end that one too.
     ///
     /// # Errors
     /// No listed node has answered within the cluster's [timeout](Cluster::with_timeout), or all have refused. Or the request or
-    /// the answer has more than 1 MiB, or the service has panicked at it.
+    /// the answer has more than 1 MiB, or the service has panicked at it. Or the node has failed during the query; that error
+    /// is temporary.
     pub fn query(&mut self, request: impl AsRef<[u8]>, offset: Option<u64>) -> Result<Vec<u8>, Error> {
         let (request, started, timeout) = (request.as_ref(), Instant::now(), self.admin.timeout);
         self.admin.links().check_process()?;
@@ -92,6 +96,8 @@ impl ServiceClient {
             servers: self.servers,
             server: &mut self.server,
             sent: None,
+            has_arrived: false,
+            sent_at: started,
             not_before_ns: 0,
             refusals: Vec::new(),
             behind: None,
@@ -100,6 +106,14 @@ impl ServiceClient {
         let (offset, answer) = round.run(self.admin.links(), started, timeout)?;
         self.seen = offset;
         Ok(answer)
+    }
+}
+
+impl ServiceClient {
+    /// The last event that an answer has included.
+    #[cfg(feature = "cli")]
+    pub(crate) const fn last_offset(&self) -> u64 {
+        self.seen.0
     }
 }
 
@@ -118,6 +132,9 @@ struct Round<'a> {
     server: &'a mut usize,
     /// The connection and id of the request that waits for its answer.
     sent: Option<(LinkRef, u64)>,
+    /// The node has got that request, so its service may have begun it.
+    has_arrived: bool,
+    sent_at: Instant,
     not_before_ns: u64,
     /// The servers whose services answer no queries.
     refusals: Vec<(usize, Error)>,
@@ -151,6 +168,14 @@ impl Round<'_> {
         if is_waiting || links.now_ns() < self.not_before_ns || self.result.is_some() {
             return;
         }
+        if let Some((link, _)) = self.sent.filter(|_| self.has_arrived) {
+            *self.server = link.server() + 1;
+            let text = format!(
+                "the connection to {} ended during the query; ask again, unless the query has ended that node",
+                links.address_of(link)
+            );
+            return self.result = Some(Err(Error::NotReady { text }));
+        }
         // Other members stand in only while no listed one is connected.
         let may_use_all = !links.is_connecting() && links.ready().all(|link| link.server() >= self.servers);
         let has_refused = |link: &LinkRef| self.refusals.iter().any(|(server, _)| *server == link.server());
@@ -168,10 +193,12 @@ impl Round<'_> {
             return self.refusals.push((link.server(), Error::NeedsUpgrade { text }));
         }
         let (request_id, Self { name, offset, request, .. }) = (links.next_request_id(), &*self);
+        // Its answer shows that the node had not failed before.
+        links.send(link, &ClientMessage::Ping { request_id });
         links.send(link, &ClientMessage::Query { request_id, name, offset: *offset, request });
         links.flush(link);
         links.set_silence_limit(link, Some(SILENCE_LIMIT_NS));
-        self.sent = Some((link, request_id));
+        (self.sent, self.has_arrived, self.sent_at) = (Some((link, request_id)), false, Instant::now());
     }
 
     fn take_outcome(&mut self, links: &Links, link: LinkRef, outcome: QueryOutcome<'_>) {
@@ -193,7 +220,9 @@ impl Round<'_> {
     fn explain_timeout(&mut self, links: &Links, waited: Duration) -> Error {
         let sent = self.sent.filter(|(link, _)| links.is_live(*link));
         *self.server += 1;
-        match (self.behind, self.refusals.pop(), sent) {
+        // Earlier answers don't explain a query that runs.
+        let behind = self.behind.filter(|_| sent.is_none() || self.sent_at.elapsed() < 2 * QUICK);
+        match (behind, self.refusals.pop(), sent) {
             (Some((applied, node)), ..) if applied < self.offset => Error::NotReady {
                 text: format!(
                     "the service on node {node} has applied offset {applied}, not {}, after {waited:?}; ask another node",
@@ -211,6 +240,19 @@ impl Round<'_> {
 }
 
 impl Handler for Round<'_> {
+    fn on_notice(&mut self, link: LinkRef, notice: &ServerMessage<'_>) {
+        match (self.sent, notice) {
+            (Some(sent), ServerMessage::Pong { request_id }) => {
+                self.has_arrived |= sent == (link, *request_id)
+            }
+            // An operator has stopped the node, and the query has not held it up.
+            (Some((sent, _)), _) if sent == link && self.sent_at.elapsed() < QUICK => {
+                self.has_arrived = false
+            }
+            _ => {}
+        }
+    }
+
     fn on_message(
         &mut self,
         links: &mut Links,

@@ -75,31 +75,72 @@ impl Cluster {
     fn count_topics(&self, filter: &str, offset: Offset, end: Offset) -> Result<(TopicCounts, bool), Error> {
         let mut admin = Admin::with_purpose(self, Purpose::Subscriber)?;
         let (mut counts, mut is_complete, mut offset) = (TopicCounts::default(), true, offset);
-        let not_ready = |text: &str| {
-            let text = format!("cannot count the topics: {text}; try again, and check `tercet status`");
-            Verdict::Retry(Some(Error::NotReady { text }))
-        };
         while offset < end {
-            let (first_offset, next_offset, rows) = admin.ask(
-                |request_id, _| ClientMessage::Topics { request_id, offset, filter },
-                |answer| match *answer {
-                    ServerMessage::TopicRows { next_offset, .. } if next_offset <= offset => {
-                        Some(not_ready("the node has not read or stored the next events"))
-                    }
-                    ServerMessage::TopicRows { first_offset, next_offset, bytes, .. } => {
-                        let rows = TopicRow::parse_all(bytes).ok()?.into_iter();
-                        let rows: Vec<_> = rows.map(|(topic, row)| (topic.to_owned(), row)).collect();
-                        Some(Verdict::Done((first_offset, next_offset, rows)))
-                    }
-                    ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {
-                        Some(not_ready(text))
-                    }
-                    _ => None,
-                },
-            )?;
+            let (first_offset, next_offset, rows) = admin.read_topics(filter, offset)?;
             rows.into_iter().for_each(|(topic, row)| counts.add_row(&topic, row));
             (is_complete, offset) = (is_complete && first_offset == offset, next_offset);
         }
         Ok((counts, is_complete))
+    }
+}
+
+/// The topics of a part of the log: its first event, the event after its last one, and the rows.
+type Part = (Offset, Offset, Vec<(String, TopicRow)>);
+
+impl Admin {
+    /// The part begins after `offset` if the node knows nothing of that deleted event.
+    fn read_topics(&mut self, filter: &str, offset: Offset) -> Result<Part, Error> {
+        let not_ready = |text: &str| {
+            let text = format!("cannot count the topics: {text}; try again, and check `tercet status`");
+            Verdict::Retry(Some(Error::NotReady { text }))
+        };
+        self.ask(
+            |request_id, _| ClientMessage::Topics { request_id, offset, filter },
+            |answer| match *answer {
+                ServerMessage::TopicRows { next_offset, .. } if next_offset <= offset => {
+                    Some(not_ready("the node has not read or stored the next events"))
+                }
+                ServerMessage::TopicRows { first_offset, next_offset, bytes, .. } => {
+                    let rows = TopicRow::parse_all(bytes).ok()?.into_iter();
+                    let rows: Vec<_> = rows.map(|(topic, row)| (topic.to_owned(), row)).collect();
+                    Some(Verdict::Done((first_offset, next_offset, rows)))
+                }
+                ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {
+                    Some(not_ready(text))
+                }
+                _ => None,
+            },
+        )
+    }
+}
+
+#[cfg(feature = "cli")]
+impl Cluster {
+    /// The topics of the deleted events before `end`, as far back as the node knows them: the first offset of each part, and its
+    /// encoded rows.
+    pub(crate) fn read_deleted_topics(&self, end: Offset) -> Result<Vec<(Offset, Vec<u8>)>, Error> {
+        let mut admin = Admin::with_purpose(self, Purpose::Subscriber)?;
+        // A node knows them without gaps, from some event on.
+        let (mut unknown, mut offset) = (Offset::ZERO, end);
+        while unknown.next() < offset {
+            let middle =
+                if unknown == Offset::ZERO { Offset(1) } else { Offset(unknown.0.midpoint(offset.0)) };
+            *(if admin.read_topics("", middle)?.0 == middle { &mut offset } else { &mut unknown }) = middle;
+        }
+        let mut parts = Vec::new();
+        while offset < end {
+            let (first_offset, next_offset, rows) = admin.read_topics("", offset)?;
+            if first_offset != offset {
+                return Ok(Vec::new());
+            }
+            // Where a row reaches beyond this part, a consumer rather gets an error than misses an event.
+            let (mut counts, last) = (TopicCounts::default(), next_offset.min(end).prev());
+            for (topic, row) in rows.into_iter().filter(|(_, row)| row.first_offset <= last) {
+                let (first_offset, last_offset) = (row.first_offset.max(offset), row.last_offset.min(last));
+                counts.add_row(&topic, TopicRow { first_offset, last_offset, ..row });
+            }
+            parts.push((std::mem::replace(&mut offset, next_offset), counts.encode()));
+        }
+        Ok(parts)
     }
 }

@@ -136,6 +136,7 @@ impl Settings {
             // Must stay 0, so that new nodes of an older cluster write the same first entry. The first leader sets the
             // limit (decision 0003).
             producers_names_max: 0,
+            ids_max: 0,
             voters: self.nodes.iter().map(member).collect(),
             learners: Vec::new(),
             addresses: BTreeMap::new(),

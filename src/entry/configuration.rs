@@ -1,19 +1,21 @@
 //! The body of a configuration entry: the members and the settings that all nodes of a cluster must share.
 //!
 //! Version 1 has no `producers_names_max`; it counts as zero. Entries have version 3 in cluster version 2, and version 4
-//! from cluster version 3 on. Builds without support for a version halt at such an entry. So they never apply the log with
+//! from cluster version 3 on, or 5 with `ids_max`. Builds without support for a version halt at such an entry. So they never apply the log with
 //! the wrong rules (decisions 0003 and 0006).
 
 use std::collections::BTreeMap;
 
 use super::error::EntryError;
-use super::header::{ENTRY_VERSION, ENTRY_VERSION_ADDRESSES, ENTRY_VERSION_CONSUMERS, ENTRY_VERSION_NAMES};
+use super::header::{
+    ENTRY_VERSION, ENTRY_VERSION_ADDRESSES, ENTRY_VERSION_CONSUMERS, ENTRY_VERSION_IDS, ENTRY_VERSION_NAMES,
+};
 use super::names::{decode_name, validate_name};
 use crate::base::address::Address;
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, ClusterId, Incarnation, NodeId};
 use crate::base::layout::layout;
-use crate::base::limits::NODES_MAX;
+use crate::base::limits::{IDS_MAX, NODES_MAX};
 use crate::base::settings::Durability;
 
 /// The first cluster version whose configurations contain addresses.
@@ -26,6 +28,8 @@ pub const SERVICES_SINCE: u32 = 4;
 pub const IDS_SINCE: u32 = 5;
 /// The first cluster version that stores the filters of consumers.
 pub const FILTERS_SINCE: u32 = 6;
+/// The first cluster version in which ids have their own limit, and a table that is half as large again.
+pub const IDS_MAX_SINCE: u32 = 6;
 
 layout! {
     pub(super) struct ConfigurationHeader {
@@ -77,6 +81,8 @@ pub struct Configuration {
     pub producers_max: u32,
     /// Most producers that the cluster remembers, active or expired. Zero: it forgets a producer that expires.
     pub producers_names_max: u32,
+    /// The cluster remembers at least so many ids of events. Zero: `producers_names_max`.
+    pub ids_max: u32,
     /// Nodes that vote, in ascending order of their ids. At least one.
     pub voters: Vec<Member>,
     /// Nodes that receive the log but don't vote, in ascending order. At most seven nodes together with the voters.
@@ -91,6 +97,9 @@ impl Configuration {
         validate_name(&self.cluster_name)?;
         if self.producers_window_ns > COUNTER_MAX {
             return Err(EntryError::OutOfRange("producers_window_ns"));
+        }
+        if self.ids_max > if self.cluster_version >= IDS_MAX_SINCE { IDS_MAX } else { 0 } {
+            return Err(EntryError::OutOfRange("ids_max"));
         }
         if self.voters.is_empty() {
             return Err(EntryError::Malformed("a configuration has no voter"));
@@ -161,6 +170,7 @@ impl Configuration {
     /// The format version that this configuration needs.
     pub(super) const fn entry_version(&self) -> u8 {
         match self.producers_names_max {
+            _ if self.ids_max > 0 => ENTRY_VERSION_IDS,
             _ if self.cluster_version >= CONSUMERS_SINCE => ENTRY_VERSION_CONSUMERS,
             _ if self.cluster_version >= ADDRESSES_SINCE => ENTRY_VERSION_ADDRESSES,
             0 => ENTRY_VERSION,
@@ -170,7 +180,7 @@ impl Configuration {
 
     /// The size of the encoded body without addresses, at most.
     pub(super) fn body_bytes(&self) -> usize {
-        ConfigurationHeader::BYTES + Member::BYTES * self.members().count() + self.cluster_name.len() + 4
+        ConfigurationHeader::BYTES + Member::BYTES * self.members().count() + self.cluster_name.len() + 8
     }
 
     pub(super) fn encode_body(&self, out: &mut Vec<u8>) {
@@ -191,6 +201,9 @@ impl Configuration {
         if self.entry_version() >= ENTRY_VERSION_NAMES {
             out.put_u32(self.producers_names_max);
         }
+        if self.entry_version() >= ENTRY_VERSION_IDS {
+            out.put_u32(self.ids_max);
+        }
         if self.entry_version() >= ENTRY_VERSION_ADDRESSES {
             for member in self.members() {
                 let addresses = self.addresses.get(&member.node_id);
@@ -207,6 +220,7 @@ impl Configuration {
         let mut members = members.collect::<Result<Vec<_>, _>>()?;
         let cluster_name = decode_name(reader.take(usize::from(header.cluster_name_bytes))?)?.to_owned();
         let producers_names_max = if version == ENTRY_VERSION { 0 } else { reader.u32()? };
+        let ids_max = if version >= ENTRY_VERSION_IDS { reader.u32()? } else { 0 };
         let mut addresses = BTreeMap::new();
         if version >= ENTRY_VERSION_ADDRESSES {
             for member in &members {
@@ -231,6 +245,7 @@ impl Configuration {
             producers_window_ns: header.producers_window_ns,
             producers_max: header.producers_max,
             producers_names_max,
+            ids_max,
             voters: members,
             learners,
             addresses,

@@ -20,7 +20,9 @@ pub const ENTRY_VERSION_NAMES: u8 = 2;
 pub const ENTRY_VERSION_ADDRESSES: u8 = 3;
 /// The format version of a configuration from cluster version 3 on. Older builds halt at it (decision 0006).
 pub const ENTRY_VERSION_CONSUMERS: u8 = 4;
-pub const ENTRY_VERSION_MAX: u8 = ENTRY_VERSION_CONSUMERS;
+/// The format version of a configuration with `ids_max`. Older builds halt at it (decision 0023).
+pub const ENTRY_VERSION_IDS: u8 = 5;
+pub const ENTRY_VERSION_MAX: u8 = ENTRY_VERSION_IDS;
 pub const TRAILER_BYTES: usize = 16;
 /// Smallest entry: header and trailer, no body.
 pub const ENTRY_BYTES_MIN: usize = EntryHeader::BYTES + TRAILER_BYTES;

@@ -41,7 +41,8 @@ pub use advance::{ConsumerPosition, POSITION_ATTRIBUTE, POSITIONS_MAX, Positions
 pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE};
 pub use batch::BatchAccumulator;
 pub use configuration::{
-    CONSUMERS_SINCE, Configuration, FILTERS_SINCE, IDS_SINCE, Member, MemberAddresses, SERVICES_SINCE,
+    CONSUMERS_SINCE, Configuration, FILTERS_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member, MemberAddresses,
+    SERVICES_SINCE,
 };
 pub use error::EntryError;
 pub use event::{

@@ -64,6 +64,7 @@ pub(super) fn configuration() -> Configuration {
         producers_window_ns: 86_400_000_000_000,
         producers_max: 100_000,
         producers_names_max: 0,
+        ids_max: 0,
         voters: vec![member(1), member(2), member(3)],
         learners: vec![member(9)],
         addresses: std::collections::BTreeMap::new(),

@@ -185,6 +185,7 @@ proptest! {
             producers_window_ns,
             producers_max,
             producers_names_max,
+ids_max: 0,
             voters: voters.to_vec(),
             learners: learners.to_vec(),
             addresses,

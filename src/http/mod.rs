@@ -23,6 +23,8 @@ pub use self::answer::{Exchange, Stream};
 pub use self::reader::Body;
 use self::reader::{Incoming, Reader};
 pub use self::request::Request;
+#[cfg(feature = "cli")]
+pub use self::request::decode_path;
 use crate::net::{BindError, bind_listener};
 
 /// After a failure to accept a connection.

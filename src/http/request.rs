@@ -97,6 +97,12 @@ impl Request {
     }
 }
 
+/// A part of a path. Unlike in a query, `+` is no space.
+#[cfg(feature = "cli")]
+pub fn decode_path(part: &str) -> Result<String, String> {
+    percent_decode(&part.replace('+', "%2B")).ok_or_else(|| format!("'{part}' is not percent-encoded UTF-8"))
+}
+
 fn percent_decode(text: &str) -> Option<String> {
     let text = if text.contains('+') { Cow::Owned(text.replace('+', " ")) } else { Cow::Borrowed(text) };
     let (mut decoded, mut bytes) = (Vec::with_capacity(text.len()), text.bytes());

@@ -127,12 +127,18 @@ impl Checkpoint {
     /// # Panics
     /// When the entry is not a configuration, or the image exceeds [`CHECKPOINT_BYTES_MAX`].
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_with(|out| out.put(&self.producers))
+    }
+
+    /// The same, but `put_producers` appends the table. It can be large, so this saves a copy.
+    pub fn encode_with(&self, put_producers: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
         let configuration = self.configuration.bytes();
         assert!(
             self.configuration.header().kind == EntryKind::Configuration,
             "the entry is not a configuration"
         );
-        let mut out = [&[0; ImageHeader::BYTES], configuration, &self.producers].concat();
+        let mut out = [&[0; ImageHeader::BYTES], configuration].concat();
+        put_producers(&mut out);
         assert!(
             out.len() as u64 <= CHECKPOINT_BYTES_MAX,
             "the checkpoint exceeds {CHECKPOINT_BYTES_MAX} bytes"
@@ -147,7 +153,7 @@ impl Checkpoint {
             next_offset: self.next_offset,
             log_time_ns: self.log_time_ns,
             configuration_bytes: configuration.len() as u32,
-            producers_bytes: self.producers.len() as u64,
+            producers_bytes: (out.len() - ImageHeader::BYTES - configuration.len()) as u64,
             body_crc: crc32(&out[ImageHeader::BYTES..]),
         };
         out[..ImageHeader::BYTES].copy_from_slice(&header.encode());
@@ -192,7 +198,7 @@ impl Checkpoint {
 /// The batcher's request to the log writer: store this image with the log's start and terms.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CheckpointRequest {
-    pub image: Arc<[u8]>,
+    pub image: Arc<Vec<u8>>,
     /// The entry at which the image ends.
     pub id: EntryId,
     pub log_start: LogStart,
@@ -283,7 +289,7 @@ impl StoredCheckpoint {
     pub fn encode(&self) -> Vec<u8> {
         let image = self.checkpoint.encode();
         let request = CheckpointRequest {
-            image: image.as_slice().into(),
+            image: image.clone().into(),
             id: self.checkpoint.id,
             log_start: self.log_start,
             runs: self.runs.clone(),

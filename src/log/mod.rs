@@ -79,7 +79,10 @@ pub use segment::{CatalogChange, Segment, SegmentStart};
 pub use spares::FREE_FILES_MAX;
 pub use store::{Flushed, IdleWork, LogStore, Recovered, Written};
 pub use syncs::SyncTask;
-pub use topics::{ListError, ListHeader, ListLimits, ListStep, TOPICS_NAME, TopicLists};
+pub use topics::{
+    ListError, ListHeader, ListLimits, ListStep, TOPICS_NAME, TopicLists, copy_deleted_lists,
+    write_deleted_lists,
+};
 pub use verify::{SegmentReport, VerifyReport, find_last_row, read_checkpoint, read_configuration, verify};
 pub use watermark::IDLE_WATERMARK_NS;
 pub use zeros::PREPARE_SLICE_BYTES;

@@ -4,7 +4,7 @@
 //! its whole header, so a start opens no list.
 
 use std::io::IoSlice;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::layout::{BLOCK_BYTES, SegmentHeader};
@@ -77,6 +77,19 @@ layout! {
 }
 
 impl ListHeader {
+    fn new(start: Place, end: Place, rows: &[u8]) -> Self {
+        Self {
+            first_index: start.index,
+            first_offset: start.offset,
+            prev_chain: start.chain,
+            next_index: end.index,
+            next_offset: end.offset,
+            chain: end.chain,
+            rows_bytes: rows.len() as u32,
+            rows_crc: crc32(rows),
+        }
+    }
+
     const fn start(&self) -> Place {
         Place { index: self.first_index, offset: self.first_offset, chain: self.prev_chain }
     }
@@ -345,26 +358,70 @@ impl<D: Disk> TopicLists<D> {
     }
 
     fn write(&mut self, start: Place, end: Place, rows: &[u8]) -> Result<(), DiskError> {
-        let list = ListHeader {
-            first_index: start.index,
-            first_offset: start.offset,
-            prev_chain: start.chain,
-            next_index: end.index,
-            next_offset: end.offset,
-            chain: end.chain,
-            rows_bytes: rows.len() as u32,
-            rows_crc: crc32(rows),
-        };
-        let path = self.dir.join(list.name());
-        if !self.disk.exists(&self.dir)? {
-            self.disk.create_dir_all(&self.dir)?;
-        }
-        let file = self.disk.recreate(&path, list.file_bytes())?;
-        let written = file.write_at(&[IoSlice::new(&list.encode()), IoSlice::new(rows)], 0);
-        written.inspect_err(|_| drop(self.disk.remove(&path)))?;
+        let list = ListHeader::new(start, end, rows);
+        write_list(&self.disk, &self.dir, &list, rows)?;
         self.valid.insert(self.valid.partition_point(|other| other.next_index < end.index), list);
         Ok(())
     }
+}
+
+fn write_list<D: Disk>(disk: &D, dir: &Path, list: &ListHeader, rows: &[u8]) -> Result<D::File, DiskError> {
+    let path = dir.join(list.name());
+    if !disk.exists(dir)? {
+        disk.create_dir_all(dir)?;
+    }
+    let file = disk.recreate(&path, list.file_bytes())?;
+    let written = file.write_at(&[IoSlice::new(&list.encode()), IoSlice::new(rows)], 0);
+    written.inspect_err(|_| drop(disk.remove(&path)))?;
+    Ok(file)
+}
+
+/// Writes lists for the deleted events before the entry `first`, for a backup. Each part has its first offset and its encoded rows.
+///
+/// The entries of the parts aren't known. So each list stands for one entry, and only the last one ends with a real chain value.
+pub fn write_deleted_lists<D: Disk>(
+    disk: &D,
+    group_dir: &Path,
+    first: &EntryHeader,
+    parts: &[(Offset, Vec<u8>)],
+) -> Result<(), DiskError> {
+    let mut end = Place { index: first.index, offset: first.base_offset, chain: first.prev_chain };
+    let lists = parts.iter().rev().map(|(offset, rows)| {
+        let start = Place { index: end.index.prev(), offset: *offset, chain: 0 };
+        Ok((ListHeader::new(start, std::mem::replace(&mut end, start), rows), rows))
+    });
+    write_durably(disk, group_dir, lists)
+}
+
+/// Copies the lists of the deleted events before the entry `first` to another log. Damaged ones are noticed there.
+pub fn copy_deleted_lists<D: Disk>(
+    (source, from): (&D, &Path),
+    (disk, group_dir): (&D, &Path),
+    first: LogIndex,
+) -> Result<(), DiskError> {
+    let from = from.join(TOPICS_NAME);
+    let names = if source.exists(&from)? { source.list(&from)? } else { Vec::new() };
+    let lists =
+        names.iter().filter_map(|name| ListHeader::from_name(name)).filter(|list| list.next_index <= first);
+    let read = |list: ListHeader| {
+        let bytes = source.read_file(&from.join(list.name()), list.file_bytes())?;
+        Ok((list, bytes.get(ListHeader::BYTES..).unwrap_or_default().to_vec()))
+    };
+    write_durably(disk, group_dir, lists.map(read))
+}
+
+/// Nobody can make these lists again.
+fn write_durably<D: Disk, R: AsRef<[u8]>>(
+    disk: &D,
+    group_dir: &Path,
+    lists: impl Iterator<Item = Result<(ListHeader, R), DiskError>>,
+) -> Result<(), DiskError> {
+    let dir = group_dir.join(TOPICS_NAME);
+    for list in lists {
+        let (list, rows) = list?;
+        write_list(disk, &dir, &list, rows.as_ref())?.sync_data()?;
+    }
+    if disk.exists(&dir)? { disk.sync_dir(&dir).and_then(|()| disk.sync_dir(group_dir)) } else { Ok(()) }
 }
 
 impl Draft {

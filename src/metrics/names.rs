@@ -22,6 +22,8 @@ pub const CONSUMER_BEHIND_MS: &str = "consumer_behind_ms";
 pub const CONSUMERS_DELETED_UNREAD: &str = "consumers_deleted_unread";
 pub const CONSUMERS_FAILING: &str = "consumers_failing";
 pub const ELECTION_TIMEOUT_US: &str = "election_timeout_us";
+pub const IDS: &str = "ids";
+pub const IDS_MAX: &str = "ids_max";
 pub const IDS_REMEMBERED_MS: &str = "ids_remembered_ms";
 pub const IS_DISK_STALLED: &str = "is_disk_stalled";
 pub const MISSING_ENTRIES: &str = "missing_entries";
@@ -34,13 +36,16 @@ pub const PRODUCERS_UNUSED: &str = "producers_unused";
 
 // The service. `SERVICE_NAME` and `SERVICE_PROBLEM` are followed by a number and a part of a text.
 pub const SERVICE_CONDITION: &str = "service_condition";
+pub const SERVICE_HAS_LATER_STATE: &str = "service_has_later_state";
 pub const SERVICE_IS_STARTING: &str = "service_is_starting";
 pub const SERVICE_NAME: &str = "service_name";
 pub const SERVICE_OFFSET: &str = "service_offset";
+pub const SERVICE_OUTPUTS_WAITING_MS: &str = "service_outputs_waiting_ms";
 pub const SERVICE_PROBLEM: &str = "service_problem";
 pub const SERVICE_SAVED_AT: &str = "service_saved_at";
 pub const SERVICE_SAVED_BYTES: &str = "service_saved_bytes";
 pub const SERVICE_SAVED_OFFSET: &str = "service_saved_offset";
+pub const SERVICE_SAVING_MS: &str = "service_saving_ms";
 
 // One for each peer: `peer_is_member.2`.
 pub const PEER_CLOCK_OFFSET_US: &str = "peer_clock_offset_us";

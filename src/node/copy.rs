@@ -120,6 +120,15 @@ impl<D: Disk + Clone> LogCopy<D> {
     }
 }
 
+/// Adds the topics of the deleted events to a copy that begins with `first`: the first offset of each part, and its rows.
+///
+/// # Errors
+/// The disk fails.
+pub fn add_deleted_topics(dir: &Path, first: &Entry, parts: &[(Offset, Vec<u8>)]) -> Result<(), NodeFailure> {
+    Ok(log::write_deleted_lists(&RealDisk, &group_dir(dir, GROUP), first.header(), parts)
+        .map_err(LogError::from)?)
+}
+
 /// Removes an unfinished copy. Other files in the directory stay.
 ///
 /// # Errors
@@ -192,13 +201,14 @@ pub fn restore_to<D: Disk + Clone>(
     (source, input): (&D, &Path),
     wanted: Configuration,
 ) -> Result<Restored, NodeFailure> {
-    let (mut configuration, mut last) = (None, None);
+    let (mut configuration, mut start, mut last) = (None, None, None);
     let mut needs = ServiceNeeds::default();
     let report = log::verify(source, input, &place.options, &mut |entry, _| {
         needs.note(entry);
         if entry.header().kind == EntryKind::Configuration {
             configuration = entry.configuration().ok();
         }
+        start.get_or_insert(entry.header().index);
         last = Some(*entry.header());
     });
     let unusable = |what: &str| NodeFailure::Unusable(format!("{} {what}", input.display()));
@@ -239,11 +249,21 @@ pub fn restore_to<D: Disk + Clone>(
     let first = encode_configuration(&context, &first_configuration(wanted, cluster_id, &configuration))
         .map_err(|error| NodeFailure::Unusable(format!("the settings cannot be used: {error}")))?;
     let was_restored = is_restored(&place, cluster_id, last.term)?;
+    let (disk, from, to) = (place.disk.clone(), group_dir(input, GROUP), group_dir(place.dir, GROUP));
+    let is_used = was_restored && has_started(&place)?;
     if !was_restored {
         copy_entries(place, (source, input), (cluster_id, checkpoint), first)?;
     }
+    if !is_used {
+        log::copy_deleted_lists((source, &from), (&disk, &to), start.unwrap_or_default())
+            .map_err(LogError::from)?;
+    }
     let last_offset = report.next_offset.prev();
     Ok(Restored { cluster_id, last: report.last, last_offset, is_from_node, was_restored })
+}
+
+fn has_started<D: Disk>(place: &NewNode<'_, D>) -> Result<bool, NodeFailure> {
+    Ok(HardStateFile::open(&place.disk, &place.dir.join(HARD_STATE_NAME), false)?.1.start.count > 0)
 }
 
 /// Whether an earlier call has restored the same copy, whose last entry has this term. Removes what an interrupted call has
@@ -322,6 +342,7 @@ fn first_configuration(wanted: Configuration, cluster_id: ClusterId, old: &Confi
         producers_window_ns: old.producers_window_ns,
         producers_max: old.producers_max,
         producers_names_max: old.producers_names_max,
+        ids_max: old.ids_max,
         ..wanted
     }
 }

@@ -19,7 +19,7 @@ mod service_needs;
 
 use std::time::{Duration, Instant};
 
-pub use copy::{LogCopy, NewNode, Restored, remove_copy, restore, restore_to};
+pub use copy::{LogCopy, NewNode, Restored, add_deleted_topics, remove_copy, restore, restore_to};
 pub use error::NodeFailure;
 pub use format::{Formatted, find_formatted, format, format_to_join};
 pub use handle::{Node, NodeBuilder, NodeError};

@@ -28,13 +28,7 @@ impl ServiceNeeds {
 
     pub(super) fn are_met(mut self, checkpoint: Option<&Checkpoint>) -> bool {
         let producers = checkpoint.and_then(|checkpoint| {
-            let configuration = checkpoint.configuration().ok()?;
-            Producers::decode_state(
-                &checkpoint.producers,
-                configuration.producers_names_max,
-                configuration.cluster_version,
-            )
-            .ok()
+            Producers::decode_state(&checkpoint.producers, &checkpoint.configuration().ok()?).ok()
         });
         let stored = producers
             .as_ref()

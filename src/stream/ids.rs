@@ -72,20 +72,34 @@ pub struct Original {
     pub sequence: Sequence,
 }
 
+/// A full table forgets its oldest id. A producer with `own_max` rows loses its own oldest id instead, so that an import doesn't
+/// push out the ids of others.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IdLimits {
+    pub rows_max: usize,
+    pub own_max: usize,
+}
+
+/// After the limit was lowered, each entry forgets at most so many ids, so that it causes no pause.
+const SURPLUS_PER_ENTRY_MAX: usize = 1024;
+/// A hash table moves all its places when it grows. So the index of all ids has so many.
+const SHARDS: usize = 64;
+
 /// Finds the place of a row by its key. It stores only the places, to be small. It is never iterated,
 /// so its order has no effect.
 #[derive(Clone, Debug)]
-struct Index {
-    places: HashTable<u32>,
+struct Index<const TABLES: usize> {
+    /// Empty until the first row.
+    tables: Vec<HashTable<u32>>,
     /// Clients don't know it, so they can't choose keys that collide.
     secret: u128,
 }
 
-impl Default for Index {
+impl<const TABLES: usize> Default for Index<TABLES> {
     fn default() -> Self {
         let random = RandomState::new();
         let secret = u128::from(random.hash_one(0)) << 64 | u128::from(random.hash_one(1));
-        Self { places: HashTable::new(), secret }
+        Self { tables: Vec::new(), secret }
     }
 }
 
@@ -96,20 +110,32 @@ fn mix(secret: u128, key: IdKey) -> u64 {
     (product >> 64) as u64 ^ product as u64
 }
 
-impl Index {
+impl<const TABLES: usize> Index<TABLES> {
+    /// The table of a key, and its hash. A table uses only the lowest and the highest bits.
+    fn locate(&self, key: IdKey) -> (usize, u64) {
+        let hash = mix(self.secret, key);
+        ((hash >> 40) as usize % TABLES, hash)
+    }
+
     fn find<'a>(&self, key: IdKey, row_at: impl Fn(u32) -> &'a IdRow) -> Option<Original> {
-        let place = self.places.find(mix(self.secret, key), |place| row_at(*place).key == key)?;
+        let (table, hash) = self.locate(key);
+        let place = self.tables.get(table)?.find(hash, |place| row_at(*place).key == key)?;
         Some(row_at(*place).original())
     }
 
     fn entry<'a>(&mut self, key: IdKey, row_at: impl Fn(u32) -> &'a IdRow) -> Entry<'_, u32> {
+        if self.tables.is_empty() {
+            self.tables.resize_with(TABLES, HashTable::new);
+        }
+        let (table, hash) = self.locate(key);
         let hash_at = |place: &u32| mix(self.secret, row_at(*place).key);
-        self.places.entry(mix(self.secret, key), |place| row_at(*place).key == key, hash_at)
+        self.tables[table].entry(hash, |place| row_at(*place).key == key, hash_at)
     }
 
     /// Does nothing if the key has another place by now.
     fn remove(&mut self, key: IdKey, place: u32) {
-        if let Ok(known) = self.places.find_entry(mix(self.secret, key), |known| *known == place) {
+        let (table, hash) = self.locate(key);
+        if let Ok(known) = self.tables[table].find_entry(hash, |known| *known == place) {
             known.remove();
         }
     }
@@ -137,23 +163,25 @@ impl Chain {
 pub(super) struct IdTable {
     /// Each with the place of its producer's next row.
     rows: Vec<(IdRow, u32)>,
-    /// The place of the row that was forgotten last. The next row gets it.
-    free: Option<u32>,
+    /// The places of forgotten rows. The next rows get them.
+    free: Vec<u32>,
     /// Only producers that have rows.
     chains: BTreeMap<ProducerId, Chain>,
     /// For each chain, an offset that is at most that of its first row.
     oldest: BinaryHeap<Reverse<(Offset, ProducerId)>>,
-    index: Index,
+    index: Index<SHARDS>,
     /// The XOR of the checksums of all rows.
     checksum: u64,
     /// When the newest id was stored that this process has forgotten.
     forgotten_ns: Option<u64>,
+    /// It has forgotten no id since the cluster began. Only known from `IDS_MAX_SINCE` on.
+    pub(super) is_complete: bool,
 }
 
 /// Only the rows count. Their places depend on when the node has started.
 impl PartialEq for IdTable {
     fn eq(&self, other: &Self) -> bool {
-        self.iter().eq(other.iter())
+        self.is_complete == other.is_complete && self.iter().eq(other.iter())
     }
 }
 
@@ -170,12 +198,12 @@ impl IdTable {
         self.index.find(key, |place| &self.rows[place as usize].0)
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.index.places.len()
+    pub(super) const fn len(&self) -> usize {
+        self.rows.len() - self.free.len()
     }
 
     pub(super) const fn checksum(&self) -> u64 {
-        self.checksum
+        self.checksum ^ self.is_complete as u64
     }
 
     pub(super) const fn forgotten_ns(&self) -> Option<u64> {
@@ -192,16 +220,14 @@ impl IdTable {
     }
 
     /// Adds the newest id of a producer. Returns false, and changes nothing, if it is known.
-    ///
-    /// A full table forgets its oldest id. If the producer has half of it, its own oldest id is forgotten instead, so that an
-    /// import doesn't push out the ids of others.
-    pub(super) fn add(&mut self, row: IdRow, rows_max: usize) -> bool {
-        let (is_full, place) = (self.len() >= rows_max, self.free.unwrap_or(self.rows.len() as u32));
+    pub(super) fn add(&mut self, row: IdRow, limits: IdLimits) -> bool {
+        let is_full = self.len() >= limits.rows_max;
+        let place = self.free.last().copied().unwrap_or(self.rows.len() as u32);
         match self.index.entry(row.key, |place| &self.rows[place as usize].0) {
             Entry::Occupied(_) => return false,
             Entry::Vacant(vacant) => vacant.insert(place),
         };
-        match self.free.take() {
+        match self.free.pop() {
             Some(_) => self.rows[place as usize] = (row, place),
             None => self.rows.push((row, place)),
         }
@@ -214,14 +240,22 @@ impl IdTable {
                 self.chains.entry(row.producer).or_insert(Chain { first: place, last: place, count: 0 })
             }
         };
-        let has_half = 2 * own.count >= rows_max;
+        let loses_own = own.count >= limits.own_max;
         self.rows[own.last as usize].1 = place;
         (own.last, own.count) = (place, own.count + 1);
         if is_full {
-            let place = if has_half { own.pop(&self.rows) } else { self.pop_oldest() };
+            let place = if loses_own { own.pop(&self.rows) } else { self.pop_oldest() };
             self.forget(place);
         }
         true
+    }
+
+    /// Forgets some of the oldest ids, if there are too many.
+    pub(super) fn forget_surplus(&mut self, limits: IdLimits) {
+        for _ in 0..self.len().saturating_sub(limits.rows_max).min(SURPLUS_PER_ENTRY_MAX) {
+            let place = self.pop_oldest();
+            self.forget(place);
+        }
     }
 
     /// Takes the oldest row of all out of its chain. Returns its place.
@@ -247,7 +281,8 @@ impl IdTable {
         self.checksum ^= row.checksum();
         self.index.remove(row.key, place);
         self.forgotten_ns = self.forgotten_ns.max(Some(row.log_time_ns));
-        self.free = Some(place);
+        self.is_complete = false;
+        self.free.push(place);
     }
 }
 
@@ -258,7 +293,7 @@ pub(super) struct PendingIds {
     rows: VecDeque<(LogIndex, IdRow)>,
     /// The place of the first row. Places count up, and wrap around.
     first: u32,
-    index: Index,
+    index: Index<1>,
 }
 
 impl PartialEq for PendingIds {
@@ -303,7 +338,7 @@ impl PendingIds {
 
 #[cfg(test)]
 mod tests {
-    use super::{IdRow, IdTable, LogIndex, Offset, PendingIds, ProducerId, Sequence, id_key};
+    use super::{IdLimits, IdRow, IdTable, LogIndex, Offset, PendingIds, ProducerId, Sequence, id_key};
     use crate::base::prng::Prng;
 
     fn row(id: u64, offset: u64, producer: ProducerId) -> IdRow {
@@ -316,7 +351,8 @@ mod tests {
         let mut table = IdTable::default();
         for (offset, producer) in (1..).zip(producers) {
             let row = row(offset, offset, ProducerId(*producer));
-            assert!(table.add(row, 4) && !table.add(row, 4));
+            let limits = IdLimits { rows_max: 4, own_max: 2 };
+            assert!(table.add(row, limits) && !table.add(row, limits));
         }
         (1..=producers.len() as u64)
             .filter(|id| table.find(row(*id, 1, ProducerId(1)).key).is_some())
@@ -338,23 +374,36 @@ mod tests {
     #[test]
     fn table_forgets_like_a_plain_list() {
         let mut random = Prng::new(7);
-        for rows_max in [1, 2, 5, 40] {
+        for (rows_max, own_max) in [(1, 1), (2, 1), (5, 3), (40, 20), (60, 40)] {
+            let limits = IdLimits { rows_max, own_max };
             let (mut table, mut list) = (IdTable::default(), Vec::<IdRow>::new());
             for offset in 1..3000u64 {
                 let producer = ProducerId(1 + random.below(1 + offset / 100 % 6));
                 let row = row(random.below(100), offset, producer);
                 let original = list.iter().find(|known| known.key == row.key).map(IdRow::original);
-                assert_eq!((table.find(row.key), table.add(row, rows_max)), (original, original.is_none()));
-                let has_half = 2 * list.iter().filter(|it| it.producer == producer).count() >= rows_max;
+                assert_eq!((table.find(row.key), table.add(row, limits)), (original, original.is_none()));
+                let loses_own = list.iter().filter(|it| it.producer == producer).count() >= own_max;
                 list.extend(original.is_none().then_some(row));
                 if list.len() > rows_max {
-                    list.remove(list.iter().position(|it| !has_half || it.producer == producer).unwrap());
+                    list.remove(list.iter().position(|it| !loses_own || it.producer == producer).unwrap());
                 }
                 let mut sorted = list.clone();
                 sorted.sort_by_key(|it| it.producer);
                 assert!(table.iter().eq(&sorted), "{rows_max} rows, offset {offset}");
             }
         }
+    }
+
+    #[test]
+    fn lower_limit_is_reached_in_steps() {
+        let (mut table, limits) = (IdTable::default(), |rows_max| IdLimits { rows_max, own_max: rows_max });
+        (1..=2000).for_each(|id| assert!(table.add(row(id, id, ProducerId(1 + id % 3)), limits(2000))));
+        for left in [976, 2, 2] {
+            table.forget_surplus(limits(2));
+            assert_eq!(table.len(), left);
+        }
+        assert!(table.add(row(1, 2001, ProducerId(3)), limits(3)));
+        assert!(table.iter().map(|row| row.offset.0).eq([1999, 2000, 2001]));
     }
 
     #[test]

@@ -1,12 +1,13 @@
 //! The state of the log after an entry, without the producers.
 
+use super::ids::IdLimits;
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Configuration, EntryHeader, IDS_SINCE};
+use crate::entry::{Configuration, EntryHeader, IDS_MAX_SINCE, IDS_SINCE};
 
 /// Position, log time and limits after an entry. The table has these for the last applied entry, the overlay for the last
 /// appended entry.
 ///
-/// Invariant: all fields except the three limits (`window_ns`, `producers_max`, `names_max`) never decrease.
+/// Invariant: all fields except the limits (`window_ns`, `producers_max`, `names_max`, `ids_max`) never decrease.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct LogState {
     pub(super) index: LogIndex,
@@ -19,8 +20,10 @@ pub(super) struct LogState {
     pub(super) producers_max: u32,
     /// Maximum number of producer names, active or expired. Zero: expired producers are deleted.
     pub(super) names_max: u32,
-    /// The cluster version has ids of events. So many are remembered as names.
+    /// The cluster version has ids of events.
     pub(super) has_ids: bool,
+    /// Their limit. `None`: the cluster version is too old, and the table has only `names_max` rows.
+    pub(super) ids_max: Option<u32>,
 }
 
 impl LogState {
@@ -34,6 +37,7 @@ impl LogState {
         producers_max: 0,
         names_max: 0,
         has_ids: false,
+        ids_max: None,
     };
 
     /// The log time at the next entry. It never decreases, even if the time in the entry does.
@@ -52,15 +56,30 @@ impl LogState {
         self.index = header.index;
         self.next_offset = header.next_offset();
         if let Some(configuration) = configuration {
-            self.window_ns = configuration.producers_window_ns;
-            self.has_ids |= configuration.cluster_version >= IDS_SINCE;
-            self.producers_max = configuration.producers_max;
-            if configuration.producers_names_max > 0 {
-                self.names_max = configuration.producers_names_max;
-            }
+            self.configure(configuration);
         }
         if !self.remembers_names() {
             self.expiry_floor_ns = self.expiry_floor_ns.max(self.log_time_ns.saturating_sub(self.window_ns));
+        }
+    }
+
+    pub(super) fn configure(&mut self, configuration: &Configuration) {
+        self.window_ns = configuration.producers_window_ns;
+        self.has_ids |= configuration.cluster_version >= IDS_SINCE;
+        self.producers_max = configuration.producers_max;
+        if configuration.producers_names_max > 0 {
+            self.names_max = configuration.producers_names_max;
+        }
+        if configuration.cluster_version >= IDS_MAX_SINCE {
+            self.ids_max =
+                Some(if configuration.ids_max > 0 { configuration.ids_max } else { self.names_max });
+        }
+    }
+
+    pub(super) const fn id_limits(&self) -> IdLimits {
+        match (self.ids_max, self.names_max as usize) {
+            (Some(max), _) => IdLimits { rows_max: max as usize * 3 / 2, own_max: max as usize },
+            (None, max) => IdLimits { rows_max: max, own_max: max.div_ceil(2) },
         }
     }
 

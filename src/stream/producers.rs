@@ -210,11 +210,17 @@ impl Producers {
             }
             EntryKind::Configuration => configuration = Some(entry.configuration()?),
         }
-        let remembered_names = self.table.log_state.remembers_names();
+        let (remembered_names, had_ids_max) =
+            (self.table.log_state.remembers_names(), self.table.log_state.ids_max.is_some());
         self.table.log_state.advance(&header, configuration.as_ref());
         if !remembered_names && self.table.log_state.remembers_names() {
             self.table.mark_all_anonymous();
         }
+        if !had_ids_max && self.table.log_state.ids_max.is_some() {
+            // Until here, a table that has once been full stays so.
+            self.table.ids.is_complete = self.table.ids.len() < self.table.log_state.names_max as usize;
+        }
+        self.table.ids.forget_surplus(self.table.log_state.id_limits());
         self.table.expire();
         self.overlay.finish_apply(header.index);
         Ok(applied)
@@ -250,7 +256,7 @@ impl Producers {
             rows.extend(rows_of(events, &is_publisher));
         }
         for row in rows {
-            self.table.ids.add(IdRow { log_time_ns, ..row }, self.table.log_state.names_max as usize);
+            self.table.ids.add(IdRow { log_time_ns, ..row }, self.table.log_state.id_limits());
         }
     }
 
@@ -437,6 +443,16 @@ impl Producers {
     /// The number of committed ids, and the log time of the newest one that this process has forgotten.
     pub fn remembered_ids(&self) -> (usize, Option<u64>) {
         (self.table.ids.len(), self.table.ids.forgotten_ns())
+    }
+
+    /// Whether an id that isn't known was never stored.
+    pub const fn remembers_all_ids(&self) -> bool {
+        self.table.ids.is_complete
+    }
+
+    /// The committed limit of ids.
+    pub fn ids_max(&self) -> u32 {
+        self.table.log_state.ids_max.unwrap_or(self.table.log_state.names_max)
     }
 
     fn is_publisher(&self, id: ProducerId) -> bool {

@@ -13,7 +13,8 @@ layout! {
     pub(super) struct Run {
         pub(super) first_sequence: Sequence, from 1;
         pub(super) first_offset: Offset;
-        pub(super) count: u64, from 1, to COUNTER_MAX;
+        /// Only the first run can be empty, from cluster version 6 on: a duplicate of an id has used up its first sequence.
+        pub(super) count: u64, to COUNTER_MAX;
     }
 }
 

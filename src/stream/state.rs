@@ -1,10 +1,10 @@
 //! Encodes the committed producers' table for checkpoints. Equal tables have equal bytes.
 //!
-//! `names_max` and the cluster version are not part of these bytes. They come from the configuration in the same checkpoint.
+//! The limits of names and ids, and the cluster version, are not part of these bytes. They come from the configuration in the same checkpoint.
 
 use thiserror::Error;
 
-use super::ids::IdRow;
+use super::ids::{IdLimits, IdRow};
 use super::log_state::LogState;
 use super::overlay::Overlay;
 use super::producers::Producers;
@@ -13,8 +13,8 @@ use super::table::{ConsumerState, Producer, SavedState, Table};
 use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
 use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::{Layout, LayoutError, layout};
-use crate::base::limits::PRODUCER_RUNS_MAX;
-use crate::entry::{IDS_SINCE, put_filter, read_filter, validate_name};
+use crate::base::limits::{IDS_MAX, PRODUCER_RUNS_MAX};
+use crate::entry::{Configuration, put_filter, read_filter, validate_name};
 
 const FLAG_ANONYMOUS: u8 = 1;
 const FLAG_EXPIRED: u8 = 2;
@@ -138,13 +138,15 @@ impl Producers {
                 producer.filter.iter().for_each(|filter| put_filter(out, filter));
             }
         }
+        if self.table().log_state.ids_max.is_some() {
+            out.put_u8(self.table().ids.is_complete.into());
+        }
         out.reserve(self.table().ids.len() * IdRow::BYTES);
         self.table().ids.iter().for_each(|row| out.put(&row.encode()));
     }
 
-    /// Decodes the output of [`Producers::encode_state`]. `names_max` and `cluster_version` are those of the current
-    /// configuration. Allocates at most a small multiple of the size of `bytes`.
-    pub fn decode_state(bytes: &[u8], names_max: u32, cluster_version: u32) -> Result<Self, StateError> {
+    /// Decodes the output of [`Producers::encode_state`]. Allocates at most a small multiple of the size of `bytes`.
+    pub fn decode_state(bytes: &[u8], configuration: &Configuration) -> Result<Self, StateError> {
         let mut reader = ByteReader::new(bytes);
         let TableHeader {
             index,
@@ -155,6 +157,8 @@ impl Producers {
             producers_max,
             producer_count,
         } = TableHeader::parse(&mut reader)?;
+        let mut log_state = LogState::START;
+        log_state.configure(configuration);
         let log_state = LogState {
             index,
             next_offset,
@@ -162,8 +166,7 @@ impl Producers {
             expiry_floor_ns,
             window_ns,
             producers_max,
-            names_max,
-            has_ids: cluster_version >= IDS_SINCE,
+            ..log_state
         };
         let mut table = Table::with_log_state(log_state);
         let mut last_id = ProducerId(0);
@@ -174,21 +177,37 @@ impl Producers {
             }
             last_id = id;
         }
-        let mut last = (ProducerId(0), Offset::ZERO);
-        while reader.left() > 0 && table.log_state.has_ids {
-            let row = IdRow::parse(&mut reader)?;
-            let is_valid = std::mem::replace(&mut last, (row.producer, row.offset)) < last
-                && row.offset < next_offset
-                && table.ids.len() < names_max as usize;
-            if !is_valid || !table.ids.add(row, names_max as usize) {
-                return Err(StateError::Malformed("an id is repeated, out of order, or beyond the limit"));
-            }
+        if table.log_state.has_ids {
+            decode_ids(&mut reader, &mut table)?;
         }
         if reader.left() > 0 {
             return Err(StateError::Malformed("there are bytes after the last producer"));
         }
         Ok(Self::from_parts(table, Overlay::default()))
     }
+}
+
+fn decode_ids(reader: &mut ByteReader<'_>, table: &mut Table) -> Result<(), StateError> {
+    let mut rows_max = table.log_state.id_limits().rows_max;
+    if table.log_state.ids_max.is_some() {
+        table.ids.is_complete = match reader.u8()? {
+            flag @ (0 | 1) => flag == 1,
+            _ => return Err(StateError::OutOfRange("the flag of the ids")),
+        };
+        // The limit may have been higher.
+        rows_max = rows_max.max(IDS_MAX as usize * 3 / 2);
+    }
+    let mut last = (ProducerId(0), Offset::ZERO);
+    while reader.left() > 0 {
+        let row = IdRow::parse(reader)?;
+        let is_valid = std::mem::replace(&mut last, (row.producer, row.offset)) < last
+            && row.offset < table.log_state.next_offset
+            && table.ids.len() < rows_max;
+        if !is_valid || !table.ids.add(row, IdLimits { rows_max, own_max: rows_max }) {
+            return Err(StateError::Malformed("an id is repeated, out of order, or beyond the limit"));
+        }
+    }
+    Ok(())
 }
 
 fn flags_of(producer: &Producer) -> u8 {
@@ -255,7 +274,7 @@ fn decode_runs(
             Some(next) if next < run.first_sequence => log_state.has_ids && run.first_offset >= offset,
             _ => sequence.is_none_or(|next| next == run.first_sequence) && run.first_offset > offset,
         };
-        if !follows {
+        if !follows || (run.count == 0 && (sequence.is_some() || log_state.ids_max.is_none())) {
             return Err(BAD);
         }
         let end = (run.first_sequence.0 + run.count, run.first_offset.0.saturating_add(run.count));

@@ -378,9 +378,21 @@ impl Table {
         if current != to.epoch {
             return Err(BrokenRule::Epoch { found: to.epoch, current });
         }
+        let marks_start = self.log_state.ids_max.is_some();
         self.update(to.id, now_ns, |producer| match &mut producer.consumer {
             Some(consumer) => consumer.advance(to.position, to.attempts),
-            None => producer.next_sequence = producer.next_sequence.max(Sequence(to.position.0)),
+            None if to.position.0 <= producer.next_sequence.0 => {}
+            None => {
+                // Only sequences after the start of a run are known to be used up.
+                if marks_start && producer.runs.len() == 0 {
+                    producer.runs.push(Run {
+                        first_sequence: producer.next_sequence,
+                        first_offset: Offset(1),
+                        count: 0,
+                    });
+                }
+                producer.next_sequence = Sequence(to.position.0);
+            }
         });
         Ok(())
     }

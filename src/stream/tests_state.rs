@@ -69,7 +69,8 @@ fn stored_table_is_restored() {
                 restored.apply(&entry.view()).unwrap();
             }
             if at % 37 == 20 {
-                let back = Producers::decode_state(&bytes_of(&live), names_max, 1).unwrap();
+                let back =
+                    Producers::decode_state(&bytes_of(&live), &log[0].configuration().unwrap()).unwrap();
                 assert_eq!(back, live, "seed {seed}, entry {at}");
                 assert_eq!(back.checksum(), back.recompute_checksum());
                 restored = Some(back);
@@ -89,16 +90,20 @@ fn damaged_tables_are_refused() {
 
 fn damage_table(names_max: u32) {
     let mut live = Producers::new();
-    busy_log(3, names_max).iter().for_each(|entry| assert!(live.apply(&entry.view()).is_ok()));
+    let log = busy_log(3, names_max);
+    log.iter().for_each(|entry| assert!(live.apply(&entry.view()).is_ok()));
     let bytes = bytes_of(&live);
     for len in 0..bytes.len() {
-        assert!(Producers::decode_state(&bytes[..len], names_max, 1).is_err(), "cut at {len}");
+        assert!(
+            Producers::decode_state(&bytes[..len], &log[0].configuration().unwrap()).is_err(),
+            "cut at {len}"
+        );
     }
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         // There is no checksum, so some damaged tables are valid. They must encode to the same bytes.
-        if let Ok(other) = Producers::decode_state(&flipped, names_max, 1) {
+        if let Ok(other) = Producers::decode_state(&flipped, &log[0].configuration().unwrap()) {
             assert_eq!(bytes_of(&other), flipped, "bit {bit}");
         }
     }

@@ -13,7 +13,9 @@ use std::time::Duration;
 use serde_json::Value;
 use tercet::{Cluster, Error, Event, Node, Outputs, Service, Settings, StartAt, StoredEvent, WriteState};
 
-use crate::cluster::{DISK_STALL_LIMIT_S, LIMIT, MISSED_HEARTBEATS, run, unused_address, wait_for};
+use crate::cluster::{
+    CommandOutput, DISK_STALL_LIMIT_S, LIMIT, MISSED_HEARTBEATS, run, spawn, unused_address, wait_for,
+};
 
 /// How the program of one node behaves, and what it has done.
 #[derive(Default)]
@@ -23,7 +25,15 @@ struct Program {
     save_defect: OnceLock<SaveDefect>,
     /// It is added to each output.
     error: AtomicU64,
+    /// It sends each output twice.
+    doubles: AtomicBool,
+    /// It expects the outputs of an earlier service.
+    ignores_others: bool,
     applied: AtomicU64,
+    /// The queries `hang` wait while this is false.
+    answers: AtomicBool,
+    begun_queries: AtomicU64,
+    saves: AtomicU64,
 }
 
 #[derive(Clone, Copy)]
@@ -31,6 +41,9 @@ enum SaveDefect {
     Panics,
     ClosureFails,
     ClosureHangs,
+    Hangs,
+    /// No program can load the state.
+    OtherFormat,
 }
 
 /// Adds the numbers in the topic `in`, and sends each sum to `out`.
@@ -41,6 +54,9 @@ struct Sum {
 
 impl Service for Sum {
     fn apply(&mut self, event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn StdError>> {
+        if self.program.ignores_others && event.topic != "in" {
+            return Ok(());
+        }
         assert_eq!(event.topic, "in", "a service doesn't get its own outputs");
         assert!(!self.program.panics.load(Ordering::Relaxed), "index out of bounds");
         while self.program.hangs.load(Ordering::Relaxed) {
@@ -49,12 +65,22 @@ impl Service for Sum {
         self.program.applied.fetch_add(1, Ordering::Relaxed);
         self.sum += str::from_utf8(event.body)?.parse::<u64>()?;
         let shown = self.sum + self.program.error.load(Ordering::Relaxed);
+        if self.program.doubles.load(Ordering::Relaxed) {
+            outputs.send(Event::new("out", &shown.to_string()))?;
+        }
         Ok(outputs.send(Event::new("out", &shown.to_string()))?)
     }
 
     fn query(&self, request: &[u8]) -> Vec<u8> {
         match request {
             b"panic" => panic!("no such account"),
+            b"hang" => {
+                self.program.begun_queries.fetch_add(1, Ordering::Relaxed);
+                while !self.program.answers.load(Ordering::Relaxed) {
+                    std::thread::sleep(Duration::from_millis(10));
+                }
+                vec![0xff]
+            }
             b"large" => vec![0; 2 << 20],
             _ => self.sum.to_string().into_bytes(),
         }
@@ -63,10 +89,15 @@ impl Service for Sum {
     /// The state has several parts.
     fn save(&self) -> WriteState {
         let sum = self.sum;
+        self.program.saves.fetch_add(1, Ordering::Relaxed);
         match self.program.save_defect.get() {
             None => Box::new(move |out| write!(out, "{}{sum}", "0".repeat(3 << 20))),
             Some(SaveDefect::Panics) => panic!("no copy"),
             Some(SaveDefect::ClosureFails) => Box::new(|_| Err(io::Error::other("no encoder"))),
+            Some(SaveDefect::OtherFormat) => Box::new(move |out| write!(out, "sum={sum}")),
+            Some(SaveDefect::Hangs) => loop {
+                std::thread::park();
+            },
             Some(SaveDefect::ClosureHangs) => Box::new(|_| {
                 loop {
                     std::thread::park();
@@ -127,8 +158,12 @@ impl Nodes {
 
     /// Starts or restarts a node, with a correct program. `name` is that of its service.
     fn start_as(&mut self, at: usize, name: Option<&str>) {
+        self.start_program(at, name, Program::default());
+    }
+
+    fn start_program(&mut self, at: usize, name: Option<&str>, program: Program) {
         self.stop(at);
-        self.programs[at] = Arc::default();
+        self.programs[at] = Arc::new(program);
         let start = || {
             let program = Arc::clone(&self.programs[at]);
             let mut builder = Node::builder(Settings::from_file(self.config(at)).unwrap()).format_if_new();
@@ -169,6 +204,18 @@ impl Nodes {
             Some(self.status(at)["service"].clone()).filter(|service| service["condition"] == condition)
         });
         service["problem"].as_str().unwrap_or_default().to_owned()
+    }
+
+    fn count(&self, counter: fn(&Program) -> &AtomicU64) -> u64 {
+        self.programs.iter().map(|program| counter(program).load(Ordering::Relaxed)).sum()
+    }
+
+    fn command(&self, words: &[&str]) -> CommandOutput {
+        run(&[words, &["--servers", &self.servers.join(",")]].concat())
+    }
+
+    fn wait_for_note(&self, note: &str) {
+        wait_for(note, || self.command(&["status"]).text().contains(note).then_some(()));
     }
 
     fn leader(&self) -> usize {
@@ -294,11 +341,7 @@ fn saved_state_replaces_the_deleted_events() {
 
 #[test]
 fn status_shows_a_failed_save() {
-    let defects = [
-        (SaveDefect::ClosureHangs, "the closure of `save` is too slow, or hangs"),
-        (SaveDefect::ClosureFails, "no encoder"),
-        (SaveDefect::Panics, "no copy"),
-    ];
+    let defects = [(SaveDefect::ClosureFails, "no encoder"), (SaveDefect::Panics, "no copy")];
     let clusters = defects.map(|(defect, reason)| {
         let mut nodes = Nodes::new(1, "log.retention_age = '1s'");
         nodes.start_as(0, Some("sum"));
@@ -311,6 +354,123 @@ fn status_shows_a_failed_save() {
         let status = || run(&["status", "--servers", &nodes.servers[0]]).text();
         wait_for(&problem, || status().contains(&problem).then_some(()));
         assert_eq!(nodes.ask(0, "", nodes.publish(&["2"])).unwrap(), "3");
+    }
+}
+
+#[test]
+fn hanging_query_holds_up_only_one_node() {
+    let nodes = Nodes::start(3, "");
+    // It is asked first.
+    nodes.client().transfer_leadership(1).unwrap();
+    std::thread::scope(|scope| {
+        let query = scope.spawn(|| nodes.command(&["query", "sum", "hang", "--json", "--timeout", "120s"]));
+        wait_for("the query", || (nodes.count(|it| &it.begun_queries) > 0).then_some(()));
+        let held = nodes.programs.iter().position(|it| it.begun_queries.load(Ordering::Relaxed) > 0).unwrap();
+        assert_eq!(nodes.command(&["query", "sum"]).expect_code(0).text(), "0");
+        nodes.publish(&["1"]);
+        assert_eq!(nodes.read_outputs(1, 1), ["1 out 1"]);
+        nodes.wait_for_service(held, "behind");
+        nodes
+            .command(&["status", "--check-service"])
+            .expect_code(1)
+            .expect_line("the service is 2 events behind");
+        assert_eq!(nodes.command(&["query", "sum", "", "--offset", "1"]).expect_code(0).text(), "1");
+        nodes.programs.iter().for_each(|program| program.answers.store(true, Ordering::Relaxed));
+        assert_eq!(
+            query.join().unwrap().expect_code(0).json(),
+            serde_json::json!({ "answer_base64": "/w==", "offset": 0 })
+        );
+    });
+    assert_eq!(nodes.count(|it| &it.begun_queries), 1);
+    wait_for("working services", || {
+        (nodes.command(&["status", "--check-service"]).code == Some(0)).then_some(())
+    });
+}
+
+#[test]
+fn hanging_save_holds_up_only_one_node() {
+    let clusters = [SaveDefect::Hangs, SaveDefect::ClosureHangs].map(|defect| {
+        let nodes = Nodes::start(3, "log.retention_age = '1s'");
+        nodes.programs.iter().for_each(|program| assert!(program.save_defect.set(defect).is_ok()));
+        nodes.publish(&["1"]);
+        nodes
+    });
+    for nodes in &clusters {
+        let saving_ms = |at| nodes.status(at)["service"]["saving_ms"].as_u64();
+        wait_for("a long save", || (0..3).any(|at| saving_ms(at) > Some(11_000)).then_some(()));
+        nodes.wait_for_note("has been saving the service's state for");
+        let other = (0..3).find(|at| saving_ms(*at) == Some(0) && *at != nodes.leader()).unwrap();
+        nodes.client().transfer_leadership(other as u16 + 1).unwrap();
+        nodes.publish(&["2"]);
+        assert_eq!(nodes.read_outputs(1, 2), ["1 out 1", "2 out 3"]);
+        assert_eq!(nodes.count(|it| &it.saves), 1);
+    }
+}
+
+#[test]
+fn build_with_one_more_output_stops() {
+    let mut nodes = Nodes::start(1, "");
+    nodes.publish(&["1"]);
+    nodes.read_outputs(1, 1);
+    nodes.start_program(0, Some("sum"), Program { doubles: true.into(), ..Program::default() });
+    let problem = nodes.wait_for_service(0, "stopped");
+    assert!(problem.starts_with("output 2 differs from the log at offset 3"), "{problem}");
+    nodes.command(&["status"]).expect_code(0);
+    nodes
+        .command(&["status", "--check-service"])
+        .expect_code(1)
+        .expect_line("node 1: the service has stopped");
+}
+
+#[test]
+fn status_shows_outputs_that_wait() {
+    let mut nodes = Nodes::start(3, "");
+    let leader = nodes.leader();
+    let [last, other] = [1, 2].map(|step| (leader + step) % 3);
+    [leader, other].into_iter().for_each(|at| nodes.programs[at].panics.store(true, Ordering::Relaxed));
+    nodes.programs[last].hangs.store(true, Ordering::Relaxed);
+    let offset = nodes.publish(&["1"]);
+    wait_for("the commit", || (nodes.status(last)["last_offset"].as_u64() == offset).then_some(()));
+    [leader, other].into_iter().for_each(|at| nodes.stop(at));
+    nodes.programs[last].hangs.store(false, Ordering::Relaxed);
+    nodes.wait_for_note("outputs of the service have waited for");
+    nodes.start_as(other, Some("sum"));
+    assert_eq!(nodes.read_outputs(1, 1), ["1 out 1"]);
+    wait_for("no wait", || (nodes.status(last)["service"]["outputs_waiting_ms"] == 0).then_some(()));
+}
+
+#[test]
+fn failed_load_makes_a_working_node_save_once() {
+    let mut nodes = Nodes::start(3, "log.retention_age = '1s'");
+    nodes.client().transfer_leadership(3).unwrap();
+    nodes.programs[0].save_defect.get_or_init(|| SaveDefect::OtherFormat);
+    nodes.publish(&["5"]);
+    wait_for("the state of node 1", || (nodes.status(0)["service"]["saved_bytes"] == 5).then_some(()));
+    nodes.start_as(0, Some("sum"));
+    assert!(nodes.wait_for_service(0, "stopped").contains("cannot load the saved state"));
+    nodes.wait_for_note("the service has stopped; a later state is saved");
+    assert_eq!(nodes.status(0)["service"]["has_later_state"], true);
+    nodes.start_as(0, Some("sum"));
+    assert_eq!(nodes.ask(0, "", None).unwrap(), "5");
+    assert_eq!(nodes.count(|it| &it.saves), 1);
+}
+
+#[test]
+fn dead_letter_of_a_new_service_is_retried_once() {
+    let mut nodes = Nodes::start(1, "");
+    nodes.publish(&["x"]);
+    nodes.read_outputs(1, 1);
+    nodes.start_as(0, None);
+    nodes.command(&["consumer", "delete", "sum"]).expect_code(0);
+    nodes.start_program(0, Some("sum"), Program { ignores_others: true, ..Program::default() });
+    assert_eq!(nodes.read_outputs(1, 2), ["1 sum.dead-letter x"; 2]);
+    nodes.start_as(0, None);
+    let retry = |more: &[&str]| {
+        nodes.command(&[&["consumer", "retry", "sum", "--json"], more].concat()).expect_code(0).json()
+    };
+    assert_eq!(retry(&[]), serde_json::json!({ "name": "sum", "published": 1, "published_before": 0 }));
+    for more in [&[][..], &["--offset", "2"], &["--offset", "3"]] {
+        assert_eq!(retry(more), serde_json::json!({ "name": "sum", "published": 0, "published_before": 1 }));
     }
 }
 
@@ -337,6 +497,29 @@ fn failed_queries_leave_the_service_running() {
         assert!(error.to_string().contains(part) && !error.is_temporary(), "{error}");
     }
     assert_eq!(nodes.ask(0, "", nodes.publish(&["5"])).unwrap(), "5");
+}
+
+#[test]
+fn http_asks_the_service() {
+    let (nodes, address) = (Nodes::start(1, ""), unused_address());
+    let _web = spawn(&["web", "--servers", &nodes.servers[0], "--listen", &address]);
+    let agent = ureq::Agent::config_builder().proxy(None).http_status_as_error(false).build().new_agent();
+    let post =
+        |path: &str, body: &[u8]| agent.post(format!("http://{address}/v1/services/{path}")).send(body);
+    nodes.publish(&["7"]);
+    nodes.read_outputs(1, 1);
+    let mut answer = wait_for("the server", || post("s%75m/query?offset=2", b"").ok());
+    assert_eq!(answer.headers()["tercet-offset"], "2");
+    assert_eq!(answer.body_mut().read_to_string().unwrap(), "7");
+    for (path, body, status) in [
+        ("sum/query", "", 200),
+        ("sum/query", "panic", 400),
+        ("sums/query", "", 400),
+        ("sum/query?offset=x", "", 400),
+        ("sum", "", 404),
+    ] {
+        assert_eq!(post(path, body.as_bytes()).unwrap().status(), status, "{path} {body}");
+    }
 }
 
 #[test]

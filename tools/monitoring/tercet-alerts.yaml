@@ -126,13 +126,29 @@ groups:
           playbook: docs/playbooks/dead-letters.md
 
       - alert: TercetServiceNotWorking
-        # It is behind, lacks its state, has stopped, or its name is refused.
-        expr: tercet_service_condition >= 5
+        # It is behind, lacks its state, has stopped, or its name is refused. Or nobody writes its outputs.
+        expr: tercet_service_condition >= 5 or tercet_service_outputs_waiting_seconds > 10
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "The service on {{ $labels.instance }} does not work; `tercet status` says why"
           playbook: docs/playbooks/service-does-not-work.md
+
+      - alert: TercetServiceSaveTakesLong
+        expr: tercet_service_saving_seconds > 600
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has been saving the service's state for {{ $value | humanizeDuration }}"
+          playbook: docs/playbooks/service-does-not-work.md
+
+      - alert: TercetNoSpaceForServiceState
+        # The log is trimmed only after the next save, and the state may have grown.
+        expr: tercet_disk_free_bytes < 3 * tercet_service_saved_bytes
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} will soon lack the space to save the service's state"
+          playbook: docs/playbooks/disk-full.md
 
       # Only the leader knows the consumers. So these rules use the last 5 minutes, which include those of an earlier leader.
 

@@ -1,7 +1,5 @@
 //! Copies of the log and of the state for `tercet backup`. Every node makes them, in any role.
 
-use std::sync::Arc;
-
 use super::Batcher;
 use crate::agent::commands::{CatchUpPurpose, CatchUpReply, CatchUpRequest, ReplyTo};
 use crate::agent::repair::clip_answer;
@@ -59,7 +57,7 @@ impl<C: Clock> Batcher<C> {
         if from == 0 {
             self.backup_checkpoint = self.encode_checkpoint().map(|order| order.image);
         }
-        let image = self.backup_checkpoint.clone().unwrap_or_else(|| Arc::from([]));
+        let image = self.backup_checkpoint.clone().unwrap_or_default();
         let to = from.saturating_add(COPY_BYTES_MAX).min(image.len());
         if to == image.len() {
             self.backup_checkpoint = None;

@@ -45,7 +45,8 @@ counter_set!(GaugeCounters {
     // 0: no limit.
     producers_names_max = names::PRODUCERS_NAMES_MAX,
     // Remembered ids of events, and the age of the newest one that this process has forgotten, or 0.
-    ids = "ids",
+    ids = names::IDS,
+    ids_max = names::IDS_MAX,
     ids_remembered_ms = names::IDS_REMEMBERED_MS,
     clients = names::CLIENTS,
     // As leader: the longest time behind and the most attempts of a consumer.
@@ -205,6 +206,7 @@ impl<C: Clock> Batcher<C> {
         let (ids, forgotten_ns) = self.publishing.producers().remembered_ids();
         let age_ms = |at_ns| self.cx.log.log_time_ns(self.cx.now_ns).saturating_sub(at_ns) / NS_PER_MS + 1;
         self.gauges.counters.ids.set(ids as u64);
+        self.gauges.counters.ids_max.set(self.publishing.producers().ids_max().into());
         self.gauges.counters.ids_remembered_ms.set(forgotten_ns.map_or(0, age_ms));
     }
 

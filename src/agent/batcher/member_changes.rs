@@ -4,13 +4,16 @@
 //! request ─▶ next configuration ─▶ entry appended: in force ─▶ committed: reply to the client
 //! ```
 
+use std::fmt::Display;
+
 use super::Batcher;
 use super::members::{NextConfiguration, encode_members};
 use super::publishing::WaitingRequest;
 use crate::agent::commands::ReplyTo;
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, NodeId};
-use crate::entry::{Configuration, MemberAddresses};
+use crate::base::limits::IDS_MAX;
+use crate::entry::{Configuration, IDS_MAX_SINCE, MemberAddresses};
 use crate::protocol::client::{ChangeOutcome, MemberChange, ServerMessage};
 
 impl<C: Clock> Batcher<C> {
@@ -33,7 +36,7 @@ impl<C: Clock> Batcher<C> {
     pub(super) fn change_member(&mut self, reply_to: ReplyTo, change: MemberChange) {
         let next = self.check_may_change();
         let next = next.and_then(|()| self.members.after_change(change, &self.peers, &self.cx));
-        self.change_members(reply_to, change.node, next);
+        self.change_members(reply_to, format_args!("node {}", change.node), next);
     }
 
     /// A client adds a member, or tells new addresses of one.
@@ -42,7 +45,20 @@ impl<C: Clock> Batcher<C> {
         let addresses = MemberAddresses { client: address(client), peer: address(peer) };
         let next = self.check_may_change();
         let next = next.and_then(|()| self.members.with_member(node, addresses, &self.peers, &self.cx));
-        self.change_members(reply_to, node, next);
+        self.change_members(reply_to, format_args!("node {node}"), next);
+    }
+
+    /// An administrator changes the limit of remembered ids.
+    pub(super) fn set_ids_max(&mut self, reply_to: ReplyTo, ids_max: u32) {
+        let obstacle = self.members.obstacle_to("limits of ids", IDS_MAX_SINCE, &self.peers, &self.cx);
+        if let Some((code, text)) = obstacle.filter(|_| self.cx.raft.is_leader()) {
+            return self.cx.refuse(reply_to, code, &text);
+        }
+        let (newest, ids_max) = (self.members.configurations().newest(), ids_max.clamp(1, IDS_MAX));
+        let next =
+            (newest.ids_max != ids_max).then(|| (Configuration { ids_max, ..newest.clone() }, "is set"));
+        let next = self.check_may_change().map(|()| next);
+        self.change_members(reply_to, format_args!("the limit of {ids_max} ids"), next);
     }
 
     fn check_may_change(&self) -> Result<(), ChangeOutcome<'static>> {
@@ -54,12 +70,12 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Replies once the configuration with the change is committed. It is the one in force if the change was made already.
-    fn change_members(&mut self, reply_to: ReplyTo, node: NodeId, next: NextConfiguration) {
+    fn change_members(&mut self, reply_to: ReplyTo, subject: impl Display, next: NextConfiguration) {
         let ReplyTo { connection, request_id } = reply_to;
         let changed = next.and_then(|next| {
             let Some((next, what)) = next else { return Ok(self.members.configurations().index()) };
             let index = self.propose_configuration(&next)?;
-            tracing::info!("node {node} {what} (configuration at index {index})");
+            tracing::info!("{subject} {what} (configuration at index {index})");
             Ok(index)
         });
         let outcome = match changed {

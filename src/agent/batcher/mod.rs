@@ -100,7 +100,7 @@ pub struct Batcher<C> {
     peers: Peers,
     checkpoint_receiver: CheckpointReceiver,
     /// The state for a client that makes a backup.
-    backup_checkpoint: Option<Arc<[u8]>>,
+    backup_checkpoint: Option<Arc<Vec<u8>>>,
     /// Clients that wait for the end of a time window, in the order of the log.
     window_ends: VecDeque<WindowEnd>,
     write_times: WriteTimes,
@@ -331,8 +331,6 @@ impl<C: Clock> Batcher<C> {
             return None;
         }
         let id = EntryId::new(self.cx.raft.term_at(applied.index)?, applied.index);
-        let mut producers = Vec::new();
-        self.publishing.producers().encode_state(&mut producers);
         let checkpoint = Checkpoint {
             cluster_id: self.cx.settings.cluster_id,
             group: GroupId(0),
@@ -341,9 +339,10 @@ impl<C: Clock> Batcher<C> {
             next_offset: applied.next_offset,
             log_time_ns: self.publishing.producers().log_time_ns(),
             configuration: configuration.clone(),
-            producers,
+            producers: Vec::new(),
         };
-        let (image, runs) = (checkpoint.encode().into(), self.cx.raft.log().clone());
+        let image = checkpoint.encode_with(|out| self.publishing.producers().encode_state(out)).into();
+        let runs = self.cx.raft.log().clone();
         Some(CheckpointRequest { image, id, log_start: self.retention.log_start(), runs })
     }
 

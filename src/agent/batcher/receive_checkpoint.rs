@@ -26,7 +26,7 @@ pub struct CheckpointReceiver {
 }
 
 struct ReceivedCheckpoint {
-    image: Arc<[u8]>,
+    image: Arc<Vec<u8>>,
     base: LogBase,
     checkpoint: Checkpoint,
     configuration: Configuration,
@@ -35,7 +35,7 @@ struct ReceivedCheckpoint {
 
 impl CheckpointReceiver {
     /// Adds a part. Returns the image once it is complete.
-    fn add(&mut self, from: NodeId, chunk: CheckpointChunk, bytes: &[u8]) -> Option<Arc<[u8]>> {
+    fn add(&mut self, from: NodeId, chunk: CheckpointChunk, bytes: &[u8]) -> Option<Arc<Vec<u8>>> {
         if chunk.position == 0 && chunk.total_bytes <= CHECKPOINT_BYTES_MAX {
             *self = Self { first: Some((from, chunk)), ..Self::default() };
         }
@@ -82,12 +82,11 @@ impl<C: Clock> Batcher<C> {
     fn check_checkpoint(
         &self,
         chunk: &CheckpointChunk,
-        image: Arc<[u8]>,
+        image: Arc<Vec<u8>>,
     ) -> Result<(ReceivedCheckpoint, MembershipLog), String> {
         let checkpoint = Checkpoint::decode(&image).map_err(|error| error.to_string())?;
         let configuration = checkpoint.configuration().map_err(|error| error.to_string())?;
-        let Configuration { producers_names_max, cluster_version, .. } = configuration;
-        let producers = Producers::decode_state(&checkpoint.producers, producers_names_max, cluster_version)
+        let producers = Producers::decode_state(&checkpoint.producers, &configuration)
             .map_err(|error| error.to_string())?;
         if checkpoint.id != chunk.id || producers.applied_index() != chunk.id.index {
             return Err("its index differs from the announced one".to_owned());

@@ -112,6 +112,9 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::AddMember { request_id, node, client, peer } => {
                 self.add_member(reply_to(request_id), node, (client, peer));
             }
+            ClientMessage::SetIdsMax { request_id, ids_max } => {
+                self.set_ids_max(reply_to(request_id), ids_max)
+            }
             ClientMessage::OffsetAt { request_id, unix_ns } => self.find_time(reply_to(request_id), unix_ns),
             ClientMessage::WindowEnd { request_id, unix_ns } => {
                 self.find_window_end(reply_to(request_id), unix_ns);
@@ -123,6 +126,7 @@ impl<C: Clock> Batcher<C> {
             // These never arrive here: other agents answer them, and events come in requests of their own.
             ClientMessage::Hello(_)
             | ClientMessage::Ping { .. }
+            | ClientMessage::Unsubscribe { .. }
             | ClientMessage::LatencyQuery { .. }
             | ClientMessage::Work(_)
             | ClientMessage::ListWorkers { .. }

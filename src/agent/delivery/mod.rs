@@ -277,6 +277,10 @@ impl<N: Net> Delivery<N> {
                     let gets_entries = user.limited().is_none_or(|client| client.may_read_all());
                     self.subscribe(&mut subscriber.state.subscriptions, &request, gets_entries, now_ns)
                 }
+                ClientMessage::Unsubscribe { subscription } => {
+                    subscriber.state.subscriptions.retain(|it| it.id != subscription);
+                    None
+                }
                 ClientMessage::ListTerms { request_id } => {
                     subscriber.state.terms = Some((request_id, None));
                     None

@@ -80,12 +80,7 @@ impl KeptOutputs {
             *stored == EventView { producer_slot: stored.producer_slot, encoded: stored.encoded, ..*own }
         };
         let Some((own, rest)) = own.filter(|(own, _)| is_same(own)) else {
-            *self = Self::default();
-            return Err(End::Defect(format!(
-                "output {} differs from the log at offset {offset}: the service is not deterministic, or nodes run different \
-                 versions",
-                stored.sequence
-            )));
+            return Err(self.report_difference(stored.sequence, offset));
         };
         self.compared_bytes += own.encoded.len();
         if rest.is_empty() {
@@ -93,5 +88,24 @@ impl KeptOutputs {
             self.kept.pop_front();
         }
         Ok(())
+    }
+
+    /// Call this after the outputs of an entry were compared. Those of one event are in one entry, so none of them may be left.
+    pub(super) fn end_entry(&mut self, next_offset: Offset) -> Result<(), End> {
+        let oldest = self.kept.front().filter(|_| self.compared_bytes > 0);
+        let Some((left, _)) = oldest.and_then(|oldest| next_checked(&oldest.bytes[self.compared_bytes..]))
+        else {
+            return Ok(());
+        };
+        Err(self.report_difference(left.sequence, next_offset))
+    }
+
+    /// No leader may write the outputs of such a service.
+    fn report_difference(&mut self, output: Sequence, offset: Offset) -> End {
+        *self = Self::default();
+        End::Defect(format!(
+            "output {output} differs from the log at offset {offset}: the service is not deterministic, or nodes run different \
+             versions"
+        ))
     }
 }

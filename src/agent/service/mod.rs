@@ -15,7 +15,7 @@ mod state;
 
 pub use marker::Marker;
 pub use rings::{
-    BatcherServiceRings, FeedRings, Orders, Phase, QUERIES_MAX, Query, ReadReply, ReadRequest,
+    BatcherServiceRings, Claim, FeedRings, Orders, Phase, QUERIES_MAX, Query, ReadReply, ReadRequest,
     ReaderServiceRings, SavePiece, ServiceEvent, ServiceOutputs, ServiceRings, StartedSave, Wanted,
     service_rings,
 };
@@ -24,6 +24,7 @@ use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
 
 use self::feed::{Cursor, Feed};
 use self::kept::KeptOutputs;
@@ -85,8 +86,8 @@ pub struct ServiceLimits {
     pub parts_ahead: usize,
     /// The log must grow by at least so much until the next save.
     pub growth_bytes_min: u64,
-    /// If no part arrives for so long, another node saves.
-    pub saver_timeout_ns: u64,
+    /// If a save fails or doesn't begin, the next one is requested so long after it.
+    pub save_pause_ns: u64,
 }
 
 impl Default for ServiceLimits {
@@ -98,7 +99,7 @@ impl Default for ServiceLimits {
             part_bytes: STATE_PART_BYTES_MAX,
             parts_ahead: 16,
             growth_bytes_min: 64 << 20,
-            saver_timeout_ns: 10 * NS_PER_S,
+            save_pause_ns: 10 * NS_PER_S,
         }
     }
 }
@@ -187,6 +188,7 @@ impl ServiceRunner {
             now_ns: 0,
         };
         if let Some(offset) = deadly {
+            runner.rings.progress.set_offset(offset.prev());
             runner.end(defect(node, offset, "the process ended there three times"));
         }
         runner
@@ -333,6 +335,7 @@ impl ServiceRunner {
             running.next_offset = offset.next();
             self.rings.progress.set_offset(offset);
         }
+        self.kept.end_entry(running.next_offset)?;
         Ok(true)
     }
 
@@ -351,6 +354,7 @@ impl ServiceRunner {
                 self.kept.compare(offset, &event)?;
             }
         }
+        self.kept.end_entry(entry.header().next_offset())?;
         Ok(1)
     }
 
@@ -358,13 +362,16 @@ impl ServiceRunner {
         let Some((request, first_index)) = self.orders.and_then(|orders| orders.save) else { return };
         let Running { id, next_offset, .. } = *running;
         let next_index = running.next_index();
-        if next_index < first_index || !self.saver.accept(request) {
+        if next_index < first_index || self.rings.events.slots() == 0 || !self.saver.accept(request) {
             return;
         }
-        let pieces = self.saver.start(&*running.machine);
         let (next_output, first_part) = (self.kept.next_output(), LogIndex::ZERO);
         let part = StatePart { id, save: 0, next_index, next_offset, next_output, position: 0, first_part };
-        self.events.push(ServiceEvent::Saving(StartedSave { part, pieces }));
+        let (sender, pieces) = sync_channel(self.limits.parts_ahead);
+        // First, because `save` may hang. Then no other node must call it.
+        let is_sent = self.rings.events.push(ServiceEvent::Saving(StartedSave { part, pieces })).is_ok();
+        assert!(is_sent, "the ring had a free slot");
+        self.saver.start(&*running.machine, sender);
     }
 
     /// The state machine can't continue. Its outputs up to here stay valid, so a leader still writes them.
@@ -396,6 +403,7 @@ impl ServiceRunner {
         match &self.running {
             Some(running) => {
                 let phase = if self.is_paused() { Phase::Paused } else { Phase::Running };
+                progress.set_next_output(self.kept.next_output());
                 progress.set(phase, running.next_index(), running.next_offset.prev());
             }
             None if self.is_stopped => {}
@@ -414,9 +422,11 @@ impl ServiceRunner {
             else {
                 break;
             };
-            let running = self.running.as_ref().filter(|_| query.offset < next_offset);
+            let running = self.running.as_ref().filter(|_| query.offset < next_offset && query.claim.take());
             let frame = running.map(|running| answer(running, &query));
             self.events.push(ServiceEvent::Answered { number: query.number, frame });
+            // The next query may take long.
+            self.events.flush(&mut self.rings.events);
             answered += 1;
         }
         taken + answered

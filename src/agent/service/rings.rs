@@ -1,7 +1,7 @@
 //! What the service exchanges with the batcher and the reader.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
 
 use crate::agent::control::CommitTail;
@@ -41,6 +41,18 @@ pub struct Query {
     pub offset: Offset,
     pub deadline_ns: u64,
     pub request: Vec<u8>,
+    pub claim: Claim,
+}
+
+/// Either the service begins a query, or the batcher sends its client to another node. Never both.
+#[derive(Clone, Default)]
+pub struct Claim(Arc<AtomicBool>);
+
+impl Claim {
+    /// True for the first caller.
+    pub fn take(&self) -> bool {
+        !self.0.swap(true, Ordering::Relaxed)
+    }
 }
 
 impl Query {
@@ -72,7 +84,7 @@ pub enum SavePiece {
     End(Result<(), String>),
 }
 
-/// A copy of the state that is being written.
+/// The program is about to copy its state, and to write it.
 pub struct StartedSave {
     /// What all its parts have in common.
     pub part: StatePart,
@@ -107,6 +119,7 @@ pub struct Progress {
     phase: AtomicU64,
     next_index: AtomicU64,
     offset: AtomicU64,
+    next_output: AtomicU64,
     taken_bytes: AtomicU64,
 }
 
@@ -119,6 +132,15 @@ impl Progress {
 
     pub(super) fn set_offset(&self, offset: Offset) {
         self.offset.store(offset.0, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_next_output(&self, next_output: Sequence) {
+        self.next_output.store(next_output.0, Ordering::Relaxed);
+    }
+
+    /// The first output that it has not computed.
+    pub fn next_output(&self) -> Sequence {
+        Sequence(self.next_output.load(Ordering::Relaxed))
     }
 
     pub(super) fn note_taken(&self, entry: &Entry) {

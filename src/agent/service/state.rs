@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::SyncSender;
 
 use parking_lot::Mutex;
 
@@ -129,19 +129,21 @@ impl Saver {
         Self { run, wake_batcher, limits, last_request: 0, marker: Arc::new(Mutex::new(marker)), is_deadly }
     }
 
-    /// Whether the request is new, and can be carried out now. Closures that hang must not fill the memory with copies.
-    pub(super) fn accept(&mut self, request: u64) -> bool {
-        Arc::strong_count(&self.marker) == 1 && std::mem::replace(&mut self.last_request, request) != request
+    /// Whether the request is new.
+    pub(super) const fn accept(&mut self, request: u64) -> bool {
+        std::mem::replace(&mut self.last_request, request) != request
     }
 
     /// A save can't change the state, so the service continues if it fails.
-    pub(super) fn start(&self, machine: &dyn StateMachine) -> Receiver<SavePiece> {
-        let (sender, pieces) = sync_channel(self.limits.parts_ahead);
-        if let Err(text) = self.try_start(machine, sender.clone()) {
-            self.marker.lock().clear();
+    pub(super) fn start(&self, machine: &dyn StateMachine, sender: SyncSender<SavePiece>) {
+        // Closures that hang must not fill the memory with copies.
+        let started = match Arc::strong_count(&self.marker) {
+            1 => self.try_start(machine, sender.clone()).inspect_err(|_| self.marker.lock().clear()),
+            _ => Err("the closure of an earlier save still runs".to_owned()),
+        };
+        if let Err(text) = started {
             let _ = sender.try_send(SavePiece::End(Err(text)));
         }
-        pieces
     }
 
     fn try_start(&self, machine: &dyn StateMachine, sender: SyncSender<SavePiece>) -> Result<(), String> {

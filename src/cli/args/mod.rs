@@ -9,7 +9,9 @@ use std::time::{Duration, SystemTime};
 pub use self::bench::{BenchCommand, BenchOptions, CompareOptions, Rate};
 use crate::base::limits::NODE_ID_MAX;
 use crate::base::units::{parse_duration_ns, parse_size_bytes};
+use crate::cli::ids::IdsOptions;
 use crate::cli::place::parse_end_time;
+use crate::cli::query::QueryOptions;
 use crate::cli::web::parse_origin;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
@@ -35,6 +37,8 @@ pub enum Command {
     Publish(PublishOptions),
     /// Print committed events in order
     Subscribe(SubscribeOptions),
+    /// Ask the service that runs in the nodes, and print its answer
+    Query(QueryOptions),
     /// Show the state of each node (exit code 3 if the cluster cannot store events)
     Status(StatusOptions),
     /// Show the nodes, the load and the latency of the cluster, live
@@ -58,6 +62,8 @@ pub enum Command {
         #[command(subcommand)]
         command: ProducerCommand,
     },
+    /// Show how many ids of events the cluster remembers, or change the limit
+    Ids(IdsOptions),
     /// Show the consumers and how far they are behind, or change one
     Consumer {
         #[command(subcommand)]
@@ -334,12 +340,16 @@ pub struct PublishOptions {
     /// Format of the input: each line is the body of an event, or an event as `subscribe --json` prints it. Default: lines
     #[arg(long, value_name = "FORMAT")]
     pub input_format: Option<InputFormat>,
-    /// Take the attribute `key` from this top-level field of each body, which is a JSON object. Shared consumers keep the order of each key
+    /// Take the attribute `key` from this field of each body, which is a JSON object. It can be a path, such as customer.id. Empty
+    /// lines are skipped. Shared consumers keep the order of each key
     #[arg(long, value_name = "FIELD")]
     pub key: Option<String>,
-    /// Take the id from this top-level field of each body. An event is not stored if a recent one has the same topic and id
+    /// Take the id from this field, as for --key. An event is not stored if a recent one has the same topic and id
     #[arg(long, value_name = "FIELD")]
     pub id: Option<String>,
+    /// If a known id comes with another body, keep the first event, count the line, and continue. Otherwise that is an error
+    #[arg(long)]
+    pub keep_first: bool,
     /// Leave out a last line without a newline, because it may still be written. Repeat the command to publish it later
     #[arg(long)]
     pub complete_lines: bool,
@@ -447,6 +457,9 @@ pub struct StatusOptions {
     /// Also show the slowest events of the last one to two minutes, and what they waited for
     #[arg(long)]
     pub slowest: bool,
+    /// Exit with code 1 unless the service works on all these nodes. For upgrades, not for readiness probes
+    #[arg(long)]
+    pub check_service: bool,
     /// Print one JSON object
     #[arg(long)]
     pub json: bool,
@@ -640,7 +653,7 @@ pub enum ConsumerCommand {
     /// Publish the dead letters of a consumer again, to the topics where their events were
     #[command(
         after_help = "All consumers and subscribers of these topics receive the events again, not only this consumer.\n\
-After an interruption, repeat the command: it publishes each dead letter only once. An event that fails again becomes a new dead \
+After an interruption, repeat the command: it publishes each event only once, even if that has several dead letters. An event that fails again becomes a new dead \
 letter, and the next run publishes that one too. To leave some out, select the others with --offset."
     )]
     Retry(ConsumerRetryOptions),
@@ -722,7 +735,7 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     parse_duration_ns(text).map(Duration::from_nanos).map_err(|error| error.to_string())
 }
 
-fn parse_timeout(text: &str) -> Result<Duration, String> {
+pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     let timeout = parse_duration(text)?;
     if timeout < Duration::from_millis(1) { Err("use at least 1ms".to_owned()) } else { Ok(timeout) }
 }

@@ -1,11 +1,11 @@
-//! `tercet consumer retry`: publishes dead letters again, each only once.
+//! `tercet consumer retry`: publishes dead letters again, once for each event.
 //!
 //! 1. It finds the letters.
 //! 2. It opens the producer `NAME/retry`. This ends an earlier command, which can then add nothing any more.
 //! 3. It searches the log for events of this producer. Their attribute `tercet.dead_letter` has the offset of the letter.
 //! 4. It publishes the other letters.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -81,7 +81,7 @@ pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retri
             ),
         ));
     }
-    let total = letters.offsets.len();
+    let total = letters.chosen.len();
     if total == 0 && letters.without_topic.is_none() {
         if let Some(error) = unknown {
             return Err(error.into());
@@ -105,9 +105,11 @@ pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retri
 /// Dead letters of a consumer. Their bodies can be large, so they are read again later.
 struct Letters {
     topic: String,
-    offsets: BTreeSet<u64>,
-    /// Where their events were.
-    event_offsets: BTreeSet<u64>,
+    /// The letters to publish, by the offsets of their events. One event has several if a consumer was reset, or a service was
+    /// added again. The newest one counts, because retention deletes it last.
+    chosen: BTreeMap<u64, u64>,
+    /// The events of all letters, by the offsets of the letters.
+    events: BTreeMap<u64, u64>,
     /// Selects all topics where their events were.
     original_topics: Option<String>,
     /// The first letter without a valid original topic, and the number of them.
@@ -120,8 +122,8 @@ impl Letters {
         let topic = format!("{name}.dead-letter");
         let mut letters = Self {
             topic,
-            offsets: BTreeSet::new(),
-            event_offsets: BTreeSet::new(),
+            chosen: BTreeMap::new(),
+            events: BTreeMap::new(),
             original_topics: None,
             without_topic: None,
         };
@@ -136,6 +138,15 @@ impl Letters {
             letters.add(&letter);
             Ok(())
         })?;
+        if let Some(&event) = offset.and_then(|offset| letters.events.get(&offset)) {
+            // Another letter of the same event may have been published.
+            read(cluster, (StartAt::Earliest, last), &topic, |letter| {
+                if original_topic(&letter).is_some() && event_offset(&letter) == event {
+                    letters.add(&letter);
+                }
+                Ok(())
+            })?;
+        }
         Ok(letters)
     }
 
@@ -152,12 +163,11 @@ impl Letters {
             *count += 1;
             return;
         };
-        let event_offset = attribute(letter, OFFSET).and_then(|offset| offset.parse().ok());
-        let is_new = event_offset.is_none_or(|offset| self.event_offsets.insert(offset));
-        if !is_new && is_copy(letter) {
-            return;
+        let event = event_offset(letter);
+        self.events.insert(letter.offset, event);
+        if !(is_copy(letter) && self.chosen.contains_key(&event)) {
+            self.chosen.insert(event, letter.offset);
         }
-        self.offsets.insert(letter.offset);
         let wider =
             self.original_topics.as_deref().map_or_else(|| topic.to_owned(), |known| widen(known, topic));
         self.original_topics = Some(wider);
@@ -183,20 +193,21 @@ impl Letters {
 
     /// The letters whose events `producer` has not published.
     fn find_missing(&self, cluster: &Cluster, producer: &str) -> Result<BTreeSet<u64>, Failure> {
-        let mut missing = self.offsets.clone();
-        let (Some(first), Some(topics)) = (self.offsets.first(), &self.original_topics) else {
-            return Ok(missing);
+        let mut missing = self.chosen.clone();
+        let (Some(first), Some(topics)) = (self.events.keys().next(), &self.original_topics) else {
+            return Ok(BTreeSet::new());
         };
         let range = (StartAt::Offset(*first), cluster.last_offset()?.unwrap_or(0));
         read(cluster, range, topics, |event| {
             if event.producer == producer
                 && let Some(offset) = attribute(&event, DEAD_LETTER).and_then(|offset| offset.parse().ok())
+                && let Some(original) = self.events.get(&offset)
             {
-                missing.remove(&offset);
+                missing.remove(original);
             }
             Ok(())
         })?;
-        Ok(missing)
+        Ok(missing.into_values().collect())
     }
 }
 
@@ -262,6 +273,11 @@ fn is_copy(letter: &StoredEvent<'_>) -> bool {
 fn attribute<'a>(event: &StoredEvent<'a>, name: &str) -> Option<&'a str> {
     let (_, value) = event.attributes().find(|(found, _)| *found == name)?;
     std::str::from_utf8(value).ok()
+}
+
+/// Where the event of a letter was. A letter that doesn't say so stands for itself.
+fn event_offset(letter: &StoredEvent<'_>) -> u64 {
+    attribute(letter, OFFSET).and_then(|offset| offset.parse().ok()).unwrap_or(u64::MAX - letter.offset)
 }
 
 fn original_topic<'a>(letter: &StoredEvent<'a>) -> Option<&'a str> {

@@ -169,6 +169,7 @@ fn configuration_json(configuration: &Configuration) -> Value {
         "producers_window_ns": configuration.producers_window_ns,
         "producers_max": configuration.producers_max,
         "producers_names_max": configuration.producers_names_max,
+        "ids_max": configuration.ids_max,
         "voters": ids(&configuration.voters),
         "learners": ids(&configuration.learners),
     })

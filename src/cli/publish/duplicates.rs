@@ -5,7 +5,7 @@
 //! show only in their acknowledgements, so later lines are sent by then. All of them are compared.
 
 use std::cmp::Ordering;
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::fmt::Write;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::path::Path;
@@ -21,6 +21,8 @@ use crate::{Ack, Cluster, Error, Event, StartAt, StoredEvent, Subscriber};
 const FIRST: usize = 1000;
 /// The longest wait for a stored event, and the longest search for those whose offsets the cluster has forgotten.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// A client with a certificate reads each topic on its own connection.
+const SUBSCRIBERS_MAX: usize = 16;
 
 const DELETED: &str = "retention has deleted it";
 const LONG_LOG: &str = "the cluster has forgotten its offset, and the log is long";
@@ -37,8 +39,8 @@ struct Line {
     text: Vec<u8>,
     /// The line contains the event's timestamp.
     has_timestamp: bool,
-    /// The hash of its body, if it has an id. For a duplicate by its id, only that is compared.
-    body_hash: Option<u64>,
+    /// Its id, and the hash of its body. For a duplicate by its id, only that is compared.
+    id: Option<(Vec<u8>, u64)>,
     /// Its sequence is new, so it can only be a duplicate by its id.
     is_new: bool,
     /// From its acknowledgement. `None`: the cluster has forgotten it.
@@ -54,8 +56,8 @@ struct Search {
     is_whole_log: bool,
     /// The sequence of the producer's last event that it has read, or zero.
     last_sequence: u64,
-    /// The hashes of the bodies of all events with ids that it has read.
-    bodies: HashSet<u64>,
+    /// The events with ids that it has read, by the hashes of topic and id: their offsets, and the hashes of their bodies.
+    ids: HashMap<u64, (u64, u64)>,
 }
 
 impl Search {
@@ -67,7 +69,7 @@ impl Search {
             filter: filter.to_owned(),
             ends: Instant::now() + READ_TIMEOUT,
             last_sequence: 0,
-            bodies: HashSet::new(),
+            ids: HashMap::new(),
         })
     }
 
@@ -113,7 +115,10 @@ type Compared = Result<Result<(), String>, Box<Difference>>;
 
 #[derive(Default)]
 struct Readers {
-    subscriber: Option<Subscriber>,
+    /// By their filters.
+    subscribers: HashMap<String, Subscriber>,
+    /// Earlier events are deleted.
+    log_start: u64,
     search: Option<Search>,
 }
 
@@ -127,6 +132,13 @@ pub struct Duplicates {
     /// The lines contain all parts of an event.
     is_json: bool,
     pub fields: Fields,
+    /// A line whose id belongs to another event is only counted.
+    pub keeps_first: bool,
+    pub conflicts: u64,
+    /// The sequence after each run of empty lines, and the number of all empty lines up to there.
+    skipped: Vec<(u64, u64)>,
+    /// The first line that a node has reported as not stored.
+    not_stored: Option<u64>,
     /// The first sequence of this run.
     start: u64,
     /// The first sequence that the cluster lacks.
@@ -155,6 +167,10 @@ impl Duplicates {
             file: "FILE".to_owned(),
             is_json: false,
             fields: Fields::default(),
+            keeps_first: false,
+            conflicts: 0,
+            skipped: Vec::new(),
+            not_stored: None,
             start: sequences.0,
             end: sequences.1,
             hasher: RandomState::new(),
@@ -195,6 +211,9 @@ impl Duplicates {
                 let _ = write!(command, " --{flag} {}", quote(field));
             }
         }
+        if self.keeps_first {
+            command += " --keep-first";
+        }
         let _ = write!(command, " --producer {} --first-sequence {first_sequence}", quote(&self.producer));
         command + " --complete-lines"
     }
@@ -206,9 +225,9 @@ impl Duplicates {
     }
 
     pub fn record_sent(&mut self, sequence: u64, event: &Event<'_>) {
-        let has_id = event.attributes.iter().any(|(name, _)| *name == ID_ATTRIBUTE);
+        let id = event.attributes.iter().find(|(name, _)| *name == ID_ATTRIBUTE);
         let is_new = sequence >= self.end;
-        if is_new && !has_id {
+        if is_new && id.is_none() {
             return;
         }
         let mut line = Line {
@@ -217,7 +236,7 @@ impl Duplicates {
             hash: 0,
             text: Vec::new(),
             has_timestamp: event.timestamp_unix_ns.is_some(),
-            body_hash: has_id.then(|| self.hasher.hash_one(event.body)),
+            id: id.map(|(_, id)| (id.to_vec(), self.hash_body(event.body))),
             is_new,
             offset: None,
         };
@@ -232,6 +251,18 @@ impl Duplicates {
         } else {
             self.last = Some(line);
         }
+    }
+
+    /// An empty line comes before the one that gets this sequence.
+    pub fn record_skipped(&mut self, sequence: u64) {
+        let count = self.skipped.last().map_or(0, |(_, count)| *count);
+        self.skipped.pop_if(|(next, _)| *next == sequence);
+        self.skipped.push((sequence, count + 1));
+    }
+
+    /// Call this with [`Publisher::take_not_stored`](crate::Publisher::take_not_stored).
+    pub fn record_not_stored(&mut self, sequence: Option<u64>) {
+        self.not_stored = self.not_stored.into_iter().chain(sequence).min();
     }
 
     pub fn record_ack(&mut self, ack: &Ack) {
@@ -252,44 +283,75 @@ impl Duplicates {
     pub fn compare(&mut self, is_last: bool) -> Result<Option<String>, Box<Difference>> {
         let mut lines = std::mem::take(&mut self.first);
         lines.extend(if is_last { self.last.take() } else { None });
-        let (mut at, mut readers, mut unreadable) = (0, std::mem::take(&mut self.readers), None);
-        while let Some(line) = lines.get(at) {
-            at += 1;
-            let compared = self.compare_line(line, &mut readers).map_err(|mut difference| {
-                let differs = |line: &&Line| line.is_new && self.compare_line(line, &mut readers).is_err();
-                difference.later = lines[at..].iter().filter(differs).map(|line| self.number(line)).collect();
-                difference
-            });
-            if let Err(reason) = compared? {
-                // Retention deletes only old events, so later ids can still be compared.
-                self.is_unreadable |= line.is_new && reason != DELETED;
-                unreadable.get_or_insert((self.number(line), line.is_new, reason));
-                if line.offset.is_some() && (!line.is_new || self.is_unreadable) {
-                    // Don't wait for each of the others. The newest event is readable for the longest time.
-                    self.first_left = 0;
-                    at = at.max(lines.len() - 1);
-                }
-            }
-        }
+        lines.retain(|line| self.not_stored.is_none_or(|first| line.sequence < first));
+        // The first events of ids can be anywhere.
+        lines.sort_by_key(|line| line.offset.filter(|_| line.is_new));
+        let mut readers = std::mem::take(&mut self.readers);
+        let unreadable = self.compare_lines(&lines, &mut readers)?;
         self.readers = readers;
+        if let Some(sequence) = self.not_stored {
+            return Err(Box::new(Difference {
+                line: self.number(sequence),
+                sequence,
+                ..Difference::default()
+            }));
+        }
+        if self.last.is_none() && self.skipped.len() > 1 {
+            self.skipped.drain(..self.skipped.len() - 2);
+        }
         if unreadable.is_none() || std::mem::replace(&mut self.is_reported, true) {
             return Ok(None);
         }
         Ok(unreadable.map(|(line, has_id, reason)| {
             if has_id {
-                return format!("warning: cannot compare line {line} with the event that has its id: {reason}");
+                return format!("warning: cannot compare line {line} with the event that has its id: {reason}. It is not stored now");
             }
             format!(
                 "warning: cannot compare line {line} with the event that producer '{}' has stored under its sequence: {reason}. \
-                 Lines with sequences below {} are ignored as duplicates; if they are new, use --first-sequence next",
-                self.producer, self.end
+                 It is not stored now: lines with sequences below {end} are ignored as duplicates; if they are new, begin at \
+                 sequence {end} (--first-sequence next)",
+                self.producer,
+                end = self.end
             )
         }))
     }
 
+    /// Returns the first line that can't be compared: its number, whether it is a duplicate by its id, and the reason.
+    fn compare_lines(
+        &mut self,
+        lines: &[Line],
+        readers: &mut Readers,
+    ) -> Result<Option<(u64, bool, String)>, Box<Difference>> {
+        let (mut at, mut unreadable, mut conflicts) = (0, None, Vec::new());
+        while let Some(line) = lines.get(at) {
+            at += 1;
+            match self.compare_line(line, readers) {
+                Ok(Ok(())) => {}
+                Err(difference) if difference.id.is_some() && self.keeps_first => self.conflicts += 1,
+                Err(difference) if line.is_new => conflicts.push(difference),
+                Err(difference) => return Err(difference),
+                Ok(Err(reason)) => {
+                    // Retention deletes only old events, so later ids can still be compared.
+                    self.is_unreadable |= line.is_new && reason != DELETED;
+                    unreadable.get_or_insert((self.number(line.sequence), line.is_new, reason));
+                    if line.offset.is_some() && (!line.is_new || self.is_unreadable) {
+                        // Don't wait for each of the others. The newest event is readable for the longest time.
+                        self.first_left = 0;
+                        at = at.max(lines.len() - 1);
+                    }
+                }
+            }
+        }
+        conflicts.sort_by_key(|difference| difference.line);
+        let mut conflicts = conflicts.into_iter();
+        let Some(mut first) = conflicts.next() else { return Ok(unreadable) };
+        first.later = conflicts.map(|difference| difference.line).collect();
+        Err(first)
+    }
+
     fn compare_line(&self, line: &Line, readers: &mut Readers) -> Compared {
         let find = |filter: &str, readers: &mut Readers| match line.offset {
-            Some(offset) => self.read(filter, line, offset, &mut readers.subscriber),
+            Some(offset) => self.read(filter, line, offset, readers),
             None => self.search(filter, line, &mut readers.search),
         };
         // A client with a certificate may not be allowed to read all topics, and the node would log a refusal.
@@ -300,7 +362,7 @@ impl Duplicates {
         let is_missing = matches!(compared, Err(Error::NoProgress { .. }) | Ok(Ok(Err(_))))
             || matches!(&compared, Ok(Err(difference)) if difference.offset == 0);
         if is_refused || (is_limited && is_missing) {
-            *readers = Readers::default();
+            readers.search = None;
             let other = find(second, readers);
             if !matches!(other, Err(Error::Refused { .. })) {
                 compared = other;
@@ -308,7 +370,10 @@ impl Duplicates {
         }
         match compared {
             Ok(compared) => compared,
-            Err(Error::Trimmed { .. }) => Ok(Err(DELETED.to_owned())),
+            Err(Error::Trimmed { first_offset, .. }) => {
+                readers.log_start = first_offset;
+                Ok(Err(DELETED.to_owned()))
+            }
             Err(error) => Ok(Err(error.to_string())),
         }
     }
@@ -318,21 +383,22 @@ impl Duplicates {
         filter: &str,
         line: &Line,
         offset: u64,
-        subscriber: &mut Option<Subscriber>,
+        Readers { subscribers, log_start, .. }: &mut Readers,
     ) -> Result<Compared, Error> {
-        // Events that were published together are next to each other.
-        if subscriber.as_ref().is_some_and(|open| open.position().offset != offset) {
-            *subscriber = None;
+        if offset < *log_start {
+            return Ok(Ok(Err(DELETED.to_owned())));
         }
-        let subscriber = match subscriber {
-            Some(open) => open,
-            None => subscriber.insert(self.cluster.subscribe(StartAt::Offset(offset), filter)?),
-        };
-        match subscriber.next(READ_TIMEOUT)? {
-            Some(event) if event.offset == offset => Ok(self.compare_with(line, &event)),
-            Some(_) => Ok(Ok(Err("this client may not read its topic".to_owned()))),
-            None => Err(Error::NoProgress { waiting: 1, waited: READ_TIMEOUT }),
+        if !subscribers.contains_key(filter) {
+            if subscribers.len() == SUBSCRIBERS_MAX {
+                subscribers.clear();
+            }
+            subscribers.insert(filter.to_owned(), self.cluster.subscribe(StartAt::Offset(offset), filter)?);
         }
+        let subscriber = subscribers.get_mut(filter).expect("it was just opened");
+        Ok(match subscriber.look_up(offset, READ_TIMEOUT)? {
+            Some(event) => self.compare_with(line, &event),
+            None => Ok(Err("this client may not read its topic".to_owned())),
+        })
     }
 
     /// Finds a line's event without its offset. A producer's events are in order, so each search continues the last one.
@@ -345,8 +411,11 @@ impl Duplicates {
         while subscriber.last_offset().is_none_or(|last| subscriber.position().offset <= last) {
             let left = search.ends.saturating_duration_since(Instant::now());
             let Some(event) = subscriber.next(left)? else { return Ok(Ok(Err(LONG_LOG.to_owned()))) };
-            if event.attributes().any(|(name, _)| name == ID_ATTRIBUTE) {
-                search.bodies.insert(self.hasher.hash_one(event.body));
+            if let Some((_, id)) = event.attributes().find(|(name, _)| *name == ID_ATTRIBUTE) {
+                search.ids.insert(
+                    self.hasher.hash_one((event.topic, id)),
+                    (event.offset, self.hash_body(event.body)),
+                );
             }
             if event.producer == self.producer {
                 search.last_sequence = event.sequence;
@@ -360,16 +429,21 @@ impl Duplicates {
                 return Ok(Ok(Err(LONG_LOG.to_owned())));
             }
         }
+        let (number, sequence) = (self.number(line.sequence), line.sequence);
+        if let Some((id, body_hash)) = &line.id
+            && let Some(&(offset, stored_hash)) =
+                search.ids.get(&self.hasher.hash_one((&*line.topic, &id[..])))
+        {
+            let id = Some(String::from_utf8_lossy(id).into_owned());
+            let difference = Difference { line: number, sequence, offset, id, ..Difference::default() };
+            return Ok(if stored_hash == *body_hash { Ok(Ok(())) } else { Err(Box::new(difference)) });
+        }
         // The first event with the line's id may be anywhere. Without an id, it would follow the producer's earlier events.
-        let would_be_found = match line.body_hash {
-            Some(hash) => search.is_whole_log && !search.bodies.contains(&hash),
-            None => search.is_whole_log || before > 0,
-        };
+        let would_be_found = search.is_whole_log || (line.id.is_none() && before > 0);
         let has_topic = search.filter.is_empty() || search.filter == line.topic;
         if would_be_found && has_topic && before < line.sequence && search.has_read_past(line, &self.cluster)
         {
-            let (line, sequence) = (self.number(line), line.sequence);
-            return Ok(Err(Box::new(Difference { line, sequence, ..Difference::default() })));
+            return Ok(Err(Box::new(Difference { line: number, sequence, ..Difference::default() })));
         }
         Ok(Ok(Err(format!("{DELETED}, or its id was known"))))
     }
@@ -381,14 +455,14 @@ impl Duplicates {
         let is_by_id = line.is_new || (event.producer, event.sequence) != (&self.producer, line.sequence);
         let id = event.attributes().find(|(name, _)| is_by_id && *name == ID_ATTRIBUTE);
         let is_same = match id {
-            Some(_) => Some(self.hasher.hash_one(event.body)) == line.body_hash,
+            Some(_) => line.id.as_ref().is_some_and(|(_, hash)| *hash == self.hash_body(event.body)),
             None => self.hash(event.body, event.attributes(), timestamp) == line.hash,
         };
         if is_same_topic && is_same {
             return Ok(Ok(()));
         }
         Err(Box::new(Difference {
-            line: self.number(line),
+            line: self.number(line.sequence),
             sequence: line.sequence,
             offset: event.offset,
             topic: line.topic.clone(),
@@ -428,9 +502,15 @@ impl Duplicates {
         ))
     }
 
-    /// The line's number in the input, from 1.
-    fn number(&self, line: &Line) -> u64 {
-        line.sequence - self.start + 1
+    /// The number in the input of the line with this sequence, from 1.
+    pub fn number(&self, sequence: u64) -> u64 {
+        let before = &self.skipped[..self.skipped.partition_point(|(next, _)| *next <= sequence)];
+        sequence + 1 - self.start + before.last().map_or(0, |(_, count)| *count)
+    }
+
+    /// For a duplicate by its id. It may come from a file with other line ends.
+    fn hash_body(&self, body: &[u8]) -> u64 {
+        self.hasher.hash_one(body.strip_suffix(b"\r").unwrap_or(body))
     }
 
     /// Equal for bodies that differ only in what [`trim_line`] removes: earlier versions stored it. Plain lines have no

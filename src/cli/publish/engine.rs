@@ -168,22 +168,34 @@ impl<'a> Engine<'a> {
     }
 
     fn compare(&mut self, is_last: bool) -> Result<(), Stop> {
-        if let Some(warning) = self.duplicates.compare(is_last).map_err(Stop::Different)? {
-            self.job.bar.suspend(|| output::print_stderr(warning));
+        self.duplicates.record_not_stored(self.publisher.take_not_stored());
+        let compared = self.duplicates.compare(is_last);
+        self.tally.id_conflicts = self.duplicates.conflicts;
+        if let Some(warning) = compared.map_err(Stop::Different)? {
+            self.job.bar.suspend(|| output::print_stderr(&warning));
+            self.tally.warning = Some(warning);
         }
         Ok(())
     }
 
+    /// The number in the input of the line of the nth event, from 1.
+    fn line_of(&self, nth: u64) -> u64 {
+        self.duplicates.number(self.job.first_sequence + nth - 1)
+    }
+
     fn explain_id(&self, difference: &Difference) -> Failure {
         let (conflict, sent) = (difference.describe_id(), self.tally.acknowledged);
+        let line = self.line_of(sent);
+        let advice = "If it only repeats that event, for example with another delivery counter, run the command again with --keep-first";
         Failure::usage(match self.job.producer {
             Some(_) => format!(
-                "{conflict}. Such a line is not stored, but uses up its sequence. Publish it with another id, and without \
-                 --producer. The input was sent up to line {sent}; to publish the rest: {}",
-                self.duplicates.rest_command(sent, self.job.first_sequence + sent)
+                "{conflict}. Such a line is not stored, but uses up its sequence. {advice}. If it is a new event, publish it with \
+                 another id, and without --producer. The input was sent up to line {line}; to publish the rest: {}",
+                self.duplicates.rest_command(line, self.job.first_sequence + sent)
             ),
             None => format!(
-                "{conflict}. Such a line is not stored; publish it with another id. The input was sent up to line {sent}"
+                "{conflict}. Such a line is not stored. {advice}. If it is a new event, publish it with another id. The input was \
+                 sent up to line {line}"
             ),
         })
     }
@@ -195,11 +207,11 @@ impl<'a> Engine<'a> {
             return "no line was published".to_owned();
         }
         let (acknowledged, sent) = (self.tally.acknowledged, self.tally.published);
-        let line = acknowledged + 1;
+        let (line, last) = (self.line_of(acknowledged + 1), self.line_of(sent));
         if self.is_fenced {
             // The other publisher has used the next sequences.
             return format!(
-                "the lines {line} to {sent} may be stored already. Read the topic to find out, then publish the rest with a \
+                "the lines {line} to {last} may be stored already. Read the topic to find out, then publish the rest with a \
                  producer name of its own"
             );
         }
@@ -211,7 +223,7 @@ impl<'a> Engine<'a> {
                     self.job.first_sequence + acknowledged
                 )
             }
-            None if sent > acknowledged => format!(" (the lines {line} to {sent} may be stored already)"),
+            None if sent > acknowledged => format!(" (the lines {line} to {last} may be stored already)"),
             None => String::new(),
         };
         format!(
@@ -221,7 +233,7 @@ impl<'a> Engine<'a> {
 
     /// Each later run would stop at the same line.
     fn how_to_skip(&self, line: u64) -> String {
-        let sequence = self.job.first_sequence + line - 1;
+        let sequence = self.job.first_sequence + self.tally.published;
         let command = self.duplicates.rest_command(line, sequence);
         match self.job.producer {
             Some(_) => format!(". To leave the line out, now and in later runs: {command}"),
@@ -243,10 +255,17 @@ impl<'a> Engine<'a> {
                 Next::Pending => return Ok(Pause::Empty),
                 Next::End(ending) => return Ok(Pause::End(ending.clone())),
             };
-            if self.duplicates.must_wait(self.publisher.next_sequence()) {
+            let sequence = self.publisher.next_sequence();
+            if self.duplicates.fields.skips(line) {
+                self.duplicates.record_skipped(sequence);
+                self.input.advance();
+                continue;
+            }
+            if self.duplicates.must_wait(sequence) {
                 return Ok(Pause::Uncompared);
             }
-            let bad = |reason| Ok(Pause::End(InputEnd::NoEvent { line: self.tally.published + 1, reason }));
+            let number = self.duplicates.number(sequence);
+            let bad = |reason| Ok(Pause::End(InputEnd::NoEvent { line: number, reason }));
             let event = match self.duplicates.is_json() {
                 true => InputEvent::parse(self.job.topic, line),
                 false => Ok(InputEvent::plain(self.job.topic, line)),
@@ -254,16 +273,12 @@ impl<'a> Engine<'a> {
             let event = match event.map(|event| event.with_fields(&self.duplicates.fields)) {
                 Ok(Ok(event)) => event,
                 Ok(Err((flag, reason))) => {
-                    return Ok(Pause::End(InputEnd::NoField {
-                        line: self.tally.published + 1,
-                        flag,
-                        reason,
-                    }));
+                    return Ok(Pause::End(InputEnd::NoField { line: number, flag, reason }));
                 }
                 Err(reason) => return bad(reason),
             };
             if event.body.len() > EVENT_BODY_BYTES_MAX {
-                return Ok(Pause::End(InputEnd::TooLong { line: self.tally.published + 1 }));
+                return Ok(Pause::End(InputEnd::TooLong { line: number }));
             }
             let attributes = event.attributes();
             let event = event.to_event(&attributes);

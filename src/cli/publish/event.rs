@@ -6,6 +6,7 @@ use data_encoding::BASE64;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use super::field::{find_field, to_text};
 use crate::base::limits::ID_BYTES_MAX;
 use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE};
 use crate::{Cluster, Event};
@@ -19,6 +20,13 @@ pub struct Fields {
     pub key: Option<String>,
     pub id: Option<String>,
     pub id_prefix: String,
+}
+
+impl Fields {
+    /// An empty line can't have a field, so it is no event.
+    pub fn skips(&self, line: &[u8]) -> bool {
+        (self.key.is_some() || self.id.is_some()) && line.trim_ascii().is_empty()
+    }
 }
 
 /// What precedes the ids of a client. With a certificate, it may only use those that begin with its name.
@@ -132,15 +140,12 @@ impl<'a> InputEvent<'a> {
         Ok(self)
     }
 
-    /// The text "7" and the number 7 are the same.
     fn read_field(&self, flag: &str, field: &str, bytes_max: usize) -> Result<String, String> {
-        let mut object: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(&self.body)
-            .map_err(|error| format!("--{flag} needs a JSON object: {}", explain(&error)))?;
-        let (value, field) = (object.remove(field), field.escape_debug());
-        let text = match value {
-            Some(serde_json::Value::String(text)) => text,
-            Some(serde_json::Value::Number(number)) if !number.is_f64() => number.to_string(),
-            _ => return Err(format!("--{flag} needs a text or a 64-bit integer in the field `{field}`")),
+        let value = find_field(&self.body, field)
+            .map_err(|column| format!("--{flag} needs a JSON object: invalid at column {column}"))?;
+        let field = field.escape_debug();
+        let Some(text) = value.and_then(to_text) else {
+            return Err(format!("--{flag} needs a text or a 64-bit integer in the field `{field}`"));
         };
         if text.len() > bytes_max {
             return Err(format!(

@@ -4,6 +4,7 @@ pub mod ack_log;
 pub mod duplicates;
 pub mod engine;
 pub mod event;
+mod field;
 pub mod input;
 pub mod tally;
 
@@ -87,6 +88,7 @@ pub fn run(options: &PublishOptions) -> Outcome {
         .with_input(&options.input, options.is_json());
     duplicates.fields =
         Fields { key: options.key.clone(), id: options.id.clone(), id_prefix: id_prefix(&cluster) };
+    duplicates.keeps_first = options.keep_first;
     let bar = progress_bar();
     let job = Job {
         topic,

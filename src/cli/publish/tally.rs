@@ -13,6 +13,10 @@ pub struct Tally {
     pub acknowledged: u64,
     /// Lines that were in the log before this run.
     pub duplicates: u64,
+    /// Those of them whose ids belong to events with other bodies.
+    pub id_conflicts: u64,
+    /// Why a duplicate could not be compared.
+    pub warning: Option<String>,
     /// The lowest acknowledged offset. `None` also if the cluster has forgotten the offset of a line.
     pub first_offset: Option<u64>,
     lacks_offset: bool,
@@ -60,6 +64,7 @@ impl Tally {
             "published": self.published,
             "acknowledged": self.acknowledged,
             "duplicates": self.duplicates,
+            "id_conflicts": self.id_conflicts,
             "first_offset": self.first_offset.unwrap_or(0),
             "last_offset": self.last_offset.unwrap_or(0),
             "elapsed_ms": (self.elapsed().as_secs_f64() * 1e6).round() / 1e3,
@@ -74,8 +79,12 @@ impl Tally {
         };
         let rest =
             if self.is_last_left_out { "; left out the last line, which has no newline yet" } else { "" };
+        let conflicts = match self.id_conflicts {
+            0 => String::new(),
+            count => format!(" ({count} with another body than the first event)"),
+        };
         format!(
-            "{} of {} events acknowledged{offsets}, {} of them duplicates, in {:.3} s ({:.0}/s){rest}",
+            "{} of {} events acknowledged{offsets}, {} of them duplicates{conflicts}, in {:.3} s ({:.0}/s){rest}",
             self.acknowledged,
             self.published,
             self.duplicates,

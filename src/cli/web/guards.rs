@@ -36,7 +36,7 @@ impl Guards {
             exchange.add_header("Access-Control-Allow-Credentials", "true");
             exchange.add_header(
                 "Access-Control-Expose-Headers",
-                "Tercet-Searched-From, Tercet-Next-Offset, Tercet-Deleted-Before, Tercet-Warning",
+                "Tercet-Searched-From, Tercet-Next-Offset, Tercet-Deleted-Before, Tercet-Warning, Tercet-Offset",
             );
             if exchange.request.method == "OPTIONS" {
                 // A browser asks this without the token.

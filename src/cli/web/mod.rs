@@ -7,6 +7,7 @@ mod overview;
 mod parameters;
 mod publish;
 mod publishers;
+mod query;
 mod read;
 mod search;
 mod topics;
@@ -25,6 +26,7 @@ use self::overview::{Overview, Shared};
 use self::parameters::Parameters;
 use self::publish::publish;
 use self::publishers::Publishers;
+use self::query::{Queries, find_service};
 use self::read::{Streams, read};
 use self::topics::Topics;
 use crate::cli::args::WebOptions;
@@ -34,7 +36,7 @@ use crate::cli::interrupt::{Interrupt, exit_at_second, node_signals};
 use crate::cli::output::print_stderr;
 use crate::cli::status::ANSWER_TIMEOUT;
 use crate::cli::{connect, consumer, producer};
-use crate::http::{Exchange, HttpServer, Limits};
+use crate::http::{Exchange, HttpServer, Limits, decode_path};
 
 const LIMITS: Limits = Limits {
     connections_max: 256,
@@ -70,6 +72,7 @@ struct Web {
     consumers: Shared,
     producers: Shared,
     topics: Topics,
+    queries: Queries,
     streams: Arc<Streams>,
 }
 
@@ -86,6 +89,7 @@ pub fn run(options: &WebOptions) -> Outcome {
         consumers: Shared::new(|cluster| Ok(consumer::list_json(&cluster.consumers()?))),
         producers: Shared::new(|cluster| Ok(producer::list_json(&cluster.producers()?))),
         topics: Topics::default(),
+        queries: Queries::default(),
         streams: Arc::clone(&streams),
     };
     let server = HttpServer::start(options.listen, LIMITS, move |exchange| web.serve(exchange));
@@ -123,6 +127,7 @@ impl Web {
             }
             "/v1/events" => &["GET", "HEAD", "POST"],
             "/v1/consumers/retry" => &["POST"],
+            _ if find_service(&path).is_some() => &["POST"],
             _ if page.is_some() => &["GET", "HEAD"],
             _ => return Err(WebError::not_found(&method, &path)),
         };
@@ -135,6 +140,10 @@ impl Web {
             return Ok(exchange.answer("200 OK", kind, content.as_bytes())?);
         }
         let parameters = Parameters::of(&exchange.request)?;
+        if let Some(name) = find_service(&path) {
+            let name = decode_path(name).map_err(WebError::bad_input)?;
+            return self.queries.answer(exchange, name, parameters, &self.publishers.cluster);
+        }
         let answer = match path.as_str() {
             _ if method == "POST" => self.change(exchange, parameters)?,
             "/v1/events" => {

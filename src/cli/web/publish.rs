@@ -53,6 +53,14 @@ impl Source {
         ))
     }
 
+    fn explain_unknown_key(&self) -> WebError {
+        let (name, sequence) = (self.name.escape_debug(), self.sequence);
+        WebError::wrong_sequence(format!(
+            "producer '{name}' has used sequence {sequence}, but the Idempotency-Key is not known, so the event is not stored now; a \
+             new event needs a new sequence"
+        ))
+    }
+
     pub fn explain_difference(&self, difference: &Difference, next: u64) -> WebError {
         if difference.id.is_some() {
             return explain_known_key(difference);
@@ -76,14 +84,7 @@ pub fn publish(
     let (topic, source) = (parameters.take("topic").unwrap_or_default(), Source::take(&mut parameters)?);
     let has_lines = parameters.take_flag("lines")? || topic.is_empty();
     parameters.finish()?;
-    if exchange.request.header("content-encoding").is_some_and(|name| !name.eq_ignore_ascii_case("identity"))
-    {
-        return Err(WebError::new(
-            "415 Unsupported Media Type",
-            "BadInput",
-            "send the body without Content-Encoding",
-        ));
-    }
+    check_encoding(exchange)?;
     if !topic.is_empty() {
         validate_topic(&topic).map_err(|rule| {
             let topic = topic.escape_debug();
@@ -103,23 +104,28 @@ pub fn publish(
         }
         publish_lines(exchange.body(), &topic, source.as_ref(), publishers)?
     } else {
-        let body = read_event(exchange)?;
+        let body = read_body(exchange, "event", EVENT_BODY_BYTES_MAX)?;
         let attributes = id.as_ref().map(|id| (ID_ATTRIBUTE, id.as_bytes()));
         let event = Event::new(&topic, &body).with_attributes(attributes.as_slice());
         let (mut tally, started) = (Tally::default(), Instant::now());
-        let ack = match &source {
+        let (ack, warning) = match &source {
             Some(source) => publishers.publish_named(source, event)?,
-            None => publishers.publish(event)?,
+            None => (publishers.publish(event)?, None),
         };
-        if ack.is_duplicate && id.is_some() {
-            compare_by_id(&event, &ack, source.as_ref(), publishers)?;
-        }
+        tally.warning = match (&source, ack.offset) {
+            _ if !ack.is_duplicate || id.is_none() => warning,
+            (Some(source), None) if warning.is_some() => return Err(source.explain_unknown_key()),
+            _ => compare_by_id(&event, &ack, publishers)?.or(warning),
+        };
         tally.record_sent(started);
         tally.record_ack(&ack, Instant::now());
         tally
     };
     let mut answer = tally.to_json();
     answer["complete"] = true.into();
+    if let Some(warning) = &tally.warning {
+        answer["warning"] = warning.trim_start_matches("warning: ").into();
+    }
     Ok(answer)
 }
 
@@ -143,22 +149,11 @@ fn find_id(exchange: &Exchange, publishers: &Publishers) -> Result<Option<String
 }
 
 /// If the stored event can't be read, the id alone decides.
-fn compare_by_id(
-    event: &Event<'_>,
-    ack: &Ack,
-    source: Option<&Source>,
-    publishers: &Publishers,
-) -> Result<(), WebError> {
-    if let Some(Source { name, sequence }) = source.filter(|_| ack.offset.is_none()) {
-        return Err(WebError::wrong_sequence(format!(
-            "producer '{}' has used sequence {sequence}, but the Idempotency-Key is not known; a new event needs a new sequence",
-            name.escape_debug()
-        )));
-    }
+fn compare_by_id(event: &Event<'_>, ack: &Ack, publishers: &Publishers) -> Result<Option<String>, WebError> {
     let mut duplicates = Duplicates::new(publishers.cluster.clone(), event.topic, "", (ack.sequence, 1));
     duplicates.record_sent(ack.sequence, event);
     duplicates.record_ack(ack);
-    duplicates.compare(true).map(drop).map_err(|difference| explain_known_key(&difference))
+    duplicates.compare(true).map_err(|difference| explain_known_key(&difference))
 }
 
 fn explain_known_key(Difference { offset, .. }: &Difference) -> WebError {
@@ -168,10 +163,22 @@ fn explain_known_key(Difference { offset, .. }: &Difference) -> WebError {
     WebError::new(OTHER_EVENT, "Conflict", text)
 }
 
-fn read_event(exchange: &Exchange) -> Result<Vec<u8>, WebError> {
-    let limit = EVENT_BODY_BYTES_MAX as u64;
+fn check_encoding(exchange: &Exchange) -> Result<(), WebError> {
+    match exchange.request.header("content-encoding") {
+        Some(name) if !name.eq_ignore_ascii_case("identity") => Err(WebError::new(
+            "415 Unsupported Media Type",
+            "BadInput",
+            "send the body without Content-Encoding",
+        )),
+        _ => Ok(()),
+    }
+}
+
+pub fn read_body(exchange: &Exchange, what: &str, bytes_max: usize) -> Result<Vec<u8>, WebError> {
+    check_encoding(exchange)?;
+    let limit = bytes_max as u64;
     let too_large =
-        || WebError::new(TOO_LARGE, "BadInput", format!("the event is larger than {limit} bytes"));
+        || WebError::new(TOO_LARGE, "BadInput", format!("the {what} is larger than {limit} bytes"));
     let length = exchange.request.header("content-length").and_then(|length| length.parse::<u64>().ok());
     if length.is_some_and(|length| length > limit) {
         return Err(too_large());
@@ -283,12 +290,13 @@ pub fn compare(
     event: &Event<'_>,
     ack: &Ack,
     publishers: &Publishers,
-) -> Result<(), WebError> {
+) -> Result<Option<String>, WebError> {
     let sequences = (source.sequence, named.next);
     let mut duplicates = Duplicates::new(publishers.cluster.clone(), event.topic, &source.name, sequences);
     duplicates.record_sent(source.sequence, event);
     duplicates.record_ack(ack);
+    duplicates.record_not_stored(named.publisher.take_not_stored());
     // If the stored event can't be read, for example because retention has deleted it, the sequence alone decides.
-    let compared = duplicates.compare(true).map(drop);
+    let compared = duplicates.compare(true);
     compared.map_err(|difference| source.explain_difference(&difference, named.next))
 }

@@ -87,8 +87,13 @@ impl Publishers {
         slot
     }
 
-    /// Publishes one event under the name of its producer. The cluster stores it once, however often the request comes.
-    pub fn publish_named(&self, source: &Source, event: Event<'_>) -> Result<Ack, WebError> {
+    /// Publishes one event under the name of its producer. The cluster stores it once, however often the request comes. Also returns
+    /// a warning if it is a duplicate that can't be compared.
+    pub fn publish_named(
+        &self,
+        source: &Source,
+        event: Event<'_>,
+    ) -> Result<(Ack, Option<String>), WebError> {
         let slot = self.slot(&source.name);
         let mut slot = slot.lock(&source.name)?;
         loop {
@@ -113,10 +118,10 @@ impl Publishers {
                 Ok(ack) => {
                     let is_known = source.sequence < named.next;
                     let compared =
-                        if is_known { compare(&named, source, &event, &ack, self) } else { Ok(()) };
+                        if is_known { compare(&named, source, &event, &ack, self) } else { Ok(None) };
                     named.next = named.next.max(source.sequence + 1);
                     *slot = Some(named);
-                    return compared.map(|()| ack);
+                    return compared.map(|warning| (ack, warning));
                 }
                 Err(error) if is_refused_here(&error) => {
                     *slot = Some(named);

@@ -96,6 +96,9 @@ pub(super) trait Handler {
     /// There is another leader than before.
     fn on_new_leader(&mut self) {}
 
+    /// A pong or a goodbye has arrived.
+    fn on_notice(&mut self, _: LinkRef, _: &ServerMessage<'_>) {}
+
     /// Every later message except pong, goodbye and reports of the leader.
     fn on_message(
         &mut self,
@@ -618,8 +621,12 @@ impl Links {
                     Flow::Next
                 }
                 _ if !ready => return Ok(Some("its first message is not a hello reply".to_owned())),
-                ServerMessage::Pong { .. } => Flow::Next,
+                ServerMessage::Pong { .. } => {
+                    handler.on_notice(link, &message);
+                    Flow::Next
+                }
                 ServerMessage::Goodbye { text, .. } => {
+                    handler.on_notice(link, &message);
                     return Ok(Some(format!("the node closes the connection: {text}")));
                 }
                 ServerMessage::LeaderUpdate(leader) => {

@@ -263,6 +263,12 @@ impl Publisher {
         engine.queue.requests.may_reopen && matches!(engine.queue.fatal(), Some(Error::Refused { .. }))
     }
 
+    /// The first sequence since the last call that counts as a duplicate, although the node knows that its event is not stored.
+    #[cfg(feature = "cli")]
+    pub(crate) fn take_not_stored(&self) -> Option<u64> {
+        self.handle.lock().ok()?.queue.requests.outbox.not_stored.take()
+    }
+
     /// Makes this publisher usable by several threads at the same time. Acknowledgements that you haven't polled are dropped.
     ///
     /// ```no_run

@@ -71,11 +71,14 @@ pub(super) struct Outbox {
     cursor_bytes: usize,
     awaiting_events: usize,
     awaiting_bytes: usize,
+    /// The first event that a node has answered with [`AckKind::NotStored`].
+    pub(super) not_stored: Option<u64>,
 }
 
 impl Outbox {
     pub(super) const fn new(first: Sequence) -> Self {
         Self {
+            not_stored: None,
             chunks: VecDeque::new(),
             spare: Vec::new(),
             head: 0,
@@ -208,6 +211,9 @@ impl Outbox {
             return Err(NeverSent);
         }
         let from = self.first.0.max(run.first_sequence.0);
+        if run.kind == AckKind::NotStored && from < end {
+            self.not_stored = Some(self.not_stored.map_or(from, |first| first.min(from)));
+        }
         for sequence in from..end {
             let at = (sequence - self.first.0) as usize;
             let slot = &mut self.slots[at];
@@ -222,8 +228,8 @@ impl Outbox {
                 first => first.plus(sequence - run.first_sequence.0),
             };
             // The others are duplicates because the publisher has sent them again.
-            let is_duplicate =
-                run.kind == AckKind::DuplicateId || (run.kind != AckKind::Written && sequence < first_new.0);
+            let is_duplicate = matches!(run.kind, AckKind::DuplicateId | AckKind::NotStored)
+                || (run.kind != AckKind::Written && sequence < first_new.0);
             slot.acked = Some(Acked { offset, is_duplicate });
             if at < self.cursor {
                 self.awaiting_events -= 1;

@@ -13,8 +13,8 @@ use crate::client::filter::Filter;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
 use crate::entry::{AttributesView, EntryKind, EntryView, EventView, next_checked, split_partition};
 use crate::protocol::client::{
-    ClientHelloAccept, ClientMessage, EventRun, ServerMessage, Subscribe, SubscribeFrom, SubscriptionError,
-    SubscriptionErrorCode,
+    ClientHelloAccept, ClientMessage, Entries, EventRun, Events, ServerMessage, Subscribe, SubscribeFrom,
+    SubscriptionError, SubscriptionErrorCode,
 };
 use crate::protocol::frame::{FEATURE_FILTERS, FEATURE_TERMS};
 
@@ -165,6 +165,7 @@ pub(super) struct Feed {
     pub(super) is_subscribed: bool,
     /// Taken bytes that were not returned as credit yet.
     owed_bytes: u32,
+    credit_bytes: u32,
     last: Option<Taken>,
     pub(super) passed: Passed,
     /// Those of the connected node.
@@ -198,6 +199,7 @@ impl Feed {
             subscription: 0,
             is_subscribed: false,
             owed_bytes: 0,
+            credit_bytes: CREDIT_BYTES,
             last: None,
             passed: Passed::default(),
             terms: Vec::new(),
@@ -234,11 +236,27 @@ impl Feed {
         let request = Subscribe {
             subscription: self.subscription,
             from: self.position.map_or(self.from, SubscribeFrom::Offset),
-            credit_bytes: CREDIT_BYTES,
+            credit_bytes: self.credit_bytes,
             filter: if self.filters_alone(links, link) { "" } else { self.filter.text() },
         };
         links.send(link, &ClientMessage::Subscribe(request));
         links.set_silence_limit(link, Some(SILENCE_LIMIT_NS));
+    }
+
+    /// Continues at another offset, on the same connection. False: there is none, or its node is too old.
+    #[cfg(feature = "cli")]
+    pub(super) fn jump(&mut self, links: &mut Links, offset: Offset) -> bool {
+        use crate::protocol::frame::FEATURE_UNSUBSCRIBE;
+        let Some(link) = self.link.filter(|link| links.credit_of(*link).features & FEATURE_UNSUBSCRIBE != 0)
+        else {
+            return false;
+        };
+        links.send(link, &ClientMessage::Unsubscribe { subscription: self.subscription });
+        // The next jump drops what the node has sent ahead.
+        (self.position, self.last, self.credit_bytes) = (Some(offset), None, CREDIT_BYTES / 16);
+        self.subscribe(links, link);
+        links.flush(link);
+        true
     }
 
     /// Whether the node can't apply the filter, and must send all events.
@@ -348,7 +366,7 @@ impl Feed {
             self.unable.clear();
             links.reset_pauses(link);
             self.owed_bytes = self.owed_bytes.saturating_add(self.frame.len() as u32);
-            if self.owed_bytes >= CREDIT_BYTES / 4 {
+            if self.owed_bytes >= self.credit_bytes / 4 {
                 let (subscription, bytes) = (self.subscription, std::mem::take(&mut self.owed_bytes));
                 links.send(link, &ClientMessage::SubscribeCredit { subscription, bytes });
             }
@@ -581,6 +599,13 @@ impl Handler for Feed {
             ServerMessage::SubscriptionError(error) if is_own(error.subscription) => {
                 self.on_error(links, link, error)?;
             }
+            // From before a jump.
+            ServerMessage::Subscribed { subscription, .. }
+            | ServerMessage::Progress { subscription, .. }
+            | ServerMessage::Entries(Entries { subscription, .. })
+            | ServerMessage::Events(Events { subscription, .. })
+            | ServerMessage::SubscriptionError(SubscriptionError { subscription, .. })
+                if *subscription < self.subscription => {}
             _ => links.disconnect(link, "it sent an unexpected message"),
         }
         Ok(Flow::Next)

@@ -2,6 +2,8 @@
 
 mod end;
 mod feed;
+#[cfg(feature = "cli")]
+mod lookup;
 mod passed;
 
 use std::fmt;

@@ -381,21 +381,6 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         ClientMessage::Subscribe(request) => take_subscribe(node, state, stream, request),
         ClientMessage::SubscribeCredit { bytes, .. } => state.credits += u64::from(*bytes),
         ClientMessage::DeleteProducer { request_id, .. } => refuse_deletion(state, stream, *request_id),
-        // An older node, as the features in its hello say.
-        ClientMessage::ListProducers { .. }
-        | ClientMessage::DeleteConsumer { .. }
-        | ClientMessage::DescribeConsumers { .. }
-        | ClientMessage::WindowEnd { .. }
-        | ClientMessage::Work(_)
-        | ClientMessage::ListWorkers { .. }
-        | ClientMessage::Topics { .. }
-        | ClientMessage::Query { .. }
-        | ClientMessage::ListTerms { .. }
-        | ClientMessage::UseProducer { .. }
-        | ClientMessage::OpenWithFilter { .. }
-        | ClientMessage::FindWaiting { .. }
-        | ClientMessage::LatencyQuery { .. }
-        | ClientMessage::Copy { .. } => close(stream),
         ClientMessage::ListMembers { request_id } => {
             let answer = Box::new(list_members(node, state));
             send(stream, &ServerMessage::Members { request_id: *request_id, answer });
@@ -418,6 +403,8 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
             let outcome = transfer(node, state, *to);
             send(stream, &ServerMessage::TransferReply { request_id: *request_id, outcome });
         }
+        // An older node, as the features in its hello say.
+        _ => close(stream),
     }
 }
 

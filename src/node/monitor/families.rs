@@ -312,6 +312,30 @@ pub static FAMILIES: &[Family] = &[
         "The last event in the service's saved state. The log keeps all later ones",
         Source::Counter(names::SERVICE_SAVED_OFFSET, 1.0),
     ),
+    in_unit(
+        BaseUnit::Bytes,
+        gauge(
+            "service_saved",
+            "Size of the service's saved state",
+            Source::Counter(names::SERVICE_SAVED_BYTES, 1.0),
+        ),
+    ),
+    in_unit(
+        BaseUnit::Seconds,
+        gauge(
+            "service_saving",
+            "For how long this node has been saving the service's state; 0 if it doesn't",
+            Source::Counter(names::SERVICE_SAVING_MS, 1e3),
+        ),
+    ),
+    in_unit(
+        BaseUnit::Seconds,
+        gauge(
+            "service_outputs_waiting",
+            "For how long outputs of this node's service have been missing in the log",
+            Source::Counter(names::SERVICE_OUTPUTS_WAITING_MS, 1e3),
+        ),
+    ),
 ];
 
 impl Family {

@@ -299,6 +299,11 @@ wire_messages! {
             /// A line for each consumer or partition. Only the first [`SEARCHED_MAX`] count.
             names: &'a str as name(SEARCHED_BYTES_MAX),
         },
+        /// Changes the limit of remembered ids. Leader only. The reply is `ChangeMemberReply`. Requires the feature
+        /// `FEATURE_CLUSTER_VERSION_6`.
+        SET_IDS_MAX => SetIdsMax { request_id: u64, ids_max: u32 },
+        /// Ends a subscription. It has no reply. Requires the feature `FEATURE_UNSUBSCRIBE`.
+        UNSUBSCRIBE => Unsubscribe { subscription: u32 },
     }
 }
 
@@ -508,7 +513,9 @@ impl<'a> ClientMessage<'a> {
             Self::UseProducer { .. } => (&[Publisher], Permission::None),
             Self::ListTerms { .. } => (&[Publisher, Subscriber], Permission::None),
             // The reader leaves out topics that the client may not read.
-            Self::SubscribeCredit { .. } | Self::Topics { .. } => (&[Subscriber], Permission::None),
+            Self::SubscribeCredit { .. } | Self::Unsubscribe { .. } | Self::Topics { .. } => {
+                (&[Subscriber], Permission::None)
+            }
             Self::ListMembers { .. }
             | Self::LatencyQuery { .. }
             | Self::OffsetAt { .. }
@@ -534,6 +541,7 @@ impl<'a> ClientMessage<'a> {
             Self::ListProducers { .. }
             | Self::TransferLeadership { .. }
             | Self::ChangeMember { .. }
+            | Self::SetIdsMax { .. }
             | Self::AddMember { .. } => (&[Control], Permission::Administer),
         }
     }
@@ -564,6 +572,7 @@ impl<'a> ClientMessage<'a> {
             | Self::ListTerms { request_id }
             | Self::OpenWithFilter { request_id, .. }
             | Self::FindWaiting { request_id, .. }
+            | Self::SetIdsMax { request_id, .. }
             | Self::LatencyQuery { request_id } => *request_id,
             Self::Work(work) => work.request_id,
             Self::Advance(advance) => advance.request_id,
@@ -571,6 +580,7 @@ impl<'a> ClientMessage<'a> {
             | Self::Publish(_)
             | Self::Subscribe(_)
             | Self::SubscribeCredit { .. }
+            | Self::Unsubscribe { .. }
             | Self::UseProducer { .. } => 0,
         }
     }

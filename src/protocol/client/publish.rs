@@ -47,6 +47,9 @@ wire_enum! {
         /// They are not stored, because the events at these offsets have their ids. Zero: the offsets are not known. Only for clients
         /// with the feature `FEATURE_CLUSTER_VERSION_5`.
         DuplicateId = 4,
+        /// They are not stored, and are no duplicates: duplicates of other ids have used up their sequences. Only for clients with
+        /// the feature `FEATURE_NOT_STORED`.
+        NotStored = 5,
     }
 }
 
@@ -55,7 +58,7 @@ wire_enum! {
 pub struct AckRun {
     pub producer_id: ProducerId,
     pub first_sequence: Sequence,
-    /// Offset of the first event; zero only for [`AckKind::DuplicateOffsetUnknown`].
+    /// Offset of the first event; zero if there is none, or it isn't known.
     pub first_offset: Offset,
     /// Number of events, at least one.
     pub count: u32,
@@ -211,7 +214,7 @@ impl WireItem for AckRun {
         let (producer_id, first_sequence, first_offset) = (counter()?, counter()?, counter()?);
         let count = reader.u32().ok().filter(|count| *count > 0)?;
         let kind = AckKind::from_code(reader.u8().ok()?)?;
-        let offset_known = kind != AckKind::DuplicateOffsetUnknown;
+        let offset_known = !matches!(kind, AckKind::DuplicateOffsetUnknown | AckKind::NotStored);
         (offset_known == (first_offset > 0) || kind == AckKind::DuplicateId).then_some(Self {
             producer_id: ProducerId(producer_id),
             first_sequence: Sequence(first_sequence),

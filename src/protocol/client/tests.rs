@@ -284,7 +284,11 @@ fn ack_run() -> impl Strategy<Value = AckRun> {
     (numbers, code(AckKind::from_code)).prop_map(|((producer_id, sequence, offset, count), kind)| AckRun {
         producer_id: ProducerId(producer_id),
         first_sequence: Sequence(sequence),
-        first_offset: Offset(if kind == AckKind::DuplicateOffsetUnknown { 0 } else { offset }),
+        first_offset: Offset(if matches!(kind, AckKind::DuplicateOffsetUnknown | AckKind::NotStored) {
+            0
+        } else {
+            offset
+        }),
         count,
         kind,
     })

@@ -46,6 +46,10 @@ pub const FEATURE_FILTERS: u64 = 16_384;
 pub const FEATURE_USE_PRODUCER: u64 = 32_768;
 /// Feature bit: the node supports cluster version 6, which stores the filters of consumers, and its settings allow it.
 pub const FEATURE_CLUSTER_VERSION_6: u64 = 65_536;
+/// The node knows `Unsubscribe`.
+pub const FEATURE_UNSUBSCRIBE: u64 = 1 << 17;
+/// The client knows `AckKind::NotStored`.
+pub const FEATURE_NOT_STORED: u64 = 1 << 18;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {
@@ -75,7 +79,9 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_TERMS
     | FEATURE_FILTERS
     | FEATURE_USE_PRODUCER
-    | FEATURE_CLUSTER_VERSION_6;
+    | FEATURE_CLUSTER_VERSION_6
+    | FEATURE_UNSUBSCRIBE
+    | FEATURE_NOT_STORED;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.

@@ -116,6 +116,8 @@ kinds! {
     USE_PRODUCER = 0x6c, "use_producer";
     OPEN_WITH_FILTER = 0x6d, "open_with_filter";
     FIND_WAITING = 0x6e, "find_waiting";
+    SET_IDS_MAX = 0x6f, "set_ids_max";
+    UNSUBSCRIBE = 0x70, "unsubscribe";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";
@@ -160,7 +162,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x28 | 0x40..=0x57 | 0x60..=0x6e | 0x80..=0xa5), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x28 | 0x40..=0x57 | 0x60..=0x70 | 0x80..=0xa5), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

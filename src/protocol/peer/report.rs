@@ -34,7 +34,7 @@ pub struct ServiceReport {
     pub offset: Offset,
     /// The first entry that it needs. If it lacks the state: the first entry of the sender's log.
     pub index: LogIndex,
-    /// From the leader: the node that is to save the state.
+    /// The sender, while it saves the state. From the leader also: the node that is to save it.
     pub saver: Option<NodeId>,
     /// The number of that request. A node saves once for each.
     pub request: u64,

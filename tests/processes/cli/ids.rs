@@ -186,3 +186,134 @@ fn import_warns_of_a_small_table() {
     let lines: String = (0..1000).map(|id| format!("{{\"id\":{id}}}\n")).collect();
     publish_lines(&cluster, &lines).expect_code(0).expect_line("for imports, use --producer instead of --id");
 }
+
+fn numbered(ids: impl IntoIterator<Item = u64>) -> String {
+    ids.into_iter().map(|id| format!("{{\"id\":{id}}}\n")).collect()
+}
+
+fn count_duplicates(cluster: &TestCluster, ids: impl IntoIterator<Item = u64>) -> u64 {
+    publish_lines(cluster, &numbered(ids)).expect_code(0).json()["duplicates"].as_u64().expect("a number")
+}
+
+fn start_with_limit(max: u32) -> TestCluster {
+    TestCluster::start_with(1, |settings| (settings.producers.max, settings.producers.names_max) = (100, max))
+}
+
+#[test]
+fn last_ids_are_remembered_after_an_import() {
+    let cluster = start_with_limit(1000);
+    assert_eq!(count_duplicates(&cluster, 10_000..13_000), 0);
+    assert_eq!(count_duplicates(&cluster, 0..1000), 0);
+    assert_eq!(count_duplicates(&cluster, [0]), 1);
+    // Another import leaves half of the limit to the others.
+    assert_eq!(count_duplicates(&cluster, 20_000..23_000), 0);
+    assert_eq!([count_duplicates(&cluster, 500..1000), count_duplicates(&cluster, [499])], [500, 0]);
+}
+
+#[test]
+fn limit_of_ids_can_be_changed() {
+    let mut cluster = start_with_limit(100);
+    let ids = |cluster: &TestCluster, more: &[&str]| {
+        let shown =
+            run(&[&["ids", "--json", "--servers", &cluster.servers()], more].concat()).expect_code(0).json();
+        [&shown["ids"], &shown["ids_max"]].map(|number| number.as_u64().expect("a number"))
+    };
+    assert_eq!(count_duplicates(&cluster, 0..50), 0);
+    assert_eq!(ids(&cluster, &[]), [50, 100]);
+    assert_eq!(ids(&cluster, &["--max", "2000"]), [50, 2000]);
+    assert_eq!(count_duplicates(&cluster, 0..2000), 50);
+    cluster.kill_and_restart();
+    let backup = cluster.path("backup").to_string_lossy().into_owned();
+    run(&["backup", "--servers", &cluster.servers(), "--output", &backup]).expect_code(0);
+    cluster.restore(&backup);
+    assert_eq!(count_duplicates(&cluster, 0..2000), 2000);
+    assert_eq!(ids(&cluster, &[]), [2000, 2000]);
+    ids(&cluster, &["--max", "1000"]);
+    assert_eq!([count_duplicates(&cluster, 500..2000), count_duplicates(&cluster, [499])], [1500, 0]);
+    run(&["ids", "--max", "1000001", "--servers", &cluster.servers()]).expect_code(2);
+
+    let old = TestCluster::start_with(1, |settings| settings.cluster_version_max = 5);
+    run(&["ids", "--max", "5", "--servers", &old.servers()])
+        .expect_code(1)
+        .expect_line("need cluster version 6");
+}
+
+#[test]
+fn used_sequence_is_reported_without_the_log() {
+    let cluster = TestCluster::start_trimmed();
+    publish_lines(&cluster, "{\"id\":1}\n").expect_code(0);
+    let servers = cluster.servers();
+    let publish = |lines: &str| {
+        let arguments = ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--producer", "p"];
+        run_with(&arguments, lines.as_bytes())
+    };
+    publish("{\"id\":1,\"cents\":5}\n").expect_code(2).expect_line("with --keep-first");
+    publish("{\"id\":2,\"cents\":5}\n").expect_code(2).expect_line("line 1 is not in the log");
+    assert_eq!(publish("{\"id\":1}\n").expect_code(0).stderr, "");
+    // Now the node can't know whether the id is new or forgotten.
+    run(&["ids", "--max", "1", "--servers", &servers]).expect_code(0);
+    count_duplicates(&cluster, 10..20);
+    publish("{\"id\":2,\"cents\":5}\n").expect_code(0).expect_line("It is not stored now");
+    assert_eq!(publish("{\"id\":1}\n").expect_code(0).stderr, "");
+}
+
+#[test]
+fn first_event_of_an_id_can_be_kept() {
+    let cluster = TestCluster::start(1);
+    let lines =
+        "{\"id\":1,\"n\":1}\n{\"id\":1,\"n\":2}\n{\"id\":2}\n{\"id\":2}\r\n{\"id\":1,\"n\":3}\n{\"id\":3}\n";
+    let servers = cluster.servers();
+    let arguments =
+        ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--keep-first", "--producer", "p"];
+    let summary = run_with(&arguments, lines.as_bytes()).expect_code(0).text();
+    assert!(summary.contains("3 of them duplicates (2 with another body than the first event)"), "{summary}");
+    let again = run_with(&[&arguments[..], &["--json"]].concat(), lines.as_bytes()).expect_code(0).json();
+    assert_eq!([&again["duplicates"], &again["id_conflicts"]], [6, 2]);
+    cluster.assert_events(b"{\"id\":1,\"n\":1}\n{\"id\":2}\n{\"id\":3}\n");
+}
+
+#[test]
+fn known_ids_are_read_on_one_connection() {
+    let cluster = TestCluster::start(1);
+    count_duplicates(&cluster, 0..30_000);
+    let accepted = || cluster.status()[0]["counters"]["conductor_accepted"].as_u64().expect("a counter");
+    let (servers, before) = (cluster.servers(), accepted());
+    let arguments =
+        ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--window", "7", "--json"];
+    let lines = numbered((0..300).map(|line| line / 2 * 7919 % 30_000)) + "{\"id\":5,\"n\":2}\n";
+    run_with(&arguments, lines.as_bytes())
+        .expect_code(2)
+        .expect_line("line 301: id '5' belongs to another event, at offset 6");
+    // Also for the publisher and the status.
+    assert!(accepted() - before < 10, "{} connections", accepted() - before);
+}
+
+#[test]
+fn ids_are_found_in_ordinary_exports() {
+    let cluster = TestCluster::start(1);
+    let servers = cluster.servers();
+    let arguments = [
+        "publish",
+        "--servers",
+        &servers,
+        "--topic",
+        "t",
+        "--id",
+        "_id.$oid",
+        "--key",
+        "n",
+        "--producer",
+        "p",
+    ];
+    let events = "{\"_id\":{\"$oid\":\"a\"},\"n\":1.0,\"x\":NaN}\n{\"_id\":{\"$oid\":\"b\"},\"n\":1,\"x\":\"\\ud83d\"}\n";
+    let lines = events.replace('\n', "\n\r\n\n");
+    run_with(&arguments, lines.as_bytes()).expect_code(0);
+    let bad = run_with(&arguments, (lines + "{\"_id\":{\"$oid\":\"c\"},\"n\":1.5}\n").as_bytes());
+    bad.expect_code(2)
+        .expect_line("line 7 has no valid key")
+        .expect_line("line 7 is the first")
+        .expect_line("--first-sequence 3");
+    let stored = run(&["subscribe", "--until-end", "--json", "--servers", &servers]).json_lines();
+    assert!(stored.iter().all(|event| event["attributes"][0][1]["text"] == "1"), "{stored:?}");
+    cluster.assert_events(events.as_bytes());
+}

@@ -206,3 +206,35 @@ fn many_topics_are_merged() {
     let rows = topics.map(|topic| (topic.name, topic.events, topic.first_offset, topic.last_offset));
     assert!(rows.eq((0..10_000).map(|number| (name(number), 2, number + 1, number + 10_001))));
 }
+
+#[test]
+fn backup_contains_the_topics_of_deleted_events() {
+    let mut cluster = start();
+    let consume = |cluster: &TestCluster, topic: &str| {
+        run(&[
+            "subscribe",
+            "--consumer",
+            topic,
+            "--topic",
+            topic,
+            "--until-end",
+            "--servers",
+            &cluster.servers(),
+        ])
+    };
+    publish(&cluster, &["rare", "missed"]);
+    ["rare", "missed"].into_iter().for_each(|topic| drop(consume(&cluster, topic).expect_code(0)));
+    fill(&cluster, 1);
+    publish(&cluster, &["missed"]);
+    fill(&cluster, 3);
+    wait_for_removal(&cluster, 200);
+    publish(&cluster, &["rare"]);
+    // The second backup comes from the restored lists.
+    for name in ["first", "second"] {
+        let backup = cluster.path(name).to_string_lossy().into_owned();
+        run(&["backup", "--servers", &cluster.servers(), "--output", &backup]).expect_code(0);
+        cluster.restore(&backup);
+    }
+    assert_eq!(consume(&cluster, "rare").expect_code(0).text(), "rare\n");
+    consume(&cluster, "missed").expect_code(1).expect_line("deleted");
+}

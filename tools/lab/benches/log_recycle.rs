@@ -75,6 +75,7 @@ fn first_entry() -> Result<Entry, Failure> {
         producers_window_ns: 1,
         producers_max: 1,
         producers_names_max: 0,
+        ids_max: 0,
         voters: vec![Member { node_id: NodeId(1), incarnation: Incarnation(0) }],
         learners: Vec::new(),
         addresses: std::collections::BTreeMap::new(),

@@ -170,6 +170,7 @@ pub mod tests {
             producers_window_ns: 1,
             producers_max: 1,
             producers_names_max: 0,
+            ids_max: 0,
             voters: members(voters),
             learners: members(learners),
             addresses: std::collections::BTreeMap::new(),

@@ -24,7 +24,7 @@ pub struct CheckpointSender {
 
 #[derive(Debug)]
 struct Outgoing {
-    image: Arc<[u8]>,
+    image: Arc<Vec<u8>>,
     id: EntryId,
     /// The peer's log starts after it.
     base: LogBase,

@@ -34,7 +34,13 @@ impl<C: Clock> Publishing<C> {
         let original = key.and_then(|key| self.producers.find_id(key));
         let is_own =
             original.is_some_and(|original| (original.producer, original.sequence) == (id, sequence));
-        let kind = if is_own { AckKind::Duplicate } else { AckKind::DuplicateId };
+        // Otherwise it may be that duplicate again, whose id is forgotten by now.
+        let is_new = original.is_none() && (key.is_none() || self.producers.remembers_all_ids());
+        let kind = match () {
+            () if is_own => AckKind::Duplicate,
+            () if is_new => AckKind::NotStored,
+            () => AckKind::DuplicateId,
+        };
         let run = ack_run(id, sequence, original.map_or(Offset::ZERO, |original| original.offset), kind);
         let skipped_at = match admit {
             Admit::Append if original.is_some() => {

@@ -1,6 +1,6 @@
 //! What the leader does for the service.
 
-use super::Batcher;
+use super::{Batcher, has_later_state};
 use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::NodeId;
@@ -17,25 +17,27 @@ const TRANSFER_NS_MAX: u64 = 60 * NS_PER_S;
 /// A successor with a working service is preferred if it lacks at most so many entries.
 const SUCCESSOR_LAG_MAX: u64 = 1000;
 
-/// When the next state is saved, and by whom. All nodes follow the log, so that a new leader doesn't disturb a save.
+/// When the next state is saved, and by whom. A node that has begun to save says so in its reports. It stays the saver
+/// until it fails or disconnects, also under a new leader.
 #[derive(Default)]
 pub(super) struct SaveSchedule {
     /// Bytes of other entries since the last valid state, or since this node's start.
     grown_bytes: u64,
-    /// Until then, a save is in progress or was requested.
-    busy_until_ns: u64,
-    /// The request that no part has followed yet.
+    /// The time of the last request or part, and a pause. Saves that fail must not keep the nodes busy, or end them all at once.
+    /// Older nodes show only by their parts that they save.
+    pause_end_ns: u64,
+    /// The request that no save has followed yet.
     request: Option<(NodeId, u64)>,
     /// The nodes that were asked for the next state.
     asked: Vec<NodeId>,
 }
 
 impl SaveSchedule {
-    pub(super) fn note_applied(&mut self, entry: &Entry, part: Option<&StatePart>, timeout_ns: u64) {
+    pub(super) fn note_applied(&mut self, entry: &Entry, part: Option<&StatePart>, pause_end_ns: u64) {
         match part {
             None => self.grown_bytes += entry.len_bytes() as u64,
             Some(part) if part.is_last() => *self = Self::default(),
-            Some(_) => (self.busy_until_ns, self.request) = (timeout_ns, None),
+            Some(_) => (self.pause_end_ns, self.request) = (pause_end_ns, None),
         }
     }
 }
@@ -59,9 +61,16 @@ impl TransferSchedule {
 impl<C: Clock> Batcher<C> {
     /// Adds the leader's request to this node's report, and passes it to the service if it is for this node.
     pub(super) fn lead_service(&mut self, report: &mut ServiceReport) {
+        let own = self.cx.settings.node_id;
+        let is_saver = |(node, report): (NodeId, &ServiceReport)| node != own && report.saver == Some(node);
+        let has_other_saver = self.service_reports().any(is_saver);
         if self.cx.raft.is_leader() {
             self.open_service();
-            self.choose_saver();
+            if has_other_saver || report.saver.is_some() {
+                self.services.saves.request = None;
+            } else {
+                self.choose_saver();
+            }
             self.transfer_to_service(report);
             if let Some((saver, request)) = self.services.saves.request {
                 (report.saver, report.request) = (Some(saver), request);
@@ -72,9 +81,10 @@ impl<C: Clock> Batcher<C> {
         let leader = self.cx.raft.leader().and_then(|leader| self.peers.find(leader));
         let of_leader =
             leader.and_then(|leader| leader.service.as_ref()).map_or(&*report, |(report, _)| report);
-        if of_leader.saver == Some(self.cx.settings.node_id)
-            && let Some(local) = &mut self.services.local
-        {
+        let Some(local) = &mut self.services.local else { return };
+        if has_other_saver {
+            local.cancel_request();
+        } else if of_leader.saver == Some(own) {
             local.request_save(of_leader.request, self.publishing.producers().applied_index());
         }
     }
@@ -97,7 +107,7 @@ impl<C: Clock> Batcher<C> {
     fn choose_saver(&mut self) {
         use ServiceCondition::{Behind, Paused, Running};
         let (own, now_ns) = (self.cx.settings.node_id, self.cx.now_ns);
-        if now_ns < self.services.saves.busy_until_ns || self.confirmed_commit().is_none() {
+        if now_ns < self.services.saves.pause_end_ns || self.confirmed_commit().is_none() {
             return;
         }
         self.services.saves.request = None;
@@ -117,7 +127,7 @@ impl<C: Clock> Batcher<C> {
         saves.asked.retain(|asked| *asked != node);
         saves.asked.push(node);
         saves.request = Some((node, fold64(self.cx.raft.term().0, now_ns) | 1));
-        saves.busy_until_ns = now_ns + self.services.limits.saver_timeout_ns;
+        saves.pause_end_ns = now_ns + self.services.limits.save_pause_ns;
     }
 
     fn find_reason_to_save(&self, stored: &StoredService<'_>) -> Option<&'static str> {
@@ -132,7 +142,7 @@ impl<C: Clock> Batcher<C> {
         let reached = working.map(|(_, report)| report.offset).max();
         let is_stuck = |(_, report): (NodeId, &ServiceReport)| {
             report.condition == ServiceCondition::Stopped
-                && report.offset.next() >= stored.next_offset
+                && !has_later_state(report, stored)
                 && Some(report.offset) < reached
         };
         match () {

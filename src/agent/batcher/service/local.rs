@@ -1,14 +1,14 @@
 //! This node's service: what it gets from the batcher, what it sends, and its condition.
 
 use super::queries::WaitingQueries;
-use super::save::{Save, log_problem};
-use super::{Batcher, Services};
+use super::save::Save;
+use super::{Batcher, has_later_state};
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::{ReplyTo, SenderCommand};
 use crate::agent::service::{BatcherServiceRings, Orders, Phase, ServiceEvent};
 use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
-use crate::base::ids::{LogIndex, Offset};
+use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::base::service::ServiceCondition;
 use crate::entry::{Entry, SERVICES_SINCE, StatePart};
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
@@ -36,6 +36,8 @@ pub(super) struct LocalService {
     is_confirmed: bool,
     is_ready: bool,
     lag: Lag,
+    /// The output that the log must reach, and since when.
+    awaited_output: (Sequence, u64),
     queries: WaitingQueries,
     /// The number of the leader's last request to save.
     last_request: u64,
@@ -79,6 +81,7 @@ impl LocalService {
             is_confirmed: false,
             is_ready: false,
             lag: Lag::default(),
+            awaited_output: (Sequence::ZERO, 0),
             queries: WaitingQueries::default(),
             last_request: 0,
             save_at: None,
@@ -124,6 +127,20 @@ impl LocalService {
         }
     }
 
+    /// Another node has begun to save.
+    pub(super) const fn cancel_request(&mut self) {
+        self.save_at = None;
+    }
+
+    /// For how long computed outputs have been missing in the log. `written` is the first one that it lacks.
+    fn measure_outputs(&mut self, written: Option<Sequence>, now_ns: u64) -> u64 {
+        let computed = self.rings.progress.next_output();
+        if written.is_none_or(|written| written >= computed.min(self.awaited_output.0)) {
+            self.awaited_output = (computed, now_ns);
+        }
+        now_ns - self.awaited_output.1
+    }
+
     /// The error says why the service answers no queries.
     pub(super) fn query(
         &mut self,
@@ -159,15 +176,18 @@ impl<C: Clock> Batcher<C> {
             match event {
                 ServiceEvent::Answered { number, frame } => {
                     local.queries.finish(number, frame, local.rings.progress.get().2, cx);
+                    continue;
                 }
                 ServiceEvent::Saving(mut started) => {
                     let clocks = [cx.now_ns, publishing.clock().unix_ns()];
                     started.part.save = clocks.into_iter().fold(cx.settings.seed, fold64);
                     (local.save, local.save_at) =
-                        (Some(Save::new(started, services.limits.part_bytes)), None);
+                        (Some(Save::new(started, services.limits.part_bytes, cx.now_ns)), None);
                 }
-                ServiceEvent::Stopped(text) => (local.defect, services.next_update_ns) = (Some(text), 0),
+                // Its state may be wrong, and its outputs may never be written.
+                ServiceEvent::Stopped(text) => (local.defect, local.save) = (Some(text), None),
             }
+            services.next_update_ns = 0;
         }
         work
     }
@@ -181,12 +201,6 @@ impl<C: Clock> Batcher<C> {
             local.save_problem = local.save.take().and_then(|save| save.problem);
             return 1;
         };
-        // The save continues, because the program may only be slow.
-        if due.silent_ns > self.services.limits.saver_timeout_ns {
-            local
-                .save_problem
-                .get_or_insert_with(|| log_problem("the closure of `save` is too slow, or hangs"));
-        }
         self.services.counters.parts_sent_again.add(due.repeated);
         let work = due.parts.len();
         for (part, bytes) in due.parts {
@@ -217,15 +231,32 @@ impl<C: Clock> Batcher<C> {
         if condition == ServiceCondition::Running && (is_behind || next_index <= local.ready_at) {
             condition = ServiceCondition::Behind;
         }
-        local.queries.end_overdue(offset, condition.is_working(), &mut self.cx);
-        let Services { counters, .. } = &self.services;
-        counters.condition.set(condition as u64);
-        counters.offset.set(offset.0);
-        counters.is_starting.set((!local.is_ready).into());
+        local.queries.end_overdue(offset, &mut self.cx);
         let lacks_state = condition == ServiceCondition::LacksState;
-        let index = if lacks_state { self.retention.log_start().index } else { next_index };
-        let name = self.services.local.insert(local).name.clone();
-        ServiceReport { name, condition, offset, index, ..ServiceReport::default() }
+        let report = ServiceReport {
+            name: local.name.clone(),
+            condition,
+            offset,
+            index: if lacks_state { self.retention.log_start().index } else { next_index },
+            saver: local.save.is_some().then_some(self.cx.settings.node_id),
+            request: local.save.as_ref().map_or(0, |_| local.last_request),
+        };
+        self.update_counters(&mut local, &report);
+        self.services.local = Some(local);
+        report
+    }
+
+    fn update_counters(&self, local: &mut LocalService, report: &ServiceReport) {
+        let (counters, now_ns) = (&self.services.counters, self.cx.now_ns);
+        let stored = self.publishing.producers().service();
+        counters.condition.set(report.condition as u64);
+        counters.offset.set(report.offset.0);
+        counters.is_starting.set((!local.is_ready).into());
+        counters.has_later_state.set(stored.is_some_and(|stored| has_later_state(report, &stored)).into());
+        let saving_ms = local.save.as_ref().map(|save| (now_ns - save.started_ns) / NS_PER_MS + 1);
+        counters.saving_ms.set(saving_ms.unwrap_or(0));
+        let waiting_ns = local.measure_outputs(stored.map(|stored| stored.next_output), now_ns);
+        counters.outputs_waiting_ms.set(waiting_ns / NS_PER_MS);
     }
 
     fn find_condition(&self, local: &LocalService, phase: Phase) -> (ServiceCondition, Option<String>) {

@@ -29,6 +29,7 @@ use crate::metrics::{Counters, names, split_text};
 use crate::protocol::client::{QueryOutcome, ServerMessage};
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
 use crate::protocol::peer::{Report, ServiceReport};
+use crate::stream::StoredService;
 
 /// The condition is checked at most so often, and at least every five of these.
 const UPDATE_EVERY_NS: u64 = 10 * NS_PER_MS;
@@ -47,6 +48,11 @@ counter_set!(ServiceCounters {
     saved_at = names::SERVICE_SAVED_AT,
     saved_offset = names::SERVICE_SAVED_OFFSET,
     saved_bytes = names::SERVICE_SAVED_BYTES,
+    // 1 if the service has stopped, and would get past that with the saved state.
+    has_later_state = names::SERVICE_HAS_LATER_STATE,
+    // 0 unless this node saves.
+    saving_ms = names::SERVICE_SAVING_MS,
+    outputs_waiting_ms = names::SERVICE_OUTPUTS_WAITING_MS,
     states_saved = "service_states_saved",
     parts_sent_again = "service_parts_sent_again",
     transfers = "service_transfers",
@@ -91,7 +97,7 @@ impl Services {
     pub fn note_applied(&mut self, entry: &Entry, now_ns: u64) {
         let is_part = entry.header().kind == EntryKind::ServiceState;
         let part = is_part.then(|| entry.view().state_part().ok()).flatten().map(|(part, _)| part);
-        self.saves.note_applied(entry, part.as_ref(), now_ns + self.limits.saver_timeout_ns);
+        self.saves.note_applied(entry, part.as_ref(), now_ns + self.limits.save_pause_ns);
         if part.is_some_and(|part| part.is_last()) {
             self.counters.states_saved.increment();
             self.update_soon();
@@ -126,6 +132,13 @@ impl Services {
         let problem = problem.into_iter().flat_map(|text| split_text(names::SERVICE_PROBLEM, text));
         split_text(names::SERVICE_NAME, &local.name).into_iter().chain(problem).collect()
     }
+}
+
+/// Whether this service has stopped before the saved state. If it could not load a state, it has stopped at that one.
+fn has_later_state(report: &ServiceReport, stored: &StoredService<'_>) -> bool {
+    report.condition == ServiceCondition::Stopped
+        && stored.next_offset > report.offset.next()
+        && stored.saved.next_index > report.index
 }
 
 impl<C: Clock> Batcher<C> {
@@ -171,7 +184,8 @@ impl<C: Clock> Batcher<C> {
 
     fn send_report(&mut self, report: ServiceReport) {
         let Services { report: last, next_report_ns, .. } = &mut self.services;
-        let is_news = (last.condition, last.request) != (report.condition, report.request);
+        let is_news =
+            (last.condition, last.saver, last.request) != (report.condition, report.saver, report.request);
         if is_news || (self.cx.now_ns >= *next_report_ns && report != ServiceReport::default()) {
             *next_report_ns = self.cx.now_ns + REPORT_EVERY_NS;
             for slot in 0..self.peers.len() {

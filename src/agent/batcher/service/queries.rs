@@ -1,22 +1,23 @@
-//! Queries that wait for this node's service. Clients get an answer even if the service hangs.
+//! Queries that wait for this node's service. Those that it has not begun in time go to another node. The others never do,
+//! or one slow query would hold up all nodes.
 
 use std::collections::BTreeMap;
 
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::{BatcherReply, ReplyTo};
-use crate::agent::service::{BatcherServiceRings, QUERIES_MAX, Query};
+use crate::agent::service::{BatcherServiceRings, Claim, QUERIES_MAX, Query};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Offset;
 use crate::protocol::client::{QueryOutcome, ServerMessage};
 
 const BYTES_MAX: usize = 16 << 20;
-/// A query waits so long for its offset. Then the client can ask another node.
+/// A query waits so long for its offset and its turn. Then the client can ask another node.
 const WAIT_NS: u64 = 200 * NS_PER_MS;
 
 struct Waiting {
     /// `None`: the client has its reply, but the service still has the query.
     reply_to: Option<ReplyTo>,
-    offset: Offset,
+    claim: Claim,
     deadline_ns: u64,
     bytes: usize,
 }
@@ -38,13 +39,20 @@ impl WaitingQueries {
         cx: &mut Context,
     ) {
         let (number, deadline_ns, bytes) = (self.last_number + 1, cx.now_ns + WAIT_NS, request.len());
-        let request_id = reply_to.request_id;
-        let query = || Query { number, request_id, offset, deadline_ns, request: request.to_vec() };
+        let (request_id, claim) = (reply_to.request_id, Claim::default());
+        let query = || Query {
+            number,
+            request_id,
+            offset,
+            deadline_ns,
+            request: request.to_vec(),
+            claim: claim.clone(),
+        };
         if self.waiting.len() < QUERIES_MAX
             && self.bytes + bytes <= BYTES_MAX
             && rings.queries.push(query()).is_ok()
         {
-            self.waiting.insert(number, Waiting { reply_to: Some(reply_to), offset, deadline_ns, bytes });
+            self.waiting.insert(number, Waiting { reply_to: Some(reply_to), claim, deadline_ns, bytes });
             (self.last_number, self.bytes) = (number, self.bytes + bytes);
         } else {
             answer_not_yet(reply_to, rings.progress.get().2, cx);
@@ -64,11 +72,10 @@ impl WaitingQueries {
         }
     }
 
-    /// A working service gets more time for queries whose offset it has reached: an answer may take long.
-    pub(super) fn end_overdue(&mut self, applied: Offset, is_working: bool, cx: &mut Context) {
+    pub(super) fn end_overdue(&mut self, applied: Offset, cx: &mut Context) {
         let now_ns = cx.now_ns;
         let overdue = self.waiting.values_mut().take_while(|query| query.deadline_ns <= now_ns);
-        for query in overdue.filter(|query| !is_working || query.offset > applied) {
+        for query in overdue.filter(|query| query.claim.take()) {
             query.reply_to.take().into_iter().for_each(|reply_to| answer_not_yet(reply_to, applied, cx));
         }
     }

@@ -22,8 +22,6 @@ pub(super) struct DueParts {
     pub parts: Vec<(StatePart, Vec<u8>)>,
     /// How many of them were sent before.
     pub repeated: u64,
-    /// For so long, the program has written no part.
-    pub silent_ns: u64,
 }
 
 pub(super) struct Save {
@@ -43,14 +41,13 @@ pub(super) struct Save {
     /// Since when parts are unconfirmed.
     busy_since_ns: u64,
     next_burst_ns: u64,
-    /// Since when the save waits for the program.
-    silent_since_ns: Option<u64>,
+    pub(super) started_ns: u64,
     /// Why the program has failed.
     pub(super) problem: Option<String>,
 }
 
 impl Save {
-    pub(super) fn new(StartedSave { part, pieces }: StartedSave, part_bytes: usize) -> Self {
+    pub(super) fn new(StartedSave { part, pieces }: StartedSave, part_bytes: usize, started_ns: u64) -> Self {
         Self {
             next: part,
             pieces: Some(pieces),
@@ -62,7 +59,7 @@ impl Save {
             credit_bytes: 0,
             busy_since_ns: 0,
             next_burst_ns: 0,
-            silent_since_ns: None,
+            started_ns,
             problem: None,
         }
     }
@@ -122,13 +119,10 @@ impl Save {
         if is_lost || sent == 0 {
             self.resend_ns = now_ns + RESEND_NS;
         }
-        let is_silent = self.pieces.is_some() && self.unconfirmed.is_empty();
-        self.silent_since_ns = is_silent.then(|| self.silent_since_ns.unwrap_or(now_ns));
         let first = if is_lost { 0 } else { sent };
         Some(DueParts {
             parts: self.unconfirmed.range(first..).cloned().collect(),
             repeated: (sent - first) as u64,
-            silent_ns: self.silent_since_ns.map_or(0, |since_ns| now_ns - since_ns),
         })
     }
 
@@ -147,18 +141,14 @@ impl Save {
                 }
                 SavePiece::End(Ok(())) => self.pieces = None,
                 SavePiece::End(Err(text)) => {
-                    self.problem = Some(log_problem(&text));
+                    let problem =
+                        format!("cannot save the service's state: {text}; the log grows until a save works");
+                    tracing::error!("{problem}");
+                    self.problem = Some(problem);
                     return None;
                 }
             }
         }
         Some(())
     }
-}
-
-/// Returns the line that it has logged.
-pub(super) fn log_problem(reason: &str) -> String {
-    let problem = format!("cannot save the service's state: {reason}; the log grows until a save works");
-    tracing::error!("{problem}");
-    problem
 }

@@ -43,3 +43,35 @@ fn request_with_a_known_key_is_stored_once() {
     assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("not UTF-8"), "{answer}");
     cluster.assert_events(b"order\n");
 }
+
+#[test]
+fn corrected_request_is_refused_without_the_log() {
+    let cluster = TestCluster::start_trimmed();
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    let post = |query: &str, key: &str, body: &str| {
+        read(web.send(
+            "POST",
+            &format!("/v1/events?topic=t{query}"),
+            &[("Idempotency-Key", key)],
+            body.as_bytes(),
+        ))
+        .0
+    };
+    assert_eq!([post("", "a", "order"), post("&producer=p&sequence=1", "a", "other order")], [200, 422]);
+    for query in ["", "&lines=true"] {
+        assert_eq!(
+            web.post(&format!("/v1/events?topic=t&producer=p&sequence=1{query}"), "other order").0,
+            409
+        );
+    }
+    assert_eq!(post("&producer=p&sequence=1", "a", "order"), 200);
+    // Now the node can't know whether an id is new or forgotten.
+    crate::cluster::run(&["ids", "--max", "1", "--servers", &cluster.servers()]).expect_code(0);
+    assert_eq!([post("", "b", "order"), post("&producer=p&sequence=1", "a", "order")], [200, 200]);
+    let line = r#"{"topic":"t","body":"x","attributes":[["tercet.id",{"text":"c"}]]}"#;
+    let (status, answer) = web.post("/v1/events?producer=p&sequence=1", line);
+    assert!(
+        status == 200 && answer["warning"].as_str().is_some_and(|text| text.contains("not stored now")),
+        "{answer}"
+    );
+}

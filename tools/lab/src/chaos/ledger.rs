@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use serde_json::json;
@@ -16,13 +17,14 @@ use super::{Args, CALM_MAX, NODES, plan};
 use crate::harness::cluster::{Cluster, Node, Plan, TIMEOUT};
 use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
-use crate::services::WITH_LEDGER;
 use crate::services::ledger::LEDGER;
+use crate::services::{WITH_LEDGER, WITH_SLOW_LEDGER};
 
 /// The reader needs some of the log after a fault.
 const RETENTION_BYTES: u64 = 64 << 20;
 /// The faults are divided into so many phases.
 const PHASES: u32 = 5;
+const SLOW_QUERY_PAUSE: Duration = Duration::from_secs(10);
 
 struct Run<'a> {
     args: &'a Args,
@@ -35,7 +37,7 @@ pub(super) fn run(args: &Args, lab: PathBuf, seed: u64, interrupt: &Interrupt) -
     let (segment_bytes, retention_bytes) = (Some(SEGMENT_BYTES_MIN), Some(RETENTION_BYTES));
     // Proxies exist from the start. So the last node is removed first, and added later.
     let mut plan = Plan { nodes: NODES + 1, segment_bytes, retention_bytes, ..plan(args, lab) };
-    plan.program[1] = WITH_LEDGER.into();
+    plan.program[1] = if args.slow { WITH_SLOW_LEDGER } else { WITH_LEDGER }.into();
     let injector = Injector::new(Prng::new(seed), args.calm.unwrap_or(CALM_MAX));
     let mut run = Run { args, cluster: Cluster::start(&plan, interrupt)?, injector, interrupt };
     let reference = run.run_phases().inspect_err(|_| {
@@ -45,17 +47,27 @@ pub(super) fn run(args: &Args, lab: PathBuf, seed: u64, interrupt: &Interrupt) -
         (run.injector.counts.values().sum::<u64>(), reference.offsets.len(), reference.outputs);
     let [saved, loaded] = ["to save the service's state", "has loaded its state"]
         .map(|line| run.cluster.nodes.iter().map(|node| node.count_in_log(line)).sum::<usize>());
+    let statuses = run.cluster.statuses(&run.cluster.ids())?;
+    let first_offset =
+        statuses.iter().map(|status| status.first_offset.unwrap_or(reference.next_offset)).min().unwrap_or(0);
+    if orders as u64 * u64::from(args.size) > 16 * RETENTION_BYTES && first_offset < reference.next_offset / 2
+    {
+        return Err(LabError::Violation(format!(
+            "the log is not trimmed: it starts at offset {first_offset}"
+        )));
+    }
     if args.json {
         println!(
             "{}",
-            json!({ "seed": seed, "faults_injected": faults, "orders": orders, "saves": saved, "loads": loaded })
+            json!({ "seed": seed, "faults_injected": faults, "orders": orders, "saves": saved, "loads": loaded, "first_offset": first_offset })
         );
     } else {
         println!(
             "seed {seed}: {faults} faults; {saved} saves were requested, and {loaded} states were loaded"
         );
         println!(
-            "{orders} orders are stored once; {outputs} outputs and the balances of all nodes equal the reference"
+            "{orders} orders are stored once; {outputs} outputs and the balances of all nodes equal the reference; the log starts at offset {first_offset} of {}",
+            reference.next_offset - 1
         );
     }
     Ok(ExitCode::SUCCESS)
@@ -92,7 +104,17 @@ impl Run<'_> {
     ) -> LabResult<Reference> {
         let orders =
             Orders::start(&self.cluster.client()?, reference, self.args.rate, self.args.size as usize)?;
+        let (mut ledger, (working, ended)) = (self.cluster.client()?.service(LEDGER)?, channel::<()>());
+        let is_slow = self.args.slow;
+        let asker = std::thread::spawn(move || {
+            while is_slow && ended.recv_timeout(SLOW_QUERY_PAUSE) == Err(RecvTimeoutError::Timeout) {
+                // A fault can end it.
+                let _ = ledger.query("slow", Some(0));
+            }
+        });
         work(self, &orders)?;
+        drop(working);
+        asker.join().map_err(|_| LabError::Failed("a client has panicked".to_owned()))?;
         let reference = orders.finish()?;
         let expected: Vec<String> = reference.balances.iter().map(u64::to_string).collect();
         for node in &self.cluster.nodes {

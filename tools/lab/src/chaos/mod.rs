@@ -83,6 +83,9 @@ pub struct Args {
     /// Run a ledger in the nodes, with retention. Three publishers send each order with an id. Nodes are replaced, added and restored
     #[arg(long, conflicts_with_all = ["writers", "readers", "workers"])]
     ledger: bool,
+    /// With --ledger: some queries take 8 s, and some saves 4 or 12 s
+    #[arg(long, requires = "ledger")]
+    slow: bool,
     /// Give nodes and clients certificates
     #[arg(long)]
     tls: bool,

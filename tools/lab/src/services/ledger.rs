@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Read, Write};
+use std::thread::sleep;
+use std::time::Duration;
 
 use tercet::{Event, Outputs, Service, StoredEvent};
 
@@ -18,6 +20,10 @@ pub enum Defect {
     /// At a transfer that it can't read.
     Aborts,
     AbortsInSave,
+    /// At a query that it can't read.
+    AbortsInQuery,
+    /// It needs 8 s for a query that it can't read. Some copies take 4 s, and some closures 12 s.
+    IsSlow,
 }
 
 #[derive(Default)]
@@ -51,9 +57,9 @@ impl Service for Ledger {
         }
         let [order, from, to, amount] = match (read_numbers(event.body), self.defect) {
             (Some(numbers), _) => numbers,
-            (None, None | Some(Defect::AbortsInSave)) => return Err("not a transfer".into()),
             (None, Some(Defect::Panics)) => panic!("not a transfer"),
             (None, Some(Defect::Aborts)) => std::process::abort(),
+            (None, _) => return Err("not a transfer".into()),
         };
         let left = self.balance(from).checked_sub(amount).ok_or("not enough money")?;
         self.balances.insert(from, left);
@@ -63,6 +69,11 @@ impl Service for Ledger {
 
     /// The balances of so many accounts, from 0 on.
     fn query(&self, request: &[u8]) -> Vec<u8> {
+        match (read_numbers::<1>(request), self.defect) {
+            (None, Some(Defect::AbortsInQuery)) => std::process::abort(),
+            (None, Some(Defect::IsSlow)) => sleep(Duration::from_secs(8)),
+            _ => {}
+        }
         let [count] = read_numbers(request).unwrap_or_default();
         (0..count).map(|account| self.balance(account).to_string()).collect::<Vec<_>>().join(" ").into_bytes()
     }
@@ -72,7 +83,10 @@ impl Service for Ledger {
             return Box::new(|_| std::process::abort());
         }
         let balances = self.balances.clone();
+        let draw = matches!(self.defect, Some(Defect::IsSlow)).then(|| self.balance(0) % 3);
+        sleep(Duration::from_secs(if draw == Some(0) { 4 } else { 0 }));
         Box::new(move |out| {
+            sleep(Duration::from_secs(if draw == Some(1) { 12 } else { 0 }));
             balances.iter().try_for_each(|(account, balance)| writeln!(out, "{account} {balance}"))
         })
     }

@@ -9,6 +9,7 @@ use self::ledger::{Defect, LEDGER, Ledger};
 use self::probe::{PROBE, Probe};
 
 pub const WITH_LEDGER: &str = "tercet+ledger";
+pub const WITH_SLOW_LEDGER: &str = "tercet+slow-ledger";
 pub const WITH_PROBE: &str = "tercet+probe";
 
 /// What the program with this name adds to a node.
@@ -22,6 +23,10 @@ pub fn find_program(name: &str) -> Option<ExtendNode> {
         "tercet+ledger-that-aborts-in-save" => {
             |node| node.service(LEDGER, || Ledger::with_defect(Defect::AbortsInSave))
         }
+        "tercet+ledger-that-aborts-in-query" => {
+            |node| node.service(LEDGER, || Ledger::with_defect(Defect::AbortsInQuery))
+        }
+        WITH_SLOW_LEDGER => |node| node.service(LEDGER, || Ledger::with_defect(Defect::IsSlow)),
         WITH_PROBE => |node| node.service(PROBE, Probe::default),
         _ => return None,
     })

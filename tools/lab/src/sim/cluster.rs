@@ -123,7 +123,8 @@ impl Cluster {
             programs: programs.collect(),
             workers: plan.has(Feature::Workers).then(workers),
             inputs: Inputs::default(),
-            operator: Operator::new(shape.nodes, net(OPERATOR), prng(OPERATOR), transfers_leadership),
+            operator: Operator::new(shape.nodes, net(OPERATOR), prng(OPERATOR), transfers_leadership)
+                .with_ids(plan.has(Feature::Ids)),
             backup: plan.has(Feature::Restore).then(|| Backup::new(shape.nodes, net(BACKUP), prng(BACKUP))),
             adversary,
             invariants: Invariants::new(is_durable, shape.batcher, shape.segment_bytes, shape.retention),

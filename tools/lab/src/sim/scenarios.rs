@@ -1,6 +1,8 @@
 //! Scenarios: profiles with a script in place of random faults, for states that need several steps in order. The seed only
 //! varies delays and events. A script that does not reach its state fails.
 
+use std::sync::atomic::Ordering;
+
 use super::cluster::Cluster;
 use super::coverage::rare;
 use super::disk::Fault;
@@ -159,6 +161,22 @@ pub(super) const SCENARIOS: &[Profile] = &[
         },
         script: Some(interrupt_saves),
         reaches: &["service_part_sent_again", "service_state_loaded"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "slow-save",
+        about: "the closure of a save waits while leaders change, and then its node dies",
+        features: &[Feature::Service],
+        adjust: |plan| {
+            plan.shape.batcher.service.growth_bytes_min = 4 << 10;
+            plan.shape
+                .service
+                .iter()
+                .for_each(|(_, record)| record.holds_saves.store(true, Ordering::Relaxed));
+            plan.publishers.truncate(1);
+        },
+        script: Some(hold_save),
+        reaches: &["service_state_saved"],
         ..Profile::PLAIN
     },
     Profile {
@@ -436,6 +454,31 @@ fn interrupt_saves(cluster: &mut Cluster) -> Result<(), Violation> {
         }
     }
     Ok(())
+}
+
+fn hold_save(cluster: &mut Cluster) -> Result<(), Violation> {
+    let Some((_, record)) = cluster.shape.service.clone() else { return Ok(()) };
+    let (saves, pause_ns) =
+        (|| record.saves.load(Ordering::Relaxed), cluster.shape.batcher.service.save_pause_ns);
+    cluster.reach("a save", |_| saves() > 0)?;
+    for place in 0..3 {
+        cluster.transfer_to(place)?;
+        cluster.run_for(pause_ns / 2)?;
+    }
+    if saves() > 1 {
+        return Err(Violation::new("a node stays the saver", format!("`save` was called {} times", saves())));
+    }
+    let is_saver = |node: &&mut SimNode| {
+        node.serving().is_some_and(|at| at.batcher.service_report().0.saver == Some(node.id))
+    };
+    let restart_at_ns = cluster.now_ns() + 2 * pause_ns;
+    for node in cluster.nodes.iter_mut().filter(is_saver) {
+        node.crash(Crash::Killed);
+        node.restart_at_ns = Some(restart_at_ns);
+    }
+    record.holds_saves.store(false, Ordering::Relaxed);
+    cluster.run_for(pause_ns)?;
+    cluster.reach("another saver", |_| saves() > 1)
 }
 
 fn stall_reads_of_leader(cluster: &mut Cluster) -> Result<(), Violation> {

@@ -25,7 +25,7 @@ pub(super) fn add_service(shape: &mut Shape, kind: ServiceKind, prng: &mut Prng)
         // The closure runs on the same thread, so it must never wait.
         parts_ahead: 128,
         growth_bytes_min: [16 << 10, 128 << 10, 1 << 20][prng.below(3) as usize],
-        saver_timeout_ns: prng.between(1500, 3000) * NS_PER_MS,
+        save_pause_ns: prng.between(1500, 3000) * NS_PER_MS,
     };
 }
 

@@ -82,6 +82,24 @@ fn node_outlives_saves_that_abort() {
 }
 
 #[test]
+fn query_that_aborts_ends_only_one_node() {
+    let mut plan = Plan { segment_bytes: Some(8 << 20), ..Plan::new(LAB.into()) };
+    plan.program[1] = "tercet+ledger-that-aborts-in-query".into();
+    let mut cluster = Cluster::start(&plan, &Interrupt::default()).unwrap();
+    let mut ledger = cluster.client().unwrap().with_timeout(4 * TIMEOUT).service(LEDGER).unwrap();
+    let error = ledger.query("poison", None).unwrap_err();
+    assert!(error.is_temporary() && error.to_string().contains("ended during the query"), "{error}");
+    assert_eq!(ledger.query("1", None).unwrap(), b"100");
+    // A node that has died between two queries has begun none.
+    for id in cluster.ids() {
+        restart_ended_nodes(&mut cluster);
+        ledger.query("1", None).unwrap();
+        cluster.kill(id).unwrap();
+        assert_eq!(ledger.query("1", Some(0)).unwrap(), b"100");
+    }
+}
+
+#[test]
 fn pitfall_68_and_69_and_70_ledgers_equal_the_reference() {
     let output =
         Command::new(LAB).args(["chaos", "--ledger", "--duration", "5s", "--rate", "200"]).output().unwrap();

@@ -310,9 +310,8 @@ pub fn checkpoint(bytes: &[u8]) {
         // A decoded producer needs more memory than its encoding.
         let memory = 64 * read.producers.len() + (64 << 10);
         let configuration = read.configuration().unwrap();
-        let (names_max, version) = (configuration.producers_names_max, configuration.cluster_version);
         let state = with_memory_limit("producers", memory, || {
-            Producers::decode_state(&read.producers, names_max, version)
+            Producers::decode_state(&read.producers, &configuration)
         });
         if let Ok(producers) = state {
             let mut again = Vec::new();

@@ -421,6 +421,8 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::UseProducer { name: "publish-1" }),
         ("", ClientMessage::OpenWithFilter { request_id: 5, name: "mailer", filter: "orders.*" }),
         ("", ClientMessage::FindWaiting { request_id: 5, names: "mailer" }),
+        ("", ClientMessage::SetIdsMax { request_id: 5, ids_max: 300_000 }),
+        ("", ClientMessage::Unsubscribe { subscription: 1 }),
         ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
         (
             "",

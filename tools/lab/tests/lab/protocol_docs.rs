@@ -56,6 +56,7 @@ fn configuration() -> Configuration {
         producers_window_ns: 86_400_000_000_000,
         producers_max: 100_000,
         producers_names_max: 0,
+        ids_max: 0,
         voters: vec![member(1), member(2), member(3)],
         learners: vec![],
         addresses: std::collections::BTreeMap::new(),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{End, Invariant};
 use crate::sim::workload::{Ack, id_of, is_consumer, producer_name, topic_of};
 use tercet::base::ids::{Offset, ProducerId, Sequence};
-use tercet::entry::ID_ATTRIBUTE;
+use tercet::entry::{ID_ATTRIBUTE, IDS_MAX_SINCE};
 use tercet::protocol::client::AckKind;
 
 /// A topic and an id.
@@ -50,6 +50,13 @@ impl Invariant for Ids {
     }
 
     fn check_ack(&mut self, ack: &Ack) -> Result<(), String> {
+        // A publisher here repeats a sequence only with the same event.
+        if ack.kind == AckKind::NotStored {
+            return Err(format!(
+                "p{} sequence {} is a duplicate, but counts as a new event",
+                ack.producer, ack.sequence
+            ));
+        }
         self.duplicates.extend((ack.kind == AckKind::DuplicateId).then_some(*ack));
         Ok(())
     }
@@ -81,10 +88,18 @@ impl Invariant for Ids {
 
 /// The events with ids, and their producers and sequences. It follows the rules of the table, with a simple list.
 fn find_stored(end: &End) -> Result<BTreeMap<Offset, (Id, Source)>, String> {
-    let (mut stored, mut rows_max) = (BTreeMap::new(), 0);
+    let (mut stored, mut rows_max, mut own_max) = (BTreeMap::new(), 0, 0);
     let mut remembered: Vec<(Id, ProducerId)> = Vec::new();
     for entry in end.log() {
-        rows_max = entry.configuration().map_or(rows_max, |it| it.producers_names_max as usize);
+        if let Ok(it) = entry.configuration() {
+            let max = if it.ids_max > 0 { it.ids_max } else { it.producers_names_max } as usize;
+            (rows_max, own_max) = if it.cluster_version >= IDS_MAX_SINCE {
+                (max + max / 2, max)
+            } else {
+                (max, max.div_ceil(2))
+            };
+            remembered.drain(..remembered.len().saturating_sub(rows_max));
+        }
         let Ok(events) = entry.events() else { continue };
         for (offset, event) in &events {
             let producer = events.producers().get(event.producer_slot).ok_or("an event has no producer")?;
@@ -97,7 +112,7 @@ fn find_stored(end: &End) -> Result<BTreeMap<Offset, (Id, Source)>, String> {
             }
             if remembered.len() == rows_max {
                 let own: Vec<_> = (0..rows_max).filter(|at| remembered[*at].1 == producer.id).collect();
-                remembered.remove(if 2 * own.len() >= rows_max { own[0] } else { 0 });
+                remembered.remove(if own.len() >= own_max { own[0] } else { 0 });
             }
             remembered.push((id.clone(), producer.id));
             stored.insert(offset, (id, (producer.name.to_owned(), event.sequence.0)));

@@ -1,11 +1,12 @@
-//! The thread of a simulated node's service. It is sometimes slow, and sometimes hangs.
+//! The thread of a simulated node's service. It is sometimes slow, and sometimes hangs. So is the closure of a save.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::assemble::Site;
 use super::clock::LocalClock;
-use crate::sim::workload::plan_counter;
+use crate::sim::workload::{ServiceRecord, plan_counter};
 use tercet::agent::Agent;
 use tercet::agent::control::{CommitTail, Control};
 use tercet::agent::ring::WakeHandle;
@@ -18,6 +19,13 @@ use tercet::base::prng::Prng;
 /// Loading that needs more reads than this never ends.
 const READS_MAX: u64 = 100_000;
 
+type Closure = Box<dyn FnOnce() + Send>;
+
+thread_local! {
+    /// The closure of the save that the last step has begun.
+    static BEGUN: Cell<Option<Closure>> = Cell::default();
+}
+
 pub struct SimService {
     pub runner: ServiceRunner,
     wake: WakeHandle,
@@ -27,6 +35,11 @@ pub struct SimService {
     delay_ns: u64,
     /// It hangs at most once after each start, so that every run can end.
     hangs_at_ns: Option<u64>,
+    /// The closure of a save, and when it runs.
+    save: Option<(Closure, u64)>,
+    /// How long the first closure after each start waits.
+    save_delay_ns: u64,
+    record: Arc<ServiceRecord>,
     prng: Prng,
 }
 
@@ -38,13 +51,13 @@ impl SimService {
         control: &Control,
     ) -> Option<(Self, (String, BatcherServiceRings), ReaderServiceRings)> {
         let (kind, record) = site.shape.service.clone()?;
-        let (plan, is_woken) = (plan_counter(kind, record), Arc::new(AtomicBool::new(false)));
+        let (plan, is_woken) = (plan_counter(kind, Arc::clone(&record)), Arc::new(AtomicBool::new(false)));
         let flag = Arc::clone(&is_woken);
         let wake = WakeHandle::new(move || flag.store(true, Ordering::Relaxed));
         let (of_batcher, of_reader, rings) =
             service_rings([WakeHandle::none(), WakeHandle::none(), wake.clone()], commit_tail.clone());
         let run_save: RunSave = |write| {
-            write();
+            BEGUN.set(Some(write));
             Ok(())
         };
         let (name, limits) = (plan.name.clone(), site.shape.batcher.service);
@@ -53,12 +66,40 @@ impl SimService {
         let (mut prng, now_ns) = (Prng::new(!site.seed), site.world.borrow().now_ns());
         let delay_ns = [50_000, NS_PER_MS, 20 * NS_PER_MS][prng.below(3) as usize];
         let hangs_at_ns = prng.chance(150_000).then(|| now_ns + prng.below(3 * NS_PER_S));
-        let service = Self { runner, wake, is_woken, due_ns: Some(now_ns), delay_ns, hangs_at_ns, prng };
+        let hangs_at_ns = hangs_at_ns.filter(|_| !record.holds_saves.load(Ordering::Relaxed));
+        let (due_ns, save_delay_ns) =
+            (Some(now_ns), if prng.chance(150_000) { prng.below(4 * NS_PER_S) } else { 0 });
+        let service = Self {
+            runner,
+            wake,
+            is_woken,
+            due_ns,
+            delay_ns,
+            hangs_at_ns,
+            save: None,
+            save_delay_ns,
+            record,
+            prng,
+        };
         Some((service, (name, of_batcher), of_reader))
     }
 
-    pub(super) const fn due_ns(&self) -> Option<u64> {
-        self.due_ns
+    pub(super) fn due_ns(&self) -> Option<u64> {
+        self.due_ns.into_iter().chain(self.save.as_ref().map(|(_, at_ns)| *at_ns)).min()
+    }
+
+    /// Returns whether a closure has run.
+    fn run_save(&mut self, now_ns: u64) -> bool {
+        if let Some(write) = BEGUN.take() {
+            self.save = Some((write, now_ns + std::mem::take(&mut self.save_delay_ns)));
+        }
+        match self.save.take_if(|(_, at_ns)| *at_ns <= now_ns) {
+            Some((write, _)) if self.record.holds_saves.load(Ordering::Relaxed) => {
+                self.save = Some((write, now_ns + 100 * NS_PER_MS));
+                false
+            }
+            due => due.map(|(write, _)| write()).is_some(),
+        }
     }
 
     /// If another agent has woken it, it runs soon after this time.
@@ -78,12 +119,12 @@ impl SimService {
     ) -> bool {
         self.note_wake(now_ns);
         if self.due_ns.is_none_or(|due_ns| due_ns > now_ns) {
-            return false;
+            return self.run_save(now_ns);
         }
         if self.hangs_at_ns.take_if(|at_ns| *at_ns <= now_ns).is_some() {
             self.wake.announce_awake();
             self.due_ns = Some(now_ns + self.prng.below(5 * NS_PER_S));
-            return false;
+            return self.run_save(now_ns);
         }
         let (own_ns, mut reads) = (clock.at(now_ns), 0);
         let mut wait = || {
@@ -104,6 +145,7 @@ impl SimService {
         if self.is_woken.swap(false, Ordering::Relaxed) {
             self.due_ns = Some(now_ns + 1);
         }
+        self.run_save(now_ns);
         true
     }
 }

@@ -108,6 +108,7 @@ impl Shape {
             producers_window_ns: self.producers_window_ns,
             producers_max: 1000,
             producers_names_max: if self.remembers_names { self.names_max } else { 0 },
+            ids_max: 0,
             voters,
             learners: Vec::new(),
             addresses: BTreeMap::new(),

@@ -1,5 +1,5 @@
 //! The operator transfers leadership now and then, as `tercet transfer` does, and adds and removes members. It also
-//! replaces members whose disks were lost, as `tercet member replace` does, until the new disks vote.
+//! replaces members whose disks were lost, as `tercet member replace` does, until the new disks vote. And it changes the limit of ids.
 
 use super::link::Link;
 use crate::sim::net::SimNet;
@@ -22,6 +22,7 @@ pub enum Job {
     Transfer(NodeId),
     Add(NodeId),
     Change(MemberChange),
+    SetIdsMax(u32),
 }
 
 enum Step {
@@ -53,6 +54,7 @@ pub struct Operator {
     /// With a connection: the timeout of the request. Without one: the time of the next request.
     deadline_ns: u64,
     transfers_leadership: bool,
+    sets_ids_max: bool,
     pub counts: OperatorCounts,
 }
 
@@ -69,8 +71,14 @@ impl Operator {
             request_id: 0,
             deadline_ns: 400 * NS_PER_MS,
             transfers_leadership,
+            sets_ids_max: false,
             counts: OperatorCounts::default(),
         }
+    }
+
+    #[must_use]
+    pub fn with_ids(self, sets_ids_max: bool) -> Self {
+        Self { sets_ids_max, ..self }
     }
 
     #[must_use]
@@ -80,7 +88,7 @@ impl Operator {
 
     /// Stops the transfers. It still replaces lost disks.
     pub fn stop_transfers(&mut self) {
-        self.transfers_leadership = false;
+        (self.transfers_leadership, self.sets_ids_max) = (false, false);
     }
 
     /// Handles replies and begins a request if one is due. `to_replace` has the new disks that do not vote yet, and `changes`
@@ -133,6 +141,9 @@ impl Operator {
             // A replaced disk may belong to a node that is no member, so both need their turn.
             _ if !changes.is_empty() && (!has_other_job || self.prng.chance(500_000)) => {
                 Some(changes[self.prng.below(changes.len() as u64) as usize])
+            }
+            [] if self.sets_ids_max && self.prng.chance(250_000) => {
+                Some(Job::SetIdsMax(self.prng.between(5, 80) as u32))
             }
             [] if self.transfers_leadership => Some(Job::Transfer(self.random_node())),
             [] => None,
@@ -194,6 +205,7 @@ impl Operator {
                 link.send(&ClientMessage::TransferLeadership { request_id, to });
             }
             Job::Change(change) => link.send(&ClientMessage::ChangeMember { request_id, change }),
+            Job::SetIdsMax(ids_max) => link.send(&ClientMessage::SetIdsMax { request_id, ids_max }),
             Job::Add(node) => {
                 let (client, peer) = (client_address(node).to_string(), peer_address(node).to_string());
                 link.send(&ClientMessage::AddMember { request_id, node, client: &client, peer: &peer });
@@ -218,6 +230,7 @@ impl Operator {
 
     fn changed(&mut self, outcome: &ChangeOutcome<'_>) -> Step {
         match outcome {
+            ChangeOutcome::Done if matches!(self.job, Some(Job::SetIdsMax(_))) => Step::Leave,
             ChangeOutcome::Done => {
                 let kind = match self.job {
                     Some(Job::Change(change)) => Some(change.kind),

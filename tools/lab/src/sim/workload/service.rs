@@ -5,7 +5,7 @@ use std::error::Error;
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::io::{self, Read, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -34,6 +34,10 @@ pub struct ServiceRecord {
     difference: Mutex<Option<String>>,
     created: AtomicU64,
     pub loaded: AtomicU64,
+    /// Calls of `save`.
+    pub saves: AtomicU64,
+    /// Their closures wait, and no service hangs in another way.
+    pub holds_saves: AtomicBool,
 }
 
 impl ServiceRecord {
@@ -102,6 +106,7 @@ impl Service for Counter {
     }
 
     fn save(&self) -> Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send> {
+        self.record.saves.fetch_add(1, Ordering::Relaxed);
         let (offset, balances) = (self.offset, self.balances.clone());
         Box::new(move |out| {
             writeln!(out, "{offset}")?;

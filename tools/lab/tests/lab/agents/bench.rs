@@ -113,6 +113,7 @@ pub fn configuration(voters: u16) -> Configuration {
         producers_window_ns: u64::MAX / 4,
         producers_max: 10,
         producers_names_max: 0,
+        ids_max: 0,
         voters,
         learners: Vec::new(),
         addresses: std::collections::BTreeMap::new(),

@@ -54,6 +54,7 @@ pub fn first_entry() -> Entry {
         producers_window_ns: 1,
         producers_max: 10,
         producers_names_max: 0,
+        ids_max: 0,
         voters: vec![Member { node_id: NodeId(1), incarnation: Incarnation(0) }],
         learners: Vec::new(),
         addresses: std::collections::BTreeMap::new(),

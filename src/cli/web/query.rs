@@ -1,0 +1,47 @@
+//! `POST /v1/services/NAME/query`: the body is the request, and that of the answer is what the service returns.
+
+use parking_lot::Mutex;
+
+use super::error::WebError;
+use super::parameters::Parameters;
+use super::publish::read_body;
+use crate::base::limits::QUERY_BYTES_MAX;
+use crate::http::Exchange;
+use crate::{Cluster, ServiceClient};
+
+/// So many clients keep their connections between requests.
+const IDLE_MAX: usize = 16;
+
+/// The name in the path of a query, as it was sent.
+pub fn find_service(path: &str) -> Option<&str> {
+    path.strip_prefix("/v1/services/")?.strip_suffix("/query")
+}
+
+/// Idle clients, with the names of their services.
+#[derive(Default)]
+pub struct Queries(Mutex<Vec<(String, ServiceClient)>>);
+
+impl Queries {
+    pub fn answer(
+        &self,
+        exchange: &mut Exchange,
+        name: String,
+        mut parameters: Parameters,
+        cluster: &Cluster,
+    ) -> Result<(), WebError> {
+        let offset = parameters.take_number("offset")?;
+        parameters.finish()?;
+        let request = read_body(exchange, "request", QUERY_BYTES_MAX)?;
+        let idle = self.0.lock().pop_if(|(other, _)| *other == name);
+        let mut service = idle.map_or_else(|| cluster.service(&name), |(_, service)| Ok(service))?;
+        let answer = service.query(request, offset)?;
+        exchange.add_header("Tercet-Offset", &service.last_offset().to_string());
+        let mut idle = self.0.lock();
+        if idle.len() == IDLE_MAX {
+            idle.remove(0);
+        }
+        idle.push((name, service));
+        drop(idle);
+        Ok(exchange.answer("200 OK", "application/octet-stream", &answer)?)
+    }
+}
