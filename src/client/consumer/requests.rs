@@ -66,6 +66,7 @@ impl Requests for ConsumerRequests {
         partitions_in(self.storing).for_each(|partition| self.advances[partition].rewind());
         (self.opening_sent, self.is_checking) = (0, false);
         self.worker.interrupt();
+        self.cancel_unwanted_opens();
     }
 
     fn send(&mut self, links: &mut Links, link: LinkRef) {
@@ -99,7 +100,10 @@ impl Requests for ConsumerRequests {
         let refused = |text: &str| Error::Refused { server: links.address_of(link), text: text.to_owned() };
         match *message {
             // It is no progress of the other requests.
-            ServerMessage::Assignment(ref reply) => self.worker.on_reply(reply, links.now_ns()),
+            ServerMessage::Assignment(ref reply) => {
+                self.worker.on_reply(reply, links.now_ns());
+                self.cancel_unwanted_opens();
+            }
             ServerMessage::Terms { ref terms, .. } => {
                 self.passed.check(terms)?;
                 (self.checked_term, self.is_checking) =
@@ -205,7 +209,9 @@ impl ConsumerRequests {
         self.opening & !self.opening_sent & !self.worker.lease().assigned()
     }
 
+    /// This can't be left to the engine. A call that waits for all answers would never end, and keep the partitions from others.
     pub const fn cancel_unwanted_opens(&mut self) {
+        self.worker.set_held(self.worker.held() & !self.unwanted_opens());
         self.opening &= !self.unwanted_opens();
     }
 
@@ -319,5 +325,22 @@ impl ConsumerRequests {
             self.refusal = Some(error);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ConsumerRequests, Requests, Worker};
+    use crate::Cluster;
+
+    #[test]
+    fn open_of_a_lost_partition_holds_up_nobody() {
+        let cluster = Cluster::new("127.0.0.1:1").unwrap();
+        let mut requests = ConsumerRequests::new(Worker::new("c", "", true, false, &*cluster.system));
+        requests.open(0b11);
+        requests.worker_mut().set_held(0b111);
+        requests.rewind();
+        assert!(requests.is_empty());
+        assert_eq!(requests.worker().held(), 0b100);
     }
 }

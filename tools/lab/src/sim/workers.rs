@@ -195,9 +195,12 @@ impl Workers {
         (0..if self.is_shared { PARTITIONS } else { 1 }).filter(has_event).collect()
     }
 
-    /// Whether it could begin an event, but its partitions have none.
-    fn is_free(&self, worker: &Program, inputs: &Inputs) -> bool {
+    /// Whether it could begin an event, but its partitions have none. It can't know that while it reads a backlog.
+    fn is_free(&self, worker: &Program, inputs: &Inputs, now_ns: u64) -> bool {
         let record = worker.record();
+        if now_ns < record.catching_up_ns + NS_PER_S {
+            return false;
+        }
         let Some(next) = record.next.as_ref().filter(|_| record.running.is_none() && !record.is_stopping)
         else {
             return false;
@@ -215,7 +218,7 @@ impl Workers {
         let passed_ns = now_ns - std::mem::replace(&mut self.checked_ns, now_ns);
         let connected = || self.list.iter().zip(&self.cut_until_ns).filter(|(_, cut_ns)| now_ns >= **cut_ns);
         let able = || connected().filter_map(|(it, _)| it.as_ref()).filter(|it| now_ns >= it.frozen_until_ns);
-        let has_free = able().any(|worker| self.is_free(worker, inputs));
+        let has_free = able().any(|worker| self.is_free(worker, inputs, now_ns));
         let mut waiting = if has_free { self.pending(inputs) } else { Vec::new() };
         // A worker that is cut off from an earlier leader can have its lease from the current one.
         let owners =
@@ -285,7 +288,13 @@ impl Cluster {
             it.as_ref().and_then(|it| it.record().running).is_some_and(|it| has_outputs(it.offset))
         };
         let find = |cluster: &Self| cluster.workers.as_ref()?.list.iter().position(is_busy);
+        let set_busy = |cluster: &Self, is_busy| {
+            let all = cluster.workers.iter().flat_map(|workers| workers.list.iter().flatten());
+            all.for_each(|worker| worker.record_mut().is_always_busy = is_busy);
+        };
+        set_busy(self, true);
         self.reach("a busy worker", |cluster| find(cluster).is_some())?;
+        set_busy(self, false);
         let (place, until_ns) = (find(self).unwrap_or_default(), self.now_ns() + duration_ns);
         for worker in self.workers.iter().flat_map(|workers| &workers.list[place]) {
             worker.record_mut().running.iter_mut().for_each(|running| running.until_ns = until_ns);

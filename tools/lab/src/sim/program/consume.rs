@@ -91,7 +91,7 @@ fn note_running(machine: &Machine, events: &[Begun], is_takeover: bool) {
     }
     let takeover_ns = is_takeover.then(|| machine.now_ns());
     let time_ms = match record.takeover_ms {
-        0 if events[0].is_input => draw_time_ms(machine, kind),
+        0 if events[0].is_input => draw_time_ms(machine, kind).max(record.is_always_busy.into()),
         ms => takeover_ns.map_or(0, |_| ms),
     };
     let (offset, until_ns) = (events[0].offset, machine.now_ns() + time_ms * NS_PER_MS);

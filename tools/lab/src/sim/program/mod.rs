@@ -69,6 +69,10 @@ pub struct Record {
     pub last_read: Offset,
     /// So long it loads its state at a takeover.
     pub takeover_ms: u64,
+    /// Each event takes some time.
+    pub is_always_busy: bool,
+    /// When a node has last sent it entries that were not the newest ones.
+    pub catching_up_ns: u64,
     /// The network delays its next request to open, and all later ones.
     pub open_delay_ns: Option<u64>,
     pub running: Option<Running>,

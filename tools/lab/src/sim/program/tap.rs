@@ -21,6 +21,8 @@ use tercet::protocol::frame::{FEATURE_WORKERS, FrameHeader, split_frame};
 
 /// After a lost request, the connection breaks. Otherwise the client would wait for the reply for ever.
 const BREAK_AFTER_NS: u64 = 200 * NS_PER_MS;
+/// A reader that lacks more events is catching up.
+const BACKLOG_EVENTS: u64 = 200;
 
 /// A request without a reply.
 enum Sent {
@@ -130,6 +132,12 @@ impl Tap {
                 }
             }
             ServerMessage::LeaderUpdate(ref leader) => self.node.1 = leader.term,
+            ServerMessage::Entries(entries) => {
+                let next = entries.iter().flatten().last().map(|entry| entry.header().next_offset());
+                if next.is_some_and(|next| next.plus(BACKLOG_EVENTS) < entries.last_offset) {
+                    self.machine.record.borrow_mut().catching_up_ns = self.machine.now_ns();
+                }
+            }
             ServerMessage::Redirect(_) => self.is_working = false,
             ServerMessage::ConsumerOpened(opened) => self.note_opened(opened),
             ServerMessage::Advanced { request_id, outcome } => self.note_advanced(request_id, outcome),
@@ -192,8 +200,9 @@ impl Read for Local<Tap> {
         let tap = &mut self.0;
         let result = tap.check().and_then(|()| tap.stream.read(out));
         // Only a connection to the leader has facts. Control connections get the id in the data directory.
-        let is_tapped =
-            tap.purpose == Purpose::Publisher || (tap.purpose == Purpose::Subscriber && !tap.is_accepted);
+        let is_worker = tap.machine.record.borrow().kind == Kind::Shared;
+        let is_tapped = tap.purpose == Purpose::Publisher
+            || (tap.purpose == Purpose::Subscriber && (is_worker || !tap.is_accepted));
         if let (Ok(count), true) = (&result, is_tapped) {
             let (mut received, mut at) = (std::mem::take(&mut tap.received), 0);
             received.extend_from_slice(&out[..*count]);
