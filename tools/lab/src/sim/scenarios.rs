@@ -471,14 +471,11 @@ fn hold_save(cluster: &mut Cluster) -> Result<(), Violation> {
     let is_saver = |node: &&mut SimNode| {
         node.serving().is_some_and(|at| at.batcher.service_report().0.saver == Some(node.id))
     };
-    let restart_at_ns = cluster.now_ns() + 2 * pause_ns;
-    for node in cluster.nodes.iter_mut().filter(is_saver) {
-        node.crash(Crash::Killed);
-        node.restart_at_ns = Some(restart_at_ns);
-    }
+    cluster.nodes.iter_mut().filter(is_saver).for_each(|node| node.crash(Crash::Killed));
     record.holds_saves.store(false, Ordering::Relaxed);
-    cluster.run_for(pause_ns)?;
-    cluster.reach("another saver", |_| saves() > 1)
+    cluster.watch(3 * pause_ns, &|_| saves() > 1)?;
+    let what = "no other node has begun to save";
+    if saves() > 1 { Ok(()) } else { Err(Violation::new("a dead node is no saver", what)) }
 }
 
 fn stall_reads_of_leader(cluster: &mut Cluster) -> Result<(), Violation> {
