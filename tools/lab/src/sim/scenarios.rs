@@ -473,7 +473,7 @@ fn hold_save(cluster: &mut Cluster) -> Result<(), Violation> {
     };
     cluster.nodes.iter_mut().filter(is_saver).for_each(|node| node.crash(Crash::Killed));
     record.holds_saves.store(false, Ordering::Relaxed);
-    cluster.watch(3 * pause_ns, &|_| saves() > 1)?;
+    cluster.watch(3 * pause_ns, |_| saves() > 1)?;
     let what = "no other node has begun to save";
     if saves() > 1 { Ok(()) } else { Err(Violation::new("a dead node is no saver", what)) }
 }
