@@ -126,19 +126,12 @@ groups:
           playbook: docs/playbooks/dead-letters.md
 
       - alert: TercetServiceNotWorking
-        # It is behind, lacks its state, has stopped, or its name is refused. Or nobody writes its outputs.
-        expr: tercet_service_condition >= 5 or tercet_service_outputs_waiting_seconds > 10
+        # It is behind, lacks its state, has stopped, or its name is refused.
+        expr: tercet_service_condition >= 5
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "The service on {{ $labels.instance }} does not work; `tercet status` says why"
-          playbook: docs/playbooks/service-does-not-work.md
-
-      - alert: TercetServiceSaveTakesLong
-        expr: tercet_service_saving_seconds > 600
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} has been saving the service's state for {{ $value | humanizeDuration }}"
           playbook: docs/playbooks/service-does-not-work.md
 
       - alert: TercetNoSpaceForServiceState

@@ -320,22 +320,6 @@ pub static FAMILIES: &[Family] = &[
             Source::Counter(names::SERVICE_SAVED_BYTES, 1.0),
         ),
     ),
-    in_unit(
-        BaseUnit::Seconds,
-        gauge(
-            "service_saving",
-            "For how long this node has been saving the service's state; 0 if it doesn't",
-            Source::Counter(names::SERVICE_SAVING_MS, 1e3),
-        ),
-    ),
-    in_unit(
-        BaseUnit::Seconds,
-        gauge(
-            "service_outputs_waiting",
-            "For how long outputs of this node's service have been missing in the log",
-            Source::Counter(names::SERVICE_OUTPUTS_WAITING_MS, 1e3),
-        ),
-    ),
 ];
 
 impl Family {
@@ -545,8 +529,8 @@ mod tests {
                 "{name} is not in:\n{text}"
             );
         }
-        // 30 for every node, three for its certificate and its clients file, five for consumers, three for the service, one for ids.
-        assert!(FAMILIES.len() <= 42, "{} metrics are too many to find the right one", FAMILIES.len());
+        // 30 for every node, three for its certificate and its clients file, five for consumers, four for the service, one for ids.
+        assert!(FAMILIES.len() <= 43, "{} metrics are too many to find the right one", FAMILIES.len());
         assert!(text.ends_with("# EOF\n"));
     }
 

@@ -2,17 +2,13 @@
 rule_files: [../../monitoring/tercet-alerts.yaml]
 evaluation_interval: 15s
 tests:
-  - name: the service has a large state, a save that hangs, and outputs that wait
+  - name: the service has a large state
     interval: 15s
     input_series:
       - { series: 'tercet_disk_free_bytes{job="tercet", instance="a"}', values: 3100x4 2900x20 }
       - { series: 'tercet_service_saved_bytes{job="tercet", instance="a"}', values: 1000x24 }
-      - { series: 'tercet_service_saving_seconds{job="tercet", instance="a"}', values: 480+15x24 }
-      - { series: 'tercet_service_condition{job="tercet", instance="a"}', values: 3x24 }
-      - { series: 'tercet_service_outputs_waiting_seconds{job="tercet", instance="a"}', values: 0+15x24 }
     alert_rule_test:
       - { eval_time: 2m, alertname: TercetNoSpaceForServiceState, exp_alerts: [] }
-      - { eval_time: 2m, alertname: TercetServiceSaveTakesLong, exp_alerts: [] }
       - eval_time: 3m
         alertname: TercetNoSpaceForServiceState
         exp_alerts:
@@ -20,20 +16,6 @@ tests:
             exp_annotations:
               summary: a will soon lack the space to save the service's state
               playbook: docs/playbooks/disk-full.md
-      - eval_time: 3m
-        alertname: TercetServiceSaveTakesLong
-        exp_alerts:
-          - exp_labels: { job: tercet, instance: a, severity: warning }
-            exp_annotations:
-              summary: a has been saving the service's state for 11m 0s
-              playbook: docs/playbooks/service-does-not-work.md
-      - eval_time: 3m
-        alertname: TercetServiceNotWorking
-        exp_alerts:
-          - exp_labels: { job: tercet, instance: a, severity: warning }
-            exp_annotations:
-              summary: The service on a does not work; `tercet status` says why
-              playbook: docs/playbooks/service-does-not-work.md
   - name: Prometheus finds no node
     interval: 15s
     input_series: []
