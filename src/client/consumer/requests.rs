@@ -331,7 +331,7 @@ impl ConsumerRequests {
 #[cfg(test)]
 mod tests {
     use super::{ConsumerRequests, Requests, Worker};
-    use crate::Cluster;
+    use crate::client::cluster::Cluster;
 
     #[test]
     fn open_of_a_lost_partition_holds_up_nobody() {
