@@ -46,16 +46,17 @@ pub(super) fn require_service(rows: &[Row]) -> Result<(), Failure> {
     let all: Vec<_> = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).collect();
     let explain = |(server, row): &Row| {
         let Ok(status) = row else { return Some(format!("{server}: no answer")) };
-        let note = match (check_work(status, &all), condition_of(status)) {
-            (Some((note, ..)), _) => note,
-            (None, ServiceCondition::None) => "it runs no service".to_owned(),
-            (None, ServiceCondition::Running | ServiceCondition::Paused)
-                if counter(status, names::SERVICE_IS_STARTING) == 0 =>
-            {
-                return None;
-            }
-            (None, _) => "the service is starting".to_owned(),
-        };
+        let note =
+            match (check_work(status, &all).or_else(|| check_failed_save(status)), condition_of(status)) {
+                (Some((note, ..)), _) => note,
+                (None, ServiceCondition::None) => "it runs no service".to_owned(),
+                (None, ServiceCondition::Running | ServiceCondition::Paused)
+                    if counter(status, names::SERVICE_IS_STARTING) == 0 =>
+                {
+                    return None;
+                }
+                (None, _) => "the service is starting".to_owned(),
+            };
         Some(format!("node {}: {note}", status.node_id))
     };
     let notes: Vec<String> = rows.iter().filter_map(explain).collect();
@@ -72,6 +73,10 @@ fn check_save(status: &NodeStatus) -> Option<Finding> {
         let advice = "The state is large, or `save` hangs. Meanwhile no other node saves, and the log grows";
         return Some(finding(format!("has been saving the service's state for {time}"), advice, PAGE));
     }
+    check_failed_save(status)
+}
+
+fn check_failed_save(status: &NodeStatus) -> Option<Finding> {
     let runs = matches!(
         condition_of(status),
         ServiceCondition::Loading | ServiceCondition::Running | ServiceCondition::Paused
@@ -97,11 +102,14 @@ fn check_work(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
     let (note, advice) = match condition_of(status) {
         ServiceCondition::Stopped if counter(status, names::SERVICE_HAS_LATER_STATE) > 0 => (
             "the service has stopped; a later state is saved".to_owned(),
-            format!("{}. After a restart, it loads the later state", in_log()),
+            format!("A restart tries that state. {}", in_log()),
         ),
         ServiceCondition::Stopped => ("the service has stopped".to_owned(), in_log()),
         ServiceCondition::Refused => ("the service can't begin".to_owned(), in_log()),
         ServiceCondition::Waiting => ("the service can't begin".to_owned(), reason()?),
+        ServiceCondition::Behind if behind == 0 => {
+            ("the service is busy".to_owned(), "A query or `save` takes long, or hangs".to_owned())
+        }
         ServiceCondition::Behind => (
             format!("the service is {} behind", counted(behind, "event", "events")),
             "It catches up after a start, is too slow, or hangs".to_owned(),

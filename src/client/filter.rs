@@ -1,7 +1,7 @@
 //! Which topics a reader wants.
 
 use super::error::Error;
-use super::notice::warn_of_foreign_filter;
+use super::notice::{take_filter_warning, warn};
 use crate::base::limits::FILTERS_MAX;
 use crate::entry::validate_topic;
 
@@ -27,7 +27,7 @@ impl Filter {
             if !topic.is_empty() && validate_topic(topic).is_err() {
                 return Err(Self::error(text));
             }
-            warn_of_foreign_filter(text);
+            take_filter_warning(text).into_iter().for_each(warn);
         }
         let mut parts: Vec<String> = list.iter().map(|text| (*text).to_owned()).collect();
         parts.sort_unstable();

@@ -61,6 +61,8 @@ pub use self::error_kind::ErrorKind;
 pub(crate) use self::latency::{Latency, STAGES, SlowEvent};
 pub use self::links::Waker;
 pub use self::members::{Member, MemberStep, Members, Producer};
+#[cfg(feature = "cli")]
+pub(crate) use self::notice::take_filter_warning;
 pub use self::position::Position;
 pub use self::publisher::{Ack, Event, Publisher, SharedPublisher};
 pub use self::query::{NodeStatus, PeerStatus};

@@ -31,16 +31,14 @@ pub(super) fn warn(text: impl Display) {
     }
 }
 
-/// Warns once of a filter in the syntax of another system. It is valid, but probably matches nothing.
-pub(super) fn warn_of_foreign_filter(filter: &str) {
+/// The warning about a filter in the syntax of another system, once. It is valid, but probably matches nothing.
+pub(crate) fn take_filter_warning(filter: &str) -> Option<String> {
     static WARNED: Mutex<Vec<String>> = Mutex::new(Vec::new());
-    let Some(mistake) = find_foreign_wildcard(filter) else { return };
-    let Some(mut warned) = lock_unless_forked(&WARNED) else { return };
-    if warned.len() < FILTER_WARNINGS_MAX && !warned.contains(&mistake) {
+    let (mistake, mut warned) = (find_foreign_wildcard(filter)?, lock_unless_forked(&WARNED)?);
+    (warned.len() < FILTER_WARNINGS_MAX && !warned.contains(&mistake)).then(|| {
         warned.push(mistake.clone());
-        drop(warned);
-        warn(format_args!("warning: {mistake}"));
-    }
+        format!("warning: {mistake}")
+    })
 }
 
 /// Logs once what a call waits for.

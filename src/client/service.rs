@@ -232,6 +232,12 @@ impl Round<'_> {
             (Some((_, node)), ..) => Error::NotReady {
                 text: format!("the service on node {node} is still busy after {waited:?}; ask another node"),
             },
+            (None, _, Some((link, _))) if self.has_arrived => Error::NotReady {
+                text: format!(
+                    "the service on node {} has the query, but no answer after {waited:?}; asking again can hold up another node",
+                    links.node_of(link).unwrap_or(NodeId(0))
+                ),
+            },
             (None, _, Some((link, _))) => Error::NoAnswer { server: links.address_of(link), waited },
             (None, Some((_, refusal)), None) => refusal,
             (None, None, None) => links.explain_no_connection(waited),

@@ -34,7 +34,12 @@ pub fn find_foreign_wildcard(filter: &str) -> Option<String> {
     let starts = std::iter::once(0).chain(filter.match_indices(['.', '/']).map(|(at, _)| at + 1));
     let mut parts = starts.map(|at| (at, filter[at..].split(['.', '/']).next().unwrap_or_default()));
     let general = || "Use topics, or prefixes that end in '*', each as a filter of its own".to_owned();
-    let (mistake, advice) = if filter.starts_with('^') {
+    let (mistake, advice) = if filter.starts_with('^')
+        || filter.ends_with('$')
+        || filter == ".*"
+        || filter.contains("\\.")
+        || filter.ends_with("]*")
+    {
         ("a filter is not a regular expression".to_owned(), general())
     } else if let Some(separator) = filter.matches([',', '|']).next() {
         (format!("'{separator}' doesn't separate topics"), general())

@@ -353,6 +353,7 @@ fn status_shows_a_failed_save() {
     for (nodes, problem) in clusters {
         let status = || run(&["status", "--servers", &nodes.servers[0]]).text();
         wait_for(&problem, || status().contains(&problem).then_some(()));
+        nodes.command(&["status", "--check-service"]).expect_code(1);
         assert_eq!(nodes.ask(0, "", nodes.publish(&["2"])).unwrap(), "3");
     }
 }
@@ -367,9 +368,10 @@ fn hanging_query_holds_up_only_one_node() {
         wait_for("the query", || (nodes.count(|it| &it.begun_queries) > 0).then_some(()));
         let held = nodes.programs.iter().position(|it| it.begun_queries.load(Ordering::Relaxed) > 0).unwrap();
         assert_eq!(nodes.command(&["query", "sum"]).expect_code(0).text(), "0");
+        nodes.wait_for_note("the service is busy");
         nodes.publish(&["1"]);
         assert_eq!(nodes.read_outputs(1, 1), ["1 out 1"]);
-        nodes.wait_for_service(held, "behind");
+        wait_for("the output", || (nodes.status(held)["last_offset"] == 2).then_some(()));
         nodes
             .command(&["status", "--check-service"])
             .expect_code(1)
@@ -414,7 +416,7 @@ fn build_with_one_more_output_stops() {
     nodes.read_outputs(1, 1);
     nodes.start_program(0, Some("sum"), Program { doubles: true.into(), ..Program::default() });
     let problem = nodes.wait_for_service(0, "stopped");
-    assert!(problem.starts_with("output 2 differs from the log at offset 3"), "{problem}");
+    assert!(problem.starts_with("output 2 differs from the log at offset 2"), "{problem}");
     nodes.command(&["status"]).expect_code(0);
     nodes
         .command(&["status", "--check-service"])

@@ -97,7 +97,7 @@ impl KeptOutputs {
         else {
             return Ok(());
         };
-        Err(self.report_difference(left.sequence, next_offset))
+        Err(self.report_difference(left.sequence, next_offset.prev()))
     }
 
     /// No leader may write the outputs of such a service.

@@ -2,7 +2,7 @@
 //!
 //! The cluster recognizes duplicates by producer and sequence, or by id. So new input under a known name would be lost. To
 //! notice this, the first duplicates and the last one are compared, before the first new line is sent. Duplicates of ids
-//! show only in their acknowledgements, so later lines are sent by then. All of them are compared.
+//! show only in their acknowledgements, so later lines are sent by then. All lines with ids are compared if their offsets are known.
 
 use std::cmp::Ordering;
 use std::collections::{HashMap, VecDeque};
@@ -31,6 +31,7 @@ const LONG_LOG: &str = "the cluster has forgotten its offset, and the log is lon
 const TEXT_BYTES_MAX: usize = 16 << 10;
 
 /// A line that was sent.
+#[derive(Clone)]
 struct Line {
     sequence: u64,
     topic: String,
@@ -45,6 +46,13 @@ struct Line {
     is_new: bool,
     /// From its acknowledgement. `None`: the cluster has forgotten it.
     offset: Option<u64>,
+}
+
+impl Line {
+    /// With an id, a CR at the end is no difference.
+    fn trim<'a>(&self, body: &'a [u8]) -> &'a [u8] {
+        body.strip_suffix(b"\r").filter(|_| self.id.is_some()).unwrap_or(body)
+    }
 }
 
 /// Reads the log from its start, because the cluster has forgotten where a producer's older events are.
@@ -149,7 +157,7 @@ pub struct Duplicates {
     /// How many more of the first lines to compare.
     first_left: usize,
     last: Option<Line>,
-    /// New lines with ids that are not acknowledged.
+    /// Lines with ids that are not acknowledged, except those in `first`.
     with_ids: VecDeque<Line>,
     readers: Readers,
     is_reported: bool,
@@ -206,16 +214,17 @@ impl Duplicates {
         if self.is_json {
             command += " --input-format json";
         }
-        for (flag, field) in [("key", &self.fields.key), ("id", &self.fields.id)] {
-            if let Some(field) = field {
-                let _ = write!(command, " --{flag} {}", quote(field));
-            }
-        }
+        command += &self.field_flags();
         if self.keeps_first {
             command += " --keep-first";
         }
         let _ = write!(command, " --producer {} --first-sequence {first_sequence}", quote(&self.producer));
         command + " --complete-lines"
+    }
+
+    fn field_flags(&self) -> String {
+        let flags = [("key", &self.fields.key), ("id", &self.fields.id)].into_iter();
+        flags.filter_map(|(flag, field)| Some(format!(" --{flag} {}", quote(field.as_ref()?)))).collect()
     }
 
     /// True if earlier lines must be compared before this one is sent.
@@ -243,12 +252,14 @@ impl Duplicates {
         if is_new {
             return self.with_ids.push_back(line);
         }
-        line.hash = self.hash(event.body, event.attributes.iter().copied(), event.timestamp_unix_ns);
+        line.hash =
+            self.hash(line.trim(event.body), event.attributes.iter().copied(), event.timestamp_unix_ns);
         line.text.extend(Some(event.body).filter(|body| body.len() <= TEXT_BYTES_MAX).unwrap_or_default());
         if self.first_left > 0 {
             self.first_left -= 1;
             self.first.push(line);
         } else {
+            self.with_ids.extend(line.id.is_some().then(|| Line { text: Vec::new(), ..line.clone() }));
             self.last = Some(line);
         }
     }
@@ -268,6 +279,7 @@ impl Duplicates {
     pub fn record_ack(&mut self, ack: &Ack) {
         if let Some(line) = self.with_ids.pop_front_if(|line| line.sequence == ack.sequence) {
             if ack.is_duplicate && ack.offset.is_some() && !self.is_unreadable {
+                let line = self.last.take_if(|last| last.sequence == line.sequence).unwrap_or(line);
                 self.first.push(Line { offset: ack.offset, ..line });
             }
             return;
@@ -456,7 +468,7 @@ impl Duplicates {
         let id = event.attributes().find(|(name, _)| is_by_id && *name == ID_ATTRIBUTE);
         let is_same = match id {
             Some(_) => line.id.as_ref().is_some_and(|(_, hash)| *hash == self.hash_body(event.body)),
-            None => self.hash(event.body, event.attributes(), timestamp) == line.hash,
+            None => self.hash(line.trim(event.body), event.attributes(), timestamp) == line.hash,
         };
         if is_same_topic && is_same {
             return Ok(Ok(()));
@@ -489,10 +501,11 @@ impl Duplicates {
             return Failure::usage(format!(
                 "line {number} was incomplete when producer '{producer}' stored it at offset {offset}, because its file was still \
                  being written; no new line was published. To continue, now and in later runs: {}. The complete line: \
-                 sed -n {number}p {} | tercet publish --topic {}. To prevent this, use --complete-lines",
+                 sed -n {number}p {} | tercet publish --topic {}{}. To prevent this, use --complete-lines",
                 self.rest_command(*number, sequence + 1),
                 quote(&self.file),
                 quote(topic),
+                self.field_flags(),
             ));
         }
         Failure::usage(format!(

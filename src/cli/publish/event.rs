@@ -145,7 +145,11 @@ impl<'a> InputEvent<'a> {
             .map_err(|column| format!("--{flag} needs a JSON object: invalid at column {column}"))?;
         let field = field.escape_debug();
         let Some(text) = value.and_then(to_text) else {
-            return Err(format!("--{flag} needs a text or a 64-bit integer in the field `{field}`"));
+            let hint = match value.and_then(<[u8]>::first) {
+                Some(b'{') => format!(", not an object; name one of its fields, as in `{field}.NAME`"),
+                _ => String::new(),
+            };
+            return Err(format!("--{flag} needs a text or a 64-bit integer in the field `{field}`{hint}"));
         };
         if text.len() > bytes_max {
             return Err(format!(

@@ -44,6 +44,12 @@ const SETTLE_TIME: Duration = Duration::from_millis(100);
 pub fn run(options: &SubscribeOptions) -> Outcome {
     let from = Place::parse("--from", options.from.as_deref().unwrap_or("earliest"))?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet subscribe", NO_PROGRESS_TIMEOUT)?;
+    // The library would print it as a line of a log.
+    options
+        .topic
+        .iter()
+        .filter_map(|filter| crate::client::take_filter_warning(filter))
+        .for_each(crate::cli::output::print_stderr);
     let interrupt = Interrupt::install(GRACE)?;
     if options.count == Some(0) {
         return Ok(ExitCode::SUCCESS);

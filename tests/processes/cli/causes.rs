@@ -69,6 +69,8 @@ fn wildcards_of_other_systems_are_named() {
     for (topic, mistake) in [
         ("a,b", "',' doesn't separate topics: this selects only the topic 'a,b'"),
         ("a|b", "'|' doesn't separate topics"),
+        ("orders\\..*", "not a regular expression"),
+        ("fills$", "not a regular expression"),
         ("^orders.*", "not a regular expression: this selects only topics that begin with '^orders.'"),
     ] {
         subscribe(topic).expect_code(0).expect_line(mistake);

@@ -269,7 +269,22 @@ fn first_event_of_an_id_can_be_kept() {
     assert!(summary.contains("3 of them duplicates (2 with another body than the first event)"), "{summary}");
     let again = run_with(&[&arguments[..], &["--json"]].concat(), lines.as_bytes()).expect_code(0).json();
     assert_eq!([&again["duplicates"], &again["id_conflicts"]], [6, 2]);
+    run_with(&arguments, lines.replace("}\n", "}\r\n").as_bytes()).expect_code(0);
     cluster.assert_events(b"{\"id\":1,\"n\":1}\n{\"id\":2}\n{\"id\":3}\n");
+}
+
+#[test]
+fn repeated_file_shows_a_late_conflict() {
+    let cluster = TestCluster::start(1);
+    let (servers, lines) =
+        (cluster.servers(), numbered(1..2000) + "{\"id\":7,\"n\":2}\n" + &numbered(2000..3000));
+    let arguments =
+        ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--producer", "p", "--json"];
+    for _ in 0..2 {
+        run_with(&arguments, lines.as_bytes()).expect_code(2).expect_line("line 2000: id '7'");
+    }
+    let kept = run_with(&[&arguments[..], &["--keep-first"]].concat(), lines.as_bytes());
+    assert_eq!(kept.expect_code(0).json()["id_conflicts"], 1);
 }
 
 #[test]

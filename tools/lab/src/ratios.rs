@@ -22,6 +22,7 @@ const BODY: [u8; 128] = [b'x'; 128];
 const RATE_TIME: Duration = Duration::from_millis(1500);
 /// Between two events whose latency is measured.
 const PAUSE: Duration = Duration::from_millis(1);
+const TABLE_RATE: u32 = 10_000;
 const SAMPLES: usize = 500;
 
 /// Measures rates and latencies with and without a service, or ids
@@ -44,6 +45,12 @@ pub struct Args {
     /// For `state`: its size in MiB
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u16).range(1..))]
     state_mib: u16,
+    /// For `table`: the limit of ids
+    #[arg(long, default_value_t = 1_000_000)]
+    ids_max: u32,
+    /// For `table`: how long the load runs
+    #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=3600))]
+    seconds: u32,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -54,6 +61,8 @@ enum Subject {
     Latencies,
     /// Saving and loading a large state
     State,
+    /// Pauses with a full table of ids, at 10,000 events/s, with retention. Halfway, a node joins
+    Table,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,6 +84,7 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
     match args.what {
         Subject::Rates => measure_rates(args, &interrupt)?,
         Subject::Latencies => measure_latencies(args, &start(args, Variant::EmptyService, &interrupt)?)?,
+        Subject::Table => measure_table(args, &interrupt)?,
         Subject::State => measure_state(args, &mut start(args, Variant::EmptyService, &interrupt)?)?,
     }
     Ok(ExitCode::SUCCESS)
@@ -156,6 +166,53 @@ fn send_events(
     }
     publisher.flush()?;
     Ok(sent)
+}
+
+fn measure_table(args: &Args, interrupt: &Interrupt) -> LabResult<()> {
+    let (durability, retention_bytes) = (args.durability, Some(256 << 20));
+    let plan = Plan { nodes: 4, durability, retention_bytes, ..Plan::new(std::env::current_exe()?) };
+    let mut cluster = Cluster::start(&plan, interrupt)?;
+    let client = cluster.client()?;
+    client.remove_member(4)?;
+    cluster.kill(4)?;
+    client.set_ids_max(args.ids_max)?;
+    let mut publisher = client.publisher("load")?;
+    send_events(&mut publisher, Variant::NewIds, &BODY, |sent| sent < u64::from(args.ids_max) * 3 / 2)?;
+    let term = |cluster: &Cluster| cluster.statuses(&[1]).map(|statuses| statuses[0].term);
+    let (first_term, count, body) =
+        (term(&cluster)?, args.seconds * TABLE_RATE, vec![b'x'; args.size.into()]);
+    let mut times_us = std::thread::scope(|scope| {
+        let load = scope.spawn(|| time_events_with_ids(&mut publisher, count, &body));
+        std::thread::sleep(Duration::from_secs(args.seconds.into()) / 2);
+        let node = cluster.node(4);
+        std::fs::remove_dir_all(&node.data_dir)?;
+        node.run(&["format", "--join", "--config", &node.config.to_string_lossy()])?;
+        let (client_address, peer) = (node.direct.to_string(), node.peer.to_string());
+        cluster.restart(4)?;
+        client.add_member(4, &client_address, &peer, |_| ())?;
+        load.join().map_err(|_| LabError::Failed("the load has panicked".to_owned()))?
+    })?;
+    times_us.sort_unstable();
+    let [p50, p99, longest] = [50, 99, 100].map(|percent| times_us[(times_us.len() - 1) * percent / 100]);
+    println!("p50 {p50} us, p99 {p99} us, longest {longest} us; {} elections", term(&cluster)? - first_term);
+    Ok(())
+}
+
+/// Returns the microseconds from the scheduled time of each event to its acknowledgement.
+fn time_events_with_ids(publisher: &mut Publisher, count: u32, body: &[u8]) -> LabResult<Vec<u64>> {
+    let (begun, mut sent, mut times_us) = (Instant::now(), 0, Vec::new());
+    let late = |event: u32| begun.elapsed().checked_sub(Duration::from_secs(event.into()) / TABLE_RATE);
+    while times_us.len() < count as usize {
+        while sent < count && late(sent).is_some() {
+            let id = u128::from(publisher.next_sequence()).to_le_bytes();
+            publisher.send(Event::new("load", body).with_attributes(&[(ID_ATTRIBUTE, &id)]))?;
+            sent += 1;
+        }
+        for _ in publisher.poll(PAUSE)? {
+            times_us.push(late(times_us.len() as u32).unwrap_or_default().as_micros() as u64);
+        }
+    }
+    Ok(times_us)
 }
 
 fn measure_latencies(args: &Args, cluster: &Cluster) -> LabResult<()> {

@@ -14,7 +14,7 @@ use crate::entry::{Entry, SERVICES_SINCE, StatePart};
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
 use crate::protocol::peer::{Report, ServiceReport};
 
-/// A service that takes longer to apply a committed entry is behind.
+/// A service that takes longer to apply a committed entry, or for a query, is behind.
 const LAG_NS_MAX: u64 = 3 * NS_PER_S;
 /// For so long after its start, a node expects to learn from a leader what is committed.
 const LEADER_WAIT_NS: u64 = 500 * NS_PER_MS;
@@ -227,11 +227,12 @@ impl<C: Clock> Batcher<C> {
         self.update_readiness(&mut local, condition, next_index);
         let committed = self.cx.log.applied().index;
         let reached = if condition == ServiceCondition::Running { next_index } else { committed.next() };
-        let is_behind = local.lag.is_behind(reached, committed, self.cx.now_ns);
+        local.queries.end_overdue(offset, &mut self.cx);
+        let is_behind = local.lag.is_behind(reached, committed, self.cx.now_ns)
+            || local.queries.is_held_up(LAG_NS_MAX, self.cx.now_ns);
         if condition == ServiceCondition::Running && (is_behind || next_index <= local.ready_at) {
             condition = ServiceCondition::Behind;
         }
-        local.queries.end_overdue(offset, &mut self.cx);
         let lacks_state = condition == ServiceCondition::LacksState;
         let report = ServiceReport {
             name: local.name.clone(),

@@ -72,6 +72,12 @@ impl WaitingQueries {
         }
     }
 
+    /// Whether the service has been working on one query for so long.
+    pub(super) fn is_held_up(&self, time_ns: u64, now_ns: u64) -> bool {
+        let oldest = self.waiting.values().find(|query| query.reply_to.is_some());
+        oldest.is_some_and(|query| query.deadline_ns + time_ns < now_ns)
+    }
+
     pub(super) fn end_overdue(&mut self, applied: Offset, cx: &mut Context) {
         let now_ns = cx.now_ns;
         let overdue = self.waiting.values_mut().take_while(|query| query.deadline_ns <= now_ns);

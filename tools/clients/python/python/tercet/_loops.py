@@ -78,7 +78,7 @@ def _call(handler: Callable[..., object], *arguments: object) -> Exception | Non
         return error
     if result is not None:
         if hasattr(result, "__await__"):
-            raise TypeError("the handler is a coroutine function; use `run_async`, or a plain function")
+            raise TypeError("the handler is a coroutine function; use a plain function, or `run_async` without batches")
         check_result(result)
     return None
 
