@@ -69,7 +69,7 @@ impl<C: Clock> Publishing<C> {
     ///
     /// Producers expire by the log's time, which stands still while nothing is appended. So a no-op moves it on before a
     /// client is refused. Then producers without events and expired anonymous ones are deleted, the longest idle first.
-    /// Last come anonymous ones whose programs have gone.
+    /// Then come anonymous ones whose programs have gone, and last those without events that are in use.
     fn make_space_for(&mut self, open: OpenProducer<'_>, cx: &mut Context) -> Result<(), OpenError> {
         let mut outcome = self.producers.check_open(open);
         if outcome.is_err()
@@ -88,7 +88,11 @@ impl<C: Clock> Publishing<C> {
                 let known = (is_needed && has_waited).then(|| self.find_abandoned())??;
                 (known.idle_ns >= ABANDONED_AFTER_NS).then_some(known.id)
             };
-            let Some(id) = self.producers.find_dispensable(refusal).or_else(abandoned) else { break };
+            // Its first event may be on its way.
+            let is_spared =
+                |id: &ProducerId| is_needed && self.is_in_use(*id) && self.find_abandoned().is_some();
+            let dispensable = self.producers.find_dispensable(refusal).filter(|id| !is_spared(id));
+            let Some(id) = dispensable.or_else(abandoned) else { break };
             if self.append_request(cx, |context| encode_delete_producer(context, id)).is_none() {
                 break;
             }
@@ -100,6 +104,15 @@ impl<C: Clock> Publishing<C> {
             Err(OpenError::TooManyNames { .. }) if open.is_anonymous => Ok(()),
             outcome => outcome.map(|_| ()),
         }
+    }
+
+    /// Only anonymous producers are known to be connected before their first event.
+    fn is_in_use(&self, id: ProducerId) -> bool {
+        let known = self.producers.name_of(id).and_then(|name| self.producers.find(name));
+        known.is_some_and(|known| match known.is_anonymous {
+            true => known.is_active && self.connected.values().any(|name| **name == *known.name),
+            false => known.idle_ns < ABANDONED_AFTER_NS,
+        })
     }
 
     /// The longest idle anonymous producer that no connection uses.

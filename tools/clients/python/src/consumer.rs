@@ -142,9 +142,10 @@ fn check_handler(handler: &Bound<'_, PyAny>, has_batches: bool) -> PyResult<()> 
         Err(error) if error.is_instance_of::<PyValueError>(py) => return Ok(()),
         Err(error) => Err(error),
     };
-    checked
-        .map(drop)
-        .map_err(|error| PyTypeError::new_err(format!("a handler takes {expected}: {}", error.value(py))))
+    checked.map(drop).map_err(|error| match error.is_instance_of::<PyTypeError>(py) {
+        true => PyTypeError::new_err(format!("a handler takes {expected}: {}", error.value(py))),
+        false => error,
+    })
 }
 
 #[pymethods]
@@ -277,11 +278,14 @@ impl Consumer {
         self.worker.with(|worker| Ok(worker.consumer.as_raw_fd()))
     }
 
-    fn _start_run(&self, handler: &Bound<'_, PyAny>, has_batches: bool) -> PyResult<()> {
-        self.check_idle()?;
+    fn _check_run(&self, handler: &Bound<'_, PyAny>, has_batches: bool) -> PyResult<()> {
         check_handler(handler, has_batches)?;
+        self.check_idle()
+    }
+
+    /// Call it where `_end_run` follows after any exception, also one from a signal.
+    fn _start_run(&self) {
         self.is_running.store(true, Ordering::Relaxed);
-        Ok(())
     }
 
     fn _end_attempt(

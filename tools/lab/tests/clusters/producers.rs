@@ -162,3 +162,18 @@ fn abandoned_anonymous_producers_make_space() {
     assert_ne!(frozen.wait().code, Some(0));
     assert_eq!(cluster.read(0, "t"), b"1\n1\n1\n2\n2\n4\n");
 }
+
+#[test]
+fn abandoned_producers_go_before_new_ones() {
+    let cluster = TestCluster::start_with(1, |settings| settings.producers.max = 2);
+    for events in 1..=2 {
+        let mut publisher = spawn(&["publish", "--servers", &cluster.servers(), "--topic", "t"]);
+        publisher.feed(b"1\n");
+        wait_for("its event", || (cluster.read(0, "t").len() / 2 == events).then_some(()));
+        publisher.signal(Signal::KILL);
+        publisher.wait();
+    }
+    let client = tercet::Cluster::new(&cluster.servers()).expect("addresses");
+    let _new = [(); 2].map(|()| client.anonymous_publisher().expect("space"));
+    assert!(producers(&cluster).iter().map(|row| &row["next_sequence"]).eq([1, 1].iter()));
+}

@@ -39,8 +39,9 @@ async def find_next(client: Subscriber | Consumer) -> Event:
 
 async def run(consumer: Consumer, handler: Callable[[Event, Outputs], object]) -> None:
     """`Consumer.run_async`."""
-    consumer._start_run(handler, False)
+    consumer._check_run(handler, False)
     try:
+        consumer._start_run()
         while True:
             while (attempt := consumer._find_attempt()) is None:
                 await _wait(consumer)

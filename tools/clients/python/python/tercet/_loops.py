@@ -40,14 +40,15 @@ def run(self: Consumer, /, handler: Callable[[Event, Outputs], object]) -> None:
     `KeyboardInterrupt` and `SystemExit` end `run`, and the attempt doesn't count. Other programs can then
     take over, until the next call.
     """
-    self._start_run(handler, False)
+    self._check_run(handler, False)
     try:
+        self._start_run()
         while (attempt := self._wait_for_attempt()) is not None:
             self._end_attempt(attempt[1], _call(handler, *attempt))
+        self._end_run(None)
     except BaseException as error:
         self._end_run(error)
         raise
-    self._end_run(None)
 
 
 def run_batch(
@@ -60,14 +61,15 @@ def run_batch(
     only a part of a batch may come again. After an `Exception`, the events come again one by one, so only
     the bad one becomes a dead letter.
     """
-    self._start_run(handler, True)
+    self._check_run(handler, True)
     try:
+        self._start_run()
         while (batch := self._wait_for_batch(size, wait)) is not None:
             self._end_attempt(batch[0][1], _call(handler, batch))
+        self._end_run(None)
     except BaseException as error:
         self._end_run(error)
         raise
-    self._end_run(None)
 
 
 def _call(handler: Callable[..., object], *arguments: object) -> Exception | None:
