@@ -127,37 +127,13 @@ impl Checkpoint {
     /// # Panics
     /// When the entry is not a configuration, or the image exceeds [`CHECKPOINT_BYTES_MAX`].
     pub fn encode(&self) -> Vec<u8> {
-        self.encode_with(|out| out.put(&self.producers))
-    }
-
-    /// The same, but `put_producers` appends the table. It can be large, so this saves a copy.
-    pub fn encode_with(&self, put_producers: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-        let configuration = self.configuration.bytes();
-        assert!(
-            self.configuration.header().kind == EntryKind::Configuration,
-            "the entry is not a configuration"
-        );
-        let mut out = [&[0; ImageHeader::BYTES], configuration].concat();
-        put_producers(&mut out);
-        assert!(
-            out.len() as u64 <= CHECKPOINT_BYTES_MAX,
-            "the checkpoint exceeds {CHECKPOINT_BYTES_MAX} bytes"
-        );
-        let header = ImageHeader {
-            version: u32::from(self.configuration.header().version),
-            group: self.group,
-            cluster_id: self.cluster_id,
-            index: self.id.index,
-            term: self.id.term,
-            chain: self.chain,
-            next_offset: self.next_offset,
-            log_time_ns: self.log_time_ns,
-            configuration_bytes: configuration.len() as u32,
-            producers_bytes: (out.len() - ImageHeader::BYTES - configuration.len()) as u64,
-            body_crc: crc32(&out[ImageHeader::BYTES..]),
-        };
-        out[..ImageHeader::BYTES].copy_from_slice(&header.encode());
-        out
+        let mut image = ImageWriter::new(Self {
+            producers: Vec::new(),
+            configuration: self.configuration.clone(),
+            ..*self
+        });
+        image.append(|out| out.put(&self.producers));
+        image.finish()
     }
 
     /// Decodes an image. Accepts any input, and allocates no more than the image's size.
@@ -192,6 +168,60 @@ impl Checkpoint {
     /// Never for a decoded checkpoint.
     pub fn configuration(&self) -> Result<Configuration, crate::entry::EntryError> {
         self.configuration.view().configuration()
+    }
+}
+
+/// Encodes an image whose table of producers comes in pieces.
+pub struct ImageWriter {
+    /// Without that table.
+    checkpoint: Checkpoint,
+    bytes: Vec<u8>,
+    crc: crc32fast::Hasher,
+}
+
+impl ImageWriter {
+    /// # Panics
+    /// When the entry is not a configuration.
+    pub fn new(checkpoint: Checkpoint) -> Self {
+        let configuration = checkpoint.configuration.clone();
+        assert!(configuration.header().kind == EntryKind::Configuration, "the entry is not a configuration");
+        let mut image =
+            Self { checkpoint, bytes: vec![0; ImageHeader::BYTES], crc: crc32fast::Hasher::new() };
+        image.append(|out| out.put(configuration.bytes()));
+        image
+    }
+
+    pub fn append<T>(&mut self, put: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        let (start, result) = (self.bytes.len(), put(&mut self.bytes));
+        self.crc.update(&self.bytes[start..]);
+        result
+    }
+
+    /// # Panics
+    /// When the image exceeds [`CHECKPOINT_BYTES_MAX`].
+    pub fn finish(self) -> Vec<u8> {
+        let Self { checkpoint, mut bytes, crc } = self;
+        assert!(
+            bytes.len() as u64 <= CHECKPOINT_BYTES_MAX,
+            "the checkpoint exceeds {CHECKPOINT_BYTES_MAX} bytes"
+        );
+        let Checkpoint { cluster_id, group, id, chain, next_offset, log_time_ns, configuration, .. } =
+            checkpoint;
+        let header = ImageHeader {
+            version: u32::from(configuration.header().version),
+            group,
+            cluster_id,
+            index: id.index,
+            term: id.term,
+            chain,
+            next_offset,
+            log_time_ns,
+            configuration_bytes: configuration.len_bytes() as u32,
+            producers_bytes: (bytes.len() - ImageHeader::BYTES - configuration.len_bytes()) as u64,
+            body_crc: crc.finalize(),
+        };
+        bytes[..ImageHeader::BYTES].copy_from_slice(&header.encode());
+        bytes
     }
 }
 

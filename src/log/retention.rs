@@ -2,7 +2,7 @@
 //!
 //! A checkpoint is written in three steps, with appends in between:
 //!
-//! 1. Flush all entries that it contains, and write it under a temporary name.
+//! 1. Flush all entries that it contains, and write it under a temporary name, a large one in pieces.
 //! 2. Sync it.
 //! 3. Rename it over the older checkpoint, sync the directory, and remove segments that neither checkpoint needs.
 
@@ -17,6 +17,8 @@ use super::layout::SegmentHeader;
 /// The progress of a checkpoint that is being written.
 pub(super) enum Stage<F> {
     Requested(CheckpointRequest),
+    /// The file has so many bytes of the image.
+    Writing(CheckpointRequest, (F, CheckpointFile), usize),
     Written(F, CheckpointFile),
     Synced(CheckpointFile),
     Named(CheckpointFile),
@@ -93,7 +95,7 @@ impl<F: DiskFile> Checkpoints<F> {
         (self.stage, self.waiting, self.newest) = (None, None, None);
     }
 
-    /// Step 1, for a log that starts with the segment `first`. Returns the file, which is not synced yet.
+    /// Step 1, for a log that starts with the segment `first`. Returns the file with all that precedes the image.
     pub fn write<D: Disk<File = F>>(
         &self,
         files: &Files<D>,
@@ -104,8 +106,7 @@ impl<F: DiskFile> Checkpoints<F> {
         let prefix = encode_prefix(request, number, first);
         let len = (prefix.len() + request.image.len()) as u64;
         let file = files.disk().recreate(&files.path(CHECKPOINT_TEMPORARY), len)?;
-        file.write_at(&[IoSlice::new(&prefix), IoSlice::new(&request.image)], 0)?;
-        file.start_writeback(0, len);
+        file.write_at(&[IoSlice::new(&prefix)], 0)?;
         Ok((file, CheckpointFile { number, first_seq: first.seq }))
     }
 

@@ -170,6 +170,8 @@ pub(super) struct IdTable {
     /// For each chain, an offset that is at most that of its first row.
     oldest: BinaryHeap<Reverse<(Offset, ProducerId)>>,
     index: Index<SHARDS>,
+    /// The rows that a checkpoint has yet to take, the last producer first. Until then, no place is used again.
+    unvisited: Vec<Chain>,
     /// The XOR of the checksums of all rows.
     checksum: u64,
     /// When the newest id was stored that this process has forgotten.
@@ -219,15 +221,31 @@ impl IdTable {
         })
     }
 
+    /// [`Self::visit`] will pass on the present rows, whatever changes meanwhile.
+    pub(super) fn begin_visit(&mut self) {
+        self.unvisited = self.chains.values().rev().copied().collect();
+    }
+
+    /// Passes on the next rows, in the order of [`Self::iter`]. Returns whether any are left.
+    pub(super) fn visit(&mut self, rows_max: usize, mut take: impl FnMut(&IdRow)) -> bool {
+        for _ in 0..rows_max {
+            let Some(chain) = self.unvisited.last_mut() else { break };
+            take(&self.rows[chain.pop(&self.rows) as usize].0);
+            self.unvisited.pop_if(|chain| chain.count == 0);
+        }
+        !self.unvisited.is_empty()
+    }
+
     /// Adds the newest id of a producer. Returns false, and changes nothing, if it is known.
     pub(super) fn add(&mut self, row: IdRow, limits: IdLimits) -> bool {
         let is_full = self.len() >= limits.rows_max;
-        let place = self.free.last().copied().unwrap_or(self.rows.len() as u32);
+        let place = self.free.last().copied().filter(|_| self.unvisited.is_empty());
+        let place = place.unwrap_or(self.rows.len() as u32);
         match self.index.entry(row.key, |place| &self.rows[place as usize].0) {
             Entry::Occupied(_) => return false,
             Entry::Vacant(vacant) => vacant.insert(place),
         };
-        match self.free.pop() {
+        match self.free.pop_if(|free| *free == place) {
             Some(_) => self.rows[place as usize] = (row, place),
             None => self.rows.push((row, place)),
         }
@@ -392,6 +410,28 @@ mod tests {
                 assert!(table.iter().eq(&sorted), "{rows_max} rows, offset {offset}");
             }
         }
+    }
+
+    #[test]
+    fn visit_sees_the_rows_of_its_start() {
+        let (mut table, mut offsets) = (IdTable::default(), 1..);
+        let mut add = |table: &mut IdTable, count| {
+            let limits = IdLimits { rows_max: 30, own_max: 20 };
+            offsets
+                .by_ref()
+                .take(count)
+                .for_each(|id| assert!(table.add(row(id, id, ProducerId(1 + id / 7 % 3)), limits)));
+        };
+        for _ in 0..3 {
+            add(&mut table, 100);
+            let (expected, mut visited) = (Vec::from_iter(table.iter().copied()), Vec::new());
+            table.begin_visit();
+            while table.visit(4, |row| visited.push(*row)) {
+                add(&mut table, 9);
+            }
+            assert_eq!(visited, expected);
+        }
+        assert!(table.rows.len() < 100, "places are used again");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::entry::{EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer};
 
 use super::groups::{Groups, last_positions};
-use super::ids::{IdKey, IdRow, Original, rows_of};
+use super::ids::{IdKey, IdRow, IdTable, Original, rows_of};
 use super::log_state::LogState;
 use super::overlay::{Overlay, Pending};
 use super::table::{
@@ -167,6 +167,10 @@ impl Producers {
 
     pub(super) const fn table(&self) -> &Table {
         &self.table
+    }
+
+    pub(super) const fn ids_mut(&mut self) -> &mut IdTable {
+        &mut self.table.ids
     }
 
     pub(super) const fn from_parts(table: Table, overlay: Overlay) -> Self {

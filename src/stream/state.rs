@@ -103,6 +103,24 @@ impl From<ShortInput> for StateError {
 impl Producers {
     /// Appends the encoded table to `out`, without the overlay.
     pub fn encode_state(&self, out: &mut Vec<u8>) {
+        self.encode_producers(out);
+        self.table().ids.iter().for_each(|row| out.put(&row.encode()));
+    }
+
+    /// The same, but [`Self::continue_state`] appends the ids. Entries may be applied meanwhile. Returns the bytes of the ids.
+    pub fn begin_state(&mut self, out: &mut Vec<u8>) -> usize {
+        self.encode_producers(out);
+        self.ids_mut().begin_visit();
+        out.reserve(self.table().ids.len() * IdRow::BYTES);
+        self.table().ids.len() * IdRow::BYTES
+    }
+
+    /// Appends about so many bytes. Returns whether more follow.
+    pub fn continue_state(&mut self, out: &mut Vec<u8>, bytes: usize) -> bool {
+        self.ids_mut().visit(bytes.div_ceil(IdRow::BYTES), |row| out.put(&row.encode()))
+    }
+
+    fn encode_producers(&self, out: &mut Vec<u8>) {
         let LogState { index, next_offset, log_time_ns, expiry_floor_ns, window_ns, producers_max, .. } =
             self.table().log_state;
         let producer_count =
@@ -141,8 +159,6 @@ impl Producers {
         if self.table().log_state.ids_max.is_some() {
             out.put_u8(self.table().ids.is_complete.into());
         }
-        out.reserve(self.table().ids.len() * IdRow::BYTES);
-        self.table().ids.iter().for_each(|row| out.put(&row.encode()));
     }
 
     /// Decodes the output of [`Producers::encode_state`]. Allocates at most a small multiple of the size of `bytes`.

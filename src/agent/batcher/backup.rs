@@ -55,7 +55,7 @@ impl<C: Clock> Batcher<C> {
     /// The checkpoint of a backup stays in memory until its last part is sent, or another backup begins.
     fn copy_checkpoint(&mut self, reply_to: ReplyTo, from: usize) {
         if from == 0 {
-            self.backup_checkpoint = self.encode_checkpoint().map(|order| order.image);
+            self.backup_checkpoint = self.take_checkpoint_copy().map(|(order, _)| order.image);
         }
         let image = self.backup_checkpoint.clone().unwrap_or_default();
         let to = from.saturating_add(COPY_BYTES_MAX).min(image.len());

@@ -19,6 +19,7 @@
 //! them.
 
 mod backup;
+mod checkpoints;
 mod commit;
 mod context;
 mod disk_watch;
@@ -81,10 +82,9 @@ use self::transfer::LeadershipTransfer;
 use super::Agent;
 use super::commands::{LogEvent, SenderCommand};
 use crate::base::clock::{Clock, NS_PER_S};
-use crate::base::ids::{COUNTER_MAX, EntryId, GroupId, LogIndex, NodeId, Offset, StartId};
+use crate::base::ids::{COUNTER_MAX, EntryId, LogIndex, NodeId, Offset, StartId};
 use crate::base::net::Readiness;
 use crate::entry::{Durability, LogStart, encode_noop, encode_trim};
-use crate::log::{Checkpoint, CheckpointRequest};
 use crate::protocol::frame::FEATURE_RETENTION;
 use crate::protocol::peer::Report;
 use crate::raft::{Progress, Raft};
@@ -101,6 +101,7 @@ pub struct Batcher<C> {
     checkpoint_receiver: CheckpointReceiver,
     /// The state for a client that makes a backup.
     backup_checkpoint: Option<Arc<Vec<u8>>>,
+    encoder: checkpoints::Encoder,
     /// Clients that wait for the end of a time window, in the order of the log.
     window_ends: VecDeque<WindowEnd>,
     write_times: WriteTimes,
@@ -159,7 +160,7 @@ impl<C: Clock> Agent for Batcher<C> {
         let is_awaited = self.cx.raft.awaits_own_disk() || !self.cx.is_writer_fast_enough();
         self.cx.rings.commit_tail.await_disk(is_awaited);
         self.cx.log.trim_memory();
-        work += self.write_checkpoint_if_due();
+        work += self.encode_checkpoints();
         self.finish_drain();
         self.update_gauges();
         work
@@ -310,40 +311,6 @@ impl<C: Clock> Batcher<C> {
         }
         voters.sort_unstable_by_key(|(node, _)| *node);
         Some(voters)
-    }
-
-    fn write_checkpoint_if_due(&mut self) -> usize {
-        // After a failure to apply an entry the state is incomplete.
-        if !self.retention.is_checkpoint_due() || self.cx.control.is_stopped() {
-            return 0;
-        }
-        let Some(checkpoint) = self.encode_checkpoint() else { return 0 };
-        self.retention.write_checkpoint(checkpoint, &mut self.cx);
-        1
-    }
-
-    /// The applied state. `None` while it is ahead of the log, or no configuration is applied.
-    fn encode_checkpoint(&self) -> Option<CheckpointRequest> {
-        let applied = self.cx.log.applied();
-        let configuration = self.members.configurations().committed_entry();
-        // The installed checkpoint stays until the log has reached it.
-        if self.publishing.is_ahead() || configuration.index() > applied.index {
-            return None;
-        }
-        let id = EntryId::new(self.cx.raft.term_at(applied.index)?, applied.index);
-        let checkpoint = Checkpoint {
-            cluster_id: self.cx.settings.cluster_id,
-            group: GroupId(0),
-            id,
-            chain: applied.chain,
-            next_offset: applied.next_offset,
-            log_time_ns: self.publishing.producers().log_time_ns(),
-            configuration: configuration.clone(),
-            producers: Vec::new(),
-        };
-        let image = checkpoint.encode_with(|out| self.publishing.producers().encode_state(out)).into();
-        let runs = self.cx.raft.log().clone();
-        Some(CheckpointRequest { image, id, log_start: self.retention.log_start(), runs })
     }
 
     /// How much of the committed log is in the files, for the reader.

@@ -128,6 +128,7 @@ impl<C: Clock> Batcher<C> {
         );
         let Checkpoint { chain, next_offset, .. } = checkpoint;
         let state = LogPosition { index: state_id.index, chain, next_offset };
+        self.encoder = Default::default();
         self.publishing.install(producers, state, id.index);
         let entry = checkpoint.configuration;
         let configurations = Configurations::new(entry.index(), configuration, entry);

@@ -18,7 +18,7 @@ use crate::base::clock::NS_PER_S;
 use crate::base::ids::{LogIndex, NodeId, Offset};
 use crate::base::units::{duration_text, size_text};
 use crate::entry::LogStart;
-use crate::log::{CheckpointRequest, SegmentStart};
+use crate::log::SegmentStart;
 use crate::protocol::peer::RetentionSettings;
 
 /// How often the settings in force and the age of the log's start are checked.
@@ -324,15 +324,8 @@ impl Retention {
         self.is_checkpoint_due && !self.is_checkpoint_outstanding
     }
 
-    /// Passes a checkpoint of the applied state to the log writer. The writer gets all applied entries before it, so a slow
-    /// disk does not delay it.
-    pub fn write_checkpoint(&mut self, checkpoint: CheckpointRequest, cx: &mut Context) {
-        self.begin_checkpoint(checkpoint.image.len() / cx.settings.limits.checkpoint_bytes_limit);
-        cx.counters.checkpoints.increment();
-        cx.send_to_writer(LogCommand::Checkpoint(Box::new(checkpoint)));
-    }
-
-    fn begin_checkpoint(&mut self, checkpoints_to_skip: usize) {
+    /// The log writer will get a checkpoint of the applied state.
+    pub fn begin_checkpoint(&mut self, checkpoints_to_skip: usize) {
         (self.is_checkpoint_due, self.is_checkpoint_outstanding) = (false, true);
         self.checkpoints_to_skip = checkpoints_to_skip.min(SKIPPED_CHECKPOINTS_MAX);
     }

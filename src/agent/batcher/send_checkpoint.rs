@@ -41,7 +41,9 @@ impl<C: Clock> Batcher<C> {
         let failures = self.peers[slot].checkpoint.failures(incarnation, self.retention.log_start().index);
         let is_too_slow = failures >= ATTEMPTS_MAX;
         let base = if is_too_slow { self.base_after_applied() } else { self.base_for_peer(slot)? };
-        let order = self.encode_checkpoint()?;
+        let (order, end) = self.take_checkpoint_copy()?;
+        // The log has grown while the state was encoded.
+        let base = if base.id.index > end.id.index { end } else { base };
         let (start, id) = (base.log_start(), order.id);
         tracing::info!(
             "node {peer} needs entries that were trimmed: sending it the checkpoint at {id}, and the log from index {}",

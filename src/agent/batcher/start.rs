@@ -93,6 +93,7 @@ impl<C: Clock> Batcher<C> {
             peers,
             checkpoint_receiver: CheckpointReceiver::default(),
             backup_checkpoint: None,
+            encoder: Default::default(),
             window_ends: VecDeque::new(),
             write_times: start.write_times,
             waiting_times: super::waiting::WaitingTimes::default(),

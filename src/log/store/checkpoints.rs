@@ -1,17 +1,21 @@
 //! Writes checkpoints, step by step as [`retention`](crate::log::retention) describes, and installs those of a leader.
 
+use std::io::IoSlice;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::LogStore;
 use crate::base::ids::LogIndex;
 use crate::entry::LogBase;
 use crate::log::checkpoint::CheckpointRequest;
-use crate::log::disk::{Disk, DiskErrorKind, DiskFile};
+use crate::log::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use crate::log::error::LogError;
 use crate::log::layout::SegmentHeader;
 use crate::log::retention::{CheckpointFile, Stage};
 use crate::log::scanner::Tail;
 use crate::raft::TermRuns;
+
+const PIECE_BYTES_MAX: usize = 1 << 20;
 
 impl<D: Disk> LogStore<D> {
     /// Requests a checkpoint. Replaces an earlier request that was not started.
@@ -50,10 +54,11 @@ impl<D: Disk> LogStore<D> {
                 self.begin_flush()?;
             }
             Some(Stage::Requested(request)) => match self.flush_and_write_checkpoint(&request) {
-                Ok((file, written)) => self.checkpoints.note_written(request, file, written),
+                Ok(file) => self.continue_image(request, file, 0)?,
                 Err(error) if error.is_retryable() => self.checkpoints.request(request),
                 Err(error) => return Err(error),
             },
+            Some(Stage::Writing(request, file, start)) => self.continue_image(request, file, start)?,
             Some(Stage::Written(file, written)) => {
                 self.sync_later(None, move || file.sync_data())?;
                 self.checkpoints.set_stage(Stage::Synced(written));
@@ -92,13 +97,50 @@ impl<D: Disk> LogStore<D> {
         request: &CheckpointRequest,
         first: &SegmentHeader,
     ) -> Result<(D::File, CheckpointFile), LogError> {
-        self.checkpoints.write(&self.files, request, first).or_else(|error| {
-            // The checkpoint is more important than a spare file, because it allows the removal of segments.
-            if error.kind() == DiskErrorKind::Full {
-                self.spares.free_disk_space(&self.files).map_err(|error| self.files.fail(error))?;
+        self.checkpoints.write(&self.files, request, first).or_else(|error| self.fail_checkpoint(error))
+    }
+
+    /// Writes the next piece, so that appends don't wait for a large image.
+    fn continue_image(
+        &mut self,
+        request: CheckpointRequest,
+        (file, written): (D::File, CheckpointFile),
+        start: usize,
+    ) -> Result<(), LogError> {
+        let piece_bytes = (self.files.options().segment_bytes() as usize / 16).min(PIECE_BYTES_MAX);
+        let end = request.image.len().min(start + piece_bytes);
+        match self.write_image(&file, &request, start..end) {
+            Ok(()) if end < request.image.len() => {
+                self.checkpoints.set_stage(Stage::Writing(request, (file, written), end))
             }
-            Err(self.files.fail(error))
-        })
+            Ok(()) => self.checkpoints.note_written(request, file, written),
+            Err(error) if error.is_retryable() => self.checkpoints.request(request),
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// The image is the end of the file.
+    fn write_image(
+        &mut self,
+        file: &D::File,
+        request: &CheckpointRequest,
+        range: Range<usize>,
+    ) -> Result<(), LogError> {
+        let written = file.len_bytes().and_then(|len| {
+            let (position, piece) = (len - (request.image.len() - range.start) as u64, &request.image[range]);
+            file.write_at(&[IoSlice::new(piece)], position)
+                .map(|()| file.start_writeback(position, piece.len() as u64))
+        });
+        written.or_else(|error| self.fail_checkpoint(error))
+    }
+
+    fn fail_checkpoint<T>(&mut self, error: DiskError) -> Result<T, LogError> {
+        // The checkpoint is more important than a spare file, because it allows the removal of segments.
+        if error.kind() == DiskErrorKind::Full {
+            self.spares.free_disk_space(&self.files).map_err(|error| self.files.fail(error))?;
+        }
+        Err(self.files.fail(error))
     }
 
     fn name_checkpoint(&mut self, written: CheckpointFile) -> Result<(), LogError> {
@@ -136,6 +178,7 @@ impl<D: Disk> LogStore<D> {
         let header = self.segments.next_header(at, generation, true, self.files.options());
         for _ in 0..2 {
             let (checkpoint, written) = self.write_checkpoint(request, &header)?;
+            self.write_image(&checkpoint, request, 0..request.image.len())?;
             checkpoint.sync_data().map_err(|error| self.files.fail_sync(error))?;
             self.name_checkpoint(written)?;
             self.finish_syncs()?;

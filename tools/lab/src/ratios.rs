@@ -200,6 +200,8 @@ fn measure_table(args: &Args, interrupt: &Interrupt) -> LabResult<()> {
 
 /// Returns the microseconds from the scheduled time of each event to its acknowledgement.
 fn time_events_with_ids(publisher: &mut Publisher, count: u32, body: &[u8]) -> LabResult<Vec<u64>> {
+    // Those of earlier events.
+    publisher.poll(Duration::ZERO)?.for_each(drop);
     let (begun, mut sent, mut times_us) = (Instant::now(), 0, Vec::new());
     let late = |event: u32| begun.elapsed().checked_sub(Duration::from_secs(event.into()) / TABLE_RATE);
     while times_us.len() < count as usize {

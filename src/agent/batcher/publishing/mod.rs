@@ -142,6 +142,11 @@ impl<C: Clock> Publishing<C> {
         &self.producers
     }
 
+    /// Only to encode them.
+    pub const fn producers_mut(&mut self) -> &mut Producers {
+        &mut self.producers
+    }
+
     pub const fn waiters_count(&self) -> usize {
         self.waiters.count()
     }
