@@ -18,8 +18,8 @@ use crate::metrics::names;
 
 #[derive(Args)]
 #[command(
-    after_help = "The cluster remembers at least the last --max ids, and up to half as many again. That needs about 170 bytes of memory \
-on each node, for each id of --max.\nA higher limit brings back no forgotten id. With a lower one, each further entry forgets up to 1024 old ids."
+    after_help = "The cluster remembers at least the last --max ids, and up to half as many again. That needs about 100 bytes of memory \
+on each node, for each id of --max, and up to 250 during checkpoints.\nA higher limit brings back no forgotten id. With a lower one, each further entry forgets up to 1024 old ids."
 )]
 pub struct IdsOptions {
     /// The new limit, up to 1000000

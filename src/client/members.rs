@@ -456,7 +456,7 @@ impl Admin {
 }
 
 impl Cluster {
-    /// Lets the cluster remember the last `max` ids of events, from 1 to 1,000,000. Each needs about 170 bytes on every node.
+    /// Lets the cluster remember the last `max` ids of events, from 1 to 1,000,000. Each needs 100 to 250 bytes on every node.
     ///
     /// # Errors
     /// The number is out of range, the nodes are too old for this, or there is no leader in time.

@@ -19,6 +19,8 @@ use crate::{Ack, Cluster, Error, Event, StartAt, StoredEvent, Subscriber};
 
 /// How many of the first duplicates are compared.
 const FIRST: usize = 1000;
+/// So many lines can follow a duplicate of an id before it is compared. Many duplicates together need only one pass over the log.
+const LATER_LINES_MAX: u64 = 32_768;
 /// The longest wait for a stored event, and the longest search for those whose offsets the cluster has forgotten.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// A client with a certificate reads each topic on its own connection.
@@ -230,7 +232,11 @@ impl Duplicates {
     /// True if earlier lines must be compared before this one is sent.
     pub fn must_wait(&self, sequence: u64) -> bool {
         let is_new = sequence >= self.end;
-        (is_new && self.last.is_some()) || ((is_new || self.first_left == 0) && !self.first.is_empty())
+        let is_due = |oldest: &Line| match oldest.is_new {
+            true => sequence >= oldest.sequence + LATER_LINES_MAX,
+            false => is_new || self.first_left == 0,
+        };
+        (is_new && self.last.is_some()) || self.first.first().is_some_and(is_due)
     }
 
     pub fn record_sent(&mut self, sequence: u64, event: &Event<'_>) {
