@@ -170,8 +170,10 @@ pub(super) struct IdTable {
     /// For each chain, an offset that is at most that of its first row.
     oldest: BinaryHeap<Reverse<(Offset, ProducerId)>>,
     index: Index<SHARDS>,
-    /// The rows that a checkpoint has yet to take, the last producer first. Until then, no place is used again.
+    /// The rows that a checkpoint has yet to take, the last producer first.
     unvisited: Vec<Chain>,
+    /// The places of the rows that were forgotten meanwhile.
+    held_back: Vec<u32>,
     /// The XOR of the checksums of all rows.
     checksum: u64,
     /// When the newest id was stored that this process has forgotten.
@@ -201,7 +203,7 @@ impl IdTable {
     }
 
     pub(super) const fn len(&self) -> usize {
-        self.rows.len() - self.free.len()
+        self.rows.len() - self.free.len() - self.held_back.len()
     }
 
     pub(super) const fn checksum(&self) -> u64 {
@@ -233,19 +235,21 @@ impl IdTable {
             take(&self.rows[chain.pop(&self.rows) as usize].0);
             self.unvisited.pop_if(|chain| chain.count == 0);
         }
+        if self.unvisited.is_empty() {
+            self.free.append(&mut self.held_back);
+        }
         !self.unvisited.is_empty()
     }
 
     /// Adds the newest id of a producer. Returns false, and changes nothing, if it is known.
     pub(super) fn add(&mut self, row: IdRow, limits: IdLimits) -> bool {
         let is_full = self.len() >= limits.rows_max;
-        let place = self.free.last().copied().filter(|_| self.unvisited.is_empty());
-        let place = place.unwrap_or(self.rows.len() as u32);
+        let place = self.free.last().copied().unwrap_or(self.rows.len() as u32);
         match self.index.entry(row.key, |place| &self.rows[place as usize].0) {
             Entry::Occupied(_) => return false,
             Entry::Vacant(vacant) => vacant.insert(place),
         };
-        match self.free.pop_if(|free| *free == place) {
+        match self.free.pop() {
             Some(_) => self.rows[place as usize] = (row, place),
             None => self.rows.push((row, place)),
         }
@@ -300,7 +304,7 @@ impl IdTable {
         self.index.remove(row.key, place);
         self.forgotten_ns = self.forgotten_ns.max(Some(row.log_time_ns));
         self.is_complete = false;
-        self.free.push(place);
+        if self.unvisited.is_empty() { &mut self.free } else { &mut self.held_back }.push(place);
     }
 }
 
