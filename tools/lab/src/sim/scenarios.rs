@@ -157,6 +157,8 @@ pub(super) const SCENARIOS: &[Profile] = &[
         adjust: |plan| {
             let limits = &mut plan.shape.batcher.service;
             (limits.growth_bytes_min, limits.part_bytes) = (16 << 10, 32);
+            // After each restart, a service that reads hardly faster than the log grows would need minutes to catch up.
+            limits.read_bytes = 64 << 10;
             plan.publishers.truncate(1);
         },
         script: Some(interrupt_saves),
