@@ -19,5 +19,6 @@ pub mod service;
 pub mod settings;
 pub mod sync;
 pub mod text;
+pub mod threads;
 pub mod tls;
 pub mod units;

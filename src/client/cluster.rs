@@ -15,6 +15,7 @@ use crate::base::ids::ClusterId;
 use crate::base::limits::NODES_MAX;
 #[cfg(feature = "cli")]
 use crate::base::settings::SecuritySettings;
+use crate::base::threads::spawn_without_signals;
 use crate::base::units::age_text;
 use crate::net::{CredentialFiles, Credentials, LookUp, look_up};
 
@@ -185,9 +186,7 @@ impl Cluster {
         for (place, server) in self.servers.iter().enumerate().filter(|(_, server)| server.known.is_empty()) {
             let (sender, look_up, name) = (sender.clone(), self.look_up, server.address.to_string());
             // If the caller doesn't wait any more, nobody needs the result.
-            let thread = std::thread::Builder::new().name("lookup".to_owned());
-            thread
-                .spawn(move || drop(sender.send((place, look_up(&name)))))
+            spawn_without_signals("lookup", move || drop(sender.send((place, look_up(&name)))))
                 .map_err(Error::system("start a thread"))?;
         }
         drop(sender);

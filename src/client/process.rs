@@ -19,7 +19,7 @@ impl Process {
         WATCH.call_once(|| {
             // SAFETY: the function has the right type, exists for as long as the program, and only changes an atomic
             // number, which is allowed in the child of a program with several threads.
-            unsafe { pthread_atfork(None, None, Some(count_fork)) };
+            unsafe { libc::pthread_atfork(None, None, Some(count_fork)) };
         });
         Self(FORKS.load(Ordering::Relaxed))
     }
@@ -36,11 +36,4 @@ impl Process {
 
 extern "C" fn count_fork() {
     FORKS.fetch_add(1, Ordering::Relaxed);
-}
-
-type Hook = Option<extern "C" fn()>;
-
-// SAFETY: the signature is that of POSIX.
-unsafe extern "C" {
-    fn pthread_atfork(prepare: Hook, parent: Hook, child: Hook) -> std::ffi::c_int;
 }

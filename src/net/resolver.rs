@@ -6,6 +6,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::base::address::Address;
+use crate::base::threads::spawn_without_signals;
 
 /// So long a lookup may take before addresses of an earlier process are used.
 const LOOKUP_FIRST: Duration = Duration::from_millis(200);
@@ -98,8 +99,7 @@ impl Resolver {
     fn refresh(&mut self) -> io::Result<()> {
         if self.lookup.is_none() && self.is_outdated {
             let (look_up, name) = (self.look_up, self.address.to_string());
-            let thread = std::thread::Builder::new().name("lookup".to_owned());
-            self.lookup = Some((Instant::now(), thread.spawn(move || look_up(&name))?));
+            self.lookup = Some((Instant::now(), spawn_without_signals("lookup", move || look_up(&name))?));
             self.is_outdated = false;
         }
         if let Some((_, lookup)) = self.lookup.take_if(|(_, lookup)| lookup.is_finished()) {

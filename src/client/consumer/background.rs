@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use super::engine::Engine;
+use crate::base::threads::spawn_without_signals;
 use crate::client::error::Error;
 use crate::client::notice::warn;
 use crate::client::process::Process;
@@ -58,7 +59,7 @@ impl Handle {
         self.shared.is_thread_wanted.store(true, Ordering::Relaxed);
         // So a forked child, where the thread doesn't exist, still closes its descriptors.
         let shared = Arc::downgrade(&self.shared);
-        let spawned = std::thread::Builder::new().name("consumer".to_owned()).spawn(move || run(&shared));
+        let spawned = spawn_without_signals("consumer", move || run(&shared));
         let explain = |error: &_| {
             warn(format_args!("cannot start a thread, so each event must be done within 2s: {error}"))
         };

@@ -22,6 +22,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::engine::Engine;
 use super::worker::{LINGER, LastWork, Left, State, Worker};
+use crate::base::threads::spawn_without_signals;
 use crate::client::error::Error;
 use crate::client::links::Waker;
 use crate::client::notice::warn;
@@ -154,8 +155,7 @@ impl Handle {
 
     fn start(&self, engine: &mut Engine) {
         let shared = Arc::clone(&self.shared);
-        let thread = std::thread::Builder::new().name("publisher".to_owned());
-        match thread.spawn(move || run(&shared)) {
+        match spawn_without_signals("publisher", move || run(&shared)) {
             Ok(thread) => {
                 engine.worker = Worker { state: State::Pausing, thread: Some(thread), has_warned: false };
             }

@@ -4,7 +4,6 @@
 //! end of `main` drops no `static`, and nothing that belongs to another thread. So the C library calls a function at the end of the
 //! process, after the destructors of C++ programs. After a signal that kills the process, nobody can say anything.
 
-use std::ffi::c_int;
 use std::hint::black_box;
 use std::io::Write;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -78,16 +77,8 @@ extern "C" fn report_at_exit() {
         if let Some(text) = left.describe() {
             // Perhaps nobody reads stderr. A C program may not ignore this signal, which would change its exit status.
             // SAFETY: the arguments are valid on Linux, and the process ends anyway.
-            unsafe { signal(SIGPIPE, SIG_IGN) };
+            unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
             let _ = writeln!(std::io::stderr(), "tercet: {text}; call `flush` before the program ends");
         }
     }
-}
-
-const SIGPIPE: c_int = 13;
-const SIG_IGN: usize = 1;
-
-// SAFETY: the signature is that of POSIX, with a number for the pointer to a handler.
-unsafe extern "C" {
-    fn signal(signal: c_int, handler: usize) -> usize;
 }
