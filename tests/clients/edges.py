@@ -7,12 +7,15 @@ and that of one whose first events are deleted.
 import ast
 import asyncio
 import contextlib
+import copy
 import datetime
 import faulthandler
+import importlib
 import inspect
 import multiprocessing
 import os
 import pathlib
+import pickle
 import signal
 import subprocess
 import sys
@@ -482,6 +485,35 @@ class Asyncio(unittest.TestCase):
                 asyncio.run(consumer.run_async(cancelled))
             del consumer
         self.assertEqual(next(CLUSTER.consumer("cancelled-worker")).body, b"1")
+
+    def test_closing_ends_a_waiting_task(self) -> None:
+        async def main() -> None:
+            consumer = CLUSTER.consumer("closed-worker", "closed")
+            waiting = asyncio.create_task(first(consumer))
+            while not importlib.import_module("tercet._asyncio")._awaited:
+                await asyncio.sleep(0.001)
+            consumer.close()
+            # It can get the same descriptor.
+            other = asyncio.create_task(first(CLUSTER.consumer("other-worker", "closed")))
+            with self.assertRaisesRegex(tercet.BadInput, "this consumer is closed"):
+                await asyncio.wait_for(waiting, 60)
+            publish("closed", "1")
+            self.assertEqual((await other).body, b"1")
+
+        asyncio.run(main())
+
+
+class Values(unittest.TestCase):
+    def test_values_can_be_pickled_and_copied(self) -> None:
+        with CLUSTER.publisher() as publisher:
+            ack = publisher.publish("pickled", "1", attributes={"key": "a"}, priority=2)
+        with CLUSTER.consumer("pickled-worker", "pickled") as consumer:
+            event = next(consumer)
+        for value in ack, event, CLUSTER.consumers()[0], *CLUSTER.status().values():
+            names = [name for name in dir(value) if not name.startswith("_")]
+            for other in pickle.loads(pickle.dumps(value)), copy.copy(value), copy.deepcopy(value):
+                self.assertIs(type(other), type(value))
+                self.assertEqual([getattr(other, name) for name in names], [getattr(value, name) for name in names])
 
 
 if __name__ == "__main__":

@@ -61,11 +61,28 @@ fn install(version: &str) -> PathBuf {
     // If the build fails, the next test must try it again.
     let _ = fs::remove_file(&installed);
     build(Command::new("python3").args(["-m", "venv"]).arg(&environment));
-    // A test reads events into a table.
-    build(Command::new(&python).args(["-m", "pip", "install", "pyarrow"]));
+    // Tests use them.
+    build(Command::new(&python).args(["-m", "pip", "install", "gunicorn[gevent]", "pyarrow"]));
     let mut pip = Command::new(&python);
     pip.args(["-m", "pip", "install", "--force-reinstall", "--config-settings", "build-args=--profile=dev"]);
     build(pip.arg(root().join("tools/clients/python")).env("CARGO_TARGET_DIR", cargo_dir()));
     fs::write(&installed, fingerprint).expect("a writable directory");
     python
+}
+
+/// `.ci/deep` runs this module, because it compiles the client again.
+mod deep {
+    use super::{Command, build, cargo_dir, root};
+
+    #[test]
+    fn source_distribution_can_be_installed() {
+        crate::needs::require(&["python3"]);
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let script = "python3 -m venv python && . python/bin/activate && pip install build && python -m build --sdist --outdir . $0 \
+                      && pip install --config-settings build-args=--profile=dev tercet-*.tar.gz \
+                      && python -c 'import tercet; print(tercet.Cluster(\"127.0.0.1:1\"))'";
+        let mut shell = Command::new("sh");
+        shell.args(["-c", script]).arg(root().join("tools/clients/python")).current_dir(&dir);
+        assert!(build(shell.env("CARGO_TARGET_DIR", cargo_dir())).ends_with("Cluster('127.0.0.1:1')\n"));
+    }
 }

@@ -7,7 +7,9 @@ use std::process::Command;
 use rustix::process::Signal;
 use tercet::{Cluster, Event, StartAt, Subscriber};
 
-use crate::cluster::{CommandOutput, LIMIT, Running, TestCluster, spawn_program, unused_address, wait_for};
+use crate::cluster::{
+    CommandOutput, LIMIT, Running, TestCluster, http_get, spawn_program, unused_address, wait_for,
+};
 use crate::files::{code_block, root};
 use crate::install::target;
 use crate::ledger::LedgerNode;
@@ -63,6 +65,27 @@ impl Page {
         let output = self.start(name).wait().expect_code(0);
         assert_eq!(output.stderr, "");
         output
+    }
+
+    /// The worker answers while its consumer waits.
+    fn check_gevent(&self) {
+        fs::write(self.dir.join("shop.py"), code_block(PAGE, "shop.py")).expect("a writable directory");
+        let (mut gunicorn, address) = (program(Path::new("-m")), unused_address());
+        gunicorn
+            .args(["gunicorn", "--worker-class", "gevent", "--bind", &address, "shop:app"])
+            .current_dir(&self.dir);
+        // It would create a socket in the home directory.
+        gunicorn.arg("--no-control-socket").env("PYTHONDONTWRITEBYTECODE", "1");
+        let running = spawn_program(gunicorn.env("TERCET_SERVERS", self.nodes.servers()));
+        for order in ["1", "2"] {
+            self.publish("orders.new", order);
+            let answer = || http_get(address.parse().expect("an address"), "/").ok();
+            wait_for("the order", || {
+                answer().filter(|(_, text)| text.contains(order) && !text.contains("00"))
+            });
+        }
+        running.signal(Signal::TERM);
+        running.wait().expect_code(0);
     }
 
     fn count_files(&self, prefix: &str) -> usize {
@@ -123,6 +146,7 @@ fn programs_of_the_page_for_python_work() {
     running.signal(Signal::TERM);
     running.wait().expect_code(0);
     fs::remove_file(page.dir.join("events.db")).expect("its database");
+    page.check_gevent();
     let running = page.start("archive.py");
     wait_for("both alarms", || (page.count_files("alarm-") == 2).then_some(()));
     running.signal(Signal::INT);

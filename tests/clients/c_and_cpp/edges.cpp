@@ -3,10 +3,16 @@
 #include <csignal>
 #include <cstdlib>
 #include <fcntl.h>
+#include <filesystem>
+#include <fstream>
 #include <iostream>
-#include <tercet.hpp>
 #include <thread>
 #include <unistd.h>
+
+// As in Qt.
+#define forever for (;;)
+#include <tercet.hpp>
+#undef forever
 
 using namespace std::chrono_literals;
 
@@ -122,6 +128,46 @@ static void check_batches(const tercet::cluster &cluster) {
   }
 }
 
+static void check_past_deadlines(const tercet::cluster &cluster) {
+  auto subscriber = cluster.subscribe(tercet::latest, "late");
+  auto consumer = cluster.consumer("late", tercet::latest, "late");
+  auto publisher = cluster.anonymous_publisher();
+  for (auto late : {-1ms, -2ms, std::chrono::milliseconds::min()})
+    expect(!subscriber.next(late) && !consumer.next(late) && !consumer.begin(late) &&
+               !consumer.begin_batch(2, late, late) && publisher.poll(late).empty(),
+           "nothing has arrived");
+  publisher.send(tercet::event("late", "").with_attribute("key", "a"));
+  expect(consumer.begin_batch(2, -1ms, tercet::no_timeout)->size() == 1, "a batch waits for no more");
+  consumer.commit();
+  expect(subscriber.next(tercet::no_timeout)->attributes.begin()->value == "a", "the iterator has an arrow");
+}
+
+// The threads of a consumer and of a publisher leave signals to the program.
+static void check_signals(const tercet::cluster &cluster) {
+  auto consumer = cluster.consumer("signals", tercet::latest, "signals");
+  auto publisher = cluster.anonymous_publisher();
+  publisher.send("signals", "");
+  expect(consumer.next(tercet::forever).has_value(), "the event arrives");
+  int threads = 0;
+  for (const auto &task : std::filesystem::directory_iterator("/proc/self/task")) {
+    std::ifstream status(task.path() / "status");
+    std::string word;
+    while (status >> word && word != "SigBlk:") {
+    }
+    unsigned long long blocked = 0;
+    status >> std::hex >> blocked;
+    threads += (blocked >> (SIGTERM - 1) & 1) != 0;
+  }
+  expect(threads == 2, "two threads block SIGTERM, and this one doesn't");
+  sigset_t signals;
+  sigemptyset(&signals);
+  sigaddset(&signals, SIGTERM);
+  int received = 0;
+  expect(pthread_sigmask(SIG_BLOCK, &signals, nullptr) == 0 && kill(getpid(), SIGTERM) == 0 &&
+             sigwait(&signals, &received) == 0 && received == SIGTERM,
+         "the program gets the signal");
+}
+
 static void check_options(const char *servers) {
   tercet_cluster *cluster = nullptr;
   tercet_publisher *publisher = nullptr;
@@ -175,6 +221,8 @@ int main(int, char **arguments) {
   close(1);
   tercet::cluster cluster(arguments[1]);
   expect(fcntl(0, F_GETFD) >= 0 && fcntl(1, F_GETFD) >= 0, "a connection can get these numbers");
+  check_signals(cluster);
+  check_past_deadlines(cluster);
   check_arguments(cluster);
   check_options(arguments[1]);
   check_broken_stderr(arguments[2]);

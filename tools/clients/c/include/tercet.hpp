@@ -1,8 +1,8 @@
 // The client of the Tercet event log, for C++17. It needs nothing but the C library behind tercet.h, which
 // also has the rules for memory, threads and texts. docs/C_AND_CPP.md has examples.
 //
-// Functions throw tercet::error, unless they are noexcept. A timeout of 0 doesn't wait; tercet::forever does
-// so for ever.
+// Functions throw tercet::error, unless they are noexcept. A timeout of 0 or less doesn't wait;
+// tercet::forever does so for ever.
 #ifndef TERCET_HPP
 #define TERCET_HPP
 
@@ -56,13 +56,23 @@ private:
   bool is_temporary_;
 };
 
-inline constexpr std::chrono::milliseconds forever{-1};
+/// For programs with Qt, where `forever` is a macro.
+inline constexpr std::chrono::milliseconds no_timeout = (std::chrono::milliseconds::max)();
+#pragma push_macro("forever")
+#undef forever
+inline constexpr std::chrono::milliseconds forever = no_timeout;
+#pragma pop_macro("forever")
 
 namespace detail {
 
 inline int check(int result) {
   if (result < 0) throw error(result);
   return result;
+}
+
+/// In C, a negative timeout waits for ever.
+inline std::int64_t to_timeout(std::chrono::milliseconds time) {
+  return time == no_timeout ? -1 : time.count() < 0 ? 0 : time.count();
 }
 
 inline tercet_bytes bytes(std::string_view view) { return {view.data(), view.size()}; }
@@ -105,13 +115,19 @@ public:
   class iterator {
   public:
     using iterator_category = std::input_iterator_tag;
+    using iterator_concept = std::forward_iterator_tag;
     using value_type = attribute;
     using difference_type = std::ptrdiff_t;
-    using pointer = const attribute *;
     using reference = attribute;
+    struct pointer {
+      attribute value;
+      const attribute *operator->() const { return &value; }
+    };
 
+    iterator() = default;
     explicit iterator(const tercet_attribute *at) : at_(at) {}
     attribute operator*() const { return {detail::view(at_->name), detail::view(at_->value)}; }
+    pointer operator->() const { return {**this}; }
     iterator &operator++() {
       ++at_;
       return *this;
@@ -121,8 +137,11 @@ public:
     bool operator!=(const iterator &other) const { return at_ != other.at_; }
 
   private:
-    const tercet_attribute *at_;
+    const tercet_attribute *at_ = nullptr;
   };
+
+  using value_type = attribute;
+  using const_iterator = iterator;
 
   attributes(const tercet_attribute *first, std::size_t size) : first_(first), size_(size) {}
   iterator begin() const { return iterator{first_}; }
@@ -287,7 +306,8 @@ public:
   std::vector<ack> poll(std::chrono::milliseconds timeout) {
     std::vector<ack> acks;
     tercet_ack chunk[64];
-    int count = detail::check(tercet_publisher_poll(handle_.get(), timeout.count(), chunk, std::size(chunk)));
+    int count = detail::check(
+        tercet_publisher_poll(handle_.get(), detail::to_timeout(timeout), chunk, std::size(chunk)));
     // After the first call, an error comes again in the next `poll`.
     while (count > 0) {
       for (int at = 0; at < count; at++)
@@ -351,7 +371,7 @@ public:
   /// The next event. Empty: none has arrived yet, `wake` has ended the call, or the subscriber has ended.
   std::optional<stored_event> next(std::chrono::milliseconds timeout) {
     const tercet_stored_event *event = nullptr;
-    if (detail::check(tercet_subscriber_next(handle_.get(), timeout.count(), &event)) == 0)
+    if (detail::check(tercet_subscriber_next(handle_.get(), detail::to_timeout(timeout), &event)) == 0)
       return std::nullopt;
     return stored_event(*event);
   }
@@ -446,7 +466,7 @@ public:
   /// seconds. Then it goes to the topic NAME.dead-letter. Other exceptions count as a failed attempt too. They
   /// end `run`, and `release` the consumer.
   template <class Handler> void run(Handler &&handler) {
-    repeat([&] { return run_once(forever, handler); });
+    repeat([&] { return run_once(no_timeout, handler); });
   }
 
   /// Like `run`, but calls `handler(const batch &)` with up to `events_max` events. After the first one, it waits
@@ -458,7 +478,7 @@ public:
   template <class Handler>
   void run_batch(std::size_t events_max, std::chrono::milliseconds wait, Handler &&handler) {
     repeat([&] {
-      auto batch = begin_batch(events_max, wait, forever);
+      auto batch = begin_batch(events_max, wait, no_timeout);
       if (batch) attempt([&] { handler(*batch); });
       return batch.has_value();
     });
@@ -477,15 +497,15 @@ public:
   /// begin in time.
   std::optional<stored_event> begin(std::chrono::milliseconds timeout) {
     const tercet_stored_event *event = nullptr;
-    if (detail::check(tercet_consumer_begin(handle_.get(), timeout.count(), &event)) == 0)
+    if (detail::check(tercet_consumer_begin(handle_.get(), detail::to_timeout(timeout), &event)) == 0)
       return std::nullopt;
     return stored_event(*event);
   }
   /// The same for a batch. If `timeout` ends before `wait`, the next call continues to collect.
   std::optional<tercet::batch> begin_batch(std::size_t events_max, std::chrono::milliseconds wait,
                                            std::chrono::milliseconds timeout) {
-    const int size =
-        detail::check(tercet_consumer_begin_batch(handle_.get(), events_max, wait.count(), timeout.count()));
+    const int size = detail::check(tercet_consumer_begin_batch(
+        handle_.get(), events_max, detail::to_timeout(wait), detail::to_timeout(timeout)));
     if (size == 0) return std::nullopt;
     return tercet::batch(handle_.get(), static_cast<std::size_t>(size));
   }
@@ -513,7 +533,8 @@ public:
   /// At least once, without outputs: returns the next event, and marks the one before it as done.
   std::optional<stored_event> next(std::chrono::milliseconds timeout) {
     const tercet_stored_event *event = nullptr;
-    if (detail::check(tercet_consumer_next(handle_.get(), timeout.count(), &event)) == 0) return std::nullopt;
+    if (detail::check(tercet_consumer_next(handle_.get(), detail::to_timeout(timeout), &event)) == 0)
+      return std::nullopt;
     return stored_event(*event);
   }
   /// Marks the last event as done, and returns when the position is stored.
@@ -608,7 +629,7 @@ public:
   }
   /// How long a call waits without any progress before it throws. Default: 30 seconds.
   cluster &timeout(std::chrono::milliseconds timeout) {
-    detail::check(tercet_cluster_set_timeout(handle_.get(), timeout.count()));
+    detail::check(tercet_cluster_set_timeout(handle_.get(), detail::to_timeout(timeout)));
     return *this;
   }
   /// The name of this client in the logs of the nodes.

@@ -6,11 +6,11 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use client::Error;
+use tercet_common::Services;
 
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::none;
 use crate::log;
-use crate::services::Services;
 use crate::types::{Bytes, Out, Text};
 
 thread_local! {

@@ -8,7 +8,5 @@ mod error;
 mod handle;
 mod log;
 mod publisher;
-#[path = "../../common/services.rs"]
-mod services;
 mod subscriber;
 mod types;

@@ -1,4 +1,4 @@
-//! Queries of services, with connections that stay open. The clients for C and for Python both include this file.
+//! Queries of services, with connections that stay open. The clients for C and for Python both use this.
 
 use std::mem;
 use std::sync::{Mutex, MutexGuard};

@@ -1,6 +1,7 @@
 //! Calls that wait. Meanwhile other threads have the global lock, and signal handlers run.
 
 use std::cell::RefCell;
+use std::os::fd::{AsFd, IntoRawFd, RawFd};
 use std::time::{Duration, Instant};
 
 use client::{Client, Error};
@@ -121,6 +122,13 @@ pub trait AsClient: Send {
 /// For an event loop. True: the client has something now.
 pub fn arm(client: &mut impl AsClient) -> PyResult<bool> {
     client::arm(client.as_client()).map_err(to_exception)
+}
+
+/// For an event loop, which must close it.
+pub fn copy_descriptor(client: &impl AsFd) -> PyResult<RawFd> {
+    let failed =
+        |error: std::io::Error| Error::System { what: "wait for this client", text: error.to_string() };
+    Ok(client.as_fd().try_clone_to_owned().map_err(failed).map_err(to_exception)?.into_raw_fd())
 }
 
 /// Asks the client, and waits for the network in between. Keeps the global lock if the answer is there.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
+use tercet_common::Services;
 
 use crate::call::{Timeout, call, check_signals};
 use crate::consumer::Consumer;
@@ -11,7 +12,6 @@ use crate::error::{bad_input, to_exception};
 use crate::event::Data;
 use crate::publisher::Publisher;
 use crate::selection::{Filters, Start, Time, Until};
-use crate::services::Services;
 use crate::status::{ConsumerStatus, NodeStatus};
 use crate::subscriber::Subscriber;
 

@@ -1,6 +1,6 @@
 //! `tercet.Consumer`.
 
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use pyo3::exceptions::{PyBaseException, PyException, PyKeyError, PyTypeError, Py
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
-use crate::call::{AsClient, Found, Timeout, arm, call, call_for, wait_for};
+use crate::call::{AsClient, Found, Timeout, arm, call, call_for, copy_descriptor, wait_for};
 use crate::error::{bad_input, class, to_exception};
 use crate::event::{Event, Texts};
 use crate::handle::Handle;
@@ -128,6 +128,17 @@ impl Consumer {
     }
 }
 
+/// A task that waits for the consumer then gets an error.
+fn close_and_wake(consumer: &Bound<'_, Consumer>) -> PyResult<()> {
+    consumer.get().worker.close()?;
+    // Without the module, no task waits.
+    let modules = consumer.py().import("sys").and_then(|sys| sys.getattr("modules"));
+    if let Ok(module) = modules.and_then(|modules| modules.get_item("tercet._asyncio")) {
+        module.call_method1("wake", (consumer,))?;
+    }
+    Ok(())
+}
+
 /// Otherwise a mistake here would make each event a dead letter.
 fn check_handler(handler: &Bound<'_, PyAny>, has_batches: bool) -> PyResult<()> {
     let (count, expected) = if has_batches {
@@ -200,11 +211,12 @@ impl Consumer {
 
     /// Stores the position, for at most a second, and lets other programs continue. The current event isn't
     /// done: for that, call `flush` before.
-    fn close(&self, py: Python<'_>) -> PyResult<()> {
-        self.check_idle()?;
+    fn close(slf: &Bound<'_, Self>) -> PyResult<()> {
+        slf.get().check_idle()?;
+        let py = slf.py();
         // It may have ended, or be closed.
-        let _ = self.worker.with(|worker| Ok(py.detach(|| worker.consumer.give_back())));
-        self.worker.close()
+        let _ = slf.get().worker.with(|worker| Ok(py.detach(|| worker.consumer.give_back())));
+        close_and_wake(slf)
     }
 
     /// Ends the current loop or call, or the next one. For any thread, and for signal handlers.
@@ -274,8 +286,8 @@ impl Consumer {
         self.worker.with(arm)
     }
 
-    fn _fileno(&self) -> PyResult<RawFd> {
-        self.worker.with(|worker| Ok(worker.consumer.as_raw_fd()))
+    fn _copy_descriptor(&self) -> PyResult<RawFd> {
+        self.worker.with(|worker| copy_descriptor(&worker.consumer))
     }
 
     fn _check_run(&self, handler: &Bound<'_, PyAny>, has_batches: bool) -> PyResult<()> {
@@ -317,19 +329,18 @@ impl Consumer {
 
     #[pyo3(signature = (kind, error, trace))]
     fn __exit__(
-        &self,
-        py: Python<'_>,
+        slf: &Bound<'_, Self>,
         kind: &Bound<'_, PyAny>,
         error: &Bound<'_, PyAny>,
         trace: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        let _ = trace;
+        let (own, py, _) = (slf.get(), slf.py(), trace);
         if !kind.is_none() && !error.is_instance_of::<PyException>() {
             // Ctrl-C is no failure of the attempt. The program's exception matters more than an error here.
-            let _ = self.call(py, client::Consumer::abandon);
+            let _ = own.call(py, client::Consumer::abandon);
         }
-        let flushed = if kind.is_none() && !self.worker.is_closed() { self.flush(py) } else { Ok(()) };
-        self.worker.close()?;
+        let flushed = if kind.is_none() && !own.worker.is_closed() { own.flush(py) } else { Ok(()) };
+        close_and_wake(slf)?;
         flushed
     }
 }

@@ -6,7 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
-use pyo3::types::{PyByteArray, PyBytes, PyMapping, PyMemoryView, PyString, PyTuple};
+use pyo3::types::{PyByteArray, PyBytes, PyMapping, PyMemoryView, PyString, PyTuple, PyType};
+
+use crate::pickle::{Reduced, reduce};
 
 /// So many different topics and producers share their text.
 const TEXTS_MAX: usize = 1000;
@@ -42,8 +44,34 @@ pub struct Event {
     attributes: Option<Py<PyTuple>>,
 }
 
+type EventFields = (u64, Py<PyString>, Py<PyBytes>, Py<PyString>, u64, u8, u64, u64, Option<Py<PyTuple>>);
+
 #[pymethods]
 impl Event {
+    fn __reduce__<'py>(&self, py: Python<'py>) -> Reduced<'py, EventFields> {
+        reduce::<Self, _>(
+            py,
+            (
+                self.offset,
+                self.topic.clone_ref(py),
+                self.body.clone_ref(py),
+                self.producer.clone_ref(py),
+                self.sequence,
+                self.priority,
+                self.timestamp_ns,
+                self.written_ns,
+                self.attributes.as_ref().map(|it| it.clone_ref(py)),
+            ),
+        )
+    }
+
+    #[classmethod]
+    fn _restore(_class: &Bound<'_, PyType>, fields: EventFields) -> Self {
+        let (offset, topic, body, producer, sequence, priority, timestamp_ns, written_ns, attributes) =
+            fields;
+        Self { offset, topic, body, producer, sequence, priority, timestamp_ns, written_ns, attributes }
+    }
+
     /// The publisher's clock, to the microsecond. `timestamp_ns` has nanoseconds since 1970.
     #[getter]
     fn timestamp(&self) -> SystemTime {
@@ -117,8 +145,20 @@ pub struct Ack {
     is_duplicate: bool,
 }
 
+type AckFields = (u64, Option<u64>, bool);
+
 #[pymethods]
 impl Ack {
+    fn __reduce__<'py>(&self, py: Python<'py>) -> Reduced<'py, AckFields> {
+        reduce::<Self, _>(py, (self.sequence, self.offset, self.is_duplicate))
+    }
+
+    #[classmethod]
+    fn _restore(_class: &Bound<'_, PyType>, fields: AckFields) -> Self {
+        let (sequence, offset, is_duplicate) = fields;
+        Self { sequence, offset, is_duplicate }
+    }
+
     fn __repr__(&self) -> String {
         let offset = self.offset.map_or_else(|| "None".to_owned(), |offset| offset.to_string());
         let is_duplicate = if self.is_duplicate { "True" } else { "False" };

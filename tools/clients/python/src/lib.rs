@@ -9,10 +9,9 @@ mod event;
 mod handle;
 mod log;
 mod outputs;
+mod pickle;
 mod publisher;
 mod selection;
-#[path = "../../common/services.rs"]
-mod services;
 mod status;
 mod subscriber;
 

@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use pyo3::prelude::*;
+use pyo3::types::PyType;
+
+use crate::pickle::{Reduced, reduce};
 
 /// A consumer that the cluster knows, and how far it is behind.
 #[pyclass(frozen, get_all, module = "tercet")]
@@ -24,8 +27,31 @@ pub struct ConsumerStatus {
     is_shared: bool,
 }
 
+type ConsumerStatusFields = (String, Option<u64>, u64, Option<Duration>, Option<Duration>, u32, bool);
+
 #[pymethods]
 impl ConsumerStatus {
+    fn __reduce__<'py>(&self, py: Python<'py>) -> Reduced<'py, ConsumerStatusFields> {
+        reduce::<Self, _>(
+            py,
+            (
+                self.name.clone(),
+                self.position,
+                self.events_behind,
+                self.time_behind,
+                self.time_waiting,
+                self.attempts,
+                self.is_shared,
+            ),
+        )
+    }
+
+    #[classmethod]
+    fn _restore(_class: &Bound<'_, PyType>, fields: ConsumerStatusFields) -> Self {
+        let (name, position, events_behind, time_behind, time_waiting, attempts, is_shared) = fields;
+        Self { name, position, events_behind, time_behind, time_waiting, attempts, is_shared }
+    }
+
     fn __repr__(&self) -> String {
         let Self { name, events_behind, .. } = self;
         format!("ConsumerStatus(name='{name}', events_behind={events_behind})")
@@ -54,7 +80,7 @@ pub struct NodeStatus {
     /// The node.
     node_id: u16,
     /// One of "leader", "follower", "candidate" and "learner".
-    role: &'static str,
+    role: String,
     /// The leader that it knows.
     leader_id: Option<u16>,
     /// Its term.
@@ -65,8 +91,23 @@ pub struct NodeStatus {
     last_offset: Option<u64>,
 }
 
+type NodeStatusFields = (u16, String, Option<u16>, u64, u64, Option<u64>);
+
 #[pymethods]
 impl NodeStatus {
+    fn __reduce__<'py>(&self, py: Python<'py>) -> Reduced<'py, NodeStatusFields> {
+        reduce::<Self, _>(
+            py,
+            (self.node_id, self.role.clone(), self.leader_id, self.term, self.commit_index, self.last_offset),
+        )
+    }
+
+    #[classmethod]
+    fn _restore(_class: &Bound<'_, PyType>, fields: NodeStatusFields) -> Self {
+        let (node_id, role, leader_id, term, commit_index, last_offset) = fields;
+        Self { node_id, role, leader_id, term, commit_index, last_offset }
+    }
+
     fn __repr__(&self) -> String {
         let Self { node_id, role, commit_index, .. } = self;
         format!("NodeStatus(node_id={node_id}, role='{role}', commit_index={commit_index})")
@@ -77,7 +118,7 @@ impl From<client::NodeStatus> for NodeStatus {
     fn from(status: client::NodeStatus) -> Self {
         Self {
             node_id: status.node_id,
-            role: status.role.as_str(),
+            role: status.role.as_str().to_owned(),
             leader_id: status.leader_id,
             term: status.term,
             commit_index: status.commit_index,

@@ -1,13 +1,13 @@
 //! `tercet.Subscriber`.
 
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::RawFd;
 use std::time::Duration;
 
 use client::{Client, Error, StoredEvent};
 use pyo3::prelude::*;
 
 use crate::arrow::{Batch, Columns};
-use crate::call::{AsClient, Found, Timeout, arm, wait_for};
+use crate::call::{AsClient, Found, Timeout, arm, copy_descriptor, wait_for};
 use crate::error::{bad_input, to_exception};
 use crate::event::{Event, Texts};
 use crate::handle::Handle;
@@ -154,7 +154,7 @@ impl Subscriber {
         self.0.with(arm)
     }
 
-    fn _fileno(&self) -> PyResult<RawFd> {
-        self.0.with(|reader| Ok(reader.subscriber.as_raw_fd()))
+    fn _copy_descriptor(&self) -> PyResult<RawFd> {
+        self.0.with(|reader| copy_descriptor(&reader.subscriber))
     }
 }

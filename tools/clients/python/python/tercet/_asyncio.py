@@ -1,13 +1,15 @@
 """Clients in an event loop. They need no thread: the loop waits for the client's descriptor."""
 
 import asyncio
+import contextlib
 import inspect
+import os
 from collections.abc import Callable
 
 from . import BadInput, Consumer, Event, Outputs, Subscriber
 from ._loops import check_result
 
-_awaited: set[int] = set()
+_awaited: dict[Subscriber | Consumer, tuple[asyncio.AbstractEventLoop, asyncio.Event]] = {}
 
 
 async def _wait(client: Subscriber | Consumer) -> None:
@@ -15,19 +17,28 @@ async def _wait(client: Subscriber | Consumer) -> None:
     if client._arm():
         await asyncio.sleep(0)
         return
-    descriptor = client._fileno()
-    if descriptor in _awaited:
-        # The event loop would forget the first task.
+    if client in _awaited:
+        # Only one of them would wake.
         raise BadInput("another task waits for this client: each task needs its own")
-    ready = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    loop.add_reader(descriptor, ready.set)
-    _awaited.add(descriptor)
-    try:
+    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    with contextlib.ExitStack() as at_end:
+        _awaited[client] = loop, ready
+        at_end.callback(_awaited.pop, client)
+        # If the program closes the client meanwhile, no other file gets the number of this copy.
+        descriptor = client._copy_descriptor()
+        at_end.callback(os.close, descriptor)
+        loop.add_reader(descriptor, ready.set)
+        at_end.callback(loop.remove_reader, descriptor)
         await ready.wait()
-    finally:
-        loop.remove_reader(descriptor)
-        _awaited.remove(descriptor)
+
+
+def wake(client: Subscriber | Consumer) -> None:
+    """Any thread has closed the client."""
+    if waiting := _awaited.get(client):
+        loop, ready = waiting
+        # The loop may be closed too.
+        with contextlib.suppress(RuntimeError):
+            loop.call_soon_threadsafe(ready.set)
 
 
 async def find_next(client: Subscriber | Consumer) -> Event:
