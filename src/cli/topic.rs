@@ -18,7 +18,7 @@ pub fn run(command: &TopicCommand) -> Outcome {
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet topic", options.timeout)?;
     let topics = cluster.topics(topic.as_ref().unwrap_or(filter))?;
     if options.json {
-        output::print_json(&list_json(&topics))?;
+        output::print_json(&list_json(topics.iter()))?;
     } else {
         let head = ["TOPIC", "EVENTS", "FIRST OFFSET", "LAST OFFSET", "IDLE"].map(str::to_owned).to_vec();
         let rows: Vec<Vec<String>> = std::iter::once(head).chain(topics.iter().map(to_cells)).collect();
@@ -28,7 +28,7 @@ pub fn run(command: &TopicCommand) -> Outcome {
 }
 
 /// The output of `list --json`.
-pub fn list_json(topics: &[TopicStatus]) -> Value {
+pub fn list_json<'a>(topics: impl Iterator<Item = &'a TopicStatus>) -> Value {
     let to_json = |topic: &TopicStatus| {
         let written = topic.last_written.duration_since(UNIX_EPOCH).unwrap_or_default();
         json!({
@@ -40,7 +40,7 @@ pub fn list_json(topics: &[TopicStatus]) -> Value {
             "idle_ms": idle(topic).as_millis() as u64,
         })
     };
-    json!({ "topics": topics.iter().map(to_json).collect::<Vec<Value>>() })
+    json!({ "topics": topics.map(to_json).collect::<Vec<Value>>() })
 }
 
 fn idle(topic: &TopicStatus) -> Duration {

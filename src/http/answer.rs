@@ -5,9 +5,10 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use socket2::SockRef;
 
 use super::Limits;
 use super::reader::{Body, Incoming};
@@ -19,6 +20,9 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// The size of a chunk with eight digits, and the end of that line.
 const CHUNK_HEAD: usize = 10;
 
+/// The status and the reason.
+pub(super) type Refusal = (&'static str, &'static str);
+
 /// A request that waits for its answer.
 #[derive(Debug)]
 pub struct Exchange {
@@ -26,6 +30,8 @@ pub struct Exchange {
     stream: Arc<TcpStream>,
     incoming: Arc<Incoming>,
     headers: String,
+    /// Scripts of another origin can read all headers.
+    pub exposes_headers: bool,
     is_last: bool,
     has_started: bool,
     is_answered: bool,
@@ -43,6 +49,7 @@ impl Exchange {
             stream,
             incoming,
             headers: String::new(),
+            exposes_headers: false,
             is_last,
             has_started: false,
             is_answered: false,
@@ -83,7 +90,14 @@ impl Exchange {
     pub fn start_stream(&mut self, content_type: &str) -> io::Result<Stream<'_>> {
         self.stream.set_write_timeout(None)?;
         let is_chunked = self.request.is_http_1_1;
-        self.is_last |= !is_chunked;
+        if !is_chunked {
+            self.is_last = true;
+            // HTTP/1.0 has no end mark. So until the answer is finished, the system resets the connection when it closes, also
+            // when this process is killed.
+            SockRef::from(&*self.stream).set_linger(Some(Duration::ZERO))?;
+        }
+        // Otherwise, nginx holds the parts back.
+        self.add_header("X-Accel-Buffering", "no");
         let framing = if is_chunked { "Transfer-Encoding: chunked\r\n" } else { "" };
         let head = self.head("200 OK", content_type, framing);
         (&*self.stream).write_all(&head)?;
@@ -95,6 +109,12 @@ impl Exchange {
         self.has_started = true;
         self.is_last |= !self.incoming.is_complete.load(Ordering::SeqCst);
         let end = if self.is_last { "Connection: close\r\n" } else { "" };
+        self.add_header("Date", &date());
+        if self.exposes_headers {
+            let names =
+                Vec::from_iter(self.headers.lines().filter_map(|line| line.split(':').next())).join(", ");
+            self.add_header("Access-Control-Expose-Headers", &names);
+        }
         let headers = &self.headers;
         format!("HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\n{framing}{headers}{end}\r\n")
             .into_bytes()
@@ -125,7 +145,9 @@ impl Stream<'_> {
     /// Without this, the client sees that the answer is incomplete.
     pub fn finish(mut self) -> io::Result<()> {
         self.flush()?;
-        if self.is_chunked && self.exchange.request.method != "HEAD" {
+        if !self.is_chunked {
+            SockRef::from(&*self.exchange.stream).set_linger(None)?;
+        } else if self.exchange.request.method != "HEAD" {
             (&*self.exchange.stream).write_all(b"0\r\n\r\n")?;
         }
         self.exchange.is_answered = true;
@@ -136,6 +158,18 @@ impl Stream<'_> {
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.exchange.is_abandoned()
+    }
+}
+
+impl Drop for Stream<'_> {
+    /// A reset discards what the system has not sent yet, such as the reason for the end.
+    fn drop(&mut self) {
+        let stream = &*self.exchange.stream;
+        // With this, a socket is writable only if everything is sent.
+        if !self.exchange.is_answered && SockRef::from(stream).set_tcp_notsent_lowat(1).is_ok() {
+            let limit = Timespec::try_from(LINGER).ok();
+            let _ = poll(&mut [PollFd::new(stream, PollFlags::OUT)], limit.as_ref());
+        }
     }
 }
 
@@ -165,12 +199,17 @@ impl Write for Stream<'_> {
     }
 }
 
-/// Answers a request that can't be read.
-pub(super) fn refuse(mut stream: &TcpStream, status: &str, reason: &str) -> io::Result<()> {
+fn date() -> String {
+    httpdate::fmt_http_date(SystemTime::now().max(SystemTime::UNIX_EPOCH))
+}
+
+/// Answers a request that isn't read.
+pub(super) fn refuse(mut stream: &TcpStream, (status, reason): Refusal) -> io::Result<()> {
     let length = reason.len() + 1;
+    let date = date();
     let answer = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n\
-         {reason}\n"
+        "HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: {length}\r\nDate: {date}\r\n\
+         Connection: close\r\n\r\n{reason}\n"
     );
     stream.write_all(answer.as_bytes())?;
     stream.shutdown(Shutdown::Write)

@@ -19,9 +19,10 @@ use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::TcpKeepalive;
 
+use self::answer::Refusal;
 pub use self::answer::{Exchange, Stream};
 pub use self::reader::Body;
-use self::reader::{Incoming, Reader};
+use self::reader::{Head, Incoming, Reader};
 pub use self::request::Request;
 #[cfg(feature = "cli")]
 pub use self::request::decode_path;
@@ -35,6 +36,12 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_retries(3);
 /// How often the server checks whether it has to stop.
 const STOP_CHECK: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+/// A new connection is refused if none has ended for so long.
+const SPACE_TIMEOUT: Duration = Duration::from_secs(2);
+const SPACE_CHECK: Duration = Duration::from_millis(5);
+/// Limits of a process often count the whole stack of each thread.
+const STACK_BYTES: usize = 256 << 10;
+const TOO_MANY: Refusal = ("503 Service Unavailable", "too many connections are open; try again");
 
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -42,28 +49,37 @@ pub struct Limits {
     pub head_bytes_max: usize,
     /// A client has so long to send the head of its request. It can pause so long while it sends the rest, or takes the answer.
     pub timeout: Duration,
-    /// A connection without a request stays open for so long. `None`: a connection has one request, and a new connection can
-    /// end it.
+    /// A connection without a request stays open for so long, unless others wait. `None`: a connection has one request, and a
+    /// new connection can end it.
     pub idle_timeout: Option<Duration>,
 }
 
 /// An open port. It closes when this is dropped.
 #[derive(Debug)]
 pub struct HttpServer {
-    is_stopping: Arc<AtomicBool>,
+    port: Arc<Port>,
     thread: Option<JoinHandle<()>>,
-    open: Open,
+}
+
+#[derive(Debug)]
+struct Port {
+    limits: Limits,
+    /// The oldest first.
+    open: Mutex<VecDeque<Arc<Connection>>>,
+    /// A new connection waits for space.
+    is_crowded: AtomicBool,
+    is_stopping: AtomicBool,
 }
 
 #[derive(Debug)]
 struct Connection {
-    number: u64,
     stream: Arc<TcpStream>,
-    has_request: Arc<AtomicBool>,
+    has_request: AtomicBool,
+    /// It only waits until its client has taken the refusal.
+    is_refused: AtomicBool,
 }
 
-/// The open connections, the oldest first.
-type Open = Arc<Mutex<VecDeque<Connection>>>;
+type Answer = dyn Fn(&mut Exchange) -> io::Result<()> + Send + Sync;
 
 impl HttpServer {
     /// Calls `answer` for each request, in the thread of its connection. It must answer, or return an error, which closes the
@@ -74,14 +90,14 @@ impl HttpServer {
         answer: impl Fn(&mut Exchange) -> io::Result<()> + Send + Sync + 'static,
     ) -> Result<Self, BindError> {
         let listener = TcpListener::from(OwnedFd::from(bind_listener(listen)?));
-        let (is_stopping, open) = (Arc::new(AtomicBool::new(false)), Open::default());
-        let server = Port { limits, open: Arc::clone(&open), answer: Arc::new(answer) };
-        let flag = Arc::clone(&is_stopping);
+        let (is_crowded, is_stopping) = Default::default();
+        let port = Arc::new(Port { limits, open: Mutex::default(), is_crowded, is_stopping });
+        let (own, answer) = (Arc::clone(&port), Arc::new(answer) as Arc<Answer>);
         let thread = std::thread::Builder::new()
             .name("http".to_owned())
-            .spawn(move || server.accept_until(&flag, &listener))
+            .spawn(move || own.accept_all(&listener, &answer))
             .map_err(|source| BindError::Other { address: listen, source })?;
-        Ok(Self { is_stopping, thread: Some(thread), open })
+        Ok(Self { port, thread: Some(thread) })
     }
 
     /// Accepts no more requests, and waits until all are answered, at most until `deadline`.
@@ -89,7 +105,7 @@ impl HttpServer {
         self.stop();
         loop {
             let mut is_idle = true;
-            for connection in self.open.lock().iter() {
+            for connection in self.port.open.lock().iter() {
                 if connection.has_request.load(Ordering::SeqCst) {
                     is_idle = false;
                 } else {
@@ -99,12 +115,12 @@ impl HttpServer {
             if is_idle || Instant::now() >= deadline {
                 return;
             }
-            std::thread::sleep(Duration::from_millis(5));
+            std::thread::sleep(SPACE_CHECK);
         }
     }
 
     fn stop(&mut self) {
-        self.is_stopping.store(true, Ordering::Relaxed);
+        self.port.is_stopping.store(true, Ordering::Relaxed);
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -115,103 +131,130 @@ impl Drop for HttpServer {
     }
 }
 
-struct Port<F> {
-    limits: Limits,
-    open: Open,
-    answer: Arc<F>,
-}
-
-impl<F: Fn(&mut Exchange) -> io::Result<()> + Send + Sync + 'static> Port<F> {
-    fn accept_until(&self, is_stopping: &AtomicBool, listener: &TcpListener) {
-        let mut accepted = 0;
-        while !is_stopping.load(Ordering::Relaxed) {
-            let _ = poll(&mut [PollFd::new(listener, PollFlags::IN)], Some(&STOP_CHECK));
-            loop {
-                match listener.accept() {
-                    Ok((stream, _)) => {
-                        accepted += 1;
-                        // The client has gone, or the process has too many files or threads.
-                        let _ = self.start_connection(stream, accepted);
-                    }
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                    // No file descriptor is free, for example.
-                    Err(_) => {
-                        std::thread::sleep(RETRY_INTERVAL);
-                        break;
-                    }
+impl Port {
+    fn accept_all(self: &Arc<Self>, listener: &TcpListener, answer: &Arc<Answer>) {
+        let mut full_since = None;
+        while !self.is_stopping.load(Ordering::Relaxed) {
+            match listener.accept() {
+                Ok((stream, _)) => {
+                    let has_space = self.wait_for_space(&mut full_since);
+                    // The client has gone, or the process has too many threads.
+                    let _ = self.start_connection(stream, has_space, Arc::clone(answer));
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.is_crowded.store(false, Ordering::Relaxed);
+                    let _ = poll(&mut [PollFd::new(listener, PollFlags::IN)], Some(&STOP_CHECK));
+                }
+                // No file descriptor is free, for example.
+                Err(_) => {
+                    self.is_crowded.store(true, Ordering::Relaxed);
+                    std::thread::sleep(RETRY_INTERVAL);
                 }
             }
         }
     }
 
-    fn start_connection(&self, stream: TcpStream, number: u64) -> io::Result<()> {
+    /// Idle connections end by themselves meanwhile. False: all are in use.
+    fn wait_for_space(&self, full_since: &mut Option<Instant>) -> bool {
+        let limit = self.limits.connections_max;
+        while !self.is_stopping.load(Ordering::Relaxed) {
+            let mut open = self.open.lock();
+            if self.limits.idle_timeout.is_none() && open.len() >= limit {
+                // Health checks can't wait.
+                let _ = open.pop_front().map(|oldest| oldest.stream.shutdown(Shutdown::Both));
+            }
+            let served = open.iter().filter(|it| !it.is_refused.load(Ordering::SeqCst)).count();
+            // Refused connections need threads too.
+            let can_start = open.len() <= limit + limit / 4;
+            let has_idle = open.iter().any(|it| it.is_idle());
+            drop(open);
+            if can_start && served < limit {
+                *full_since = None;
+                return true;
+            }
+            if can_start
+                && !has_idle
+                && full_since.get_or_insert_with(Instant::now).elapsed() >= SPACE_TIMEOUT
+            {
+                return false;
+            }
+            self.is_crowded.store(true, Ordering::Relaxed);
+            std::thread::sleep(SPACE_CHECK);
+        }
+        false
+    }
+
+    fn start_connection(
+        self: &Arc<Self>,
+        stream: TcpStream,
+        has_space: bool,
+        answer: Arc<Answer>,
+    ) -> io::Result<()> {
         stream.set_nonblocking(false)?;
         stream.set_nodelay(true)?;
         // Finds clients whose machine has gone, also while they have nothing to send or to take.
         socket2::SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
-        let (stream, has_request) = (Arc::new(stream), Arc::new(AtomicBool::new(false)));
-        let connection =
-            Connection { number, stream: Arc::clone(&stream), has_request: Arc::clone(&has_request) };
-        if !self.make_space(connection) {
-            return answer::refuse(&stream, "503 Service Unavailable", "too many connections are open");
-        }
-        let (limits, open, answer) = (self.limits, Arc::clone(&self.open), Arc::clone(&self.answer));
+        let (has_request, is_refused) = (AtomicBool::new(false), AtomicBool::new(!has_space));
+        let connection = Arc::new(Connection { stream: Arc::new(stream), has_request, is_refused });
+        self.open.lock().push_back(Arc::clone(&connection));
+        let (port, own) = (Arc::clone(self), Arc::clone(&connection));
         let serve = move || {
             // The client has gone, or was too slow.
-            let _ = serve(&stream, &limits, &has_request, &*answer);
-            open.lock().retain(|other| other.number != number);
+            let _ = if has_space { port.serve(&own, &*answer) } else { port.refuse(&own, TOO_MANY) };
+            port.remove(&own);
         };
-        let started = std::thread::Builder::new().name("http-request".to_owned()).spawn(serve);
-        if started.is_err() {
-            self.open.lock().retain(|other| other.number != number);
+        let thread = std::thread::Builder::new().name("http-request".to_owned()).stack_size(STACK_BYTES);
+        if thread.spawn(serve).is_err() {
+            self.remove(&connection);
+            answer::refuse(&connection.stream, TOO_MANY)?;
         }
-        started.map(drop)
+        Ok(())
     }
 
-    /// Idle connections must not keep others from an answer, so the oldest one closes. False: all are in use.
-    fn make_space(&self, new: Connection) -> bool {
-        let mut open = self.open.lock();
-        if open.len() >= self.limits.connections_max {
-            let can_close = |connection: &Connection| {
-                self.limits.idle_timeout.is_none() || !connection.has_request.load(Ordering::SeqCst)
+    fn remove(&self, connection: &Arc<Connection>) {
+        self.open.lock().retain(|other| !Arc::ptr_eq(other, connection));
+    }
+
+    fn refuse(&self, connection: &Connection, refusal: Refusal) -> io::Result<()> {
+        connection.is_refused.store(true, Ordering::SeqCst);
+        answer::refuse(&connection.stream, refusal)?;
+        answer::close(&connection.stream, &self.limits)
+    }
+
+    /// Answers the requests of a connection.
+    fn serve(&self, connection: &Connection, answer: &Answer) -> io::Result<()> {
+        let (stream, limits) = (&connection.stream, &self.limits);
+        let incoming = Arc::new(Incoming::new(Reader::new(Arc::clone(stream))));
+        let mut is_first = true;
+        loop {
+            // A stream has none.
+            stream.set_write_timeout(Some(limits.timeout))?;
+            let head = incoming.next_request(limits, &self.is_crowded)?;
+            connection.has_request.store(true, Ordering::SeqCst);
+            let request = match head {
+                Head::Complete(request) => request,
+                Head::Invalid(refusal) => return self.refuse(connection, refusal),
+                // Clients expect that an idle connection can close, but not a new one.
+                Head::TooSlow { has_begun } if is_first || has_begun => {
+                    return self.refuse(connection, TOO_MANY);
+                }
+                Head::TooSlow { .. } | Head::None => return Ok(()),
             };
-            let Some(oldest) = open.iter().position(can_close).and_then(|at| open.remove(at)) else {
-                return false;
-            };
-            let _ = oldest.stream.shutdown(Shutdown::Both);
+            let is_last =
+                limits.idle_timeout.is_none() || request.is_last || self.is_crowded.load(Ordering::Relaxed);
+            let mut exchange = Exchange::new(request, Arc::clone(stream), Arc::clone(&incoming), is_last);
+            answer(&mut exchange)?;
+            if !exchange.is_reusable() {
+                return answer::close(stream, limits);
+            }
+            connection.has_request.store(false, Ordering::SeqCst);
+            is_first = false;
         }
-        open.push_back(new);
-        true
     }
 }
 
-/// Answers the requests of a connection.
-fn serve(
-    stream: &Arc<TcpStream>,
-    limits: &Limits,
-    has_request: &AtomicBool,
-    answer: &impl Fn(&mut Exchange) -> io::Result<()>,
-) -> io::Result<()> {
-    let incoming = Arc::new(Incoming::new(Reader::new(Arc::clone(stream))));
-    loop {
-        // A stream has none.
-        stream.set_write_timeout(Some(limits.timeout))?;
-        let head = incoming.next_request(limits)?;
-        has_request.store(true, Ordering::SeqCst);
-        let request = match head {
-            Ok(Some(request)) => request,
-            Ok(None) => return Ok(()),
-            Err(reason) => {
-                answer::refuse(stream, "400 Bad Request", reason)?;
-                return answer::close(stream, limits);
-            }
-        };
-        let is_last = limits.idle_timeout.is_none() || request.is_last;
-        let mut exchange = Exchange::new(request, Arc::clone(stream), Arc::clone(&incoming), is_last);
-        answer(&mut exchange)?;
-        if !exchange.is_reusable() {
-            return answer::close(stream, limits);
-        }
-        has_request.store(false, Ordering::SeqCst);
+impl Connection {
+    fn is_idle(&self) -> bool {
+        !self.has_request.load(Ordering::SeqCst) && !self.is_refused.load(Ordering::SeqCst)
     }
 }

@@ -9,12 +9,30 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::Limits;
+use super::answer::Refusal;
 use super::request::{Framing, Request, parse};
 
 const READ_BYTES: usize = 16 << 10;
 /// The size of a chunk with its extensions, or a line of the trailer.
 const CHUNK_LINE_BYTES_MAX: usize = 4 << 10;
 const TRAILER_LINES_MAX: usize = 64;
+/// While others wait for a connection, a client has so long for the head of a request.
+const CROWDED_TIMEOUT: Duration = Duration::from_secs(1);
+/// A body can arrive so long after its head.
+const BODY_DELAY: Duration = Duration::from_millis(100);
+const NO_LENGTH: Refusal = ("411 Length Required", "the body has no length; send Content-Length");
+const BAD: &str = "400 Bad Request";
+
+pub enum Head {
+    Complete(Request),
+    Invalid(Refusal),
+    /// Others wait for a connection.
+    TooSlow {
+        has_begun: bool,
+    },
+    /// The client has closed the connection, or was silent.
+    None,
+}
 
 /// The client's requests. A body can be read in another thread than the one that answers.
 #[derive(Debug)]
@@ -48,10 +66,9 @@ impl Incoming {
         Self { reader: Mutex::new(reader), is_complete: AtomicBool::new(true) }
     }
 
-    /// The next request, or why it is not valid. `None`: the client has closed the connection, or was silent.
-    pub fn next_request(&self, limits: &Limits) -> io::Result<Result<Option<Request>, &'static str>> {
+    pub fn next_request(&self, limits: &Limits, is_crowded: &AtomicBool) -> io::Result<Head> {
         let mut reader = self.reader.lock();
-        let read = reader.next_request(limits);
+        let read = reader.next_request(limits, is_crowded);
         self.is_complete.store(reader.rest == Rest::Bytes(0), Ordering::SeqCst);
         read
     }
@@ -62,41 +79,64 @@ impl Reader {
         Self { stream, buffer: Vec::new(), start: 0, rest: Rest::Bytes(0), expects_continue: false }
     }
 
-    fn next_request(&mut self, limits: &Limits) -> io::Result<Result<Option<Request>, &'static str>> {
-        let idle_timeout = limits.idle_timeout.unwrap_or(limits.timeout);
-        let mut deadline = Instant::now() + idle_timeout;
-        if self.start < self.buffer.len() {
-            deadline = Instant::now() + limits.timeout;
-        }
+    fn next_request(&mut self, limits: &Limits, is_crowded: &AtomicBool) -> io::Result<Head> {
+        let (mut since, mut has_begun) = (Instant::now(), self.start < self.buffer.len());
         loop {
             let received = &self.buffer[self.start..];
             match parse(received) {
                 Ok(Some((request, framing, length))) => {
                     self.start += length;
-                    self.rest = match framing {
-                        Framing::Length(length) => Rest::Bytes(length),
-                        Framing::Chunks => Rest::ChunkSize,
-                    };
-                    self.expects_continue = request.expects_continue();
-                    self.stream.set_read_timeout(Some(limits.timeout))?;
-                    return Ok(Ok(Some(request)));
+                    return self.start_body(request, framing, limits);
                 }
                 Ok(None) if received.len() < limits.head_bytes_max => {}
-                Ok(None) => return Ok(Err("the head of the request is too long")),
-                Err(reason) => return Ok(Err(reason)),
+                Ok(None) => return Ok(Head::Invalid((BAD, "the head of the request is too long"))),
+                Err(reason) => return Ok(Head::Invalid((BAD, reason))),
             }
-            let is_first = received.is_empty();
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return Ok(Ok(None));
+            let timeout = limits.idle_timeout.filter(|_| !has_begun).unwrap_or(limits.timeout);
+            if since.elapsed() >= timeout {
+                return Ok(Head::None);
             }
-            self.stream.set_read_timeout(Some(left))?;
-            if self.fill()? == 0 {
-                return Ok(Ok(None));
+            if since.elapsed() >= CROWDED_TIMEOUT && is_crowded.load(Ordering::Relaxed) {
+                return Ok(Head::TooSlow { has_begun });
             }
-            if is_first {
-                deadline = Instant::now() + limits.timeout;
+            match self.fill_within(timeout.min(CROWDED_TIMEOUT))? {
+                Some(0) => return Ok(Head::None),
+                Some(_) if !has_begun => (since, has_begun) = (Instant::now(), true),
+                _ => {}
             }
+        }
+    }
+
+    fn start_body(&mut self, request: Request, framing: Framing, limits: &Limits) -> io::Result<Head> {
+        self.rest = match framing {
+            Framing::None if request.method == "POST" && self.has_body(&request)? => {
+                return Ok(Head::Invalid(NO_LENGTH));
+            }
+            Framing::None => Rest::Bytes(0),
+            Framing::Length(length) => Rest::Bytes(length),
+            Framing::Chunks => Rest::ChunkSize,
+        };
+        self.expects_continue = request.expects_continue();
+        self.stream.set_read_timeout(Some(limits.timeout))?;
+        Ok(Head::Complete(request))
+    }
+
+    /// Whether bytes follow the head that can't be the next request.
+    fn has_body(&mut self, request: &Request) -> io::Result<bool> {
+        if request.is_last && self.start == self.buffer.len() {
+            self.fill_within(BODY_DELAY)?;
+        }
+        // Old clients send one more line end.
+        let rest = self.buffer[self.start..].trim_ascii();
+        Ok(!rest.is_empty() && (request.is_last || parse(&self.buffer[self.start..]).is_err()))
+    }
+
+    /// `None`: the client was silent.
+    fn fill_within(&mut self, timeout: Duration) -> io::Result<Option<usize>> {
+        self.stream.set_read_timeout(Some(timeout))?;
+        match self.fill() {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
+            read => read.map(Some),
         }
     }
 
@@ -106,7 +146,7 @@ impl Reader {
         self.start = 0;
         let old = self.buffer.len();
         self.buffer.resize(old + READ_BYTES, 0);
-        let read = (&*self.stream).read(&mut self.buffer[old..]);
+        let read = receive(&self.stream, &mut self.buffer[old..]);
         self.buffer.truncate(old + read.as_ref().unwrap_or(&0));
         read
     }
@@ -144,7 +184,7 @@ impl Reader {
         let limit = into.len().min(usize::try_from(left).unwrap_or(usize::MAX));
         let received = &self.buffer[self.start..];
         let count = if received.is_empty() {
-            (&*self.stream).read(&mut into[..limit])?
+            receive(&self.stream, &mut into[..limit])?
         } else {
             let count = limit.min(received.len());
             into[..count].copy_from_slice(&received[..count]);
@@ -193,6 +233,11 @@ impl Reader {
             }
         }
     }
+}
+
+/// A read with a timeout fails after each signal, also after SIGCONT.
+fn receive(stream: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
+    Ok(rustix::io::retry_on_intr(|| rustix::io::read(stream, &mut *into))?)
 }
 
 fn invalid(reason: &str) -> io::Error {

@@ -18,6 +18,8 @@ pub struct Request {
 /// How the end of the body is found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Framing {
+    /// No header says it, so there is no body.
+    None,
     Length(u64),
     Chunks,
 }
@@ -31,23 +33,37 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, Framing, usize)>, &'static
         Ok(httparse::Status::Partial) => return Ok(None),
         Err(_) => return Err("not valid HTTP"),
     };
-    let target = parsed.path.unwrap_or_default();
+    let (host, target) = split_host(parsed.path.unwrap_or_default());
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let text = |header: &httparse::Header<'_>| {
         (header.name.to_ascii_lowercase(), String::from_utf8_lossy(header.value).into_owned())
     };
     let mut request = Request {
         method: parsed.method.unwrap_or_default().to_owned(),
-        path: path.to_owned(),
+        path: if path.is_empty() { "/" } else { path }.to_owned(),
         query: query.to_owned(),
         headers: parsed.headers.iter().map(text).collect(),
         is_http_1_1: parsed.version == Some(1),
         is_last: false,
     };
+    if let Some(host) = host {
+        request.headers.retain(|(name, _)| name != "host");
+        request.headers.push(("host".to_owned(), host.to_owned()));
+    }
     let is_close = |value: &str| value.split(',').any(|part| part.trim().eq_ignore_ascii_case("close"));
     request.is_last = !request.is_http_1_1 || request.headers("connection").any(is_close);
     let framing = request.framing()?;
     Ok(Some((request, framing, length)))
+}
+
+/// A client that expects a proxy sends a whole address. Its host replaces the header.
+fn split_host(target: &str) -> (Option<&str>, &str) {
+    let is_http = |scheme: &str| ["http", "https"].iter().any(|it| it.eq_ignore_ascii_case(scheme));
+    let Some((_, rest)) = target.split_once("://").filter(|(scheme, _)| is_http(scheme)) else {
+        return (None, target);
+    };
+    let (host, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    (Some(host), target)
 }
 
 impl Request {
@@ -56,7 +72,7 @@ impl Request {
         let lengths: Vec<&str> = self.headers("content-length").collect();
         let encodings: Vec<&str> = self.headers("transfer-encoding").collect();
         match (&lengths[..], &encodings[..]) {
-            ([], []) => Ok(Framing::Length(0)),
+            ([], []) => Ok(Framing::None),
             ([length], []) if length.bytes().all(|byte| byte.is_ascii_digit()) => {
                 length.parse().map(Framing::Length).map_err(|_| "bad Content-Length")
             }
@@ -77,6 +93,18 @@ impl Request {
     /// The first value of a header, whose name is in lower case here.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Whether `Accept` names this type, and doesn't refuse it with `q=0`.
+    pub fn accepts(&self, kind: &str) -> bool {
+        let is_refusal = |part: &str| {
+            let weight = part.strip_prefix(['q', 'Q']).and_then(|rest| rest.strip_prefix('='));
+            weight.is_some_and(|weight| weight.parse() == Ok(0.0))
+        };
+        self.headers("accept").flat_map(|value| value.split(',')).any(|range| {
+            let mut parts = range.split(';').map(str::trim);
+            parts.next().is_some_and(|name| name.eq_ignore_ascii_case(kind)) && !parts.any(is_refusal)
+        })
     }
 
     pub(super) fn expects_continue(&self) -> bool {

@@ -130,7 +130,7 @@ fn only_idle_connections_close_for_new_ones() {
         stream.read_exact(&mut [0; 15]).unwrap();
         std::mem::forget(stream);
         let deadline = Instant::now() + LIMITS.timeout;
-        while server.open.lock().iter().all(|open| open.has_request.load(Ordering::SeqCst)) {
+        while server.port.open.lock().iter().all(|open| open.has_request.load(Ordering::SeqCst)) {
             assert!(Instant::now() < deadline, "the connection does not become idle");
             std::thread::sleep(Duration::from_millis(1));
         }

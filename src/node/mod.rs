@@ -24,6 +24,7 @@ pub use error::NodeFailure;
 pub use format::{Formatted, find_formatted, format, format_to_join};
 pub use handle::{Node, NodeBuilder, NodeError};
 pub use monitor::{FAMILIES, Family};
+pub(crate) use open_files::raise_file_limit;
 pub use security::check_security;
 
 use self::monitor::{HostGauges, Monitor, Phase, start_http};
@@ -159,7 +160,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         let settings = &self.settings;
         let me = settings.node(settings.node_id).ok_or(NodeFailure::NotInNodes(settings.node_id))?;
         // Each log segment needs a file descriptor.
-        open_files::raise_file_limit();
+        raise_file_limit();
         // Binds the ports first, so that a port in use is reported before a long recovery. Connections are accepted only
         // when the threads run.
         let bind = || -> Result<Listeners, NodeFailure> {
@@ -412,7 +413,7 @@ fn conductor(
     seed: u64,
 ) -> ConductorSettings {
     let connections_limit = settings.limits.connections_max as usize;
-    let files_limit = open_files::raise_file_limit();
+    let files_limit = raise_file_limit();
     let shares = open_files::split_descriptors(files_limit, NODES_MAX - 1);
     open_files::warn_if_too_few(files_limit, shares, connections_limit);
     let version = configuration.cluster_version;

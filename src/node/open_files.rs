@@ -23,7 +23,7 @@ pub(super) struct Shares {
 }
 
 /// Raises the soft limit of open files to the hard limit, and returns the new limit.
-pub(super) fn raise_file_limit() -> usize {
+pub(crate) fn raise_file_limit() -> usize {
     let maximum = getrlimit(Resource::Nofile).maximum;
     // Some systems refuse 'unlimited'. The old limit then remains.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });

@@ -16,7 +16,7 @@ use crate::cli::exit::{Failure, Outcome};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output;
 use crate::cli::place::Place;
-use crate::{Cluster, ConsumerStatus};
+use crate::{Cluster, ConsumerStatus, WorkerStatus};
 
 pub fn run(command: &ConsumerCommand) -> Outcome {
     let _interrupt = Interrupt::install(Duration::ZERO)?;
@@ -51,9 +51,7 @@ fn print(options: &MemberListOptions, consumers: &[ConsumerStatus], json: &Value
 fn show(ConsumerOptions { name, cluster: options }: &ConsumerOptions) -> Outcome {
     let cluster = cluster(options)?;
     let (found, workers) = (cluster.consumer_status(name)?, cluster.consumer_workers(name)?);
-    let mut json = to_json(&found);
-    json["workers"] = workers.iter().map(workers::to_json).collect();
-    let printed = print(options, std::slice::from_ref(&found), &json)?;
+    let printed = print(options, std::slice::from_ref(&found), &show_json(&found, &workers))?;
     if !options.json && !workers.is_empty() {
         output::print_stdout(format_args!("\n{}", workers::to_table(&workers, found.is_shared)))?;
     }
@@ -92,6 +90,13 @@ fn delete(options: &ConsumerOptions) -> Outcome {
 /// The output of `list --json`.
 pub fn list_json(consumers: &[ConsumerStatus]) -> Value {
     json!({ "consumers": consumers.iter().map(to_json).collect::<Vec<Value>>() })
+}
+
+/// The output of `show --json`.
+pub fn show_json(consumer: &ConsumerStatus, workers: &[WorkerStatus]) -> Value {
+    let mut json = to_json(consumer);
+    json["workers"] = workers.iter().map(workers::to_json).collect();
+    json
 }
 
 fn to_json(consumer: &ConsumerStatus) -> Value {

@@ -33,8 +33,7 @@ impl<W: Write> Dump<W> {
             return;
         }
         let printed = if self.json {
-            let line = to_json(entry, commit_hint);
-            writeln!(self.out, "{line}")
+            crate::cli::output::write_json_line(&mut self.out, &to_json(entry, commit_hint))
         } else {
             write_text(&mut self.out, entry)
         };

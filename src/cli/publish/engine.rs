@@ -46,6 +46,7 @@ pub struct Engine<'a> {
     is_fenced: bool,
     /// The first line is checked for an event in JSON that would be stored as text.
     notes_format: bool,
+    on_done: Option<&'a mut dyn FnMut(u64)>,
 }
 
 /// Why a run has ended early.
@@ -99,6 +100,7 @@ impl<'a> Engine<'a> {
             started,
             is_fenced: false,
             notes_format: false,
+            on_done: None,
         }
     }
 
@@ -116,8 +118,10 @@ impl<'a> Engine<'a> {
         (self.tally, outcome.and(flushed))
     }
 
-    /// Like [`run`](Self::run), without an explanation for users of the command.
-    pub fn run_for_program(mut self) -> (Tally, Result<(), Stop>) {
+    /// Like [`run`](Self::run), without an explanation for users of the command. `on_done` gets the number of lines that are
+    /// acknowledged or skipped. They need no memory any more.
+    pub fn run_for_program(mut self, on_done: &'a mut dyn FnMut(u64)) -> (Tally, Result<(), Stop>) {
+        self.on_done = Some(on_done);
         let outcome = self.publish();
         (self.tally, outcome)
     }
@@ -146,7 +150,13 @@ impl<'a> Engine<'a> {
     fn publish(&mut self) -> Result<(), Stop> {
         self.started = Instant::now();
         loop {
-            let pause = self.send_lines()?;
+            let pause = self.send_lines();
+            let done = self.line_of(self.tally.acknowledged + 1) - 1;
+            if let Some(on_done) = &mut self.on_done {
+                self.publisher.free_memory();
+                on_done(done);
+            }
+            let pause = pause?;
             if self.publisher.in_flight() == 0 {
                 self.compare(matches!(pause, Pause::Uncompared | Pause::End(_)))?;
                 if let Pause::End(ending) = &pause {

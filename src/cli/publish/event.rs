@@ -12,7 +12,7 @@ use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE};
 use crate::{Cluster, Event};
 
 /// Other attributes need space too.
-const KEY_BYTES_MAX: usize = crate::base::limits::ATTRIBUTES_BYTES_MAX / 2;
+pub const KEY_BYTES_MAX: usize = crate::base::limits::ATTRIBUTES_BYTES_MAX / 2;
 
 /// The fields of each body that become attributes.
 #[derive(Default)]

@@ -10,6 +10,7 @@ use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::base::text::{BYTE_ORDER_MARK, ForeignFormat, find_foreign_format};
 
 const READ_BYTES: usize = 64 << 10;
+const STACK_BYTES: usize = 64 << 10;
 /// Chunks that can wait for the publisher. This limits the memory to about 1 MiB, or more if single lines are longer
 /// than a chunk.
 const CHUNKS_MAX: usize = 16;
@@ -28,7 +29,7 @@ pub struct Rules {
 }
 
 impl Rules {
-    const fn line_bytes_max(self) -> usize {
+    pub const fn line_bytes_max(self) -> usize {
         if self.is_json { JSON_BYTES_MAX } else { EVENT_BODY_BYTES_MAX }
     }
 }
@@ -52,6 +53,8 @@ pub enum InputEnd {
     /// The last line has no newline, and was left out.
     Unfinished,
     Unreadable(String),
+    /// The system has no space for the input or its thread.
+    NoMemory(String),
     /// A line is too long for an event.
     TooLong {
         line: u64,
@@ -76,7 +79,7 @@ impl fmt::Display for InputEnd {
         match self {
             Self::Complete => f.write_str("the input is complete"),
             Self::Unfinished => f.write_str("the last line has no newline"),
-            Self::Unreadable(text) => write!(f, "cannot read the input: {text}"),
+            Self::Unreadable(text) | Self::NoMemory(text) => write!(f, "cannot read the input: {text}"),
             Self::NoField { line, flag, reason } => write!(f, "line {line} has no valid {flag}: {reason}"),
             Self::TooLong { line } => {
                 write!(f, "line {line} is too long for an event (maximum: {EVENT_BODY_BYTES_MAX} bytes)")
@@ -121,7 +124,7 @@ impl Input {
         let (sender, messages) = sync_channel(CHUNKS_MAX);
         let is_waiting = Arc::new(AtomicBool::new(false));
         let is_publisher_waiting = Arc::clone(&is_waiting);
-        std::thread::spawn(move || {
+        let started = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
             let deliver = |message: Message| {
                 let taken = sender.send(message).is_ok();
                 // Wakes the publisher only if it waits.
@@ -132,7 +135,8 @@ impl Input {
             };
             read_lines(source, rules, deliver);
         });
-        Self { messages, is_waiting, chunk: Chunk::default(), next: 0, ending: None }
+        let ending = started.err().map(|error| InputEnd::NoMemory(format!("cannot start a thread: {error}")));
+        Self { messages, is_waiting, chunk: Chunk::default(), next: 0, ending }
     }
 
     pub fn peek(&mut self) -> Next<'_> {
@@ -151,6 +155,7 @@ impl Input {
     }
 
     fn refill(&mut self) {
+        (self.chunk, self.next) = (Chunk::default(), 0);
         let received = self.messages.try_recv().or_else(|error| match error {
             TryRecvError::Empty => {
                 // Sets the flag before the second look, so that a message in between is either seen here or wakes.
@@ -160,7 +165,7 @@ impl Input {
             TryRecvError::Disconnected => Err(error),
         });
         match received {
-            Ok(Message::Lines(chunk)) => (self.chunk, self.next) = (chunk, 0),
+            Ok(Message::Lines(chunk)) => self.chunk = chunk,
             Ok(Message::End(ending)) => self.ending = Some(ending),
             Err(TryRecvError::Empty) => {}
             Err(TryRecvError::Disconnected) => {
@@ -183,7 +188,9 @@ fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> 
         let read = match read_some(&mut source, &mut bytes[old..]) {
             Ok(read) => read,
             Err(error) => {
-                deliver(Message::End(InputEnd::Unreadable(error.to_string())));
+                let is_full = error.kind() == io::ErrorKind::OutOfMemory;
+                let ending = if is_full { InputEnd::NoMemory } else { InputEnd::Unreadable };
+                deliver(Message::End(ending(error.to_string())));
                 return;
             }
         };
@@ -206,8 +213,9 @@ fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> 
         }
         let line = lines_before + fitting as u64 + 1;
         lines_before += lines.len() as u64;
-        carried.extend_from_slice(&bytes[rest..]);
-        let lines: Vec<_> = lines.into_iter().take(fitting).collect();
+        carried = if rest == 0 { std::mem::take(&mut bytes) } else { bytes.split_off(rest) };
+        bytes.shrink_to_fit();
+        lines.truncate(fitting);
         if !lines.is_empty() && !deliver(Message::Lines(Chunk { bytes, lines })) {
             return;
         }

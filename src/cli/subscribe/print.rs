@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use crate::StoredEvent;
+use crate::cli::output::write_json_line;
 use data_encoding::BASE64;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -56,7 +57,7 @@ pub fn attributes_json<'a>(attributes: impl Iterator<Item = (&'a str, &'a [u8])>
 impl Printer {
     pub fn print(self, out: &mut impl Write, event: &StoredEvent<'_>) -> io::Result<()> {
         match self {
-            Self::Raw => out.write_all(event.body)?,
+            Self::Raw => out.write_all(event.body).and_then(|()| out.write_all(b"\n")),
             Self::Json | Self::Shortened(_) => {
                 let limit = if let Self::Shortened(limit) = self { limit } else { usize::MAX };
                 let body = std::str::from_utf8(event.body).ok();
@@ -76,10 +77,9 @@ impl Printer {
                     body_bytes: (event.body.len() > limit).then_some(event.body.len()),
                     attributes: attributes_json(event.attributes()),
                 };
-                serde_json::to_writer(&mut *out, &line)?;
+                write_json_line(out, &line)
             }
         }
-        out.write_all(b"\n")
     }
 }
 

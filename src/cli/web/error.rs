@@ -3,14 +3,16 @@
 use std::fmt::Display;
 use std::io::{self, Write};
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::JSON;
 use crate::cli::exit::{Failure, UNAVAILABLE, USAGE};
+use crate::cli::output::to_json_line;
 use crate::http::{Exchange, Stream};
 use crate::{Error, ErrorKind};
 
 pub const TOO_LARGE: &str = "413 Content Too Large";
+pub const STOPS: &str = "tercet web is stopping";
 
 /// Why a request is not answered as its client wanted.
 #[derive(Debug)]
@@ -43,6 +45,14 @@ impl WebError {
         Self::new("403 Forbidden", "Refused", text)
     }
 
+    pub fn unavailable(text: impl ToString) -> Self {
+        Self::new("503 Service Unavailable", "Unavailable", text)
+    }
+
+    pub fn limit_reached(text: impl ToString) -> Self {
+        Self::new("503 Service Unavailable", "LimitReached", text)
+    }
+
     pub fn wrong_sequence(text: impl ToString) -> Self {
         Self::new("409 Conflict", "Conflict", text)
     }
@@ -70,7 +80,7 @@ impl WebError {
             Self::Connection(error) => Err(error),
             Self::Preflight => exchange.answer("200 OK", JSON, b""),
             Self::Answer { status, kind, text, fields } => {
-                exchange.answer(status, JSON, to_line(&kind, &text, fields).as_bytes())
+                exchange.answer(status, JSON, &to_line(&kind, &text, fields))
             }
         }
     }
@@ -80,7 +90,7 @@ impl WebError {
     pub fn end(self, stream: &mut Stream<'_>) -> Self {
         let sent = match self {
             Self::Answer { kind, text, fields, .. } => {
-                stream.write_all(to_line(&kind, &text, fields).as_bytes()).and_then(|()| stream.flush())
+                stream.write_all(&to_line(&kind, &text, fields)).and_then(|()| stream.flush())
             }
             Self::Preflight | Self::Connection(_) => Ok(()),
         };
@@ -93,10 +103,10 @@ impl WebError {
     }
 }
 
-fn to_line(kind: &str, text: &str, mut fields: Map<String, Value>) -> String {
+fn to_line(kind: &str, text: &str, mut fields: Map<String, Value>) -> Vec<u8> {
     fields.insert("error".to_owned(), text.into());
     fields.insert("kind".to_owned(), kind.into());
-    format!("{}\n", json!(fields))
+    to_json_line(&fields.into())
 }
 
 impl From<Failure> for WebError {
@@ -121,6 +131,8 @@ impl From<Error> for WebError {
         let status = match error {
             Error::Trimmed { .. } => "410 Gone",
             Error::EventTooLarge { .. } => TOO_LARGE,
+            // No descriptor or memory is free at the moment.
+            Error::System { .. } => "503 Service Unavailable",
             _ => status(error.kind()),
         };
         Self::new(status, &format!("{:?}", error.kind()), &error)

@@ -10,6 +10,10 @@ use crate::cli::args::WebOptions;
 use crate::cli::exit::Failure;
 use crate::http::{Exchange, Request};
 
+/// Pages of other origins may send these.
+const REQUEST_HEADERS: &str =
+    "Accept, Authorization, Cache-Control, Content-Encoding, Content-Type, Idempotency-Key, Last-Event-ID";
+
 pub struct Guards {
     /// Pages that may use this port, as browsers write them.
     origins: Vec<String>,
@@ -34,15 +38,11 @@ impl Guards {
         if let Some(origin) = allowed {
             exchange.add_header("Access-Control-Allow-Origin", origin);
             exchange.add_header("Access-Control-Allow-Credentials", "true");
-            exchange.add_header(
-                "Access-Control-Expose-Headers",
-                "Tercet-Searched-From, Tercet-Next-Offset, Tercet-Deleted-Before, Tercet-Warning, Tercet-Offset",
-            );
+            exchange.exposes_headers = true;
             if exchange.request.method == "OPTIONS" {
                 // A browser asks this without the token.
                 exchange.add_header("Access-Control-Allow-Methods", "GET, HEAD, POST");
-                exchange
-                    .add_header("Access-Control-Allow-Headers", "Authorization, Content-Type, Last-Event-ID");
+                exchange.add_header("Access-Control-Allow-Headers", REQUEST_HEADERS);
                 exchange.add_header("Access-Control-Max-Age", "600");
                 return Err(WebError::Preflight);
             }
@@ -63,8 +63,11 @@ impl Guards {
     /// A foreign page can make its own host name point to this machine. Then the browser treats both as one, but still sends that name.
     fn check_host<'a>(&self, request: &'a Request) -> Result<&'a str, WebError> {
         let mut hosts = request.headers("host");
-        let (Some(host), None) = (hosts.next(), hosts.next()) else {
-            return Err(WebError::bad_input("the request needs one Host header"));
+        let host = match (hosts.next(), hosts.next()) {
+            (Some(host), None) => host,
+            // No browser sends this, but health checks do.
+            (None, _) if !request.is_http_1_1 => "localhost",
+            _ => return Err(WebError::bad_input("the request needs one Host header")),
         };
         let name = without_port(host);
         let address = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);

@@ -16,7 +16,9 @@ const CHANGES_MAX: usize = 1_000;
 #[derive(Default)]
 pub struct Record {
     samples: VecDeque<(u64, Value)>,
-    changes: VecDeque<(u64, Value)>,
+    role_changes: VecDeque<(u64, Value)>,
+    /// A problem that comes and goes must not push a failover out.
+    problem_changes: VecDeque<(u64, Value)>,
     /// By server.
     nodes: BTreeMap<String, NodeState>,
     problems: Vec<Problem>,
@@ -63,7 +65,7 @@ impl Record {
                 let mut change = problem.to_json();
                 change["time_unix_ms"] = time.into();
                 change["kind"] = kind.into();
-                push(&mut self.changes, CHANGES_MAX, time, change);
+                push(&mut self.problem_changes, CHANGES_MAX, time, change);
             }
         }
         self.problems = problems;
@@ -91,7 +93,7 @@ impl Record {
             "term": new.term,
             "error": answer.as_ref().err().map(ToString::to_string),
         });
-        push(&mut self.changes, CHANGES_MAX, time, change);
+        push(&mut self.role_changes, CHANGES_MAX, time, change);
         self.nodes.insert(server.clone(), new);
     }
 
@@ -101,7 +103,9 @@ impl Record {
             let start = list.partition_point(|(time, _)| *time <= since);
             list.range(start..).map(|(_, value)| value.clone()).collect::<Vec<Value>>()
         };
-        json!({ "samples": after(&self.samples), "changes": after(&self.changes) })
+        let mut changes = [after(&self.role_changes), after(&self.problem_changes)].concat();
+        changes.sort_by_key(|change| change["time_unix_ms"].as_u64());
+        json!({ "samples": after(&self.samples), "changes": changes })
     }
 }
 

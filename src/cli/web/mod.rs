@@ -11,6 +11,7 @@ mod query;
 mod read;
 mod search;
 mod topics;
+mod upload;
 
 use std::io;
 use std::process::ExitCode;
@@ -33,7 +34,7 @@ use crate::cli::args::WebOptions;
 use crate::cli::consumer::retry::retry;
 use crate::cli::exit::{Failure, Outcome};
 use crate::cli::interrupt::{Interrupt, exit_at_second, node_signals};
-use crate::cli::output::print_stderr;
+use crate::cli::output::{print_stderr, to_json_line};
 use crate::cli::status::ANSWER_TIMEOUT;
 use crate::cli::{connect, consumer, producer};
 use crate::http::{Exchange, HttpServer, Limits, decode_path};
@@ -49,18 +50,26 @@ const LIMITS: Limits = Limits {
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests that are not answered so long after a signal are given up.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
-/// Requests with lines end so long after it, and can still say how many are stored.
+/// Requests with lines and answers with events end so long after it, and can still say how far they are.
 const LINES_STOP_TIMEOUT: Duration = Duration::from_secs(3);
+const NO_NAME: &str = "add name, the name of the consumer";
 const JSON: &str = "application/json";
 /// Events contain what anybody has published, so nothing of them may run.
 const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                                frame-ancestors 'none'; require-trusted-types-for 'script'";
 
+const SCRIPT: &str = concat!(
+    include_str!("page/base.js"),
+    include_str!("page/overview.js"),
+    include_str!("page/lists.js"),
+    include_str!("page/events.js"),
+    include_str!("page/views.js"),
+);
 /// The files of the page: path, type and content.
 const PAGE: [(&str, &str, &str); 3] = [
-    ("/", "text/html; charset=utf-8", include_str!("index.html")),
-    ("/page.css", "text/css; charset=utf-8", include_str!("page.css")),
-    ("/page.js", "text/javascript; charset=utf-8", include_str!("page.js")),
+    ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
+    ("/page.css", "text/css; charset=utf-8", include_str!("page/page.css")),
+    ("/page.js", "text/javascript; charset=utf-8", SCRIPT),
 ];
 
 struct Web {
@@ -80,7 +89,8 @@ pub fn run(options: &WebOptions) -> Outcome {
     let guards = Guards::new(options)?;
     let cluster = |timeout| connect::cluster(&options.servers, &options.tls, "tercet web", timeout);
     let mut signals = node_signals()?;
-    let (streams, interrupt) = (Arc::new(Streams::default()), Interrupt::default());
+    let interrupt = Interrupt::default();
+    let streams = Arc::new(Streams::new(interrupt.clone()));
     let web = Web {
         guards,
         overview: Overview::start(cluster(ANSWER_TIMEOUT)?),
@@ -122,9 +132,8 @@ impl Web {
         let (method, path) = (exchange.request.method.clone(), exchange.request.path.clone());
         let page = PAGE.iter().find(|(name, ..)| *name == path);
         let methods: &[&str] = match path.as_str() {
-            "/v1/status" | "/v1/history" | "/v1/consumers" | "/v1/producers" | "/v1/topics" => {
-                &["GET", "HEAD"]
-            }
+            "/v1/status" | "/v1/history" | "/v1/consumers" | "/v1/consumers/show" | "/v1/producers"
+            | "/v1/topics" => &["GET", "HEAD"],
             "/v1/events" => &["GET", "HEAD", "POST"],
             "/v1/consumers/retry" => &["POST"],
             _ if find_service(&path).is_some() => &["POST"],
@@ -142,7 +151,7 @@ impl Web {
         let parameters = Parameters::of(&exchange.request)?;
         if let Some(name) = find_service(&path) {
             let name = decode_path(name).map_err(WebError::bad_input)?;
-            return self.queries.answer(exchange, name, parameters, &self.publishers.cluster);
+            return self.queries.answer(exchange, name, parameters, &self.publishers);
         }
         let answer = match path.as_str() {
             _ if method == "POST" => self.change(exchange, parameters)?,
@@ -150,9 +159,10 @@ impl Web {
                 return read(exchange, parameters, &self.publishers.cluster, &self.streams);
             }
             "/v1/topics" => self.topics.list(parameters, &self.publishers.cluster)?,
+            "/v1/consumers/show" => self.show_consumer(parameters)?,
             path => self.show(path, parameters)?,
         };
-        Ok(exchange.answer("200 OK", JSON, format!("{answer}\n").as_bytes())?)
+        Ok(exchange.answer("200 OK", JSON, &to_json_line(&answer))?)
     }
 
     fn show(&self, path: &str, mut parameters: Parameters) -> Result<Value, WebError> {
@@ -170,7 +180,14 @@ impl Web {
         }
     }
 
-    fn change(&self, exchange: &Exchange, mut parameters: Parameters) -> Result<Value, WebError> {
+    fn show_consumer(&self, mut parameters: Parameters) -> Result<Value, WebError> {
+        let (name, cluster) = (parameters.take("name"), &self.publishers.cluster);
+        parameters.finish()?;
+        let name = name.ok_or_else(|| WebError::bad_input(NO_NAME))?;
+        Ok(consumer::show_json(&cluster.consumer_status(&name)?, &cluster.consumer_workers(&name)?))
+    }
+
+    fn change(&self, exchange: &mut Exchange, mut parameters: Parameters) -> Result<Value, WebError> {
         if !self.allows_publish {
             return Err(WebError::forbidden("this tercet web is read-only; start it with --allow-publish"));
         }
@@ -179,7 +196,7 @@ impl Web {
         }
         let (name, offset) = (parameters.take("name"), parameters.take_number("offset")?);
         parameters.finish()?;
-        let name = name.ok_or_else(|| WebError::bad_input("add name, the name of the consumer"))?;
+        let name = name.ok_or_else(|| WebError::bad_input(NO_NAME))?;
         Ok(retry(&self.publishers.cluster, &name, offset)?.to_json(&name))
     }
 }

@@ -79,11 +79,7 @@ impl Overview {
             self.has_sample.wait_for(&mut state, FIRST_SAMPLE_TIMEOUT);
         }
         let Some(sample) = &state.0.last else {
-            return Err(WebError::new(
-                "503 Service Unavailable",
-                "Unavailable",
-                "the nodes were not asked yet",
-            ));
+            return Err(WebError::unavailable("the nodes were not asked yet"));
         };
         Ok(status::to_json(&sample.rows, Some(sample.slowest())))
     }

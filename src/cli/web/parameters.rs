@@ -25,8 +25,13 @@ impl Parameters {
     }
 
     pub fn take_flag(&mut self, name: &str) -> Result<bool, WebError> {
+        self.take_flag_or(name, false)
+    }
+
+    pub fn take_flag_or(&mut self, name: &str, default: bool) -> Result<bool, WebError> {
         match self.take(name).as_deref() {
-            None | Some("false") => Ok(false),
+            None => Ok(default),
+            Some("false") => Ok(false),
             Some("true") => Ok(true),
             Some(text) => {
                 let text = text.escape_debug();

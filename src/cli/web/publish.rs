@@ -1,27 +1,29 @@
 //! `POST /v1/events`: publishes the body, or each of its lines.
 
-use std::io::{ErrorKind as IoErrorKind, Read};
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::Instant;
 
 use indicatif::ProgressBar;
 use serde_json::Value;
 
-use super::error::{TOO_LARGE, WebError};
+use super::error::{STOPS, TOO_LARGE, WebError};
 use super::parameters::Parameters;
 use super::publishers::{Named, Publishers};
+use super::upload::{Lines, check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
 use crate::cli::publish::ack_log::AckLog;
 use crate::cli::publish::duplicates::{Difference, Duplicates};
 use crate::cli::publish::engine::{Engine, Job, Stop};
-use crate::cli::publish::event::id_prefix;
+use crate::cli::publish::event::{Fields, KEY_BYTES_MAX, id_prefix};
 use crate::cli::publish::input::{Input, InputEnd, Rules};
 use crate::cli::publish::tally::Tally;
-use crate::entry::{ID_ATTRIBUTE, validate_topic};
+use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, validate_topic};
 use crate::http::{Body, Exchange};
 use crate::{Ack, Error, Event, Publisher};
 
-const STOPS: &str = "tercet web is stopping";
+/// A name is a path, and each of its parts needs space on the stack.
+const FIELD_BYTES_MAX: usize = 255;
 const OTHER_EVENT: &str = "422 Unprocessable Content";
 
 /// The producer of a request, and the sequence of its first event.
@@ -75,51 +77,70 @@ impl Source {
     }
 }
 
+/// The parameters of a request.
+struct Options {
+    /// Empty: each line has its own.
+    topic: String,
+    source: Option<Source>,
+    has_lines: bool,
+    /// For lines, these are the names of fields.
+    key: Option<String>,
+    id: Option<String>,
+    keeps_first: bool,
+}
+
+impl Options {
+    fn parse(mut parameters: Parameters) -> Result<Self, WebError> {
+        let (topic, source) = (parameters.take("topic").unwrap_or_default(), Source::take(&mut parameters)?);
+        let has_lines = parameters.take_flag("lines")? || topic.is_empty();
+        let (key, id) = (parameters.take("key"), parameters.take("id"));
+        let keeps_first = has_lines && parameters.take_flag("keep_first")?;
+        parameters.finish()?;
+        if !topic.is_empty() {
+            validate_topic(&topic).map_err(|rule| {
+                WebError::bad_input(format!("bad topic '{}': {rule}", topic.escape_debug()))
+            })?;
+        }
+        if !has_lines && id.is_some() {
+            return Err(WebError::bad_input(
+                "id names a field, and needs lines=true; for one event, send the header Idempotency-Key",
+            ));
+        }
+        let limit = if has_lines { FIELD_BYTES_MAX } else { KEY_BYTES_MAX };
+        for (name, value) in [("key", &key), ("id", &id)] {
+            if value.as_ref().is_some_and(|value| !(1..=limit).contains(&value.len())) {
+                return Err(WebError::bad_input(format!("bad {name}: use 1 to {limit} bytes")));
+            }
+        }
+        Ok(Self { topic, source, has_lines, key, id, keeps_first })
+    }
+}
+
 /// The answer has the fields of `tercet publish --json`, and comes when all events are durable.
 pub fn publish(
-    exchange: &Exchange,
-    mut parameters: Parameters,
+    exchange: &mut Exchange,
+    parameters: Parameters,
     publishers: &Publishers,
 ) -> Result<Value, WebError> {
-    let (topic, source) = (parameters.take("topic").unwrap_or_default(), Source::take(&mut parameters)?);
-    let has_lines = parameters.take_flag("lines")? || topic.is_empty();
-    parameters.finish()?;
+    let options = Options::parse(parameters)?;
     check_encoding(exchange)?;
-    if !topic.is_empty() {
-        validate_topic(&topic).map_err(|rule| {
-            let topic = topic.escape_debug();
-            WebError::bad_input(format!("bad topic '{topic}': {rule}"))
-        })?;
-    }
-    let id = find_id(exchange, publishers)?;
-    if has_lines && id.is_some() {
-        return Err(WebError::bad_input(
-            "Idempotency-Key is for one event; for lines, remove it, and use the parameters producer and sequence",
-        ));
-    }
-    let tally = if has_lines {
-        // Without a length, a program can publish its lines whenever it has some.
-        if exchange.request.header("content-length").is_none() {
-            exchange.body().set_timeout(None)?;
+    let tally = match (options.has_lines, find_id(exchange, publishers)?) {
+        (true, Some(_)) => {
+            return Err(WebError::bad_input(
+                "Idempotency-Key is for one event; for lines, remove it, and use the parameter id, or producer and sequence",
+            ));
         }
-        publish_lines(exchange.body(), &topic, source.as_ref(), publishers)?
-    } else {
-        let body = read_body(exchange, "event", EVENT_BODY_BYTES_MAX)?;
-        let attributes = id.as_ref().map(|id| (ID_ATTRIBUTE, id.as_bytes()));
-        let event = Event::new(&topic, &body).with_attributes(attributes.as_slice());
-        let (mut tally, started) = (Tally::default(), Instant::now());
-        let (ack, warning) = match &source {
-            Some(source) => publishers.publish_named(source, event)?,
-            None => (publishers.publish(event)?, None),
-        };
-        tally.warning = match (&source, ack.offset) {
-            _ if !ack.is_duplicate || id.is_none() => warning,
-            (Some(source), None) if warning.is_some() => return Err(source.explain_unknown_key()),
-            _ => compare_by_id(&event, &ack, publishers)?.or(warning),
-        };
-        tally.record_sent(started);
-        tally.record_ack(&ack, Instant::now());
-        tally
+        (true, None) => {
+            // Without a length, a program can publish its lines whenever it has some.
+            if exchange.request.header("content-length").is_none() {
+                exchange.body().set_timeout(None)?;
+            }
+            publish_lines(exchange.body(), &options, publishers)?
+        }
+        (false, id) => {
+            let (body, _share) = read_body(exchange, &publishers.budget, "event", EVENT_BODY_BYTES_MAX)?;
+            publish_one(&body, id.as_deref(), &options, publishers)?
+        }
     };
     let mut answer = tally.to_json();
     answer["complete"] = true.into();
@@ -127,6 +148,30 @@ pub fn publish(
         answer["warning"] = warning.trim_start_matches("warning: ").into();
     }
     Ok(answer)
+}
+
+fn publish_one(
+    body: &[u8],
+    id: Option<&str>,
+    options: &Options,
+    publishers: &Publishers,
+) -> Result<Tally, WebError> {
+    let attributes = [(KEY_ATTRIBUTE, options.key.as_deref()), (ID_ATTRIBUTE, id)].into_iter();
+    let attributes = Vec::from_iter(attributes.filter_map(|(name, value)| Some((name, value?.as_bytes()))));
+    let event = Event::new(&options.topic, body).with_attributes(&attributes);
+    let (mut tally, started) = (Tally::default(), Instant::now());
+    let (ack, warning) = match &options.source {
+        Some(source) => publishers.publish_named(source, event)?,
+        None => (publishers.publish(event)?, None),
+    };
+    tally.warning = match (&options.source, ack.offset) {
+        _ if !ack.is_duplicate || id.is_none() => warning,
+        (Some(source), None) if warning.is_some() => return Err(source.explain_unknown_key()),
+        _ => compare_by_id(&event, &ack, publishers)?.or(warning),
+    };
+    tally.record_sent(started);
+    tally.record_ack(&ack, Instant::now());
+    Ok(tally)
 }
 
 /// The id from the header `Idempotency-Key`, whose value may have quotes.
@@ -163,44 +208,13 @@ fn explain_known_key(Difference { offset, .. }: &Difference) -> WebError {
     WebError::new(OTHER_EVENT, "Conflict", text)
 }
 
-fn check_encoding(exchange: &Exchange) -> Result<(), WebError> {
-    match exchange.request.header("content-encoding") {
-        Some(name) if !name.eq_ignore_ascii_case("identity") => Err(WebError::new(
-            "415 Unsupported Media Type",
-            "BadInput",
-            "send the body without Content-Encoding",
-        )),
-        _ => Ok(()),
-    }
-}
-
-pub fn read_body(exchange: &Exchange, what: &str, bytes_max: usize) -> Result<Vec<u8>, WebError> {
-    check_encoding(exchange)?;
-    let limit = bytes_max as u64;
-    let too_large =
-        || WebError::new(TOO_LARGE, "BadInput", format!("the {what} is larger than {limit} bytes"));
-    let length = exchange.request.header("content-length").and_then(|length| length.parse::<u64>().ok());
-    if length.is_some_and(|length| length > limit) {
-        return Err(too_large());
-    }
-    let mut body = Vec::with_capacity(length.unwrap_or(0) as usize);
-    exchange.body().take(limit + 1).read_to_end(&mut body).map_err(|error| match error.kind() {
-        IoErrorKind::InvalidData | IoErrorKind::TimedOut => WebError::bad_input(error),
-        _ => error.into(),
-    })?;
-    if body.len() as u64 > limit { Err(too_large()) } else { Ok(body) }
-}
-
 /// Sends the lines while the rest arrives.
-fn publish_lines(
-    body: Body,
-    topic: &str,
-    source: Option<&Source>,
-    publishers: &Publishers,
-) -> Result<Tally, WebError> {
-    let Some(source) = source else {
+fn publish_lines(body: Body, options: &Options, publishers: &Publishers) -> Result<Tally, WebError> {
+    let Some(source) = &options.source else {
         let mut publisher = publishers.cluster.anonymous_publisher()?;
-        let outcome = run_engine(body, topic, None, &mut publisher, publishers);
+        // The engine polls all the time, so the publisher needs no thread.
+        publisher.as_fd();
+        let outcome = run_engine(body, options, 1, &mut publisher, publishers);
         publisher.abandon();
         return outcome;
     };
@@ -214,7 +228,7 @@ fn publish_lines(
         *slot = Some(named);
         return Err(error);
     }
-    let outcome = run_engine(body, topic, Some((source, named.next)), &mut named.publisher, publishers);
+    let outcome = run_engine(body, options, named.next, &mut named.publisher, publishers);
     named.next = named.next.max(named.publisher.next_sequence());
     match &outcome {
         Ok(_) => *slot = Some(named),
@@ -223,64 +237,75 @@ fn publish_lines(
     outcome
 }
 
-/// `source` has the cluster's next sequence.
+/// `next` is the first sequence that the cluster lacks.
 fn run_engine(
     body: Body,
-    topic: &str,
-    source: Option<(&Source, u64)>,
+    options: &Options,
+    next: u64,
     publisher: &mut Publisher,
     publishers: &Publishers,
 ) -> Result<Tally, WebError> {
-    let is_json = topic.is_empty();
-    let (producer, first_sequence, next) = match source {
-        Some((Source { name, sequence }, next)) => (Some(name.as_str()), *sequence, next),
-        None => (None, 1, 1),
-    };
+    let (topic, source) = (options.topic.as_str(), options.source.as_ref());
+    let (producer, first_sequence) = (source.map(|it| it.name.as_str()), source.map_or(1, |it| it.sequence));
     publisher.set_next_sequence(first_sequence);
     let waker = publisher.waker();
     let wake = move || {
         // If this fails, the next poll finds the lines.
         let _ = waker.wake();
     };
-    let input = Input::spawn_with(body, Rules { is_json, ..Rules::default() }, wake);
-    let (cluster, name) = (publishers.cluster.clone(), producer.unwrap_or_default());
-    let duplicates =
-        Duplicates::new(cluster, topic, name, (first_sequence, next)).with_input(Path::new("-"), is_json);
+    let rules = Rules { is_json: topic.is_empty(), ..Rules::default() };
+    let (lines, mut shares) = Lines::new(body, &publishers.budget, rules);
+    let input = Input::spawn_with(lines, rules, wake);
+    let (cluster, name) = (&publishers.cluster, producer.unwrap_or_default());
+    let mut duplicates = Duplicates::new(cluster.clone(), topic, name, (first_sequence, next))
+        .with_input(Path::new("-"), rules.is_json);
+    duplicates.fields =
+        Fields { key: options.key.clone(), id: options.id.clone(), id_prefix: id_prefix(cluster) };
+    duplicates.keeps_first = options.keeps_first;
     let (interrupt, bar) = (&publishers.interrupt, ProgressBar::hidden());
     let job = Job { topic, producer, first_sequence, pace: None, interrupt, bar: &bar };
     let engine = Engine::new(publisher, input, duplicates, AckLog::create(None)?, job);
-    let (tally, outcome) = engine.run_for_program();
+    let mut stored = 0;
+    let (tally, outcome) = engine.run_for_program(&mut |done| {
+        stored = done;
+        shares.release(done);
+    });
     let Err(stop) = outcome else { return Ok(tally) };
-    let mut stored = tally.acknowledged;
-    let error = match (stop, source) {
+    if let Stop::Different(difference) = &stop {
+        // The lines from there on were taken for duplicates, but the log has other events.
+        stored = difference.line - 1;
+    }
+    Err(explain(stop, &tally, options, next).with_field("acknowledged", stored))
+}
+
+fn explain(stop: Stop, tally: &Tally, options: &Options, next: u64) -> WebError {
+    match (stop, &options.source) {
         (Stop::Different(difference), _) if difference.id.is_some() => {
-            stored = difference.line - 1;
             WebError::new(OTHER_EVENT, "Conflict", difference.describe_id())
         }
-        (Stop::Different(difference), Some((source, next))) => {
-            // The lines from there on were taken for duplicates, but the log has other events.
-            stored = difference.line - 1;
-            source.explain_difference(&difference, next)
-        }
+        (Stop::Different(difference), Some(source)) => source.explain_difference(&difference, next),
         (Stop::Client(error), _) if error.is_temporary() && tally.published > 0 => {
             WebError::unconfirmed(&error)
         }
-        (Stop::Client(error @ Error::Fenced { .. }), _) if tally.published > stored => {
+        (Stop::Client(error @ (Error::Fenced { .. } | Error::System { .. })), _)
+            if tally.published > tally.acknowledged =>
+        {
             WebError::unconfirmed(&error)
         }
         (Stop::Client(error), _) => error.into(),
-        (Stop::Input(ending @ InputEnd::NoEvent { line: 1, .. }), _) if is_json => {
+        (Stop::Input(ending @ InputEnd::NoEvent { line: 1, .. }), _) if options.topic.is_empty() => {
             WebError::bad_input(format!("{ending}. For other bodies, add the parameter topic"))
         }
+        (Stop::Input(ending @ InputEnd::NoField { flag, .. }), _) => WebError::bad_input(
+            ending.to_string().replace(&format!("--{flag}"), &format!("the parameter {flag}")),
+        ),
         (Stop::Input(ending @ InputEnd::TooLong { .. }), _) => WebError::new(TOO_LARGE, "BadInput", ending),
+        (Stop::Input(ending @ InputEnd::NoMemory(_)), _) => WebError::limit_reached(ending),
         (Stop::Input(ending), _) => WebError::bad_input(ending),
         (Stop::AckLog(failure), _) => failure.into(),
         (Stop::Interrupted | Stop::Different(_), _) if tally.published > 0 => WebError::unconfirmed(&STOPS),
-        (Stop::Interrupted | Stop::Different(_), _) => {
-            WebError::new("503 Service Unavailable", "Unavailable", STOPS)
-        }
-    };
-    Err(error.with_field("acknowledged", stored))
+        (Stop::Interrupted | Stop::Different(_), _) => WebError::unavailable(STOPS),
+    }
 }
 
 /// An event that was published alone.

@@ -8,8 +8,10 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::error::WebError;
 use super::publish::{Source, compare};
+use super::upload::Budget;
 use crate::base::limits::ABANDONED_AFTER_NS;
 use crate::cli::interrupt::Interrupt;
+use crate::entry::ID_ATTRIBUTE;
 use crate::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher};
 
 /// So many producers keep their publishers.
@@ -22,6 +24,7 @@ pub struct Publishers {
     pub cluster: Cluster,
     /// Ends requests with lines.
     pub interrupt: Interrupt,
+    pub budget: Arc<Budget>,
     /// By producer. The last used ones are last.
     named: Mutex<Vec<(String, Slot)>>,
     /// For single events without a producer, and how many there were before it.
@@ -44,7 +47,7 @@ impl Slot {
     pub fn lock(&self, name: &str) -> Result<MutexGuard<'_, Option<Named>>, WebError> {
         self.0.try_lock_for(BUSY_TIMEOUT).ok_or_else(|| {
             let text = format!("another request of producer '{}' is not finished", name.escape_debug());
-            WebError::new("503 Service Unavailable", "Unavailable", text)
+            WebError::unavailable(text)
         })
     }
 }
@@ -66,6 +69,7 @@ impl Publishers {
         Self {
             cluster,
             interrupt,
+            budget: Arc::default(),
             named: Mutex::default(),
             shared: Mutex::default(),
             accepted: Mutex::default(),
@@ -114,6 +118,7 @@ impl Publishers {
             }
             named.publisher.set_next_sequence(source.sequence);
             let published = named.publisher.publish(event);
+            named.publisher.free_memory();
             match published {
                 Ok(ack) => {
                     let is_known = source.sequence < named.next;
@@ -139,7 +144,7 @@ impl Publishers {
 
     /// Publishes one event without a producer. Parallel requests share packets.
     pub fn publish(&self, event: Event<'_>) -> Result<Ack, WebError> {
-        let may_be_refused = self.cluster.certificate_name.is_some() || !event.attributes.is_empty();
+        let may_be_refused = self.cluster.certificate_name.is_some() || has_id(&event);
         if may_be_refused && !self.accepted.lock().contains(&kind_of(&event)) {
             return self.publish_first(event);
         }
@@ -166,13 +171,10 @@ impl Publishers {
 
     fn shared(&self) -> Result<(u64, SharedPublisher), WebError> {
         // Without a leader, each request would wait for the attempts of all earlier ones.
-        let mut shared = self.shared.try_lock_for(BUSY_TIMEOUT).ok_or_else(|| {
-            WebError::new(
-                "503 Service Unavailable",
-                "Unavailable",
-                "no leader has answered in time; check the cluster",
-            )
-        })?;
+        let mut shared = self
+            .shared
+            .try_lock_for(BUSY_TIMEOUT)
+            .ok_or_else(|| WebError::unavailable("no leader has answered in time; check the cluster"))?;
         let publisher = match &shared.1 {
             Some(publisher) => publisher.clone(),
             None => shared.1.insert(self.cluster.anonymous_publisher()?.into_shared()).clone(),
@@ -196,9 +198,12 @@ impl Publishers {
     }
 }
 
-/// Its only attribute can be an id.
+fn has_id(event: &Event<'_>) -> bool {
+    event.attributes.iter().any(|(name, _)| *name == ID_ATTRIBUTE)
+}
+
 fn kind_of(event: &Event<'_>) -> (String, bool) {
-    (event.topic.to_owned(), !event.attributes.is_empty())
+    (event.topic.to_owned(), has_id(event))
 }
 
 /// The event was not taken, and the publisher is as before.

@@ -4,10 +4,11 @@ use parking_lot::Mutex;
 
 use super::error::WebError;
 use super::parameters::Parameters;
-use super::publish::read_body;
+use super::publishers::Publishers;
+use super::upload::read_body;
+use crate::ServiceClient;
 use crate::base::limits::QUERY_BYTES_MAX;
 use crate::http::Exchange;
-use crate::{Cluster, ServiceClient};
 
 /// So many clients keep their connections between requests.
 const IDLE_MAX: usize = 16;
@@ -27,14 +28,16 @@ impl Queries {
         exchange: &mut Exchange,
         name: String,
         mut parameters: Parameters,
-        cluster: &Cluster,
+        publishers: &Publishers,
     ) -> Result<(), WebError> {
         let offset = parameters.take_number("offset")?;
         parameters.finish()?;
-        let request = read_body(exchange, "request", QUERY_BYTES_MAX)?;
+        let (request, share) = read_body(exchange, &publishers.budget, "request", QUERY_BYTES_MAX)?;
         let idle = self.0.lock().pop_if(|(other, _)| *other == name);
-        let mut service = idle.map_or_else(|| cluster.service(&name), |(_, service)| Ok(service))?;
+        let mut service =
+            idle.map_or_else(|| publishers.cluster.service(&name), |(_, service)| Ok(service))?;
         let answer = service.query(request, offset)?;
+        drop(share);
         exchange.add_header("Tercet-Offset", &service.last_offset().to_string());
         let mut idle = self.0.lock();
         if idle.len() == IDLE_MAX {

@@ -6,20 +6,25 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::{Condvar, Mutex};
 
-use super::error::WebError;
+use super::error::{STOPS, WebError};
 use super::parameters::Parameters;
 use super::search::search;
+use crate::cli::interrupt::Interrupt;
+use crate::cli::output::print_stderr;
 use crate::cli::place::{Place, parse_end_time};
 use crate::cli::subscribe::{Printer, find_end};
 use crate::client::EndTime;
 use crate::entry::find_foreign_wildcard;
 use crate::http::{Exchange, Stream};
+use crate::node::raise_file_limit;
 use crate::{Cluster, Error, Position, StartAt, StoredEvent, Subscriber};
 
 /// Answers that continue at the end of the log.
 const STREAMS_MAX: usize = 128;
 /// All answers with events. Their clients may take nothing for ever, but other requests must always find a connection.
 const READERS_MAX: usize = 224;
+/// Its connection, that to a node, and four for waiting.
+const READER_DESCRIPTORS: usize = 6;
 /// Each search keeps its answer in memory.
 const SEARCHES_MAX: usize = 4;
 /// How long a search waits for its turn.
@@ -30,21 +35,25 @@ const WAIT: Duration = Duration::from_millis(500);
 const END_WAIT: Duration = Duration::from_millis(20);
 /// After so many events, those that match are sent, even if others arrive all the time.
 const BURST: usize = 1024;
-/// How often an `EventSource` gets its position.
-const POSITION_INTERVAL: Duration = Duration::from_secs(15);
+/// A client without events gets something so often, because proxies close silent connections.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// An `EventSource` gets its first answer after this time, whether a node can be reached or not.
 const EVENT_SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node that can't reach the leader may never get to the end.
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
-pub const LINES: &str = "application/x-ndjson";
+pub const LINES: &str = "application/x-ndjson; charset=utf-8";
+const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
 
 /// The open answers with events.
 #[derive(Default)]
 pub struct Streams {
+    readers_max: usize,
     following: Count,
     reading: Count,
     searching: Count,
     are_stopping: AtomicBool,
+    /// Also ends those that don't follow.
+    interrupt: Interrupt,
 }
 
 #[derive(Default)]
@@ -57,7 +66,20 @@ struct Count {
 struct Opened<'a>(&'a Count);
 
 impl Streams {
-    /// Ends all streams soon.
+    /// Readers get 3/4 of the descriptors, so that other requests find some.
+    pub fn new(interrupt: Interrupt) -> Self {
+        let files = raise_file_limit();
+        let readers_max = READERS_MAX.min(files / 4 * 3 / READER_DESCRIPTORS);
+        if readers_max < READERS_MAX {
+            print_stderr(format_args!(
+                "warning: the limit of open files ({files}) allows only {readers_max} readers instead of {READERS_MAX}; raise it \
+                 (`ulimit -n`, or LimitNOFILE in systemd)"
+            ));
+        }
+        Self { readers_max, interrupt, ..Self::default() }
+    }
+
+    /// Ends those that follow.
     pub fn stop(&self) {
         self.are_stopping.store(true, Ordering::Relaxed);
     }
@@ -69,7 +91,7 @@ impl Count {
         self.has_fallen.wait_while_for(&mut open, |open| *open >= limit, timeout);
         if *open >= limit {
             let text = format!("{limit} {what} are open; close one, or start another tercet web");
-            return Err(WebError::new("503 Service Unavailable", "LimitReached", text));
+            return Err(WebError::limit_reached(text));
         }
         *open += 1;
         Ok(Opened(self))
@@ -147,6 +169,7 @@ struct Range {
     until_offset: Option<u64>,
     count: Option<u64>,
     follows: bool,
+    keeps_alive: bool,
 }
 
 pub fn read(
@@ -168,27 +191,28 @@ pub fn read(
         let _search = streams.searching.open(SEARCHES_MAX, "searches", SEARCH_TIMEOUT)?;
         return search(exchange, cluster, &selection, last, (from, before));
     }
-    let accepted = exchange.request.headers("accept").any(|value| value.contains("text/event-stream"));
+    let accepted = exchange.request.accepts("text/event-stream");
     let last_id = exchange.request.header("last-event-id").filter(|id| accepted && !id.is_empty());
     let last_id = last_id.map(|id| Place::parse("Last-Event-ID", id)).transpose()?;
     let until = parameters.take("until_time").map(|text| {
         let bad = |error| WebError::bad_input(format!("bad until_time '{}': {error}", text.escape_debug()));
         parse_end_time(&text).map_err(bad)
     });
-    let range = Range {
-        from: last_id.or(from).unwrap_or(Place::At(StartAt::Earliest)),
-        until: until.transpose()?,
-        until_offset: parameters.take_number("until_offset")?,
-        count: parameters.take_number("count")?,
-        follows: parameters.take_flag("follow")? || accepted,
-    };
+    let (until, until_offset) = (until.transpose()?, parameters.take_number("until_offset")?);
+    let follows = parameters.take_flag("follow")? || accepted;
+    // At the end of an answer, spaces would be a line without JSON.
+    let keeps_alive =
+        parameters.take_flag_or("keep_alive", follows && until.is_none() && until_offset.is_none())?;
+    let from = last_id.or(from).unwrap_or(Place::At(StartAt::Earliest));
+    let range =
+        Range { from, until, until_offset, count: parameters.take_number("count")?, follows, keeps_alive };
     parameters.finish()?;
     if exchange.request.method == "HEAD" {
-        return Ok(exchange.answer("200 OK", LINES, b"")?);
+        return Ok(exchange.start_stream(if accepted { EVENT_STREAM } else { LINES })?.finish()?);
     }
     let _stream =
         range.follows.then(|| streams.following.open(STREAMS_MAX, "streams", Duration::ZERO)).transpose()?;
-    let _reader = streams.reading.open(READERS_MAX, "answers with events", Duration::ZERO)?;
+    let _reader = streams.reading.open(streams.readers_max, "answers with events", Duration::ZERO)?;
     if accepted {
         return serve_event_source(exchange, cluster, streams, &selection, &range);
     }
@@ -229,9 +253,7 @@ fn serve_event_source(
         Err(error) if !error.is_temporary() => return Err(error),
         opened => opened.ok(),
     };
-    // Otherwise, nginx holds events back.
-    exchange.add_header("X-Accel-Buffering", "no");
-    let mut output = Output::new(exchange.start_stream("text/event-stream")?, selection, range, streams);
+    let mut output = Output::new(exchange.start_stream(EVENT_STREAM)?, selection, range, streams);
     output.is_event_source = true;
     loop {
         let is_finished = match &mut subscriber {
@@ -245,7 +267,9 @@ fn serve_event_source(
         match is_finished {
             Ok(true) => return Ok(output.stream.finish()?),
             Ok(false) => {}
-            Err(error) if error.is_temporary() => output.send_comment("waiting for a node")?,
+            Err(error) if error.is_temporary() && !output.must_stop() => {
+                output.send_comment("waiting for a node")?
+            }
             // The client connects again, and gets this error then.
             Err(_) => return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into()),
         }
@@ -255,6 +279,7 @@ fn serve_event_source(
 struct Output<'a> {
     stream: Stream<'a>,
     selection: &'a Selection,
+    range: &'a Range,
     streams: &'a Streams,
     is_event_source: bool,
     /// Events still to send.
@@ -263,21 +288,22 @@ struct Output<'a> {
     end: Option<u64>,
     end_time: Option<EndTime>,
     has_unsent: bool,
-    position_sent: Option<Instant>,
+    last_sent: Option<Instant>,
 }
 
 impl<'a> Output<'a> {
-    fn new(stream: Stream<'a>, selection: &'a Selection, range: &Range, streams: &'a Streams) -> Self {
+    fn new(stream: Stream<'a>, selection: &'a Selection, range: &'a Range, streams: &'a Streams) -> Self {
         Self {
             stream,
             selection,
+            range,
             streams,
             is_event_source: false,
             remaining: range.count,
             end: None,
             end_time: range.until.map(EndTime::new),
             has_unsent: false,
-            position_sent: None,
+            last_sent: None,
         }
     }
 
@@ -298,9 +324,13 @@ impl<'a> Output<'a> {
             {
                 return Ok(());
             }
-            if self.is_event_source && self.position_sent.is_none_or(|at| at.elapsed() >= POSITION_INTERVAL) {
-                self.send_position(position)?;
+            if self.must_stop() {
+                return Err(WebError::unavailable(format!(
+                    "{STOPS}; continue with from={}",
+                    position.offset
+                )));
             }
+            self.keep_alive(position)?;
             let wait = if self.end.is_some() { END_WAIT } else { WAIT };
             let wait = if self.has_unsent { Duration::ZERO } else { wait };
             taken = (taken + 1) % BURST;
@@ -311,17 +341,15 @@ impl<'a> Output<'a> {
                     return Ok(());
                 }
             } else if std::mem::take(&mut self.has_unsent) {
-                self.stream.flush()?;
-            } else if self.streams.are_stopping.load(Ordering::Relaxed)
-                || (self.end.is_none() && self.stream.is_abandoned())
-            {
+                self.flush()?;
+            } else if self.end.is_none() && self.stream.is_abandoned() {
                 return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
             } else if position.offset != progress.0 {
                 progress = (position.offset, Instant::now());
             } else if self.end.is_some() && progress.1.elapsed() > NO_PROGRESS_TIMEOUT {
                 let text =
                     format!("the node makes no progress at offset {}; check its state", position.offset);
-                return Err(WebError::new("503 Service Unavailable", "Unavailable", text));
+                return Err(WebError::unavailable(text));
             }
         }
     }
@@ -343,26 +371,40 @@ impl<'a> Output<'a> {
         self.selection.print(&mut self.stream, event)?;
         if self.is_event_source {
             self.stream.write_all(b"\n")?;
-            self.position_sent = Some(Instant::now());
         }
         self.has_unsent = true;
         self.remaining = self.remaining.map(|remaining| remaining - 1);
         Ok(self.remaining != Some(0))
     }
 
-    /// An id without data is no event for the client, but it continues there after a lost connection.
-    fn send_position(&mut self, position: Position) -> io::Result<()> {
-        write!(self.stream, "id: {position}\n\n")?;
-        self.position_sent = Some(Instant::now());
+    fn must_stop(&self) -> bool {
+        (self.range.follows && self.streams.are_stopping.load(Ordering::Relaxed))
+            || self.streams.interrupt.is_set()
+    }
+
+    fn keep_alive(&mut self, position: Position) -> io::Result<()> {
+        if self.has_unsent || self.last_sent.is_some_and(|at| at.elapsed() < KEEP_ALIVE_INTERVAL) {
+            return Ok(());
+        }
+        if self.is_event_source {
+            // The client continues there after a lost connection. Some ignore an id without data. The name keeps this from
+            // `onmessage`, and the missing colon from programs that only look for `data:`.
+            write!(self.stream, "event: position\nid: {position}\ndata\n\n")?;
+        } else if self.range.keeps_alive && self.last_sent.is_some() {
+            // JSON allows spaces before the next line.
+            self.stream.write_all(b" ")?;
+        }
+        self.flush()
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.last_sent = Some(Instant::now());
         self.stream.flush()
     }
 
-    /// Fails if the client has gone.
+    /// Fails if the client has gone. An empty line after it could make the client forget its id.
     fn send_comment(&mut self, text: &str) -> io::Result<()> {
-        if self.streams.are_stopping.load(Ordering::Relaxed) {
-            return Err(io::ErrorKind::ConnectionAborted.into());
-        }
-        write!(self.stream, ": {text}\n\n")?;
+        writeln!(self.stream, ": {text}")?;
         self.stream.flush()
     }
 }

@@ -28,6 +28,7 @@ impl Topics {
     pub fn list(&self, mut parameters: Parameters, cluster: &Cluster) -> Result<Value, WebError> {
         let (filter, after) = (parameters.take("topic").unwrap_or_default(), parameters.take("after"));
         let count = parameters.take_number("count")?.unwrap_or(COUNT_DEFAULT);
+        let suffix = parameters.take("suffix").unwrap_or_default();
         parameters.finish()?;
         if !(1..=COUNT_MAX).contains(&count) {
             return Err(WebError::bad_input(format!("bad count '{count}': use 1 to {COUNT_MAX}")));
@@ -41,8 +42,9 @@ impl Topics {
         });
         let topics = answer.topics.as_ref().map_err(Error::clone)?;
         let topics = &topics[after.map_or(0, |after| topics.partition_point(|topic| topic.name <= after))..];
-        let mut json = list_json(&topics[..count.min(topics.len())]);
-        json["has_more"] = (topics.len() > count).into();
+        let mut topics = topics.iter().filter(|topic| topic.name.ends_with(&suffix));
+        let mut json = list_json(topics.by_ref().take(count));
+        json["has_more"] = topics.next().is_some().into();
         Ok(json)
     }
 }

@@ -255,6 +255,14 @@ impl Publisher {
         }
     }
 
+    /// Frees the buffers of acknowledged events, for a program with many publishers.
+    #[cfg(feature = "cli")]
+    pub(crate) fn free_memory(&self) {
+        if let Ok(mut engine) = self.handle.lock() {
+            engine.queue.requests.outbox.spare = Vec::new();
+        }
+    }
+
     /// Whether a node's refusal has ended this publisher before anything was written. True only if all events have the same
     /// topic: a node decides the same for each of them until the connection closes.
     #[cfg(feature = "cli")]

@@ -58,7 +58,7 @@ pub(super) struct Outbox {
     /// No event and no frame is in two chunks. So nothing is ever moved.
     chunks: VecDeque<Vec<u8>>,
     /// Empty chunks, to use again.
-    spare: Vec<Vec<u8>>,
+    pub(super) spare: Vec<Vec<u8>>,
     /// Consumed bytes of the first chunk.
     head: usize,
     len_bytes: usize,

@@ -35,9 +35,7 @@ fn answer(exchange: &mut Exchange, monitor: &Monitor) -> io::Result<()> {
 
 /// Many collectors read only the older text format, and say so.
 fn wants_text_metrics(request: &Request) -> bool {
-    let accepted: Vec<String> = request.headers("accept").map(str::to_ascii_lowercase).collect();
-    let names = |kind| accepted.iter().any(|value| value.contains(kind));
-    names("text/plain") && !names("application/openmetrics-text")
+    request.accepts("text/plain") && !request.accepts("application/openmetrics-text")
 }
 
 fn route(request: &Request, monitor: &Monitor) -> (&'static str, &'static str, String) {

@@ -2,24 +2,31 @@
 
 mod browser;
 mod keys;
+mod limits;
+mod nginx;
+mod protocol;
 mod selections;
 mod webdriver;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use serde_json::{Value, json};
 use ureq::http::{Request, Response};
 use ureq::{Agent, Body};
 
-use crate::cluster::{LIMIT, TestCluster, run, run_with, signal_pid, tercet, unused_address, wait_for};
+use crate::cluster::{
+    LIMIT, TERCET, TestCluster, run, run_with, signal_pid, tercet, unused_address, wait_for,
+};
 
 struct Web {
     address: SocketAddr,
     arguments: Vec<String>,
     child: Child,
+    /// What it has printed before it was ready.
+    warnings: String,
 }
 
 impl Drop for Web {
@@ -29,14 +36,27 @@ impl Drop for Web {
     }
 }
 
-fn launch(arguments: &[String]) -> Child {
-    let mut child =
-        tercet().arg("web").args(arguments).stderr(Stdio::piped()).spawn().expect("the binary starts");
+/// `limit` is a command of the shell.
+fn launch(limit: &str, arguments: &[String]) -> (Child, String) {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("{limit} && exec \"$@\""), "sh"]).args(TERCET).arg("web").args(arguments);
+    for (name, value) in tercet().get_envs() {
+        match value {
+            Some(value) => shell.env(name, value),
+            None => shell.env_remove(name),
+        };
+    }
+    let mut child = shell.stderr(Stdio::piped()).spawn().expect("the binary starts");
     let mut lines = BufReader::new(child.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
-    assert!(lines.any(|line| line.starts_with("web is ready: http://")), "it ended too early");
+    let mut warnings = String::new();
+    let is_ready = lines.any(|line| {
+        warnings += &line;
+        line.starts_with("web is ready: http://")
+    });
+    assert!(is_ready, "it ended too early: {warnings}");
     // Nobody else reads its warnings.
     std::thread::spawn(move || lines.for_each(drop));
-    child
+    (child, warnings)
 }
 
 fn agent() -> Agent {
@@ -46,17 +66,22 @@ fn agent() -> Agent {
 
 impl Web {
     fn start(cluster: &TestCluster, options: &[&str]) -> Self {
+        Self::start_after("true", cluster, options)
+    }
+
+    fn start_after(limit: &str, cluster: &TestCluster, options: &[&str]) -> Self {
         let address = unused_address();
         let servers = cluster.servers();
         let arguments = [&["--servers", &servers, "--listen", &address], options].concat();
         let arguments: Vec<String> = arguments.into_iter().map(str::to_owned).collect();
-        Self { address: address.parse().expect("an address"), child: launch(&arguments), arguments }
+        let (child, warnings) = launch(limit, &arguments);
+        Self { address: address.parse().expect("an address"), child, arguments, warnings }
     }
 
     fn kill_and_restart(&mut self) {
         self.child.kill().expect("a running process");
         self.child.wait().expect("a child");
-        self.child = launch(&self.arguments);
+        self.child = launch("true", &self.arguments).0;
     }
 
     fn url(&self, path: &str) -> String {

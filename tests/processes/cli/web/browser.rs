@@ -1,10 +1,11 @@
 //! The page in a real browser.
 
 use serde_json::{Value, json};
+use tercet::{Cluster, StartAt};
 
 use super::Web;
 use super::webdriver::Browser;
-use crate::cluster::{TestCluster, run, run_with, wait_for};
+use crate::cluster::{LIMIT, TestCluster, run, run_with, wait_for};
 
 fn publish(cluster: &TestCluster, producer: &str, events: &[Value]) {
     let lines: String = events.iter().map(|event| format!("{event}\n")).collect();
@@ -77,8 +78,11 @@ fn page_shows_a_cluster() {
     ];
     publish(&cluster, "shop", &events);
     run(&["subscribe", "--servers", &servers, "--consumer", "mailer", "--count", "1"]).expect_code(0);
-    browser.wait_for_text(&["mailer", "dead letters"]);
-    browser.click("a", "dead letters");
+    run(&["subscribe", "--servers", &servers, "--consumer", "archive", "--count", "1"]).expect_code(0);
+    browser.open(&web.url("/#consumers"));
+    browser.wait_for_text(&["mailer", "archive", "1 dead letter"]);
+    assert_eq!(browser.run("return document.body.innerText.split('dead letter').length"), 2);
+    browser.click("main[@id='consumers']//a", "1 dead letter");
     browser.wait_for_text(&["mailer.dead-letter"]);
     browser.click("button", "mailer.dead-letter");
     browser.wait_for_text(&["no such product", "orders · 1", "9007199254740993", "twice 1\ntwice 2"]);
@@ -104,6 +108,55 @@ fn page_shows_a_cluster() {
     assert_eq!(browser.run(length), 65_536);
     browser.click("button", "Show all");
     wait_for("the whole body", || (browser.run(length) == 70_000).then_some(()));
+}
+
+#[test]
+fn page_shows_what_is_wrong() {
+    let (browser, mut cluster) = (Browser::start(), TestCluster::start(3));
+    let web = Web::start(&cluster, &[]);
+    cluster.publish("bad order\n");
+    browser.open(&web.url("/#topics"));
+    browser.wait_for_text(&["1 topic", "3 of 3 nodes"]);
+    browser.click("main[@id='topics']//a", "t");
+    browser.wait_for_text(&["bad order"]);
+    let wait_for_title = |part: &str| {
+        let script = "return document.querySelector('#state').className + ' ' + document.title";
+        wait_for(part, || browser.run(script).as_str().expect("a text").contains(part).then_some(()));
+    };
+
+    let client = Cluster::new(&cluster.servers()).expect("addresses");
+    let mut consumer = client.consumer("mailer", StartAt::Earliest, "t").expect("a leader").with_attempts(0);
+    for _ in 0..3 {
+        assert!(consumer.begin(LIMIT).expect("a leader").is_some());
+        consumer.fail("no address").expect("a leader");
+    }
+    assert!(consumer.begin(LIMIT).expect("a leader").is_some());
+    wait_for_title("warn ⚠ consumer mailer: fails at event 1, attempt");
+    browser.click("div[@id='problems']//a", "consumer mailer");
+    browser.wait_for_text(&[
+        "Consumer mailer",
+        "Fails at",
+        "t · bad order",
+        "events behind",
+        "127.0.0.1:",
+        "all",
+    ]);
+    assert_eq!(browser.run("return document.querySelectorAll('#lags path').length"), 2);
+
+    browser.open(&web.url("/#overview"));
+    let leader = cluster.leader();
+    cluster.nodes[leader].kill();
+    wait_for_title(&format!("warn ⚠ node {}: not reachable", cluster.nodes[leader].id));
+    let flapping = "const change = kind => ({ kind, server: 'x', note: 'slow disk', time_unix_ms: lastTime() });
+        showLately([...record.changes, ...Array.from({ length: 20 }, (_, at) => change(at % 2 ? 'solved' : 'problem'))]);
+        return [...document.querySelectorAll('#lately li')].map(line => line.innerText)";
+    let lines = browser.run(flapping).to_string();
+    assert!(
+        lines.find("is down") < lines.find("slow disk, 10 times (solved)") && lines.contains("is down"),
+        "{lines}"
+    );
+    cluster.nodes[(leader + 1) % 3].kill();
+    wait_for_title("bad ⚠ no leader");
 }
 
 #[test]

@@ -1,0 +1,195 @@
+// Consumers, producers and topics
+
+const ROWS_MAX = 200;
+const compareNames = (one, other) => one.name < other.name ? -1 : 1;
+
+const CONSUMER_COLUMNS = [
+  ["Name", "name"], ["Behind", "n"], ["Time behind", "n rare"], ["Waiting", "n"], ["Position", "n rare"],
+  ["Idle", "n rare"], ["", "n"],
+];
+const DEAD = ".dead-letter";
+let deadLetters = new Map(); // Their numbers by topic.
+const deadLetterLink = name => {
+  const number = deadLetters.get(name + DEAD);
+  return number ? link({ topic: name + DEAD }, `${count(number)} dead letter${number > 1 ? "s" : ""}`) : "";
+};
+const consumerHref = name => "#consumer?" + new URLSearchParams({ name });
+const consumerLink = name => make("a", { href: consumerHref(name), title: name }, name);
+
+// A nightly job is always behind, so only a program that runs can be late.
+const isLate = consumer => consumer.deleted_unread > 0 || consumer.attempts > 1 ||
+  (consumer.time_waiting_ms ?? consumer.time_behind_ms) > 1e4 && consumer.idle_ms < 6e4 ||
+  health.stuck.some(banner => banner.href === consumerHref(consumer.name));
+const consumerRow = consumer => {
+  const style = isLate(consumer) ? "late" : "", { attempts, deleted_unread: deleted, time_behind_ms: behind } = consumer;
+  const note = deleted > 0 ? `${count(deleted)} unread events deleted, perhaps of other topics` : attempts > 1 ? `attempt ${attempts}` : "";
+  return [
+    consumerLink(consumer.name), mark(style, count(consumer.events_behind)),
+    mark(style, [behind === null ? "" : duration(behind), note].filter(Boolean).join(" · ")),
+    mark(style, consumer.has_waiting_events ? duration(consumer.time_waiting_ms) : consumer.time_waiting_ms === null ? "unknown" : "none"),
+    consumer.position === null ? "none" : count(consumer.position), duration(consumer.idle_ms), deadLetterLink(consumer.name),
+  ];
+};
+const PRODUCER_COLUMNS = [["Name", "name"], ["Next sequence", "n"], ["Idle", "n"], ["State", "rare"]];
+const producerRow = producer => [
+  named(producer.name), count(producer.next_sequence), duration(producer.idle_ms),
+  (producer.active ? "active" : "inactive") + (producer.anonymous ? ", random name" : ""),
+];
+
+const lists = { consumers: [], producers: [] };
+const showList = name => {
+  const [search, table, note] = $(name).children, wanted = search.value.toLowerCase();
+  const found = lists[name].filter(item => item.name.toLowerCase().includes(wanted));
+  const [columns, row] = name === "consumers" ? [CONSUMER_COLUMNS, consumerRow] : [PRODUCER_COLUMNS, producerRow];
+  showTable(table, columns, found.slice(0, ROWS_MAX).map(row));
+  const rest = found.length > ROWS_MAX ? `; the first ${ROWS_MAX} are shown` : "";
+  show(note, mark("dim", `${count(found.length)} of ${count(lists[name].length)} ${name}${rest}`));
+};
+const showConsumers = () => {
+  const order = (one, other) => isLate(other) - isLate(one) || compareNames(one, other);
+  const consumers = lists.consumers.sort(order);
+  if (view === "consumers") return showList("consumers");
+  const rows = consumers.slice(0, 8).map(consumerRow);
+  if (consumers.length > 8) rows.push([make("a", { href: "#consumers" }, `all ${count(consumers.length)}`)]);
+  showTable($("some-consumers"), CONSUMER_COLUMNS, rows);
+};
+const showProducers = producers => {
+  const order = (one, other) => one.anonymous - other.anonymous || other.active - one.active || compareNames(one, other);
+  lists.producers = producers.sort(order);
+  showList("producers");
+};
+for (const name in lists) $(name).firstElementChild.oninput = () => showList(name);
+
+const TOPIC_COLUMNS = [["Topic", "name"], ["Events", "n"], ["First offset", "n rare"], ["Last offset", "n"], ["Idle", "n"]];
+const showTopics = ({ topics, has_more: hasMore }) => {
+  const [, table, note] = $("topics").children;
+  showTable(table, TOPIC_COLUMNS, topics.map(topic => [
+    link({ topic: topic.name }, topic.name), count(topic.events), offsetLink(topic.first_offset),
+    offsetLink(topic.last_offset), duration(topic.idle_ms),
+  ]));
+  show(note, mark("dim", hasMore ? `the first ${ROWS_MAX} are shown` : `${count(topics.length)} topic${topics.length === 1 ? "" : "s"}`));
+};
+
+// Consumers that are stuck
+
+// From so many attempts on, the nodes report a consumer too.
+const FAILING_ATTEMPTS = 3;
+const STUCK_MS = 30_000, BANNERS_MAX = 5, LAG_SPAN = 6e5;
+let lags = new Map(); // By name: the position, since when it is there, and the lag since the page was opened.
+
+const addLags = consumers => {
+  const now = Date.now();
+  lags = new Map(consumers.map(({ name, position, idle_ms: idle, events_behind: behind }) => {
+    const old = lags.get(name), since = old && old.position === position ? old.since : now - idle;
+    const points = [...(old?.points ?? []).filter(({ time }) => time > now - LAG_SPAN), { time: now, behind }];
+    return [name, { position, since, points }];
+  }));
+};
+
+const isCounted = consumer => consumer.attempts >= FAILING_ATTEMPTS || consumer.deleted_unread > 0;
+const standsStill = consumer => consumer.time_waiting_ms > STUCK_MS && Date.now() - lags.get(consumer.name)?.since > STUCK_MS;
+
+// Returns what is wrong and what to do, or nothing. The consumer has its workers.
+const explainStuck = consumer => {
+  const { position, attempts, deleted_unread: deleted, time_waiting_ms: waiting, workers } = consumer;
+  if (deleted > 0) {
+    return [`${count(deleted)} unread events were deleted`, "If it wanted one of them, it needs `tercet consumer reset`"];
+  }
+  if (attempts >= FAILING_ATTEMPTS) {
+    const event = consumer.is_shared ? "an event" : `event ${count(position)}`;
+    return [`fails at ${event}, attempt ${attempts}`, "The output of its program says why"];
+  }
+  const slow = workers.find(worker => worker.event_running_ms > STUCK_MS);
+  if (slow) {
+    const note = `has handled event ${count(slow.event_offset)} for ${duration(slow.event_running_ms)}`;
+    return [note, `Check whether its program at ${slow.address} hangs`];
+  }
+  // A job that has not run for an hour may be a nightly one.
+  if (!standsStill(consumer) || (workers.length === 0 && consumer.idle_ms > HOUR)) return null;
+  const advice = workers.length ? "Its program takes no events. Check whether it hangs" : "No program has opened it. Start one";
+  return [`its events have waited for ${duration(waiting)}`, advice];
+};
+
+const findStuck = async (consumers, signal) => {
+  const order = (one, other) => isCounted(other) - isCounted(one) || one.idle_ms - other.idle_ms;
+  const isSuspect = consumer => isCounted(consumer) || consumer.time_waiting_ms > STUCK_MS;
+  const stuck = [];
+  for (const { name } of consumers.filter(isSuspect).sort(order).slice(0, BANNERS_MAX)) {
+    const consumer = await json("consumers/show", { name }, signal).catch(() => null);
+    const [note, advice] = (consumer && explainStuck(consumer)) ?? [];
+    const banner = { name: `consumer ${name}`, href: consumerHref(name), note, advice, playbook: "dead-letters.md" };
+    if (note) stuck.push({ ...banner, isCounted: isCounted(consumer) });
+  }
+  return stuck;
+};
+
+const addConsumers = async (consumers, signal) => {
+  addLags(consumers);
+  // The nodes report the problems of a service.
+  lists.consumers = consumers.filter(({ name }) => name !== findServiceName());
+  const stuck = await findStuck(lists.consumers, signal);
+  if (signal.aborted) return;
+  health.stuck = stuck;
+  showHealth();
+  showConsumers();
+  if (view === "consumer") drawLag();
+};
+
+// One consumer
+
+const openedName = () => new URLSearchParams(location.hash.split("?")[1]).get("name") ?? "";
+
+// Such as 0-7, 12.
+const ranges = numbers => numbers.map((number, at) => {
+  const [follows, continues] = [numbers[at - 1] === number - 1, numbers[at + 1] === number + 1];
+  return !follows ? `${at ? ", " : ""}${number}` : continues ? "" : `-${number}`;
+}).join("");
+
+const WORKER_COLUMNS = [["Worker"], ["Behind", "n"], ["Time behind", "n rare"], ["Handles event"], ["Partitions", "wide"]];
+const workerRow = (worker, isShared) => [
+  worker.address, worker.last_partition === null ? "–" : count(worker.events_behind),
+  worker.time_behind_ms === null ? "–" : duration(worker.time_behind_ms),
+  worker.event_offset === null ? "–" : [offsetLink(worker.event_offset), ` for ${duration(worker.event_running_ms)}`],
+  worker.partitions.length === 0 ? "none (stands by)" : isShared ? ranges(worker.partitions) : "all",
+];
+
+const describeFailure = async ({ position, attempts, is_shared: isShared }, signal) => {
+  if (attempts < 2 || position === null) return [];
+  const found = await readEvents({ from: position, count: 1, body_max: PREVIEW }, signal).catch(() => null);
+  const event = found?.events[0], preview = event ? [` · ${event.topic} · `, mark("mono", event.body ?? "no text")] : [];
+  // Another partition than the last one can have the most attempts.
+  if (isShared) return [["Attempts", mark("late", String(attempts))], ["Oldest event", [offsetLink(position), ...preview]]];
+  return [["Fails at", [offsetLink(position), mark("late", ` attempt ${attempts}`), ...preview]]];
+};
+
+const showConsumer = async signal => {
+  const name = openedName(), consumer = await json("consumers/show", { name }, signal), isService = name === findServiceName();
+  const { position, time_waiting_ms: waiting, is_shared: isShared } = consumer;
+  const facts = [
+    ...await describeFailure(consumer, signal),
+    ["Position", position === null ? "none" : count(position)],
+    ["Waiting", waiting === null ? "unknown" : waiting ? duration(waiting) : "none"],
+    ["Idle", duration(consumer.idle_ms)],
+    ["Given up", deadLetterLink(name)],
+  ];
+  if (signal.aborted) return;
+  show($("consumer-name"), `${isService ? "Service" : isShared ? "Shared consumer" : "Consumer"} ${name}`);
+  show($("consumer-facts"), ...facts.filter(([, value]) => value).flatMap(([name, value]) =>
+    [make("dt", {}, name), make("dd", {}, ...[value].flat())]));
+  showTable($("workers"), WORKER_COLUMNS, consumer.workers.map(worker => workerRow(worker, isShared)));
+  [$("workers").hidden, $("service-nodes").hidden, $("consumer-parts").hidden] = [isService, !isService, false];
+  drawLag();
+};
+
+const drawLag = () => {
+  const points = lags.get(openedName())?.points ?? [];
+  if (points.length === 0) return;
+  const [first, last] = [points[0], points.at(-1)], width = Math.max(last.time - first.time, 6e4);
+  const top = roundUp(Math.max(10, ...points.map(point => point.behind)));
+  const x = time => ((1 - (last.time - time) / width) * 1000).toFixed(1);
+  const line = points.map(({ time, behind }) => `${x(time)} ${(92 - behind / top * 76).toFixed(1)}`).join("L");
+  show($("lags"), make("path", { class: "area", d: `M${x(first.time)} 92L${line}V92Z` }), make("path", { d: `M${line}h0` }));
+  show($("lag"), count(last.behind));
+  show($("lag-top"), count(top));
+  show($("lag-axis"), mark("", `${duration(Math.round(width / 1e4) * 1e4)} ago`), mark("", "now"));
+};
