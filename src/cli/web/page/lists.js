@@ -60,7 +60,7 @@ const showProducers = producers => {
 };
 for (const name in lists) $(name).firstElementChild.oninput = () => showList(name);
 
-const TOPIC_COLUMNS = [["Topic", "name"], ["Events", "n"], ["First offset", "n rare"], ["Last offset", "n"], ["Idle", "n"]];
+const TOPIC_COLUMNS = [["Topic", "wide"], ["Events", "n"], ["First offset", "n rare"], ["Last offset", "n"], ["Idle", "n"]];
 const showTopics = ({ topics, has_more: hasMore }) => {
   const [, table, note] = $("topics").children;
   showTable(table, TOPIC_COLUMNS, topics.map(topic => [
@@ -77,12 +77,16 @@ const FAILING_ATTEMPTS = 3;
 const STUCK_MS = 30_000, BANNERS_MAX = 5, LAG_SPAN = 6e5;
 let lags = new Map(); // By name: the position, since when it is there, and the lag since the page was opened.
 
+const addPoint = (points, behind) =>
+  [...points.filter(({ time }) => time > Date.now() - LAG_SPAN), { time: Date.now(), behind }];
+
 const addLags = consumers => {
   const now = Date.now();
   lags = new Map(consumers.map(({ name, position, idle_ms: idle, events_behind: behind }) => {
     const old = lags.get(name), since = old && old.position === position ? old.since : now - idle;
-    const points = [...(old?.points ?? []).filter(({ time }) => time > now - LAG_SPAN), { time: now, behind }];
-    return [name, { position, since, points }];
+    // The list can be some seconds old, so the view of a consumer adds its own values.
+    const isOpen = old && view === "consumer" && name === openedName();
+    return [name, { position, since, points: isOpen ? old.points : addPoint(old?.points ?? [], behind) }];
   }));
 };
 
@@ -101,7 +105,7 @@ const explainStuck = consumer => {
   }
   const slow = workers.find(worker => worker.event_running_ms > STUCK_MS);
   if (slow) {
-    const note = `has handled event ${count(slow.event_offset)} for ${duration(slow.event_running_ms)}`;
+    const note = `has been busy with event ${count(slow.event_offset)} for ${duration(slow.event_running_ms)}`;
     return [note, `Check whether its program at ${slow.address} hangs`];
   }
   // A job that has not run for an hour may be a nightly one.
@@ -178,6 +182,8 @@ const showConsumer = async signal => {
     [make("dt", {}, name), make("dd", {}, ...[value].flat())]));
   showTable($("workers"), WORKER_COLUMNS, consumer.workers.map(worker => workerRow(worker, isShared)));
   [$("workers").hidden, $("service-nodes").hidden, $("consumer-parts").hidden] = [isService, !isService, false];
+  const lag = lags.get(name);
+  if (lag) lag.points = addPoint(lag.points, consumer.events_behind);
   drawLag();
 };
 

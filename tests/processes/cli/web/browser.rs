@@ -147,6 +147,7 @@ fn page_shows_what_is_wrong() {
     let leader = cluster.leader();
     cluster.nodes[leader].kill();
     wait_for_title(&format!("warn ⚠ node {}: not reachable", cluster.nodes[leader].id));
+    assert_eq!(browser.run("return scrollY"), 0, "the problems are on the first screen");
     let flapping = "const change = kind => ({ kind, server: 'x', note: 'slow disk', time_unix_ms: lastTime() });
         showLately([...record.changes, ...Array.from({ length: 20 }, (_, at) => change(at % 2 ? 'solved' : 'problem'))]);
         return [...document.querySelectorAll('#lately li')].map(line => line.innerText)";

@@ -30,6 +30,8 @@ fn each_request_of_a_burst_is_answered() {
     let cluster = TestCluster::start(1);
     let web = Web::start(&cluster, &["--allow-publish"]);
     let mut streams: Vec<TcpStream> = (0..400).map(|_| send_raw(&web, "")).collect();
+    // A busy client needs a moment until it sends.
+    std::thread::sleep(Duration::from_millis(500));
     for stream in &mut streams {
         // If this fails, the refusal is there already.
         let _ = stream
