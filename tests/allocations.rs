@@ -36,7 +36,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 fn start_nodes(dir: &std::path::Path) -> (Vec<Node>, Cluster) {
-    let addresses = tercet::cli::ports::free_addresses(6).expect("free ports");
+    let addresses = tercet::cli::local::ports::free_addresses(6).expect("free ports");
     let pairs: Vec<_> = addresses.chunks(2).zip(1..).collect();
     let list: String = pairs
         .iter()

@@ -1,54 +1,19 @@
 //! The `tercet` command line. Results go to stdout; logs and progress go to stderr.
 
-mod ack_gaps;
 mod args;
-mod backup;
-mod bench;
-mod certs;
-mod cluster;
-mod config;
-mod connect;
-mod consumer;
-mod demo;
-mod dev;
-mod doctor;
-mod exit;
-mod format;
-mod ids;
-mod interrupt;
-mod log;
-mod log_lines;
-mod machine;
-mod manual;
-mod member;
-mod node;
-pub mod node_process;
-mod notify;
-mod output;
-pub mod pace;
-mod place;
-pub mod ports;
-mod problems;
-pub mod processes;
-mod producer;
-mod publish;
-mod query;
-mod security;
-mod service;
-mod slowest;
-mod status;
-mod subscribe;
-mod top;
-mod topic;
-mod transfer;
-mod web;
+mod commands;
+mod events;
+mod health;
+pub mod local;
+mod terminal;
 
 use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches};
 
-use self::args::{Arguments, Command, ConfigCommand, LogCommand};
+use self::commands::{Arguments, run_command};
+use self::terminal::{exit, interrupt, output};
 use crate::log::{Disk, RealDisk};
 
 /// Runs the command that this process was started with.
@@ -99,38 +64,4 @@ fn ignore_empty_variables(command: clap::Command) -> clap::Command {
         false => argument,
     };
     command.mut_args(ignore).mut_subcommands(ignore_empty_variables)
-}
-
-fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, command: Command) -> exit::Outcome {
-    match command {
-        Command::Demo(options) => demo::run(&options),
-        Command::Dev(options) => dev::run(&options),
-        Command::Format(options) => format::run(&options),
-        Command::Node(options) => node::run(disk, extend, &options),
-        Command::Publish(options) => publish::run(&options),
-        Command::Subscribe(options) => subscribe::run(&options),
-        Command::Query(options) => query::run(&options),
-        Command::Ids(options) => ids::run(&options),
-        Command::Status(options) => status::run(&options),
-        Command::Top(options) => top::run(&options),
-        Command::Web(options) => web::run(&options),
-        Command::Transfer(options) => transfer::run(&options),
-        Command::Member { command } => member::run(&command),
-        Command::Topic { command } => topic::run(&command),
-        Command::Producer { command } => producer::run(&command),
-        Command::Consumer { command } => consumer::run(&command),
-        Command::Backup(options) => backup::run_backup(&options),
-        Command::Restore(options) => backup::run_restore(&options),
-        Command::Certs(options) => certs::run(&options),
-        Command::Bench(options) => bench::run(&options),
-        Command::Completions { shell } => manual::print_completions(shell),
-        Command::Man { dir } => manual::write_pages(&dir),
-        Command::Doctor(options) => doctor::run(&options),
-        Command::Config { command: ConfigCommand::Check(options) } => config::check(&options),
-        Command::Config { command: ConfigCommand::Show(options) } => config::show(&options),
-        Command::Config { command: ConfigCommand::Example } => config::print_example(),
-        Command::Log { command: LogCommand::Verify(options) } => log::verify(&options),
-        Command::Log { command: LogCommand::Dump(options) } => log::dump(&options),
-        Command::Log { command: LogCommand::Export(options) } => log::export(&options),
-    }
 }

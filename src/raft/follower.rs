@@ -78,7 +78,7 @@ impl Raft {
     /// Reports a complete and verified checkpoint from the leader of `term`, with the `memberships` that it contains.
     ///
     /// `id` is the entry after which this node's log is to start: the last entry of the checkpoint or an earlier one.
-    /// The leader sends the entries between them separately (decision 0002), and `memberships` may belong to one of
+    /// The leader sends the entries between them separately (decision 0027), and `memberships` may belong to one of
     /// these. If the log lacks `id`, it is discarded and restarts after `id` ([`LogOp::Install`]; Raft paper, figure
     /// 13). Otherwise it keeps all entries (PITFALLS 36).
     pub fn checkpoint_received(&mut self, from: NodeId, term: Term, id: EntryId, memberships: MembershipLog) {

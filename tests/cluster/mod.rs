@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tercet::base::clock::NS_PER_S;
 use tercet::base::ids::NodeId;
-use tercet::cli::node_process::NodeProcess;
+use tercet::cli::local::node_process::NodeProcess;
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
 
 pub const LIMIT: Duration = Duration::from_secs(60);
@@ -378,7 +378,7 @@ pub struct TestCluster {
 }
 
 fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    tercet::cli::ports::free_addresses(count).expect("free ports")
+    tercet::cli::local::ports::free_addresses(count).expect("free ports")
 }
 
 /// A loopback address that refuses connections.

@@ -1,4 +1,4 @@
-//! Receiving a leader's checkpoint and restarting the log from it (decision 0002).
+//! Receiving a leader's checkpoint and restarting the log from it (decision 0027).
 
 use std::sync::Arc;
 

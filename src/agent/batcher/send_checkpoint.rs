@@ -1,4 +1,4 @@
-//! Sending a checkpoint to a peer whose next entry was trimmed (decision 0002).
+//! Sending a checkpoint to a peer whose next entry was trimmed (decision 0027).
 //!
 //! The peer gets the state, and then the log from where it is to start. Entries that the state contains already are stored
 //! there and not applied again. A peer that cannot fetch the log as fast as it is trimmed gets only the state.

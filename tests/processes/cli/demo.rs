@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tercet::cli::ports::free_addresses;
+use tercet::cli::local::ports::free_addresses;
 
 use crate::cluster::{run, tercet};
 

@@ -1,4 +1,4 @@
-//! The checkpoint that is being sent to a peer (decision 0002).
+//! The checkpoint that is being sent to a peer (decision 0027).
 
 use std::sync::Arc;
 

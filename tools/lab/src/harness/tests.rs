@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use crate::harness::check::{Comparison, Faults};
 use crate::harness::load::{self, AckRun, History};
 use crate::harness::proxy::{Direction, LinkId, Proxy, Traffic};
-use tercet::cli::pace::Pace;
-use tercet::cli::ports::free_addresses;
+use tercet::cli::local::pace::Pace;
+use tercet::cli::local::ports::free_addresses;
 
 /// Timeout of steps that normally take much less time.
 const LIMIT: Duration = Duration::from_secs(20);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tercet::base::prng::Prng;
-use tercet::cli::pace::{Pace, SendTimes};
+use tercet::cli::local::pace::{Pace, SendTimes};
 use tercet::metrics::LatencyRecorder;
 
 /// As in `tercet bench`: the most events in flight.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tercet::base::units::{parse_duration_ns, parse_size_bytes};
-use tercet::cli::processes::{MachineTicks, usage};
+use tercet::cli::local::processes::{MachineTicks, usage};
 
 use self::client::{Load, Measured};
 use crate::harness::error::{LabError, LabResult};

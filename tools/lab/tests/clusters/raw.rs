@@ -53,7 +53,7 @@ pub struct RawCluster {
 /// machine.
 pub fn start_cluster(nodes: u16, mode: ThreadingMode) -> RawCluster {
     let dir = tempfile::tempdir().expect("a directory");
-    let free = tercet::cli::ports::free_addresses(2 * usize::from(nodes)).expect("free ports");
+    let free = tercet::cli::local::ports::free_addresses(2 * usize::from(nodes)).expect("free ports");
     let addresses: Vec<NodeAddresses> = free
         .chunks_exact(2)
         .zip(1..)

@@ -1,5 +1,5 @@
 //! A log starts only where a committed trim says, and a trim deletes only what the largest settings of the leader and the
-//! connected voters allow (decision 0002). A log that was restored from a checkpoint may start later. This is not checked
+//! connected voters allow (decision 0027). A log that was restored from a checkpoint may start later. This is not checked
 //! here.
 
 use std::collections::BTreeMap;

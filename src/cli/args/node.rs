@@ -1,0 +1,59 @@
+//! The arguments of commands that work with the settings of a node.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
+use crate::cli::terminal::exit::Failure;
+use crate::config::{Settings, Sources};
+use crate::log::layout::IDENTITY_NAME;
+
+#[derive(Args)]
+pub struct NodeOptions {
+    /// Configuration file (TOML)
+    #[arg(long, env = "TERCET_CONFIG")]
+    pub config: PathBuf,
+    /// Node id; overrides node_id in the configuration file
+    #[arg(long)]
+    pub node_id: Option<u16>,
+    /// Data directory; overrides data_dir in the configuration file
+    #[arg(long)]
+    pub data_dir: Option<PathBuf>,
+}
+
+/// File, environment and flags.
+pub fn sources(options: &NodeOptions) -> Result<Sources, Failure> {
+    sources_of(&options.config, options.node_id, options.data_dir.as_deref())
+}
+
+fn sources_of(config: &Path, node_id: Option<u16>, data_dir: Option<&Path>) -> Result<Sources, Failure> {
+    Ok(Sources::from_environment(Some(config.to_owned()))?
+        .with_flag("--node-id", "node_id", node_id)
+        .with_flag("--data-dir", "data_dir", data_dir.map(|dir| dir.display().to_string())))
+}
+
+pub fn load(config: &Path, node_id: Option<u16>, data_dir: Option<&Path>) -> Result<Settings, Failure> {
+    Ok(Settings::load(&sources_of(config, node_id, data_dir)?)?)
+}
+
+pub fn settings(options: &NodeOptions) -> Result<Settings, Failure> {
+    load(&options.config, options.node_id, options.data_dir.as_deref())
+}
+
+/// A mistake in the name of the data directory. Shells replace `~`, but settings files and variables don't. Files from Windows have a carriage return before each line end.
+pub fn find_mistake(dir: &Path) -> Option<String> {
+    let text = dir.to_string_lossy();
+    if text.chars().any(char::is_control) {
+        return Some(format!("the directory '{}' has a control character in its name", text.escape_debug()));
+    }
+    (text == "~" || text.starts_with("~/"))
+        .then(|| format!("the directory '{text}' is not in your home directory; write its full path"))
+}
+
+/// Refuses names of new data directories that come from a mistake.
+pub fn check_new_dir(dir: &Path) -> Result<(), Failure> {
+    match find_mistake(dir) {
+        Some(mistake) if !dir.join(IDENTITY_NAME).exists() => Err(Failure::usage(mistake)),
+        _ => Ok(()),
+    }
+}

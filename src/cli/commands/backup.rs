@@ -1,0 +1,224 @@
+//! `tercet backup` and `tercet restore`.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde_json::json;
+
+use crate::Cluster;
+use crate::base::ids::{LogIndex, Offset};
+use crate::cli::args::connect::{self, TlsOptions};
+use crate::cli::args::node::{NodeOptions, check_new_dir};
+use crate::cli::args::parse_timeout;
+use crate::cli::health::checksum_text;
+use crate::cli::terminal::exit::{FAILED, Failure, Outcome, UNAVAILABLE};
+use crate::cli::terminal::interrupt::{GRACE, Interrupt};
+use crate::cli::terminal::output;
+use crate::client::LogSource;
+use crate::entry::Entry;
+use crate::log::{Checkpoint, RealDisk};
+use crate::node::{LogCopy, add_deleted_topics, remove_copy, restore};
+
+#[derive(Args)]
+pub struct BackupOptions {
+    /// Client addresses of one or more nodes, comma-separated
+    #[arg(long, env = "TERCET_SERVERS")]
+    pub servers: String,
+    #[command(flatten)]
+    pub tls: TlsOptions,
+    /// New or empty directory for the copy
+    #[arg(long)]
+    pub output: PathBuf,
+    /// Give up if no node answers for this long
+    #[arg(long, default_value = "30s", value_parser = parse_timeout)]
+    pub timeout: Duration,
+    /// Print one JSON object
+    #[arg(long)]
+    pub json: bool,
+}
+
+#[derive(Args)]
+pub struct RestoreOptions {
+    /// Directory of the backup. If a majority of the nodes is lost: the data directory of a stopped node
+    #[arg(long)]
+    pub input: PathBuf,
+    #[command(flatten)]
+    pub node: NodeOptions,
+    /// Print one JSON object
+    #[arg(long)]
+    pub json: bool,
+}
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the log's start may pass the copy.
+const ATTEMPTS_MAX: usize = 3;
+const CHECKPOINT_ATTEMPTS_MAX: usize = 20;
+const CHECKPOINT_PAUSE: Duration = Duration::from_millis(250);
+const LISTS_TIMEOUT: Duration = Duration::from_secs(1);
+
+struct Copied {
+    last: Entry,
+    bytes: u64,
+}
+
+pub fn run_backup(options: &BackupOptions) -> Outcome {
+    check_new_dir(&options.output)?;
+    let interrupt = Interrupt::install(GRACE)?;
+    let cluster = connect::cluster(&options.servers, &options.tls, "tercet backup", options.timeout)?;
+    let mut source = cluster.log_source()?;
+    for _ in 0..ATTEMPTS_MAX {
+        if let Some(copied) = copy_log((&cluster, &mut source), &options.output, &interrupt)? {
+            return report(options, &copied);
+        }
+        output::print_stderr("retention has deleted entries that were not copied yet; starting again");
+    }
+    let what =
+        "retention deletes the log faster than it is copied; raise log.retention_bytes or log.retention_age";
+    Err(Failure::new(FAILED, what))
+}
+
+/// Copies the log up to the current commit index. `None`: retention was faster. Leaves no incomplete copy.
+fn copy_log(
+    (cluster, source): (&Cluster, &mut LogSource),
+    dir: &Path,
+    interrupt: &Interrupt,
+) -> Result<Option<Copied>, Failure> {
+    let mut end = source.commit_index()?;
+    let entries = source.read_log(LogIndex(1))?;
+    let mut checkpoint = None;
+    if entries[0].index() > LogIndex(1) {
+        let read = read_checkpoint(source, entries[0].index())?;
+        // The log must reach the checkpoint. It must also have the service's state for which its start was deleted.
+        end = source.commit_index()?.max(read.id.index);
+        checkpoint = Some(read);
+    }
+    let cluster_id = source.cluster_id().expect("a node has answered");
+    let topics = read_deleted_topics(cluster, entries[0].header().base_offset);
+    let copy = LogCopy::create(RealDisk, dir, cluster_id, &entries[0], checkpoint)?;
+    let added = add_deleted_topics(dir, &entries[0], &topics).map_err(Failure::from);
+    let copied = added.and_then(|()| fill(copy, entries, end, source, interrupt));
+    if !matches!(copied, Ok(Some(_))) {
+        remove_copy(dir)?;
+    }
+    copied
+}
+
+/// What the topic lists say of the events before `end`. With that, a consumer of a rare topic continues after a restore.
+fn read_deleted_topics(cluster: &Cluster, end: Offset) -> Vec<(Offset, Vec<u8>)> {
+    let start = |parts: &[(Offset, Vec<u8>)]| parts.first().map_or(end, |(offset, _)| *offset);
+    // A node that has joined later lacks older lists. So does one of an older release.
+    let single = cluster.servers.iter().map(|server| {
+        let mut single = cluster.clone().with_timeout(LISTS_TIMEOUT);
+        single.servers = vec![server.clone()];
+        single
+    });
+    let mut best = Vec::new();
+    for cluster in std::iter::once(cluster.clone()).chain(single) {
+        if start(&best) > Offset(1)
+            && let Ok(parts) = cluster.read_deleted_topics(end)
+            && start(&parts) < start(&best)
+        {
+            best = parts;
+        }
+    }
+    best
+}
+
+fn fill(
+    mut copy: LogCopy,
+    mut entries: Vec<Entry>,
+    end: LogIndex,
+    source: &mut LogSource,
+    interrupt: &Interrupt,
+) -> Result<Option<Copied>, Failure> {
+    let (mut next, mut bytes, mut reported) = (entries[0].index(), 0, Instant::now());
+    loop {
+        for entry in entries {
+            if entry.index() != next {
+                return Ok(None);
+            }
+            bytes += entry.len_bytes() as u64;
+            copy.append(entry.clone())?;
+            if next == end {
+                copy.finish()?;
+                return Ok(Some(Copied { last: entry, bytes }));
+            }
+            next = next.next();
+        }
+        interrupt.check()?;
+        if reported.elapsed() >= PROGRESS_INTERVAL {
+            reported = Instant::now();
+            output::print_stderr(format_args!("copied up to index {} of {end}", next.prev()));
+        }
+        entries = source.read_log(next)?;
+    }
+}
+
+fn report(options: &BackupOptions, copied: &Copied) -> Outcome {
+    let (index, last_offset) = (copied.last.index(), copied.last.header().next_offset().prev());
+    if options.json {
+        output::print_json(&json!({
+            "commit_index": index.0,
+            "last_offset": last_offset.0,
+            "log_checksum": checksum_text(copied.last.chain()),
+            "bytes": copied.bytes,
+        }))?;
+    } else {
+        output::print_stdout(format_args!(
+            "copied the log up to index {index} (offset {last_offset}) to {}\n",
+            options.output.display()
+        ))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The state. It must reach the log, which starts at `first`.
+fn read_checkpoint(source: &mut LogSource, first: LogIndex) -> Result<Checkpoint, Failure> {
+    for _ in 0..CHECKPOINT_ATTEMPTS_MAX {
+        match Checkpoint::decode(&source.read_checkpoint()?) {
+            Ok(checkpoint) if checkpoint.id.index.next() >= first => return Ok(checkpoint),
+            // It comes from a node that is behind, or its parts come from different nodes, because one has failed.
+            _ => std::thread::sleep(CHECKPOINT_PAUSE),
+        }
+    }
+    Err(Failure::new(UNAVAILABLE, "no node sent a state that reaches the log; try again"))
+}
+
+pub fn run_restore(options: &RestoreOptions) -> Outcome {
+    let settings = crate::cli::args::node::settings(&options.node)?;
+    check_new_dir(&settings.data_dir)?;
+    let restored = restore(&settings, &options.input)?;
+    let (offset, dir) = (restored.last_offset, settings.data_dir.display());
+    if restored.is_from_node {
+        output::print_stderr(format_args!(
+            "warning: {} is not a backup, and events that only other nodes had are lost. Of all remaining directories, use the one \
+             whose last entry has the highest term, and among these the highest index. Here it is index {} of term {}. Use \
+             the same directory for all nodes",
+            options.input.display(),
+            restored.last.index,
+            restored.last.term
+        ));
+    }
+    if options.json {
+        output::print_json(&json!({
+            "cluster_id": restored.cluster_id.to_string(),
+            "node_id": settings.node_id.0,
+            "last_index": restored.last.index.0,
+            "last_offset": offset.0,
+        }))?;
+    } else {
+        output::print_stdout(format_args!(
+            "{} for node {} of the new cluster {}. Both clusters have the events up to offset {offset}\n",
+            if restored.was_restored {
+                format!("{dir} was already restored")
+            } else {
+                format!("restored {dir}")
+            },
+            settings.node_id,
+            restored.cluster_id
+        ))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,229 @@
+//! Line charts in SVG.
+
+use std::fmt::Write;
+
+use crate::cli::terminal::show;
+
+const WIDTH: f64 = 800.0;
+const PLOT_HEIGHT: f64 = 230.0;
+const LEFT: f64 = 64.0;
+const RIGHT: f64 = 34.0;
+const TOP: f64 = 12.0;
+const BOTTOM: f64 = 46.0;
+/// The height of a mark's label, above the plot.
+const MARK_HEIGHT: f64 = 17.0;
+const TICKS_MAX: usize = 9;
+
+/// An axis. Values are placed on it from 0 to 1.
+pub struct Axis {
+    title: &'static str,
+    from: f64,
+    to: f64,
+    is_log: bool,
+    ticks: Vec<(f64, String)>,
+}
+
+impl Axis {
+    /// Latencies in nanoseconds, on a logarithmic scale that contains these values.
+    pub fn latency(values: impl Iterator<Item = f64> + Clone) -> Self {
+        let is_shown = |value: &f64| value.is_finite() && *value > 0.0;
+        let from = values.clone().filter(is_shown).fold(f64::MAX, f64::min).min(1e9);
+        let to = values.filter(is_shown).fold(from * 1.01, f64::max);
+        let steps = (0..13).flat_map(|power| [1.0, 2.0, 5.0].map(|step| step * 10_f64.powi(power)));
+        let below = steps.clone().filter(|step| *step <= from).fold(1.0, f64::max);
+        let above = steps.clone().find(|step| *step >= to).unwrap_or(to);
+        let inside = steps.filter(|step| (below..=above).contains(step));
+        let is_crowded = inside.clone().count() > TICKS_MAX;
+        let is_power = |value: f64| value.log10().fract() == 0.0;
+        let ticks = inside.filter(|step| !is_crowded || is_power(*step)).map(|step| (step, tick_time(step)));
+        Self { title: "latency", from: below, to: above, is_log: true, ticks: ticks.collect() }
+    }
+
+    pub fn linear(title: &'static str, to: f64) -> Self {
+        let mut step = 10_f64.powf((to / TICKS_MAX as f64).log10().floor());
+        for factor in [2.0, 2.5, 2.0] {
+            if to / step > TICKS_MAX as f64 {
+                step *= factor;
+            }
+        }
+        let ticks = (0..=(to / step + 1e-9) as u32).map(|n| f64::from(n) * step);
+        let decimals = -step.log10().floor().min(0.0) as usize;
+        let text = |value: f64| if step < 1.0 { format!("{value:.decimals$}") } else { show::count(value) };
+        Self { title, from: 0.0, to, is_log: false, ticks: ticks.map(|tick| (tick, text(tick))).collect() }
+    }
+
+    /// Quantiles up to 99.999 %. Each nine has the same length.
+    pub fn quantiles() -> Self {
+        let ticks = [0.0, 0.5, 0.9, 0.99, 0.999, 0.9999, 0.99999];
+        let text = |quantile: f64| format!("{} %", (quantile * 1e7).round() / 1e5);
+        let ticks = ticks.map(|quantile| (nines(quantile), text(quantile)));
+        Self {
+            title: "share of events that were at least this fast",
+            from: 0.0,
+            to: 5.0,
+            is_log: false,
+            ticks: ticks.to_vec(),
+        }
+    }
+
+    fn place(&self, value: f64) -> f64 {
+        let place = if self.is_log {
+            (value / self.from).ln() / (self.to / self.from).ln()
+        } else {
+            (value - self.from) / (self.to - self.from)
+        };
+        place.clamp(0.0, 1.0)
+    }
+}
+
+/// The place of a quantile on the axis: 1 for 90 %, 2 for 99 %, and so on.
+pub fn nines(quantile: f64) -> f64 {
+    -(1.0 - quantile).log10()
+}
+
+fn tick_time(ns: f64) -> String {
+    match ns {
+        0.0..1e3 => format!("{ns} ns"),
+        1e3..1e6 => format!("{} µs", ns / 1e3),
+        1e6..1e9 => format!("{} ms", ns / 1e6),
+        _ => format!("{} s", ns / 1e9),
+    }
+}
+
+pub struct Line {
+    pub name: String,
+    /// The CSS class, which has the colour.
+    pub class: &'static str,
+    pub opacity: f64,
+    /// The line is interrupted where y is not a number.
+    pub points: Vec<(f64, f64)>,
+}
+
+impl Line {
+    pub fn new(name: impl Into<String>, class: &'static str, points: Vec<(f64, f64)>) -> Self {
+        Self { name: name.into(), class, opacity: 1.0, points }
+    }
+}
+
+pub struct Chart {
+    pub title: String,
+    pub x: Axis,
+    pub y: Axis,
+    pub lines: Vec<Line>,
+    /// Events on the x axis.
+    pub marks: Vec<(f64, String)>,
+}
+
+impl Chart {
+    pub fn to_html(&self) -> String {
+        let mut out = format!("<figure><figcaption>{}</figcaption><ul class=\"legend\">", self.title);
+        let top = TOP + MARK_HEIGHT * self.marks.len() as f64;
+        // Writing to a String cannot fail.
+        let _ = self.write_legend(&mut out).and_then(|()| self.write_svg(&mut out, top));
+        out
+    }
+
+    fn write_legend(&self, out: &mut String) -> std::fmt::Result {
+        for line in &self.lines {
+            let (class, opacity) = (line.class, line.opacity);
+            write!(out, "<li><i class=\"{class}\" style=\"opacity:{opacity}\"></i>{}</li>", line.name)?;
+        }
+        out.write_str("</ul>")
+    }
+
+    fn write_svg(&self, out: &mut String, top: f64) -> std::fmt::Result {
+        let (right, bottom) = (WIDTH - RIGHT, top + PLOT_HEIGHT);
+        let x_px = |value| LEFT + self.x.place(value) * (right - LEFT);
+        let y_px = |value| bottom - self.y.place(value) * PLOT_HEIGHT;
+        let (height, title) = (bottom + BOTTOM, &self.title);
+        write!(out, "<svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" aria-label=\"{title}\">")?;
+        for (value, text) in &self.y.ticks {
+            let y = y_px(*value);
+            write!(out, "<path class=\"grid\" d=\"M{LEFT} {y:.1}H{right}\"/>")?;
+            write!(out, "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>", LEFT - 8.0, y + 4.0)?;
+        }
+        for (value, text) in &self.x.ticks {
+            let (x, y) = (x_px(*value), bottom + 18.0);
+            write!(out, "<path class=\"grid\" d=\"M{x:.1} {bottom}v5\"/>")?;
+            write!(out, "<text x=\"{x:.1}\" y=\"{y}\" text-anchor=\"middle\">{text}</text>")?;
+        }
+        let (middle, below) = ((LEFT + right) / 2.0, bottom + 38.0);
+        write!(out, "<text x=\"{middle}\" y=\"{below}\" text-anchor=\"middle\">{}</text>", self.x.title)?;
+        for ((value, text), row) in self.marks.iter().zip(1_u8..) {
+            let (x, y) = (x_px(*value), MARK_HEIGHT * f64::from(row));
+            write!(out, "<path class=\"mark\" d=\"M{x:.1} {}V{bottom}\"/>", y - 10.0)?;
+            write!(out, "<text class=\"mark\" x=\"{:.1}\" y=\"{y}\">{text}</text>", x + 6.0)?;
+        }
+        for line in &self.lines {
+            let path = path(line.points.iter().map(|(x, y)| (x_px(*x), y_px(*y))));
+            write!(
+                out,
+                "<path class=\"line {}\" style=\"opacity:{}\" d=\"{path}\"/>",
+                line.class, line.opacity
+            )?;
+        }
+        out.write_str("</svg></figure>\n")
+    }
+}
+
+/// An SVG path. Points whose y is not a number interrupt it.
+fn path(points: impl Iterator<Item = (f64, f64)>) -> String {
+    let (mut path, mut command) = (String::new(), 'M');
+    for (x, y) in points {
+        if y.is_nan() {
+            command = 'M';
+            continue;
+        }
+        let _ = write!(path, "{command}{x:.1} {y:.1}");
+        command = 'L';
+    }
+    path
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Axis, nines, path};
+
+    fn texts(axis: &Axis) -> Vec<&str> {
+        axis.ticks.iter().map(|(_, text)| text.as_str()).collect()
+    }
+
+    #[test]
+    fn latency_axis_contains_all_values() {
+        let axis = Axis::latency([1.3e6, f64::NAN, 0.0, 45e6].into_iter());
+        assert_eq!(texts(&axis), ["1 ms", "2 ms", "5 ms", "10 ms", "20 ms", "50 ms"]);
+        assert_eq!((axis.place(1e6), axis.place(50e6), axis.place(1e9)), (0.0, 1.0, 1.0));
+        assert!(
+            (axis.place(50e6_f64.sqrt() * 1e3) - 0.5).abs() < 1e-9,
+            "the geometric mean is in the middle"
+        );
+        let wide = Axis::latency([800.0, 3e9].into_iter());
+        assert_eq!(texts(&wide), ["1 µs", "10 µs", "100 µs", "1 ms", "10 ms", "100 ms", "1 s"]);
+        assert!(Axis::latency(std::iter::empty()).place(1e9).is_finite());
+    }
+
+    #[test]
+    fn linear_axis_has_round_ticks() {
+        assert_eq!(texts(&Axis::linear("", 10.0)), ["0", "2", "4", "6", "8", "10"]);
+        assert_eq!(
+            texts(&Axis::linear("", 43_000.0)),
+            ["0", "5,000", "10,000", "15,000", "20,000", "25,000", "30,000", "35,000", "40,000"]
+        );
+        assert_eq!(texts(&Axis::linear("", 1.0)), ["0.0", "0.2", "0.4", "0.6", "0.8", "1.0"]);
+    }
+
+    #[test]
+    fn each_nine_has_the_same_length() {
+        let axis = Axis::quantiles();
+        assert_eq!(texts(&axis), ["0 %", "50 %", "90 %", "99 %", "99.9 %", "99.99 %", "99.999 %"]);
+        for (quantile, place) in [(0.0, 0.0), (0.9, 0.2), (0.99, 0.4), (0.99999, 1.0)] {
+            assert!((axis.place(nines(quantile)) - place).abs() < 1e-9, "{quantile}");
+        }
+    }
+
+    #[test]
+    fn path_is_interrupted_where_there_is_no_value() {
+        let points = [(0.0, 1.0), (1.0, 2.0), (2.0, f64::NAN), (3.0, 4.0)];
+        assert_eq!(path(points.into_iter()), "M0.0 1.0L1.0 2.0M3.0 4.0");
+    }
+}

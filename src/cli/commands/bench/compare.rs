@@ -1,0 +1,227 @@
+//! `tercet bench compare`: the differences between two results.
+
+use std::fs;
+use std::path::Path;
+use std::process::ExitCode;
+
+use serde_json::{Value, json};
+
+use super::args::CompareOptions;
+use super::run::QUANTILES;
+use crate::cli::terminal::exit::{Failure, Outcome};
+use crate::cli::terminal::{output, show};
+
+/// With fewer seconds, their spread says nothing.
+const SECONDS_MIN: usize = 3;
+/// Smaller differences are noise. At a fixed rate, the events per second hardly vary.
+const DIFFERENCE_MIN: f64 = 0.01;
+
+pub fn run(options: &CompareOptions) -> Outcome {
+    let (before, after) = (read(&options.before)?, read(&options.after)?);
+    let differences = compare(&before, &after);
+    if differences.is_empty() {
+        return Err(Failure::usage("the results have no step in common"));
+    }
+    for warning in warnings(&before, &after) {
+        output::print_stderr(format_args!("warning: {warning}"));
+    }
+    if options.json {
+        let rows: Vec<Value> = differences.iter().map(Difference::to_json).collect();
+        output::print_json(&json!({ "differences": rows }))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut rows = vec![["STEP", "FIGURE", "BEFORE", "AFTER", "DIFFERENCE", ""].map(str::to_owned).to_vec()];
+    rows.extend(differences.iter().map(Difference::to_row));
+    output::print_stdout(output::table(&rows))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Why the differences may say nothing about the cluster.
+fn warnings(before: &Value, after: &Value) -> Vec<String> {
+    let mut warnings = Vec::new();
+    // The rates of a ladder depend on its maximum.
+    let rate = before["steps"].is_null().then_some("rate");
+    let settings = ["size", "connections", "send_interval_us", "duration_s", "durability", "environment"];
+    for setting in rate.into_iter().chain(settings).filter(|setting| before[*setting] != after[*setting]) {
+        let (old, new) = (&before[setting], &after[setting]);
+        warnings.push(format!("the results differ in {setting}: {old} and {new}"));
+    }
+    if before["leader_kill"].is_null() != after["leader_kill"].is_null() {
+        warnings.push("the leader was killed in only one of the measurements".to_owned());
+    }
+    for (name, result) in [("first", before), ("second", after)] {
+        for step in steps(result) {
+            let Some(problem) = step["problem"].as_str() else { continue };
+            let at = step["step"].as_str().map(|step| format!(" at step {step}")).unwrap_or_default();
+            warnings.push(format!("the {name} result is not valid{at}: {problem}"));
+        }
+    }
+    warnings
+}
+
+fn read(path: &Path) -> Result<Value, Failure> {
+    let file = if path.is_dir() { path.join("result.json") } else { path.to_owned() };
+    let cannot =
+        |error: &dyn std::fmt::Display| Failure::usage(format!("cannot read {}: {error}", file.display()));
+    let result: Value = serde_json::from_slice(&fs::read(&file).map_err(|error| cannot(&error))?)
+        .map_err(|error| cannot(&error))?;
+    if result["achieved_per_s"].is_number() {
+        Ok(result)
+    } else {
+        Err(cannot(&"not a result of `tercet bench`"))
+    }
+}
+
+/// One figure in both results.
+struct Difference {
+    step: String,
+    figure: &'static str,
+    is_latency: bool,
+    before: f64,
+    after: f64,
+    /// The standard deviation of the figure from second to second, in the less steady result. At least
+    /// [`DIFFERENCE_MIN`].
+    spread: Option<f64>,
+}
+
+/// The steps of a ladder, or the only measurement.
+fn steps(result: &Value) -> Vec<&Value> {
+    result["steps"].as_array().map_or_else(|| vec![result], |steps| steps.iter().collect())
+}
+
+fn compare(before: &Value, after: &Value) -> Vec<Difference> {
+    let mut differences = Vec::new();
+    let after = steps(after);
+    for old in steps(before) {
+        let Some(new) = after.iter().find(|new| new["step"] == old["step"]) else { continue };
+        let rate = ("achieved_per_s", "events/s", "events", false);
+        let quantiles = QUANTILES.iter().map(|(field, name, _)| (*field, *name, *field, true));
+        for (field, figure, of_second, is_latency) in std::iter::once(rate).chain(quantiles) {
+            let (Some(before), Some(after)) = (old[field].as_f64(), new[field].as_f64()) else { continue };
+            let spreads = spread(old, of_second).zip(spread(new, of_second));
+            differences.push(Difference {
+                step: old["step"].as_str().unwrap_or_default().to_owned(),
+                figure,
+                is_latency,
+                before,
+                after,
+                spread: spreads.map(|(old, new)| old.max(new).max(before * DIFFERENCE_MIN)),
+            });
+        }
+    }
+    differences
+}
+
+/// The standard deviation of a field over the seconds of a measurement.
+fn spread(result: &Value, field: &str) -> Option<f64> {
+    let values: Vec<f64> =
+        result["seconds"].as_array()?.iter().filter_map(|second| second[field].as_f64()).collect();
+    if values.len() < SECONDS_MIN {
+        return None;
+    }
+    let count = values.len() as f64;
+    let mean = values.iter().sum::<f64>() / count;
+    Some((values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / (count - 1.0)).sqrt())
+}
+
+impl Difference {
+    fn pct(&self) -> f64 {
+        (self.after - self.before) * 100.0 / self.before
+    }
+
+    fn is_noise(&self) -> Option<bool> {
+        self.spread.map(|spread| (self.after - self.before).abs() <= spread)
+    }
+
+    fn verdict(&self) -> &'static str {
+        match self.is_noise() {
+            None => "too short to judge",
+            Some(true) => "within the noise",
+            Some(false) if (self.after < self.before) == self.is_latency => "better",
+            Some(false) => "worse",
+        }
+    }
+
+    fn to_row(&self) -> Vec<String> {
+        let show = |value: f64| if self.is_latency { show::time(value * 1e3) } else { show::count(value) };
+        let difference = format!("{:+.1} %", self.pct());
+        let values = [show(self.before), show(self.after), difference, self.verdict().to_owned()];
+        [self.step.clone(), self.figure.to_owned()].into_iter().chain(values).collect()
+    }
+
+    fn to_json(&self) -> Value {
+        json!({
+            "step": self.step,
+            "figure": self.figure,
+            "before": self.before,
+            "after": self.after,
+            "difference_pct": self.pct(),
+            "is_noise": self.is_noise(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{compare, json, warnings};
+
+    fn result(step: &str, achieved: f64, p50_us: f64, p50_of_seconds: &[f64]) -> serde_json::Value {
+        let seconds: Vec<_> =
+            p50_of_seconds.iter().map(|p50_us| json!({ "events": achieved, "p50_us": p50_us })).collect();
+        json!({ "step": step, "achieved_per_s": achieved, "p50_us": p50_us, "seconds": seconds })
+    }
+
+    #[test]
+    fn differences_are_compared_with_the_spread() {
+        let verdicts = |before, after| {
+            let rows = compare(&before, &after);
+            rows.iter().map(|row| (row.figure, row.pct().round(), row.verdict())).collect::<Vec<_>>()
+        };
+        let steady = || result("", 1_000.0, 100.0, &[99.0, 100.0, 101.0]);
+        let slower = || result("", 900.0, 110.0, &[109.0, 110.0, 111.0]);
+        assert_eq!(verdicts(steady(), slower()), [("events/s", -10.0, "worse"), ("p50", 10.0, "worse")]);
+        assert_eq!(verdicts(slower(), steady()), [("events/s", 11.0, "better"), ("p50", -9.0, "better")]);
+        let same_rate = result("", 999.0, 100.0, &[99.0, 100.0, 101.0]);
+        assert_eq!(verdicts(steady(), same_rate)[0], ("events/s", 0.0, "within the noise"));
+        let unsteady = result("", 1_000.0, 110.0, &[80.0, 110.0, 140.0]);
+        assert_eq!(verdicts(steady(), unsteady)[1], ("p50", 10.0, "within the noise"));
+        let short = result("", 1_000.0, 110.0, &[110.0, 110.0]);
+        assert_eq!(verdicts(steady(), short)[1], ("p50", 10.0, "too short to judge"));
+    }
+
+    #[test]
+    fn different_loads_and_invalid_results_are_reported() {
+        let fixed = json!({ "rate": 5_000.0, "size": 512 });
+        assert!(warnings(&fixed, &fixed).is_empty());
+        let paced = json!({ "rate": 5_000.0, "size": 512, "send_interval_us": 200.0 });
+        assert_eq!(warnings(&fixed, &paced), ["the results differ in send_interval_us: null and 200.0"]);
+        let killed = json!({ "size": 512, "leader_kill": {}, "problem": "the rate was missed" });
+        let found = warnings(&fixed, &killed);
+        assert_eq!(
+            found,
+            [
+                "the results differ in rate: 5000.0 and null",
+                "the leader was killed in only one of the measurements",
+                "the second result is not valid: the rate was missed",
+            ]
+        );
+        let ladder = |rate| json!({ "rate": rate, "steps": [{ "step": "90%", "problem": "too busy" }] });
+        let found = warnings(&ladder(1.0), &ladder(2.0));
+        assert_eq!(found[0], "the first result is not valid at step 90%: too busy");
+        assert_eq!(found.len(), 2);
+    }
+
+    #[test]
+    fn ladders_are_compared_step_by_step() {
+        let ladder = |steps: &[&str], p50_us: f64| {
+            let steps: Vec<_> = steps.iter().map(|step| result(step, 10.0, p50_us, &[])).collect();
+            json!({ "steps": steps, "achieved_per_s": 1.0 })
+        };
+        let rows = compare(&ladder(&["max", "10%", "20%"], 5.0), &ladder(&["10%", "20%", "30%"], 6.0));
+        let found: Vec<_> = rows.iter().map(|row| (row.step.as_str(), row.figure, row.after)).collect();
+        assert_eq!(
+            found,
+            [("10%", "events/s", 10.0), ("10%", "p50", 6.0), ("20%", "events/s", 10.0), ("20%", "p50", 6.0)]
+        );
+    }
+}

@@ -1,0 +1,265 @@
+//! The load generator of one connection.
+//!
+//! It is an open loop: the schedule alone determines when event `n` is due, and its latency counts from that time. A
+//! stall therefore delays every event that was due during it. The due time is computed from the sequence number, so
+//! nothing is stored for each event. The wait for the next send is part of the latency too.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use super::timeline::Timeline;
+use crate::cli::local::ack_gaps::AckGaps;
+use crate::cli::local::pace::{Pace, SendTimes};
+use crate::cli::terminal::interrupt::Interrupt;
+use crate::metrics::LatencyRecorder;
+use crate::{Error, Event, Publisher};
+
+/// Events to send before the next poll for acknowledgements.
+const BURST: usize = 256;
+/// The longest poll. Signals end it early.
+const WAIT: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug)]
+pub struct Plan {
+    pub start: Instant,
+    /// The same time, in nanoseconds since 1970. Events have their intended send time as their timestamp.
+    pub start_unix_ns: u64,
+    /// When the first event of this connection is due. Connections take turns, instead of sending at the same time.
+    pub shift: Duration,
+    /// The time from the start of the load to the start of the measurement.
+    pub warmup: Duration,
+    pub duration: Duration,
+    /// The longest wait for the last acknowledgements.
+    pub drain: Duration,
+    /// The rate of this connection. `None`: as fast as the window allows.
+    pub pace: Option<Pace>,
+    /// `None`: natural batches.
+    pub send_interval: Option<Duration>,
+}
+
+impl Plan {
+    pub fn end(&self) -> Duration {
+        self.warmup + self.duration
+    }
+
+    fn is_measured(&self, elapsed: Duration) -> bool {
+        (self.warmup..self.end()).contains(&elapsed)
+    }
+
+    /// Records the latency of an event if it was due during the measurement.
+    pub fn record(&self, timeline: &mut Timeline, intended: Duration, now: Duration) {
+        if self.is_measured(intended) {
+            timeline.record(intended - self.warmup, now.saturating_sub(intended));
+        }
+    }
+
+    fn due(&self, pace: Pace, n: u64) -> Duration {
+        self.shift + Duration::from_nanos(pace.due_ns(n))
+    }
+
+    fn due_before(&self, pace: Pace, elapsed: Duration) -> u64 {
+        pace.due_before(elapsed.saturating_sub(self.shift).as_nanos() as u64)
+    }
+}
+
+/// The results of one connection. 'Measured events' are those due during the measurement.
+pub struct Measured {
+    /// Time from the intended send time to the acknowledgement, for measured events.
+    pub latency: Timeline,
+    /// Time from the planned to the actual send, for measured events that did not wait for a full window.
+    pub lateness: LatencyRecorder,
+    pub scheduled: u64,
+    /// Measured events that were sent in time.
+    pub sent: u64,
+    pub unacknowledged: u64,
+    /// Events acknowledged during the measurement.
+    pub acknowledged: u64,
+    pub last_offset: u64,
+    pub gaps: AckGaps,
+    pub failure: Option<Error>,
+}
+
+pub struct Generator<'a> {
+    publisher: Publisher,
+    body: Vec<u8>,
+    plan: Plan,
+    interrupt: &'a Interrupt,
+    sent_count: u64,
+    send_times: SendTimes,
+    /// Events wait for a full window. Until they are sent, the generator did not cause the delay.
+    is_window_full: bool,
+    /// Closed loop: the end (exclusive) and the send time of each burst of events.
+    bursts: VecDeque<(u64, Duration)>,
+    measured: Measured,
+}
+
+pub const TOPIC: &str = "bench";
+
+impl<'a> Generator<'a> {
+    /// Creates a generator. `publisher` must be a new producer.
+    pub fn new(publisher: Publisher, body: Vec<u8>, plan: Plan, interrupt: &'a Interrupt) -> Self {
+        let measured = Measured {
+            latency: Timeline::new(plan.duration),
+            lateness: LatencyRecorder::new(),
+            scheduled: 0,
+            sent: 0,
+            unacknowledged: 0,
+            acknowledged: 0,
+            last_offset: 0,
+            gaps: AckGaps::default(),
+            failure: None,
+        };
+        let (bursts, send_times) = (VecDeque::new(), SendTimes::new(plan.send_interval));
+        Self {
+            publisher,
+            body,
+            plan,
+            interrupt,
+            sent_count: 0,
+            send_times,
+            is_window_full: false,
+            bursts,
+            measured,
+        }
+    }
+
+    pub fn run(mut self) -> Measured {
+        if let Err(error) = self.load() {
+            self.measured.failure = Some(error);
+        }
+        if let Some(pace) = self.plan.pace {
+            let due = |at| self.plan.due_before(pace, at);
+            self.measured.scheduled = due(self.plan.end()) - due(self.plan.warmup);
+        } else {
+            self.measured.scheduled = self.measured.sent;
+        }
+        self.measured.unacknowledged = self.publisher.in_flight() as u64;
+        self.publisher.abandon();
+        self.measured
+    }
+
+    fn load(&mut self) -> Result<(), Error> {
+        std::thread::sleep(self.plan.start.saturating_duration_since(Instant::now()));
+        loop {
+            let elapsed = self.plan.start.elapsed();
+            let over = elapsed >= self.plan.end();
+            let deadline = self.plan.end() + self.plan.drain;
+            if self.interrupt.is_set() || elapsed >= deadline {
+                return Ok(());
+            }
+            let wait = if over && self.is_all_sent() {
+                if self.publisher.in_flight() == 0 {
+                    return Ok(());
+                }
+                WAIT.min(deadline - elapsed)
+            } else {
+                self.send(elapsed.min(self.plan.end()))?
+            };
+            self.poll(wait)?;
+        }
+    }
+
+    /// True if no more events will be sent. Events that still wait for the window at the end count as missed.
+    fn is_all_sent(&self) -> bool {
+        let due = |pace| self.plan.due_before(pace, self.plan.end());
+        self.is_window_full || self.plan.pace.is_none_or(|pace| self.sent_count >= due(pace))
+    }
+
+    /// Sends the events that are due, and returns the time until the next poll should end.
+    fn send(&mut self, elapsed: Duration) -> Result<Duration, Error> {
+        let due = match self.plan.pace {
+            Some(pace) => self.plan.due_before(pace, elapsed),
+            None => u64::MAX,
+        };
+        let until_end = self.plan.end().saturating_sub(elapsed);
+        let pause = self.send_times.next().saturating_sub(elapsed).min(until_end);
+        if !pause.is_zero() {
+            return Ok(pause.min(WAIT));
+        }
+        let (sent_before, mut is_full) = (self.sent_count, false);
+        for _ in 0..BURST {
+            if self.sent_count >= due {
+                self.is_window_full = false;
+                break;
+            }
+            let intended = self.plan.pace.map_or(elapsed, |pace| self.plan.due(pace, self.sent_count));
+            let timestamp_unix_ns = Some(self.plan.start_unix_ns + intended.as_nanos() as u64);
+            let event = Event { timestamp_unix_ns, ..Event::new(TOPIC, &self.body) };
+            if self.publisher.try_send(event)?.is_none() {
+                (is_full, self.is_window_full) = (true, true);
+                break;
+            }
+            self.record_send();
+        }
+        if self.plan.pace.is_none() && self.sent_count > sent_before {
+            self.bursts.push_back((self.sent_count, self.plan.start.elapsed()));
+        }
+        if is_full {
+            return Ok(WAIT.min(until_end));
+        }
+        let Some(pace) = self.plan.pace.filter(|_| self.sent_count >= due) else { return Ok(Duration::ZERO) };
+        if self.sent_count > sent_before {
+            self.send_times.note_send(elapsed);
+        }
+        let next = self.plan.due(pace, self.sent_count).max(self.send_times.next());
+        Ok(next.saturating_sub(self.plan.start.elapsed()).min(WAIT).min(until_end))
+    }
+
+    fn record_send(&mut self) {
+        let now = self.plan.start.elapsed();
+        if let Some(pace) = self.plan.pace {
+            let due = self.plan.due(pace, self.sent_count);
+            if self.plan.is_measured(due) {
+                self.measured.sent += 1;
+                if !self.is_window_full {
+                    let late = now.saturating_sub(due.max(self.send_times.next()));
+                    self.measured.lateness.record_ns(late.as_nanos() as u64);
+                }
+            }
+        } else if self.plan.is_measured(now) {
+            self.measured.sent += 1;
+        }
+        self.sent_count += 1;
+    }
+
+    fn poll(&mut self, wait: Duration) -> Result<(), Error> {
+        let acks = self.publisher.poll(wait)?;
+        let now = self.plan.start.elapsed();
+        let is_measured = self.plan.is_measured(now);
+        for ack in acks {
+            self.measured.acknowledged += u64::from(is_measured);
+            self.measured.last_offset = ack.offset.unwrap_or(0);
+            self.measured.gaps.record_ack(now);
+            self.send_times.note_ack(now);
+            // A new producer's first sequence is 1.
+            let n = ack.sequence - 1;
+            let intended = match self.plan.pace {
+                Some(pace) => self.plan.due(pace, n),
+                None => burst_time(&mut self.bursts, n),
+            };
+            self.plan.record(&mut self.measured.latency, intended, now);
+        }
+        Ok(())
+    }
+}
+
+/// When event `n` was sent. Removes older bursts, because acknowledgements arrive in order.
+fn burst_time(bursts: &mut VecDeque<(u64, Duration)>, n: u64) -> Duration {
+    while bursts.front().is_some_and(|(end, _)| *end <= n) {
+        bursts.pop_front();
+    }
+    bursts.front().map_or(Duration::ZERO, |(_, at)| *at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, VecDeque, burst_time};
+
+    #[test]
+    fn closed_loop_finds_send_times() {
+        let at = Duration::from_millis;
+        let mut bursts = VecDeque::from([(3, at(10)), (5, at(20)), (9, at(30))]);
+        let found: Vec<Duration> = [0, 2, 3, 4, 5, 8].map(|n| burst_time(&mut bursts, n)).to_vec();
+        assert_eq!(found, [at(10), at(10), at(20), at(20), at(30), at(30)]);
+    }
+}

@@ -1,0 +1,229 @@
+//! `report.html`: the result for people, in one file without scripts.
+
+use std::time::Duration;
+
+use super::chart::{Axis, Chart, Line, nines};
+use super::report::{Report, latencies};
+use super::run::Run;
+use super::timeline::Timeline;
+use crate::cli::terminal::show;
+use crate::metrics::{LatencyRecorder, LatencySummary};
+
+const STYLE: &str = include_str!("report.css");
+const POINTS_PER_NINE: u32 = 40;
+
+pub fn page(report: &Report) -> String {
+    let run = report.headline();
+    let validity = if run.check_validity().is_ok() { "valid" } else { "invalid" };
+    let mut body = vec![
+        format!("<h1>Tercet benchmark</h1><p class=\"date\">{}</p>", show::date(report.started_unix_s)),
+        format!("<p class=\"result {validity}\">{}</p>", escape(&report.explain())),
+        figures(run),
+    ];
+    if report.is_ladder() {
+        body.push(load_chart(&report.runs));
+    }
+    body.push(quantile_chart(report));
+    body.push(timeline_chart(run));
+    if report.is_ladder() {
+        body.push(format!("<h2>Steps</h2>{}", table(&report.steps())));
+    } else {
+        body.push(format!("<h2>Latencies</h2>{}", table(&latencies(run))));
+    }
+    body.extend(run.stages.as_ref().map(|stages| stages.to_html(table)));
+    body.push(limits(report));
+    body.push(environment(report));
+    body.push(
+        "<footer>Latency counts from the scheduled send time of an event, so it includes all delays of the sender. \
+         p99 is the time within which 99 % of the events were acknowledged.</footer>"
+            .to_owned(),
+    );
+    format!(
+        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>Tercet benchmark</title>\n\
+         <meta name=\"viewport\" content=\"width=device-width\"><style>\n{STYLE}</style></head>\n<body><main>\n{}\n\
+         </main></body></html>\n",
+        body.join("\n")
+    )
+}
+
+/// Escapes text, and keeps numbers and their units on the same line.
+fn escape(text: &str) -> String {
+    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;");
+    text.replace(" ms", "&nbsp;ms").replace(" µs", "&nbsp;µs").replace(" %", "&nbsp;%")
+}
+
+/// The most important numbers.
+fn figures(run: &Run) -> String {
+    let latency = run.latency.total.summary();
+    let time = |ns: u64| show::time(ns as f64);
+    let mut figures = vec![
+        ("events per second", show::count(run.achieved())),
+        ("median latency", time(latency.p50_ns)),
+        ("99 % of events within", time(latency.p99_ns)),
+        ("slowest event", time(latency.max_ns)),
+    ];
+    if let Some(delivery) = &run.end_to_end {
+        figures.insert(2, ("median to a subscriber", time(delivery.latency.total.quantile_ns(0.5))));
+    }
+    if let Some(kill) = &run.kill {
+        figures.push(("outage after leader kill", show::time(kill.outage.as_nanos() as f64)));
+    }
+    let figure = |(name, value): &(&str, String)| format!("<div><b>{value}</b>{name}</div>");
+    let columns = if figures.len() == 6 { 3 } else { figures.len() };
+    let cells: String = figures.iter().map(figure).collect();
+    format!("<section class=\"figures\" style=\"--columns:{columns}\">{cells}</section>")
+}
+
+/// Latency at each step of the ladder.
+fn load_chart(runs: &[Run]) -> String {
+    let steps: Vec<_> = runs.iter().skip(1).map(|run| (run.offered(), run.latency.total.summary())).collect();
+    let line = |name: &str, class, of: fn(&LatencySummary) -> u64| {
+        Line::new(name, class, steps.iter().map(|(rate, latency)| (*rate, shown(of(latency)))).collect())
+    };
+    let lines = vec![
+        line("p50", "first", |latency| latency.p50_ns),
+        line("p99", "second", |latency| latency.p99_ns),
+        line("p99.9", "third", |latency| latency.p999_ns),
+    ];
+    chart("Latency at each load", Axis::linear("events per second", runs[0].achieved()), lines, Vec::new())
+}
+
+/// The latency within which each share of the events was acknowledged.
+fn quantile_chart(report: &Report) -> String {
+    let mut lines = Vec::new();
+    if report.is_ladder() {
+        for (run, step) in report.runs.iter().skip(1).zip(1_u8..) {
+            let opacity = 0.19 + 0.09 * f64::from(step);
+            lines.push(Line { opacity, ..Line::new(&run.label, "first", quantiles(&run.latency.total)) });
+        }
+        lines.push(Line::new("max", "third", quantiles(&report.runs[0].latency.total)));
+    } else {
+        let run = report.headline();
+        lines.push(Line::new("to the acknowledgement", "first", quantiles(&run.latency.total)));
+        let delivered = run.end_to_end.as_ref().map(|delivery| quantiles(&delivery.latency.total));
+        lines.extend(delivered.map(|points| Line::new("to a subscriber", "second dashed", points)));
+    }
+    chart("Latency percentiles", Axis::quantiles(), lines, Vec::new())
+}
+
+/// Points up to the last quantile that the number of events can tell.
+fn quantiles(latency: &LatencyRecorder) -> Vec<(f64, f64)> {
+    let end = nines(1.0 - 1.0 / latency.count().max(1) as f64).min(5.0);
+    let places = (0..=5 * POINTS_PER_NINE).map(|point| f64::from(point) / f64::from(POINTS_PER_NINE));
+    let points = places.filter(|place| *place <= end);
+    points.map(|place| (place, shown(latency.quantile_ns(1.0 - 10_f64.powf(-place))))).collect()
+}
+
+fn timeline_chart(run: &Run) -> String {
+    let latency: &Timeline = &run.latency;
+    let slots: Vec<LatencySummary> = latency.by_slot().map(|slot| slot.summary()).collect();
+    let line = |name: &str, class, of: fn(&LatencySummary) -> u64| {
+        let middle = |place: usize| (place as f64 + 0.5) * latency.slot.as_secs_f64();
+        let points = slots.iter().enumerate().map(|(place, slot)| (middle(place), shown(of(slot))));
+        Line::new(name, class, points.collect())
+    };
+    let lines = vec![
+        line("max", "third", |latency| latency.max_ns),
+        line("p99", "second", |latency| latency.p99_ns),
+        line("p50", "first", |latency| latency.p50_ns),
+    ];
+    let marks = run.kill.iter().flat_map(|kill| {
+        let node = kill.node_id;
+        let killed = (kill.at, format!("leader (node {node}) killed"));
+        [killed, (kill.restarted, format!("node {node} restarted"))]
+    });
+    let marks = marks.map(|(at, text): (Duration, String)| (at.as_secs_f64(), text)).collect();
+    let slot = if latency.slot < Duration::from_secs(1) { "100 ms" } else { "second" };
+    let title = match run.label.as_str() {
+        "" => format!("Latency in each {slot}"),
+        step => format!("Latency in each {slot}, at {step} of the maximum"),
+    };
+    chart(&title, Axis::linear("seconds", run.duration.as_secs_f64()), lines, marks)
+}
+
+/// Zero stands for no events.
+fn shown(latency_ns: u64) -> f64 {
+    if latency_ns == 0 { f64::NAN } else { latency_ns as f64 }
+}
+
+fn chart(title: &str, x: Axis, lines: Vec<Line>, marks: Vec<(f64, String)>) -> String {
+    let y = Axis::latency(lines.iter().flat_map(|line| &line.points).map(|(_, latency)| *latency));
+    Chart { title: title.to_owned(), x, y, lines, marks }.to_html()
+}
+
+/// A table whose first row is the header.
+fn table(rows: &[Vec<String>]) -> String {
+    let mut out = String::from("<div class=\"scroll\"><table>");
+    for (place, row) in rows.iter().enumerate() {
+        let tag = if place == 0 { "th" } else { "td" };
+        let cells = row.iter().map(|cell| format!("<{tag}>{}</{tag}>", escape(cell)));
+        out.push_str(&format!("<tr>{}</tr>", cells.collect::<String>()));
+    }
+    out + "</table></div>"
+}
+
+/// The machine's limits, and the result in relation to them.
+fn limits(report: &Report) -> String {
+    let Some(limits) = &report.limits else { return String::new() };
+    let run = report.headline();
+    let time = |ns: u64| show::time(ns as f64);
+    let row = |name: &str, latency: &LatencySummary| {
+        vec![name.to_owned(), time(latency.p50_ns), time(latency.p99_ns)]
+    };
+    let rows = [
+        ["", "p50", "p99"].map(str::to_owned).to_vec(),
+        row("TCP round trip on this machine", &limits.round_trip),
+        row("Flush of 32 KiB to the disk", &limits.flush),
+    ];
+    let parts = if report.durability == "disk" { "one flush and two round trips" } else { "two round trips" };
+    let mut text = Vec::new();
+    if let Some((ratio, necessary_ns)) = report.latency_ratio(run).zip(report.necessary_ns()) {
+        let (ratio_text, necessary) = (show::number(ratio), time(necessary_ns));
+        text.push(format!("An event needs at least {parts}. Before the load, these took {necessary}."));
+        text.push(format!("The median latency is {ratio_text} times that."));
+        if ratio < 1.0 {
+            text.push("So this machine was busier before the load than during it.".to_owned());
+        }
+    }
+    if let Some(disk_pct) = report.disk_pct(run) {
+        let (pct, disk) = (show::number(disk_pct), show::number(limits.disk_bytes_per_s / 1e6));
+        text.push(format!("The events take {pct} % of the disk's bandwidth, which is {disk} MB/s."));
+    }
+    format!("<h2>Limits of this machine</h2><p>{}</p>{}", text.join(" "), table(&rows))
+}
+
+fn environment(report: &Report) -> String {
+    let (run, machine) = (report.headline(), &report.environment);
+    let load = match run.rate {
+        Some(rate) => format!("{} events/s, open loop", show::count(rate)),
+        None => "as many events as possible, closed window".to_owned(),
+    };
+    let (size, seconds, connections) = (run.size, run.duration.as_secs_f64(), run.connections);
+    let place = if report.durability == "disk" { "on disk" } else { "in memory" };
+    let local =
+        report.local_nodes.map(|local| format!(", of which {local} on this machine")).unwrap_or_default();
+    let mut rows = vec![
+        ("Load".to_owned(), format!("{load}, {size} bytes each, {seconds} s, connections: {connections}")),
+        ("Cluster".to_owned(), format!("{} nodes{local}", report.nodes)),
+        ("Acknowledged when".to_owned(), format!("a majority has the event {place}")),
+        ("Version".to_owned(), format!("Tercet {}", report.version)),
+        ("Processor".to_owned(), format!("{}, {} cores", machine.cpu, machine.cores)),
+        ("System".to_owned(), machine.kernel.clone()),
+    ];
+    let interval = run.send_interval.map(|interval| show::time(interval.as_nanos() as f64));
+    rows.extend(interval.map(|interval| ("Time between two sends".to_owned(), interval)));
+    rows.extend(report.file_system.clone().map(|kind| ("File system".to_owned(), kind)));
+    if let Some(stolen) = run.costs.stolen_pct {
+        let name = "Used by other virtual machines".to_owned();
+        rows.push((name, format!("{stolen:.1} % of the processor time (steal)")));
+    }
+    rows.extend(run.describe_pauses().map(|pauses| ("Pauses".to_owned(), pauses)));
+    for node in &run.costs.nodes {
+        let (cores, memory) = (node.usage.cpu_s / seconds, node.describe_memory());
+        rows.push((format!("Node {}", node.node_id), format!("{cores:.2} cores, {memory}")));
+    }
+    let cores = run.costs.own_cpu_s / seconds;
+    rows.push(("Load generator".to_owned(), format!("{cores:.2} cores{}", run.describe_lateness())));
+    let rows = rows.iter().map(|(name, value)| format!("<dt>{name}</dt><dd>{}</dd>", escape(value)));
+    format!("<h2>Test setup</h2><dl>{}</dl>", rows.collect::<String>())
+}

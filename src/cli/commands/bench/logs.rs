@@ -1,0 +1,122 @@
+//! The file formats of HdrHistogram, for its plotters and log processors. Their unit is the millisecond.
+
+use std::fmt::Write;
+use std::io;
+use std::time::{Duration, UNIX_EPOCH};
+
+use hdrhistogram::Histogram;
+use hdrhistogram::serialization::V2DeflateSerializer;
+use hdrhistogram::serialization::interval_log::{IntervalLogWriterBuilder, Tag};
+
+use super::run::Run;
+
+const NS_PER_MS: f64 = 1e6;
+/// Lines for each halving of the distance to 100 %, as in the Java implementation.
+const TICKS_PER_HALF_DISTANCE: u32 = 5;
+
+/// The percentile distribution (`.hgrm`).
+pub fn percentiles(latency: &Histogram<u64>) -> String {
+    let mut out =
+        format!("{:>12} {:>14} {:>10} {:>14}\n\n", "Value", "Percentile", "TotalCount", "1/(1-Percentile)");
+    let mut count = 0;
+    for step in latency.iter_quantiles(TICKS_PER_HALF_DISTANCE) {
+        count += step.count_since_last_iteration();
+        let (value, quantile) = (step.value_iterated_to() as f64 / NS_PER_MS, step.quantile_iterated_to());
+        // Writing to a String cannot fail.
+        let _ = write!(out, "{value:>12.3} {quantile:>2.12} {count:>10}");
+        let _ =
+            if quantile < 1.0 { writeln!(out, " {:>14.2}", 1.0 / (1.0 - quantile)) } else { writeln!(out) };
+    }
+    let ms = |ns: f64| ns / NS_PER_MS;
+    let (mean, deviation, max) = (ms(latency.mean()), ms(latency.stdev()), ms(latency.max() as f64));
+    let _ = writeln!(out, "#[Mean    = {mean:>12.3}, StdDeviation   = {deviation:>12.3}]");
+    let _ = writeln!(out, "#[Max     = {max:>12.3}, Total count    = {:>12}]", latency.len());
+    let sub_buckets = 2 * 10_u32.pow(latency.sigfig().into());
+    let (buckets, sub_buckets) = (latency.buckets(), sub_buckets.next_power_of_two());
+    let _ = writeln!(out, "#[Buckets = {buckets:>12}, SubBuckets     = {sub_buckets:>12}]");
+    out
+}
+
+/// The interval log (`.hlog`): one histogram for each second. Tags name the steps of a ladder and the end-to-end latency.
+pub fn intervals(runs: &[Run]) -> io::Result<Vec<u8>> {
+    let (mut out, mut serializer) = (Vec::new(), V2DeflateSerializer::new());
+    let mut log = IntervalLogWriterBuilder::new()
+        .add_comment("[Histogram log format version 1.3]")
+        .with_start_time(UNIX_EPOCH + runs.first().map_or(Duration::ZERO, |run| run.started))
+        .with_max_value_divisor(NS_PER_MS)
+        .begin_log_with(&mut out, &mut serializer)?;
+    for run in runs {
+        let acknowledged = (run.label.clone(), &run.latency);
+        let delivered = run.end_to_end.as_ref().map(|delivery| {
+            let separator = if run.label.is_empty() { "" } else { "-" };
+            (format!("{}{separator}end-to-end", run.label), &delivery.latency)
+        });
+        for (tag, latency) in std::iter::once(acknowledged).chain(delivered) {
+            for (second, recorder) in (0..).zip(latency.by_second()) {
+                let tag = Tag::new(&tag).filter(|tag| !tag.is_empty());
+                let at = run.started + Duration::from_secs(second);
+                log.write_histogram(recorder.histogram(), at, Duration::from_secs(1), tag)
+                    .map_err(|error| io::Error::other(error.to_string()))?;
+            }
+        }
+    }
+    Ok(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use hdrhistogram::Histogram;
+    use hdrhistogram::serialization::Deserializer;
+    use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
+
+    use super::{intervals, percentiles};
+    use crate::cli::commands::bench::run::tests::run;
+
+    #[test]
+    fn percentile_file_has_the_format_of_hdrhistogram() {
+        let mut latency = Histogram::<u64>::new(3).unwrap();
+        (1..=1_000).for_each(|ms| latency.record(ms * 1_000_000).unwrap());
+        let text = percentiles(&latency);
+        let rows: Vec<Vec<f64>> = text
+            .lines()
+            .skip(2)
+            .take_while(|line| !line.starts_with('#'))
+            .map(|line| line.split_whitespace().map(|cell| cell.parse().unwrap()).collect())
+            .collect();
+        assert!(text.starts_with("       Value     Percentile TotalCount 1/(1-Percentile)\n\n"), "{text}");
+        let median = rows.iter().find(|row| row[1] == 0.5).unwrap();
+        assert_eq!((median[0].round(), median[2], median[3]), (500.0, 500.0, 2.0));
+        assert_eq!(rows.last().unwrap()[1..], [1.0, 1_000.0], "the last line has no fourth column");
+        let footer: Vec<&str> = text.lines().filter(|line| line.starts_with("#[")).collect();
+        assert!(
+            footer[0].starts_with("#[Mean    =      500.") && footer[0].contains(", StdDeviation   ="),
+            "{text}"
+        );
+        assert!(
+            footer[1].contains("Total count    =         1000]")
+                && footer[2].contains("SubBuckets     =         2048]")
+        );
+    }
+
+    #[test]
+    fn interval_log_can_be_read_back() {
+        let mut run = run();
+        run.label = "10%".to_owned();
+        run.latency.record(Duration::from_millis(1_500), Duration::from_micros(700));
+        let log = intervals(&[run]).unwrap();
+        let (mut seconds, mut all) = (0, Histogram::<u64>::new(3).unwrap());
+        for entry in IntervalLogIterator::new(&log) {
+            let LogEntry::Interval(interval) = entry.unwrap() else { continue };
+            let bytes = data_encoding::BASE64.decode(interval.encoded_histogram().as_bytes()).unwrap();
+            let histogram: Histogram<u64> = Deserializer::new().deserialize(&mut &bytes[..]).unwrap();
+            assert_eq!(interval.tag().unwrap().as_str(), "10%");
+            assert_eq!(interval.start_timestamp(), Duration::from_secs(1_000 + seconds));
+            seconds += 1;
+            all.add(histogram).unwrap();
+        }
+        assert_eq!((seconds, all.len()), (10, 2));
+        assert!(all.equivalent(all.min(), 700_000) && all.equivalent(all.max(), 5_000_000));
+    }
+}

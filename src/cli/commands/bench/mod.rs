@@ -1,0 +1,119 @@
+//! `tercet bench`: measures latency under load.
+
+pub mod args;
+mod chart;
+mod compare;
+mod delivery;
+mod generator;
+mod html;
+mod load;
+mod logs;
+mod report;
+mod run;
+mod target;
+mod timeline;
+
+use std::fs;
+use std::path::Path;
+use std::process::ExitCode;
+
+use self::args::{BenchCommand, BenchOptions, Rate};
+use self::report::Report;
+use self::run::Run;
+use self::target::Target;
+use crate::base::limits::EVENT_BODY_BYTES_MAX;
+use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
+use crate::cli::terminal::interrupt::{GRACE, Interrupt};
+use crate::cli::terminal::output;
+use crate::cli::terminal::show;
+
+pub fn run(options: &BenchOptions) -> Outcome {
+    if let Some(BenchCommand::Compare(options)) = &options.command {
+        return compare::run(options);
+    }
+    check_options(options)?;
+    if let Some(dir) = &options.output {
+        fs::create_dir_all(dir)
+            .map_err(|error| Failure::usage(format!("cannot create {}: {error}", dir.display())))?;
+    }
+    let interrupt = Interrupt::install(GRACE)?;
+    let mut target = Target::open(options)?;
+    let mut report = Report::begin(&target)?;
+    measure(&mut target, options, &mut report, &interrupt)?;
+    if let Some(dir) = &options.output {
+        write_files(dir, &report)
+            .map_err(|error| Failure::new(FAILED, format!("cannot write to {}: {error}", dir.display())))?;
+    }
+    if options.json {
+        output::print_json(&report.to_json())?;
+    } else {
+        output::print_stdout(report.to_text())?;
+    }
+    match report.headline().check_validity() {
+        Ok(()) => Ok(ExitCode::SUCCESS),
+        Err(why) => Err(Failure::new(FAILED, format!("the result is not valid: {why}"))),
+    }
+}
+
+fn check_options(options: &BenchOptions) -> Result<(), Failure> {
+    if options.size > EVENT_BODY_BYTES_MAX as u64 {
+        return Err(Failure::usage(format!(
+            "--size {} is too large for an event (maximum: {EVENT_BODY_BYTES_MAX} bytes)",
+            options.size
+        )));
+    }
+    if options.duration.is_zero() {
+        return Err(Failure::usage("--duration must be above 0"));
+    }
+    if options.send_interval.is_some() && options.rate == Rate::Max {
+        return Err(Failure::usage("--rate max sends without pauses; omit --send-interval, or give a rate"));
+    }
+    // Events that wait at the end of the measurement must stay well below the 1 % that may be missed.
+    if options.send_interval.is_some_and(|interval| interval > options.duration / 200) {
+        return Err(Failure::usage(
+            "--send-interval is over 1/200 of --duration; shorten it, or measure for longer",
+        ));
+    }
+    if options.kill_leader && options.servers.is_some() {
+        return Err(Failure::usage(
+            "--kill-leader kills only nodes that this command has started; omit --servers",
+        ));
+    }
+    if options.kill_leader && options.rate == Rate::Ladder {
+        return Err(Failure::usage("--kill-leader needs a single --rate, not ladder"));
+    }
+    Ok(())
+}
+
+/// Does one measurement, or all steps of the ladder.
+fn measure(
+    target: &mut Target,
+    options: &BenchOptions,
+    report: &mut Report,
+    interrupt: &Interrupt,
+) -> Result<(), Failure> {
+    let rate = match options.rate {
+        Rate::PerSecond(rate) => Some(rate),
+        Rate::Max | Rate::Ladder => None,
+    };
+    report.runs.push(load::measure(target, options, rate, interrupt)?);
+    if options.rate == Rate::Ladder {
+        let max = report.runs[0].achieved();
+        report.runs[0].label = "max".to_owned();
+        output::print_stderr(format_args!("maximum: {} events/s", show::count(max)));
+        for tenth in 1..=9 {
+            let rate = (max * f64::from(tenth) / 10.0).max(1.0);
+            output::print_stderr(format_args!("{tenth}0%: {} events/s", show::count(rate)));
+            let label = format!("{tenth}0%");
+            report.runs.push(Run { label, ..load::measure(target, options, Some(rate), interrupt)? });
+        }
+    }
+    Ok(())
+}
+
+fn write_files(dir: &Path, report: &Report) -> std::io::Result<()> {
+    fs::write(dir.join("result.json"), format!("{:#}\n", report.to_json()))?;
+    fs::write(dir.join("latency.hgrm"), logs::percentiles(report.headline().latency.total.histogram()))?;
+    fs::write(dir.join("latency.hlog"), logs::intervals(&report.runs)?)?;
+    fs::write(dir.join("report.html"), html::page(report))
+}

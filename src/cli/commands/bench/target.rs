@@ -1,0 +1,101 @@
+//! The cluster that is measured: a given one, or one that the benchmark starts itself.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+
+use super::args::BenchOptions;
+use crate::cli::args::connect::{self, TlsOptions};
+use crate::cli::local::cluster::NodeProcesses;
+use crate::cli::local::processes::{self, Usage};
+use crate::cli::terminal::exit::{FAILED, Failure};
+use crate::cli::terminal::output;
+use crate::config::Sources;
+use crate::{Cluster, NodeStatus};
+
+/// The longest time without an acknowledgement, and the longest wait for the last ones.
+pub const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A node that answered.
+pub struct Node {
+    pub id: u16,
+    pub server: SocketAddr,
+    /// If it runs on this machine.
+    pub pid: Option<u32>,
+}
+
+pub struct Target {
+    pub cluster: Cluster,
+    /// The started nodes. They are killed before their directory is deleted.
+    own: Option<NodeProcesses>,
+    dir: Option<TempDir>,
+}
+
+impl Target {
+    pub fn open(options: &BenchOptions) -> Result<Self, Failure> {
+        let (own, dir) = match &options.servers {
+            Some(_) => (None, None),
+            None => {
+                output::print_stderr("no --servers: starting three nodes on this machine");
+                let dir = tempfile::Builder::new().prefix("tercet-bench-").tempdir()?;
+                let sources = Sources::from_environment(None)?;
+                (Some(NodeProcesses::start_quiet("bench", dir.path(), sources)?), Some(dir))
+            }
+        };
+        let servers = own.as_ref().map(NodeProcesses::servers).or_else(|| options.servers.clone());
+        let servers = servers.unwrap_or_default();
+        // Its own nodes have no certificates.
+        let tls = if own.is_some() { &TlsOptions::default() } else { &options.tls };
+        let cluster = connect::cluster(&servers, tls, "tercet bench", NO_PROGRESS_TIMEOUT)?;
+        Ok(Self { cluster, own, dir })
+    }
+
+    /// The nodes that answer, and one of their answers.
+    pub fn nodes(&self) -> Result<(Vec<Node>, Option<NodeStatus>), Failure> {
+        let (mut nodes, mut last) = (Vec::new(), None);
+        for (server, status) in self.cluster.status()? {
+            let Ok(status) = status else { continue };
+            nodes.push(Node { id: status.node_id, server, pid: processes::listener(server) });
+            last = Some(status);
+        }
+        Ok((nodes, last))
+    }
+
+    /// The data directory of one of the nodes, if it is on this machine.
+    pub fn data_dir(&self, nodes: &[Node]) -> Option<PathBuf> {
+        let own = self.dir.as_ref().map(|dir| dir.path().to_owned());
+        own.or_else(|| nodes.iter().filter_map(|node| node.pid).find_map(open_log_dir))
+    }
+
+    /// Kills the leader and waits until its process has ended. Returns its id, the time of the kill, and
+    /// what the process had used until then.
+    pub fn kill_leader(&mut self) -> Result<(u16, Instant, Usage), Failure> {
+        let own = self.own.as_mut().ok_or_else(|| Failure::new(FAILED, "not a cluster of this command"))?;
+        let leader = own.leader()?;
+        let usage = leader.process.pid().and_then(processes::usage).unwrap_or_default();
+        let at = Instant::now();
+        leader.process.kill();
+        Ok((leader.id.0, at, usage))
+    }
+
+    /// Starts a killed node, and waits until it is ready. Returns its new process.
+    pub fn restart(&mut self, id: u16) -> Result<Option<u32>, Failure> {
+        let mut nodes = self.own.iter_mut().flat_map(|own| &mut own.nodes);
+        let Some(node) = nodes.find(|node| node.id.0 == id) else { return Ok(None) };
+        node.start()?;
+        node.wait_ready(Instant::now() + NO_PROGRESS_TIMEOUT)?;
+        Ok(node.process.pid())
+    }
+}
+
+/// The directory in which a node has its log files open.
+fn open_log_dir(pid: u32) -> Option<PathBuf> {
+    let open = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.filter_map(Result::ok);
+    let mut files = open.filter_map(|file| fs::read_link(file.path()).ok());
+    let is_segment =
+        |file: &PathBuf| file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"seg-"));
+    files.find(is_segment)?.parent().map(Path::to_owned)
+}

@@ -1,0 +1,182 @@
+//! `tercet consumer`.
+
+mod workers;
+
+use std::process::ExitCode;
+use std::time::{Duration, SystemTime};
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use crate::base::units::age_text;
+use crate::cli::args::connect::{self, ClusterOptions};
+use crate::cli::events::place::Place;
+use crate::cli::events::retry::{Retried, retry};
+use crate::cli::health::lists::{consumer_json, consumer_with_workers_json, consumers_json};
+use crate::cli::terminal::exit::{Failure, Outcome};
+use crate::cli::terminal::interrupt::Interrupt;
+use crate::cli::terminal::output;
+use crate::{Cluster, ConsumerStatus};
+
+const CONSUMER_COLUMNS: &str = "POSITION       first event that is not done\n\
+EVENTS BEHIND  events from there to the end of the log, of all topics\n\
+TIME BEHIND    time since the first of them was written; `deleted` if some of them were deleted, of any topic\n\
+IDLE           time since the position was stored, or the consumer was opened\n\
+ATTEMPTS       how often the consumer's next event was started and not finished\n\
+WAITING        age of the oldest event of its own topics that it has not handled; `unknown` for programs of release 0.3.0, or over 800 bytes of filters\n\n\
+A program that runs also passes events of other topics. One that is stopped does not, so it can be behind while nothing waits.\n\
+A shared consumer shows its worst partition. `show` and `reset` also take one partition, such as 'mailer*7'.";
+
+#[derive(Subcommand)]
+pub enum ConsumerCommand {
+    /// Show all consumers and how far they are behind
+    #[command(after_help = CONSUMER_COLUMNS)]
+    List(ClusterOptions),
+    /// Show one consumer, and the programs that use it
+    #[command(after_help = CONSUMER_COLUMNS)]
+    Show(ConsumerOptions),
+    /// Let a consumer continue somewhere else. A program that uses it gets an error, and must open it again
+    Reset(ConsumerResetOptions),
+    /// Delete a consumer. If a program opens it again, it is a new one
+    Delete(ConsumerOptions),
+    /// Publish the dead letters of a consumer again, to the topics where their events were
+    #[command(
+        after_help = "All consumers and subscribers of these topics receive the events again, not only this consumer.\n\
+After an interruption, repeat the command: it publishes each event only once, even if that has several dead letters. An event that fails again becomes a new dead \
+letter, and the next run publishes that one too. To leave some out, select the others with --offset."
+    )]
+    Retry(ConsumerRetryOptions),
+}
+
+#[derive(Args)]
+pub struct ConsumerOptions {
+    /// Name of the consumer
+    pub name: String,
+    #[command(flatten)]
+    pub cluster: ClusterOptions,
+}
+
+#[derive(Args)]
+pub struct ConsumerResetOptions {
+    #[command(flatten)]
+    pub consumer: ConsumerOptions,
+    /// Where to continue: earliest, latest (only new events), an offset, a program's position, or a time
+    #[arg(long, allow_hyphen_values = true)]
+    pub to: String,
+}
+
+#[derive(Args)]
+pub struct ConsumerRetryOptions {
+    #[command(flatten)]
+    pub consumer: ConsumerOptions,
+    /// Only the dead letter at this offset
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    pub offset: Option<u64>,
+}
+
+pub fn run(command: &ConsumerCommand) -> Outcome {
+    let _interrupt = Interrupt::install(Duration::ZERO)?;
+    match command {
+        ConsumerCommand::List(options) => {
+            let consumers = cluster(options)?.consumers()?;
+            print(options, &consumers, &consumers_json(&consumers))
+        }
+        ConsumerCommand::Show(options) => show(options),
+        ConsumerCommand::Reset(options) => reset(options),
+        ConsumerCommand::Delete(options) => delete(options),
+        ConsumerCommand::Retry(options) => retry_letters(options),
+    }
+}
+
+fn cluster(options: &ClusterOptions) -> Result<Cluster, Failure> {
+    connect::cluster(&options.servers, &options.tls, "tercet consumer", options.timeout)
+}
+
+fn print(options: &ClusterOptions, consumers: &[ConsumerStatus], json: &Value) -> Outcome {
+    if options.json {
+        output::print_json(json)?;
+    } else {
+        let head = ["NAME", "POSITION", "EVENTS BEHIND", "TIME BEHIND", "IDLE", "ATTEMPTS", "WAITING"];
+        let head = head.map(str::to_owned).to_vec();
+        let rows: Vec<Vec<String>> = std::iter::once(head).chain(consumers.iter().map(to_cells)).collect();
+        output::print_stdout(output::table(&rows))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn show(ConsumerOptions { name, cluster: options }: &ConsumerOptions) -> Outcome {
+    let cluster = cluster(options)?;
+    let (found, workers) = (cluster.consumer_status(name)?, cluster.consumer_workers(name)?);
+    let printed =
+        print(options, std::slice::from_ref(&found), &consumer_with_workers_json(&found, &workers))?;
+    if !options.json && !workers.is_empty() {
+        output::print_stdout(format_args!("\n{}", workers::to_table(&workers, found.is_shared)))?;
+    }
+    Ok(printed)
+}
+
+fn reset(options: &ConsumerResetOptions) -> Outcome {
+    let ConsumerResetOptions { consumer: ConsumerOptions { name, cluster: options }, to } = options;
+    let (to, cluster) = (Place::parse("--to", to)?, cluster(options)?);
+    if matches!(to, Place::Time(time) if time > SystemTime::now()) {
+        return Err(Failure::usage(
+            "the time in --to is in the future; use latest to continue with the next event",
+        ));
+    }
+    let position = cluster.reset_consumer(name, to.find(&cluster)?)?;
+    if options.json {
+        output::print_json(&json!({ "name": name, "position": position }))?;
+    } else {
+        let name = name.escape_debug();
+        output::print_stdout(format_args!("consumer '{name}' continues at offset {position}\n"))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn delete(options: &ConsumerOptions) -> Outcome {
+    let deleted = cluster(&options.cluster)?.delete_consumer(&options.name)?;
+    if options.cluster.json {
+        output::print_json(&consumer_json(&deleted))?;
+    } else {
+        let (name, position) = (deleted.name.escape_debug(), position(&deleted));
+        output::print_stdout(format_args!("consumer '{name}' is deleted; its position was {position}\n"))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn position(consumer: &ConsumerStatus) -> String {
+    consumer.position.map_or_else(|| "none".to_owned(), |position| position.to_string())
+}
+
+fn to_cells(consumer: &ConsumerStatus) -> Vec<String> {
+    let unmeasured = if consumer.deleted_unread > 0 { "deleted" } else { "unknown" };
+    vec![
+        consumer.name.escape_debug().to_string(),
+        position(consumer),
+        consumer.events_behind.to_string(),
+        consumer.time_behind.map_or_else(|| unmeasured.to_owned(), age_text),
+        age_text(consumer.idle),
+        consumer.attempts.to_string(),
+        match consumer.time_waiting {
+            None => "unknown".to_owned(),
+            Some(Duration::ZERO) => "none".to_owned(),
+            Some(time) => age_text(time),
+        },
+    ]
+}
+
+pub fn retry_letters(options: &ConsumerRetryOptions) -> Outcome {
+    let ConsumerRetryOptions { consumer: ConsumerOptions { name, cluster: shown }, offset } = options;
+    let retried = retry(&cluster(shown)?, name, *offset)?;
+    if shown.json {
+        output::print_json(&retried.to_json(name))?;
+    } else {
+        let Retried { published, published_before, .. } = retried;
+        let name = name.escape_debug();
+        output::print_stdout(format_args!(
+            "dead letters of consumer '{name}': {published} published again now, {published_before} before\n"
+        ))?;
+    }
+    retried.warning.into_iter().for_each(output::print_stderr);
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,136 @@
+//! The load of the demo: an open loop that records every acknowledgement, and the gaps between them.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::base::prng::Prng;
+use crate::cli::local::ack_gaps::AckGaps;
+use crate::cli::local::pace::Pace;
+use crate::cli::terminal::interrupt::Interrupt;
+use crate::metrics::LatencyRecorder;
+use crate::{Ack, Error, Event, Publisher};
+
+pub const TOPIC: &str = "load";
+pub const PRODUCER: &str = "demo-load";
+/// The longest poll. Signals end it early.
+const WAIT: Duration = Duration::from_millis(50);
+/// The longest wait for the last acknowledgements.
+const DRAIN: Duration = Duration::from_secs(15);
+
+#[derive(Clone, Copy, Debug)]
+pub struct Plan {
+    pub rate: f64,
+    pub size: usize,
+    pub duration: Duration,
+}
+
+pub struct LoadResult {
+    /// The acknowledged offset of each sequence, from 1. Zero: not acknowledged.
+    pub offsets: Vec<u64>,
+    /// Latency of the events acknowledged before the kill.
+    pub before: LatencyRecorder,
+    pub all: LatencyRecorder,
+    pub gaps: AckGaps,
+    pub failure: Option<Error>,
+}
+
+impl LoadResult {
+    pub fn acknowledged(&self) -> u64 {
+        self.offsets.iter().filter(|offset| **offset > 0).count() as u64
+    }
+}
+
+/// Writes the body of an event to `out`. It depends only on the sequence, so that a reader can check it.
+pub fn body(sequence: u64, size: usize, out: &mut Vec<u8>) {
+    out.resize(size, 0);
+    Prng::new(sequence).fill(out);
+}
+
+/// Publishes the load from `start` on and waits for all acknowledgements. The caller sets `killed` when it kills the
+/// leader.
+pub fn run(
+    publisher: &mut Publisher,
+    plan: &Plan,
+    start: Instant,
+    killed: &AtomicBool,
+    interrupt: &Interrupt,
+) -> LoadResult {
+    let pace = Pace::new(plan.rate);
+    let total = pace.due_before(plan.duration.as_nanos() as u64);
+    let mut seen = LoadResult {
+        offsets: vec![0; total as usize],
+        before: LatencyRecorder::new(),
+        all: LatencyRecorder::new(),
+        gaps: AckGaps::default(),
+        failure: None,
+    };
+    std::thread::sleep(start.saturating_duration_since(Instant::now()));
+    let mut scratch = Vec::new();
+    let mut sent_count = 0;
+    while !interrupt.is_set() && start.elapsed() < plan.duration + DRAIN {
+        let due = pace.due_before(start.elapsed().as_nanos() as u64).min(total);
+        let sent = send(publisher, plan, &mut sent_count, due, &mut scratch);
+        let wait = if sent_count < due { WAIT } else { pace.until(sent_count, start.elapsed()).min(WAIT) };
+        let polled = sent.and_then(|()| {
+            let acks = publisher.poll(wait)?;
+            let (now, killed) = (start.elapsed(), killed.load(Ordering::SeqCst));
+            for ack in acks {
+                seen.gaps.record_ack(now);
+                record_ack(&mut seen, &ack, &pace, now, killed);
+            }
+            Ok(())
+        });
+        if let Err(error) = polled {
+            seen.failure = Some(error);
+            break;
+        }
+        if sent_count == total && publisher.in_flight() == 0 {
+            break;
+        }
+    }
+    seen
+}
+
+fn send(
+    publisher: &mut Publisher,
+    plan: &Plan,
+    sent_count: &mut u64,
+    due: u64,
+    scratch: &mut Vec<u8>,
+) -> Result<(), Error> {
+    while *sent_count < due {
+        body(*sent_count + 1, plan.size, scratch);
+        if publisher.try_send(Event::new(TOPIC, scratch))?.is_none() {
+            break;
+        }
+        *sent_count += 1;
+    }
+    Ok(())
+}
+
+fn record_ack(seen: &mut LoadResult, ack: &Ack, pace: &Pace, now: Duration, killed: bool) {
+    if let Some(known) = seen.offsets.get_mut((ack.sequence - 1) as usize) {
+        *known = ack.offset.unwrap_or(0);
+    }
+    let latency = now.saturating_sub(Duration::from_nanos(pace.due_ns(ack.sequence - 1)));
+    let latency_ns = latency.as_nanos() as u64;
+    seen.all.record_ns(latency_ns);
+    if !killed {
+        seen.before.record_ns(latency_ns);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::body;
+
+    #[test]
+    fn bodies_depend_only_on_sequence() {
+        let (mut one, mut two, mut again) = (Vec::new(), Vec::new(), Vec::new());
+        body(1, 256, &mut one);
+        body(2, 256, &mut two);
+        body(1, 256, &mut again);
+        assert_eq!((one.len(), &one), (256, &again));
+        assert_ne!(one, two);
+    }
+}

@@ -1,0 +1,54 @@
+//! `tercet ids`.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+
+use crate::base::limits::IDS_MAX;
+use crate::base::units::age_text;
+use crate::cli::args::connect::{self, ClusterOptions};
+use crate::cli::health::{ANSWER_TIMEOUT, counter, no_answer};
+use crate::cli::terminal::exit::Outcome;
+use crate::cli::terminal::interrupt::Interrupt;
+use crate::cli::terminal::output;
+use crate::metrics::names;
+
+#[derive(Args)]
+#[command(
+    after_help = "The cluster remembers at least the last --max ids, and up to half as many again. That needs about 100 bytes of memory \
+on each node, for each id of --max, and up to 250 during checkpoints.\nA higher limit brings back no forgotten id. With a lower one, each further entry forgets up to 1024 old ids."
+)]
+pub struct IdsOptions {
+    /// The new limit, up to 1000000
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(IDS_MAX)))]
+    max: Option<u32>,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+}
+
+pub fn run(IdsOptions { max, cluster: options }: &IdsOptions) -> Outcome {
+    let _interrupt = Interrupt::install(Duration::ZERO)?;
+    let cluster = connect::cluster(&options.servers, &options.tls, "tercet ids", options.timeout)?;
+    if let Some(max) = max {
+        cluster.set_ids_max(*max)?;
+    }
+    let rows = cluster.with_timeout(options.timeout.min(ANSWER_TIMEOUT)).status_by_name()?;
+    let answers = || rows.iter().filter_map(|(_, row)| row.as_ref().ok());
+    let newest = answers().max_by_key(|status| status.commit_index).ok_or_else(|| no_answer(&rows))?;
+    // Older nodes have only the limit of names.
+    let shown = [names::IDS_MAX, names::PRODUCERS_NAMES_MAX].map(|name| counter(newest, name));
+    let max = max.map(u64::from).or(shown.into_iter().find(|max| *max > 0)).unwrap_or(0);
+    let times = answers().map(|status| counter(status, names::IDS_REMEMBERED_MS));
+    let (ids, remembered_ms) = (counter(newest, names::IDS), times.filter(|ms| *ms > 0).min());
+    if options.json {
+        output::print_json(&json!({ "ids": ids, "ids_max": max, "remembered_ms": remembered_ms }))?;
+    } else {
+        let time = remembered_ms.map_or_else(String::new, |ms| {
+            format!("; the newest forgotten one is {} old", age_text(Duration::from_millis(ms)))
+        });
+        output::print_stdout(format_args!("ids in the table: {ids}; the last {max} are remembered{time}\n"))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,60 @@
+//! `tercet log export`: prints committed events in the format of `tercet subscribe --json`.
+
+use std::io::{self, Write};
+use std::ops::RangeInclusive;
+
+use crate::StoredEvent;
+use crate::base::ids::LogIndex;
+use crate::cli::events::print::Printer;
+use crate::entry::EntryView;
+
+/// Prints the events in a range of offsets. After a write error it prints nothing more, and [`Export::finish`] returns
+/// the error.
+pub struct Export<W: Write> {
+    out: W,
+    offsets: RangeInclusive<u64>,
+    /// Events in the range that may not be committed.
+    uncommitted: u64,
+    failure: Option<io::Error>,
+}
+
+impl<W: Write> Export<W> {
+    pub fn new(out: W, offsets: RangeInclusive<u64>) -> Self {
+        Self { out, offsets, uncommitted: 0, failure: None }
+    }
+
+    pub fn entry(&mut self, entry: &EntryView<'_>, commit_hint: LogIndex) {
+        let Ok(events) = entry.events() else { return };
+        let (index, written_unix_ns) = (entry.header().index, entry.header().timestamp_unix_ns);
+        for (offset, event) in &events {
+            if !self.offsets.contains(&offset.0) || self.failure.is_some() {
+                continue;
+            }
+            if index > commit_hint {
+                self.uncommitted += 1;
+                continue;
+            }
+            let event = StoredEvent {
+                offset: offset.0,
+                index: index.0,
+                topic: event.topic,
+                producer: events.producers().get(event.producer_slot).map_or("", |producer| producer.name),
+                sequence: event.sequence.0,
+                timestamp_unix_ns: event.timestamp_unix_ns,
+                written_unix_ns,
+                priority: event.priority,
+                attributes: event.attributes,
+                body: event.body,
+            };
+            self.failure = Printer::Json.print(&mut self.out, &event).err();
+        }
+    }
+
+    /// Flushes the output. Returns how many events were left out because they may not be committed, or the first error.
+    pub fn finish(mut self) -> io::Result<u64> {
+        match self.failure.take() {
+            Some(error) => Err(error),
+            None => self.out.flush().map(|()| self.uncommitted),
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! `tercet log verify`, `dump` and `export`. They read the files of a stopped node and change nothing.
+
+mod dump;
+mod export;
+mod report;
+
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+
+use self::dump::Dump;
+use self::export::Export;
+pub use self::report::to_json;
+use crate::base::units::counted;
+use crate::cli::local::verify::{CheckError, check, read_options};
+use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
+use crate::cli::terminal::output::{self, is_broken_pipe};
+use crate::log::layout::HARD_STATE_NAME;
+use crate::log::{LogError, LostRun, RealDisk, VerifyReport};
+
+#[derive(Subcommand)]
+pub enum LogCommand {
+    /// Check all log files for damage
+    Verify(LogOptions),
+    /// Check all log files and print every entry
+    Dump(LogOptions),
+    /// Check all log files and print the committed events, like `subscribe --json`
+    Export(ExportOptions),
+}
+
+#[derive(Args)]
+pub struct LogOptions {
+    /// Data directory of a stopped node
+    #[arg(long)]
+    pub data_dir: PathBuf,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+#[derive(Args)]
+pub struct ExportOptions {
+    /// Data directory of a stopped node
+    #[arg(long)]
+    pub data_dir: PathBuf,
+    /// First offset [default: the first event in the files]
+    #[arg(long, value_name = "OFFSET")]
+    pub from: Option<u64>,
+    /// Last offset [default: the last committed event]
+    #[arg(long, value_name = "OFFSET")]
+    pub to: Option<u64>,
+}
+
+pub fn verify(options: &LogOptions) -> Outcome {
+    let checked = check(&options.data_dir, &mut |_, _| {});
+    match checked.and_then(|report| check_hard_state(&options.data_dir, report)) {
+        Ok(report) => {
+            if options.json {
+                output::print_json(&to_json(&report))?;
+            } else {
+                crate::cli::terminal::output::print_stdout(report::to_text(&options.data_dir, &report))?;
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+        Err(error) => {
+            let lost = find_lost_entries(&options.data_dir, &error);
+            if options.json {
+                output::print_json(&report::error_to_json(&error, &lost))?;
+            } else {
+                crate::cli::terminal::output::print_stdout(report::lost_to_text(&lost))?;
+            }
+            Err(error.into_failure(&options.data_dir))
+        }
+    }
+}
+
+/// The hard state is always written before the entries of its term, except by `tercet backup` and `tercet restore`.
+fn check_hard_state(data_dir: &Path, report: VerifyReport) -> Result<VerifyReport, CheckError> {
+    if report.hard_state.term >= report.last.term {
+        return Ok(report);
+    }
+    let what = "older than the log: a backup or a restore was interrupted, or the file is damaged";
+    Err(CheckError::Log(LogError::HardState { file: data_dir.join(HARD_STATE_NAME), what: what.to_owned() }))
+}
+
+/// Finds all unreadable entries. The check itself stops at the first one.
+fn find_lost_entries(data_dir: &Path, error: &CheckError) -> Vec<LostRun> {
+    if !matches!(error, CheckError::Log(LogError::Corrupt(_))) {
+        return Vec::new();
+    }
+    // This fails if more than entries is damaged. The first error is then all that is reported.
+    crate::log::lost_runs(&RealDisk, data_dir, &read_options()).unwrap_or_default()
+}
+
+pub fn dump(options: &LogOptions) -> Outcome {
+    let mut dump = Dump::new(stdout(), options.json);
+    let checked = check(&options.data_dir, &mut |entry, hint| dump.entry(entry, hint));
+    // The entries before a damaged one are printed too.
+    finish(&options.data_dir, dump.finish(), checked)
+}
+
+pub fn export(options: &ExportOptions) -> Outcome {
+    let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
+    let mut export = Export::new(stdout(), offsets);
+    let checked = check(&options.data_dir, &mut |entry, hint| export.entry(entry, hint));
+    let exported = export.finish().map(|uncommitted| {
+        if uncommitted > 0 {
+            output::print_stderr(format_args!(
+                "tercet: left out {} at the end, because this node does not know whether they are committed",
+                counted(uncommitted, "event", "events")
+            ));
+        }
+    });
+    if let (Some(from), Ok(report)) = (options.from, &checked)
+        && from >= report.next_offset.0
+    {
+        output::print_stderr(format_args!(
+            "tercet: there are no events from offset {from} on, because the log ends at {}",
+            report.next_offset.prev()
+        ));
+    }
+    finish(&options.data_dir, exported, checked)
+}
+
+/// Ends the process when the reader of stdout closes the pipe, as `| head` does: nobody needs the rest of the log.
+struct Stdout;
+
+fn exit_if_closed(error: &io::Error) {
+    if is_broken_pipe(error) {
+        std::process::exit(0);
+    }
+}
+
+impl Write for Stdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        output::Stdout.write(bytes).inspect_err(exit_if_closed)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn stdout() -> BufWriter<Stdout> {
+    BufWriter::with_capacity(256 << 10, Stdout)
+}
+
+/// The outcome of a command that has printed what it found in the log.
+fn finish(data_dir: &Path, printed: io::Result<()>, checked: Result<VerifyReport, CheckError>) -> Outcome {
+    printed.map_err(|error| Failure::new(FAILED, format!("cannot write to stdout: {error}")))?;
+    let report = checked.map_err(|error| error.into_failure(data_dir))?;
+    if let Some(cut) = &report.recovery.cut {
+        // Stdout contains only entries or events.
+        output::print_stderr(format_args!("tercet: torn tail above the watermark: {cut}"));
+    }
+    Ok(ExitCode::SUCCESS)
+}

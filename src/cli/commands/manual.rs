@@ -1,0 +1,23 @@
+//! Completions and manual pages, for packages.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use clap::CommandFactory;
+use clap_complete::Shell;
+
+use super::Arguments;
+use crate::cli::terminal::exit::Outcome;
+use crate::cli::terminal::output;
+
+pub fn print_completions(shell: Shell) -> Outcome {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Arguments::command(), "tercet", &mut script);
+    output::print_stdout(String::from_utf8_lossy(&script))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub fn write_pages(dir: &Path) -> Outcome {
+    clap_mangen::generate_to(Arguments::command(), dir)?;
+    Ok(ExitCode::SUCCESS)
+}

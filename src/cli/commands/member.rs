@@ -1,0 +1,285 @@
+//! `tercet member`.
+
+use std::fmt::Write as _;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use crate::base::limits::NODE_ID_MAX;
+use crate::base::units::counted;
+use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
+use crate::cli::args::parse_timeout;
+use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
+use crate::cli::terminal::interrupt::Interrupt;
+use crate::cli::terminal::output;
+use crate::{Error, Incarnation, Member, MemberStep, Members};
+
+#[derive(Subcommand)]
+pub enum MemberCommand {
+    /// Show all members and their replication state
+    List(ClusterOptions),
+    /// Add a node. It gets a vote once it has caught up. Prepare it with `tercet format --join`
+    Add(MemberAddOptions),
+    /// Remove a node. If it leads, another one takes over first
+    Remove(MemberPromoteOptions),
+    /// Promote a learner (non-voting node) to voter once it has caught up
+    Promote(MemberPromoteOptions),
+    /// Accept a node whose data directory was lost and formatted again. It gets a vote once it has caught up
+    Replace(MemberReplaceOptions),
+}
+
+#[derive(Args)]
+pub struct MemberPromoteOptions {
+    /// Client addresses of one or more nodes, comma-separated
+    #[arg(long, env = "TERCET_SERVERS")]
+    pub servers: String,
+    #[command(flatten)]
+    pub tls: TlsOptions,
+    /// Id of the node
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODE_ID_MAX)))]
+    pub node: u16,
+    /// Give up after this long without progress
+    #[arg(long, default_value = "30s", value_parser = parse_timeout)]
+    pub timeout: Duration,
+    /// Print one JSON object
+    #[arg(long)]
+    pub json: bool,
+}
+
+#[derive(Args)]
+pub struct MemberAddOptions {
+    #[command(flatten)]
+    pub promote: MemberPromoteOptions,
+    /// Address for clients, as host:port
+    #[arg(long)]
+    pub client: String,
+    /// Address for the other nodes, as host:port
+    #[arg(long)]
+    pub peer: String,
+}
+
+#[derive(Args)]
+pub struct MemberReplaceOptions {
+    #[command(flatten)]
+    pub promote: MemberPromoteOptions,
+    /// Id of the new data directory, as `tercet format` printed it. Default: that of the running node
+    #[arg(long, value_parser = parse_incarnation)]
+    pub incarnation: Option<u128>,
+}
+
+fn parse_incarnation(text: &str) -> Result<u128, String> {
+    match u128::from_str_radix(text, 16) {
+        Ok(number) if number != 0 && text.len() == 32 => Ok(number),
+        _ => Err("use the 32 hexadecimal digits that `tercet format` printed".to_owned()),
+    }
+}
+
+const CLIENT_NAME: &str = "tercet member";
+
+pub fn run(command: &MemberCommand) -> Outcome {
+    // No grace period: there is no result to print, and the same command can be run again.
+    let _interrupt = Interrupt::install(Duration::ZERO)?;
+    match command {
+        MemberCommand::List(options) => list(options),
+        MemberCommand::Add(options) => add(options),
+        MemberCommand::Remove(options) => remove(options),
+        MemberCommand::Promote(options) => promote(options),
+        MemberCommand::Replace(options) => replace(options),
+    }
+}
+
+fn list(options: &ClusterOptions) -> Outcome {
+    let members =
+        connect::cluster(&options.servers, &options.tls, CLIENT_NAME, options.timeout)?.members()?;
+    if options.json {
+        output::print_json(&to_json(&members))?;
+    } else {
+        output::print_stdout(to_table(&members))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn add(options: &MemberAddOptions) -> Outcome {
+    let promote = &options.promote;
+    let cluster = connect::cluster(&promote.servers, &promote.tls, CLIENT_NAME, promote.timeout)?;
+    let begun = Instant::now();
+    let (client, peer) = (&options.client, &options.peer);
+    let on_step = |step| print_progress(promote.node, step);
+    let members = cluster.add_member(promote.node, client, peer, on_step).map_err(explain)?;
+    warn_if_even(&members);
+    report(promote, &members, begun)
+}
+
+fn remove(options: &MemberPromoteOptions) -> Outcome {
+    let cluster = connect::cluster(&options.servers, &options.tls, CLIENT_NAME, options.timeout)?;
+    let members = cluster.remove_member(options.node).map_err(explain)?;
+    warn_if_even(&members);
+    if options.json {
+        output::print_json(&to_json(&members))?;
+    } else {
+        output::print_stdout(format_args!("node {} is no longer a member; stop it\n", options.node))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn warn_if_even(members: &Members) {
+    let voters = members.members.iter().filter(|member| member.is_voter).count();
+    if voters.is_multiple_of(2) {
+        output::print_stderr(format_args!(
+            "the cluster has {voters} voters and tolerates no more failures than with {}; an odd number is better",
+            voters - 1
+        ));
+    }
+}
+
+fn promote(options: &MemberPromoteOptions) -> Outcome {
+    let cluster = connect::cluster(&options.servers, &options.tls, CLIENT_NAME, options.timeout)?;
+    let begun = Instant::now();
+    let members = cluster.promote_member(options.node, |step| print_progress(options.node, step));
+    let members = members.map_err(explain)?;
+    report(options, &members, begun)
+}
+
+fn replace(options: &MemberReplaceOptions) -> Outcome {
+    let promote = &options.promote;
+    let cluster = connect::cluster(&promote.servers, &promote.tls, CLIENT_NAME, promote.timeout)?;
+    let begun = Instant::now();
+    let node = promote.node;
+    let incarnation = options.incarnation.map(Incarnation);
+    let mut is_waiting = false;
+    let members = cluster.replace_member(node, incarnation, |step| {
+        // Prints this step only once, although it is repeated.
+        if step != MemberStep::WaitingForNode || !std::mem::replace(&mut is_waiting, true) {
+            print_progress(node, step);
+        }
+    });
+    report(promote, &members.map_err(explain)?, begun)
+}
+
+/// Operators often change the members because nodes are down. Without a leader, that is no way out. `last` says what to do.
+fn explain(error: Error) -> Failure {
+    let Error::NoLeader { waited, last } = error else { return error.into() };
+    Failure::new(
+        UNAVAILABLE,
+        format!(
+            "no leader within {waited:?} ({last}). Only a leader can change the members; if the disks of a majority are lost, see \
+             docs/playbooks/lost-quorum.md"
+        ),
+    )
+}
+
+fn print_progress(node: u16, step: MemberStep) {
+    match step {
+        MemberStep::WaitingForNode => output::print_stderr(format_args!(
+            "node {node}: waiting for the node to connect with a newly formatted data directory"
+        )),
+        MemberStep::Accepted(incarnation) => {
+            output::print_stderr(format_args!("node {node}: added as learner (incarnation {incarnation})"));
+        }
+        MemberStep::Added => output::print_stderr(format_args!("node {node}: added as learner")),
+        MemberStep::CatchingUp { missing_entries, is_connected: true } => {
+            output::print_stderr(format_args!(
+                "node {node}: catching up, {} to go",
+                counted(missing_entries, "entry", "entries")
+            ));
+        }
+        MemberStep::CatchingUp { is_connected: false, .. } => {
+            output::print_stderr(format_args!("node {node}: waiting for the node to connect"));
+        }
+        MemberStep::Promoted => output::print_stderr(format_args!("node {node}: promoted to voter")),
+    }
+}
+
+fn report(options: &MemberPromoteOptions, members: &Members, begun: Instant) -> Outcome {
+    let incarnation = members.member(options.node).and_then(|member| member.incarnation);
+    if options.json {
+        let elapsed_ms = (begun.elapsed().as_secs_f64() * 1e6).round() / 1e3;
+        output::print_json(&json!({
+            "node_id": options.node,
+            "role": "voter",
+            "incarnation": incarnation.map(|incarnation| incarnation.to_string()),
+            "leader_id": members.leader_id,
+            "term": members.term,
+            "configuration_index": members.configuration_index,
+            "elapsed_ms": elapsed_ms,
+        }))?;
+    } else {
+        output::print_stdout(format_args!("node {} is now a voter\n", options.node))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+const fn role(member: &Member) -> &'static str {
+    if member.is_voter { "voter" } else { "learner" }
+}
+
+fn to_json(members: &Members) -> Value {
+    let text = |incarnation: Option<Incarnation>| incarnation.map(|incarnation| incarnation.to_string());
+    let rows: Vec<Value> = members
+        .members
+        .iter()
+        .map(|member| {
+            json!({
+                "node_id": member.node_id,
+                "role": role(member),
+                "leads": member.node_id == members.leader_id,
+                "incarnation": text(member.incarnation),
+                "connected": member.is_connected,
+                "caught_up": member.is_caught_up,
+                "stable_index": member.stable_index,
+                "missing_entries": member.missing_entries,
+                "new_incarnation": text(member.new_incarnation),
+                "address": member.address,
+            })
+        })
+        .collect();
+    json!({
+        "leader_id": members.leader_id,
+        "term": members.term,
+        "configuration_index": members.configuration_index,
+        "committed": members.is_committed,
+        "last_index": members.last_index,
+        "members": rows,
+    })
+}
+
+fn to_table(members: &Members) -> String {
+    let mut table = format!(
+        "{:<5} {:<8} {:<12} {:>12} {:>10}  {:<32} {}\n",
+        "NODE", "ROLE", "STATE", "STABLE", "MISSING", "INCARNATION", "ADDRESS"
+    );
+    for member in &members.members {
+        let state = match member {
+            _ if member.node_id == members.leader_id => "leader",
+            Member { is_connected: false, .. } => "disconnected",
+            Member { is_caught_up: true, .. } => "caught up",
+            _ => "behind",
+        };
+        let incarnation = member.incarnation.map_or_else(|| "-".to_owned(), |known| known.to_string());
+        let _ = writeln!(
+            table,
+            "{:<5} {:<8} {:<12} {:>12} {:>10}  {:<32} {}",
+            member.node_id,
+            role(member),
+            state,
+            member.stable_index,
+            member.missing_entries,
+            incarnation,
+            member.address.as_deref().unwrap_or("-")
+        );
+        if let Some(new) = member.new_incarnation {
+            let _ = writeln!(
+                table,
+                "      node {} has a reformatted data directory (incarnation {new}) and cannot join. If the old \
+                 directory is lost, run `tercet member replace --node {}`",
+                member.node_id, member.node_id
+            );
+        }
+    }
+    let committed = if members.is_committed { "committed" } else { "not committed yet" };
+    let _ =
+        writeln!(table, "configuration {} ({committed}), term {}", members.configuration_index, members.term);
+    table
+}

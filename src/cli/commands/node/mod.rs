@@ -1,0 +1,82 @@
+//! `tercet node`.
+
+mod notify;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+
+use self::notify::ServiceManager;
+use crate::Node;
+use crate::cli::args::node::{NodeOptions, find_mistake, settings};
+use crate::cli::terminal::exit::Outcome;
+use crate::cli::terminal::interrupt::{exit_at_second, node_signals};
+use crate::cli::terminal::log_lines;
+use crate::cli::terminal::output::print_stderr;
+use crate::log::Disk;
+
+#[derive(Args)]
+#[command(
+    after_help = "SIGINT, SIGTERM and a closed terminal stop the node cleanly. A second SIGINT or SIGTERM stops it \
+immediately. Without a terminal or under nohup, SIGHUP is ignored. A script's background jobs ignore SIGINT."
+)]
+pub struct RunOptions {
+    #[command(flatten)]
+    pub node: NodeOptions,
+    /// DANGER: may permanently lose acknowledged events. Use only if the node's error message tells you to
+    #[arg(long)]
+    pub accept_loss: bool,
+    /// Exit when the parent process exits
+    #[arg(long, hide = true)]
+    pub die_with_parent: bool,
+}
+
+/// How often the main thread checks for signals and for a failed node.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The same until the node is ready.
+const START_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+pub fn run<D: Disk + Clone + 'static>(
+    disk: &D,
+    extend: crate::cli::ExtendNode,
+    options: &RunOptions,
+) -> Outcome {
+    if options.die_with_parent {
+        let signal = Some(rustix::process::Signal::KILL);
+        rustix::process::set_parent_process_death_signal(signal).map_err(std::io::Error::from)?;
+    }
+    let settings = settings(&options.node)?;
+    log_lines::set_format(settings.log_format, settings.node_id);
+    if let Some(mistake) = find_mistake(&settings.data_dir) {
+        tracing::warn!("{mistake}");
+    }
+    let mut signals = node_signals()?;
+    let mut service_manager = ServiceManager::from_environment();
+    let node = extend(Node::builder(settings)).accept_loss(options.accept_loss).start_on(disk.clone())?;
+    let monitor = node.monitor().clone();
+    log_lines::set_leadership(move || monitor.leadership());
+    let (mut was_ready, mut has_started) = (false, false);
+    while signals.pending().next().is_none() && !node.has_stopped() {
+        let is_ready = node.is_ready();
+        if is_ready && !was_ready {
+            print_stderr("node is ready");
+        }
+        // A repair waits for other nodes, and the service manager must not.
+        if !has_started && (is_ready || node.monitor().is_repairing()) {
+            has_started = true;
+            service_manager.ready();
+        }
+        if node.monitor().is_alive() {
+            service_manager.ping();
+        }
+        was_ready = is_ready;
+        std::thread::sleep(if is_ready { POLL_INTERVAL } else { START_POLL_INTERVAL });
+    }
+    tracing::info!("stopping");
+    service_manager.stopping();
+    exit_at_second(signals);
+    node.stop()?;
+    tracing::info!("stopped");
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,253 @@
+//! `tercet publish`.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+
+use crate::Cluster;
+use crate::base::clock::NS_PER_S;
+use crate::base::units::duration_text;
+use crate::cli::args::connect::{self, TlsOptions};
+use crate::cli::args::{parse_rate, parse_timeout};
+use crate::cli::events::ack_log::AckLog;
+use crate::cli::events::duplicates::Duplicates;
+use crate::cli::events::engine::{Engine, Job};
+use crate::cli::events::event::{Fields, id_prefix};
+use crate::cli::events::input::{Input, Rules};
+use crate::cli::health::{ANSWER_TIMEOUT, counter};
+use crate::cli::local::pace::Pace;
+use crate::cli::terminal::exit::{Failure, Outcome, USAGE};
+use crate::cli::terminal::interrupt::{GRACE, Interrupt};
+use crate::cli::terminal::output;
+use crate::metrics::names;
+
+/// The sequence number of the first line that `publish` sends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FirstSequence {
+    Number(u64),
+    /// The one after the last stored event of the producer.
+    Next,
+}
+
+/// What the lines of the input are.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum InputFormat {
+    Lines,
+    Json,
+}
+
+#[derive(Args)]
+#[command(
+    after_help = "Each line is an event, without its newline and without a byte order mark. The CR of a Windows line end stays.\n\
+With --input-format json, each line is an object as `subscribe --json` prints it. It has `topic`, either `body` or `body_base64`, \
+and optionally `attributes`, `timestamp_unix_ns` and `priority`. To copy events:\n\n  \
+  tercet subscribe --json --until-end | tercet publish --input-format json --servers …\n\n\
+The cluster stores each sequence number of a producer only once, over all topics and runs:\n\
+- If you repeat a command with the same --producer, no event is stored twice.\n\
+- If the file has grown, the same command adds the new lines. While a program writes to it, also use --complete-lines.\n\
+- Other new lines need --first-sequence next. If you repeat such a command, for example after a crash, its lines can be stored \
+twice."
+)]
+pub struct PublishOptions {
+    /// Client addresses of one or more nodes, comma-separated
+    #[arg(long, env = "TERCET_SERVERS")]
+    pub servers: String,
+    #[command(flatten)]
+    pub tls: TlsOptions,
+    /// Topic of the events. With --input-format json, it replaces the topics in the input
+    #[arg(long, required_unless_present_any = ["input_format", "json"])]
+    pub topic: Option<String>,
+    /// Input file, or - for standard input
+    #[arg(long, default_value = "-")]
+    pub input: PathBuf,
+    /// Format of the input: each line is the body of an event, or an event as `subscribe --json` prints it. Default: lines
+    #[arg(long, value_name = "FORMAT")]
+    pub input_format: Option<InputFormat>,
+    /// Take the attribute `key` from this field of each body, which is a JSON object. It can be a path, such as customer.id. Empty
+    /// lines are skipped. Shared consumers keep the order of each key
+    #[arg(long, value_name = "FIELD")]
+    pub key: Option<String>,
+    /// Take the id from this field, as for --key. An event is not stored if a recent one has the same topic and id
+    #[arg(long, value_name = "FIELD")]
+    pub id: Option<String>,
+    /// If a known id comes with another body, keep the first event, count the line, and continue. Otherwise that is an error
+    #[arg(long)]
+    pub keep_first: bool,
+    /// Leave out a last line without a newline, because it may still be written. Repeat the command to publish it later
+    #[arg(long)]
+    pub complete_lines: bool,
+    /// Keep all bytes of each line, in any encoding
+    #[arg(long)]
+    pub raw: bool,
+    /// Name of the producer. With a name you can safely repeat the command: no event is stored twice. Default: a random name
+    #[arg(long)]
+    pub producer: Option<String>,
+    /// Sequence number of the first line; next to add new lines to a known producer
+    #[arg(long, value_name = "N|next", default_value = "1", value_parser = parse_first_sequence)]
+    pub first_sequence: FirstSequence,
+    /// Maximum number of events that are sent but not yet acknowledged. Default: 16384
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    pub window: Option<u32>,
+    /// Events per second, on average. Default: as fast as possible
+    #[arg(long, value_parser = parse_rate)]
+    pub rate: Option<f64>,
+    /// Give up if no event is acknowledged for this long (exit code 3)
+    #[arg(long, default_value = "30s", value_parser = parse_timeout)]
+    pub timeout: Duration,
+    /// Write a line `sequence offset` to this file for each acknowledged event. Offset 0: the cluster had the event, but has
+    /// forgotten its offset
+    #[arg(long)]
+    pub ack_log: Option<PathBuf>,
+    /// Print the result as one JSON object. Without --topic and --input-format, the input is JSON too
+    #[arg(long)]
+    pub json: bool,
+}
+
+fn parse_first_sequence(text: &str) -> Result<FirstSequence, String> {
+    match text.parse() {
+        Ok(0) => Err("0 is out of range; choose 1 or more".to_owned()),
+        Ok(number) => Ok(FirstSequence::Number(number)),
+        _ if text == "next" => Ok(FirstSequence::Next),
+        _ => Err("use a number from 1, or next".to_owned()),
+    }
+}
+
+/// From so many lines on, the input may be an import that somebody repeats.
+const IMPORT_LINES_MIN: u64 = 1000;
+const REMEMBERED_MS_MIN: u64 = 3_600_000;
+
+/// The checks that need no connection.
+fn check_options(options: &PublishOptions) -> Result<(), Failure> {
+    match &options.topic {
+        Some(topic) => connect::check_topic(topic)?,
+        None if !options.is_json() => return Err(Failure::usage("plain lines need a --topic")),
+        None => {}
+    }
+    if options.raw && options.is_json() {
+        return Err(Failure::usage("--raw is only for plain lines; in JSON, use body_base64"));
+    }
+    Ok(())
+}
+
+pub fn run(options: &PublishOptions) -> Outcome {
+    check_options(options)?;
+    let cluster = connect::cluster(&options.servers, &options.tls, "tercet publish", options.timeout)?;
+    let source = open(&options.input)?;
+    let ack_log = AckLog::create(options.ack_log.as_deref())?;
+    let interrupt = Interrupt::install(GRACE)?;
+
+    let opened = match &options.producer {
+        Some(name) => cluster.publisher(name),
+        None => cluster.anonymous_publisher(),
+    };
+    let mut publisher = opened
+        .map_err(|error| Failure::new(error.exit_code(), format_args!("{error}; no line was published")))?;
+    let expected = publisher.next_sequence();
+    if let Some(window) = options.window {
+        publisher = publisher.with_window(window as usize);
+    }
+    let first_sequence = match options.first_sequence {
+        FirstSequence::Next => expected,
+        FirstSequence::Number(number) => number,
+    };
+    publisher.set_next_sequence(first_sequence);
+    interrupt.add_waker(publisher.waker());
+    let waker = publisher.waker();
+    let wake = move || {
+        // If this fails, the next poll finds the lines.
+        let _ = waker.wake();
+    };
+    let rules =
+        Rules { is_raw: options.raw, is_json: options.is_json(), needs_newline: options.complete_lines };
+    let input = Input::spawn_with(source, rules, wake);
+    let (topic, producer) = (options.topic.as_deref().unwrap_or_default(), options.producer.as_deref());
+    let (name, sequences) = (producer.unwrap_or_default(), (first_sequence, expected));
+    let mut duplicates = Duplicates::new(cluster.clone(), topic, name, sequences)
+        .with_input(&options.input, options.is_json());
+    duplicates.fields =
+        Fields { key: options.key.clone(), id: options.id.clone(), id_prefix: id_prefix(&cluster) };
+    duplicates.keeps_first = options.keep_first;
+    let bar = progress_bar();
+    let job = Job {
+        topic,
+        producer,
+        first_sequence,
+        pace: options.rate.map(Pace::new),
+        interrupt: &interrupt,
+        bar: &bar,
+    };
+    let mut engine = Engine::new(&mut publisher, input, duplicates, ack_log, job);
+    if options.input_format.is_none() && !options.raw {
+        engine = engine.with_format_note();
+    }
+    let (tally, outcome) = engine.run();
+    bar.finish_and_clear();
+    publisher.abandon();
+    if options.id.is_some() && producer.is_none() && outcome.is_ok() && tally.published >= IMPORT_LINES_MIN {
+        warn_of_forgotten_ids(cluster);
+    }
+    // Prints the result also after an error.
+    if options.json {
+        let mut result = tally.to_json();
+        result["complete"] = (outcome.is_ok() && !tally.is_last_left_out).into();
+        output::print_json(&result)?;
+    } else if !outcome.as_ref().is_err_and(|failure| failure.code == USAGE)
+        || tally.acknowledged > tally.duplicates
+    {
+        let end = if outcome.is_err() { "; stopped early" } else { "" };
+        output::print_stdout(format_args!("{}{end}\n", tally.to_line()))?;
+    }
+    outcome.map(|()| ExitCode::SUCCESS)
+}
+
+fn warn_of_forgotten_ids(cluster: Cluster) {
+    let answers = cluster.with_timeout(ANSWER_TIMEOUT).status_by_name().unwrap_or_default();
+    let times = answers
+        .iter()
+        .filter_map(|(_, answer)| Some(counter(answer.as_ref().ok()?, names::IDS_REMEMBERED_MS)));
+    if let Some(ms) = times.filter(|ms| (1..REMEMBERED_MS_MIN).contains(ms)).min() {
+        let seconds = if ms < 60_000 { ms.div_ceil(1000) } else { ms / 60_000 * 60 };
+        let time = duration_text(seconds * NS_PER_S);
+        output::print_stderr(format_args!(
+            "warning: ids are remembered for only {time}; for imports, use --producer instead of --id"
+        ));
+    }
+}
+
+impl PublishOptions {
+    /// Whether each line is an event in JSON. Without a topic, the input of `--json` has the format of its counterpart,
+    /// `subscribe --json`.
+    pub fn is_json(&self) -> bool {
+        let is_implied = self.json && self.topic.is_none();
+        self.input_format.map_or(is_implied, |format| format == InputFormat::Json)
+    }
+}
+
+fn open(path: &Path) -> Result<Box<dyn Read + Send>, Failure> {
+    if path == Path::new("-") {
+        return Ok(Box::new(output::Stdin));
+    }
+    let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", path.display()));
+    let file = File::open(path).map_err(unreadable)?;
+    if file.metadata().map_err(unreadable)?.is_dir() {
+        return Err(Failure::usage(format!("cannot read {}: it is a directory", path.display())));
+    }
+    Ok(Box::new(file))
+}
+
+/// Shows the number of acknowledgements on stderr, if it is a terminal.
+fn progress_bar() -> ProgressBar {
+    let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
+    if let Ok(style) = ProgressStyle::with_template("{spinner} {pos} acknowledged ({per_sec}, {elapsed})") {
+        bar.set_style(style);
+    }
+    if !bar.is_hidden() {
+        bar.enable_steady_tick(Duration::from_millis(100));
+    }
+    bar
+}

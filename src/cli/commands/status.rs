@@ -1,0 +1,231 @@
+//! `tercet status`.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use clap::Args;
+use serde_json::json;
+
+use crate::base::document::Document;
+use crate::cli::args::connect::{self, TlsOptions};
+use crate::cli::health::consumers::ConsumerSummary;
+use crate::cli::health::problems::{Problem, find_problems, storage, write_problem};
+use crate::cli::health::report::status_json;
+use crate::cli::health::service::{describe_services, require_service};
+use crate::cli::health::{ANSWER_TIMEOUT, Row, checksum_text, counter, no_answer, slowest};
+use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
+use crate::cli::terminal::output;
+use crate::metrics::names;
+use crate::{Cluster, Error, Member, NodeStatus};
+
+#[derive(Args)]
+pub struct StatusOptions {
+    /// Client addresses of the nodes to show, comma-separated
+    #[arg(long, env = "TERCET_SERVERS")]
+    pub servers: String,
+    #[command(flatten)]
+    pub tls: TlsOptions,
+    /// Also show the slowest events of the last one to two minutes, and what they waited for
+    #[arg(long)]
+    pub slowest: bool,
+    /// Exit with code 1 unless the service works on all these nodes. For upgrades, not for readiness probes
+    #[arg(long)]
+    pub check_service: bool,
+    /// Print one JSON object
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Queries all nodes in parallel and prints the result. Fails if the cluster cannot commit.
+pub fn run(options: &StatusOptions) -> Outcome {
+    let cluster = connect::cluster(&options.servers, &options.tls, "tercet status", ANSWER_TIMEOUT)?;
+    let rows = cluster.status_by_name()?;
+    let problems = find_problems(&rows);
+    let slowest = options.slowest.then(|| cluster.latency().map(|latency| latency.slowest));
+    if options.json {
+        let slowest = slowest.as_ref().map(|events| events.as_deref().ok());
+        output::print_json(&status_json(&rows, slowest))?;
+    } else {
+        let consumers = ConsumerSummary::new(&rows);
+        output::print_stdout(to_table(&rows, &problems))?;
+        if !problems.is_empty() {
+            let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
+            output::print_stdout(format_args!("\n{}\n", lines.join("\n")))?;
+        }
+        let lines =
+            [Vec::from_iter(describe_versions(&rows)), describe_services(&rows), consumers.to_lines()]
+                .concat();
+        if !lines.is_empty() {
+            output::print_stdout(format_args!("\n{}\n", lines.join("\n")))?;
+        }
+        match &slowest {
+            Some(Ok(events)) if events.is_empty() => {
+                output::print_stdout("\nslowest events: none in the last minute\n")?;
+            }
+            Some(Ok(events)) => {
+                output::print_stdout(format_args!("\n{}", output::table(&slowest::to_table(events))))?;
+            }
+            _ => {}
+        }
+    }
+    if let Some(Err(error)) = slowest {
+        output::print_stderr(format!("warning: the slowest events are unknown: {error}"));
+    }
+    check_can_commit(cluster, &rows)?;
+    if options.check_service {
+        require_service(&rows)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Checks that the cluster can commit: a majority of the voters confirms a leader, and a majority can write to disk.
+fn check_can_commit(mut cluster: Cluster, rows: &[Row]) -> Result<(), Failure> {
+    let answers: Vec<&NodeStatus> = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).collect();
+    let unavailable = |line: String| Err(Failure::new(UNAVAILABLE, line));
+    if answers.is_empty() {
+        return Err(no_answer(rows));
+    }
+    if answers.iter().all(|status| status.leader_id.is_none()) {
+        let disks = describe_refusals(answers.iter().copied());
+        let disks = if disks.is_empty() { disks } else { format!("{disks}; ") };
+        let playbook = Document("playbooks/no-leader.md");
+        let count = answers.len();
+        return unavailable(format!(
+            "no leader: {disks}{count} of {} nodes answered; see {playbook}",
+            rows.len()
+        ));
+    }
+    // One wrong address must not make the whole check fail.
+    let mut answers_in_order = rows.iter().map(|(_, answer)| answer);
+    cluster.servers.retain(|_| !matches!(answers_in_order.next(), Some(Err(Error::WrongCluster { .. }))));
+    if let Err(error) = cluster.last_offset() {
+        return unavailable(format!("the cluster cannot commit: {error}"));
+    }
+    // Nodes whose disk hangs, or whose last segment is full and whose log cannot grow.
+    let is_waiting = |status: &&&NodeStatus| {
+        counter(status, names::LOG_IS_WAITING) > 0
+            || (storage(status) == "ok" && write_problem(status).is_some())
+    };
+    let waiting: Vec<&NodeStatus> = answers.iter().filter(is_waiting).copied().collect();
+    if waiting.is_empty() {
+        return Ok(());
+    }
+    let members = cluster.members()?.members;
+    let accepts =
+        |voter: &&&Member| voter.is_connected && waiting.iter().all(|status| status.node_id != voter.node_id);
+    let voters: Vec<&Member> = members.iter().filter(|member| member.is_voter).collect();
+    if voters.iter().filter(accepts).count() > voters.len() / 2 {
+        return Ok(());
+    }
+    unavailable(format!("the cluster cannot commit: {}", describe_refusals(waiting.into_iter())))
+}
+
+/// For example `disk full on nodes 1, 2; too many open files on node 3`. Empty if all nodes can write.
+fn describe_refusals<'a>(nodes: impl Iterator<Item = &'a NodeStatus>) -> String {
+    list_nodes(nodes, write_problem)
+}
+
+/// Each text, and the nodes that have it.
+fn list_nodes<'a, 't>(
+    nodes: impl Iterator<Item = &'a NodeStatus>,
+    text_of: impl Fn(&'a NodeStatus) -> Option<&'t str>,
+) -> String {
+    let mut nodes_by_text: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for status in nodes {
+        if let Some(text) = text_of(status) {
+            nodes_by_text.entry(text).or_default().push(status.node_id.to_string());
+        }
+    }
+    let describe = |(text, nodes): (&&str, &Vec<String>)| {
+        let plural = if nodes.len() > 1 { "s" } else { "" };
+        format!("{text} on node{plural} {}", nodes.join(", "))
+    };
+    nodes_by_text.iter().map(describe).collect::<Vec<_>>().join("; ")
+}
+
+/// For example `versions: 0.2.0 on nodes 1, 3; 0.3.0 on node 2`. `None` if all nodes have the same.
+fn describe_versions(rows: &[Row]) -> Option<String> {
+    let nodes = || rows.iter().filter_map(|(_, row)| row.as_ref().ok());
+    let first = nodes().next()?;
+    let differ = nodes().any(|status| status.version != first.version);
+    differ.then(|| format!("versions: {}", list_nodes(nodes(), |status| Some(&status.version))))
+}
+
+const COLUMNS: [&str; 12] = [
+    "NODE",
+    "SERVER",
+    "ROLE",
+    "TERM",
+    "LEADER",
+    "COMMITTED",
+    "LAST",
+    "FLUSHED",
+    "OFFSETS",
+    "LOG CHECKSUM",
+    "UPTIME",
+    "NOTE",
+];
+
+/// A row for each server, with its problems in the last column.
+pub fn to_table(rows: &[Row], problems: &[Problem]) -> String {
+    let row = |(server, row): &Row| {
+        let mut cells = match row {
+            Ok(status) => to_cells(server, status),
+            Err(_) => {
+                let mut cells = vec!["?".to_owned(), server.clone(), "no answer".to_owned()];
+                cells.resize(COLUMNS.len() - 1, String::new());
+                cells
+            }
+        };
+        let own = problems.iter().filter(|problem| problem.server == *server);
+        cells.push(own.map(|problem| problem.note.as_str()).collect::<Vec<_>>().join("; "));
+        cells
+    };
+    let header = COLUMNS.map(str::to_owned).to_vec();
+    output::table(&std::iter::once(header).chain(rows.iter().map(row)).collect::<Vec<_>>())
+}
+
+fn to_cells(server: &str, status: &NodeStatus) -> Vec<String> {
+    let offsets = match (status.first_offset, status.last_offset) {
+        (Some(first), Some(last)) => format!("{first}-{last}"),
+        _ => "none".to_owned(),
+    };
+    vec![
+        status.node_id.to_string(),
+        server.to_owned(),
+        status.role.to_string(),
+        status.term.to_string(),
+        status.leader_id.map_or_else(|| "?".to_owned(), |leader| leader.to_string()),
+        status.commit_index.to_string(),
+        status.last_index.to_string(),
+        status.flushed_index.to_string(),
+        offsets,
+        format!("{}@{}", checksum_text(status.log_checksum), status.log_checksum_index),
+        crate::base::units::show_ns(status.uptime.as_nanos() as u64),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::describe_versions;
+    use crate::cli::health::problems::tests::status;
+    use crate::{NodeRole, NodeStatus};
+
+    #[test]
+    fn different_versions_are_listed() {
+        let describe = |versions: [&str; 3]| {
+            let row = |(id, version): (u16, &str)| {
+                (
+                    String::new(),
+                    Ok(NodeStatus { version: version.to_owned(), ..status(id, NodeRole::Follower, &[]) }),
+                )
+            };
+            describe_versions(&(1..).zip(versions).map(row).collect::<Vec<_>>())
+        };
+        assert_eq!(describe(["0.3.0"; 3]), None);
+        assert_eq!(
+            describe(["0.2.0", "0.3.0", "0.2.0"]).unwrap(),
+            "versions: 0.2.0 on nodes 1, 3; 0.3.0 on node 2"
+        );
+    }
+}

@@ -1,0 +1,91 @@
+//! `subscribe --confirm`: a program confirms each event with a line on stdin.
+
+use std::io::{self, Read};
+use std::time::{Duration, Instant};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::{ioctl_fionread, retry_on_intr};
+
+use super::explain_write_error;
+use super::source::Source;
+use crate::cli::terminal::exit::{FAILED, Failure};
+use crate::cli::terminal::interrupt::Interrupt;
+use crate::cli::terminal::output::{Stdin, is_broken_pipe, unread_bytes};
+
+/// A signal is noticed within this time.
+const WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+/// Between two stored positions, events are done for this many times as long as it takes to store one.
+const STORE_INTERVAL: u32 = 9;
+
+/// The lines on stdin.
+#[derive(Default)]
+pub struct Confirmations {
+    /// The offset of the printed event that has no line yet.
+    unconfirmed: Option<u64>,
+    /// When the position was stored last, and how long that took.
+    stored: Option<(Instant, Duration)>,
+}
+
+impl Confirmations {
+    /// The event at this offset is printed next. A line that is there before would confirm it too early, and each later one too.
+    pub fn expect(&mut self, offset: u64) -> Result<(), Failure> {
+        // Not every kind of file knows this.
+        if ioctl_fionread(io::stdin()).unwrap_or(0) > 0 {
+            return Err(explain_early_line(offset));
+        }
+        self.unconfirmed = Some(offset);
+        Ok(())
+    }
+
+    /// Waits for the line of the event that was `written`. False: no event was printed.
+    pub fn wait(&mut self, written: io::Result<()>, interrupt: &Interrupt) -> Result<bool, Failure> {
+        let Some(offset) = self.unconfirmed.take() else { return Ok(false) };
+        let end = |reason| {
+            let line = format!(
+                "{reason} before the event at offset {offset} was confirmed; the next start repeats it"
+            );
+            Failure::new(FAILED, line)
+        };
+        written.map_err(|error| match is_broken_pipe(&error) {
+            true => end("the reader of stdout has ended"),
+            false => explain_write_error(&error),
+        })?;
+        let (stdin, stdout) = (io::stdin(), io::stdout());
+        let mut byte = [0];
+        while byte != *b"\n" {
+            interrupt.check()?;
+            // Errors are always reported.
+            let mut polled = [PollFd::new(&stdin, PollFlags::IN), PollFd::new(&stdout, PollFlags::empty())];
+            retry_on_intr(|| poll(&mut polled, Some(&WAIT))).map_err(io::Error::from)?;
+            let [has_input, is_closed] = polled.map(|polled| !polled.revents().is_empty());
+            let read = if has_input { Stdin.read(&mut byte) } else { Ok(1) };
+            // A socket for both directions returns an error, because the event is unread.
+            if matches!(read, Ok(0)) || read.as_ref().is_err_and(is_broken_pipe) {
+                return Err(end("stdin has ended"));
+            }
+            read?;
+            // A program can end right after its last line.
+            if is_closed && !has_input {
+                return Err(end("the reader of stdout has ended"));
+            }
+        }
+        if unread_bytes()?.unwrap_or(0) > 0 { Err(explain_early_line(offset)) } else { Ok(true) }
+    }
+
+    /// The events before this offset are done. If another program has opened the consumer during a pause, this notices it.
+    pub fn store(&mut self, offset: u64, source: &mut Source) -> Result<(), Failure> {
+        source.finish_before(offset);
+        if self.stored.is_none_or(|(at, took)| at.elapsed() >= STORE_INTERVAL * took) {
+            let started = Instant::now();
+            source.store()?;
+            self.stored = Some((Instant::now(), started.elapsed()));
+        }
+        Ok(())
+    }
+}
+
+fn explain_early_line(offset: u64) -> Failure {
+    Failure::usage(format!(
+        "stdin had a line before the event at offset {offset} was read. Write one line after each event, and nothing else"
+    ))
+}

@@ -1,0 +1,406 @@
+//! `tercet subscribe`.
+
+mod confirm;
+mod source;
+mod start;
+
+use std::io::{self, BufWriter, Write};
+use std::process::ExitCode;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use clap::Args;
+
+use self::confirm::Confirmations;
+use self::source::Source;
+use self::start::wait_for_start;
+use crate::cli::args::connect::{self, TlsOptions};
+use crate::cli::events::end::find_end;
+use crate::cli::events::place::{Place, parse_end_time};
+use crate::cli::events::print::Printer;
+use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome, UNAVAILABLE};
+use crate::cli::terminal::interrupt::{GRACE, Interrupt};
+use crate::cli::terminal::output::{
+    Stdout, is_broken_pipe, is_stdout_remote, print_stderr, wait_until_stdout_closes,
+    wait_until_stdout_is_taken, was_stdout_closed,
+};
+use crate::client::EndTime;
+use crate::{Cluster, StartAt};
+
+#[derive(Args)]
+#[command(
+    after_help = "With --json, an event that is not UTF-8 has `body_base64` instead of `body`. `attributes` are pairs of a name and a \
+value; a value is {\"text\": …} or {\"base64\": …}.\n\n\
+With --consumer, an event is done when the reader has taken it from the pipe, or when it is written to a file.\n\
+The position is stored once a second, after 500 events, and at the end:\n\
+- If the reader ends early, as `head` does, the events since the stored position come again.\n\
+- A reader can take more events than it uses, and they may count as done. So a script that fails at an event can lose it. Use \
+--confirm, or --count to get only some events.\n\
+- After a full disk, events since the stored position come again. Before you continue in the same file, remove \
+its incomplete last line.\n\
+- The position also passes events of other topics. So another --topic does not bring back older events. For that, use \
+`tercet consumer reset`.\n\n\
+With --confirm, an event is done when your program has written a line to stdin. Any line confirms, so write one after each event, and \
+nothing else. If the program ends, the event comes again. Events with several lines need --json. In bash:\n\n  \
+coproc tercet subscribe --consumer mailer --confirm\n  \
+while IFS= read -r order <&3; do\n      \
+send_mail \"$order\" || exit\n      \
+echo >&4\n  \
+done 3<&\"${COPROC[0]}\" 4>&\"${COPROC[1]}\"\n  \
+wait $!"
+)]
+pub struct SubscribeOptions {
+    /// Client addresses, comma-separated. With one address, only that node is read
+    #[arg(long, env = "TERCET_SERVERS")]
+    pub servers: String,
+    #[command(flatten)]
+    pub tls: TlsOptions,
+    /// Where to start: earliest, latest (only new events), an offset, a program's position, or a time such as 2026-12-17T06:00:00Z,
+    /// -10m or @1797487200.
+    /// If the time is in the future, the command waits for it [default: earliest]
+    #[arg(long, allow_hyphen_values = true)]
+    pub from: Option<String>,
+    /// Fail if retention has deleted events from the time in --from on. Otherwise that is only a warning
+    #[arg(long, requires = "from")]
+    pub strict: bool,
+    /// Continue where the consumer with this name stopped, on whatever machine. The cluster stores its position. A new consumer
+    /// starts at --from. While another program uses the name, this one waits
+    #[arg(long, value_name = "NAME")]
+    pub consumer: Option<String>,
+    /// Divide the events with all programs that share this consumer. Events with the same attribute `key` keep their order.
+    /// Not with --until-end or another end: a worker can always get more partitions
+    #[arg(long, requires = "consumer", conflicts_with_all = ["until_end", "until_time", "until_offset"])]
+    pub share: bool,
+    /// After each event, wait for a line on stdin. Only then is the event done, and the next one printed
+    #[arg(long, requires = "consumer")]
+    pub confirm: bool,
+    /// Topic, or a prefix that ends in *. Repeat it for up to 32
+    #[arg(long, default_value = "*")]
+    pub topic: Vec<String>,
+    /// Stop after this many events
+    #[arg(long)]
+    pub count: Option<u64>,
+    /// Print the events that exist now, then stop
+    #[arg(long)]
+    pub until_end: bool,
+    /// Stop before the first event that was written at this time or later
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = parse_end_time, conflicts_with = "until_end")]
+    pub until_time: Option<SystemTime>,
+    /// Stop before the event with this offset. If it is in the future, wait for the events before it
+    #[arg(long, value_name = "OFFSET", value_parser = clap::value_parser!(u64).range(1..))]
+    pub until_offset: Option<u64>,
+    /// Print one JSON object per line
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// The longest time without a connection, or without progress towards `--until-end`.
+const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same until a note says why `--until-end` waits.
+const NOTE_AFTER: Duration = Duration::from_secs(2);
+/// The longest poll. Signals end it early.
+const WAIT: Duration = Duration::from_millis(500);
+/// The same with `--until-end`: the position can reach the end without another event.
+const END_WAIT: Duration = Duration::from_millis(20);
+/// Events to print before the next look at signals.
+const BURST: usize = 256;
+const STDOUT_BYTES: usize = 256 << 10;
+/// A reader that ends so soon after it has taken the last events may not have used them all.
+const SETTLE_TIME: Duration = Duration::from_millis(100);
+
+pub fn run(options: &SubscribeOptions) -> Outcome {
+    let from = Place::parse("--from", options.from.as_deref().unwrap_or("earliest"))?;
+    let cluster = connect::cluster(&options.servers, &options.tls, "tercet subscribe", NO_PROGRESS_TIMEOUT)?;
+    // The library would print it as a line of a log.
+    options
+        .topic
+        .iter()
+        .filter_map(|filter| crate::client::take_filter_warning(filter))
+        .for_each(crate::cli::terminal::output::print_stderr);
+    let interrupt = Interrupt::install(GRACE)?;
+    if options.count == Some(0) {
+        return Ok(ExitCode::SUCCESS);
+    }
+    if options.consumer.is_some() {
+        check_stdout(options.confirm)?;
+    }
+    // Before the subscription, because the end is the last event at the start of the command.
+    let end = if options.until_end { Some(find_end(&cluster)?) } else { None };
+    let end = end.map(|(end, note)| {
+        note.into_iter().for_each(print_stderr);
+        end
+    });
+    let from = match from {
+        Place::Time(time) => match wait_for_start(time, options, &cluster, &interrupt)? {
+            Some(start) => start,
+            None => return Ok(ExitCode::SUCCESS),
+        },
+        Place::At(_) => from.find(&cluster)?,
+    };
+    interrupt.check()?;
+    if let (StartAt::Offset(from), Some(end)) = (from, end)
+        && from > end + 1
+        && options.consumer.is_none()
+    {
+        print_stderr(explain_gap(from, end));
+    }
+    let mut source = Source::open(options, &cluster, from)?;
+    interrupt.add_waker(source.waker());
+    let waker = source.waker();
+    std::thread::spawn(move || {
+        wait_until_stdout_closes(None);
+        // If this fails, the next poll ends at its timeout.
+        let _ = waker.wake();
+    });
+    let mut output = Output {
+        out: BufWriter::with_capacity(STDOUT_BYTES, Stdout),
+        printer: if options.json { Printer::Json } else { Printer::Raw },
+        confirmations: options.confirm.then(Confirmations::default),
+        remaining: options.count,
+        end,
+        until_offset: options.until_offset.unwrap_or(u64::MAX),
+        failure: None,
+        last_progress: Instant::now(),
+        is_noted: false,
+        next_offset: 0,
+        end_time: options.until_time.map(EndTime::new),
+    };
+    let outcome = output.run(&cluster, &mut source, &interrupt);
+    if options.confirm {
+        // Exactly the confirmed events are done, whatever has ended.
+        source.finish_before(output.next_offset);
+        return outcome.and_then(|()| source.close(&interrupt)).map(|()| ExitCode::SUCCESS);
+    }
+    let written = output.finish(&mut source, &interrupt, SETTLE_TIME);
+    let Err(error) = written else {
+        return outcome.and_then(|()| source.close(&interrupt)).map(|()| ExitCode::SUCCESS);
+    };
+    // Dropping a consumer would store its position, but nobody may have read the last events.
+    std::mem::forget(source);
+    // The reader closed the pipe, as `| head` does.
+    if is_broken_pipe(&error) { Ok(ExitCode::SUCCESS) } else { Err(explain_write_error(&error)) }
+}
+
+fn explain_write_error(error: &io::Error) -> Failure {
+    Failure::new(FAILED, format!("cannot write to stdout: {error}"))
+}
+
+/// Refuses a stdout that doesn't show whether a reader has taken the events.
+fn check_stdout(is_confirmed: bool) -> Result<(), Failure> {
+    let problem = if was_stdout_closed() {
+        "stdout is closed, so the events would be lost; redirect it to a file or a pipe"
+    } else if !is_confirmed && is_stdout_remote()? {
+        "stdout is a network connection, which doesn't show whether its reader has the events; use --confirm, or a pipe"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(FAILED, problem))
+}
+
+/// Node.js and Python also end a line at a CR.
+fn has_several_lines(body: &[u8]) -> bool {
+    body.strip_suffix(b"\r").unwrap_or(body).iter().any(|byte| matches!(byte, b'\n' | b'\r'))
+}
+
+/// A program that reads ahead would confirm each of its lines, and so events that it has not handled.
+fn explain_several_lines(offset: u64) -> Failure {
+    Failure::usage(format!(
+        "the event at offset {offset} has several lines, which --confirm can't tell from several events; use --json"
+    ))
+}
+
+/// The log can end there, or the node doesn't know more yet.
+fn explain_gap(next: u64, end: u64) -> String {
+    format!(
+        "tercet: the next event to print is {next}, but the last one known to be committed is {end}; `tercet status` shows \
+         what each node knows"
+    )
+}
+
+/// Writes a subscription's events to stdout.
+struct Output {
+    out: BufWriter<Stdout>,
+    printer: Printer,
+    /// Each event is done when a line on stdin has confirmed it.
+    confirmations: Option<Confirmations>,
+    /// Events still to print.
+    remaining: Option<u64>,
+    /// The last offset to print.
+    end: Option<u64>,
+    /// The first one not to print. It can be in the future.
+    until_offset: u64,
+    /// The error of the last write to stdout.
+    failure: Option<io::Error>,
+    /// When the position last changed.
+    last_progress: Instant,
+    /// A note has said why there is no progress.
+    is_noted: bool,
+    /// Every event before it was printed, and confirmed if necessary, or doesn't match.
+    next_offset: u64,
+    end_time: Option<EndTime>,
+}
+
+impl Output {
+    /// Prints events until the count or the end is reached, a write fails, or a signal comes.
+    fn run(&mut self, cluster: &Cluster, source: &mut Source, interrupt: &Interrupt) -> Result<(), Failure> {
+        loop {
+            if let Some(time) = self.end_time.as_mut().filter(|_| self.end.is_none()) {
+                self.end = time.find_last(cluster)?;
+            }
+            if self.failure.is_some() || self.remaining == Some(0) || self.is_past_end(source.position()) {
+                return Ok(());
+            }
+            if interrupt.is_set() {
+                return Err(Failure::new(INTERRUPTED, "interrupted"));
+            }
+            if matches!(source, Source::Consumer(_)) {
+                // Only what the reader has taken can be done.
+                if let Err(error) = self.finish(source, interrupt, Duration::ZERO) {
+                    self.failure = Some(error);
+                    continue;
+                }
+            }
+            let position = source.position();
+            // Flushes the output before it waits for more events.
+            if !self.print_next(source, Duration::ZERO)? && source.position() == position {
+                if let Err(error) = self.out.flush() {
+                    self.failure = Some(error);
+                    continue;
+                }
+                if wait_until_stdout_closes(Some(Duration::ZERO)) {
+                    return Ok(());
+                }
+                let wait = if self.end.is_some() { END_WAIT } else { WAIT };
+                let until_asked = self.end_time.as_ref().filter(|_| self.end.is_none()).map(EndTime::pause);
+                self.print_next(source, until_asked.map_or(wait, |pause| pause.min(wait)))?;
+            }
+            self.confirm(source, interrupt)?;
+            if source.position() != position || position == 0 {
+                (self.last_progress, self.is_noted) = (Instant::now(), false);
+            } else if let Some(end) = self.end {
+                self.check_progress(end, source.last_offset().unwrap_or(0))?;
+            } else if let Some(end) = source.last_offset()
+                && position > end + 1
+                && self.last_progress.elapsed() > NOTE_AFTER
+                && !std::mem::replace(&mut self.is_noted, true)
+            {
+                print_stderr(explain_gap(position, end));
+            }
+        }
+    }
+
+    /// A node that was removed, or can't reach the leader, never gets to the end.
+    fn check_progress(&mut self, end: u64, committed: u64) -> Result<(), Failure> {
+        let waited = self.last_progress.elapsed();
+        let reason = format!(
+            "the node has committed offset {committed} of {end}; check with `tercet status` that it is a member and \
+             reaches the leader"
+        );
+        if waited > NO_PROGRESS_TIMEOUT {
+            return Err(Failure::new(
+                UNAVAILABLE,
+                format!("no progress within {NO_PROGRESS_TIMEOUT:?}: {reason}"),
+            ));
+        }
+        if waited > NOTE_AFTER && !self.is_noted {
+            self.is_noted = true;
+            print_stderr(format_args!("tercet: waiting: {reason}"));
+        }
+        Ok(())
+    }
+
+    /// Writes everything to stdout. Once the reader has taken it, a consumer's events are done.
+    fn finish(&mut self, source: &mut Source, interrupt: &Interrupt, settle: Duration) -> io::Result<()> {
+        match self.failure.take() {
+            Some(error) => return Err(error),
+            None => self.out.flush()?,
+        }
+        if let Source::Consumer(consumer) = source
+            && wait_until_stdout_is_taken(settle, || interrupt.is_set())?
+        {
+            consumer.finish_before(self.next_offset);
+        }
+        Ok(())
+    }
+
+    /// With `--confirm`, waits until the event that was printed last is done.
+    fn confirm(&mut self, source: &mut Source, interrupt: &Interrupt) -> Result<(), Failure> {
+        let Some(confirmations) = &mut self.confirmations else { return Ok(()) };
+        let written = self.failure.take().map_or_else(|| self.out.flush(), Err);
+        if confirmations.wait(written, interrupt)? {
+            self.next_offset += 1;
+            confirmations.store(self.next_offset, source)?;
+        }
+        Ok(())
+    }
+
+    fn is_past_end(&self, offset: u64) -> bool {
+        offset >= self.until_offset || self.end.is_some_and(|end| offset > end)
+    }
+
+    /// Prints the events that have arrived, or waits for one. False if there was none.
+    fn print_next(&mut self, source: &mut Source, wait: Duration) -> Result<bool, Failure> {
+        let mut wait = wait;
+        for printed in 0..BURST {
+            let Some(event) = source.next(wait)? else { return Ok(printed > 0) };
+            self.next_offset = event.offset;
+            let written = UNIX_EPOCH + Duration::from_nanos(event.written_unix_ns);
+            if self.end_time.as_ref().is_some_and(|end| end.is_before(written)) {
+                self.remaining = Some(0);
+            }
+            if self.remaining == Some(0) || self.is_past_end(event.offset) {
+                return Ok(true);
+            }
+            if let Some(confirmations) = &mut self.confirmations {
+                if self.printer == Printer::Raw && has_several_lines(event.body) {
+                    return Err(explain_several_lines(event.offset));
+                }
+                confirmations.expect(event.offset)?;
+            }
+            if let Err(error) = self.printer.print(&mut self.out, &event) {
+                self.failure = Some(error);
+                return Ok(true);
+            }
+            self.remaining = self.remaining.map(|remaining| remaining - 1);
+            if self.confirmations.is_some() {
+                return Ok(true);
+            }
+            self.next_offset += 1;
+            if self.remaining == Some(0) {
+                return Ok(true);
+            }
+            wait = Duration::ZERO;
+        }
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::BufWriter;
+    use std::time::Instant;
+
+    use super::{NO_PROGRESS_TIMEOUT, NOTE_AFTER, Output, Printer, Stdout};
+
+    #[test]
+    fn missing_progress_is_noted_before_it_is_an_error() {
+        let mut output = Output {
+            out: BufWriter::new(Stdout),
+            printer: Printer::Raw,
+            confirmations: None,
+            remaining: None,
+            end: Some(9),
+            until_offset: u64::MAX,
+            failure: None,
+            last_progress: Instant::now(),
+            is_noted: false,
+            next_offset: 0,
+            end_time: None,
+        };
+        output.last_progress -= 2 * NOTE_AFTER;
+        output.check_progress(9, 5).unwrap();
+        assert!(output.is_noted);
+        output.last_progress -= NO_PROGRESS_TIMEOUT;
+        let failure = output.check_progress(9, 5).unwrap_err();
+        assert!(failure.code == 3 && failure.line.contains("offset 5 of 9"), "{}", failure.line);
+    }
+}

@@ -1,0 +1,152 @@
+//! Errors as answers.
+
+use std::fmt::Display;
+use std::io::{self, Write};
+
+use serde_json::{Map, Value};
+
+use super::JSON;
+use crate::cli::terminal::exit::{Failure, UNAVAILABLE, USAGE};
+use crate::cli::terminal::json::to_json_line;
+use crate::http::{Exchange, Stream};
+use crate::{Error, ErrorKind};
+
+pub const TOO_LARGE: &str = "413 Content Too Large";
+pub const STOPS: &str = "tercet web is stopping";
+
+/// Why a request is not answered as its client wanted.
+#[derive(Debug)]
+pub enum WebError {
+    Answer {
+        /// Of HTTP.
+        status: &'static str,
+        /// The name of an [`ErrorKind`].
+        kind: String,
+        text: String,
+        /// More fields of the answer.
+        fields: Map<String, Value>,
+    },
+    /// A browser asks whether it may send the real request. The headers say so.
+    Preflight,
+    /// The connection has failed, so nobody gets an answer.
+    Connection(io::Error),
+}
+
+impl WebError {
+    pub fn new(status: &'static str, kind: &str, text: impl ToString) -> Self {
+        Self::Answer { status, kind: kind.to_owned(), text: text.to_string(), fields: Map::new() }
+    }
+
+    pub fn bad_input(text: impl ToString) -> Self {
+        Self::new("400 Bad Request", "BadInput", text)
+    }
+
+    pub fn forbidden(text: impl ToString) -> Self {
+        Self::new("403 Forbidden", "Refused", text)
+    }
+
+    pub fn unavailable(text: impl ToString) -> Self {
+        Self::new("503 Service Unavailable", "Unavailable", text)
+    }
+
+    pub fn limit_reached(text: impl ToString) -> Self {
+        Self::new("503 Service Unavailable", "LimitReached", text)
+    }
+
+    pub fn wrong_sequence(text: impl ToString) -> Self {
+        Self::new("409 Conflict", "Conflict", text)
+    }
+
+    /// Events were sent, but their acknowledgements are missing.
+    pub fn unconfirmed(reason: &impl Display) -> Self {
+        let advice = "Repeat the request only with the same Idempotency-Key, or producer and sequence; otherwise it can be stored twice";
+        let text = format!("it may be stored or not: {reason}. {advice}");
+        Self::new("504 Gateway Timeout", "NotAcknowledged", text)
+    }
+
+    pub fn with_field(mut self, name: &str, value: u64) -> Self {
+        if let Self::Answer { fields, .. } = &mut self {
+            fields.insert(name.to_owned(), value.into());
+        }
+        self
+    }
+
+    pub fn not_found(method: &str, path: &str) -> Self {
+        Self::new("404 Not Found", "NotFound", format!("there is no {method} {path}"))
+    }
+
+    pub fn answer(self, exchange: &mut Exchange) -> io::Result<()> {
+        match self {
+            Self::Connection(error) => Err(error),
+            Self::Preflight => exchange.answer("200 OK", JSON, b""),
+            Self::Answer { status, kind, text, fields } => {
+                exchange.answer(status, JSON, &to_line(&kind, &text, fields))
+            }
+        }
+    }
+
+    /// Ends an answer that has begun with an error as its last line. The connection closes, so the client sees that the answer is
+    /// incomplete.
+    pub fn end(self, stream: &mut Stream<'_>) -> Self {
+        let sent = match self {
+            Self::Answer { kind, text, fields, .. } => {
+                stream.write_all(&to_line(&kind, &text, fields)).and_then(|()| stream.flush())
+            }
+            Self::Preflight | Self::Connection(_) => Ok(()),
+        };
+        Self::Connection(sent.err().unwrap_or_else(|| io::ErrorKind::ConnectionAborted.into()))
+    }
+
+    /// Whether a repetition can succeed.
+    pub fn is_temporary(&self) -> bool {
+        matches!(self, Self::Answer { kind, .. } if kind == "Unavailable")
+    }
+}
+
+fn to_line(kind: &str, text: &str, mut fields: Map<String, Value>) -> Vec<u8> {
+    fields.insert("error".to_owned(), text.into());
+    fields.insert("kind".to_owned(), kind.into());
+    to_json_line(&fields.into())
+}
+
+impl From<Failure> for WebError {
+    fn from(failure: Failure) -> Self {
+        let kind = failure.kind.unwrap_or(match failure.code {
+            USAGE => ErrorKind::BadInput,
+            UNAVAILABLE => ErrorKind::Unavailable,
+            _ => ErrorKind::System,
+        });
+        Self::new(status(kind), &format!("{kind:?}"), failure.line)
+    }
+}
+
+impl From<io::Error> for WebError {
+    fn from(error: io::Error) -> Self {
+        Self::Connection(error)
+    }
+}
+
+impl From<Error> for WebError {
+    fn from(error: Error) -> Self {
+        let status = match error {
+            Error::Trimmed { .. } => "410 Gone",
+            Error::EventTooLarge { .. } => TOO_LARGE,
+            // No descriptor or memory is free at the moment.
+            Error::System { .. } => "503 Service Unavailable",
+            _ => status(error.kind()),
+        };
+        Self::new(status, &format!("{:?}", error.kind()), &error)
+    }
+}
+
+const fn status(kind: ErrorKind) -> &'static str {
+    match kind {
+        ErrorKind::Unavailable => "503 Service Unavailable",
+        ErrorKind::BadInput => "400 Bad Request",
+        ErrorKind::Refused => "403 Forbidden",
+        ErrorKind::PublisherEnded | ErrorKind::Conflict => "409 Conflict",
+        ErrorKind::NotFound => "404 Not Found",
+        ErrorKind::NotAcknowledged => "504 Gateway Timeout",
+        _ => "500 Internal Server Error",
+    }
+}

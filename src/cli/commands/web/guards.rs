@@ -1,0 +1,213 @@
+//! Decides who may use `tercet web`: programs, and pages that it trusts.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+use data_encoding::BASE64;
+
+use super::WebOptions;
+use super::error::WebError;
+use crate::cli::terminal::exit::Failure;
+use crate::http::{Exchange, Request};
+
+/// Pages of other origins may send these.
+const REQUEST_HEADERS: &str =
+    "Accept, Authorization, Cache-Control, Content-Encoding, Content-Type, Idempotency-Key, Last-Event-ID";
+
+pub struct Guards {
+    /// Pages that may use this port, as browsers write them.
+    origins: Vec<String>,
+    token: Option<String>,
+}
+
+impl Guards {
+    pub fn new(options: &WebOptions) -> Result<Self, Failure> {
+        let token = options.token_file.as_deref().map(read_token).transpose()?;
+        if token.is_none() {
+            check_listen(options.listen)?;
+        }
+        Ok(Self { origins: options.allow_origin.clone(), token })
+    }
+
+    /// Refuses requests of foreign pages, and of clients without the token.
+    pub fn check(&self, exchange: &mut Exchange) -> Result<(), WebError> {
+        let host = self.check_host(&exchange.request)?.to_owned();
+        let origin = exchange.request.header("origin").map(str::to_owned);
+        exchange.add_header("Vary", "Origin");
+        let allowed = origin.as_ref().filter(|origin| self.origins.iter().any(|allowed| allowed == *origin));
+        if let Some(origin) = allowed {
+            exchange.add_header("Access-Control-Allow-Origin", origin);
+            exchange.add_header("Access-Control-Allow-Credentials", "true");
+            exchange.exposes_headers = true;
+            if exchange.request.method == "OPTIONS" {
+                // A browser asks this without the token.
+                exchange.add_header("Access-Control-Allow-Methods", "GET, HEAD, POST");
+                exchange.add_header("Access-Control-Allow-Headers", REQUEST_HEADERS);
+                exchange.add_header("Access-Control-Max-Age", "600");
+                return Err(WebError::Preflight);
+            }
+        } else if !matches!(exchange.request.method.as_str(), "GET" | "HEAD") {
+            check_same_origin(&exchange.request, &host, origin.as_deref())?;
+        }
+        if self.has_token(&exchange.request) {
+            return Ok(());
+        }
+        exchange.add_header("WWW-Authenticate", "Basic realm=\"Tercet\", charset=\"UTF-8\"");
+        Err(WebError::new(
+            "401 Unauthorized",
+            "Refused",
+            "the token is missing or wrong; send it as Bearer or as the password of Basic",
+        ))
+    }
+
+    /// A foreign page can make its own host name point to this machine. Then the browser treats both as one, but still sends that name.
+    fn check_host<'a>(&self, request: &'a Request) -> Result<&'a str, WebError> {
+        let mut hosts = request.headers("host");
+        let host = match (hosts.next(), hosts.next()) {
+            (Some(host), None) => host,
+            // No browser sends this, but health checks do.
+            (None, _) if !request.is_http_1_1 => "localhost",
+            _ => return Err(WebError::bad_input("the request needs one Host header")),
+        };
+        let name = without_port(host);
+        let address = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
+        let is_allowed = |origin: &String| without_port(host_of(origin)).eq_ignore_ascii_case(name);
+        if address.parse::<IpAddr>().is_ok()
+            || name.eq_ignore_ascii_case("localhost")
+            || self.origins.iter().any(is_allowed)
+        {
+            return Ok(host);
+        }
+        let name = name.escape_debug();
+        Err(WebError::forbidden(format!(
+            "host '{name}' is not allowed; start tercet web with --allow-origin https://{name}"
+        )))
+    }
+
+    fn has_token(&self, request: &Request) -> bool {
+        let Some(token) = &self.token else { return true };
+        let Some((scheme, value)) = request.header("authorization").and_then(|value| value.split_once(' '))
+        else {
+            return false;
+        };
+        let value = value.trim();
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return is_equal(value.as_bytes(), token.as_bytes());
+        }
+        let decoded = BASE64.decode(value.as_bytes()).unwrap_or_default();
+        let password = decoded.iter().position(|byte| *byte == b':').map(|colon| &decoded[colon + 1..]);
+        scheme.eq_ignore_ascii_case("basic")
+            && password.is_some_and(|password| is_equal(password, token.as_bytes()))
+    }
+}
+
+/// A browser sends changes for any page. These headers say for which one.
+fn check_same_origin(request: &Request, host: &str, origin: Option<&str>) -> Result<(), WebError> {
+    let is_same = match (request.header("sec-fetch-site"), origin) {
+        (Some(site), _) => matches!(site, "same-origin" | "none"),
+        (None, Some(origin)) => host_of(origin).eq_ignore_ascii_case(host),
+        // No browser.
+        (None, None) => true,
+    };
+    if is_same {
+        return Ok(());
+    }
+    let origin = origin.unwrap_or("another page").escape_debug();
+    Err(WebError::forbidden(format!(
+        "{origin} may not change anything here; to trust it, start tercet web with --allow-origin"
+    )))
+}
+
+/// `https://a:1` → `a:1`.
+fn host_of(origin: &str) -> &str {
+    origin.split_once("://").map_or("", |(_, host)| host)
+}
+
+fn without_port(host: &str) -> &str {
+    match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        _ => host,
+    }
+}
+
+/// The time doesn't depend on where the first difference is.
+fn is_equal(given: &[u8], token: &[u8]) -> bool {
+    let differences = given.iter().zip(token).fold(0, |differences, (a, b)| differences | (a ^ b));
+    given.len() == token.len() && std::hint::black_box(differences) == 0
+}
+
+fn check_listen(listen: SocketAddr) -> Result<(), Failure> {
+    if listen.ip().to_canonical().is_loopback() {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "other machines can reach {listen}; add --token-file, or listen on 127.0.0.1"
+    )))
+}
+
+fn read_token(path: &Path) -> Result<String, Failure> {
+    let name = path.display();
+    let text = std::fs::read_to_string(path)
+        .map_err(|error| Failure::usage(format!("cannot read the token in {name}: {error}")))?;
+    let token = text.trim_end();
+    if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(Failure::usage(format!(
+            "{name} needs one line with the token: letters, digits and signs"
+        )));
+    }
+    Ok(token.to_owned())
+}
+
+/// The value of `--allow-origin`, as browsers write it.
+pub fn parse_origin(text: &str) -> Result<String, String> {
+    let origin = text.trim_end_matches('/').to_ascii_lowercase();
+    let is_host = |host: &str| {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_[]:".contains(&byte);
+        !without_port(host).is_empty() && host.bytes().all(is_allowed)
+    };
+    match origin.split_once("://") {
+        Some((scheme @ ("http" | "https"), host)) if is_host(host) => {
+            // A browser leaves out the default port.
+            let port = if scheme == "http" { ":80" } else { ":443" };
+            Ok(origin.strip_suffix(port).unwrap_or(&origin).to_owned())
+        }
+        _ => Err("use the beginning of a page's address, as in https://log.example.com".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{is_equal, parse_origin, without_port};
+
+    #[test]
+    fn origins_are_written_as_browsers_do() {
+        for (text, origin) in [
+            ("https://Log.Example.com/", "https://log.example.com"),
+            ("https://log.example.com:443", "https://log.example.com"),
+            ("http://log.example.com:443", "http://log.example.com:443"),
+            ("http://[::1]:80", "http://[::1]"),
+        ] {
+            assert_eq!(parse_origin(text).unwrap(), origin);
+        }
+        for bad in
+            ["", "*", "log.example.com", "ftp://a", "https://", "https://:443", "https://a/b", "https://a b"]
+        {
+            assert!(parse_origin(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn port_is_no_part_of_a_host() {
+        for (host, name) in [("a:1", "a"), ("a", "a"), ("[::1]:80", "[::1]"), ("[::1]", "[::1]")] {
+            assert_eq!(without_port(host), name);
+        }
+    }
+
+    #[test]
+    fn only_the_whole_token_is_equal() {
+        assert!(is_equal(b"abc", b"abc"));
+        for given in ["", "ab", "abd", "abcd"] {
+            assert!(!is_equal(given.as_bytes(), b"abc"), "{given}");
+        }
+    }
+}

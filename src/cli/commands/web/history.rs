@@ -1,0 +1,126 @@
+//! The last hour of the cluster, for `GET /v1/history`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use crate::cli::health::Row;
+use crate::cli::health::problems::Problem;
+use crate::cli::health::sample::History;
+
+/// An hour, with a sample each second.
+const SAMPLES_MAX: usize = 3_600;
+const CHANGES_MAX: usize = 1_000;
+
+/// Samples and changes with their Unix times in milliseconds. The newest are last.
+#[derive(Default)]
+pub struct Record {
+    samples: VecDeque<(u64, Value)>,
+    role_changes: VecDeque<(u64, Value)>,
+    /// A problem that comes and goes must not push a failover out.
+    problem_changes: VecDeque<(u64, Value)>,
+    /// By server.
+    nodes: BTreeMap<String, NodeState>,
+    problems: Vec<Problem>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct NodeState {
+    /// Stays known while the node does not answer.
+    node_id: Option<u16>,
+    /// `None`: it does not answer.
+    role: Option<&'static str>,
+    /// Of a leader.
+    term: Option<u64>,
+}
+
+impl Record {
+    /// Adds what `history` has got last.
+    pub fn add(&mut self, history: &History) {
+        let Some(sample) = &history.last else { return };
+        let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let change = &history.change;
+        let total = change.stages.as_ref().map(|stages| stages.total()).filter(|total| total.count > 0);
+        let us = |ns: u64| ns as f64 / 1e3;
+        let point = json!({
+            "time_unix_ms": time,
+            "events_per_s": change.events_per_s.round(),
+            "bytes_per_s": change.bytes_per_s.round(),
+            "p50_us": total.map(|total| us(total.p50_ns)),
+            "p99_us": total.map(|total| us(total.p99_ns)),
+        });
+        // The first sample has nothing to compare with.
+        if !history.rates.is_empty() {
+            push(&mut self.samples, SAMPLES_MAX, time, point);
+        }
+        sample.rows.iter().for_each(|row| self.compare_node(time, row));
+        // A node that does not answer has changed its role.
+        let answers =
+            |problem: &&Problem| self.nodes.get(&problem.server).is_some_and(|node| node.role.is_some());
+        let problems: Vec<Problem> = history.problems.iter().filter(answers).cloned().collect();
+        for (now, before, kind) in
+            [(&problems, &self.problems, "problem"), (&self.problems, &problems, "solved")]
+        {
+            for problem in now.iter().filter(|problem| !before.iter().any(|other| is_same(problem, other))) {
+                let mut change = problem.to_json();
+                change["time_unix_ms"] = time.into();
+                change["kind"] = kind.into();
+                push(&mut self.problem_changes, CHANGES_MAX, time, change);
+            }
+        }
+        self.problems = problems;
+    }
+
+    fn compare_node(&mut self, time: u64, (server, answer): &Row) {
+        let old = self.nodes.get(server);
+        let new = match answer {
+            Ok(status) => {
+                let role = status.role.as_str();
+                let term = (role == "leader").then_some(status.term);
+                NodeState { node_id: Some(status.node_id), role: Some(role), term }
+            }
+            Err(_) => NodeState { node_id: old.and_then(|old| old.node_id), role: None, term: None },
+        };
+        if old == Some(&new) {
+            return;
+        }
+        let change = json!({
+            "time_unix_ms": time,
+            "kind": "role",
+            "server": server,
+            "node_id": new.node_id,
+            "role": new.role,
+            "term": new.term,
+            "error": answer.as_ref().err().map(ToString::to_string),
+        });
+        push(&mut self.role_changes, CHANGES_MAX, time, change);
+        self.nodes.insert(server.clone(), new);
+    }
+
+    /// Everything after this time.
+    pub fn to_json(&self, since: u64) -> Value {
+        let after = |list: &VecDeque<(u64, Value)>| {
+            let start = list.partition_point(|(time, _)| *time <= since);
+            list.range(start..).map(|(_, value)| value.clone()).collect::<Vec<Value>>()
+        };
+        let mut changes = [after(&self.role_changes), after(&self.problem_changes)].concat();
+        changes.sort_by_key(|change| change["time_unix_ms"].as_u64());
+        json!({ "samples": after(&self.samples), "changes": changes })
+    }
+}
+
+fn push(list: &mut VecDeque<(u64, Value)>, limit: usize, time: u64, value: Value) {
+    if list.len() >= limit {
+        list.pop_front();
+    }
+    // The system's clock can go back.
+    let time = list.back().map_or(time, |(last, _)| time.max(*last));
+    list.push_back((time, value));
+}
+
+/// Texts contain numbers that change all the time, such as the free space of a disk.
+fn is_same(problem: &Problem, other: &Problem) -> bool {
+    let words = |problem: &Problem| problem.note.replace(|c: char| c.is_ascii_digit(), "");
+    problem.server == other.server && words(problem) == words(other)
+}

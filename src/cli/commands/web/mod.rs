@@ -1,0 +1,236 @@
+//! `tercet web`: a page for people, and HTTP for programs.
+
+mod error;
+mod guards;
+mod history;
+mod overview;
+mod parameters;
+mod publish;
+mod publishers;
+mod query;
+mod read;
+mod search;
+mod selection;
+mod source;
+mod topics;
+mod upload;
+
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde_json::Value;
+
+use self::error::WebError;
+use self::guards::{Guards, parse_origin};
+use self::overview::{Overview, Shared};
+use self::parameters::Parameters;
+use self::publish::publish;
+use self::publishers::Publishers;
+use self::query::{Queries, find_service};
+use self::read::{Streams, read};
+use self::topics::Topics;
+use crate::cli::args::connect::{self, TlsOptions};
+use crate::cli::events::retry::retry;
+use crate::cli::health::{ANSWER_TIMEOUT, lists};
+use crate::cli::terminal::exit::{Failure, Outcome};
+use crate::cli::terminal::interrupt::{Interrupt, exit_at_second, node_signals};
+use crate::cli::terminal::json::to_json_line;
+use crate::cli::terminal::output::print_stderr;
+use crate::http::{Exchange, HttpServer, Limits, decode_path};
+
+#[derive(Args)]
+#[command(
+    after_help = "All users have the permissions of --tls-cert. For users with other permissions, start another `tercet web`.\n\
+It serves no TLS. For other machines, put a proxy with TLS in front of it, and name the proxy's address with --allow-origin."
+)]
+pub struct WebOptions {
+    /// Client addresses of the nodes, comma-separated
+    #[arg(long, env = "TERCET_SERVERS")]
+    pub servers: String,
+    #[command(flatten)]
+    pub tls: TlsOptions,
+    /// Address for browsers and programs. If other machines can reach it, it needs --token-file
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8080")]
+    pub listen: SocketAddr,
+    /// Also accept events
+    #[arg(long)]
+    pub allow_publish: bool,
+    /// Accept requests of the pages at this address, such as https://log.example.com. Can be repeated
+    #[arg(long, value_name = "URL", value_parser = parse_origin)]
+    pub allow_origin: Vec<String>,
+    /// File with a token that each client must send, as `Authorization: Bearer TOKEN`. Browsers ask for it as a password
+    #[arg(long, value_name = "FILE")]
+    pub token_file: Option<PathBuf>,
+}
+
+const LIMITS: Limits = Limits {
+    connections_max: 256,
+    // Browsers send the cookies of all programs on a machine to each of them.
+    head_bytes_max: 64 << 10,
+    timeout: Duration::from_secs(30),
+    idle_timeout: Some(Duration::from_secs(60)),
+};
+/// How long the cluster can be without a leader before a request fails.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Requests that are not answered so long after a signal are given up.
+const STOP_TIMEOUT: Duration = Duration::from_secs(4);
+/// Requests with lines and answers with events end so long after it, and can still say how far they are.
+const LINES_STOP_TIMEOUT: Duration = Duration::from_secs(3);
+const NO_NAME: &str = "add name, the name of the consumer";
+const JSON: &str = "application/json";
+/// Events contain what anybody has published, so nothing of them may run.
+const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+                               frame-ancestors 'none'; require-trusted-types-for 'script'";
+
+const SCRIPT: &str = concat!(
+    include_str!("page/base.js"),
+    include_str!("page/overview.js"),
+    include_str!("page/lists.js"),
+    include_str!("page/events.js"),
+    include_str!("page/views.js"),
+);
+/// The files of the page: path, type and content.
+const PAGE: [(&str, &str, &str); 3] = [
+    ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
+    ("/page.css", "text/css; charset=utf-8", include_str!("page/page.css")),
+    ("/page.js", "text/javascript; charset=utf-8", SCRIPT),
+];
+
+struct Web {
+    guards: Guards,
+    overview: Arc<Overview>,
+    /// Without `--allow-publish`, nobody uses them.
+    publishers: Publishers,
+    allows_publish: bool,
+    consumers: Shared,
+    producers: Shared,
+    topics: Topics,
+    queries: Queries,
+    streams: Arc<Streams>,
+}
+
+pub fn run(options: &WebOptions) -> Outcome {
+    let guards = Guards::new(options)?;
+    let cluster = |timeout| connect::cluster(&options.servers, &options.tls, "tercet web", timeout);
+    let mut signals = node_signals()?;
+    let interrupt = Interrupt::default();
+    let streams = Arc::new(Streams::new(interrupt.clone()));
+    let web = Web {
+        guards,
+        overview: Overview::start(cluster(ANSWER_TIMEOUT)?),
+        publishers: Publishers::new(cluster(TIMEOUT)?, interrupt.clone()),
+        allows_publish: options.allow_publish,
+        consumers: Shared::new(|cluster| Ok(lists::consumers_json(&cluster.consumers()?))),
+        producers: Shared::new(|cluster| Ok(lists::producers_json(&cluster.producers()?))),
+        topics: Topics::default(),
+        queries: Queries::default(),
+        streams: Arc::clone(&streams),
+    };
+    let server = HttpServer::start(options.listen, LIMITS, move |exchange| web.serve(exchange));
+    let server = server.map_err(Failure::usage)?;
+    let mode = if options.allow_publish { "" } else { " (read-only; --allow-publish also accepts events)" };
+    print_stderr(format_args!("web is ready: http://{}{mode}", options.listen));
+    signals.forever().next();
+    exit_at_second(signals);
+    streams.stop();
+    std::thread::spawn(move || {
+        std::thread::sleep(LINES_STOP_TIMEOUT);
+        interrupt.set();
+    });
+    server.finish(Instant::now() + STOP_TIMEOUT);
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Web {
+    fn serve(&self, exchange: &mut Exchange) -> io::Result<()> {
+        exchange.add_header("Content-Security-Policy", SECURITY_POLICY);
+        exchange.add_header("X-Content-Type-Options", "nosniff");
+        exchange.add_header("Cross-Origin-Resource-Policy", "same-origin");
+        exchange.add_header("Referrer-Policy", "no-referrer");
+        exchange.add_header("Cache-Control", "no-store");
+        let answered = self.guards.check(exchange).and_then(|()| self.route(exchange));
+        answered.or_else(|error| error.answer(exchange))
+    }
+
+    fn route(&self, exchange: &mut Exchange) -> Result<(), WebError> {
+        let (method, path) = (exchange.request.method.clone(), exchange.request.path.clone());
+        let page = PAGE.iter().find(|(name, ..)| *name == path);
+        let methods: &[&str] = match path.as_str() {
+            "/v1/status" | "/v1/history" | "/v1/consumers" | "/v1/consumers/show" | "/v1/producers"
+            | "/v1/topics" => &["GET", "HEAD"],
+            "/v1/events" => &["GET", "HEAD", "POST"],
+            "/v1/consumers/retry" => &["POST"],
+            _ if find_service(&path).is_some() => &["POST"],
+            _ if page.is_some() => &["GET", "HEAD"],
+            _ => return Err(WebError::not_found(&method, &path)),
+        };
+        if !methods.contains(&method.as_str()) {
+            let methods = methods.join(", ");
+            exchange.add_header("Allow", &methods);
+            return Err(WebError::new("405 Method Not Allowed", "BadInput", format!("use {methods}")));
+        }
+        if let Some((_, kind, content)) = page {
+            return Ok(exchange.answer("200 OK", kind, content.as_bytes())?);
+        }
+        let parameters = Parameters::of(&exchange.request)?;
+        if let Some(name) = find_service(&path) {
+            let name = decode_path(name).map_err(WebError::bad_input)?;
+            return self.queries.answer(exchange, name, parameters, &self.publishers);
+        }
+        let answer = match path.as_str() {
+            _ if method == "POST" => self.change(exchange, parameters)?,
+            "/v1/events" => {
+                return read(exchange, parameters, &self.publishers.cluster, &self.streams);
+            }
+            "/v1/topics" => self.topics.list(parameters, &self.publishers.cluster)?,
+            "/v1/consumers/show" => self.show_consumer(parameters)?,
+            path => self.show(path, parameters)?,
+        };
+        Ok(exchange.answer("200 OK", JSON, &to_json_line(&answer))?)
+    }
+
+    fn show(&self, path: &str, mut parameters: Parameters) -> Result<Value, WebError> {
+        let since = if path == "/v1/history" { parameters.take_number("since")? } else { None };
+        parameters.finish()?;
+        match path {
+            "/v1/status" => {
+                let mut status = self.overview.status()?;
+                status["allows_publish"] = self.allows_publish.into();
+                Ok(status)
+            }
+            "/v1/history" => Ok(self.overview.history(since.unwrap_or(0))),
+            "/v1/consumers" => self.consumers.get(&self.publishers.cluster),
+            _ => self.producers.get(&self.publishers.cluster),
+        }
+    }
+
+    fn show_consumer(&self, mut parameters: Parameters) -> Result<Value, WebError> {
+        let (name, cluster) = (parameters.take("name"), &self.publishers.cluster);
+        parameters.finish()?;
+        let name = name.ok_or_else(|| WebError::bad_input(NO_NAME))?;
+        Ok(lists::consumer_with_workers_json(
+            &cluster.consumer_status(&name)?,
+            &cluster.consumer_workers(&name)?,
+        ))
+    }
+
+    fn change(&self, exchange: &mut Exchange, mut parameters: Parameters) -> Result<Value, WebError> {
+        if !self.allows_publish {
+            return Err(WebError::forbidden("this tercet web is read-only; start it with --allow-publish"));
+        }
+        if exchange.request.path == "/v1/events" {
+            return publish(exchange, parameters, &self.publishers);
+        }
+        let (name, offset) = (parameters.take("name"), parameters.take_number("offset")?);
+        parameters.finish()?;
+        let name = name.ok_or_else(|| WebError::bad_input(NO_NAME))?;
+        Ok(retry(&self.publishers.cluster, &name, offset)?.to_json(&name))
+    }
+}
+
+pub const LINES: &str = "application/x-ndjson; charset=utf-8";

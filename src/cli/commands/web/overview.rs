@@ -1,0 +1,91 @@
+//! The state of the cluster, for the page. One thread asks the nodes, however many pages are open.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use serde_json::Value;
+
+use super::error::WebError;
+use super::history::Record;
+use crate::cli::health::report::status_json;
+use crate::cli::health::sample::{History, Sample};
+use crate::{Cluster, Error};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Longer than the nodes have for their first answer.
+const FIRST_SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Pages that ask within this time get the same answer. The page asks so often, so many cause no more requests than one.
+pub const SHARED_FOR: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub struct Overview {
+    state: Mutex<(History, Record)>,
+    has_sample: Condvar,
+}
+
+/// A question to the leader that many pages ask.
+pub struct Shared {
+    ask: fn(&Cluster) -> Result<Value, Error>,
+    last: Mutex<Option<(Instant, Result<Value, Error>)>>,
+}
+
+impl Shared {
+    pub fn new(ask: fn(&Cluster) -> Result<Value, Error>) -> Self {
+        Self { ask, last: Mutex::default() }
+    }
+
+    pub fn get(&self, cluster: &Cluster) -> Result<Value, WebError> {
+        let mut last = self.last.lock();
+        let (_, answer) = match last.take().filter(|(at, _)| at.elapsed() < SHARED_FOR) {
+            Some(recent) => last.insert(recent),
+            None => {
+                let answer = (self.ask)(cluster);
+                last.insert((Instant::now(), answer))
+            }
+        };
+        Ok(answer.clone()?)
+    }
+}
+
+impl Overview {
+    pub fn start(cluster: Cluster) -> Arc<Self> {
+        let overview = Arc::new(Self::default());
+        let own = Arc::clone(&overview);
+        std::thread::spawn(move || {
+            loop {
+                match Sample::take(&cluster) {
+                    Ok(sample) => own.add(sample),
+                    Err(error) => tracing::warn!("cannot ask the nodes: {error}"),
+                }
+                std::thread::sleep(INTERVAL);
+            }
+        });
+        overview
+    }
+
+    fn add(&self, sample: Sample) {
+        let (history, record) = &mut *self.state.lock();
+        history.add(sample);
+        record.add(history);
+        self.has_sample.notify_all();
+    }
+
+    /// The output of `tercet status --json --slowest`.
+    pub fn status(&self) -> Result<Value, WebError> {
+        let mut state = self.state.lock();
+        if state.0.last.is_none() {
+            self.has_sample.wait_for(&mut state, FIRST_SAMPLE_TIMEOUT);
+        }
+        let Some(sample) = &state.0.last else {
+            return Err(WebError::unavailable("the nodes were not asked yet"));
+        };
+        Ok(status_json(&sample.rows, Some(sample.slowest())))
+    }
+
+    /// The part of the last hour after this Unix time in milliseconds.
+    pub fn history(&self, since: u64) -> Value {
+        self.state.lock().1.to_json(since)
+    }
+}

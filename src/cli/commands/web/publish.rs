@@ -1,0 +1,251 @@
+//! `POST /v1/events`: publishes the body, or each of its lines.
+
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::time::Instant;
+
+use indicatif::ProgressBar;
+use serde_json::Value;
+
+use super::error::{STOPS, TOO_LARGE, WebError};
+use super::parameters::Parameters;
+use super::publishers::{Named, Publishers};
+use super::source::{OTHER_EVENT, Source, explain_known_key};
+use super::upload::{Lines, check_encoding, read_body};
+use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
+use crate::cli::events::ack_log::AckLog;
+use crate::cli::events::duplicates::Duplicates;
+use crate::cli::events::engine::{Engine, Job, Stop};
+use crate::cli::events::event::{Fields, KEY_BYTES_MAX, id_prefix};
+use crate::cli::events::input::{Input, InputEnd, Rules};
+use crate::cli::events::tally::Tally;
+use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, validate_topic};
+use crate::http::{Body, Exchange};
+use crate::{Ack, Error, Event, Publisher};
+
+/// A name is a path, and each of its parts needs space on the stack.
+const FIELD_BYTES_MAX: usize = 255;
+
+/// The parameters of a request.
+struct Options {
+    /// Empty: each line has its own.
+    topic: String,
+    source: Option<Source>,
+    has_lines: bool,
+    /// For lines, these are the names of fields.
+    key: Option<String>,
+    id: Option<String>,
+    keeps_first: bool,
+}
+
+impl Options {
+    fn parse(mut parameters: Parameters) -> Result<Self, WebError> {
+        let (topic, source) = (parameters.take("topic").unwrap_or_default(), Source::take(&mut parameters)?);
+        let has_lines = parameters.take_flag("lines")? || topic.is_empty();
+        let (key, id) = (parameters.take("key"), parameters.take("id"));
+        let keeps_first = has_lines && parameters.take_flag("keep_first")?;
+        parameters.finish()?;
+        if !topic.is_empty() {
+            validate_topic(&topic).map_err(|rule| {
+                WebError::bad_input(format!("bad topic '{}': {rule}", topic.escape_debug()))
+            })?;
+        }
+        if !has_lines && id.is_some() {
+            return Err(WebError::bad_input(
+                "id names a field, and needs lines=true; for one event, send the header Idempotency-Key",
+            ));
+        }
+        let limit = if has_lines { FIELD_BYTES_MAX } else { KEY_BYTES_MAX };
+        for (name, value) in [("key", &key), ("id", &id)] {
+            if value.as_ref().is_some_and(|value| !(1..=limit).contains(&value.len())) {
+                return Err(WebError::bad_input(format!("bad {name}: use 1 to {limit} bytes")));
+            }
+        }
+        Ok(Self { topic, source, has_lines, key, id, keeps_first })
+    }
+}
+
+/// The answer has the fields of `tercet publish --json`, and comes when all events are durable.
+pub fn publish(
+    exchange: &mut Exchange,
+    parameters: Parameters,
+    publishers: &Publishers,
+) -> Result<Value, WebError> {
+    let options = Options::parse(parameters)?;
+    check_encoding(exchange)?;
+    let tally = match (options.has_lines, find_id(exchange, publishers)?) {
+        (true, Some(_)) => {
+            return Err(WebError::bad_input(
+                "Idempotency-Key is for one event; for lines, remove it, and use the parameter id, or producer and sequence",
+            ));
+        }
+        (true, None) => {
+            // Without a length, a program can publish its lines whenever it has some.
+            if exchange.request.header("content-length").is_none() {
+                exchange.body().set_timeout(None)?;
+            }
+            publish_lines(exchange.body(), &options, publishers)?
+        }
+        (false, id) => {
+            let (body, _share) = read_body(exchange, &publishers.budget, "event", EVENT_BODY_BYTES_MAX)?;
+            publish_one(&body, id.as_deref(), &options, publishers)?
+        }
+    };
+    let mut answer = tally.to_json();
+    answer["complete"] = true.into();
+    if let Some(warning) = &tally.warning {
+        answer["warning"] = warning.trim_start_matches("warning: ").into();
+    }
+    Ok(answer)
+}
+
+fn publish_one(
+    body: &[u8],
+    id: Option<&str>,
+    options: &Options,
+    publishers: &Publishers,
+) -> Result<Tally, WebError> {
+    let attributes = [(KEY_ATTRIBUTE, options.key.as_deref()), (ID_ATTRIBUTE, id)].into_iter();
+    let attributes = Vec::from_iter(attributes.filter_map(|(name, value)| Some((name, value?.as_bytes()))));
+    let event = Event::new(&options.topic, body).with_attributes(&attributes);
+    let (mut tally, started) = (Tally::default(), Instant::now());
+    let (ack, warning) = match &options.source {
+        Some(source) => publishers.publish_named(source, event)?,
+        None => (publishers.publish(event)?, None),
+    };
+    tally.warning = match (&options.source, ack.offset) {
+        _ if !ack.is_duplicate || id.is_none() => warning,
+        (Some(source), None) if warning.is_some() => return Err(source.explain_unknown_key()),
+        _ => compare_by_id(&event, &ack, publishers)?.or(warning),
+    };
+    tally.record_sent(started);
+    tally.record_ack(&ack, Instant::now());
+    Ok(tally)
+}
+
+/// The id from the header `Idempotency-Key`, whose value may have quotes.
+fn find_id(exchange: &Exchange, publishers: &Publishers) -> Result<Option<String>, WebError> {
+    let mut keys = exchange.request.headers("idempotency-key");
+    let Some(key) = keys.next() else { return Ok(None) };
+    let key = key.strip_prefix('"').and_then(|key| key.strip_suffix('"')).unwrap_or(key);
+    let prefix = id_prefix(&publishers.cluster);
+    let bytes_max = ID_BYTES_MAX.saturating_sub(prefix.len());
+    if keys.next().is_some() || !(1..=bytes_max).contains(&key.len()) {
+        return Err(WebError::bad_input(format!(
+            "bad Idempotency-Key: send one, with 1 to {bytes_max} bytes"
+        )));
+    }
+    // The parser has replaced invalid bytes, so different keys could look the same.
+    if key.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(WebError::bad_input("bad Idempotency-Key: it is not UTF-8; use ASCII"));
+    }
+    Ok(Some(prefix + key))
+}
+
+/// If the stored event can't be read, the id alone decides.
+fn compare_by_id(event: &Event<'_>, ack: &Ack, publishers: &Publishers) -> Result<Option<String>, WebError> {
+    let mut duplicates = Duplicates::new(publishers.cluster.clone(), event.topic, "", (ack.sequence, 1));
+    duplicates.record_sent(ack.sequence, event);
+    duplicates.record_ack(ack);
+    duplicates.compare(true).map_err(|difference| explain_known_key(&difference))
+}
+
+/// Sends the lines while the rest arrives.
+fn publish_lines(body: Body, options: &Options, publishers: &Publishers) -> Result<Tally, WebError> {
+    let Some(source) = &options.source else {
+        let mut publisher = publishers.cluster.anonymous_publisher()?;
+        // The engine polls all the time, so the publisher needs no thread.
+        publisher.as_fd();
+        let outcome = run_engine(body, options, 1, &mut publisher, publishers);
+        publisher.abandon();
+        return outcome;
+    };
+    let slot = publishers.slot(&source.name);
+    let mut slot = slot.lock(&source.name)?;
+    // A new one knows what the cluster has. Lines can't be repeated here.
+    slot.take().into_iter().for_each(Named::abandon);
+    let mut named = Named::open(&publishers.cluster, &source.name)?;
+    if source.sequence > named.next {
+        let error = source.explain_gap(named.next);
+        *slot = Some(named);
+        return Err(error);
+    }
+    let outcome = run_engine(body, options, named.next, &mut named.publisher, publishers);
+    named.next = named.next.max(named.publisher.next_sequence());
+    match &outcome {
+        Ok(_) => *slot = Some(named),
+        Err(_) => named.abandon(),
+    }
+    outcome
+}
+
+/// `next` is the first sequence that the cluster lacks.
+fn run_engine(
+    body: Body,
+    options: &Options,
+    next: u64,
+    publisher: &mut Publisher,
+    publishers: &Publishers,
+) -> Result<Tally, WebError> {
+    let (topic, source) = (options.topic.as_str(), options.source.as_ref());
+    let (producer, first_sequence) = (source.map(|it| it.name.as_str()), source.map_or(1, |it| it.sequence));
+    publisher.set_next_sequence(first_sequence);
+    let waker = publisher.waker();
+    let wake = move || {
+        // If this fails, the next poll finds the lines.
+        let _ = waker.wake();
+    };
+    let rules = Rules { is_json: topic.is_empty(), ..Rules::default() };
+    let (lines, mut shares) = Lines::new(body, &publishers.budget, rules);
+    let input = Input::spawn_with(lines, rules, wake);
+    let (cluster, name) = (&publishers.cluster, producer.unwrap_or_default());
+    let mut duplicates = Duplicates::new(cluster.clone(), topic, name, (first_sequence, next))
+        .with_input(Path::new("-"), rules.is_json);
+    duplicates.fields =
+        Fields { key: options.key.clone(), id: options.id.clone(), id_prefix: id_prefix(cluster) };
+    duplicates.keeps_first = options.keeps_first;
+    let (interrupt, bar) = (&publishers.interrupt, ProgressBar::hidden());
+    let job = Job { topic, producer, first_sequence, pace: None, interrupt, bar: &bar };
+    let engine = Engine::new(publisher, input, duplicates, AckLog::create(None)?, job);
+    let mut stored = 0;
+    let (tally, outcome) = engine.run_for_program(&mut |done| {
+        stored = done;
+        shares.release(done);
+    });
+    let Err(stop) = outcome else { return Ok(tally) };
+    if let Stop::Different(difference) = &stop {
+        // The lines from there on were taken for duplicates, but the log has other events.
+        stored = difference.line - 1;
+    }
+    Err(explain(stop, &tally, options, next).with_field("acknowledged", stored))
+}
+
+fn explain(stop: Stop, tally: &Tally, options: &Options, next: u64) -> WebError {
+    match (stop, &options.source) {
+        (Stop::Different(difference), _) if difference.id.is_some() => {
+            WebError::new(OTHER_EVENT, "Conflict", difference.describe_id())
+        }
+        (Stop::Different(difference), Some(source)) => source.explain_difference(&difference, next),
+        (Stop::Client(error), _) if error.is_temporary() && tally.published > 0 => {
+            WebError::unconfirmed(&error)
+        }
+        (Stop::Client(error @ (Error::Fenced { .. } | Error::System { .. })), _)
+            if tally.published > tally.acknowledged =>
+        {
+            WebError::unconfirmed(&error)
+        }
+        (Stop::Client(error), _) => error.into(),
+        (Stop::Input(ending @ InputEnd::NoEvent { line: 1, .. }), _) if options.topic.is_empty() => {
+            WebError::bad_input(format!("{ending}. For other bodies, add the parameter topic"))
+        }
+        (Stop::Input(ending @ InputEnd::NoField { flag, .. }), _) => WebError::bad_input(
+            ending.to_string().replace(&format!("--{flag}"), &format!("the parameter {flag}")),
+        ),
+        (Stop::Input(ending @ InputEnd::TooLong { .. }), _) => WebError::new(TOO_LARGE, "BadInput", ending),
+        (Stop::Input(ending @ InputEnd::NoMemory(_)), _) => WebError::limit_reached(ending),
+        (Stop::Input(ending), _) => WebError::bad_input(ending),
+        (Stop::AckLog(failure), _) => failure.into(),
+        (Stop::Interrupted | Stop::Different(_), _) if tally.published > 0 => WebError::unconfirmed(&STOPS),
+        (Stop::Interrupted | Stop::Different(_), _) => WebError::unavailable(STOPS),
+    }
+}

@@ -1,0 +1,260 @@
+//! The publishers of all requests. They stay open, because opening one takes as long as publishing an event.
+
+use std::collections::BTreeSet;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
+
+use super::error::WebError;
+use super::source::Source;
+use super::upload::Budget;
+use crate::base::limits::ABANDONED_AFTER_NS;
+use crate::cli::events::duplicates::Duplicates;
+use crate::cli::terminal::interrupt::Interrupt;
+use crate::entry::ID_ATTRIBUTE;
+use crate::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher};
+
+/// So many producers keep their publishers.
+const NAMED_MAX: usize = 64;
+/// How long a request waits for an earlier one with the same publisher.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
+const ACCEPTED_MAX: usize = 10_000;
+
+pub struct Publishers {
+    pub cluster: Cluster,
+    /// Ends requests with lines.
+    pub interrupt: Interrupt,
+    pub budget: Arc<Budget>,
+    /// By producer. The last used ones are last.
+    named: Mutex<Vec<(String, Slot)>>,
+    /// For single events without a producer, and how many there were before it.
+    shared: Mutex<(u64, Option<SharedPublisher>)>,
+    /// Topics to which this client has published, and whether with an id.
+    accepted: Mutex<BTreeSet<(String, bool)>>,
+}
+
+/// A producer, for one request at a time.
+#[derive(Clone, Default)]
+pub struct Slot(Arc<Mutex<Option<Named>>>);
+
+pub struct Named {
+    pub publisher: Publisher,
+    /// The first sequence that the cluster lacks.
+    pub next: u64,
+}
+
+impl Slot {
+    pub fn lock(&self, name: &str) -> Result<MutexGuard<'_, Option<Named>>, WebError> {
+        self.0.try_lock_for(BUSY_TIMEOUT).ok_or_else(|| {
+            let text = format!("another request of producer '{}' is not finished", name.escape_debug());
+            WebError::unavailable(text)
+        })
+    }
+}
+
+impl Named {
+    pub fn open(cluster: &Cluster, name: &str) -> Result<Self, Error> {
+        let publisher = cluster.publisher(name)?;
+        Ok(Self { next: publisher.next_sequence(), publisher })
+    }
+
+    /// The next request opens the producer again, and learns what is stored.
+    pub fn abandon(self) {
+        self.publisher.abandon();
+    }
+}
+
+impl Publishers {
+    pub fn new(cluster: Cluster, interrupt: Interrupt) -> Self {
+        Self {
+            cluster,
+            interrupt,
+            budget: Arc::default(),
+            named: Mutex::default(),
+            shared: Mutex::default(),
+            accepted: Mutex::default(),
+        }
+    }
+
+    pub fn slot(&self, name: &str) -> Slot {
+        let mut named = self.named.lock();
+        let known = named.iter().position(|(other, _)| other == name);
+        let slot = known.map_or_else(Slot::default, |at| named.remove(at).1);
+        named.push((name.to_owned(), slot.clone()));
+        // Two publishers of one producer would end each other, so one that is in use stays.
+        let is_unused = |(_, slot): &(String, Slot)| Arc::strong_count(&slot.0) == 1;
+        let oldest = named.iter().position(is_unused).filter(|_| named.len() > NAMED_MAX);
+        let removed = oldest.map(|at| named.remove(at));
+        drop(named);
+        // This can wait for the network.
+        drop(removed);
+        slot
+    }
+
+    /// Publishes one event under the name of its producer. The cluster stores it once, however often the request comes. Also returns
+    /// a warning if it is a duplicate that can't be compared.
+    pub fn publish_named(
+        &self,
+        source: &Source,
+        event: Event<'_>,
+    ) -> Result<(Ack, Option<String>), WebError> {
+        let slot = self.slot(&source.name);
+        let mut slot = slot.lock(&source.name)?;
+        loop {
+            let is_new = slot.is_none();
+            let mut named = match slot.take() {
+                Some(named) => named,
+                None => Named::open(&self.cluster, &source.name)?,
+            };
+            // Another program may have used the name since it was opened.
+            if source.sequence > named.next {
+                if is_new {
+                    let error = source.explain_gap(named.next);
+                    *slot = Some(named);
+                    return Err(error);
+                }
+                named.abandon();
+                continue;
+            }
+            named.publisher.set_next_sequence(source.sequence);
+            let published = named.publisher.publish(event);
+            named.publisher.free_memory();
+            match published {
+                Ok(ack) => {
+                    let is_known = source.sequence < named.next;
+                    let compared =
+                        if is_known { compare(&named, source, &event, &ack, self) } else { Ok(None) };
+                    named.next = named.next.max(source.sequence + 1);
+                    *slot = Some(named);
+                    return compared.map(|warning| (ack, warning));
+                }
+                Err(error) if is_refused_here(&error) => {
+                    *slot = Some(named);
+                    return Err(error.into());
+                }
+                Err(error) if !is_new && has_ended(&error) => named.abandon(),
+                Err(error) => {
+                    let error = explain(&named.publisher, error);
+                    named.abandon();
+                    return Err(error);
+                }
+            }
+        }
+    }
+
+    /// Publishes one event without a producer. Parallel requests share packets.
+    pub fn publish(&self, event: Event<'_>) -> Result<Ack, WebError> {
+        let may_be_refused = self.cluster.certificate_name.is_some() || has_id(&event);
+        if may_be_refused && !self.accepted.lock().contains(&kind_of(&event)) {
+            return self.publish_first(event);
+        }
+        loop {
+            let ((number, publisher), started) = (self.shared()?, Instant::now());
+            let error = match publisher.publish(event) {
+                Ok(ack) => return Ok(ack),
+                Err(error) => error,
+            };
+            let is_usable = is_refused_here(&error) || is_temporary(&error);
+            if !is_usable {
+                let mut shared = self.shared.lock();
+                if shared.0 == number {
+                    *shared = (number + 1, None);
+                }
+            }
+            // The cluster forgets a producer only after a pause. If the call was shorter, the event isn't stored.
+            let is_short = started.elapsed() < Duration::from_nanos(ABANDONED_AFTER_NS / 2);
+            if !(is_short && matches!(reason(&error), Error::IdentityExpired { .. })) {
+                return Err(to_web_error(error));
+            }
+        }
+    }
+
+    fn shared(&self) -> Result<(u64, SharedPublisher), WebError> {
+        // Without a leader, each request would wait for the attempts of all earlier ones.
+        let mut shared = self
+            .shared
+            .try_lock_for(BUSY_TIMEOUT)
+            .ok_or_else(|| WebError::unavailable("no leader has answered in time; check the cluster"))?;
+        let publisher = match &shared.1 {
+            Some(publisher) => publisher.clone(),
+            None => shared.1.insert(self.cluster.anonymous_publisher()?.into_shared()).clone(),
+        };
+        Ok((shared.0, publisher))
+    }
+
+    /// A node that refuses a topic or an id ends the publisher. So the first event of a topic has its own one, and doesn't end that of others.
+    fn publish_first(&self, event: Event<'_>) -> Result<Ack, WebError> {
+        let mut publisher = self.cluster.anonymous_publisher()?;
+        let published = publisher.publish(event).map_err(|error| explain(&publisher, error));
+        publisher.abandon();
+        if published.is_ok() {
+            let mut accepted = self.accepted.lock();
+            if accepted.len() >= ACCEPTED_MAX {
+                accepted.clear();
+            }
+            accepted.insert(kind_of(&event));
+        }
+        published
+    }
+}
+
+fn has_id(event: &Event<'_>) -> bool {
+    event.attributes.iter().any(|(name, _)| *name == ID_ATTRIBUTE)
+}
+
+fn kind_of(event: &Event<'_>) -> (String, bool) {
+    (event.topic.to_owned(), has_id(event))
+}
+
+/// The event was not taken, and the publisher is as before.
+fn is_refused_here(error: &Error) -> bool {
+    matches!(error, Error::EventTooLarge { .. } | Error::BadName(_))
+}
+
+fn reason(error: &Error) -> &Error {
+    if let Error::NotAcknowledged { reason, .. } = error { reason } else { error }
+}
+
+fn is_temporary(error: &Error) -> bool {
+    reason(error).is_temporary()
+}
+
+/// Whether the cluster or another program has ended this publisher.
+fn has_ended(error: &Error) -> bool {
+    reason(error).kind() == ErrorKind::PublisherEnded
+}
+
+fn explain(publisher: &Publisher, error: Error) -> WebError {
+    match error {
+        Error::NotAcknowledged { reason, .. } if publisher.has_written_nothing() => (*reason).into(),
+        error => to_web_error(error),
+    }
+}
+
+/// The library's text is for programs that keep their publisher.
+fn to_web_error(error: Error) -> WebError {
+    match error {
+        Error::NotAcknowledged { reason, .. } => WebError::unconfirmed(&reason),
+        error => error.into(),
+    }
+}
+
+/// An event that was published alone.
+pub fn compare(
+    named: &Named,
+    source: &Source,
+    event: &Event<'_>,
+    ack: &Ack,
+    publishers: &Publishers,
+) -> Result<Option<String>, WebError> {
+    let sequences = (source.sequence, named.next);
+    let mut duplicates = Duplicates::new(publishers.cluster.clone(), event.topic, &source.name, sequences);
+    duplicates.record_sent(source.sequence, event);
+    duplicates.record_ack(ack);
+    duplicates.record_not_stored(named.publisher.take_not_stored());
+    // If the stored event can't be read, for example because retention has deleted it, the sequence alone decides.
+    let compared = duplicates.compare(true);
+    compared.map_err(|difference| source.explain_difference(&difference, named.next))
+}

@@ -1,0 +1,354 @@
+//! `GET /v1/events`: committed events as JSON lines, or for an `EventSource`.
+
+use std::io::{self, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use parking_lot::{Condvar, Mutex};
+
+use super::LINES;
+use super::error::{STOPS, WebError};
+use super::parameters::Parameters;
+use super::search::search;
+use super::selection::Selection;
+use crate::cli::events::end::find_end;
+use crate::cli::events::place::{Place, parse_end_time};
+use crate::cli::terminal::interrupt::Interrupt;
+use crate::cli::terminal::output::print_stderr;
+use crate::client::EndTime;
+use crate::entry::find_foreign_wildcard;
+use crate::http::{Exchange, Stream};
+use crate::node::raise_file_limit;
+use crate::{Cluster, Position, StartAt, StoredEvent, Subscriber};
+
+/// Answers that continue at the end of the log.
+const STREAMS_MAX: usize = 128;
+/// All answers with events. Their clients may take nothing for ever, but other requests must always find a connection.
+const READERS_MAX: usize = 224;
+/// Its connection, that to a node, and four for waiting.
+const READER_DESCRIPTORS: usize = 6;
+/// Each search keeps its answer in memory.
+const SEARCHES_MAX: usize = 4;
+/// How long a search waits for its turn.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest poll. Then a stream checks whether its client has gone.
+const WAIT: Duration = Duration::from_millis(500);
+/// The same if the answer ends with the log: the position can reach the end without another event.
+const END_WAIT: Duration = Duration::from_millis(20);
+/// After so many events, those that match are sent, even if others arrive all the time.
+const BURST: usize = 1024;
+/// A client without events gets something so often, because proxies close silent connections.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// An `EventSource` gets its first answer after this time, whether a node can be reached or not.
+const EVENT_SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A node that can't reach the leader may never get to the end.
+const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
+const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
+
+/// The open answers with events.
+#[derive(Default)]
+pub struct Streams {
+    readers_max: usize,
+    following: Count,
+    reading: Count,
+    searching: Count,
+    are_stopping: AtomicBool,
+    /// Also ends those that don't follow.
+    interrupt: Interrupt,
+}
+
+#[derive(Default)]
+struct Count {
+    open: Mutex<usize>,
+    has_fallen: Condvar,
+}
+
+/// An open answer. Dropping it makes space for another one.
+struct Opened<'a>(&'a Count);
+
+impl Streams {
+    /// Readers get 3/4 of the descriptors, so that other requests find some.
+    pub fn new(interrupt: Interrupt) -> Self {
+        let files = raise_file_limit();
+        let readers_max = READERS_MAX.min(files / 4 * 3 / READER_DESCRIPTORS);
+        if readers_max < READERS_MAX {
+            print_stderr(format_args!(
+                "warning: the limit of open files ({files}) allows only {readers_max} readers instead of {READERS_MAX}; raise it \
+                 (`ulimit -n`, or LimitNOFILE in systemd)"
+            ));
+        }
+        Self { readers_max, interrupt, ..Self::default() }
+    }
+
+    /// Ends those that follow.
+    pub fn stop(&self) {
+        self.are_stopping.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Count {
+    fn open(&self, limit: usize, what: &str, timeout: Duration) -> Result<Opened<'_>, WebError> {
+        let mut open = self.open.lock();
+        self.has_fallen.wait_while_for(&mut open, |open| *open >= limit, timeout);
+        if *open >= limit {
+            let text = format!("{limit} {what} are open; close one, or start another tercet web");
+            return Err(WebError::limit_reached(text));
+        }
+        *open += 1;
+        Ok(Opened(self))
+    }
+}
+
+impl Drop for Opened<'_> {
+    fn drop(&mut self) {
+        *self.0.open.lock() -= 1;
+        self.0.has_fallen.notify_one();
+    }
+}
+
+/// Where an answer begins and ends.
+struct Range {
+    from: Place,
+    until: Option<SystemTime>,
+    until_offset: Option<u64>,
+    count: Option<u64>,
+    follows: bool,
+    keeps_alive: bool,
+}
+
+pub fn read(
+    exchange: &mut Exchange,
+    mut parameters: Parameters,
+    cluster: &Cluster,
+    streams: &Streams,
+) -> Result<(), WebError> {
+    let selection = Selection::take(&mut parameters)?;
+    if let Some(mistake) = selection.topics.iter().find_map(|topic| find_foreign_wildcard(topic)) {
+        exchange.add_header("Tercet-Warning", &mistake.replace(|it: char| !matches!(it, ' '..='~'), "?"));
+    }
+    let from = parameters.take("from");
+    let from = from.map(|from| Place::parse("from", &from)).transpose()?;
+    let (last, before) = (parameters.take_number("last")?, parameters.take("before"));
+    if last.is_some() || before.is_some() {
+        parameters.finish()?;
+        let before = before.map(|before| Place::parse("before", &before)).transpose()?;
+        let _search = streams.searching.open(SEARCHES_MAX, "searches", SEARCH_TIMEOUT)?;
+        return search(exchange, cluster, &selection, last, (from, before));
+    }
+    let accepted = exchange.request.accepts("text/event-stream");
+    let last_id = exchange.request.header("last-event-id").filter(|id| accepted && !id.is_empty());
+    let last_id = last_id.map(|id| Place::parse("Last-Event-ID", id)).transpose()?;
+    let until = parameters.take("until_time").map(|text| {
+        let bad = |error| WebError::bad_input(format!("bad until_time '{}': {error}", text.escape_debug()));
+        parse_end_time(&text).map_err(bad)
+    });
+    let (until, until_offset) = (until.transpose()?, parameters.take_number("until_offset")?);
+    let follows = parameters.take_flag("follow")? || accepted;
+    // At the end of an answer, spaces would be a line without JSON.
+    let keeps_alive =
+        parameters.take_flag_or("keep_alive", follows && until.is_none() && until_offset.is_none())?;
+    let from = last_id.or(from).unwrap_or(Place::At(StartAt::Earliest));
+    let range =
+        Range { from, until, until_offset, count: parameters.take_number("count")?, follows, keeps_alive };
+    parameters.finish()?;
+    if exchange.request.method == "HEAD" {
+        return Ok(exchange.start_stream(if accepted { EVENT_STREAM } else { LINES })?.finish()?);
+    }
+    let _stream =
+        range.follows.then(|| streams.following.open(STREAMS_MAX, "streams", Duration::ZERO)).transpose()?;
+    let _reader = streams.reading.open(streams.readers_max, "answers with events", Duration::ZERO)?;
+    if accepted {
+        return serve_event_source(exchange, cluster, streams, &selection, &range);
+    }
+    let end = if range.follows { None } else { Some(find_end(cluster)?.0) };
+    let mut subscriber = subscribe(cluster, &selection, &range, Some(exchange))?;
+    let mut output = Output::new(exchange.start_stream(LINES)?, &selection, &range, streams);
+    output.end = end;
+    match output.run(cluster, &mut subscriber) {
+        Ok(()) => Ok(output.stream.finish()?),
+        // The status is sent already. The connection closes, so the client sees that the answer is incomplete.
+        Err(error) => Err(error.end(&mut output.stream)),
+    }
+}
+
+pub fn subscribe(
+    cluster: &Cluster,
+    selection: &Selection,
+    range: &Range,
+    exchange: Option<&mut Exchange>,
+) -> Result<Subscriber, WebError> {
+    let mut subscriber =
+        selection.subscribe(cluster, selection.find_start(cluster, range.from, exchange)?)?;
+    range.until_offset.into_iter().for_each(|offset| subscriber.end_before(offset));
+    Ok(subscriber)
+}
+
+/// An `EventSource` connects again after a lost connection, but gives up at any status except 200. So if no node can be reached, it
+/// gets no error, and waits.
+fn serve_event_source(
+    exchange: &mut Exchange,
+    cluster: &Cluster,
+    streams: &Streams,
+    selection: &Selection,
+    range: &Range,
+) -> Result<(), WebError> {
+    let cluster = &cluster.clone().with_timeout(EVENT_SOURCE_TIMEOUT);
+    let mut subscriber = match subscribe(cluster, selection, range, Some(exchange)) {
+        Err(error) if !error.is_temporary() => return Err(error),
+        opened => opened.ok(),
+    };
+    let mut output = Output::new(exchange.start_stream(EVENT_STREAM)?, selection, range, streams);
+    output.is_event_source = true;
+    loop {
+        let is_finished = match &mut subscriber {
+            // After an error, it continues where it was.
+            Some(subscriber) => output.run(cluster, subscriber).map(|()| true),
+            None => subscribe(cluster, selection, range, None).map(|opened| {
+                subscriber = Some(opened);
+                false
+            }),
+        };
+        match is_finished {
+            Ok(true) => return Ok(output.stream.finish()?),
+            Ok(false) => {}
+            Err(error) if error.is_temporary() && !output.must_stop() => {
+                output.send_comment("waiting for a node")?
+            }
+            // The client connects again, and gets this error then.
+            Err(_) => return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into()),
+        }
+    }
+}
+
+struct Output<'a> {
+    stream: Stream<'a>,
+    selection: &'a Selection,
+    range: &'a Range,
+    streams: &'a Streams,
+    is_event_source: bool,
+    /// Events still to send.
+    remaining: Option<u64>,
+    /// The last offset to send.
+    end: Option<u64>,
+    end_time: Option<EndTime>,
+    has_unsent: bool,
+    last_sent: Option<Instant>,
+}
+
+impl<'a> Output<'a> {
+    fn new(stream: Stream<'a>, selection: &'a Selection, range: &'a Range, streams: &'a Streams) -> Self {
+        Self {
+            stream,
+            selection,
+            range,
+            streams,
+            is_event_source: false,
+            remaining: range.count,
+            end: None,
+            end_time: range.until.map(EndTime::new),
+            has_unsent: false,
+            last_sent: None,
+        }
+    }
+
+    /// Sends events until the count or the end is reached. While the client takes nothing, this takes nothing from the node.
+    fn run(&mut self, cluster: &Cluster, subscriber: &mut Subscriber) -> Result<(), WebError> {
+        let (mut progress, mut taken) = ((subscriber.position().offset, Instant::now()), 0);
+        loop {
+            if let Some(time) = &mut self.end_time
+                && let Some(last) = time.find_last(cluster)?
+            {
+                self.end = Some(self.end.map_or(last, |end| end.min(last)));
+                self.end_time = None;
+            }
+            let position = subscriber.position();
+            if self.remaining == Some(0)
+                || subscriber.has_ended()
+                || self.end.is_some_and(|end| position.offset > end)
+            {
+                return Ok(());
+            }
+            if self.must_stop() {
+                return Err(WebError::unavailable(format!(
+                    "{STOPS}; continue with from={}",
+                    position.offset
+                )));
+            }
+            self.keep_alive(position)?;
+            let wait = if self.end.is_some() { END_WAIT } else { WAIT };
+            let wait = if self.has_unsent { Duration::ZERO } else { wait };
+            taken = (taken + 1) % BURST;
+            let event = if taken == 0 { None } else { subscriber.next(wait)? };
+            if let Some(event) = event {
+                let id = Position { offset: event.offset + 1, ..position };
+                if !self.send(&event, id)? {
+                    return Ok(());
+                }
+            } else if std::mem::take(&mut self.has_unsent) {
+                self.flush()?;
+            } else if self.end.is_none() && self.stream.is_abandoned() {
+                return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
+            } else if position.offset != progress.0 {
+                progress = (position.offset, Instant::now());
+            } else if self.end.is_some() && progress.1.elapsed() > NO_PROGRESS_TIMEOUT {
+                let text =
+                    format!("the node makes no progress at offset {}; check its state", position.offset);
+                return Err(WebError::unavailable(text));
+            }
+        }
+    }
+
+    /// False: the event is behind the end. `id` is the place after it.
+    fn send(&mut self, event: &StoredEvent<'_>, id: Position) -> io::Result<bool> {
+        let written = UNIX_EPOCH + Duration::from_nanos(event.written_unix_ns);
+        if self.end_time.as_ref().is_some_and(|end| end.is_before(written))
+            || self.end.is_some_and(|end| event.offset > end)
+        {
+            return Ok(false);
+        }
+        if !self.selection.matches(event) {
+            return Ok(true);
+        }
+        if self.is_event_source {
+            write!(self.stream, "id: {id}\ndata: ")?;
+        }
+        self.selection.print(&mut self.stream, event)?;
+        if self.is_event_source {
+            self.stream.write_all(b"\n")?;
+        }
+        self.has_unsent = true;
+        self.remaining = self.remaining.map(|remaining| remaining - 1);
+        Ok(self.remaining != Some(0))
+    }
+
+    fn must_stop(&self) -> bool {
+        (self.range.follows && self.streams.are_stopping.load(Ordering::Relaxed))
+            || self.streams.interrupt.is_set()
+    }
+
+    fn keep_alive(&mut self, position: Position) -> io::Result<()> {
+        if self.has_unsent || self.last_sent.is_some_and(|at| at.elapsed() < KEEP_ALIVE_INTERVAL) {
+            return Ok(());
+        }
+        if self.is_event_source {
+            // The client continues there after a lost connection. Some ignore an id without data. The name keeps this from
+            // `onmessage`, and the missing colon from programs that only look for `data:`.
+            write!(self.stream, "event: position\nid: {position}\ndata\n\n")?;
+        } else if self.range.keeps_alive && self.last_sent.is_some() {
+            // JSON allows spaces before the next line.
+            self.stream.write_all(b" ")?;
+        }
+        self.flush()
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.last_sent = Some(Instant::now());
+        self.stream.flush()
+    }
+
+    /// Fails if the client has gone. An empty line after it could make the client forget its id.
+    fn send_comment(&mut self, text: &str) -> io::Result<()> {
+        writeln!(self.stream, ": {text}")?;
+        self.stream.flush()
+    }
+}

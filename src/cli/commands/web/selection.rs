@@ -1,0 +1,68 @@
+//! Which events a request wants.
+
+use std::io::{self, Write};
+
+use super::error::WebError;
+use super::parameters::Parameters;
+use super::read::subscribe;
+use crate::cli::events::place::Place;
+use crate::cli::events::print::Printer;
+use crate::http::Exchange;
+use crate::{Cluster, Error, StartAt, StoredEvent, Subscriber};
+
+/// Which events, and how they are printed.
+pub struct Selection {
+    /// Empty: all.
+    pub topics: Vec<String>,
+    /// A time whose events are deleted is an error.
+    is_strict: bool,
+    text: Option<String>,
+    printer: Printer,
+}
+
+impl Selection {
+    pub fn take(parameters: &mut Parameters) -> Result<Self, WebError> {
+        Ok(Self {
+            topics: std::iter::from_fn(|| parameters.take("topic")).collect(),
+            is_strict: parameters.take_flag("strict")?,
+            text: parameters.take("contains"),
+            printer: parameters.take_number("body_max")?.map_or(Printer::Json, Printer::Shortened),
+        })
+    }
+
+    pub fn subscribe(&self, cluster: &Cluster, from: StartAt) -> Result<Subscriber, Error> {
+        let filters: Vec<&str> = self.topics.iter().map(String::as_str).collect();
+        cluster.subscribe_to(from, if filters.is_empty() { &[""] } else { &filters })
+    }
+
+    /// If the place is a time whose events are deleted, a header says so.
+    pub fn find_start(
+        &self,
+        cluster: &Cluster,
+        from: Place,
+        exchange: Option<&mut Exchange>,
+    ) -> Result<StartAt, WebError> {
+        let Place::Time(time) = from else { return Ok(from.find(cluster)?) };
+        Ok(StartAt::Offset(match cluster.offset_at_strict(time) {
+            Err(Error::Trimmed { first_offset, .. }) if !self.is_strict => {
+                exchange
+                    .into_iter()
+                    .for_each(|it| it.add_header("Tercet-Deleted-Before", &first_offset.to_string()));
+                first_offset
+            }
+            found => found?,
+        }))
+    }
+
+    pub fn matches(&self, event: &StoredEvent<'_>) -> bool {
+        let Some(text) = self.text.as_deref().filter(|text| !text.is_empty()) else { return true };
+        match std::str::from_utf8(event.body) {
+            Ok(body) => body.contains(text),
+            Err(_) => event.body.windows(text.len()).any(|part| part == text.as_bytes()),
+        }
+    }
+
+    pub fn print(&self, out: &mut impl Write, event: &StoredEvent<'_>) -> io::Result<()> {
+        self.printer.print(out, event)
+    }
+}

@@ -1,0 +1,67 @@
+//! The producer of a request.
+
+use std::os::fd::AsFd;
+
+use super::error::WebError;
+use super::parameters::Parameters;
+use crate::cli::events::duplicates::Difference;
+
+pub const OTHER_EVENT: &str = "422 Unprocessable Content";
+
+/// The producer of a request, and the sequence of its first event.
+pub struct Source {
+    pub name: String,
+    pub sequence: u64,
+}
+
+impl Source {
+    pub fn take(parameters: &mut Parameters) -> Result<Option<Self>, WebError> {
+        match (parameters.take("producer"), parameters.take_number("sequence")?) {
+            (None, None) => Ok(None),
+            (Some(name), Some(sequence @ 1..)) => Ok(Some(Self { name, sequence })),
+            (Some(_), Some(_)) => Err(WebError::bad_input("bad sequence '0': use a number from 1")),
+            (None, Some(_)) => Err(WebError::bad_input("a sequence needs a producer")),
+            (Some(name), None) => Err(WebError::bad_input(format!(
+                "producer '{}' needs a sequence: the number of its first event in this request",
+                name.escape_debug()
+            ))),
+        }
+    }
+
+    /// The cluster lacks the events before the first one.
+    pub fn explain_gap(&self, next: u64) -> WebError {
+        let Self { name, sequence } = self;
+        let name = name.escape_debug();
+        WebError::wrong_sequence(format!(
+            "producer '{name}' can't continue at sequence {sequence}; its next sequence is {next}"
+        ))
+    }
+
+    pub fn explain_unknown_key(&self) -> WebError {
+        let (name, sequence) = (self.name.escape_debug(), self.sequence);
+        WebError::wrong_sequence(format!(
+            "producer '{name}' has used sequence {sequence}, but the Idempotency-Key is not known, so the event is not stored now; a \
+             new event needs a new sequence"
+        ))
+    }
+
+    pub fn explain_difference(&self, difference: &Difference, next: u64) -> WebError {
+        if difference.id.is_some() {
+            return explain_known_key(difference);
+        }
+        let Difference { sequence, offset, .. } = difference;
+        let name = self.name.escape_debug();
+        let conflict = match offset {
+            0 => format!("has used sequence {sequence}, for example for an event with a known id"),
+            _ => format!("has another event with sequence {sequence}, at offset {offset}"),
+        };
+        WebError::wrong_sequence(format!("producer '{name}' {conflict}; its next sequence is {next}"))
+    }
+}
+
+pub fn explain_known_key(Difference { offset, .. }: &Difference) -> WebError {
+    let text = format!(
+        "the Idempotency-Key belongs to another event, at offset {offset}; use a new key, and with a producer its next sequence"
+    );
+    WebError::new(OTHER_EVENT, "Conflict", text)
+}

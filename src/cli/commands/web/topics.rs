@@ -1,0 +1,50 @@
+//! `GET /v1/topics`.
+
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::error::WebError;
+use super::overview::SHARED_FOR;
+use super::parameters::Parameters;
+use crate::cli::health::lists::topics_json;
+use crate::{Cluster, Error, TopicStatus};
+
+const COUNT_DEFAULT: usize = 1_000;
+const COUNT_MAX: usize = 100_000;
+
+struct Answer {
+    at: Instant,
+    filter: String,
+    topics: Result<Vec<TopicStatus>, Error>,
+}
+
+/// The latest answer. Requests take turns, because a million topics need much memory.
+#[derive(Default)]
+pub struct Topics(Mutex<Option<Answer>>);
+
+impl Topics {
+    pub fn list(&self, mut parameters: Parameters, cluster: &Cluster) -> Result<Value, WebError> {
+        let (filter, after) = (parameters.take("topic").unwrap_or_default(), parameters.take("after"));
+        let count = parameters.take_number("count")?.unwrap_or(COUNT_DEFAULT);
+        let suffix = parameters.take("suffix").unwrap_or_default();
+        parameters.finish()?;
+        if !(1..=COUNT_MAX).contains(&count) {
+            return Err(WebError::bad_input(format!("bad count '{count}': use 1 to {COUNT_MAX}")));
+        }
+        let mut last = self.0.lock();
+        last.take_if(|last| last.filter != filter || last.at.elapsed() >= SHARED_FOR);
+        let answer = last.get_or_insert_with(|| Answer {
+            topics: cluster.topics(&filter),
+            at: Instant::now(),
+            filter,
+        });
+        let topics = answer.topics.as_ref().map_err(Error::clone)?;
+        let topics = &topics[after.map_or(0, |after| topics.partition_point(|topic| topic.name <= after))..];
+        let mut topics = topics.iter().filter(|topic| topic.name.ends_with(&suffix));
+        let mut json = topics_json(topics.by_ref().take(count));
+        json["has_more"] = topics.next().is_some().into();
+        Ok(json)
+    }
+}

@@ -1,0 +1,224 @@
+//! Reads the bodies of requests. All of them share one budget of memory.
+//!
+//! An incomplete line or body waits for its sender, who can pause. So it never makes others wait: without free memory, it goes
+//! to a temporary file. A complete one waits for a share, and keeps it until the cluster has acknowledged it.
+
+use std::io::{self, Read, Seek, Write};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use parking_lot::{Condvar, Mutex};
+use tempfile::SpooledTempFile;
+
+use super::error::{TOO_LARGE, WebError};
+use crate::base::text::BYTE_ORDER_MARK;
+use crate::cli::events::input::Rules;
+use crate::http::{Body, Exchange};
+
+/// The size of each pool. Copies and buffers need about twice as much again.
+const POOL_BYTES: usize = 24 << 20;
+/// Each request can have an incomplete part of this size without asking.
+const FREE_BYTES: usize = 16 << 10;
+
+#[derive(Default)]
+pub struct Budget {
+    incomplete: Arc<Pool>,
+    complete: Arc<Pool>,
+}
+
+#[derive(Default)]
+struct Pool {
+    used: Mutex<usize>,
+    has_fallen: Condvar,
+    /// Its holder is next, so that short lines don't keep a long one waiting for ever.
+    turn: Mutex<()>,
+}
+
+/// Bytes of a pool. Dropping this gives them back.
+pub struct Share {
+    pool: Arc<Pool>,
+    bytes: usize,
+}
+
+impl Share {
+    fn wait_for(pool: &Arc<Pool>, bytes: usize) -> Self {
+        let _turn = pool.turn.lock();
+        let mut used = pool.used.lock();
+        pool.has_fallen.wait_while(&mut used, |used| *used > 0 && *used + bytes > POOL_BYTES);
+        *used += bytes;
+        Self { pool: Arc::clone(pool), bytes }
+    }
+
+    /// False: it can't grow, and is as before.
+    fn resize(&mut self, bytes: usize) -> bool {
+        let mut used = self.pool.used.lock();
+        let new = *used - self.bytes + bytes;
+        if bytes > self.bytes && new > POOL_BYTES {
+            return false;
+        }
+        (*used, self.bytes) = (new, bytes);
+        true
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.resize(0);
+        self.pool.has_fallen.notify_one();
+    }
+}
+
+/// Collects a line or a body.
+struct Part {
+    bytes: SpooledTempFile,
+    len: usize,
+    share: Share,
+}
+
+impl Part {
+    fn new(budget: &Budget) -> Self {
+        let share = Share { pool: Arc::clone(&budget.incomplete), bytes: 0 };
+        Self { bytes: SpooledTempFile::new(usize::MAX), len: 0, share }
+    }
+
+    fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.len += bytes.len();
+        let fits = self.len <= FREE_BYTES || self.bytes.is_rolled() || self.share.resize(self.len);
+        let moved = if fits { Ok(()) } else { self.bytes.roll() };
+        if self.bytes.is_rolled() {
+            self.share.resize(0);
+        }
+        moved.and_then(|()| self.bytes.write_all(bytes)).map_err(|error| {
+            let dir = std::env::temp_dir();
+            let text =
+                format!("too many uploads are open, and {} takes no file: {error}; try again", dir.display());
+            io::Error::new(io::ErrorKind::OutOfMemory, text)
+        })
+    }
+
+    /// Waits for a share. Then the bytes can be read.
+    fn finish(&mut self, budget: &Budget) -> io::Result<Share> {
+        self.bytes.rewind()?;
+        Ok(Share::wait_for(&budget.complete, self.len))
+    }
+}
+
+pub fn check_encoding(exchange: &mut Exchange) -> Result<(), WebError> {
+    if exchange.request.headers("content-encoding").all(|name| name.eq_ignore_ascii_case("identity")) {
+        return Ok(());
+    }
+    exchange.add_header("Accept-Encoding", "identity");
+    Err(WebError::new("415 Unsupported Media Type", "BadInput", "send the body without Content-Encoding"))
+}
+
+/// The whole body. Keep the share until the cluster has answered.
+pub fn read_body(
+    exchange: &mut Exchange,
+    budget: &Budget,
+    what: &str,
+    bytes_max: usize,
+) -> Result<(Vec<u8>, Share), WebError> {
+    check_encoding(exchange)?;
+    let too_large =
+        || WebError::new(TOO_LARGE, "BadInput", format!("the {what} is larger than {bytes_max} bytes"));
+    let length = exchange.request.header("content-length").and_then(|length| length.parse::<u64>().ok());
+    if length.is_some_and(|length| length > bytes_max as u64) {
+        return Err(too_large());
+    }
+    let (mut body, mut part, mut buffer) = (exchange.body(), Part::new(budget), [0; FREE_BYTES]);
+    loop {
+        let count = body.read(&mut buffer).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData | io::ErrorKind::TimedOut => WebError::bad_input(error),
+            _ => error.into(),
+        })?;
+        if count == 0 {
+            break;
+        }
+        if part.len + count > bytes_max {
+            return Err(too_large());
+        }
+        part.push(&buffer[..count]).map_err(WebError::limit_reached)?;
+    }
+    let (share, mut bytes) = (part.finish(budget)?, Vec::with_capacity(part.len));
+    part.bytes.read_to_end(&mut bytes)?;
+    Ok((bytes, share))
+}
+
+/// A body whose lines can be read when they are complete, and have their share.
+pub struct Lines {
+    body: Body,
+    budget: Arc<Budget>,
+    /// A longer line is passed on without its end, because the reader refuses it anyway.
+    line_bytes_max: usize,
+    complete: Part,
+    incomplete: Part,
+    newlines: u64,
+    shares: Sender<(u64, Share)>,
+}
+
+/// The shares of the lines that were read, each with the number of its last line.
+pub struct Shares {
+    later: Receiver<(u64, Share)>,
+    first: Option<(u64, Share)>,
+}
+
+impl Lines {
+    pub fn new(body: Body, budget: &Arc<Budget>, rules: Rules) -> (Self, Shares) {
+        let (shares, later) = channel();
+        let (complete, incomplete) = (Part::new(budget), Part::new(budget));
+        let line_bytes_max = rules.line_bytes_max() + BYTE_ORDER_MARK.len();
+        let budget = Arc::clone(budget);
+        (
+            Self { body, budget, line_bytes_max, complete, incomplete, newlines: 0, shares },
+            Shares { later, first: None },
+        )
+    }
+
+    /// Receives until a line or the body is complete.
+    fn receive(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        loop {
+            let count = self.body.read(buffer)?;
+            let received = &buffer[..count];
+            let end = received.iter().rposition(|byte| *byte == b'\n');
+            let (lines, rest) = received.split_at(end.map_or(count, |end| end + 1));
+            self.incomplete.push(lines)?;
+            if end.is_none() && count > 0 && self.incomplete.len <= self.line_bytes_max {
+                continue;
+            }
+            self.newlines += lines.iter().map(|byte| u64::from(*byte == b'\n')).sum::<u64>();
+            self.complete = std::mem::replace(&mut self.incomplete, Part::new(&self.budget));
+            if self.complete.len > 0 {
+                let last = self.newlines + u64::from(end.is_none());
+                let share = self.complete.finish(&self.budget)?;
+                self.shares.send((last, share)).map_err(|_| io::Error::other("the request has ended"))?;
+            }
+            return self.incomplete.push(rest);
+        }
+    }
+}
+
+impl Read for Lines {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.complete.len == 0 {
+            self.receive(into)?;
+        }
+        let count = self.complete.bytes.read(into)?;
+        self.complete.len -= count;
+        if self.complete.len == 0 {
+            self.complete = Part::new(&self.budget);
+        }
+        Ok(count)
+    }
+}
+
+impl Shares {
+    /// Gives back those of the first `done` lines.
+    pub fn release(&mut self, done: u64) {
+        while self.first.as_ref().is_none_or(|(last, _)| *last <= done) {
+            self.first = self.later.try_recv().ok();
+            if self.first.is_none() {
+                return;
+            }
+        }
+    }
+}

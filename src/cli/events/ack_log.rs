@@ -1,0 +1,85 @@
+//! `publish --ack-log`: writes a line `sequence offset` at most 5 ms after each acknowledgement.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use crate::Ack;
+use crate::cli::terminal::exit::{FAILED, Failure};
+
+/// The longest time that a line waits in the buffer. The rest of the 5 ms is for the poll before it.
+const FLUSH_AFTER: Duration = Duration::from_millis(1);
+/// The buffer is also written when it reaches this size.
+const PENDING_BYTES_MAX: usize = 64 << 10;
+
+/// The acknowledgement log. Does nothing if no file is given.
+pub struct AckLog {
+    file: Option<(File, PathBuf)>,
+    /// Complete lines only, so that readers of the file never see a part of a line.
+    pending: Vec<u8>,
+    unwritten_since: Option<Instant>,
+    failure: Option<io::Error>,
+}
+
+impl AckLog {
+    pub fn create(path: Option<&Path>) -> Result<Self, Failure> {
+        let open = |path: &Path| {
+            let file = File::create(path).map_err(|error| {
+                Failure::usage(format!("cannot create the ack log {}: {error}", path.display()))
+            })?;
+            Ok::<_, Failure>((file, path.to_owned()))
+        };
+        let file = path.map(open).transpose()?;
+        Ok(Self { file, pending: Vec::new(), unwritten_since: None, failure: None })
+    }
+
+    /// Adds an acknowledgement. [`AckLog::flush_due`] returns write errors.
+    pub fn record(&mut self, ack: &Ack, now: Instant) {
+        if self.file.is_none() {
+            return;
+        }
+        self.unwritten_since.get_or_insert(now);
+        // Writing to a Vec cannot fail.
+        let _ = writeln!(self.pending, "{} {}", ack.sequence, ack.offset.unwrap_or(0));
+        if self.pending.len() >= PENDING_BYTES_MAX {
+            self.write();
+        }
+    }
+
+    /// The time until [`AckLog::flush_due`] must be called.
+    pub fn time_to_flush(&self) -> Option<Duration> {
+        self.unwritten_since.map(|since| FLUSH_AFTER.saturating_sub(since.elapsed()))
+    }
+
+    /// Writes the buffer if its oldest line is old enough.
+    pub fn flush_due(&mut self) -> Result<(), Failure> {
+        match self.time_to_flush() {
+            Some(Duration::ZERO) => self.flush(),
+            _ => Ok(()),
+        }
+    }
+
+    pub fn flush(&mut self) -> Result<(), Failure> {
+        self.unwritten_since = None;
+        self.write();
+        match (self.failure.take(), &self.file) {
+            (Some(error), Some((_, path))) => {
+                let line =
+                    format!("cannot write the ack log {}: {error}. It lacks the last lines", path.display());
+                Err(Failure::new(FAILED, line))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn write(&mut self) {
+        if let Some((file, _)) = &mut self.file
+            && self.failure.is_none()
+            && let Err(error) = file.write_all(&self.pending)
+        {
+            self.failure = Some(error);
+        }
+        self.pending.clear();
+    }
+}

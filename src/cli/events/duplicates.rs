@@ -1,0 +1,560 @@
+//! Compares lines that count as duplicates with the events that the cluster has stored under their sequences or ids.
+//!
+//! The cluster recognizes duplicates by producer and sequence, or by id. So new input under a known name would be lost. To
+//! notice this, the first duplicates and the last one are compared, before the first new line is sent. Duplicates of ids
+//! show only in their acknowledgements, so later lines are sent by then. All lines with ids are compared if their offsets are known.
+
+use std::cmp::Ordering;
+use std::collections::{HashMap, VecDeque};
+use std::fmt::Write;
+use std::hash::{BuildHasher, Hash, Hasher, RandomState};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use super::event::Fields;
+use super::input::trim_line;
+use crate::cli::terminal::exit::Failure;
+use crate::entry::{ID_ATTRIBUTE, POSITION_ATTRIBUTE};
+use crate::{Ack, Cluster, Error, Event, StartAt, StoredEvent, Subscriber};
+
+/// How many of the first duplicates are compared.
+const FIRST: usize = 1000;
+/// So many lines can follow a duplicate of an id before it is compared. Many duplicates together need only one pass over the log.
+const LATER_LINES_MAX: u64 = 32_768;
+/// The longest wait for a stored event, and the longest search for those whose offsets the cluster has forgotten.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// A client with a certificate reads each topic on its own connection.
+const SUBSCRIBERS_MAX: usize = 16;
+
+const DELETED: &str = "retention has deleted it";
+const LONG_LOG: &str = "the cluster has forgotten its offset, and the log is long";
+
+/// Longer lines are compared only by their hashes, which need less memory.
+const TEXT_BYTES_MAX: usize = 16 << 10;
+
+/// A line that was sent.
+#[derive(Clone)]
+struct Line {
+    sequence: u64,
+    topic: String,
+    hash: u64,
+    /// If it is not too long.
+    text: Vec<u8>,
+    /// The line contains the event's timestamp.
+    has_timestamp: bool,
+    /// Its id, and the hash of its body. For a duplicate by its id, only that is compared.
+    id: Option<(Vec<u8>, u64)>,
+    /// Its sequence is new, so it can only be a duplicate by its id.
+    is_new: bool,
+    /// From its acknowledgement. `None`: the cluster has forgotten it.
+    offset: Option<u64>,
+}
+
+impl Line {
+    /// With an id, a CR at the end is no difference.
+    fn trim<'a>(&self, body: &'a [u8]) -> &'a [u8] {
+        body.strip_suffix(b"\r").filter(|_| self.id.is_some()).unwrap_or(body)
+    }
+}
+
+/// Reads the log from its start, because the cluster has forgotten where a producer's older events are.
+struct Search {
+    subscriber: Subscriber,
+    filter: String,
+    ends: Instant,
+    /// Retention had deleted nothing when it began.
+    is_whole_log: bool,
+    /// The sequence of the producer's last event that it has read, or zero.
+    last_sequence: u64,
+    /// The events with ids that it has read, by the hashes of topic and id: their offsets, and the hashes of their bodies.
+    ids: HashMap<u64, (u64, u64)>,
+}
+
+impl Search {
+    fn start(cluster: &Cluster, filter: &str) -> Result<Self, Error> {
+        let subscriber = cluster.subscribe(StartAt::Earliest, filter)?;
+        Ok(Self {
+            is_whole_log: subscriber.position().offset == 1,
+            subscriber,
+            filter: filter.to_owned(),
+            ends: Instant::now() + READ_TIMEOUT,
+            last_sequence: 0,
+            ids: HashMap::new(),
+        })
+    }
+
+    /// The end of one node's log is not enough, because the node may be behind.
+    fn has_read_past(&self, line: &Line, cluster: &Cluster) -> bool {
+        let next = self.subscriber.position().offset;
+        self.last_sequence > line.sequence || cluster.last_offset().is_ok_and(|last| last < Some(next))
+    }
+}
+
+/// A line that is not the event that the cluster has stored under its sequence or id.
+#[derive(Debug, Default)]
+pub struct Difference {
+    /// The line's number in the input, from 1.
+    pub line: u64,
+    pub sequence: u64,
+    /// Where the stored event is. Zero: the line's topic has none, although the sequence is used.
+    pub offset: u64,
+    topic: String,
+    stored_topic: String,
+    /// The stored event is the beginning of the line.
+    is_incomplete: bool,
+    /// The line is a duplicate by this id.
+    pub id: Option<String>,
+    /// Later lines whose ids belong to other events too.
+    later: Vec<u64>,
+}
+
+impl Difference {
+    pub fn describe_id(&self) -> String {
+        let id = self.id.as_deref().unwrap_or_default().escape_debug();
+        let mut text =
+            format!("line {}: id '{id}' belongs to another event, at offset {}", self.line, self.offset);
+        for (at, line) in self.later.iter().enumerate() {
+            let _ = write!(text, "{} {line}", if at == 0 { "; so do the ids of these lines:" } else { "," });
+        }
+        text
+    }
+}
+
+/// An inner error says why the stored event can't be read.
+type Compared = Result<Result<(), String>, Box<Difference>>;
+
+#[derive(Default)]
+struct Readers {
+    /// By their filters.
+    subscribers: HashMap<String, Subscriber>,
+    /// Earlier events are deleted.
+    log_start: u64,
+    search: Option<Search>,
+}
+
+pub struct Duplicates {
+    cluster: Cluster,
+    /// Empty: each line has its own.
+    topic: String,
+    producer: String,
+    /// The input, as a shell knows it.
+    file: String,
+    /// The lines contain all parts of an event.
+    is_json: bool,
+    pub fields: Fields,
+    /// A line whose id belongs to another event is only counted.
+    pub keeps_first: bool,
+    pub conflicts: u64,
+    /// The sequence after each run of empty lines, and the number of all empty lines up to there.
+    skipped: Vec<(u64, u64)>,
+    /// The first line that a node has reported as not stored.
+    not_stored: Option<u64>,
+    /// The first sequence of this run.
+    start: u64,
+    /// The first sequence that the cluster lacks.
+    end: u64,
+    hasher: RandomState,
+    /// Lines that were sent and are not compared yet.
+    first: Vec<Line>,
+    /// How many more of the first lines to compare.
+    first_left: usize,
+    last: Option<Line>,
+    /// Lines with ids that are not acknowledged, except those in `first`.
+    with_ids: VecDeque<Line>,
+    readers: Readers,
+    is_reported: bool,
+    /// Events with known ids can't be read.
+    is_unreadable: bool,
+}
+
+impl Duplicates {
+    /// `sequences`: the first one of this run, and the first one that the cluster lacks.
+    pub fn new(cluster: Cluster, topic: &str, producer: &str, sequences: (u64, u64)) -> Self {
+        Self {
+            cluster: cluster.with_timeout(READ_TIMEOUT),
+            topic: topic.to_owned(),
+            producer: producer.to_owned(),
+            file: "FILE".to_owned(),
+            is_json: false,
+            fields: Fields::default(),
+            keeps_first: false,
+            conflicts: 0,
+            skipped: Vec::new(),
+            not_stored: None,
+            start: sequences.0,
+            end: sequences.1,
+            hasher: RandomState::new(),
+            first: Vec::new(),
+            first_left: FIRST,
+            last: None,
+            with_ids: VecDeque::new(),
+            readers: Readers::default(),
+            is_reported: false,
+            is_unreadable: false,
+        }
+    }
+
+    /// Where the lines come from, and whether they are events in JSON.
+    pub fn with_input(mut self, file: &Path, is_json: bool) -> Self {
+        if file != Path::new("-") {
+            self.file = file.display().to_string();
+        }
+        Self { is_json, ..self }
+    }
+
+    pub const fn is_json(&self) -> bool {
+        self.is_json
+    }
+
+    /// The command that publishes the lines after this one. It can be repeated when the file has grown.
+    pub fn rest_command(&self, line: u64, first_sequence: u64) -> String {
+        let mut command = format!("tail -n +{} {} | tercet publish", line + 1, quote(&self.file));
+        // Writing to a string cannot fail.
+        if !self.topic.is_empty() {
+            let _ = write!(command, " --topic {}", quote(&self.topic));
+        }
+        if self.is_json {
+            command += " --input-format json";
+        }
+        command += &self.field_flags();
+        if self.keeps_first {
+            command += " --keep-first";
+        }
+        let _ = write!(command, " --producer {} --first-sequence {first_sequence}", quote(&self.producer));
+        command + " --complete-lines"
+    }
+
+    fn field_flags(&self) -> String {
+        let flags = [("key", &self.fields.key), ("id", &self.fields.id)].into_iter();
+        flags.filter_map(|(flag, field)| Some(format!(" --{flag} {}", quote(field.as_ref()?)))).collect()
+    }
+
+    /// True if earlier lines must be compared before this one is sent.
+    pub fn must_wait(&self, sequence: u64) -> bool {
+        let is_new = sequence >= self.end;
+        let is_due = |oldest: &Line| match oldest.is_new {
+            true => sequence >= oldest.sequence + LATER_LINES_MAX,
+            false => is_new || self.first_left == 0,
+        };
+        (is_new && self.last.is_some()) || self.first.first().is_some_and(is_due)
+    }
+
+    pub fn record_sent(&mut self, sequence: u64, event: &Event<'_>) {
+        let id = event.attributes.iter().find(|(name, _)| *name == ID_ATTRIBUTE);
+        let is_new = sequence >= self.end;
+        if is_new && id.is_none() {
+            return;
+        }
+        let mut line = Line {
+            sequence,
+            topic: event.topic.to_owned(),
+            hash: 0,
+            text: Vec::new(),
+            has_timestamp: event.timestamp_unix_ns.is_some(),
+            id: id.map(|(_, id)| (id.to_vec(), self.hash_body(event.body))),
+            is_new,
+            offset: None,
+        };
+        if is_new {
+            return self.with_ids.push_back(line);
+        }
+        line.hash =
+            self.hash(line.trim(event.body), event.attributes.iter().copied(), event.timestamp_unix_ns);
+        line.text.extend(Some(event.body).filter(|body| body.len() <= TEXT_BYTES_MAX).unwrap_or_default());
+        if self.first_left > 0 {
+            self.first_left -= 1;
+            self.first.push(line);
+        } else {
+            self.with_ids.extend(line.id.is_some().then(|| Line { text: Vec::new(), ..line.clone() }));
+            self.last = Some(line);
+        }
+    }
+
+    /// An empty line comes before the one that gets this sequence.
+    pub fn record_skipped(&mut self, sequence: u64) {
+        let count = self.skipped.last().map_or(0, |(_, count)| *count);
+        self.skipped.pop_if(|(next, _)| *next == sequence);
+        self.skipped.push((sequence, count + 1));
+    }
+
+    /// Call this with [`Publisher::take_not_stored`](crate::Publisher::take_not_stored).
+    pub fn record_not_stored(&mut self, sequence: Option<u64>) {
+        self.not_stored = self.not_stored.into_iter().chain(sequence).min();
+    }
+
+    pub fn record_ack(&mut self, ack: &Ack) {
+        if let Some(line) = self.with_ids.pop_front_if(|line| line.sequence == ack.sequence) {
+            if ack.is_duplicate && ack.offset.is_some() && !self.is_unreadable {
+                let line = self.last.take_if(|last| last.sequence == line.sequence).unwrap_or(line);
+                self.first.push(Line { offset: ack.offset, ..line });
+            }
+            return;
+        }
+        let line = self.first.iter_mut().chain(&mut self.last).find(|line| line.sequence == ack.sequence);
+        if let Some(line) = line {
+            line.offset = ack.offset;
+        }
+    }
+
+    /// Compares the lines that were sent; the last one only if `is_last`. All must be acknowledged. Returns what the user
+    /// should know.
+    pub fn compare(&mut self, is_last: bool) -> Result<Option<String>, Box<Difference>> {
+        let mut lines = std::mem::take(&mut self.first);
+        lines.extend(if is_last { self.last.take() } else { None });
+        lines.retain(|line| self.not_stored.is_none_or(|first| line.sequence < first));
+        // The first events of ids can be anywhere.
+        lines.sort_by_key(|line| line.offset.filter(|_| line.is_new));
+        let mut readers = std::mem::take(&mut self.readers);
+        let unreadable = self.compare_lines(&lines, &mut readers)?;
+        self.readers = readers;
+        if let Some(sequence) = self.not_stored {
+            return Err(Box::new(Difference {
+                line: self.number(sequence),
+                sequence,
+                ..Difference::default()
+            }));
+        }
+        if self.last.is_none() && self.skipped.len() > 1 {
+            self.skipped.drain(..self.skipped.len() - 2);
+        }
+        if unreadable.is_none() || std::mem::replace(&mut self.is_reported, true) {
+            return Ok(None);
+        }
+        Ok(unreadable.map(|(line, has_id, reason)| {
+            if has_id {
+                return format!("warning: cannot compare line {line} with the event that has its id: {reason}. It is not stored now");
+            }
+            format!(
+                "warning: cannot compare line {line} with the event that producer '{}' has stored under its sequence: {reason}. \
+                 It is not stored now: lines with sequences below {end} are ignored as duplicates; if they are new, begin at \
+                 sequence {end} (--first-sequence next)",
+                self.producer,
+                end = self.end
+            )
+        }))
+    }
+
+    /// Returns the first line that can't be compared: its number, whether it is a duplicate by its id, and the reason.
+    fn compare_lines(
+        &mut self,
+        lines: &[Line],
+        readers: &mut Readers,
+    ) -> Result<Option<(u64, bool, String)>, Box<Difference>> {
+        let (mut at, mut unreadable, mut conflicts) = (0, None, Vec::new());
+        while let Some(line) = lines.get(at) {
+            at += 1;
+            match self.compare_line(line, readers) {
+                Ok(Ok(())) => {}
+                Err(difference) if difference.id.is_some() && self.keeps_first => self.conflicts += 1,
+                Err(difference) if line.is_new => conflicts.push(difference),
+                Err(difference) => return Err(difference),
+                Ok(Err(reason)) => {
+                    // Retention deletes only old events, so later ids can still be compared.
+                    self.is_unreadable |= line.is_new && reason != DELETED;
+                    unreadable.get_or_insert((self.number(line.sequence), line.is_new, reason));
+                    if line.offset.is_some() && (!line.is_new || self.is_unreadable) {
+                        // Don't wait for each of the others. The newest event is readable for the longest time.
+                        self.first_left = 0;
+                        at = at.max(lines.len() - 1);
+                    }
+                }
+            }
+        }
+        conflicts.sort_by_key(|difference| difference.line);
+        let mut conflicts = conflicts.into_iter();
+        let Some(mut first) = conflicts.next() else { return Ok(unreadable) };
+        first.later = conflicts.map(|difference| difference.line).collect();
+        Err(first)
+    }
+
+    fn compare_line(&self, line: &Line, readers: &mut Readers) -> Compared {
+        let find = |filter: &str, readers: &mut Readers| match line.offset {
+            Some(offset) => self.read(filter, line, offset, readers),
+            None => self.search(filter, line, &mut readers.search),
+        };
+        // A client with a certificate may not be allowed to read all topics, and the node would log a refusal.
+        let is_limited = self.cluster.certificate_name.is_some();
+        let [first, second] = if is_limited { [&line.topic, ""] } else { ["", &line.topic] };
+        let mut compared = find(first, readers);
+        let is_refused = matches!(compared, Err(Error::Refused { .. }));
+        let is_missing = matches!(compared, Err(Error::NoProgress { .. }) | Ok(Ok(Err(_))))
+            || matches!(&compared, Ok(Err(difference)) if difference.offset == 0);
+        if is_refused || (is_limited && is_missing) {
+            readers.search = None;
+            let other = find(second, readers);
+            if !matches!(other, Err(Error::Refused { .. })) {
+                compared = other;
+            }
+        }
+        match compared {
+            Ok(compared) => compared,
+            Err(Error::Trimmed { first_offset, .. }) => {
+                readers.log_start = first_offset;
+                Ok(Err(DELETED.to_owned()))
+            }
+            Err(error) => Ok(Err(error.to_string())),
+        }
+    }
+
+    fn read(
+        &self,
+        filter: &str,
+        line: &Line,
+        offset: u64,
+        Readers { subscribers, log_start, .. }: &mut Readers,
+    ) -> Result<Compared, Error> {
+        if offset < *log_start {
+            return Ok(Ok(Err(DELETED.to_owned())));
+        }
+        if !subscribers.contains_key(filter) {
+            if subscribers.len() == SUBSCRIBERS_MAX {
+                subscribers.clear();
+            }
+            subscribers.insert(filter.to_owned(), self.cluster.subscribe(StartAt::Offset(offset), filter)?);
+        }
+        let subscriber = subscribers.get_mut(filter).expect("it was just opened");
+        Ok(match subscriber.look_up(offset, READ_TIMEOUT)? {
+            Some(event) => self.compare_with(line, &event),
+            None => Ok(Err("this client may not read its topic".to_owned())),
+        })
+    }
+
+    /// Finds a line's event without its offset. A producer's events are in order, so each search continues the last one.
+    fn search(&self, filter: &str, line: &Line, search: &mut Option<Search>) -> Result<Compared, Error> {
+        let search = match search {
+            Some(search) => search,
+            None => search.insert(Search::start(&self.cluster, filter)?),
+        };
+        let (subscriber, mut before) = (&mut search.subscriber, search.last_sequence);
+        while subscriber.last_offset().is_none_or(|last| subscriber.position().offset <= last) {
+            let left = search.ends.saturating_duration_since(Instant::now());
+            let Some(event) = subscriber.next(left)? else { return Ok(Ok(Err(LONG_LOG.to_owned()))) };
+            if let Some((_, id)) = event.attributes().find(|(name, _)| *name == ID_ATTRIBUTE) {
+                search.ids.insert(
+                    self.hasher.hash_one((event.topic, id)),
+                    (event.offset, self.hash_body(event.body)),
+                );
+            }
+            if event.producer == self.producer {
+                search.last_sequence = event.sequence;
+                match event.sequence.cmp(&line.sequence) {
+                    Ordering::Less => before = event.sequence,
+                    Ordering::Equal => return Ok(self.compare_with(line, &event)),
+                    Ordering::Greater => break,
+                }
+            }
+            if left.is_zero() {
+                return Ok(Ok(Err(LONG_LOG.to_owned())));
+            }
+        }
+        let (number, sequence) = (self.number(line.sequence), line.sequence);
+        if let Some((id, body_hash)) = &line.id
+            && let Some(&(offset, stored_hash)) =
+                search.ids.get(&self.hasher.hash_one((&*line.topic, &id[..])))
+        {
+            let id = Some(String::from_utf8_lossy(id).into_owned());
+            let difference = Difference { line: number, sequence, offset, id, ..Difference::default() };
+            return Ok(if stored_hash == *body_hash { Ok(Ok(())) } else { Err(Box::new(difference)) });
+        }
+        // The first event with the line's id may be anywhere. Without an id, it would follow the producer's earlier events.
+        let would_be_found = search.is_whole_log || (line.id.is_none() && before > 0);
+        let has_topic = search.filter.is_empty() || search.filter == line.topic;
+        if would_be_found && has_topic && before < line.sequence && search.has_read_past(line, &self.cluster)
+        {
+            return Ok(Err(Box::new(Difference { line: number, sequence, ..Difference::default() })));
+        }
+        Ok(Ok(Err(format!("{DELETED}, or its id was known"))))
+    }
+
+    fn compare_with(&self, line: &Line, event: &StoredEvent<'_>) -> Compared {
+        let timestamp = line.has_timestamp.then_some(event.timestamp_unix_ns);
+        let is_same_topic = event.topic == line.topic;
+        // An earlier run may have used up the sequence for a duplicate of this event.
+        let is_by_id = line.is_new || (event.producer, event.sequence) != (&self.producer, line.sequence);
+        let id = event.attributes().find(|(name, _)| is_by_id && *name == ID_ATTRIBUTE);
+        let is_same = match id {
+            Some(_) => line.id.as_ref().is_some_and(|(_, hash)| *hash == self.hash_body(event.body)),
+            None => self.hash(line.trim(event.body), event.attributes(), timestamp) == line.hash,
+        };
+        if is_same_topic && is_same {
+            return Ok(Ok(()));
+        }
+        Err(Box::new(Difference {
+            line: self.number(line.sequence),
+            sequence: line.sequence,
+            offset: event.offset,
+            topic: line.topic.clone(),
+            stored_topic: event.topic.to_owned(),
+            is_incomplete: is_same_topic && !self.is_json && is_beginning(event.body, &line.text),
+            id: id.map(|(_, id)| String::from_utf8_lossy(id).into_owned()),
+            later: Vec::new(),
+        }))
+    }
+
+    /// Tells a user of `tercet publish` how to continue.
+    pub fn explain(&self, difference: &Difference) -> Failure {
+        let Difference { line: number, sequence, offset, topic, stored_topic, is_incomplete, .. } =
+            difference;
+        let producer = &self.producer;
+        if *offset == 0 {
+            return Failure::usage(format!(
+                "line {number} is not in the log, but producer '{producer}' has used its sequence ({sequence}), for example for an \
+                 event with a known id; no new line was published. Publish this line without --producer. To continue after it: {}",
+                self.rest_command(*number, sequence + 1),
+            ));
+        }
+        if *is_incomplete {
+            return Failure::usage(format!(
+                "line {number} was incomplete when producer '{producer}' stored it at offset {offset}, because its file was still \
+                 being written; no new line was published. To continue, now and in later runs: {}. The complete line: \
+                 sed -n {number}p {} | tercet publish --topic {}{}. To prevent this, use --complete-lines",
+                self.rest_command(*number, sequence + 1),
+                quote(&self.file),
+                quote(topic),
+                self.field_flags(),
+            ));
+        }
+        Failure::usage(format!(
+            "line {number} is not the event that producer '{producer}' has stored under its sequence ({sequence}, topic \
+             '{stored_topic}', offset {offset}), so it would be ignored as a duplicate; no new line was published. To publish this \
+             input as new events, use --first-sequence next"
+        ))
+    }
+
+    /// The number in the input of the line with this sequence, from 1.
+    pub fn number(&self, sequence: u64) -> u64 {
+        let before = &self.skipped[..self.skipped.partition_point(|(next, _)| *next <= sequence)];
+        sequence + 1 - self.start + before.last().map_or(0, |(_, count)| *count)
+    }
+
+    /// For a duplicate by its id. It may come from a file with other line ends.
+    fn hash_body(&self, body: &[u8]) -> u64 {
+        self.hasher.hash_one(body.strip_suffix(b"\r").unwrap_or(body))
+    }
+
+    /// Equal for bodies that differ only in what [`trim_line`] removes: earlier versions stored it. Plain lines have no
+    /// attributes, and the position of a consumer is not copied.
+    fn hash<'e>(
+        &self,
+        body: &[u8],
+        attributes: impl Iterator<Item = (&'e str, &'e [u8])>,
+        timestamp: Option<u64>,
+    ) -> u64 {
+        let (from, to) = trim_line(body, 0, body.len());
+        let mut hasher = self.hasher.build_hasher();
+        (&body[from..to], timestamp).hash(&mut hasher);
+        let is_compared = |(name, _): &(&str, _)| self.is_json && *name != POSITION_ATTRIBUTE;
+        attributes.filter(is_compared).for_each(|attribute| attribute.hash(&mut hasher));
+        hasher.finish()
+    }
+}
+
+/// A text as one word of a shell command.
+pub fn quote(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// Whether the stored event is an incomplete form of the line.
+fn is_beginning(stored: &[u8], line: &[u8]) -> bool {
+    !stored.is_empty() && stored.len() < line.len() && line.starts_with(stored)
+}

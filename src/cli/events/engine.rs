@@ -1,0 +1,349 @@
+//! The main loop of `publish`: sends lines and receives acknowledgements.
+
+use std::time::{Duration, Instant};
+
+use indicatif::ProgressBar;
+
+use super::ack_log::AckLog;
+use super::duplicates::{Difference, Duplicates, quote};
+use super::event::{InputEvent, is_printed_event};
+use super::input::{Input, InputEnd, Next};
+use super::tally::Tally;
+use crate::base::limits::EVENT_BODY_BYTES_MAX;
+use crate::base::units::counted;
+use crate::cli::local::pace::Pace;
+use crate::cli::terminal::exit::{Failure, INTERRUPTED, USAGE};
+use crate::cli::terminal::interrupt::Interrupt;
+use crate::cli::terminal::output;
+use crate::{Error, Publisher};
+
+/// Lines to send before the next poll for acknowledgements.
+const BURST: usize = 1024;
+/// The longest poll. Input and signals end it early.
+const WAIT: Duration = Duration::from_millis(250);
+
+pub struct Job<'a> {
+    /// Empty: each line has its own.
+    pub topic: &'a str,
+    /// The name that the user has given.
+    pub producer: Option<&'a str>,
+    pub first_sequence: u64,
+    /// The rate. `None`: as fast as the cluster acknowledges.
+    pub pace: Option<Pace>,
+    pub interrupt: &'a Interrupt,
+    pub bar: &'a ProgressBar,
+}
+
+pub struct Engine<'a> {
+    job: Job<'a>,
+    publisher: &'a mut Publisher,
+    input: Input,
+    duplicates: Duplicates,
+    ack_log: AckLog,
+    tally: Tally,
+    started: Instant,
+    /// Another publisher has taken over the producer's name.
+    is_fenced: bool,
+    /// The first line is checked for an event in JSON that would be stored as text.
+    notes_format: bool,
+    on_done: Option<&'a mut dyn FnMut(u64)>,
+}
+
+/// Why a run has ended early.
+#[derive(Debug)]
+pub enum Stop {
+    /// By a signal.
+    Interrupted,
+    Client(Error),
+    /// The input can't be published from here on.
+    Input(InputEnd),
+    Different(Box<Difference>),
+    AckLog(Failure),
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Client(error)
+    }
+}
+
+/// Why the loop stopped sending.
+enum Pause {
+    /// It is time to poll; more lines may be available.
+    Burst,
+    Full,
+    Empty,
+    /// The next line must wait until the duplicates before it are compared.
+    Uncompared,
+    /// The next line is due after this time.
+    NotDue(Duration),
+    End(InputEnd),
+}
+
+impl<'a> Engine<'a> {
+    /// Creates a run. `publisher` must be open and set to its first sequence.
+    pub fn new(
+        publisher: &'a mut Publisher,
+        input: Input,
+        duplicates: Duplicates,
+        ack_log: AckLog,
+        job: Job<'a>,
+    ) -> Self {
+        let (tally, started) = (Tally::default(), Instant::now());
+        Self {
+            job,
+            publisher,
+            input,
+            duplicates,
+            ack_log,
+            tally,
+            started,
+            is_fenced: false,
+            notes_format: false,
+            on_done: None,
+        }
+    }
+
+    /// Prints a note if the input has plain lines, but the first one looks like the output of `subscribe --json`.
+    pub const fn with_format_note(mut self) -> Self {
+        self.notes_format = !self.duplicates.is_json();
+        self
+    }
+
+    /// Publishes all lines and waits for all acknowledgements. The tally is valid also after an error, which says how to continue.
+    pub fn run(mut self) -> (Tally, Result<(), Failure>) {
+        let outcome = self.publish().map_err(|stop| self.explain(stop));
+        // The log must contain every acknowledgement, also after an error.
+        let flushed = self.ack_log.flush();
+        (self.tally, outcome.and(flushed))
+    }
+
+    /// Like [`run`](Self::run), without an explanation for users of the command. `on_done` gets the number of lines that are
+    /// acknowledged or skipped. They need no memory any more.
+    pub fn run_for_program(mut self, on_done: &'a mut dyn FnMut(u64)) -> (Tally, Result<(), Stop>) {
+        self.on_done = Some(on_done);
+        let outcome = self.publish();
+        (self.tally, outcome)
+    }
+
+    fn explain(&self, stop: Stop) -> Failure {
+        let failure = match stop {
+            Stop::Interrupted => {
+                let left = counted(self.publisher.in_flight() as u64, "event was", "events were");
+                let line =
+                    format!("interrupted; {left} sent but not acknowledged, and may be in the log or not");
+                Failure::new(INTERRUPTED, line)
+            }
+            Stop::Client(error) => error.into(),
+            Stop::Input(ending) => self.explain_input(&ending),
+            Stop::Different(difference) if difference.id.is_some() => self.explain_id(&difference),
+            Stop::Different(difference) => self.duplicates.explain(&difference),
+            Stop::AckLog(failure) => failure,
+        };
+        match failure.code {
+            // The message says what to change.
+            USAGE => failure,
+            code => Failure::new(code, format!("{}; {}", failure.line, self.how_to_continue())),
+        }
+    }
+
+    fn publish(&mut self) -> Result<(), Stop> {
+        self.started = Instant::now();
+        loop {
+            let pause = self.send_lines();
+            let done = self.line_of(self.tally.acknowledged + 1) - 1;
+            if let Some(on_done) = &mut self.on_done {
+                self.publisher.free_memory();
+                on_done(done);
+            }
+            let pause = pause?;
+            if self.publisher.in_flight() == 0 {
+                self.compare(matches!(pause, Pause::Uncompared | Pause::End(_)))?;
+                if let Pause::End(ending) = &pause {
+                    return self.finish(ending);
+                }
+            }
+            if self.job.interrupt.is_set() {
+                return Err(Stop::Interrupted);
+            }
+            let wait = match pause {
+                Pause::Burst => Duration::ZERO,
+                Pause::Uncompared if self.publisher.in_flight() == 0 => Duration::ZERO,
+                Pause::NotDue(wait) => wait.min(WAIT),
+                Pause::Full | Pause::Empty | Pause::Uncompared | Pause::End(_) => WAIT,
+            };
+            self.poll(wait)?;
+            self.job.bar.set_position(self.tally.acknowledged);
+        }
+    }
+
+    fn compare(&mut self, is_last: bool) -> Result<(), Stop> {
+        self.duplicates.record_not_stored(self.publisher.take_not_stored());
+        let compared = self.duplicates.compare(is_last);
+        self.tally.id_conflicts = self.duplicates.conflicts;
+        if let Some(warning) = compared.map_err(Stop::Different)? {
+            self.job.bar.suspend(|| output::print_stderr(&warning));
+            self.tally.warning = Some(warning);
+        }
+        Ok(())
+    }
+
+    /// The number in the input of the line of the nth event, from 1.
+    fn line_of(&self, nth: u64) -> u64 {
+        self.duplicates.number(self.job.first_sequence + nth - 1)
+    }
+
+    fn explain_id(&self, difference: &Difference) -> Failure {
+        let (conflict, sent) = (difference.describe_id(), self.tally.acknowledged);
+        let line = self.line_of(sent);
+        let advice = "If it only repeats that event, for example with another delivery counter, run the command again with --keep-first";
+        Failure::usage(match self.job.producer {
+            Some(_) => format!(
+                "{conflict}. Such a line is not stored, but uses up its sequence. {advice}. If it is a new event, publish it with \
+                 another id, and without --producer. The input was sent up to line {line}; to publish the rest: {}",
+                self.duplicates.rest_command(line, self.job.first_sequence + sent)
+            ),
+            None => format!(
+                "{conflict}. Such a line is not stored. {advice}. If it is a new event, publish it with another id. The input was \
+                 sent up to line {line}"
+            ),
+        })
+    }
+
+    /// Names the first line that may not be stored. Lines from a pipe are gone when this process ends.
+    fn how_to_continue(&self) -> String {
+        // Nodes can accept one topic and refuse another.
+        if !self.job.topic.is_empty() && self.publisher.has_written_nothing() {
+            return "no line was published".to_owned();
+        }
+        let (acknowledged, sent) = (self.tally.acknowledged, self.tally.published);
+        let (line, last) = (self.line_of(acknowledged + 1), self.line_of(sent));
+        if self.is_fenced {
+            // The other publisher has used the next sequences.
+            return format!(
+                "the lines {line} to {last} may be stored already. Read the topic to find out, then publish the rest with a \
+                 producer name of its own"
+            );
+        }
+        let how = match self.job.producer {
+            Some(name) => {
+                format!(
+                    " with --producer {} --first-sequence {}",
+                    quote(name),
+                    self.job.first_sequence + acknowledged
+                )
+            }
+            None if sent > acknowledged => format!(" (the lines {line} to {last} may be stored already)"),
+            None => String::new(),
+        };
+        format!(
+            "line {line} is the first without an acknowledgement. To continue, publish the input from there on{how}"
+        )
+    }
+
+    /// Each later run would stop at the same line.
+    fn how_to_skip(&self, line: u64) -> String {
+        let sequence = self.job.first_sequence + self.tally.published;
+        let command = self.duplicates.rest_command(line, sequence);
+        match self.job.producer {
+            Some(_) => format!(". To leave the line out, now and in later runs: {command}"),
+            None => String::new(),
+        }
+    }
+
+    fn send_lines(&mut self) -> Result<Pause, Error> {
+        for _ in 0..BURST {
+            let now = Instant::now();
+            if let Some(pace) = self.job.pace {
+                let wait = pace.until(self.tally.published, now.duration_since(self.started));
+                if !wait.is_zero() {
+                    return Ok(Pause::NotDue(wait));
+                }
+            }
+            let line = match self.input.peek() {
+                Next::Line(line) => line,
+                Next::Pending => return Ok(Pause::Empty),
+                Next::End(ending) => return Ok(Pause::End(ending.clone())),
+            };
+            let sequence = self.publisher.next_sequence();
+            if self.duplicates.fields.skips(line) {
+                self.duplicates.record_skipped(sequence);
+                self.input.advance();
+                continue;
+            }
+            if self.duplicates.must_wait(sequence) {
+                return Ok(Pause::Uncompared);
+            }
+            let number = self.duplicates.number(sequence);
+            let bad = |reason| Ok(Pause::End(InputEnd::NoEvent { line: number, reason }));
+            let event = match self.duplicates.is_json() {
+                true => InputEvent::parse(self.job.topic, line),
+                false => Ok(InputEvent::plain(self.job.topic, line)),
+            };
+            let event = match event.map(|event| event.with_fields(&self.duplicates.fields)) {
+                Ok(Ok(event)) => event,
+                Ok(Err((flag, reason))) => {
+                    return Ok(Pause::End(InputEnd::NoField { line: number, flag, reason }));
+                }
+                Err(reason) => return bad(reason),
+            };
+            if event.body.len() > EVENT_BODY_BYTES_MAX {
+                return Ok(Pause::End(InputEnd::TooLong { line: number }));
+            }
+            let attributes = event.attributes();
+            let event = event.to_event(&attributes);
+            let sent = self.publisher.try_send(event);
+            self.is_fenced = matches!(sent, Err(Error::Fenced { .. }));
+            if let Err(error @ (Error::BadName(_) | Error::EventTooLarge { .. })) = sent {
+                return bad(error.to_string());
+            }
+            let Some(sequence) = sent? else { return Ok(Pause::Full) };
+            self.duplicates.record_sent(sequence, &event);
+            if std::mem::take(&mut self.notes_format) && is_printed_event(line) {
+                let note = "tercet: the input looks like the output of `subscribe --json`, but each line is stored as text; to \
+                            publish the events in it, use --input-format json";
+                self.job.bar.suspend(|| output::print_stderr(note));
+            }
+            self.input.advance();
+            self.tally.record_sent(now);
+        }
+        Ok(Pause::Burst)
+    }
+
+    fn poll(&mut self, wait: Duration) -> Result<(), Stop> {
+        let wait = self.ack_log.time_to_flush().map_or(wait, |time_to_flush| wait.min(time_to_flush));
+        let polled = self.publisher.poll(wait);
+        self.is_fenced = matches!(polled, Err(Error::Fenced { .. }));
+        let acks = polled?;
+        let now = Instant::now();
+        for ack in acks {
+            self.tally.record_ack(&ack, now);
+            self.duplicates.record_ack(&ack);
+            self.ack_log.record(&ack, now);
+        }
+        self.ack_log.flush_due().map_err(Stop::AckLog)
+    }
+
+    /// The result after the last acknowledgement: an error if some lines could not be sent.
+    fn finish(&mut self, ending: &InputEnd) -> Result<(), Stop> {
+        self.tally.is_last_left_out = *ending == InputEnd::Unfinished;
+        match ending {
+            InputEnd::Complete | InputEnd::Unfinished => Ok(()),
+            ending => Err(Stop::Input(ending.clone())),
+        }
+    }
+
+    fn explain_input(&self, ending: &InputEnd) -> Failure {
+        let how_to_continue = self.how_to_continue();
+        Failure::usage(match ending {
+            InputEnd::TooLong { line } => {
+                format!("{ending}. Split it; {how_to_continue}{}", self.how_to_skip(*line))
+            }
+            InputEnd::NoEvent { line: 1, .. } if self.job.topic.is_empty() => {
+                format!("{ending}; {how_to_continue}. If the input has plain lines, add --topic")
+            }
+            InputEnd::Foreign(_) => format!("{ending}. To publish its bytes as they are, use --raw"),
+            ending => format!("{ending}; {how_to_continue}"),
+        })
+    }
+}

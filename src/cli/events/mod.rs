@@ -1,0 +1,13 @@
+//! Publishing lines, and reading and printing events: for `publish`, `subscribe`, `consumer` and `web`.
+
+pub mod ack_log;
+pub mod duplicates;
+pub mod end;
+pub mod engine;
+pub mod event;
+mod field;
+pub mod input;
+pub mod place;
+pub mod print;
+pub mod retry;
+pub mod tally;

@@ -1,0 +1,263 @@
+//! Places in the log, as users write them.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use toml::value::Datetime;
+
+use crate::base::units::parse_duration_ns;
+use crate::cli::terminal::exit::Failure;
+use crate::{Cluster, StartAt};
+
+/// A start can be so many events in the future. A cluster needs seconds for them.
+const BEYOND_MAX: u64 = 1_000_000;
+/// Numbers from here on are milliseconds or smaller units. As seconds, they begin in the year 5138.
+const UNIX_SECONDS_END: u64 = 100_000_000_000;
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Place {
+    At(StartAt),
+    /// The first event that was written at this time or later.
+    Time(SystemTime),
+}
+
+impl Place {
+    /// The value of `option`.
+    pub fn parse(option: &str, text: &str) -> Result<Self, Failure> {
+        let found = text.parse().map(Self::At).or_else(|_| parse_time(text).map(Self::Time));
+        found.map_err(|advice| {
+            let advice = advice.unwrap_or_else(|| {
+                "use earliest, latest, an offset from 1, or a time such as 2026-12-17T06:00:00Z, -10m or @1797487200"
+                    .to_owned()
+            });
+            Failure::usage(format!("bad {option} '{}': {advice}", text.escape_debug()))
+        })
+    }
+
+    /// Refuses a number that is far beyond the end of the log, because it can only be a time.
+    pub fn find(self, cluster: &Cluster) -> Result<StartAt, Failure> {
+        match self {
+            Self::At(StartAt::Offset(offset)) if offset > BEYOND_MAX => {
+                // Without a leader, the end is not known.
+                let last = cluster.clone().with_timeout(LEADER_TIMEOUT).last_offset();
+                match last.map(Option::unwrap_or_default) {
+                    Ok(last) if offset - BEYOND_MAX > last => Err(Failure::usage(format!(
+                        "offset {offset} is far beyond the end of the log, which is {last}; for a time, use {}",
+                        unix_time_text(offset)
+                    ))),
+                    _ => Ok(StartAt::Offset(offset)),
+                }
+            }
+            Self::At(start) => Ok(start),
+            Self::Time(time) => Ok(StartAt::Offset(cluster.offset_at(time)?)),
+        }
+    }
+}
+
+/// The value of `--until-time`.
+pub fn parse_end_time(text: &str) -> Result<SystemTime, String> {
+    parse_time(text).map_err(|advice| {
+        advice.unwrap_or_else(|| "use a time such as 2026-12-17T06:00:00Z, -10m or @1797487200".to_owned())
+    })
+}
+
+/// A time in RFC 3339 or as `date` prints it, a Unix time after `@`, or how long ago it was. If only a part is wrong, the error
+/// says which one.
+fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
+    if let Some(ago) = text.strip_prefix('-') {
+        return SystemTime::now().checked_sub(parse_ago(ago)?).ok_or(None);
+    }
+    if let Some(seconds) = text.strip_prefix('@') {
+        let number = seconds.split('.').next().and_then(|whole| whole.parse().ok());
+        if let Some(number) = number.filter(|number| *number >= UNIX_SECONDS_END) {
+            return Err(Some(format!("after @, use seconds: {}", unix_time_text(number))));
+        }
+        return parse_unix_time(seconds)
+            .ok_or_else(|| Some("use @ and the seconds since 1970, as in @1797487200".to_owned()));
+    }
+    if let Ok(number) = text.parse() {
+        return Err((number > BEYOND_MAX).then(|| format!("for a time, use {}", unix_time_text(number))));
+    }
+    let (date_text, rest) = text.split_once(['T', 't', ' ']).unwrap_or((text, ""));
+    let Ok(Datetime { date: Some(date), time: None, .. }) = date_text.parse() else {
+        return Err(date_text
+            .contains('-')
+            .then(|| format!("'{date_text}' is no date; write it as 2026-12-17")));
+    };
+    if rest.is_empty() {
+        return Err(Some("add the time of day and the time zone, as in 2026-12-17T06:00:00Z".to_owned()));
+    }
+    let (time_text, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-']).unwrap_or(rest.len()));
+    // Without seconds, as in `date -Iminutes`.
+    let seconds = if time_text.len() == "06:00".len() { ":00" } else { "" };
+    let Ok(Datetime { date: None, time: Some(time), .. }) =
+        format!("{}{seconds}", time_text.replace(',', ".")).parse()
+    else {
+        return Err(Some(format!("'{time_text}' is no time of day; write it as 06:00:00")));
+    };
+    let zone_minutes = parse_zone(zone)?;
+    let days = days_since_1970(i64::from(date.year), i64::from(date.month), i64::from(date.day));
+    let minutes = (days * 24 + i64::from(time.hour)) * 60 + i64::from(time.minute) - zone_minutes;
+    let seconds = u64::try_from(minutes * 60 + i64::from(time.second));
+    let seconds = seconds.map_err(|_| Some("use a time from 1970 on".to_owned()))?;
+    Ok(UNIX_EPOCH + Duration::new(seconds, time.nanosecond))
+}
+
+/// A sum of durations, such as `1h30m`. Here, they can also have weeks.
+fn parse_ago(text: &str) -> Result<Duration, Option<String>> {
+    let (mut total, mut rest) = (Duration::ZERO, text);
+    loop {
+        let unit = rest.find(char::is_alphabetic).unwrap_or(rest.len());
+        let end = rest[unit..].find(|c: char| c.is_ascii_digit()).map_or(rest.len(), |digit| unit + digit);
+        let (part, next) = rest.split_at(end);
+        let weeks = part.strip_suffix('w').map(|number| format!("{number}d"));
+        let ns =
+            parse_duration_ns(weeks.as_deref().unwrap_or(part)).map_err(|error| Some(error.to_string()))?;
+        let part = Duration::from_nanos(ns).checked_mul(if weeks.is_some() { 7 } else { 1 });
+        total = part.and_then(|part| total.checked_add(part)).ok_or(None)?;
+        if next.is_empty() {
+            return Ok(total);
+        }
+        rest = next;
+    }
+}
+
+/// Seconds since 1970, with up to nine decimal places.
+fn parse_unix_time(text: &str) -> Option<SystemTime> {
+    let (seconds, fraction) = text.split_once('.').unwrap_or((text, "0"));
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_number(seconds) || !is_number(fraction) || fraction.len() > 9 {
+        return None;
+    }
+    let ns = format!("{fraction:0<9}").parse().ok()?;
+    UNIX_EPOCH.checked_add(Duration::new(seconds.parse().ok()?, ns))
+}
+
+/// How to write a Unix time that may be in milliseconds, microseconds or nanoseconds.
+fn unix_time_text(number: u64) -> String {
+    let decimals = match number {
+        0..UNIX_SECONDS_END => return format!("@{number}"),
+        UNIX_SECONDS_END..100_000_000_000_000 => 3,
+        100_000_000_000_000..100_000_000_000_000_000 => 6,
+        _ => 9,
+    };
+    let scale = 10_u64.pow(decimals);
+    format!("@{}.{:0width$}", number / scale, number % scale, width = decimals as usize)
+}
+
+/// The minutes that a time zone is ahead of UTC: `Z`, `+01:00`, `+0100` or `+01`.
+fn parse_zone(text: &str) -> Result<i64, Option<String>> {
+    let minutes = |text: &str| {
+        let (hours, minutes) = text.split_at_checked(2)?;
+        let minutes = minutes.strip_prefix(':').unwrap_or(minutes);
+        let is_valid = |text: &str| text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_digit());
+        if !is_valid(hours) || !(minutes.is_empty() || is_valid(minutes)) {
+            return None;
+        }
+        let (hours, minutes): (i64, i64) = (hours.parse().ok()?, minutes.parse().unwrap_or(0));
+        (hours < 24 && minutes < 60).then_some(hours * 60 + minutes)
+    };
+    let found = match text.split_at_checked(1) {
+        None => {
+            let examples = "2026-12-17T06:00:00Z or 2026-12-17T06:00:00+01:00";
+            return Err(Some(format!("add the time zone, as in {examples}")));
+        }
+        Some(("Z" | "z", "")) => Some(0),
+        Some(("+", ahead)) => minutes(ahead),
+        Some(("-", behind)) => minutes(behind).map(|minutes| -minutes),
+        Some(_) => None,
+    };
+    found.ok_or_else(|| Some(format!("'{text}' is no time zone; write it as Z or +01:00")))
+}
+
+/// In the Gregorian calendar. Years begin in March here, so that a leap day is the last day of its year.
+const fn days_since_1970(year: i64, month: i64, day: i64) -> i64 {
+    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
+    365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 719_469
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{SystemTime, UNIX_EPOCH};
+
+    use super::{Place, parse_ago, parse_end_time, parse_time, unix_time_text};
+    use crate::StartAt;
+
+    #[test]
+    fn place_is_a_keyword_an_offset_or_a_time() {
+        let parse = |text| Place::parse("--from", text);
+        for (text, start) in
+            [("earliest", StartAt::Earliest), ("latest", StartAt::Latest), ("17", StartAt::Offset(17))]
+        {
+            assert_eq!(parse(text).unwrap(), Place::At(start));
+        }
+        assert!(matches!(parse("1f:17").unwrap(), Place::At(StartAt::Position(_))));
+        assert!(matches!(parse("-10m").unwrap(), Place::Time(_)));
+        for bad in [
+            "",
+            "0",
+            "-1",
+            "first",
+            "1.5",
+            "18446744073709551615",
+            "a\nb",
+            "2026-12-17",
+            "2026-12-17T06:00:00",
+        ] {
+            let failure = parse(bad).unwrap_err();
+            assert_eq!(failure.code, 2, "{bad}");
+            assert!(!failure.line.contains('\n'), "{bad}");
+        }
+        for (incomplete, advice) in [
+            ("2026-12-17", "add the time of day and the time zone"),
+            ("2026-12-17T06:00:00", "add the time zone"),
+            ("1960-01-01T00:00:00Z", "from 1970"),
+            ("2026-13-17T06:00:00Z", "'2026-13-17' is no date"),
+            ("2026-12-17T24:00:00Z", "'24:00:00' is no time of day"),
+            ("2026-12-17T06:00:00+1", "'+1' is no time zone"),
+            ("2026-12-17T06:00:00CET", "'06:00:00CET' is no time of day"),
+            ("-1h5x", "'5x' is not a duration"),
+            ("@now", "@1797487200"),
+            ("@1797987600000", "use seconds: @1797987600.000"),
+        ] {
+            let failure = parse(incomplete).unwrap_err();
+            assert!(failure.line.contains(advice), "{}", failure.line);
+        }
+    }
+
+    #[test]
+    fn times_are_absolute_or_relative() {
+        let seconds = |text| parse_time(text).unwrap().duration_since(UNIX_EPOCH).unwrap().as_secs_f64();
+        assert_eq!(seconds("1970-01-01T00:00:00Z"), 0.0);
+        assert_eq!(seconds("2000-02-29T23:59:59.5Z"), 951_868_799.5);
+        assert_eq!(seconds("2026-12-17T06:00:00+02:00"), 1_797_480_000.0);
+        assert_eq!(seconds("2100-03-01T00:00:00-01:30"), 4_107_547_800.0);
+        for same in
+            ["2026-12-17T06:00:00+0200", "2026-12-17 06:00+02", "@1797480000", "2026-12-17T04:00:00,0Z"]
+        {
+            assert_eq!(seconds(same), 1_797_480_000.0, "{same}");
+        }
+        assert_eq!(seconds("2026-12-17T06:00:00,250000000+02:00"), 1_797_480_000.25);
+        assert_eq!(seconds("@1797480000.25"), 1_797_480_000.25);
+        for (text, expected) in
+            [("2h", 7200), ("1h30m", 5400), ("1w", 604_800), ("1w2d1s", 777_601), ("0", 0)]
+        {
+            assert_eq!(parse_ago(text).unwrap().as_secs(), expected, "{text}");
+        }
+        assert!(parse_time("-2h").unwrap() < SystemTime::now());
+    }
+
+    #[test]
+    fn numbers_that_are_times_are_explained() {
+        for (number, text) in [
+            (1_797_480_000, "@1797480000"),
+            (1_797_480_000_025, "@1797480000.025"),
+            (1_797_480_000_000_025, "@1797480000.000025"),
+            (1_797_480_000_000_000_025, "@1797480000.000000025"),
+        ] {
+            assert_eq!(unix_time_text(number), text);
+            assert!(parse_end_time(&number.to_string()).unwrap_err().contains(text), "{number}");
+            assert!(parse_end_time(text).is_ok(), "{text}");
+        }
+    }
+}

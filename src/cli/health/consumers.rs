@@ -1,0 +1,66 @@
+//! What `tercet status` and `tercet top` show of consumers.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{Row, counter};
+use crate::NodeRole;
+use crate::base::document::Document;
+use crate::base::units::age_text;
+use crate::metrics::names;
+
+/// It is no problem. Any client may ask for it, so it names no consumer.
+#[derive(Debug)]
+pub struct ConsumerSummary {
+    /// How far the last one is behind. `None` without a leader.
+    behind_ms: Option<u64>,
+    /// Counted by each node since its start.
+    dead_letters: u64,
+}
+
+impl ConsumerSummary {
+    pub fn new(rows: &[Row]) -> Self {
+        let nodes = || rows.iter().filter_map(|(_, row)| row.as_ref().ok());
+        let leader =
+            nodes().filter(|status| status.role == NodeRole::Leader).max_by_key(|status| status.term);
+        Self {
+            behind_ms: leader.map(|leader| counter(leader, names::CONSUMER_BEHIND_MS)),
+            dead_letters: nodes().map(|status| counter(status, names::DEAD_LETTERS)).sum(),
+        }
+    }
+
+    pub fn to_json(&self) -> Value {
+        json!({ "time_behind_ms": self.behind_ms, "dead_letters": self.dead_letters })
+    }
+
+    /// Empty if no consumer is behind, and there are no dead letters.
+    pub fn to_lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if let Some(ms @ 1_000..) = self.behind_ms {
+            let age = age_text(Duration::from_millis(ms));
+            lines.push(format!("consumers are up to {age} behind; `tercet consumer list` shows each"));
+        }
+        if self.dead_letters > 0 {
+            let (count, playbook) = (self.dead_letters, Document("playbooks/dead-letters.md"));
+            lines.push(format!("dead letters since the nodes were started: {count}; see {playbook}"));
+        }
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ConsumerSummary;
+
+    #[test]
+    fn summary_is_empty_if_all_is_done() {
+        let lines = |behind_ms, dead_letters| ConsumerSummary { behind_ms, dead_letters }.to_lines();
+        assert_eq!(lines(None, 0), [""; 0]);
+        assert_eq!(lines(Some(999), 0), [""; 0]);
+        let behind = "consumers are up to 2m 5s behind; `tercet consumer list` shows each";
+        assert_eq!(lines(Some(125_000), 0), [behind]);
+        let found = lines(Some(125_000), 3);
+        assert!(found[1].starts_with("dead letters since the nodes were started: 3; see "), "{found:?}");
+    }
+}

@@ -1,0 +1,67 @@
+//! What the nodes report, and what is wrong: for `status`, `top`, `web` and the lists.
+
+pub mod consumers;
+pub mod lists;
+pub mod problems;
+pub mod report;
+pub mod sample;
+pub mod security;
+pub mod service;
+pub mod slowest;
+pub mod stages;
+
+use std::time::Duration;
+
+use super::terminal::exit::{Failure, UNAVAILABLE};
+use crate::{Error, NodeStatus};
+
+/// A server and its answer.
+pub type Row = (String, Result<NodeStatus, Error>);
+
+/// Note, advice and playbook.
+pub type Finding = (String, String, &'static str);
+
+pub fn finding(note: impl Into<String>, advice: impl Into<String>, playbook: &'static str) -> Finding {
+    (note.into(), advice.into(), playbook)
+}
+
+/// The value of a counter, or 0.
+pub fn counter(status: &NodeStatus, wanted: &str) -> u64 {
+    let found = status.counters.iter().find(|(name, _)| name == wanted);
+    found.map_or(0, |(_, value)| *value)
+}
+
+/// The values of a counter that exists for each peer.
+fn peer_counters<'a>(status: &'a NodeStatus, wanted: &str) -> impl Iterator<Item = (u16, u64)> + use<'a> {
+    let prefix = format!("{wanted}.");
+    let value =
+        move |(name, value): &(String, u64)| Some((name.strip_prefix(&prefix)?.parse().ok()?, *value));
+    status.counters.iter().filter_map(value)
+}
+
+/// The value of such a counter for one peer, or 0.
+pub fn peer_counter(status: &NodeStatus, wanted: &str, peer: u16) -> u64 {
+    peer_counters(status, wanted).find(|(id, _)| *id == peer).map_or(0, |(_, value)| value)
+}
+
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The failure of a command that has asked all nodes.
+pub fn no_answer(rows: &[Row]) -> Failure {
+    let nodes = rows.len();
+    let refusal = rows
+        .iter()
+        .find_map(|(_, row)| row.as_ref().err().filter(|error| matches!(error, Error::Refused { .. })));
+    Failure::new(
+        UNAVAILABLE,
+        match refusal {
+            Some(error) => format!("none of {nodes} nodes accepts this client: {error}"),
+            None => format!("none of {nodes} nodes answered"),
+        },
+    )
+}
+
+/// A checksum as text, because many JSON parsers cannot represent 64-bit integers.
+pub fn checksum_text(checksum: u64) -> String {
+    format!("{checksum:016x}")
+}

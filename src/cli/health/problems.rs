@@ -1,0 +1,745 @@
+//! Finds what is wrong with a cluster, in the answers of its nodes. `tercet status` and `tercet top` show it.
+
+use std::fmt;
+
+use serde_json::{Value, json};
+
+use super::security::check_security;
+use super::service::check_service;
+use super::{Finding, Row, counter, finding, peer_counter, peer_counters};
+use crate::base::document::Document;
+use crate::base::units::{duration_text, show_ns, size_text};
+use crate::entry::Durability;
+use crate::metrics::names;
+use crate::{Error, NodeRole, NodeStatus};
+
+const HANGING_DISK: &str = "the disk finishes no writes";
+/// A flush that takes longer on average means that the disk is slow. So does half an election timeout.
+const FLUSH_US_MAX: u64 = 50_000;
+/// With less free space than this and a tenth of its size, a disk counts as almost full.
+const FREE_BYTES_MIN: u64 = 10 << 30;
+/// A follower that lacks more entries is behind. Under load, a few hundred are always on their way.
+const LAG_ENTRIES_MAX: u64 = 1_000;
+const CLOCK_OFFSET_US_MAX: i64 = 500_000;
+/// From this part of a limit on, in percent, there is a warning.
+const LIMIT_PERCENT: u64 = 80;
+
+/// A problem of one node, and what to do.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Problem {
+    pub server: String,
+    /// Unknown if the node does not answer.
+    pub node_id: Option<u16>,
+    /// What is wrong, in a few words.
+    pub note: String,
+    pub advice: String,
+    /// A file in `docs/playbooks`.
+    pub playbook: &'static str,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.node_id {
+            Some(id) => write!(f, "node {id}")?,
+            None => write!(f, "{}", self.server)?,
+        }
+        let page = format!("playbooks/{}", self.playbook);
+        write!(f, ": {}. {}. See {}", self.note, self.advice, Document(&page))
+    }
+}
+
+impl Problem {
+    pub fn to_json(&self) -> Value {
+        json!({
+            "server": self.server,
+            "node_id": self.node_id,
+            "note": self.note,
+            "advice": self.advice,
+            "playbook": self.playbook,
+        })
+    }
+}
+
+/// Damaged entries that the node still has to fetch before it joins the cluster.
+pub fn entries_to_repair(status: &NodeStatus) -> u64 {
+    counter(status, names::ENTRIES_LOST).saturating_sub(counter(status, names::ENTRIES_REPAIRED))
+}
+
+/// Whether the node may have lost entries that it acknowledged, and has not caught up yet.
+pub fn is_recovering(status: &NodeStatus) -> bool {
+    counter(status, names::IS_RECOVERING) > 0
+}
+
+/// Whether other nodes refuse this node because its data directory is not the one they know.
+fn is_refused(status: &NodeStatus) -> bool {
+    counter(status, names::REFUSED_BY) > 0
+}
+
+/// Whether other nodes refuse this node because it is no member of their cluster. Older nodes don't report that.
+fn is_unknown(status: &NodeStatus) -> bool {
+    counter(status, names::UNKNOWN_TO) > 0
+}
+
+/// Whether the data directory was replaced by an older copy: other nodes know a later start of this node.
+pub fn is_rolled_back(status: &NodeStatus) -> bool {
+    counter(status, names::IS_ROLLED_BACK) > 0
+}
+
+/// Why the node's log cannot grow. The numbers are those of `DiskErrorKind`.
+pub fn storage(status: &NodeStatus) -> &'static str {
+    match counter(status, names::LOG_REFUSAL) {
+        0 => "ok",
+        1 => "disk full",
+        2 => "too many open files",
+        _ => "permission denied",
+    }
+}
+
+/// Like [`storage`], with the limit of the file size as a cause of its own.
+fn storage_problem(status: &NodeStatus) -> &'static str {
+    if counter(status, names::LOG_IS_SIZE_LIMIT) > 0 {
+        return "file size limit reached (`ulimit -f`)";
+    }
+    storage(status)
+}
+
+/// Why the node can't write, or soon can't: its log can't grow, or its disk hangs.
+pub fn write_problem(status: &NodeStatus) -> Option<&'static str> {
+    if storage(status) != "ok" {
+        return Some(storage_problem(status));
+    }
+    (counter(status, names::IS_DISK_STALLED) > 0).then_some(HANGING_DISK)
+}
+
+pub fn find_problems(rows: &[Row]) -> Vec<Problem> {
+    let cluster = ClusterView::new(rows);
+    rows.iter().flat_map(|row| cluster.check(row)).collect()
+}
+
+/// The nodes that answered.
+struct ClusterView<'a> {
+    answers: Vec<&'a NodeStatus>,
+    leader: Option<&'a NodeStatus>,
+    /// Most members are refused, and there is no leader. So `tercet member replace` can't help.
+    is_quorum_lost: bool,
+    /// All nodes answered.
+    is_complete: bool,
+    /// How far the clock of each member is ahead of the others.
+    clock_offsets_us: Vec<(u16, i64)>,
+}
+
+impl<'a> ClusterView<'a> {
+    fn new(rows: &'a [Row]) -> Self {
+        let answers: Vec<&NodeStatus> = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).collect();
+        let leaders = answers.iter().copied().filter(|status| status.role == NodeRole::Leader);
+        let leader = leaders.max_by_key(|status| status.peers.len());
+        let refused = answers.iter().filter(|status| is_refused(status) && !is_unknown(status)).count();
+        let members = answers.iter().map(|status| status.peers.len() + 1).max().unwrap_or(0);
+        Self {
+            leader,
+            is_quorum_lost: leader.is_none() && refused > members / 2,
+            is_complete: answers.len() == rows.len(),
+            clock_offsets_us: leader.or(answers.first().copied()).map(clock_offsets_us).unwrap_or_default(),
+            answers,
+        }
+    }
+
+    fn check(&self, (server, answer): &Row) -> Vec<Problem> {
+        let (node_id, findings) = match answer {
+            Ok(status) => (Some(status.node_id), self.check_node(status)),
+            Err(error) => (None, vec![explain_silence(error)]),
+        };
+        let problem =
+            |(note, advice, playbook)| Problem { server: server.clone(), node_id, note, advice, playbook };
+        findings.into_iter().map(problem).collect()
+    }
+
+    fn check_node(&self, status: &NodeStatus) -> Vec<Finding> {
+        if let Some(exclusion) = self.explain_exclusion(status) {
+            return vec![exclusion];
+        }
+        let mut found = Vec::new();
+        found.extend(check_disk(status));
+        found.extend(check_security(status));
+        found.extend(check_service(status, &self.answers));
+        found.extend(self.check_clients(status));
+        found.extend(self.check_authorities(status));
+        found.extend(check_damage(status));
+        found.extend(check_load(status));
+        found.extend(check_producers(status));
+        found.extend(check_consumers(status));
+        found.extend(self.check_lag(status));
+        found.extend(self.check_clock(status.node_id));
+        found.extend(self.check_connections(status));
+        let (bytes, age) = (names::RETENTION_BYTES, names::RETENTION_AGE_NS);
+        found.extend(self.check_retention(status, ("log.retention_bytes", bytes), size_text));
+        found.extend(self.check_retention(status, ("log.retention_age", age), duration_text));
+        found.extend(self.check_log(status));
+        found
+    }
+
+    /// What keeps the node out of the cluster.
+    fn explain_exclusion(&self, status: &NodeStatus) -> Option<Finding> {
+        let id = status.node_id;
+        let lost_disk = "node-lost-its-disk.md";
+        if is_rolled_back(status) {
+            let advice =
+                "Keep its data directory and start all other nodes. Then follow the instructions in its log";
+            return Some(finding("excluded: the data directory is an older copy", advice, lost_disk));
+        }
+        if is_refused(status) {
+            // The log of a node that waits to be added is empty.
+            let is_member = self.leader.map_or(status.last_index > 0 && !is_unknown(status), |leader| {
+                leader.peers.iter().any(|peer| peer.node_id == id)
+            });
+            return Some(if self.is_quorum_lost {
+                let advice = "So are most nodes. Delete and format nothing, and put the old directories back. If they are lost, a \
+                              new cluster can continue with what is left";
+                finding("excluded: another data directory than before", advice, "lost-quorum.md")
+            } else if !is_member {
+                let advice = "If it was removed, stop it. Otherwise add it with `tercet member add`";
+                finding("no member of the cluster", advice, "add-and-remove-nodes.md")
+            } else if status.peers.len() < 2 {
+                let advice = "Put its old data directory back: a cluster of two nodes cannot replace it";
+                finding("excluded: another data directory than before", advice, lost_disk)
+            } else {
+                let advice = format!(
+                    "Start it with the directory that it used last as a member. If that is lost, format a new one with `tercet format \
+                     --join`, and run `tercet member replace --servers LIST --node {id}`"
+                );
+                finding("excluded: another data directory than before", advice, lost_disk)
+            });
+        }
+        if status.role == NodeRole::Leader && status.peers.is_empty() && self.leader != Some(status) {
+            let advice = format!(
+                "If it belongs to the cluster of the others, stop it, and keep its data directory. Format another one with `tercet \
+                 format --join`, start the node with it, and run `tercet member replace --servers LIST --node {id}`"
+            );
+            return Some(finding("leads a second cluster, without any other node", advice, lost_disk));
+        }
+        if counter(status, names::OTHER_CLUSTER) > 0 {
+            let advice = "If theirs runs, stop this node and keep its data directory. Format a new one with `tercet format --join`";
+            return Some(finding(
+                "belongs to another cluster than its other nodes",
+                advice,
+                "add-and-remove-nodes.md",
+            ));
+        }
+        (counter(status, names::VOTERS_UNMET) > 0).then(|| {
+            finding(
+                "waiting for nodes",
+                "A new cluster starts when all its nodes have connected. Start the others",
+                "start-a-cluster.md",
+            )
+        })
+    }
+
+    fn check_lag(&self, status: &NodeStatus) -> Option<Finding> {
+        let leader = self.leader.filter(|leader| leader.node_id != status.node_id)?;
+        let lag = peer_counter(leader, names::PEER_LAG_ENTRIES, status.node_id);
+        let lag = lag.max(counter(status, names::MISSING_ENTRIES));
+        (lag >= LAG_ENTRIES_MAX).then(|| {
+            let advice = "It catches up by itself, unless its disk or its network is too slow";
+            finding(format!("{lag} entries behind the leader"), advice, "a-node-is-slow.md")
+        })
+    }
+
+    fn check_clock(&self, id: u16) -> Option<Finding> {
+        let (_, offset_us) = self.clock_offsets_us.iter().find(|(node, _)| *node == id)?;
+        if offset_us.abs() < CLOCK_OFFSET_US_MAX {
+            return None;
+        }
+        let offset = show_ns(offset_us.unsigned_abs() * 1_000);
+        let note = match &self.clock_offsets_us[..] {
+            // Nobody knows which one is wrong.
+            [one, other] => format!("the clocks of nodes {} and {} differ by {offset}", one.0, other.0),
+            _ => format!("the clock is {offset} {}", if *offset_us > 0 { "ahead" } else { "behind" }),
+        };
+        let advice = "Check its time synchronization. Events get wrong timestamps";
+        Some(finding(note, advice, "wrong-clock.md"))
+    }
+
+    /// Other nodes that this one can't connect to although they run.
+    fn check_connections(&self, status: &NodeStatus) -> Vec<Finding> {
+        let cut = peer_counters(status, names::PEER_IS_MEMBER).filter_map(|(peer, is_member)| {
+            let of_peer = |name| peer_counter(status, name, peer);
+            let answer = self.answers.iter().find(|other| other.node_id == peer);
+            // If a node does not answer, its own row says why.
+            let may_run = answer.map_or(self.is_complete, |other| self.explain_exclusion(other).is_none());
+            (is_member > 0 && of_peer(names::PEER_IS_CONNECTED) == 0 && may_run).then(|| {
+                let reason = describe_dial_error(of_peer(names::PEER_DIAL_ERROR));
+                let is_insecure = of_peer(names::PEER_DIAL_ERROR) == INSECURE;
+                let advice = if is_insecure || of_peer(names::PEER_DIAL_ERROR) == REFUSED {
+                    format!("The log of node {} says why", status.node_id)
+                } else {
+                    format!(
+                        "Check that node {peer} runs, then its peer address in the settings of both nodes, and the network between them"
+                    )
+                };
+                let note = format!("no connection to node {peer}{reason}");
+                finding(note, advice, if is_insecure { "certificates.md" } else { "nodes-cannot-connect.md" })
+            })
+        });
+        cut.collect()
+    }
+
+    /// The cluster uses the largest value of all nodes. Older releases don't have these counters.
+    fn check_retention(
+        &self,
+        status: &NodeStatus,
+        (setting, name): (&str, &str),
+        show: fn(u64) -> String,
+    ) -> Option<Finding> {
+        let other = self.answers.iter().max_by_key(|other| counter(other, name))?;
+        let (own, largest) = (counter(status, name), counter(other, name));
+        (0 < own && own < largest).then(|| {
+            let largest = if largest == u64::MAX { "not set".to_owned() } else { show(largest) };
+            let note = format!("{setting} is {} here, but {largest} on node {}", show(own), other.node_id);
+            let advice = "The log keeps what the larger value says, until that node is down for 30 s. Use the same settings on all nodes";
+            finding(note, advice, "disk-full.md")
+        })
+    }
+
+    /// Otherwise a client's permissions depend on the node.
+    fn check_clients(&self, status: &NodeStatus) -> Option<Finding> {
+        let of = |node: &NodeStatus| counter(node, names::CLIENTS_CHECKSUM);
+        let own = of(status);
+        let other = self.answers.iter().find(|other| own > 0 && of(other) > 0 && of(other) != own)?;
+        let note = format!("another clients file than on node {}", other.node_id);
+        Some(finding(note, "Copy the right one to all nodes", "certificates.md"))
+    }
+
+    /// While the CA is replaced, this is normal between two steps.
+    fn check_authorities(&self, status: &NodeStatus) -> Option<Finding> {
+        let of = |node: &NodeStatus| counter(node, names::AUTHORITIES_CHECKSUM);
+        let own = of(status);
+        let other = self.answers.iter().find(|other| own > 0 && of(other) > 0 && of(other) != own)?;
+        let note = format!("accepts other CAs than node {}", other.node_id);
+        let advice = "If you replace the CA, finish this step on all nodes before the next one. Otherwise copy the right CAs";
+        Some(finding(note, advice, "certificates.md#replace-the-ca"))
+    }
+
+    /// Nodes with the same commit index must have the same checksum.
+    fn check_log(&self, status: &NodeStatus) -> Option<Finding> {
+        let differs = |other: &&&NodeStatus| {
+            other.log_checksum_index == status.log_checksum_index && other.log_checksum != status.log_checksum
+        };
+        let other = self.answers.iter().find(differs)?;
+        let note =
+            format!("another log than node {} up to index {}", other.node_id, status.log_checksum_index);
+        let advice = "If they belong to the same cluster, stop publishing, keep all data directories, check each with \
+                      `tercet log verify`, and report a bug";
+        Some(finding(note, advice, "corruption-reported.md"))
+    }
+}
+
+fn check_disk(status: &NodeStatus) -> Option<Finding> {
+    let (free, size) = (counter(status, names::DISK_FREE_BYTES), counter(status, names::DISK_SIZE_BYTES));
+    let flush_us = counter(status, names::FLUSH_MEAN_US);
+    let half_timeout_us = counter(status, names::ELECTION_TIMEOUT_US) / 2;
+    let flush_us_max = if half_timeout_us > 0 { FLUSH_US_MAX.min(half_timeout_us) } else { FLUSH_US_MAX };
+    if storage(status) != "ok" {
+        let advice = if counter(status, names::LOG_IS_SIZE_LIMIT) > 0 {
+            "The node can't extend its log. Raise the limit (`LimitFSIZE=` in systemd), and restart the node"
+        } else {
+            "The node can't extend its log. It continues by itself once this is fixed. Never delete files of the log"
+        };
+        Some(finding(storage_problem(status), advice, "disk-full.md"))
+    } else if counter(status, names::IS_DISK_STALLED) > 0 {
+        let advice = "Check the disk. If the node leads, another one takes over";
+        Some(finding(HANGING_DISK, advice, "disk-failing.md"))
+    } else if flush_us >= flush_us_max {
+        let note = format!("slow disk: a flush takes {}", show_ns(flush_us * 1_000));
+        let advice = match status.leader_id {
+            Some(_) => {
+                "Check it. If this node leads and others are faster, move leadership with `tercet transfer`"
+            }
+            None => "Elections wait for this disk, so they take longer. Check it",
+        };
+        Some(finding(note, advice, "a-node-is-slow.md"))
+    } else if free < FREE_BYTES_MIN.min(size / 10) {
+        let note = format!("disk almost full: {} MiB left", free >> 20);
+        let advice = "Enlarge the disk, or delete files that don't belong to Tercet. `log.retention_bytes` limits the log, and \
+                      deletes old events";
+        Some(finding(note, advice, "disk-full.md"))
+    } else {
+        None
+    }
+}
+
+fn check_damage(status: &NodeStatus) -> Option<Finding> {
+    let (damaged, repaired) = (entries_to_repair(status), counter(status, names::REPAIRED_BEFORE_START));
+    if damaged > 0 {
+        let advice = "It fetches them from other nodes, which must run";
+        Some(finding(format!("repairing {damaged} damaged entries"), advice, "corruption-reported.md"))
+    } else if is_recovering(status) {
+        let advice = "It may have lost acknowledged events, and does not vote until it has them again. Start all nodes";
+        let is_memory = status.durability == Durability::Memory;
+        let page = if is_memory { "power-failed-in-a-memory-cluster.md" } else { "no-leader.md" };
+        Some(finding("recovering", advice, page))
+    } else if repaired > 0 {
+        let note = format!("has repaired {repaired} damaged entries since its start");
+        Some(finding(note, "Nothing is lost, but check the disk", "corruption-reported.md"))
+    } else {
+        None
+    }
+}
+
+fn check_load(status: &NodeStatus) -> Option<Finding> {
+    let (clients, limit) = (counter(status, names::CLIENTS), counter(status, names::CLIENTS_MAX));
+    let raised_ms = counter(status, names::RAISED_DETECTION_MS);
+    let refused = counter(status, names::REFUSED_LATELY);
+    let advice =
+        "Find the clients that open so many, or raise `limits.connections_max` and the limit of open files";
+    if limit > 0 && clients >= limit {
+        let note = format!("{clients} client connections: it accepts no more");
+        Some(finding(note, advice, "too-many-clients.md"))
+    } else if refused > 0 {
+        let note = format!("has refused client connections: it accepts no more than {limit}");
+        Some(finding(note, advice, "too-many-clients.md"))
+    } else if is_almost_reached(clients, limit) {
+        let note = format!("{clients} client connections, and it accepts only {limit}");
+        Some(finding(note, advice, "too-many-clients.md"))
+    } else if raised_ms > 0 {
+        let advice = format!(
+            "Check whether the machines are paused or overloaded. The node now waits up to {raised_ms} ms before it replaces a \
+             silent leader"
+        );
+        let note = "leaders were replaced that were still running";
+        Some(finding(note, advice, "a-node-is-slow.md"))
+    } else {
+        None
+    }
+}
+
+const fn is_almost_reached(count: u64, limit: u64) -> bool {
+    limit > 0 && count * 100 >= limit * LIMIT_PERCENT
+}
+
+/// Near these limits, new producers will be refused soon. All nodes have the same numbers, so only the leader shows them.
+fn check_producers(status: &NodeStatus) -> Option<Finding> {
+    let value = |name| counter(status, name);
+    // The others are forgotten when a new name needs their place.
+    let active = value(names::PRODUCERS_ACTIVE).saturating_sub(value(names::PRODUCERS_UNUSED));
+    let names = value(names::PRODUCERS)
+        .saturating_sub(value(names::PRODUCERS_UNUSED) + value(names::PRODUCERS_UNNEEDED));
+    let limits = [
+        ("active producers", active, value(names::PRODUCERS_MAX), "producers.max"),
+        ("producer names", names, value(names::PRODUCERS_NAMES_MAX), "producers.names_max"),
+    ];
+    let reached = limits.into_iter().find(|(_, count, limit, _)| is_almost_reached(*count, *limit));
+    let (what, count, limit, setting) = reached.filter(|_| status.role == NodeRole::Leader)?;
+    let note = format!("{count} {what}, and the limit is {limit} (`{setting}`)");
+    let advice = "Let clients reuse their names. Delete old ones with `tercet producer delete`";
+    Some(finding(note, advice, "too-many-clients.md"))
+}
+
+/// Consumers that don't continue without help. Some are always behind, for example nightly jobs, so that is no problem. Only the
+/// leader has these counters.
+fn check_consumers(status: &NodeStatus) -> Vec<Finding> {
+    let value = |name| counter(status, name);
+    let mut found = Vec::new();
+    let failing = value(names::CONSUMERS_FAILING);
+    if failing > 0 {
+        let attempts = value(names::CONSUMER_ATTEMPTS);
+        let note =
+            format!("consumers that fail at an event again and again: {failing} (up to {attempts} attempts)");
+        let advice = "`tercet consumer list` shows their attempts, and the output of their programs says why";
+        found.push(finding(note, advice, "dead-letters.md"));
+    }
+    let stopped = value(names::CONSUMERS_DELETED_UNREAD);
+    if stopped > 0 {
+        let note = format!("consumers whose unread events were deleted: {stopped}");
+        let advice = "The events can be of any topic. If a consumer wanted one, it gets no more until `tercet consumer reset`. `tercet \
+                      consumer list` shows them as `deleted`";
+        found.push(finding(note, advice, "dead-letters.md"));
+    }
+    found
+}
+
+/// The clock of this node and of each peer that it is connected to, compared with the one in the middle.
+fn clock_offsets_us(status: &NodeStatus) -> Vec<(u16, i64)> {
+    let connected = peer_counters(status, names::PEER_CLOCK_OFFSET_US)
+        .filter(|(peer, _)| peer_counter(status, names::PEER_IS_CONNECTED, *peer) > 0);
+    let mut offsets: Vec<(u16, i64)> = connected.map(|(peer, offset)| (peer, offset as i64)).collect();
+    offsets.push((status.node_id, 0));
+    offsets.sort_unstable_by_key(|(_, offset)| *offset);
+    // With two nodes, the problem is shown at the other one.
+    let middle = if offsets.len() == 2 { 0 } else { offsets[offsets.len() / 2].1 };
+    offsets.into_iter().map(|(node, offset)| (node, offset - middle)).collect()
+}
+
+/// The code of a dial that the other node has refused.
+const REFUSED: u64 = 3;
+/// The code of a dial without a valid certificate.
+const INSECURE: u64 = 6;
+
+/// The codes are those of `DialError::code`.
+fn describe_dial_error(code: u64) -> &'static str {
+    match code {
+        0 => ", or no answer",
+        1 => ": connection refused",
+        2 => ": timed out",
+        REFUSED => ": refused in the handshake",
+        4 => ": its host name has no address",
+        INSECURE => ": no secure connection",
+        _ => "",
+    }
+}
+
+/// Why a node did not answer.
+fn explain_silence(error: &Error) -> Finding {
+    let died = "a-node-died.md";
+    let advice = "Check whether its process is paused or overloaded, or its machine down";
+    let no_answer = || finding("no answer", advice, died);
+    match error {
+        Error::NoAnswer { .. } => no_answer(),
+        // Only of a server without an address.
+        Error::NoNodeReachable { last, .. } => {
+            finding(format!("no answer: {last}"), "Check the DNS entry", "nodes-cannot-connect.md")
+        }
+        // The system can't know whether the machine is down or only slow.
+        Error::Unreachable { text, .. } if text.starts_with("no answer") => no_answer(),
+        Error::Unreachable { text, .. } => {
+            finding(format!("not reachable: {text}"), "Start the node, or check the address", died)
+        }
+        Error::WrongCluster { text, .. } => finding(
+            format!("belongs to another cluster: {text}"),
+            "If it should be a member of the others' cluster, stop it and keep its data directory. Format a new one with `tercet \
+             format --join`. Otherwise correct the list of servers",
+            "node-lost-its-disk.md",
+        ),
+        Error::Refused { text, .. } => {
+            finding("refuses this client", format!("It says: {text}"), "certificates.md")
+        }
+        Error::Tls { text, .. } => finding("no secure connection", format!("It {text}"), "certificates.md"),
+        error => finding("no answer", error.to_string(), died),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::time::{Duration, SystemTime};
+
+    use super::{Problem, Row, find_problems};
+    use crate::{ClusterId, Durability, Error, NodeRole, NodeStatus, PeerStatus};
+
+    pub fn status(node_id: u16, role: NodeRole, counters: &[(&str, i64)]) -> NodeStatus {
+        let peer = |node_id| PeerStatus {
+            node_id,
+            is_connected: true,
+            next_index: 6,
+            match_appended: 5,
+            match_stable: 5,
+            state: "replicate",
+        };
+        NodeStatus {
+            cluster_id: ClusterId(1),
+            formatted_id: ClusterId(1),
+            node_id,
+            role,
+            term: 1,
+            leader_id: Some(1),
+            commit_index: 5,
+            last_index: 5,
+            flushed_index: 5,
+            first_offset: None,
+            last_offset: None,
+            log_checksum_index: 5,
+            log_checksum: 7,
+            producers: 0,
+            producers_checksum: 0,
+            durability: Durability::Disk,
+            uptime: Duration::from_secs(9),
+            version: String::new(),
+            peers: (1..=3).filter(|peer| *peer != node_id).map(peer).collect(),
+            counters: counters.iter().map(|(name, value)| ((*name).to_owned(), *value as u64)).collect(),
+        }
+    }
+
+    fn rows(nodes: Vec<NodeStatus>) -> Vec<Row> {
+        nodes.into_iter().map(|status| (format!("127.0.0.1:{}", status.node_id), Ok(status))).collect()
+    }
+
+    /// A healthy leader, and these counters of the leader and of a follower.
+    fn problems_of(leader: &[(&str, i64)], follower: &[(&str, i64)]) -> Vec<Problem> {
+        let nodes = vec![
+            status(1, NodeRole::Leader, leader),
+            status(2, NodeRole::Follower, follower),
+            status(3, NodeRole::Follower, &[]),
+        ];
+        find_problems(&rows(nodes))
+    }
+
+    #[test]
+    fn healthy_cluster_has_no_problems() {
+        assert_eq!(problems_of(&[("clients_max", 9), ("clients", 7)], &[("disk_size_bytes", 0)]), []);
+    }
+
+    #[test]
+    fn limits_are_named_before_they_are_reached() {
+        let notes = |leader: &[(&str, i64)], follower: &[(&str, i64)]| {
+            problems_of(leader, follower).into_iter().map(|problem| problem.note).collect::<Vec<_>>()
+        };
+        let clients = [("clients", 8), ("clients_max", 10)];
+        assert_eq!(notes(&[], &clients), ["8 client connections, and it accepts only 10"]);
+        let full = [("clients", 10), ("clients_max", 10)];
+        assert_eq!(notes(&[], &full), ["10 client connections: it accepts no more"]);
+        let active = [("producers_active", 85), ("producers_unused", 5), ("producers_max", 100)];
+        assert_eq!(notes(&active, &active), ["80 active producers, and the limit is 100 (`producers.max`)"]);
+        let names = |unneeded| {
+            let counters =
+                [("producers", 99), ("producers_names_max", 100), ("producers_unneeded", unneeded)];
+            notes(&counters, &[])
+        };
+        assert_eq!(names(19), ["80 producer names, and the limit is 100 (`producers.names_max`)"]);
+        assert_eq!(names(20), [""; 0], "the others make space");
+    }
+
+    #[test]
+    fn different_authorities_are_named() {
+        let found = problems_of(&[("authorities_checksum", 5)], &[("authorities_checksum", 7)]);
+        let notes: Vec<_> = found.iter().map(|problem| &problem.note[..]).collect();
+        assert_eq!(notes, ["accepts other CAs than node 2", "accepts other CAs than node 1"]);
+        assert_eq!(problems_of(&[("authorities_checksum", 5)], &[]), []);
+    }
+
+    #[test]
+    fn different_clients_files_are_named() {
+        assert_eq!(problems_of(&[("clients_checksum", 5)], &[("clients_checksum", 5)]), []);
+        let found = problems_of(&[("clients_checksum", 5)], &[("clients_checksum", 7)]);
+        let notes: Vec<_> = found.iter().map(|problem| &problem.note[..]).collect();
+        assert_eq!(notes, ["another clients file than on node 2", "another clients file than on node 1"]);
+    }
+
+    #[test]
+    fn certificate_is_renewed_in_time() {
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() as i64;
+        // Times are relative to now.
+        let notes = |counters: &[(&'static str, i64)]| {
+            let at = |(name, value): &(&'static str, i64)| {
+                (*name, if *name == "client_refusal" { *value } else { value + now })
+            };
+            let counters: Vec<_> = counters.iter().map(at).collect();
+            problems_of(&counters, &[]).into_iter().map(|problem| problem.note).collect::<Vec<_>>()
+        };
+        let (day, none) = (86_400, [""; 0]);
+        let expires = |end, renewal| notes(&[("certificate_end", end), ("certificate_renewal", renewal)]);
+        assert_eq!(expires(day, day / 2), none);
+        assert_eq!(expires(day + 3_610, -day), ["its certificate expires in 1d 1h"]);
+        // Older nodes.
+        assert_eq!(notes(&[("certificate_end", 31 * day)]), none);
+        assert_eq!(notes(&[("certificate_end", 29 * day + 10)]), ["its certificate expires in 29d 0h"]);
+        assert_eq!(notes(&[("certificate_end", -day)]), ["its certificate has expired"]);
+        let refuses = "refuses new clients: its certificate is not valid now";
+        assert_eq!(notes(&[("client_refusal", 1), ("certificate_end", -day)]), [refuses]);
+    }
+
+    #[test]
+    fn consumers_that_are_only_behind_are_no_problem() {
+        assert_eq!(problems_of(&[("consumer_behind_ms", 1 << 40), ("consumer_attempts", 2)], &[]), []);
+        let stuck = [("consumers_failing", 1), ("consumer_attempts", 7), ("consumers_deleted_unread", 2)];
+        let found = problems_of(&stuck, &[]);
+        let notes: Vec<_> = found.iter().map(|problem| &problem.note[..]).collect();
+        assert_eq!(
+            notes,
+            [
+                "consumers that fail at an event again and again: 1 (up to 7 attempts)",
+                "consumers whose unread events were deleted: 2"
+            ]
+        );
+    }
+
+    #[test]
+    fn slow_disk_is_named_without_a_leader() {
+        let found = problems_of(&[], &[("flush_mean_us", 49_000), ("election_timeout_us", 150_000)]);
+        assert_eq!(found, []);
+        let counters = [("flush_mean_us", 20_000), ("election_timeout_us", 40_000)];
+        let mut node = status(2, NodeRole::Follower, &counters);
+        node.leader_id = None;
+        let found = find_problems(&rows(vec![node]));
+        assert_eq!(found[0].note, "slow disk: a flush takes 20.00ms");
+        assert!(found[0].advice.starts_with("Elections wait"), "{}", found[0].advice);
+    }
+
+    #[test]
+    fn refused_node_is_replaced() {
+        let found = problems_of(&[], &[("batcher_refused_by", 1)]);
+        assert_eq!((found.len(), found[0].node_id, found[0].playbook), (1, Some(2), "node-lost-its-disk.md"));
+        assert!(found[0].advice.contains("`tercet member replace --servers LIST --node 2`"));
+    }
+
+    /// The notes and advices for nodes that others refuse, when no leader answers.
+    fn excluded(nodes: &[(u16, i64)]) -> Vec<(String, String)> {
+        let status = |(id, unknown_to): &(u16, i64)| NodeStatus {
+            leader_id: None,
+            ..status(
+                *id,
+                NodeRole::Follower,
+                &[("batcher_refused_by", 2), ("batcher_unknown_to", *unknown_to)],
+            )
+        };
+        let found = find_problems(&rows(nodes.iter().map(status).collect()));
+        found.into_iter().map(|problem| (problem.note, problem.advice)).collect()
+    }
+
+    #[test]
+    fn removed_node_is_no_lost_quorum() {
+        let found = excluded(&[(1, 2)]);
+        assert_eq!(found[0].0, "no member of the cluster");
+        assert!(found[0].1.starts_with("If it was removed, stop it."), "{found:?}");
+        let found = excluded(&[(1, 0)]);
+        assert!(found[0].1.contains("`tercet member replace"), "one of three is no majority: {found:?}");
+        let found = excluded(&[(1, 0), (2, 0)]);
+        assert!(found.len() == 2 && found[0].1.contains("Delete and format nothing"), "{found:?}");
+    }
+
+    #[test]
+    fn clock_that_differs_from_most_is_wrong() {
+        let offsets = |second, third| {
+            let of_peer = |peer, offset| {
+                [(format!("peer_clock_offset_us.{peer}"), offset), (format!("peer_is_connected.{peer}"), 1)]
+            };
+            let counters = [of_peer(2, second), of_peer(3, third)].concat();
+            let counters: Vec<(&str, i64)> =
+                counters.iter().map(|(name, value)| (name.as_str(), *value)).collect();
+            let found = problems_of(&counters, &[]);
+            found.into_iter().map(|problem| (problem.node_id.unwrap(), problem.note)).collect::<Vec<_>>()
+        };
+        assert_eq!(offsets(400_000, -400_000), []);
+        assert_eq!(offsets(0, -2_000_000), [(3, "the clock is 2.00s behind".to_owned())]);
+        assert_eq!(offsets(2_000_000, 2_000_000), [(1, "the clock is 2.00s behind".to_owned())]);
+    }
+
+    #[test]
+    fn missing_connection_is_reported_only_between_running_nodes() {
+        let cut = [("peer_is_member.3", 1), ("peer_is_connected.3", 0), ("peer_dial_error.3", 1)];
+        let found = problems_of(&[], &cut);
+        assert_eq!(found[0].note, "no connection to node 3: connection refused");
+        let mut rows = rows(vec![status(1, NodeRole::Leader, &[]), status(2, NodeRole::Follower, &cut)]);
+        let (server, text) = ("127.0.0.1:3".parse().unwrap(), "connection refused".to_owned());
+        rows.push(("node-3:3".to_owned(), Err(Error::Unreachable { server, text })));
+        let found = find_problems(&rows);
+        assert_eq!((found.len(), found[0].server.as_str()), (1, "node-3:3"));
+        assert_eq!(found[0].playbook, "a-node-died.md");
+    }
+
+    #[test]
+    fn smaller_retention_is_reported_with_the_node_that_keeps_more() {
+        let found = problems_of(&[("retention_bytes", -1)], &[("retention_bytes", 1 << 30)]);
+        let notes: Vec<_> = found.iter().map(|problem| (problem.node_id, problem.note.as_str())).collect();
+        assert_eq!(notes, [(Some(2), "log.retention_bytes is 1GiB here, but not set on node 1")]);
+        let day = 24 * 3600 * 1_000_000_000;
+        assert_eq!(problems_of(&[("retention_age_ns", day)], &[("retention_age_ns", day)]), []);
+    }
+
+    #[test]
+    fn different_logs_are_found() {
+        let mut nodes = vec![status(1, NodeRole::Leader, &[]), status(2, NodeRole::Follower, &[])];
+        nodes[1].log_checksum = 8;
+        let found = find_problems(&rows(nodes.clone()));
+        assert!(found.iter().all(|problem| problem.playbook == "corruption-reported.md") && found.len() == 2);
+        nodes[1].log_checksum_index = 4;
+        assert_eq!(find_problems(&rows(nodes)), []);
+    }
+}

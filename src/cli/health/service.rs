@@ -1,0 +1,196 @@
+//! The service in the answers of the nodes, for `tercet status`.
+
+use serde_json::{Value, json};
+
+use super::{Finding, Row, counter, finding};
+use crate::NodeStatus;
+use crate::base::clock::NS_PER_S;
+use crate::base::document::Document;
+use crate::base::service::ServiceCondition;
+use crate::base::units::{counted, duration_text, size_text};
+use crate::cli::terminal::exit::{FAILED, Failure};
+use crate::metrics::{join_text, names};
+
+const PAGE: &str = "service-does-not-work.md";
+/// From this time on, a save or the wait for outputs is a problem.
+const LONG_MS: u64 = 10_000;
+/// With less free space than so many saved states, the next one may soon not fit. It can be larger than the last one.
+const FREE_STATES_MIN: u64 = 3;
+
+fn condition_of(status: &NodeStatus) -> ServiceCondition {
+    ServiceCondition::from_code(counter(status, names::SERVICE_CONDITION)).unwrap_or_default()
+}
+
+/// `None` if the node has none, or doesn't show it to this client.
+fn text_of(status: &NodeStatus, name: &str) -> Option<String> {
+    Some(join_text(name, &status.counters)).filter(|text| !text.is_empty())
+}
+
+/// The value of a counter as a text, if it is a long time.
+fn long_time(status: &NodeStatus, name: &str) -> Option<String> {
+    let ms = counter(status, name);
+    (ms > LONG_MS).then(|| duration_text(ms / 1000 * NS_PER_S))
+}
+
+fn reason_of(status: &NodeStatus) -> Option<String> {
+    text_of(status, names::SERVICE_PROBLEM).map(|text| format!("Reason: {text}"))
+}
+
+/// `all` are the nodes that have answered.
+pub(super) fn check_service(status: &NodeStatus, all: &[&NodeStatus]) -> Vec<Finding> {
+    [check_work(status, all), check_save(status), check_space(status)].into_iter().flatten().collect()
+}
+
+/// For `--check-service`: the service works on each of these nodes.
+pub fn require_service(rows: &[Row]) -> Result<(), Failure> {
+    let all: Vec<_> = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).collect();
+    let explain = |(server, row): &Row| {
+        let Ok(status) = row else { return Some(format!("{server}: no answer")) };
+        let note =
+            match (check_work(status, &all).or_else(|| check_failed_save(status)), condition_of(status)) {
+                (Some((note, ..)), _) => note,
+                (None, ServiceCondition::None) => "it runs no service".to_owned(),
+                (None, ServiceCondition::Running | ServiceCondition::Paused)
+                    if counter(status, names::SERVICE_IS_STARTING) == 0 =>
+                {
+                    return None;
+                }
+                (None, _) => "the service is starting".to_owned(),
+            };
+        Some(format!("node {}: {note}", status.node_id))
+    };
+    let notes: Vec<String> = rows.iter().filter_map(explain).collect();
+    let line = format!(
+        "the service does not work on all nodes ({}); see {}",
+        notes.join("; "),
+        Document("playbooks/service-does-not-work.md")
+    );
+    if notes.is_empty() { Ok(()) } else { Err(Failure::new(FAILED, line)) }
+}
+
+fn check_save(status: &NodeStatus) -> Option<Finding> {
+    if let Some(time) = long_time(status, names::SERVICE_SAVING_MS) {
+        let advice = "The state is large, or `save` hangs. Meanwhile no other node saves, and the log grows";
+        return Some(finding(format!("has been saving the service's state for {time}"), advice, PAGE));
+    }
+    check_failed_save(status)
+}
+
+fn check_failed_save(status: &NodeStatus) -> Option<Finding> {
+    let runs = matches!(
+        condition_of(status),
+        ServiceCondition::Loading | ServiceCondition::Running | ServiceCondition::Paused
+    );
+    reason_of(status).filter(|_| runs).map(|reason| finding("the service can't save its state", reason, PAGE))
+}
+
+fn check_space(status: &NodeStatus) -> Option<Finding> {
+    let (free, state) =
+        (counter(status, names::DISK_FREE_BYTES), counter(status, names::SERVICE_SAVED_BYTES));
+    (counter(status, names::DISK_SIZE_BYTES) > 0 && free < state.saturating_mul(FREE_STATES_MIN)).then(|| {
+        let note = format!("little space for the service's state of {} MiB: {} MiB left", state >> 20, free >> 20);
+        let advice = "The log is trimmed only after the next save. Enlarge the disk, or stop the publishers until the service has saved";
+        finding(note, advice, "disk-full.md")
+    })
+}
+
+fn check_work(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
+    let reason = || reason_of(status);
+    let in_log = || reason().unwrap_or_else(|| "The log of the node has the reason".to_owned());
+    let behind = status.last_offset.unwrap_or(0).saturating_sub(counter(status, names::SERVICE_OFFSET));
+    let has_service = |other: &&NodeStatus| condition_of(other) != ServiceCondition::None;
+    let (note, advice) = match condition_of(status) {
+        ServiceCondition::Stopped if counter(status, names::SERVICE_HAS_LATER_STATE) > 0 => (
+            "the service has stopped; a later state is saved".to_owned(),
+            format!("A restart tries that state. {}", in_log()),
+        ),
+        ServiceCondition::Stopped => ("the service has stopped".to_owned(), in_log()),
+        ServiceCondition::Refused => ("the service can't begin".to_owned(), in_log()),
+        ServiceCondition::Waiting => ("the service can't begin".to_owned(), reason()?),
+        ServiceCondition::Behind if behind == 0 => {
+            ("the service is busy".to_owned(), "A query or `save` takes long, or hangs".to_owned())
+        }
+        ServiceCondition::Behind => (
+            format!("the service is {} behind", counted(behind, "event", "events")),
+            "It catches up after a start, is too slow, or hangs".to_owned(),
+        ),
+        ServiceCondition::LacksState => (
+            "the log lacks the state of the service".to_owned(),
+            "It continues when the service of another node has saved the next one".to_owned(),
+        ),
+        ServiceCondition::None if counter(status, names::SERVICE_SAVED_AT) == 0 => return None,
+        ServiceCondition::None if all.iter().any(has_service) => {
+            ("it runs no service, but others do".to_owned(), "Run the same program on all nodes".to_owned())
+        }
+        ServiceCondition::None => (
+            "it doesn't run the cluster's service".to_owned(),
+            "The log is kept for the service. Run it again, or use `tercet consumer delete`".to_owned(),
+        ),
+        ServiceCondition::Loading | ServiceCondition::Running | ServiceCondition::Paused => (
+            format!("outputs of the service have waited for {}", long_time(status, names::SERVICE_OUTPUTS_WAITING_MS)?),
+            "Only the leader writes them. Check that it can write, and that its service runs the same program".to_owned(),
+        ),
+    };
+    Some(finding(note, advice, PAGE))
+}
+
+/// For example `service 'ledger' on node 1: running, has applied offset 40, saved at offset 31 (2KiB)`.
+pub fn describe_services(rows: &[Row]) -> Vec<String> {
+    let nodes = rows.iter().filter_map(|(_, row)| row.as_ref().ok());
+    let describe = |status: &NodeStatus| {
+        let name = text_of(status, names::SERVICE_NAME).map_or_else(String::new, |name| format!(" '{name}'"));
+        let saved = match counter(status, names::SERVICE_SAVED_OFFSET) {
+            0 => String::new(),
+            offset => format!(
+                ", saved at offset {offset} ({})",
+                size_text(counter(status, names::SERVICE_SAVED_BYTES))
+            ),
+        };
+        let (condition, offset) =
+            (condition_of(status).name().replace('_', " "), counter(status, names::SERVICE_OFFSET));
+        format!("service{name} on node {}: {condition}, has applied offset {offset}{saved}", status.node_id)
+    };
+    nodes.filter(|status| condition_of(status) != ServiceCondition::None).map(describe).collect()
+}
+
+pub(super) fn service_to_json(status: &NodeStatus) -> Value {
+    if condition_of(status) == ServiceCondition::None {
+        return Value::Null;
+    }
+    json!({
+        "name": text_of(status, names::SERVICE_NAME),
+        "condition": condition_of(status).name(),
+        "offset": counter(status, names::SERVICE_OFFSET),
+        "saved_offset": counter(status, names::SERVICE_SAVED_OFFSET),
+        "saved_bytes": counter(status, names::SERVICE_SAVED_BYTES),
+        "has_later_state": counter(status, names::SERVICE_HAS_LATER_STATE) > 0,
+        "saving_ms": counter(status, names::SERVICE_SAVING_MS),
+        "outputs_waiting_ms": counter(status, names::SERVICE_OUTPUTS_WAITING_MS),
+        "problem": text_of(status, names::SERVICE_PROBLEM),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::check_space;
+    use crate::NodeRole;
+    use crate::cli::health::problems::tests::status;
+    use crate::metrics::names;
+
+    #[test]
+    fn space_for_the_state_is_checked() {
+        let note = |free_mib: i64| {
+            let counters = [
+                (names::DISK_SIZE_BYTES, 1 << 40),
+                (names::DISK_FREE_BYTES, free_mib << 20),
+                (names::SERVICE_SAVED_BYTES, 100 << 30),
+            ];
+            check_space(&status(1, NodeRole::Follower, &counters)).map(|(note, ..)| note)
+        };
+        assert_eq!(note(307_200), None);
+        assert_eq!(
+            note(307_199).unwrap(),
+            "little space for the service's state of 102400 MiB: 307199 MiB left"
+        );
+    }
+}

@@ -1,0 +1,61 @@
+//! The slowest events and what they waited for, for `status` and `bench`.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::cli::terminal::show;
+use crate::client::{STAGES, SlowEvent};
+
+/// The stage that took longest, for example `flush on node 2`.
+pub fn longest_stage(event: &SlowEvent) -> (String, Duration) {
+    let stages = STAGES.into_iter().zip(event.stages);
+    let (stage, time) = stages.max_by_key(|(_, time)| *time).unwrap_or_default();
+    let node = event.node_id;
+    let text = match stage {
+        "receive" => "queue of the leader".to_owned(),
+        "network" => format!("network to node {node}"),
+        "flush" => format!("flush on node {node}"),
+        "batch" => "batching".to_owned(),
+        "acknowledge" => "acknowledgement".to_owned(),
+        stage => stage.to_owned(),
+    };
+    (text, time)
+}
+
+pub fn time(time: Duration) -> String {
+    show::time(time.as_nanos() as f64)
+}
+
+/// A row for each event, after a header.
+pub fn to_table(events: &[SlowEvent]) -> Vec<Vec<String>> {
+    let mut head = vec!["OFFSET".to_owned(), "AGE".to_owned(), "TOTAL".to_owned()];
+    head.extend(STAGES.map(str::to_uppercase));
+    head.push("WAITED MOSTLY FOR".to_owned());
+    let rows = events.iter().map(|event| {
+        let mut row =
+            vec![event.offset.to_string(), format!("{} s", event.age.as_secs()), time(event.total())];
+        row.extend(event.stages.map(time));
+        row.push(longest_stage(event).0);
+        row
+    });
+    std::iter::once(head).chain(rows).collect()
+}
+
+pub fn to_json(events: &[SlowEvent]) -> Value {
+    let us = |time: Duration| Value::from(time.as_nanos() as f64 / 1e3);
+    let event = |event: &SlowEvent| {
+        let stages = STAGES.iter().zip(event.stages);
+        let stages: serde_json::Map<String, Value> =
+            stages.map(|(stage, time)| (format!("{stage}_us"), us(time))).collect();
+        json!({
+            "offset": event.offset,
+            "age_ms": event.age.as_millis() as u64,
+            "total_us": us(event.total()),
+            "stages": stages,
+            "node_id": event.node_id,
+            "waited_for": longest_stage(event).0,
+        })
+    };
+    events.iter().map(event).collect()
+}

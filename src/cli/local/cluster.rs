@@ -1,0 +1,222 @@
+//! A local cluster of node processes, for `dev`, `demo` and `bench`.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+
+use super::node_process::{NodeProcess, append_to};
+use super::ports::free_addresses;
+use crate::Cluster;
+use crate::base::ids::NodeId;
+use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
+use crate::cli::terminal::output::print_stderr;
+use crate::config::{LogFormat, NodeAddresses, Settings, Sources, VARIABLE_PREFIX};
+
+pub struct Plan {
+    pub name: &'static str,
+    /// Contains the nodes' data directories and configuration files.
+    pub dir: PathBuf,
+    /// Client port and peer port of each node, in the order of their ids.
+    pub ports: Vec<(u16, u16)>,
+    /// Environment variables and flags for every node.
+    pub sources: Sources,
+    /// Write the nodes' logs to files instead of stderr.
+    pub quiet: bool,
+    /// Contains the nodes' certificates, if they use TLS.
+    pub certs: Option<PathBuf>,
+}
+
+pub struct LocalNode {
+    pub id: NodeId,
+    pub client: SocketAddr,
+    pub data_dir: PathBuf,
+    pub process: NodeProcess,
+    config: PathBuf,
+    log: Option<PathBuf>,
+}
+
+/// A running cluster. Dropping it kills the nodes.
+pub struct NodeProcesses {
+    pub nodes: Vec<LocalNode>,
+}
+
+/// The longest wait for the nodes to start, and for a leader.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+
+fn local(port: u16) -> SocketAddr {
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)
+}
+
+impl NodeProcesses {
+    /// Writes the configuration files, formats new data directories, and starts every node.
+    pub fn start(plan: &Plan) -> Result<Self, Failure> {
+        fs::create_dir_all(&plan.dir)
+            .map_err(|error| Failure::usage(format!("cannot create {}: {error}", plan.dir.display())))?;
+        let addresses: Vec<NodeAddresses> = plan
+            .ports
+            .iter()
+            .zip(1..)
+            .map(|((client, peer), id)| NodeAddresses {
+                id: NodeId(id),
+                client: local(*client).into(),
+                peer: local(*peer).into(),
+            })
+            .collect();
+        let mut nodes = Vec::new();
+        for own in &addresses {
+            nodes.push(prepare_node(plan, &addresses, own)?);
+        }
+        let mut cluster = Self { nodes };
+        for node in &mut cluster.nodes {
+            node.start()?;
+        }
+        Ok(cluster)
+    }
+
+    /// Starts three nodes on free ports, which log to files in `dir`, and waits for their leader.
+    pub fn start_quiet(name: &'static str, dir: &Path, sources: Sources) -> Result<Self, Failure> {
+        let ports = free_addresses(6)?.chunks(2).map(|pair| (pair[0].port(), pair[1].port())).collect();
+        let plan = Plan { name, dir: dir.to_owned(), ports, sources, quiet: true, certs: None };
+        let mut cluster = Self::start(&plan)?;
+        cluster.wait_ready(START_TIMEOUT)?;
+        wait_leader(&Cluster::at(&cluster.addresses())?, START_TIMEOUT)?;
+        Ok(cluster)
+    }
+
+    /// The node that leads, as the node with the highest term reports.
+    pub fn leader(&mut self) -> Result<&mut LocalNode, Failure> {
+        let cluster = Cluster::at(&self.addresses())?.with_timeout(Duration::from_secs(1));
+        wait_leader(&cluster, START_TIMEOUT)?;
+        let rows = cluster.status()?;
+        let newest = rows.into_iter().filter_map(|(_, row)| row.ok()).max_by_key(|status| status.term);
+        let leader = newest.and_then(|status| status.leader_id);
+        let node = self.nodes.iter_mut().find(|node| Some(node.id.0) == leader);
+        node.ok_or_else(|| Failure::new(UNAVAILABLE, "no leader"))
+    }
+
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.nodes.iter().map(|node| node.client).collect()
+    }
+
+    pub fn wait_ready(&mut self, limit: Duration) -> Result<(), Failure> {
+        let deadline = Instant::now() + limit;
+        for node in &mut self.nodes {
+            node.wait_ready(deadline)?;
+        }
+        Ok(())
+    }
+
+    pub fn servers(&self) -> String {
+        let list: Vec<String> = self.nodes.iter().map(|node| node.client.to_string()).collect();
+        list.join(",")
+    }
+
+    /// Stops every node with SIGTERM, and kills it after `limit`. Returns true if all nodes stopped cleanly.
+    pub fn stop(&mut self, limit: Duration) -> bool {
+        self.nodes.iter().for_each(|node| node.process.signal(Signal::TERM));
+        let deadline = Instant::now() + limit;
+        let ends: Vec<_> = self
+            .nodes
+            .iter_mut()
+            .filter_map(|node| node.process.pid().map(|_| node.process.wait_exit(deadline)))
+            .collect();
+        ends.iter().all(|end| end.is_some_and(|status| status.success()))
+    }
+}
+
+/// Waits until all nodes report the same leader.
+pub fn wait_leader(cluster: &Cluster, limit: Duration) -> Result<(), Failure> {
+    let cluster = cluster.clone().with_timeout(Duration::from_millis(500));
+    let deadline = Instant::now() + limit;
+    while Instant::now() < deadline {
+        let rows = cluster.status()?;
+        let leaders: Vec<_> =
+            rows.iter().filter_map(|(_, row)| row.as_ref().ok()).map(|status| status.leader_id).collect();
+        if leaders.len() == rows.len()
+            && leaders[0].is_some()
+            && leaders.iter().all(|leader| *leader == leaders[0])
+        {
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    Err(Failure::new(UNAVAILABLE, format!("no leader was elected within {limit:?}")))
+}
+
+fn prepare_node(plan: &Plan, addresses: &[NodeAddresses], own: &NodeAddresses) -> Result<LocalNode, Failure> {
+    let data_dir = plan.dir.join(format!("node-{}", own.id));
+    let defaults = Settings::with_defaults(plan.name, own.id, data_dir.clone(), addresses).render();
+    // These flags win over environment variables that would apply to all nodes.
+    let sources = plan.sources.clone().with_flag("--node-id", "node_id", Some(own.id));
+    let sources = sources.with_flag("--data-dir", "data_dir", Some(data_dir.display()));
+    let mut settings = Settings::parse(Some(("defaults", &defaults)), &sources.environment, &sources.flags)?;
+    // This process reads the lines, and the nodes cannot share a port.
+    (settings.log_format, settings.http.listen) = (LogFormat::Text, None);
+    if let Some(certs) = &plan.certs {
+        settings.security.tls_cert = Some(certs.join(format!("node-{}.pem", own.id)));
+    }
+    let config = plan.dir.join(format!("node-{}.toml", own.id));
+    write_private(&config, &settings.render())
+        .map_err(|error| Failure::usage(format!("cannot write {}: {error}", config.display())))?;
+    if !data_dir.join("identity").exists() {
+        crate::node::format(&settings)?;
+    }
+    let log = plan.quiet.then(|| plan.dir.join(format!("node-{}.log", own.id)));
+    Ok(LocalNode {
+        id: own.id,
+        client: own.client.to_listen(),
+        data_dir,
+        process: NodeProcess::default(),
+        config,
+        log,
+    })
+}
+
+/// Writes a file that only its owner can read, because it contains the cluster's token.
+fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
+    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    // An existing file keeps its old mode when it is opened.
+    file.set_permissions(fs::Permissions::from_mode(0o600))?;
+    file.write_all(text.as_bytes())
+}
+
+impl LocalNode {
+    pub fn start(&mut self) -> Result<(), Failure> {
+        let mut command = Command::new(std::env::current_exe()?);
+        // The configuration file already contains these values, and flags of `dev` must win over the environment.
+        for (name, _) in std::env::vars_os() {
+            if name.to_string_lossy().starts_with(VARIABLE_PREFIX) && name != "TERCET_LOG" {
+                command.env_remove(name);
+            }
+        }
+        let id = self.id;
+        let on_line: Box<dyn FnMut(&str) + Send> = match &self.log {
+            Some(log) => Box::new(append_to(log)),
+            None => Box::new(move |line| print_stderr(format_args!("node {id}: {line}"))),
+        };
+        self.process = NodeProcess::start(command, &self.config, &[], on_line)?;
+        Ok(())
+    }
+
+    pub fn wait_ready(&mut self, deadline: Instant) -> Result<(), Failure> {
+        self.process.wait_ready(deadline).map_err(|end| {
+            let (id, last_line) = (self.id, self.process.last_line());
+            match (end.and_then(|status| status.code()), end) {
+                (Some(code), _) => {
+                    Failure::new(code as u8, format!("node {id} exited with code {code}: {last_line}"))
+                }
+                (None, Some(status)) => Failure::new(FAILED, format!("node {id} ended with {status}")),
+                (None, None) => Failure::new(
+                    FAILED,
+                    format!("node {id} did not start in time; last log line: {last_line}"),
+                ),
+            }
+        })
+    }
+}

@@ -1,0 +1,65 @@
+//! Checks the log files of a stopped node.
+
+use std::io::Write;
+use std::path::Path;
+
+use crate::base::ids::LogIndex;
+use crate::cli::terminal::exit::{CORRUPT, Failure};
+use crate::entry::EntryView;
+use crate::log::{DiskErrorKind, IdentityError, LogError, RealDisk, VerifyReport};
+use crate::node::{GROUP, NodeFailure};
+
+/// Damage that a check found.
+#[derive(Debug)]
+pub enum CheckError {
+    /// A file, a checksum or the chain of checksums is wrong.
+    Log(LogError),
+    /// The checksums are right, but an entry has invalid contents.
+    Contents { index: LogIndex, what: String },
+}
+
+impl CheckError {
+    pub fn into_failure(self, data_dir: &Path) -> Failure {
+        match self {
+            Self::Contents { index, what } => {
+                Failure::new(CORRUPT, format!("{}: entry {index}: {what}", data_dir.display()))
+            }
+            Self::Log(error @ LogError::Identity(IdentityError::Corrupt { .. })) => {
+                Failure::new(CORRUPT, error)
+            }
+            Self::Log(LogError::Disk(error)) if error.kind() == DiskErrorKind::Locked => Failure::usage(
+                format!("{} is in use by a running node; stop the node first", data_dir.display()),
+            ),
+            Self::Log(error) => NodeFailure::Log(error).into(),
+        }
+    }
+}
+
+/// Verifies a directory and the contents of all its entries. `visitor` gets each entry and the commit hint, a lower
+/// bound of the commit index.
+pub fn check(
+    data_dir: &Path,
+    visitor: &mut dyn FnMut(&EntryView<'_>, LogIndex),
+) -> Result<VerifyReport, CheckError> {
+    let mut broken = None;
+    let mut look = |entry: &EntryView<'_>, hint: LogIndex| {
+        if broken.is_none()
+            && let Err(error) = entry.check_contents()
+        {
+            broken = Some((entry.header().index, error.to_string()));
+        }
+        visitor(entry, hint);
+    };
+    let report =
+        crate::log::verify(&RealDisk, data_dir, &read_options(), &mut look).map_err(CheckError::Log)?;
+    match broken {
+        Some((index, what)) => Err(CheckError::Contents { index, what }),
+        None => Ok(report),
+    }
+}
+
+/// The segment size is not used for reading, because the files contain it.
+pub fn read_options() -> crate::log::LogOptions {
+    let smallest = crate::base::limits::SEGMENT_BYTES_MIN;
+    crate::log::LogOptions::new(GROUP, smallest).expect("the minimum segment size is valid")
+}

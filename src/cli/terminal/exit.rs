@@ -1,0 +1,107 @@
+//! Exit codes and error messages.
+
+use std::fmt::Display;
+use std::process::ExitCode;
+
+use crate::ErrorKind;
+
+pub const FAILED: u8 = 1;
+/// Bad arguments, configuration or environment.
+pub const USAGE: u8 = 2;
+/// No node reachable, no leader, or no progress in time.
+pub const UNAVAILABLE: u8 = 3;
+/// A check found lost, reordered or corrupt data.
+pub const CORRUPT: u8 = 4;
+/// A signal interrupted the command.
+pub const INTERRUPTED: u8 = 5;
+
+#[derive(Debug)]
+pub struct Failure {
+    pub code: u8,
+    /// One line that says what happened and what to do.
+    pub line: String,
+    /// Of the client's error.
+    pub kind: Option<ErrorKind>,
+}
+
+/// Prints help and version to stdout, and an error as one line to stderr.
+pub fn report_argument_error(error: &clap::Error) -> ExitCode {
+    use clap::error::ErrorKind;
+    let is_help = matches!(
+        error.kind(),
+        ErrorKind::DisplayHelp
+            | ErrorKind::DisplayVersion
+            | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+    );
+    if is_help {
+        // An error means that stdout is closed.
+        let _ = error.print();
+        return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
+    }
+    crate::cli::terminal::output::print_stderr(format_args!(
+        "tercet: {}; see --help",
+        one_line(&error.render().to_string())
+    ));
+    ExitCode::from(USAGE)
+}
+
+/// The error without the usage text that clap adds.
+fn one_line(rendered: &str) -> String {
+    let message = rendered.split("\n\nUsage:").next().unwrap_or_default();
+    let message = message.split("\n\nFor more information").next().unwrap_or_default();
+    let lines: Vec<&str> = message.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let line = lines.join(" ");
+    // A range without an end is shown with the largest number.
+    let line = line.replace(&format!("is not in 1..{}", u64::MAX), "is out of range; choose 1 or more");
+    line.strip_prefix("error: ").unwrap_or(&line).to_owned()
+}
+
+pub type Outcome = Result<ExitCode, Failure>;
+
+impl Failure {
+    pub fn new(code: u8, line: impl Display) -> Self {
+        // Messages of libraries can have several lines.
+        Self { code, line: line.to_string().replace('\n', " "), kind: None }
+    }
+
+    /// Bad arguments, configuration or environment.
+    pub fn usage(line: impl Display) -> Self {
+        Self::new(USAGE, line)
+    }
+}
+
+impl From<crate::node::NodeFailure> for Failure {
+    fn from(error: crate::node::NodeFailure) -> Self {
+        crate::NodeError::from(error).into()
+    }
+}
+
+impl From<crate::NodeError> for Failure {
+    fn from(error: crate::NodeError) -> Self {
+        Self::new(error.exit_code(), error)
+    }
+}
+
+impl From<crate::config::ConfigError> for Failure {
+    fn from(error: crate::config::ConfigError) -> Self {
+        Self::usage(error)
+    }
+}
+
+impl From<crate::Error> for Failure {
+    fn from(error: crate::Error) -> Self {
+        Self { kind: Some(error.kind()), ..Self::new(error.exit_code(), error) }
+    }
+}
+
+impl From<std::io::Error> for Failure {
+    fn from(error: std::io::Error) -> Self {
+        Self::new(FAILED, error)
+    }
+}
+
+impl From<rcgen::Error> for Failure {
+    fn from(error: rcgen::Error) -> Self {
+        Self::new(FAILED, format!("cannot create a certificate: {error}"))
+    }
+}

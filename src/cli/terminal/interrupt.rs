@@ -1,0 +1,116 @@
+//! Signals. An interrupted client command still prints its results, then exits with code 5.
+
+use std::ffi::c_int;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
+use signal_hook::iterator::Signals;
+
+use super::exit::{Failure, INTERRUPTED};
+use super::output::print_stderr;
+use crate::Waker;
+
+/// How long a command may run after the first signal.
+pub const GRACE: Duration = Duration::from_secs(2);
+
+/// Handles SIGINT, SIGTERM and SIGHUP. Those that are ignored at the start stay ignored: SIGHUP under `nohup`, SIGINT in
+/// background jobs of a script.
+pub fn stop_signals() -> io::Result<Signals> {
+    handle_unless_ignored(&[SIGINT, SIGTERM, SIGHUP])
+}
+
+fn handle_unless_ignored(signals: &[c_int]) -> io::Result<Signals> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    Signals::new(signals.iter().filter(|signal| ignored.unwrap_or(0) & (1 << (**signal - 1)) == 0))
+}
+
+/// Makes a write beyond the file size limit (`ulimit -f`) fail like one on a full disk. By default, it kills the process.
+pub fn survive_file_size_limit() -> io::Result<()> {
+    signal_hook::flag::register(SIGXFSZ, Arc::default()).map(drop)
+}
+
+/// Like [`stop_signals`], for a node. Without a terminal that could close, SIGHUP comes from a tool that rotates logs, and is
+/// ignored.
+pub fn node_signals() -> io::Result<Signals> {
+    if std::fs::File::open("/dev/tty").is_ok() {
+        return stop_signals();
+    }
+    signal_hook::flag::register(SIGHUP, Arc::default())?;
+    handle_unless_ignored(&[SIGINT, SIGTERM])
+}
+
+/// Waits for a second SIGINT or SIGTERM. A second SIGHUP does not count: when a terminal closes, the shell and the
+/// kernel both send one.
+pub fn wait_for_second(mut signals: Signals) -> bool {
+    signals.forever().any(|signal| signal != SIGHUP)
+}
+
+/// Ends the process at a second signal, without waiting for events in flight.
+pub fn exit_at_second(signals: Signals) {
+    std::thread::spawn(move || {
+        if wait_for_second(signals) {
+            print_stderr("tercet: second signal; stopped without waiting for events in flight");
+            std::process::exit(i32::from(INTERRUPTED));
+        }
+    });
+}
+
+/// A flag that is set by the first stop signal. Clones share it. No signal sets the default.
+#[derive(Clone, Default)]
+pub struct Interrupt {
+    set: Arc<AtomicBool>,
+    wakers: Arc<Mutex<Vec<Waker>>>,
+}
+
+impl Interrupt {
+    /// Handles signals from now on. The process exits `grace` after the first signal, or at the second one.
+    pub fn install(grace: Duration) -> io::Result<Self> {
+        let interrupt = Self::default();
+        let mut signals = stop_signals()?;
+        let own = interrupt.clone();
+        std::thread::spawn(move || {
+            let exit = || std::process::exit(i32::from(INTERRUPTED));
+            if signals.forever().next().is_none() {
+                return;
+            }
+            own.set();
+            std::thread::spawn(move || {
+                std::thread::sleep(grace);
+                print_stderr("tercet: interrupted while waiting for a node or a leader");
+                crate::cli::terminal::output::flush_stderr();
+                exit();
+            });
+            if wait_for_second(signals) {
+                exit();
+            }
+        });
+        Ok(interrupt)
+    }
+
+    pub fn set(&self) {
+        self.set.store(true, Ordering::SeqCst);
+        for waker in self.wakers.lock().iter() {
+            // If this fails, the poll ends at its timeout.
+            let _ = waker.wake();
+        }
+    }
+
+    pub fn is_set(&self) -> bool {
+        self.set.load(Ordering::SeqCst)
+    }
+
+    /// Adds a waker to call at the first signal.
+    pub fn add_waker(&self, waker: Waker) {
+        self.wakers.lock().push(waker);
+    }
+
+    pub fn check(&self) -> Result<(), Failure> {
+        if self.is_set() { Err(Failure::new(INTERRUPTED, "interrupted")) } else { Ok(()) }
+    }
+}

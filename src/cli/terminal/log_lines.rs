@@ -1,0 +1,269 @@
+//! Log messages and other lines on stderr, as text or as JSON.
+
+use std::fmt::{self, Debug, Display};
+use std::io::{self, IsTerminal, Write};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use tracing::field::{Field, Visit};
+use tracing::{Event, Subscriber};
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::fmt::format::{Format, Writer};
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::registry::LookupSpan;
+
+use crate::base::ids::NodeId;
+use crate::config::LogFormat;
+
+/// Lines that wait for a blocked stderr. Further lines are dropped.
+const QUEUED_LINES_MAX: usize = 1024;
+/// The longest wait for stderr at the end of the process.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
+/// A line that comes again within this time is only counted.
+const REPEAT_TIME: Duration = Duration::from_secs(10);
+
+enum Message {
+    Line(String),
+    Flush(SyncSender<()>),
+}
+
+static STDERR: OnceLock<SyncSender<Message>> = OnceLock::new();
+
+type Leadership = Box<dyn Fn() -> Option<(bool, u64)> + Send>;
+
+/// The node of this process, if its messages are JSON.
+static JSON: OnceLock<NodeId> = OnceLock::new();
+static LEADERSHIP: Mutex<Option<Leadership>> = Mutex::new(None);
+
+/// The format from now on. JSON lines name the node.
+pub fn set_format(format: LogFormat, node_id: NodeId) {
+    if format == LogFormat::Json {
+        let _ = JSON.set(node_id);
+    }
+}
+
+/// JSON lines then contain the role and the term that this returns.
+pub fn set_leadership(leadership: impl Fn() -> Option<(bool, u64)> + Send + 'static) {
+    if let Ok(mut current) = LEADERSHIP.lock() {
+        *current = Some(Box::new(leadership));
+    }
+}
+
+/// Starts the thread that writes to stderr. A stopped terminal or an unread pipe blocks this thread only, and errors are
+/// ignored, so logging never blocks or ends the node.
+fn stderr_thread() -> SyncSender<Message> {
+    let (sender, receiver) = sync_channel(QUEUED_LINES_MAX);
+    // Without a name, it would have that of the thread that logs first.
+    let thread = std::thread::Builder::new().name("stderr".to_owned());
+    // If the system refuses it, the lines are dropped.
+    let _ = thread.spawn(move || write_lines(&receiver, &mut io::stderr(), REPEAT_TIME));
+    sender
+}
+
+/// Replaces repeated lines by their number.
+fn write_lines(lines: &Receiver<Message>, out: &mut impl Write, repeat_time: Duration) {
+    let (mut last, mut repeated) = (None::<(String, Instant)>, 0);
+    loop {
+        let left = |(_, at): &(String, Instant)| repeat_time.saturating_sub(at.elapsed());
+        let wait = last.as_ref().filter(|_| repeated > 0).map_or(Duration::MAX, left);
+        let message = lines.recv_timeout(wait);
+        if let Ok(Message::Line(line)) = &message
+            && last.as_ref().is_some_and(|last| last.0 == content(line) && !left(last).is_zero())
+        {
+            repeated += 1;
+            continue;
+        }
+        if repeated > 0 {
+            let plural = if repeated == 1 { "" } else { "s" };
+            let line = to_line(&format!("the last message was repeated {repeated} time{plural}"));
+            let _ = out.write_all(line.as_bytes());
+            (last, repeated) = (None, 0);
+        }
+        match message {
+            Ok(Message::Line(line)) => {
+                let _ = out.write_all(line.as_bytes());
+                last = Some((content(&line).to_owned(), Instant::now()));
+            }
+            Ok(Message::Flush(done)) => {
+                let _ = done.send(());
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+    }
+}
+
+/// The line without its time.
+fn content(line: &str) -> &str {
+    let is_dated = line.starts_with("{\"time\"") || line.contains("Z ") || line.contains("Z\u{1b}");
+    let end = if line.starts_with('{') { ',' } else { ' ' };
+    line.split_once(end).filter(|_| is_dated).map_or(line, |(_, content)| content)
+}
+
+/// Collects one log line and sends it to the stderr thread when dropped.
+struct LogLine(Vec<u8>);
+
+impl Write for LogLine {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for LogLine {
+    fn drop(&mut self) {
+        send(String::from_utf8_lossy(&self.0).into_owned());
+    }
+}
+
+fn send(line: String) {
+    let _ = STDERR.get_or_init(stderr_thread).try_send(Message::Line(line));
+}
+
+/// Starts logging to stderr, filtered by `TERCET_LOG` (default: info).
+pub fn init_logging() -> Result<(), String> {
+    let filter = match std::env::var("TERCET_LOG") {
+        Ok(text) if !text.is_empty() => parse_filter(&text)?,
+        _ => EnvFilter::new("info"),
+    };
+    let _ = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(|| LogLine(Vec::new()))
+        .with_ansi(io::stderr().is_terminal())
+        .log_internal_errors(false)
+        .event_format(TextOrJson(Format::default().with_target(false)))
+        .try_init();
+    Ok(())
+}
+
+fn parse_filter(text: &str) -> Result<EnvFilter, String> {
+    let is_level = text.parse::<LevelFilter>().is_ok();
+    // A single word that is no level would be the name of a module, and hide all other messages.
+    if !is_level && !text.contains(['=', ',']) {
+        return Err(format!("TERCET_LOG: '{text}' is not one of error, warn, info, debug, trace, off"));
+    }
+    EnvFilter::try_new(text).map_err(|error| format!("TERCET_LOG: '{text}' is not a valid filter: {error}"))
+}
+
+struct TextOrJson(Format);
+
+impl<S, N> FormatEvent<S, N> for TextOrJson
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let Some(node_id) = JSON.get() else { return self.0.format_event(context, writer, event) };
+        let mut message = MessageText::default();
+        event.record(&mut message);
+        let level = event.metadata().level().as_str().to_lowercase();
+        writeln!(writer, "{}", to_json(*node_id, &level, &message.0))
+    }
+}
+
+#[derive(Default)]
+struct MessageText(String);
+
+impl Visit for MessageText {
+    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
+        if field.name() == "message" {
+            self.0 = format!("{value:?}");
+        }
+    }
+}
+
+/// The time comes first, so that lines can be compared without it.
+fn to_json(node_id: NodeId, level: &str, message: &str) -> String {
+    let mut time = String::new();
+    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+    let leadership = LEADERSHIP.lock().ok().and_then(|current| current.as_ref()?());
+    let leadership = leadership.map_or_else(String::new, |(is_leader, term)| {
+        let role = if is_leader { "leader" } else { "follower" };
+        format!(",\"role\":\"{role}\",\"term\":{term}")
+    });
+    let message = super::json::to_json_line(&Value::from(message));
+    let message = String::from_utf8_lossy(message.trim_ascii_end());
+    format!(
+        "{{\"time\":\"{time}\",\"level\":\"{level}\",\"node_id\":{node_id}{leadership},\"message\":{message}}}"
+    )
+}
+
+fn to_line(text: &str) -> String {
+    match JSON.get() {
+        Some(node_id) => {
+            let level = match text.split(':').next() {
+                Some("tercet") => "error",
+                Some("warning") => "warn",
+                _ => "info",
+            };
+            format!("{}\n", to_json(*node_id, level, text))
+        }
+        None => format!("{text}\n"),
+    }
+}
+
+/// Prints a line to stderr, in order with the logs. Never blocks.
+pub fn print_stderr(line: impl Display) {
+    send(to_line(&line.to_string()));
+}
+
+/// Waits a moment until all lines are written to stderr. Call it before the process exits.
+pub fn flush_stderr() {
+    let (done, left) = sync_channel(1);
+    if let Some(stderr) = STDERR.get()
+        && stderr.try_send(Message::Flush(done)).is_ok()
+    {
+        let _ = left.recv_timeout(FLUSH_TIMEOUT);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::sync_channel;
+    use std::time::Duration;
+
+    use super::{Message, content, parse_filter, write_lines};
+
+    #[test]
+    fn repeated_lines_are_counted() {
+        let lines = ["10:00Z  WARN a\n", "10:01Z  WARN a\n", "10:02Z  WARN a\n", "10:02Z  WARN b\n", "c\n"];
+        let written = |repeat_time| {
+            let (sender, receiver) = sync_channel(9);
+            lines.iter().for_each(|line| sender.send(Message::Line((*line).to_owned())).unwrap());
+            drop(sender);
+            let mut out = Vec::new();
+            write_lines(&receiver, &mut out, repeat_time);
+            String::from_utf8(out).unwrap()
+        };
+        let counted = "10:00Z  WARN a\nthe last message was repeated 2 times\n10:02Z  WARN b\nc\n";
+        assert_eq!(written(Duration::from_secs(60)), counted);
+        assert_eq!(written(Duration::ZERO), lines.concat());
+    }
+
+    #[test]
+    fn misspelled_level_is_an_error() {
+        for text in ["warn", "INFO", "tercet=debug", "warn,tercet=trace"] {
+            assert!(parse_filter(text).is_ok(), "{text}");
+        }
+        assert!(parse_filter("warning").unwrap_err().contains("not one of error, warn"));
+    }
+
+    #[test]
+    fn time_is_not_part_of_the_content() {
+        assert_eq!(content("{\"time\":\"10:00Z\",\"level\":\"warn\"}"), "\"level\":\"warn\"}");
+        assert_eq!(content("node is ready"), "node is ready");
+    }
+}

@@ -1,0 +1,171 @@
+//! Stdin and stdout.
+
+use std::ffi::c_int;
+use std::fmt::Display;
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{FileType, fstat};
+use rustix::io::{Errno, ioctl_fionread, retry_on_intr};
+use rustix::ioctl::{Getter, Opcode, ioctl};
+use socket2::{Domain, SockRef};
+
+use super::json::to_json_line;
+pub use super::log_lines::{flush_stderr, init_logging, print_stderr};
+
+/// The longest pause between two looks at a pipe whose reader is slow.
+const TAKEN_PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// Bytes in a socket that its reader has not taken, on x86, ARM and RISC-V.
+const TIOCOUTQ: Opcode = 0x5411;
+
+static WAS_STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);
+
+/// Runs before Rust's own start, which opens /dev/null in place of a closed stdout.
+// SAFETY: the C library calls the functions of this section, which can have no arguments. This one makes only system calls.
+#[used]
+#[unsafe(link_section = ".init_array")]
+static CHECK_STDOUT: extern "C" fn() = check_stdout;
+
+extern "C" fn check_stdout() {
+    let is_missing = |path| rustix::fs::lstat(path).is_err_and(|error| error == Errno::NOENT);
+    let is_closed = is_missing(c"/proc/self/fd/1") && !is_missing(c"/proc/self/fd");
+    WAS_STDOUT_CLOSED.store(is_closed, Ordering::Relaxed);
+}
+
+/// Stdin without a buffer. Unlike [`io::Stdin`], it waits if another program has made the pipe non-blocking, as Node.js and ssh do.
+pub struct Stdin;
+
+impl Read for Stdin {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let stdin = io::stdin();
+        wait_and_retry(&stdin, PollFlags::IN, || rustix::io::read(&stdin, &mut *into))
+    }
+}
+
+/// Stdout without a buffer. It waits like [`Stdin`].
+pub struct Stdout;
+
+impl Write for Stdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let stdout = io::stdout();
+        wait_and_retry(&stdout, PollFlags::OUT, || rustix::io::write(&stdout, bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn wait_and_retry(
+    file: &impl AsFd,
+    ready: PollFlags,
+    mut transfer: impl FnMut() -> rustix::io::Result<usize>,
+) -> io::Result<usize> {
+    loop {
+        match retry_on_intr(&mut transfer) {
+            Err(Errno::AGAIN) => retry_on_intr(|| poll(&mut [PollFd::new(file, ready)], None))?,
+            result => return Ok(result?),
+        };
+    }
+}
+
+/// Prints text to stdout. A closed pipe is not an error, because the command has done its work.
+pub fn print_stdout(text: impl Display) -> io::Result<()> {
+    print_bytes(text.to_string().as_bytes())
+}
+
+/// Like [`print_stdout`].
+pub fn print_bytes(bytes: &[u8]) -> io::Result<()> {
+    Stdout.write_all(bytes).or_else(|error| match is_broken_pipe(&error) {
+        true => Ok(()),
+        false => Err(io::Error::new(error.kind(), format!("cannot write to standard output: {error}"))),
+    })
+}
+
+pub fn print_json(value: &serde_json::Value) -> io::Result<()> {
+    print_bytes(&to_json_line(value))
+}
+
+/// Formats rows as a table with aligned columns. The first row is the header.
+pub fn table(rows: &[Vec<String>]) -> String {
+    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
+    let width = |column: usize| {
+        rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max().unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..columns).map(width).collect();
+    let line = |row: &Vec<String>| {
+        let cells: Vec<String> =
+            row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+        format!("{}\n", cells.join("  ").trim_end())
+    };
+    rows.iter().map(line).collect()
+}
+
+/// Waits until the reader of stdout closes the pipe, for at most `timeout`. True if it is closed. For a file, it never is.
+pub fn wait_until_stdout_closes(timeout: Option<Duration>) -> bool {
+    let stdout = io::stdout();
+    // Errors are always reported.
+    let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
+    let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
+    retry_on_intr(|| poll(&mut polled, timeout.as_ref())).is_ok_and(|closed| closed > 0)
+}
+
+/// Waits until the reader of stdout has taken everything, and for `settle` after that. False: `is_stopped` was true first. Where
+/// this is unknown, as for a file, everything counts as taken.
+///
+/// # Errors
+/// The reader has closed the pipe.
+pub fn wait_until_stdout_is_taken(settle: Duration, is_stopped: impl Fn() -> bool) -> io::Result<bool> {
+    let mut pause = Duration::from_millis(1);
+    loop {
+        let unread = unread_bytes()?;
+        let is_taken = unread.unwrap_or(0) == 0;
+        let limit = match unread {
+            None => Duration::ZERO,
+            Some(0) => settle,
+            Some(_) => pause,
+        };
+        if wait_until_stdout_closes(Some(limit)) {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        if is_taken || is_stopped() {
+            return Ok(is_taken);
+        }
+        pause = (2 * pause).min(TAKEN_PAUSE_MAX);
+    }
+}
+
+/// What the reader of stdout has not taken yet. `None`: stdout is neither a pipe nor a Unix socket.
+pub fn unread_bytes() -> io::Result<Option<u64>> {
+    let stdout = io::stdout();
+    match FileType::from_raw_mode(fstat(&stdout)?.st_mode) {
+        FileType::Fifo => Ok(Some(ioctl_fionread(&stdout)?)),
+        FileType::Socket if SockRef::from(&stdout).domain()? == Domain::UNIX => {
+            // SAFETY: this request writes one integer.
+            let unread = unsafe { ioctl(&stdout, Getter::<TIOCOUTQ, c_int>::new()) }?;
+            Ok(Some(unread.unsigned_abs().into()))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Whether stdout is a connection to another machine. It doesn't show what the reader has taken.
+pub fn is_stdout_remote() -> io::Result<bool> {
+    let stdout = io::stdout();
+    let is_socket = FileType::from_raw_mode(fstat(&stdout)?.st_mode) == FileType::Socket;
+    Ok(is_socket && SockRef::from(&stdout).domain()? != Domain::UNIX)
+}
+
+/// Whether stdout was closed when the program started, as by `>&-`.
+pub fn was_stdout_closed() -> bool {
+    WAS_STDOUT_CLOSED.load(Ordering::Relaxed)
+}
+
+/// True when the reader of stdout closed the pipe, as `| head` does. A socket with unread data returns the second error.
+pub fn is_broken_pipe(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
+}
