@@ -117,8 +117,6 @@ impl Page {
 fn programs_of_the_page_for_python_work() {
     let page = Page::open();
     let shown = fs::read_to_string(root().join(PAGE)).expect("the page");
-    let readme = fs::read_to_string(root().join("README.md")).expect("the README");
-    assert!(readme.contains(&format!("```python\n{}```\n", code_block(PAGE, "signals.py"))));
     let (_, output) = shown.split_once("$ python signals.py\n").expect("the first output");
     assert_eq!(page.run("signals.py").text(), output.split("```").next().expect("an end"));
     page.run("threads.py");

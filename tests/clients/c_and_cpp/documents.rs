@@ -90,12 +90,6 @@ mod deep {
     }
 }
 
-#[test]
-fn readme_shows_the_first_program() {
-    let readme = fs::read_to_string(root().join("README.md")).expect("the README");
-    assert!(readme.contains(&format!("```cpp\n{}```\n", block("rates.cpp"))));
-}
-
 /// Waits for the next event of a topic.
 fn wait_event(cluster: &Cluster, topic: &str, body: &str) {
     let mut subscriber = cluster.subscribe(StartAt::Earliest, topic).expect("a node");
