@@ -10,18 +10,15 @@ use std::time::{Duration, Instant, SystemTime};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::SockRef;
 
-use super::Limits;
 use super::reader::{Body, Incoming};
 use super::request::Request;
+use super::{Limits, Refusal};
 
 /// A client that is still sending must get the answer first. So the connection stays open until it is silent for so long.
 const LINGER: Duration = Duration::from_secs(1);
 const CHUNK_BYTES: usize = 64 << 10;
 /// The size of a chunk with eight digits, and the end of that line.
 const CHUNK_HEAD: usize = 10;
-
-/// The status and the reason.
-pub(super) type Refusal = (&'static str, &'static str);
 
 /// A request that waits for its answer.
 #[derive(Debug)]

@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::TcpKeepalive;
 
-use self::answer::Refusal;
 pub use self::answer::{Exchange, Stream};
 pub use self::reader::Body;
 use self::reader::{Head, Incoming, Reader};
@@ -79,6 +78,8 @@ struct Connection {
     is_refused: AtomicBool,
 }
 
+/// The status and the reason.
+type Refusal = (&'static str, &'static str);
 type Answer = dyn Fn(&mut Exchange) -> io::Result<()> + Send + Sync;
 
 impl HttpServer {

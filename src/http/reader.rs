@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::Limits;
-use super::answer::Refusal;
 use super::request::{Framing, Request, parse};
+use super::{Limits, Refusal};
 
 const READ_BYTES: usize = 16 << 10;
 /// The size of a chunk with its extensions, or a line of the trailer.
@@ -123,12 +122,12 @@ impl Reader {
 
     /// Whether bytes follow the head that can't be the next request.
     fn has_body(&mut self, request: &Request) -> io::Result<bool> {
-        if request.is_last && self.start == self.buffer.len() {
+        if (request.is_last || request.header("content-type").is_some()) && self.start == self.buffer.len() {
             self.fill_within(BODY_DELAY)?;
         }
         // Old clients send one more line end.
         let rest = self.buffer[self.start..].trim_ascii();
-        Ok(!rest.is_empty() && (request.is_last || parse(&self.buffer[self.start..]).is_err()))
+        Ok(!rest.is_empty() && (request.is_last || !matches!(parse(&self.buffer[self.start..]), Ok(Some(_)))))
     }
 
     /// `None`: the client was silent.

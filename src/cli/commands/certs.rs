@@ -1,7 +1,5 @@
 //! `tercet certs`.
 
-use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 

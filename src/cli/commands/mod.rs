@@ -26,7 +26,7 @@ mod web;
 
 use std::path::PathBuf;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 
 use self::backup::{BackupOptions, RestoreOptions};
 use self::bench::args::BenchOptions;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Args;
-use serde_json::json;
 
 use crate::base::document::Document;
 use crate::cli::args::connect::{self, TlsOptions};

@@ -1,13 +1,14 @@
 //! The events of input lines. With `--input-format json`, a line is what `subscribe --json` prints.
 
 use std::borrow::Cow;
+use std::fmt;
 
 use data_encoding::BASE64;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
+use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 
 use super::field::{find_field, to_text};
-use crate::base::limits::ID_BYTES_MAX;
+use crate::base::limits::{ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
 use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE};
 use crate::{Cluster, Event};
 
@@ -50,7 +51,7 @@ struct Line {
     topic: Option<String>,
     body: Option<String>,
     body_base64: Option<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "read_attributes")]
     attributes: Vec<(String, Value)>,
     #[serde(default)]
     priority: u8,
@@ -73,6 +74,31 @@ struct Line {
 enum Value {
     Text(String),
     Base64(String),
+}
+
+/// Stops early, because a line with very many attributes would need ten times its size.
+fn read_attributes<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<(String, Value)>, D::Error> {
+    struct Limited;
+    impl<'de> Visitor<'de> for Limited {
+        type Value = Vec<(String, Value)>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a sequence")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+            let mut attributes = Vec::new();
+            while let Some(attribute) = list.next_element()? {
+                // A consumer's position is not copied.
+                if attributes.len() > ATTRIBUTES_COUNT_MAX {
+                    return Err(A::Error::custom(format!("more than {ATTRIBUTES_COUNT_MAX} attributes")));
+                }
+                attributes.push(attribute);
+            }
+            Ok(attributes)
+        }
+    }
+    list.deserialize_seq(Limited)
 }
 
 /// Whether a line is what `subscribe --json` prints.
@@ -196,7 +222,9 @@ mod tests {
 
     #[test]
     fn bad_lines_are_explained() {
+        let many = format!(r#"{{"attributes":[{}"#, r#"["k",{"text":""}],"#.repeat(70));
         for (line, reason) in [
+            (many.as_str(), "more than 64 attributes"),
             ("", "EOF while parsing a value"),
             ("hello", "expected value at column 1"),
             ("[1]", "invalid type"),

@@ -1,6 +1,5 @@
 //! Checks the log files of a stopped node.
 
-use std::io::Write;
 use std::path::Path;
 
 use crate::base::ids::LogIndex;

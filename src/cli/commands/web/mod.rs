@@ -15,7 +15,7 @@ mod source;
 mod topics;
 mod upload;
 
-use std::io::{self, Write};
+use std::io::{self};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -115,6 +115,7 @@ struct Web {
 }
 
 pub fn run(options: &WebOptions) -> Outcome {
+    upload::limit_heaps();
     let guards = Guards::new(options)?;
     let cluster = |timeout| connect::cluster(&options.servers, &options.tls, "tercet web", timeout);
     let mut signals = node_signals()?;

@@ -1,7 +1,6 @@
 //! The publishers of all requests. They stay open, because opening one takes as long as publishing an event.
 
 use std::collections::BTreeSet;
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

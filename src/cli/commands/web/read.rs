@@ -171,7 +171,7 @@ pub fn read(
     }
 }
 
-pub fn subscribe(
+fn subscribe(
     cluster: &Cluster,
     selection: &Selection,
     range: &Range,

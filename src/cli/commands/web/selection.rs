@@ -4,7 +4,6 @@ use std::io::{self, Write};
 
 use super::error::WebError;
 use super::parameters::Parameters;
-use super::read::subscribe;
 use crate::cli::events::place::Place;
 use crate::cli::events::print::Printer;
 use crate::http::Exchange;

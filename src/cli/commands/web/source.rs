@@ -1,7 +1,5 @@
 //! The producer of a request.
 
-use std::os::fd::AsFd;
-
 use super::error::WebError;
 use super::parameters::Parameters;
 use crate::cli::events::duplicates::Difference;

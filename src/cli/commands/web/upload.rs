@@ -6,6 +6,7 @@
 use std::io::{self, Read, Seek, Write};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use tempfile::SpooledTempFile;
@@ -19,6 +20,10 @@ use crate::http::{Body, Exchange};
 const POOL_BYTES: usize = 24 << 20;
 /// Each request can have an incomplete part of this size without asking.
 const FREE_BYTES: usize = 16 << 10;
+/// What a line needs besides its bytes.
+const LINE_BYTES: usize = 64;
+/// The longest wait for a share. Proxies often give up after twice this time.
+const SHARE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub struct Budget {
@@ -41,12 +46,16 @@ pub struct Share {
 }
 
 impl Share {
-    fn wait_for(pool: &Arc<Pool>, bytes: usize) -> Self {
-        let _turn = pool.turn.lock();
+    fn wait_for(pool: &Arc<Pool>, bytes: usize) -> Option<Self> {
+        let deadline = Instant::now() + SHARE_TIMEOUT;
+        let _turn = pool.turn.try_lock_until(deadline)?;
+        let is_full = |used: &mut usize| *used > 0 && *used + bytes > POOL_BYTES;
         let mut used = pool.used.lock();
-        pool.has_fallen.wait_while(&mut used, |used| *used > 0 && *used + bytes > POOL_BYTES);
+        if pool.has_fallen.wait_while_until(&mut used, is_full, deadline).timed_out() {
+            return None;
+        }
         *used += bytes;
-        Self { pool: Arc::clone(pool), bytes }
+        Some(Self { pool: Arc::clone(pool), bytes })
     }
 
     /// False: it can't grow, and is as before.
@@ -97,9 +106,23 @@ impl Part {
     }
 
     /// Waits for a share. Then the bytes can be read.
-    fn finish(&mut self, budget: &Budget) -> io::Result<Share> {
+    fn finish(&mut self, budget: &Budget, lines: usize) -> io::Result<Share> {
         self.bytes.rewind()?;
-        Ok(Share::wait_for(&budget.complete, self.len))
+        Share::wait_for(&budget.complete, self.len + lines * LINE_BYTES).ok_or_else(|| {
+            let text = format!(
+                "other uploads have waited for the cluster for {SHARE_TIMEOUT:?}; check it, and try again"
+            );
+            io::Error::new(io::ErrorKind::OutOfMemory, text)
+        })
+    }
+}
+
+/// The C library reserves 64 MiB of addresses for each of up to eight threads a core. `ulimit -v` counts them.
+pub fn limit_heaps() {
+    // SAFETY: the call only changes a setting, and the C library takes its lock for that.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
     }
 }
 
@@ -139,7 +162,8 @@ pub fn read_body(
         }
         part.push(&buffer[..count]).map_err(WebError::limit_reached)?;
     }
-    let (share, mut bytes) = (part.finish(budget)?, Vec::with_capacity(part.len));
+    let (share, mut bytes) =
+        (part.finish(budget, 1).map_err(WebError::limit_reached)?, Vec::with_capacity(part.len));
     part.bytes.read_to_end(&mut bytes)?;
     Ok((bytes, share))
 }
@@ -185,11 +209,12 @@ impl Lines {
             if end.is_none() && count > 0 && self.incomplete.len <= self.line_bytes_max {
                 continue;
             }
-            self.newlines += lines.iter().map(|byte| u64::from(*byte == b'\n')).sum::<u64>();
+            let newlines = lines.iter().filter(|byte| **byte == b'\n').count();
+            self.newlines += newlines as u64;
             self.complete = std::mem::replace(&mut self.incomplete, Part::new(&self.budget));
             if self.complete.len > 0 {
                 let last = self.newlines + u64::from(end.is_none());
-                let share = self.complete.finish(&self.budget)?;
+                let share = self.complete.finish(&self.budget, newlines)?;
                 self.shares.send((last, share)).map_err(|_| io::Error::other("the request has ended"))?;
             }
             return self.incomplete.push(rest);

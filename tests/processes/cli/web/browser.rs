@@ -136,7 +136,7 @@ fn page_shows_what_is_wrong() {
     browser.wait_for_text(&[
         "Consumer mailer",
         "Fails at",
-        "t · bad order",
+        "t · body bad order",
         "events behind",
         "127.0.0.1:",
         "all",

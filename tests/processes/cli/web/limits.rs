@@ -12,8 +12,8 @@ use crate::cluster::TestCluster;
 
 const CONNECTIONS: usize = 256;
 const POST_LINES: &str = "POST /v1/events?topic=t&lines=true HTTP/1.1\r\nHost: localhost\r\n";
-/// In KiB. It counts all memory that the process has asked for, also the whole stack of each thread.
-const MEMORY: &str = "ulimit -d 524288";
+/// In KiB. It counts all addresses that the process has reserved, so no other limit of this size is stricter.
+const MEMORY: &str = "ulimit -v 524288";
 
 fn read_status(stream: &mut TcpStream) -> u16 {
     let mut head = [0; 12];
@@ -83,19 +83,29 @@ fn paused_senders_block_no_upload() {
     assert!(cluster.read(0, "t") == (0..56).map(|number| line(number) + "\n").collect::<String>().as_bytes());
 }
 
-/// Sends lines of 1 MB on each connection. The nodes pause once all have begun. Returns the statuses.
-fn upload(cluster: &TestCluster, web: &Web, connections: usize, lines: usize, pause: Duration) -> Vec<u16> {
-    let line = "x".repeat(999_999) + "\n";
-    let head = format!("{POST_LINES}Expect: 100-continue\r\nContent-Length: {}\r\n\r\n", lines * line.len());
+fn long_line() -> String {
+    "x".repeat(999_999) + "\n"
+}
+
+/// Sends a line so often on each connection. The nodes pause once all have begun. Returns the statuses.
+fn upload(
+    cluster: &TestCluster,
+    web: &Web,
+    connections: usize,
+    (line, count): (&str, usize),
+    pause: Duration,
+) -> Vec<u16> {
+    let body = line.repeat(count);
+    let head = format!("{POST_LINES}Expect: 100-continue\r\nContent-Length: {}\r\n\r\n", body.len());
     let mut streams: Vec<TcpStream> = (0..connections).map(|_| send_raw(web, &head)).collect();
     streams.iter_mut().for_each(|stream| stream.read_exact(&mut [0; 25]).expect("100 Continue"));
     cluster.nodes.iter().for_each(|node| node.signal(Signal::STOP));
     std::thread::scope(|scope| {
-        let line = line.as_bytes();
+        let body = body.as_bytes();
         let send = |mut stream: TcpStream| {
             scope.spawn(move || {
                 // If this fails, the error is there already.
-                let _ = (0..lines).try_for_each(|_| stream.write_all(line));
+                let _ = stream.write_all(body);
                 read_status(&mut stream)
             })
         };
@@ -109,23 +119,38 @@ fn upload(cluster: &TestCluster, web: &Web, connections: usize, lines: usize, pa
 #[test]
 fn uploads_share_their_memory() {
     let cluster = TestCluster::start(1);
-    let web = Web::start_after("ulimit -d 262144", &cluster, &["--allow-publish"]);
-    assert_eq!(upload(&cluster, &web, 24, 10, Duration::from_secs(2)), [200; 24]);
+    let web = Web::start_after("ulimit -v 262144", &cluster, &["--allow-publish"]);
+    assert_eq!(upload(&cluster, &web, 24, (&long_line(), 10), Duration::from_secs(2)), [200; 24]);
 }
 
 /// `.ci/deep` runs this module, because it writes gigabytes.
 mod deep {
-    use super::{CONNECTIONS, Duration, MEMORY, TestCluster, Web, count_events, upload};
+    use super::{CONNECTIONS, Duration, MEMORY, TestCluster, Web, count_events, long_line, upload};
 
     #[test]
     fn all_connections_upload_with_limited_memory() {
         let cluster = TestCluster::start(1);
         let web = Web::start_after(MEMORY, &cluster, &["--allow-publish"]);
-        assert_eq!(upload(&cluster, &web, CONNECTIONS, 3, Duration::ZERO), [200; CONNECTIONS]);
+        assert_eq!(
+            upload(&cluster, &web, CONNECTIONS, (&long_line(), 3), Duration::ZERO),
+            [200; CONNECTIONS]
+        );
         assert_eq!(count_events(&web), 3 * CONNECTIONS);
-        let statuses = upload(&cluster, &web, CONNECTIONS, 3, Duration::from_secs(10));
+        let statuses = upload(&cluster, &web, CONNECTIONS, (&long_line(), 3), Duration::from_secs(10));
         assert!(statuses.iter().all(|status| [200, 503, 504].contains(status)), "{statuses:?}");
         let stored = statuses.iter().filter(|status| **status == 200).count();
         assert!(count_events(&web) >= 3 * (CONNECTIONS + stored));
+    }
+
+    #[test]
+    fn short_lines_wait_within_the_budget() {
+        let cluster = TestCluster::start(1);
+        let web = Web::start_after(MEMORY, &cluster, &["--allow-publish"]);
+        let statuses = upload(&cluster, &web, CONNECTIONS, ("\n", 1_000_000), Duration::from_secs(35));
+        assert!(
+            statuses.iter().all(|status| [200, 503, 504].contains(status)) && statuses.contains(&503),
+            "{statuses:?}"
+        );
+        assert_eq!(web.post("/v1/events?topic=t&lines=true", "1").0, 200);
     }
 }

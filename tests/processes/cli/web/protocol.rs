@@ -129,7 +129,7 @@ fn body_without_a_length_is_refused() {
     const HEAD: &str = "POST /v1/events?topic=t HTTP/1.0\r\nHost: localhost\r\n\r\n";
     let cluster = TestCluster::start(1);
     let web = Web::start(&cluster, &["--allow-publish"]);
-    for request in [format!("{HEAD}order"), HEAD.replace("1.0", "1.1") + "{\"order\": 1}"] {
+    for request in [format!("{HEAD}order"), HEAD.replace("1.0", "1.1") + "order 1"] {
         let answer = ask_raw(&web, &request);
         assert!(answer.starts_with("HTTP/1.1 411 "), "{answer}");
     }

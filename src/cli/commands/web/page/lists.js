@@ -157,12 +157,13 @@ const workerRow = (worker, isShared) => [
   worker.partitions.length === 0 ? "none (stands by)" : isShared ? ranges(worker.partitions) : "all",
 ];
 
-const describeFailure = async ({ position, attempts, is_shared: isShared }, signal) => {
-  if (attempts < 2 || position === null) return [];
+const describeFailure = async ({ position, attempts, is_shared: isShared, time_waiting_ms: waiting }, signal) => {
+  if ((attempts < 2 && !(waiting > STUCK_MS)) || position === null) return [];
   const found = await readEvents({ from: position, count: 1, body_max: PREVIEW }, signal).catch(() => null);
-  const event = found?.events[0], preview = event ? [` · ${event.topic} · `, mark("mono", event.body ?? "no text")] : [];
+  const event = found?.events[0], preview = event ? [` · ${event.topic} · body `, mark("mono", event.body ?? "no text")] : [];
+  if (attempts < 2) return [["Stays at", [offsetLink(position), ...preview]]];
   // Another partition than the last one can have the most attempts.
-  if (isShared) return [["Attempts", mark("late", String(attempts))], ["Oldest event", [offsetLink(position), ...preview]]];
+  if (isShared) return [["Fails", mark("late", `attempt ${attempts}`)], ["Stays at", [offsetLink(position), ...preview]]];
   return [["Fails at", [offsetLink(position), mark("late", ` attempt ${attempts}`), ...preview]]];
 };
 
@@ -191,7 +192,7 @@ const drawLag = () => {
   const points = lags.get(openedName())?.points ?? [];
   if (points.length === 0) return;
   const [first, last] = [points[0], points.at(-1)], width = Math.max(last.time - first.time, 6e4);
-  const top = roundUp(Math.max(10, ...points.map(point => point.behind)));
+  const top = roundUp(Math.max(10, ...points.map(point => point.behind * 1.05)));
   const x = time => ((1 - (last.time - time) / width) * 1000).toFixed(1);
   const line = points.map(({ time, behind }) => `${x(time)} ${(92 - behind / top * 76).toFixed(1)}`).join("L");
   show($("lags"), make("path", { class: "area", d: `M${x(first.time)} 92L${line}V92Z` }), make("path", { d: `M${line}h0` }));

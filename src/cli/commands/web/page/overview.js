@@ -14,7 +14,10 @@ const findProblems = () => {
   // The nodes only count such consumers, so their names say more.
   const hasNames = health.stuck.some(banner => banner.isCounted);
   const ofNodes = health.status.problems.filter(problem => !hasNames || problem.playbook !== "dead-letters.md");
-  return [...ofNodes.map(toBanner), ...health.stuck].sort((one, other) => rank(one) - rank(other));
+  const banners = [...ofNodes.map(toBanner), ...health.stuck].sort((one, other) => rank(one) - rank(other));
+  const advice = "Most nodes must run, and reach each other";
+  const noLeader = { name: "no leader", note: "The cluster accepts no events", advice, playbook: "no-leader.md" };
+  return findLeader(health.status) ? banners : [noLeader, ...banners];
 };
 
 const showHealth = () => {
@@ -120,16 +123,19 @@ const addHistory = news => {
 // Changes of nodes come first, so that no number of problems hides a failover. Each problem has one line.
 const showLately = changes => {
   const roles = changes.filter(change => change.kind === "role").map(change => [change, describeChange(change)]);
-  const toKey = ({ server, note }) => server + note.replace(/\d/g, "");
+  // Whichever node leads reports the consumers.
+  const toKey = ({ server, note, playbook }) => (playbook === "dead-letters.md" ? "" : server) + note.replace(/\d/g, "");
   const problems = [...Map.groupBy(changes.filter(change => change.kind !== "role"), toKey).values()].map(list => {
     const starts = list.filter(change => change.kind === "problem"), change = starts.at(-1) ?? list[0];
-    const isSolved = list.at(-1).kind === "solved", times = starts.length > 1 ? `, ${starts.length} times` : "";
+    const isSolved = 2 * starts.length <= list.length;
+    const times = starts.length > 1 ? `, ${starts.length} times` : "";
     return [change, `${nameOf(change.server)}: ${change.note}${times}${isSolved ? " (solved)" : ""}`, isSolved];
   });
   const order = ([one], [other]) => other.time_unix_ms - one.time_unix_ms;
-  const lines = [...roles.reverse().filter(([, text]) => text), ...problems.sort(order)];
-  show($("lately"), ...lines.map(([{ time_unix_ms: time }, text, isSolved]) =>
-    make("li", {}, make("button", { "data-at": time }, mark("dim", clock(time)), mark(isSolved ? "solved" : "", text)))));
+  const toLine = ([{ time_unix_ms: time }, text, isSolved]) =>
+    make("li", {}, make("button", { "data-at": time }, mark("dim", clock(time)), mark(isSolved ? "solved" : "", text)));
+  const heading = problems.length ? [make("li", { class: "dim" }, "Problems")] : [];
+  show($("lately"), ...roles.reverse().filter(([, text]) => text).map(toLine), ...heading, ...problems.sort(order).map(toLine));
 };
 
 const nameOf = server => findNode(server).id === "?" ? server : `node ${findNode(server).id}`;
