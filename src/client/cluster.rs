@@ -2,22 +2,23 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, TryLockError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
+use super::addresses::KnownAddresses;
 use super::check::Check;
 use super::error::Error;
-use super::links::KnownAddresses;
-use super::notice::warn;
 use super::system::{Os, Stopwatch, System};
+use super::warn::warn;
 use crate::base::address::{Address, AddressError};
 use crate::base::ids::ClusterId;
 use crate::base::limits::NODES_MAX;
-#[cfg(feature = "cli")]
-use crate::base::settings::SecuritySettings;
 use crate::base::threads::spawn_without_signals;
 use crate::base::units::age_text;
 use crate::net::{CredentialFiles, Credentials, LookUp, look_up};
+
+#[cfg(feature = "cli")]
+use crate::base::settings::SecuritySettings;
 
 /// Once one server has an address, the lookups of the others have so much more time.
 const OTHER_LOOKUPS_LIMIT: Duration = Duration::from_millis(100);
@@ -302,16 +303,4 @@ impl Cluster {
     pub(super) fn for_control(&self) -> Self {
         Self { connect_timeout: self.connect_timeout.min(self.timeout), ..self.clone() }
     }
-}
-
-/// Locks for a moment. `None`: a thread of the parent process had the lock during a fork, so in this child it is never free.
-pub(super) fn lock_unless_forked<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
-    for _ in 0..100 {
-        match mutex.try_lock() {
-            Ok(guard) => return Some(guard),
-            Err(TryLockError::Poisoned(poisoned)) => return Some(poisoned.into_inner()),
-            Err(TryLockError::WouldBlock) => std::thread::sleep(Duration::from_micros(100)),
-        }
-    }
-    None
 }

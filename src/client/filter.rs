@@ -1,7 +1,7 @@
 //! Which topics a reader wants.
 
 use super::error::Error;
-use super::notice::{take_filter_warning, warn};
+use super::warn::{take_filter_warning, warn};
 use crate::base::limits::FILTERS_MAX;
 use crate::entry::validate_topic;
 

@@ -18,6 +18,7 @@
 //! Everything happens inside of the caller's calls, except that publishers and consumers have a thread (`background`) for the time
 //! between calls.
 
+mod addresses;
 mod admin;
 #[cfg(feature = "cli")]
 mod backup;
@@ -49,6 +50,7 @@ mod times;
 mod topics;
 mod transfer;
 mod wait;
+mod warn;
 
 #[cfg(feature = "cli")]
 pub(crate) use self::backup::LogSource;
@@ -61,8 +63,6 @@ pub use self::error_kind::ErrorKind;
 pub(crate) use self::latency::{Latency, STAGES, SlowEvent};
 pub use self::links::Waker;
 pub use self::members::{Member, MemberStep, Members, Producer};
-#[cfg(feature = "cli")]
-pub(crate) use self::notice::take_filter_warning;
 pub use self::position::Position;
 pub use self::publisher::{Ack, Event, Publisher, SharedPublisher};
 pub use self::query::{NodeStatus, PeerStatus};
@@ -74,6 +74,8 @@ pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
 pub(crate) use self::times::{EndTime, WindowEnd};
 pub use self::topics::TopicStatus;
 pub use self::wait::{Client, Readable, arm, wait};
+#[cfg(feature = "cli")]
+pub(crate) use self::warn::take_filter_warning;
 
 #[cfg(test)]
 mod tests;

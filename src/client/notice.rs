@@ -1,15 +1,12 @@
-//! Warnings of the client library, such as what a call waits for.
+//! Says what a call waits for.
 
-use std::fmt::Display;
-use std::io::Write;
-use std::sync::Mutex;
 use std::time::Duration;
 
-use super::cluster::{Cluster, lock_unless_forked};
+use super::cluster::Cluster;
 use super::error::Error;
 use super::query::NodeStatus;
 use super::system::Stopwatch;
-use crate::entry::find_foreign_wildcard;
+use super::warn::warn;
 
 /// After this time a call says what it waits for.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
@@ -18,28 +15,6 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(4);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Value of the counter that says why a node's log can't grow.
 const DISK_FULL: u64 = 1;
-/// A process warns of at most so many filters: those of `tercet web` come from its users.
-const FILTER_WARNINGS_MAX: usize = 32;
-
-/// Logs a warning. In a program without a `tracing` subscriber, it goes to stderr: otherwise nobody would see it.
-pub(super) fn warn(text: impl Display) {
-    if tracing::dispatcher::has_been_set() {
-        tracing::warn!("{text}");
-    } else {
-        // stderr can be closed.
-        let _ = writeln!(std::io::stderr(), "tercet: {text}");
-    }
-}
-
-/// The warning about a filter in the syntax of another system, once. It is valid, but probably matches nothing.
-pub(crate) fn take_filter_warning(filter: &str) -> Option<String> {
-    static WARNED: Mutex<Vec<String>> = Mutex::new(Vec::new());
-    let (mistake, mut warned) = (find_foreign_wildcard(filter)?, lock_unless_forked(&WARNED)?);
-    (warned.len() < FILTER_WARNINGS_MAX && !warned.contains(&mistake)).then(|| {
-        warned.push(mistake.clone());
-        format!("warning: {mistake}")
-    })
-}
 
 /// Logs once what a call waits for.
 pub(super) struct Notice {

@@ -1,7 +1,8 @@
 //! Detects that a client was copied into a forked child. Both processes would use the same connections.
 
-use std::sync::Once;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, MutexGuard, Once, TryLockError};
+use std::time::Duration;
 
 use super::error::Error;
 
@@ -36,4 +37,16 @@ impl Process {
 
 extern "C" fn count_fork() {
     FORKS.fetch_add(1, Ordering::Relaxed);
+}
+
+/// Locks for a moment. `None`: a thread of the parent process had the lock during a fork, so in this child it is never free.
+pub(super) fn lock_unless_forked<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
+    for _ in 0..100 {
+        match mutex.try_lock() {
+            Ok(guard) => return Some(guard),
+            Err(TryLockError::Poisoned(poisoned)) => return Some(poisoned.into_inner()),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(Duration::from_micros(100)),
+        }
+    }
+    None
 }

@@ -5,12 +5,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 
-use super::cluster::{Cluster, lock_unless_forked};
-use super::error::Error;
 use super::filter::Filter;
-use super::subscriber::{StartAt, Subscriber};
+use super::process::lock_unless_forked;
 use crate::base::ids::ClusterId;
 
 /// The consumers of this process that began by standing by.
@@ -48,23 +45,9 @@ impl Standby {
         lock_unless_forked(&self.reading).iter_mut().for_each(|reading| reading.has_taken_over = true);
     }
 
-    /// Whether the program lacks outputs of another copy. If the log can't be read, it may.
-    pub fn is_stale(&self, cluster: &Cluster) -> bool {
-        let reading = lock_unless_forked(&self.reading).filter(|reading| reading.open == 0);
-        let Some((position, filter)) = reading.and_then(|reading| reading.closed.clone()) else {
-            return false;
-        };
-        let find_output = || -> Result<bool, Error> {
-            let mut later = Subscriber::open(cluster, StartAt::Offset(position), filter)?;
-            later.end_before(cluster.last_offset()?.unwrap_or(0) + 1);
-            while !later.has_ended() {
-                if later.next(Duration::MAX)?.is_some_and(|event| event.producer == self.name) {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
-        };
-        find_output().unwrap_or(true)
+    /// How far the program has read the outputs, and with which filter. `None`: it has read none, or still reads.
+    pub fn read_until(&self) -> Option<(u64, Filter)> {
+        lock_unless_forked(&self.reading).filter(|reading| reading.open == 0)?.closed.clone()
     }
 
     /// False: the state that this subscriber reads is new enough.

@@ -7,8 +7,8 @@ use super::admin::{Admin, Verdict};
 use super::check::{CHECK_INTERVAL, Check};
 use super::cluster::Cluster;
 use super::error::Error;
-use super::notice::warn;
 use super::system::unix_ns;
+use super::warn::warn;
 use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
 
 /// With an older leader, an event can get a time that is so long ago.

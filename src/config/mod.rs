@@ -20,6 +20,7 @@ mod file;
 mod raw;
 mod render;
 mod settings;
+mod sources;
 mod validate;
 
 #[cfg(test)]
@@ -33,7 +34,8 @@ pub const EXAMPLE: &str = include_str!("example.toml");
 pub use builder::SettingsBuilder;
 pub use clients::{find_foreign_wildcards, parse_clients};
 pub use error::ConfigError;
-pub use raw::{Flag, Sources, VARIABLE_PREFIX};
+pub use raw::{Flag, VARIABLE_PREFIX};
 pub use settings::cluster_id;
+pub use sources::Sources;
 
 pub use crate::base::settings::{LogFormat, NodeAddresses, Settings, ThreadingMode, Token};

@@ -10,7 +10,8 @@ use crate::base::settings::{LogSettings, NodeAddresses, Settings, Token};
 use crate::entry::{CLUSTER_VERSION_FIRST, Configuration, Member, MemberAddresses};
 
 use super::error::ConfigError;
-use super::raw::{Flag, RawSettings, Sources};
+use super::raw::Flag;
+use super::sources::{Sources, read_settings};
 
 impl LogSettings {
     /// Additional bytes to keep for members that are behind, with the default.
@@ -67,7 +68,7 @@ impl Settings {
         environment: &[(String, String)],
         flags: &[Flag],
     ) -> Result<Self, ConfigError> {
-        super::validate::validate(&RawSettings::read(file, environment, flags)?)
+        super::validate::validate(&read_settings(file, environment, flags)?)
     }
 
     /// Default settings. `nodes` are sorted, but nothing is checked.

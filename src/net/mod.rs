@@ -21,11 +21,11 @@ mod tls;
 #[cfg(not(feature = "tls"))]
 #[path = "no_tls.rs"]
 mod tls;
+mod unsignalled;
 
 use std::path::PathBuf;
 
 use crate::base::settings::SecuritySettings;
-
 pub use in_buffer::{InBuffer, OverLimit, ReadOutcome, ReadUntil, SharedBytes};
 pub use listener::{BindError, bind_listener};
 pub use mio_net::{MioNet, MioStream, SharedCredentials};

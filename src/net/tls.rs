@@ -13,7 +13,7 @@ use webpki::KeyUsage;
 
 use super::credentials::{Authorities, describe, explain_certificate_error};
 pub use super::credentials::{Credentials, CredentialsError};
-use super::mio_net::Unsignalled;
+use super::unsignalled::Unsignalled;
 use crate::base::tls::{Certificate, TlsError};
 
 /// Most bytes that are read before the other end's certificate is accepted.

@@ -5,12 +5,12 @@
 
 use std::path::Path;
 
-use super::format::{log_options, random_incarnation};
+use super::format::{NO_NODE, log_options, random_incarnation};
 use super::service_needs::ServiceNeeds;
 use super::{GROUP, NodeFailure};
 use crate::base::checksum::fold64;
 use crate::base::ids::{ClusterId, EntryId, Incarnation, LogIndex, NodeId, Offset, Term};
-use crate::base::limits::{NODE_ID_MAX, SEGMENT_BYTES_MIN};
+use crate::base::limits::SEGMENT_BYTES_MIN;
 use crate::config::Settings;
 use crate::entry::{Configuration, Entry, EntryKind, EntryView, LogBase, SealContext, encode_configuration};
 use crate::log::hard_state::HardStateFile;
@@ -21,8 +21,6 @@ use crate::log::{
 };
 use crate::raft::TermRuns;
 
-/// The node id in a backup. No node can use it.
-pub(super) const NO_NODE: NodeId = NodeId(NODE_ID_MAX + 1);
 /// Bytes that are written before a flush.
 const FLUSH_BYTES: usize = 8 << 20;
 

@@ -2,12 +2,16 @@
 
 use std::path::PathBuf;
 
-use super::copy::NO_NODE;
 use super::{GROUP, NodeFailure};
 use crate::base::ids::{ClusterId, Incarnation, NodeId};
+use crate::base::limits::NODE_ID_MAX;
 use crate::config::Settings;
 use crate::entry::{Entry, SealContext, encode_configuration};
-use crate::log::{self, Disk, Identity, IdentityError, LogError, LogOptions, RealDisk};
+use crate::log::Disk;
+use crate::log::{self, Identity, IdentityError, LogError, LogOptions, RealDisk};
+
+/// The node id in a backup. No node can use it.
+pub(super) const NO_NODE: NodeId = NodeId(NODE_ID_MAX + 1);
 
 /// The identity in a formatted data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]

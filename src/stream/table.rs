@@ -6,15 +6,13 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
+use super::ids::IdTable;
+use super::log_state::LogState;
+use super::runs::{Run, Runs};
 use crate::base::checksum::{fold64, hash64};
 use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::layout;
 use crate::entry::{ConsumerPosition, LogStart, OpenProducer, StatePart};
-
-use super::ids::IdTable;
-use super::log_state::LogState;
-use super::producers::Producers;
-use super::runs::{Run, Runs};
 
 /// Maximum number of producers that are removed or expired per entry, so that a long pause causes no stall. All others
 /// that are due already count as expired.
@@ -537,25 +535,13 @@ impl Table {
     }
 }
 
-impl Producers {
-    /// The committed consumers that have started their event more than once, those with the most attempts first.
-    pub fn retrying_consumers(&self) -> impl Iterator<Item = (&str, ConsumerState)> {
-        self.table().retrying.iter().rev().filter_map(|(_, id)| self.table().describe_consumer(*id))
-    }
-
-    /// The committed filter of a consumer, as in a request. `None`: it isn't known.
-    pub fn filter_of(&self, id: ProducerId) -> Option<&str> {
-        self.table().get(id)?.filter.as_deref()
-    }
-
-    /// The committed consumers that have a position, the one that is furthest behind first.
-    pub fn consumers_by_position(&self) -> impl Iterator<Item = (&str, ConsumerState)> {
-        self.table().positions().filter_map(|(_, id)| self.table().describe_consumer(id))
-    }
-}
-
 impl Table {
-    fn describe_consumer(&self, id: ProducerId) -> Option<(&str, ConsumerState)> {
+    /// The consumers that have started their event more than once, those with the most attempts first.
+    pub(super) fn retrying(&self) -> impl Iterator<Item = ProducerId> {
+        self.retrying.iter().rev().map(|(_, id)| *id)
+    }
+
+    pub(super) fn describe_consumer(&self, id: ProducerId) -> Option<(&str, ConsumerState)> {
         let producer = self.get(id)?;
         Some((&producer.name, producer.consumer?))
     }

@@ -6,9 +6,11 @@ use std::time::Duration;
 use super::outputs::is_dead_letter_topic;
 use super::readers::Found;
 use super::{Call, Consumer, Outputs};
+use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::client::notice::warn;
-use crate::client::subscriber::StoredEvent;
+use crate::client::filter::Filter;
+use crate::client::subscriber::{StartAt, StoredEvent, Subscriber};
+use crate::client::warn::warn;
 
 /// An event that the program has.
 #[derive(Clone, Copy)]
@@ -119,9 +121,11 @@ impl Consumer {
         let has_asked = outputs.iter().any(Outputs::was_asked);
         let standby = self.standby.take_if(|_| has_asked || !outputs.iter().all(Outputs::is_empty));
         let Some(standby) = standby.filter(|_| !has_asked) else { return Ok(()) };
+        let Some((position, filter)) = standby.read_until() else { return Ok(()) };
         // Without the lock, so that the thread keeps the consumer meanwhile.
         let cluster = self.engine.lock()?.storage().cluster().clone();
-        if !standby.is_stale(&cluster) {
+        // If the log can't be read, the state may be old.
+        if !has_outputs_from(&cluster, &self.name, position, filter).unwrap_or(true) {
             return Ok(());
         }
         warn(format_args!(
@@ -290,4 +294,16 @@ impl Call<'_> {
         self.readers.take_event(found, self.engine.partitions_mut());
         self.engine.finish_event(found.partition, found.offset, outputs)
     }
+}
+
+/// Whether the log has outputs of the consumer `name` for `filter`, at `position` or later.
+fn has_outputs_from(cluster: &Cluster, name: &str, position: u64, filter: Filter) -> Result<bool, Error> {
+    let mut later = Subscriber::open(cluster, StartAt::Offset(position), filter)?;
+    later.end_before(cluster.last_offset()?.unwrap_or(0) + 1);
+    while !later.has_ended() {
+        if later.next(Duration::MAX)?.is_some_and(|event| event.producer == name) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

@@ -45,9 +45,9 @@ pub use self::run::Reject;
 use self::storage::Storage;
 use super::error::Error;
 use super::links::Waker;
-use super::notice::warn;
 use super::standby::Standby;
 use super::subscriber::StoredEvent;
+use super::warn::warn;
 use crate::base::clock::NS_PER_S;
 
 /// With a pause of this length, a program can be silent for 3 s: its last request can be a second older.

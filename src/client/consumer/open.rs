@@ -17,10 +17,10 @@ use crate::client::admin::Admin;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::filter::Filter;
-use crate::client::notice::warn;
 use crate::client::queue::TURN_MAX;
 use crate::client::standby::Standby;
 use crate::client::subscriber::{StartAt, Subscriber};
+use crate::client::warn::warn;
 use crate::entry::{PARTITIONS, validate_topic};
 
 /// So often a worker asks whether another one has stored the start of a new consumer.

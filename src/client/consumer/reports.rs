@@ -2,7 +2,7 @@
 
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
-use crate::client::notice::warn;
+use crate::client::warn::warn;
 
 /// At most one failed attempt is reported in this time.
 const INTERVAL_NS: u64 = 60 * NS_PER_S;

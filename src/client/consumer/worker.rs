@@ -7,8 +7,8 @@ use super::takeover::Takeover;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::Offset;
 use crate::client::links::{LinkRef, Links};
-use crate::client::notice::warn;
 use crate::client::system::System;
+use crate::client::warn::warn;
 use crate::protocol::client::{Assignment, ClientMessage, Work};
 use crate::protocol::frame::FEATURE_WORKERS;
 

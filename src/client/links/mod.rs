@@ -9,7 +9,6 @@
 //! A connection that failed isn't read any more, so an old answer can't be taken for a new one. A [`LinkRef`] belongs to one
 //! connection and is invalid after it.
 
-mod addresses;
 mod explain;
 mod handshake;
 mod leader;
@@ -27,6 +26,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use self::link::{Link, Silence, Stage, Watch};
+use super::addresses::KnownAddresses;
 use super::check::{CHECK_INTERVAL, Check};
 use super::cluster::{Cluster, Server};
 use super::error::Error;
@@ -42,7 +42,6 @@ use crate::net::{InBuffer, LookUp, ReadUntil, Resolver};
 use crate::protocol::client::{ClientHelloAccept, ClientMessage, Purpose, ServerMessage};
 use crate::protocol::frame::{FrameHeader, HELLO_FRAME_BYTES_MAX, ProtocolError, split_frame_within};
 
-pub(super) use self::addresses::KnownAddresses;
 pub(super) use self::link::Credit;
 pub(super) use self::publish::PUBLISHES_MAX;
 pub use self::waker::Waker;

@@ -25,9 +25,9 @@ use super::worker::{LINGER, LastWork, Left, State, Worker};
 use crate::base::threads::spawn_without_signals;
 use crate::client::error::Error;
 use crate::client::links::Waker;
-use crate::client::notice::warn;
 use crate::client::process::Process;
 use crate::client::system::ns;
+use crate::client::warn::warn;
 
 /// The longest pause while calls do the work.
 const PAUSE_MAX: Duration = Duration::from_millis(4);

@@ -11,8 +11,9 @@ use crate::base::ids::Sequence;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::Links;
-use crate::client::notice::{Notice, warn};
+use crate::client::notice::Notice;
 use crate::client::queue::{Queue, TURN_MAX};
+use crate::client::warn::warn;
 use crate::protocol::client::Purpose;
 
 /// Default window: the default credit of a node.

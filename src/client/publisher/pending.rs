@@ -10,8 +10,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use crate::base::ids::Sequence;
-use crate::client::cluster::lock_unless_forked;
-use crate::client::process::Process;
+use crate::client::process::{Process, lock_unless_forked};
 
 static PUBLISHERS: Mutex<Vec<Weak<Counts>>> = Mutex::new(Vec::new());
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::fake::FakeCluster;
 use super::publisher::{TIMEOUT, publish_range};
 use crate::client::filter::Filter;
-use crate::client::notice::warn;
+use crate::client::warn::warn;
 use crate::client::{Error, SharedPublisher};
 
 const ENDING: &str = "TERCET_TEST_ENDING";

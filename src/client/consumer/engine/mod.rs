@@ -15,8 +15,8 @@ use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
 use crate::client::admin::Admin;
 use crate::client::error::Error;
-use crate::client::notice::warn;
 use crate::client::standby::Standby;
+use crate::client::warn::warn;
 use crate::entry::partitions_in;
 use crate::protocol::client::ConsumerOpened;
 

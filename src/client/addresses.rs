@@ -5,10 +5,10 @@
 
 use std::sync::{Arc, Mutex};
 
+use super::process::lock_unless_forked;
 use crate::base::address::Address;
 use crate::base::ids::{ClusterId, NodeId};
 use crate::base::limits::NODES_MAX;
-use crate::client::cluster::lock_unless_forked;
 use crate::protocol::client::Purpose;
 
 /// While a node moves, some nodes report its old address and some its new one.
@@ -18,7 +18,7 @@ const REPORTS_MAX: usize = 2 * REPORTS_PER_NODE * NODES_MAX;
 
 /// What the nodes have reported to the clients of one `Cluster`.
 #[derive(Clone, Debug, Default)]
-pub(in super::super) struct KnownAddresses(Arc<Mutex<Known>>);
+pub(super) struct KnownAddresses(Arc<Mutex<Known>>);
 
 #[derive(Debug, Default)]
 struct Known {

@@ -1,0 +1,31 @@
+//! Warnings of the client library.
+
+use std::fmt::Display;
+use std::io::Write;
+use std::sync::Mutex;
+
+use super::process::lock_unless_forked;
+use crate::entry::find_foreign_wildcard;
+
+/// A process warns of at most so many filters: those of `tercet web` come from its users.
+const FILTER_WARNINGS_MAX: usize = 32;
+
+/// Logs a warning. In a program without a `tracing` subscriber, it goes to stderr: otherwise nobody would see it.
+pub(super) fn warn(text: impl Display) {
+    if tracing::dispatcher::has_been_set() {
+        tracing::warn!("{text}");
+    } else {
+        // stderr can be closed.
+        let _ = writeln!(std::io::stderr(), "tercet: {text}");
+    }
+}
+
+/// The warning about a filter in the syntax of another system, once. It is valid, but probably matches nothing.
+pub(crate) fn take_filter_warning(filter: &str) -> Option<String> {
+    static WARNED: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    let (mistake, mut warned) = (find_foreign_wildcard(filter)?, lock_unless_forked(&WARNED)?);
+    (warned.len() < FILTER_WARNINGS_MAX && !warned.contains(&mistake)).then(|| {
+        warned.push(mistake.clone());
+        format!("warning: {mistake}")
+    })
+}

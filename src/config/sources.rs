@@ -1,0 +1,107 @@
+//! Reads the settings from the file, the environment and the flags.
+
+use std::path::PathBuf;
+
+use super::error::ConfigError;
+use super::file::File;
+use super::raw::{Flag, RawSettings, VARIABLE_PREFIX, variable_name};
+use crate::base::settings::rows;
+use crate::base::text::find_foreign_format;
+
+/// Variables of the command line that are not settings.
+const OTHER_VARIABLES: [&str; 6] =
+    ["TERCET_LOG", "TERCET_CONFIG", "TERCET_SERVERS", "TERCET_TLS_CERT", "TERCET_TLS_KEY", "TERCET_TLS_CA"];
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The sources of settings. Flags win over the environment, and that wins over the file.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Sources {
+    /// The TOML file, if any.
+    pub file: Option<PathBuf>,
+    /// Environment variables. Those that set no key are ignored.
+    pub environment: Vec<(String, String)>,
+    /// Command-line flags.
+    pub flags: Vec<Flag>,
+}
+
+impl Sources {
+    /// `file` and the environment of this process. Unknown variables with our prefix only cause a warning, because
+    /// Kubernetes sets `TERCET_PORT` for a service named `tercet`.
+    ///
+    /// # Errors
+    /// [`ConfigError::Invalid`] if a value is not UTF-8.
+    pub fn from_environment(file: Option<PathBuf>) -> Result<Self, ConfigError> {
+        let (mut environment, mut unknown) = (Vec::new(), Vec::new());
+        for (name, value) in std::env::vars_os() {
+            let name = name.to_string_lossy().into_owned();
+            if !name.starts_with(VARIABLE_PREFIX) || OTHER_VARIABLES.contains(&name.as_str()) {
+                continue;
+            }
+            if !rows().any(|row| variable_name(row.key) == name) {
+                unknown.push(name);
+                continue;
+            }
+            let value = value.into_string().map_err(|_| ConfigError::Invalid {
+                place: "environment".to_owned(),
+                key: name.clone(),
+                problem: "the value is not UTF-8".to_owned(),
+            })?;
+            environment.push((name, value));
+        }
+        environment.sort();
+        if !unknown.is_empty() {
+            unknown.sort();
+            tracing::warn!("ignored unknown environment variables: {}", unknown.join(", "));
+        }
+        Ok(Self { file, environment, flags: Vec::new() })
+    }
+
+    /// Adds a flag, if it has a value.
+    #[must_use]
+    pub fn with_flag(mut self, name: &'static str, key: &'static str, value: Option<impl ToString>) -> Self {
+        self.flags.extend(value.map(|value| Flag { name, key, value: value.to_string() }));
+        self
+    }
+
+    /// Reads everything once: the file may be a pipe.
+    pub(super) fn read(&self) -> Result<RawSettings, ConfigError> {
+        let file = self.read_file()?;
+        let file = file.as_ref().map(|(name, text)| (name.as_str(), text.as_str()));
+        read_settings(file, &self.environment, &self.flags)
+    }
+
+    /// Reads the file's text.
+    fn read_file(&self) -> Result<Option<(String, String)>, ConfigError> {
+        let Some(path) = &self.file else { return Ok(None) };
+        let file = path.display().to_string();
+        let unreadable = |problem: String| ConfigError::Unreadable { file: file.clone(), problem };
+        let bytes = std::fs::metadata(path).map_err(|error| unreadable(error.to_string()))?.len();
+        if bytes > FILE_BYTES_MAX {
+            return Err(unreadable(format!("it has {bytes} bytes; the maximum is {FILE_BYTES_MAX}")));
+        }
+        let bytes = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
+        if let Some(format) = find_foreign_format(&bytes) {
+            return Err(unreadable(format.to_string()));
+        }
+        let text = String::from_utf8(bytes).map_err(|error| {
+            let at = error.utf8_error().valid_up_to();
+            let line = 1 + error.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count();
+            unreadable(format!("line {line} is not UTF-8; save the file as UTF-8"))
+        })?;
+        Ok(Some((file, text)))
+    }
+}
+
+/// `file` has the name and the text.
+pub(super) fn read_settings(
+    file: Option<(&str, &str)>,
+    environment: &[(String, String)],
+    flags: &[Flag],
+) -> Result<RawSettings, ConfigError> {
+    let raw = match file {
+        Some((name, text)) => File { name, text }.read()?,
+        None => RawSettings { source: "settings".to_owned(), ..RawSettings::default() },
+    };
+    Ok(raw.overwrite(environment, flags))
+}

@@ -1,0 +1,128 @@
+//! How the leader handles a published event.
+
+use super::Producers;
+use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
+use crate::stream::ids::{IdKey, IdRow, Original};
+use crate::stream::overlay::Pending;
+
+/// How the leader must handle a published event.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Admit {
+    /// It is the next event. Add it to the batch and [`stage`](Producers::stage) it.
+    Append,
+    /// It is already committed. Acknowledge it as a duplicate.
+    Duplicate {
+        /// The offset of the original.
+        offset: Offset,
+    },
+    /// It is already committed, but its offset is no longer known. Acknowledge it as a duplicate.
+    DuplicateOffsetUnknown,
+    /// It is already appended or staged. Acknowledge it when the original is committed.
+    DuplicatePending {
+        /// The offset of the original.
+        offset: Offset,
+        /// The entry that contains the original.
+        index: LogIndex,
+    },
+    /// A duplicate of an id has used up the sequence, in this entry. Acknowledge it when that is committed.
+    Skipped {
+        /// `None`: the next `advance` entry. Zero: a committed one.
+        index: Option<LogIndex>,
+    },
+    /// Earlier events are missing, or the sequence is zero. Refuse it.
+    Gap { expected: Sequence },
+    /// The producer was opened again with a newer epoch. Refuse it.
+    Fenced { current: Epoch },
+    /// The producer does not exist or has expired. Refuse it.
+    UnknownProducer,
+}
+
+impl Producers {
+    /// Decides how to handle a published event, based on the log and the staged events.
+    pub fn classify(&self, id: ProducerId, epoch: Epoch, sequence: Sequence) -> Admit {
+        self.classify_from(false, (id, epoch), sequence)
+    }
+
+    /// Like [`classify`](Self::classify), for an output of a consumer.
+    pub fn classify_output(&self, id: ProducerId, epoch: Epoch, sequence: Sequence) -> Admit {
+        self.classify_from(true, (id, epoch), sequence)
+    }
+
+    fn classify_from(
+        &self,
+        is_consumer: bool,
+        (id, epoch): (ProducerId, Epoch),
+        sequence: Sequence,
+    ) -> Admit {
+        let tail = self.tail_view(id).filter(|tail| tail.is_consumer == is_consumer && !tail.is_service);
+        let Some(tail) = tail else { return Admit::UnknownProducer };
+        if epoch < tail.epoch {
+            return Admit::Fenced { current: tail.epoch };
+        }
+        if epoch > tail.epoch {
+            return Admit::UnknownProducer;
+        }
+        let expected = tail.next_sequence;
+        if sequence == expected {
+            return Admit::Append;
+        }
+        if sequence > expected || sequence == Sequence::ZERO {
+            return Admit::Gap { expected };
+        }
+        tail.pending
+            .and_then(|pending| self.classify_pending(id, pending, sequence))
+            .unwrap_or_else(|| self.classify_committed(id, sequence))
+    }
+
+    fn classify_pending(&self, id: ProducerId, pending: &Pending, sequence: Sequence) -> Option<Admit> {
+        if sequence < pending.first_staged() {
+            let (offset, index) = pending.find(sequence)?;
+            let skipped = Admit::Skipped { index: Some(index) };
+            return Some(offset.map_or(skipped, |offset| Admit::DuplicatePending { offset, index }));
+        }
+        let Some(position) = self.overlay.staged_position(id, sequence) else {
+            return Some(Admit::Skipped { index: None });
+        };
+        let tail = self.tail();
+        Some(Admit::DuplicatePending { offset: tail.next_offset.plus(position), index: tail.index.next() })
+    }
+
+    fn classify_committed(&self, id: ProducerId, sequence: Sequence) -> Admit {
+        let runs = self.table.get(id).map(|producer| &producer.runs).filter(|runs| runs.cover(sequence));
+        match runs.map(|runs| runs.offset_of(sequence)) {
+            Some(Some(offset)) => Admit::Duplicate { offset },
+            Some(None) => Admit::Skipped { index: Some(LogIndex::ZERO) },
+            None => Admit::DuplicateOffsetUnknown,
+        }
+    }
+
+    /// Registers `count` consecutive events that were added to the current batch after [`Admit::Append`].
+    ///
+    /// # Panics
+    /// If they are not the next events of the producer.
+    pub fn stage(&mut self, id: ProducerId, first_sequence: Sequence, count: u64) {
+        self.overlay.stage(id, first_sequence, count, self.table.get(id));
+    }
+
+    /// Whether events can have ids, as of the end of the log.
+    pub fn has_ids(&self) -> bool {
+        self.tail().has_ids
+    }
+
+    /// The event with this id, in the log or in the current batch.
+    pub fn find_id(&self, key: IdKey) -> Option<Original> {
+        self.overlay.ids.find(key).or_else(|| self.table.ids.find(key))
+    }
+
+    /// Registers the id of the event at this place of the current batch, from 0.
+    pub fn stage_id(&mut self, key: IdKey, producer: ProducerId, sequence: Sequence, place: u64) {
+        let (index, offset) = (self.tail().index.next(), self.tail().next_offset.plus(place));
+        self.overlay.ids.add(index, IdRow { key, offset, producer, sequence, log_time_ns: 0 });
+    }
+
+    /// After [`Admit::Append`]: the event is a duplicate by its id. An `advance` entry must use up its sequence, after the current
+    /// batch and before the publisher's next event.
+    pub fn stage_skip(&mut self, id: ProducerId) {
+        self.overlay.stage_skip(id, self.table.get(id));
+    }
+}

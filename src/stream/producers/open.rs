@@ -1,0 +1,134 @@
+//! Whether a name can be opened, and what makes space for it.
+
+use thiserror::Error;
+
+use super::Producers;
+use crate::base::ids::{Epoch, ProducerId};
+use crate::entry::OpenProducer;
+use crate::stream::log_state::LogState;
+use crate::stream::table::{EXPIRED_PER_ENTRY_MAX, Producer};
+
+/// The expected result of opening a name.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct OpenPlan {
+    /// The existing producer. `None`: a new producer, whose id is the index of the entry.
+    pub existing: Option<ProducerId>,
+    pub epoch: Epoch,
+}
+
+/// Why a name cannot be opened.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Error)]
+pub enum OpenError {
+    #[error(
+        "{limit} producers are active, the maximum (`producers.max`); retry when idle producers have expired, or delete one \
+         with `tercet producer delete`"
+    )]
+    TooMany { limit: u32 },
+    #[error(
+        "{limit} producer names are stored, the maximum (`producers.names_max`); delete old ones with \
+         `tercet producer delete`"
+    )]
+    TooManyNames { limit: u32 },
+}
+
+impl Producers {
+    /// The result of an `open_producer` entry at the end of the log. The name must not belong to the other kind.
+    ///
+    /// The leader must not append the entry if this returns an error.
+    pub fn check_open<'a>(&self, open: impl Into<OpenProducer<'a>>) -> Result<OpenPlan, OpenError> {
+        let open = open.into();
+        let plan = self.plan_open(open.name)?;
+        if self.tail().remembers_names() {
+            self.check_limits(plan.existing, open.has_position())?;
+        }
+        Ok(plan)
+    }
+
+    /// Checks the limits if expired names are kept. Only leaders check them; an appended entry is always applied. Consumers
+    /// count only as names.
+    fn check_limits(&self, existing: Option<ProducerId>, is_consumer: bool) -> Result<(), OpenError> {
+        let log_state = self.tail();
+        if existing.is_some_and(|id| self.is_active(id)) {
+            return Ok(());
+        }
+        let (mut active, mut known) = (self.table.active_count(), self.table.len());
+        let (active_max, known_max) = (log_state.producers_max as usize, log_state.names_max as usize);
+        let modified = self.overlay.modified();
+        if active + modified.len() < active_max && known + modified.len() < known_max {
+            return Ok(());
+        }
+        for (id, pending) in modified {
+            let before = self.table.get(id);
+            let was_active = before.is_some_and(Producer::is_active);
+            let is_there = !pending.is_deleted && log_state.is_known(pending.last_active_ns);
+            active = active + usize::from(is_there && !pending.is_consumer) - usize::from(was_active);
+            known = known + usize::from(is_there) - usize::from(before.is_some());
+        }
+        let surplus = if is_consumer { 0 } else { (active + 1).saturating_sub(active_max) };
+        let idle =
+            self.table.longest_idle().take_while(|(last_active_ns, _)| !log_state.is_active(*last_active_ns));
+        if idle.filter(|(_, id)| self.overlay.get(*id).is_none()).take(surplus).count() < surplus {
+            return Err(self.too_many_error(log_state));
+        }
+        if existing.is_none() && known >= known_max {
+            return Err(OpenError::TooManyNames { limit: log_state.names_max });
+        }
+        Ok(())
+    }
+
+    /// The producer that the leader deletes after this refusal, to make space for a new name: the one that is idle for the
+    /// longest time, of those without events and the expired anonymous ones. `None`: there is none.
+    pub fn find_dispensable(&self, refusal: OpenError) -> Option<ProducerId> {
+        let log_state = self.tail();
+        if !log_state.remembers_names() {
+            return None;
+        }
+        let is_unchanged = |id: &ProducerId| self.overlay.get(*id).is_none();
+        if matches!(refusal, OpenError::TooMany { .. }) {
+            // Deleting an expired one would not help.
+            return self.table.dispensable_since(log_state.oldest_active_ns()).find(is_unchanged);
+        }
+        // These are not marked as expired yet. The next entries will do that.
+        let expiring = self.table.longest_idle().take(EXPIRED_PER_ENTRY_MAX);
+        let expiring = expiring.take_while(|(last_active_ns, _)| !log_state.is_active(*last_active_ns));
+        // If an uncommitted entry enables that expired names are kept, all producers become anonymous when it is applied.
+        let are_all = !self.table.log_state.remembers_names();
+        let is_anonymous =
+            |id: &ProducerId| are_all || self.table.get(*id).is_some_and(|producer| producer.is_anonymous);
+        let expiring = expiring.map(|(_, id)| id).filter(is_anonymous);
+        let expired = self.table.dispensable_expired().chain(expiring);
+        expired.chain(self.table.dispensable_since(0)).find(is_unchanged)
+    }
+
+    /// The result of applying an `open_producer` entry with this name.
+    pub(super) fn plan_open(&self, name: &str) -> Result<OpenPlan, OpenError> {
+        let known = self.overlay.created_id(name).or_else(|| self.table.id_of(name));
+        if let Some((id, tail)) = known.and_then(|id| Some((id, self.tail_view(id)?))) {
+            let epoch = Epoch(tail.epoch.0.saturating_add(1));
+            return Ok(OpenPlan { existing: Some(id), epoch });
+        }
+        let fresh = OpenPlan { existing: None, epoch: Epoch(1) };
+        let log_state = self.tail();
+        if log_state.remembers_names() {
+            return Ok(fresh);
+        }
+        let count = self.table.len() + self.overlay.created().count();
+        let surplus = (count + 1).saturating_sub(log_state.producers_max as usize);
+        // Expired producers do not count, because applying the entry removes them first.
+        let expired_created =
+            self.overlay.created().filter(|pending| !log_state.is_known(pending.last_active_ns)).count();
+        let surplus = surplus.saturating_sub(expired_created);
+        let expired = self
+            .table
+            .longest_idle()
+            .take_while(|(last_active_ns, _)| !log_state.is_known(*last_active_ns))
+            .filter(|(_, id)| self.tail_view(*id).is_none())
+            .take(surplus)
+            .count();
+        if expired == surplus { Ok(fresh) } else { Err(self.too_many_error(log_state)) }
+    }
+
+    pub(super) fn too_many_error(&self, log_state: &LogState) -> OpenError {
+        OpenError::TooMany { limit: log_state.producers_max }
+    }
+}

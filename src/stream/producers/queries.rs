@@ -1,0 +1,172 @@
+//! What the table says about producers, consumers, the service and ids.
+
+use std::ops::Range;
+
+use super::Producers;
+use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use crate::stream::table::{ConsumerState, SavedState};
+
+/// A producer, as of the end of the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KnownProducer<'a> {
+    pub name: &'a str,
+    pub id: ProducerId,
+    pub epoch: Epoch,
+    pub next_sequence: Sequence,
+    /// For a consumer: its committed position.
+    pub consumer: Option<ConsumerState>,
+    /// It is a service, which has a position too.
+    pub is_service: bool,
+    /// The name was random and will not be used again.
+    pub is_anonymous: bool,
+    /// The producer has not expired.
+    pub is_active: bool,
+    /// The idle time, by log time.
+    pub idle_ns: u64,
+}
+
+/// A service, as of the applied entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StoredService<'a> {
+    pub id: ProducerId,
+    pub name: &'a str,
+    pub saved: SavedState,
+    /// The first event that the saved state doesn't contain.
+    pub next_offset: Offset,
+    /// The first output that is not in the log.
+    pub next_output: Sequence,
+}
+
+impl Producers {
+    /// The producer with this name, as of the end of the log.
+    pub fn find(&self, name: &str) -> Option<KnownProducer<'_>> {
+        let id = self.overlay.created_id(name).or_else(|| self.table.id_of(name))?;
+        self.describe(id)
+    }
+
+    /// The committed producers with names after `name` in alphabetical order.
+    pub fn names_after(&self, name: &str) -> impl Iterator<Item = KnownProducer<'_>> {
+        self.table.names_after(name).filter_map(|id| self.describe(id))
+    }
+
+    /// The committed consumers with names after `name`, in alphabetical order.
+    pub fn consumers_after(&self, name: &str) -> impl Iterator<Item = KnownProducer<'_>> {
+        self.table.consumers_after(name).filter_map(|id| self.describe(id))
+    }
+
+    /// The active anonymous producers without uncommitted changes, the longest idle first.
+    pub fn anonymous_by_idle_time(&self) -> impl Iterator<Item = KnownProducer<'_>> {
+        let unchanged = self.table.longest_idle().filter(|(_, id)| self.overlay.get(*id).is_none());
+        unchanged
+            .filter_map(|(_, id)| self.describe(id))
+            .filter(|known| known.is_anonymous && known.is_active)
+    }
+
+    /// The name of a producer as of the end of the log, or `None` if it does not exist. The open may still be uncommitted
+    /// on a new leader.
+    pub fn name_of(&self, id: ProducerId) -> Option<&str> {
+        self.tail_view(id)?;
+        let committed = self.table.get(id).map(|producer| &*producer.name);
+        committed.or_else(|| self.overlay.created_name(id))
+    }
+
+    fn describe(&self, id: ProducerId) -> Option<KnownProducer<'_>> {
+        let tail = self.tail_view(id)?;
+        let committed = self.table.get(id);
+        let consumer = committed.and_then(|producer| producer.consumer).unwrap_or_default();
+        Some(KnownProducer {
+            name: self.name_of(id)?,
+            id,
+            epoch: tail.epoch,
+            next_sequence: tail.next_sequence,
+            consumer: tail.is_consumer.then_some(consumer),
+            is_service: tail.is_service,
+            is_anonymous: committed.is_some_and(|producer| producer.is_anonymous),
+            is_active: self.is_active(id),
+            idle_ns: self.tail().log_time_ns.saturating_sub(tail.last_active_ns),
+        })
+    }
+
+    /// Whether a consumer was reset since it was last opened, as of the end of the log.
+    pub fn is_reset(&self, id: ProducerId) -> bool {
+        self.tail_view(id).is_some_and(|tail| tail.is_reset)
+    }
+
+    /// The position of the consumer that is furthest behind. Consumers without a position don't count.
+    pub fn oldest_position(&self) -> Option<Offset> {
+        self.table.positions().next().map(|(position, _)| position)
+    }
+
+    /// The names of the consumers whose positions are in this range, the one that is furthest behind first.
+    pub fn consumers_in(&self, range: Range<Offset>) -> impl Iterator<Item = &str> {
+        let behind = self.table.positions().take_while(move |(position, _)| *position < range.end);
+        let found = behind.filter(move |(position, _)| *position >= range.start);
+        found.filter_map(|(_, id)| self.name_of(id))
+    }
+
+    /// The service as of the end of the log.
+    pub fn find_service(&self) -> Option<KnownProducer<'_>> {
+        let created = || self.overlay.modified().filter(|(_, pending)| pending.is_service);
+        let committed = self.table.service().and_then(|id| self.describe(id));
+        committed.or_else(|| created().find_map(|(id, _)| self.describe(id)))
+    }
+
+    /// The committed service.
+    pub fn service(&self) -> Option<StoredService<'_>> {
+        let id = self.table.service()?;
+        let producer = self.table.get(id)?;
+        let ConsumerState { position, service, .. } = producer.consumer?;
+        let (name, next_output) = (&producer.name, producer.next_sequence);
+        Some(StoredService { id, name, saved: service?, next_offset: position, next_output })
+    }
+
+    /// The number of committed ids, and the log time of the newest one that this process has forgotten.
+    pub fn remembered_ids(&self) -> (usize, Option<u64>) {
+        (self.table.ids.len(), self.table.ids.forgotten_ns())
+    }
+
+    /// Whether an id that isn't known was never stored.
+    pub const fn remembers_all_ids(&self) -> bool {
+        self.table.ids.is_complete
+    }
+
+    /// The committed limit of ids.
+    pub fn ids_max(&self) -> u32 {
+        self.table.log_state.ids_max.unwrap_or(self.table.log_state.names_max)
+    }
+
+    /// The number of committed producers, expired or not. Equal on all nodes with the same applied index.
+    pub fn count(&self) -> usize {
+        self.table.len()
+    }
+
+    pub fn active_count(&self) -> usize {
+        self.table.active_count()
+    }
+
+    /// The numbers of committed producers that the leader can delete when a new name needs the place: active ones, and
+    /// expired ones.
+    pub fn dispensable_counts(&self) -> [usize; 2] {
+        self.table.dispensable_counts()
+    }
+
+    /// The limits of active producers and of names. Zero: there is no limit of names.
+    pub fn limits(&self) -> (u32, u32) {
+        (self.table.log_state.producers_max, self.table.log_state.names_max)
+    }
+
+    /// The committed consumers that have started their event more than once, those with the most attempts first.
+    pub fn retrying_consumers(&self) -> impl Iterator<Item = (&str, ConsumerState)> {
+        self.table.retrying().filter_map(|id| self.table.describe_consumer(id))
+    }
+
+    /// The committed filter of a consumer, as in a request. `None`: it isn't known.
+    pub fn filter_of(&self, id: ProducerId) -> Option<&str> {
+        self.table.get(id)?.filter.as_deref()
+    }
+
+    /// The committed consumers that have a position, the one that is furthest behind first.
+    pub fn consumers_by_position(&self) -> impl Iterator<Item = (&str, ConsumerState)> {
+        self.table.positions().filter_map(|(_, id)| self.table.describe_consumer(id))
+    }
+}
