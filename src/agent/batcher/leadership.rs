@@ -192,8 +192,9 @@ impl<C: Clock> Batcher<C> {
     pub(super) fn advance_transfer(&mut self) {
         if self.cx.control.is_draining() && self.transfer.begin_last() {
             self.transfer.finish(TransferOutcome::TimedOut, &mut self.cx);
-            let stable = |node: &NodeId| self.cx.raft.progress(*node).map(Progress::stable);
-            let with_service = self.working_successors().map(|(node, _)| node).max_by_key(stable);
+            let (services, view) = self.services_with_view();
+            let stable = |node: &NodeId| view.cx.raft.progress(*node).map(Progress::stable);
+            let with_service = services.working_successors(&view).map(|(node, _)| node).max_by_key(stable);
             if let Some(target) = with_service.or_else(|| self.cx.raft.best_successor()) {
                 self.transfer.request(target, None, self.cx.now_ns);
             }

@@ -39,6 +39,7 @@ mod recent_chains;
 mod repair;
 mod requests;
 mod retention;
+mod run_service;
 mod send_checkpoint;
 mod service;
 mod settings;
@@ -269,7 +270,8 @@ impl<C: Clock> Batcher<C> {
         let applied = self.cx.log.applied().index;
         let reached = reached.map_or(applied, |reached| reached.min(applied));
         let position = self.publishing.producers().oldest_position();
-        let index = self.slowest_service().map_or(reached.next(), |index| index.min(reached.next()));
+        let (services, view) = self.services_with_view();
+        let index = services.first_needed(&view).map_or(reached.next(), |index| index.min(reached.next()));
         let needed = LogStart { index, offset: position.unwrap_or(Offset(COUNTER_MAX)) };
         let trim = self.retention.find_trim(needed, self.service_start(), &self.cx.log, self.cx.now_ns);
         if let Some((log_start, reason)) = trim {

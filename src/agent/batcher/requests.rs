@@ -92,7 +92,7 @@ impl<C: Clock> Batcher<C> {
                 self.delete_consumer(reply_to(request_id), name)
             }
             ClientMessage::Query { request_id, name, offset, request } => {
-                self.query_service(reply_to(request_id), name, offset, request);
+                self.query_service(reply_to(request_id), (name, offset, request));
             }
             ClientMessage::ListConsumers { request_id, after } => {
                 publishing.list_consumers(reply_to(request_id), after, limited, cx);
@@ -167,7 +167,8 @@ impl<C: Clock> Batcher<C> {
     }
 
     fn delete_consumer(&mut self, reply_to: ReplyTo, name: &str) {
-        match self.obstacle_to_deletion(name).filter(|_| self.cx.raft.is_leader()) {
+        let (services, view) = self.services_with_view();
+        match services.obstacle_to_deletion(name, &view).filter(|_| self.cx.raft.is_leader()) {
             Some(text) => self.cx.refuse(reply_to, RequestErrorCode::OtherKindOfName, &text),
             None => self.publishing.delete_consumer(reply_to, name, &mut self.cx),
         }

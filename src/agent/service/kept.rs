@@ -37,6 +37,10 @@ impl KeptOutputs {
     }
 
     pub(super) fn add(&mut self, count: u16, bytes: Vec<u8>) {
+        debug_assert!(
+            next_checked(&bytes).is_none_or(|(first, _)| first.sequence == self.next_output),
+            "output n must have the sequence n"
+        );
         let outputs = ServiceOutputs { first: self.next_output, count, bytes: bytes.into() };
         self.bytes += outputs.bytes.len() + OVERHEAD_BYTES;
         self.next_output = outputs.end();

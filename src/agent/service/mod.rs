@@ -1,7 +1,7 @@
 //! The service: it runs the program's state machine over the committed log.
 //!
 //! ```text
-//! batcher ═ new entries, orders, queries ═▶ service ═ outputs, answers, saved states ═▶ batcher
+//! batcher ═ new entries, assignments, queries ═▶ service ═ outputs, answers, saved states ═▶ batcher
 //! reader  ═ older entries, saved states ══▶
 //! ```
 //!
@@ -15,9 +15,9 @@ mod state;
 
 pub use marker::Marker;
 pub use rings::{
-    BatcherServiceRings, Claim, FeedRings, Orders, Phase, QUERIES_MAX, Query, ReadReply, ReadRequest,
-    ReaderServiceRings, SavePiece, ServiceEvent, ServiceOutputs, ServiceRings, StartedSave, Wanted,
-    service_rings,
+    BatcherServiceRings, Claim, FeedRings, Phase, QUERIES_MAX, Query, ReadReply, ReadRequest,
+    ReaderServiceRings, SavePiece, ServiceAssignment, ServiceEvent, ServiceOutputs, ServiceRings,
+    StartedSave, Wanted, service_rings,
 };
 
 use std::collections::VecDeque;
@@ -145,7 +145,7 @@ pub struct ServiceRunner {
     feed: Feed,
     events: Backlog<ServiceEvent>,
     /// `None` while the cluster doesn't have this service.
-    orders: Option<Orders>,
+    assignment: Option<ServiceAssignment>,
     /// The first entry of the log, as far as failed reads have shown.
     log_start: LogIndex,
     running: Option<Running>,
@@ -177,7 +177,7 @@ impl ServiceRunner {
             saver: Saver::new(run_save, save_marker, rings.wake_batcher.clone(), limits),
             rings,
             events: Backlog::default(),
-            orders: None,
+            assignment: None,
             log_start: LogIndex::ZERO,
             running: None,
             is_stopped: false,
@@ -200,7 +200,7 @@ impl ServiceRunner {
     /// Only loading waits, because the program reads the state as a stream. It calls `wait` until the reader has answered.
     pub fn step(&mut self, now_ns: u64, wait: &mut dyn FnMut()) -> usize {
         self.now_ns = now_ns;
-        let mut work = self.take_orders();
+        let mut work = self.take_assignment();
         let applied = match self.running.take() {
             Some(mut running) => self.advance(&mut running).inspect(|_| self.running = Some(running)),
             None => self.begin(wait),
@@ -234,40 +234,44 @@ impl ServiceRunner {
         self.kept.bytes() > 0
     }
 
-    fn take_orders(&mut self) -> usize {
+    fn take_assignment(&mut self) -> usize {
         let mut work = 0;
-        while let Some(orders) = self.rings.orders.pop() {
+        while let Some(assignment) = self.rings.assignments.pop() {
             work += 1;
-            if orders.map(|orders| orders.id) != self.orders.map(|orders| orders.id) {
+            if assignment.map(|assignment| assignment.id) != self.assignment.map(|assignment| assignment.id) {
                 // The service was deleted, and may have begun again.
                 self.drop_machine();
                 self.kept = KeptOutputs::default();
             }
-            self.orders = orders;
-            self.kept.set_leading(orders.and_then(|orders| orders.leading));
+            self.assignment = assignment;
+            self.kept.set_leading(assignment.and_then(|assignment| assignment.leading));
         }
         work
     }
 
-    /// The orders, if the log has all that the service needs to begin.
-    fn find_start(&self) -> Option<Orders> {
-        let has_all = |orders: &Orders| orders.saved.next_index >= orders.log_start.max(self.log_start);
-        self.orders.filter(|orders| !self.is_stopped && has_all(orders))
+    /// The assignment, if the log has all that the service needs to begin.
+    fn find_start(&self) -> Option<ServiceAssignment> {
+        let has_all = |assignment: &ServiceAssignment| {
+            assignment.saved.next_index >= assignment.log_start.max(self.log_start)
+        };
+        self.assignment.filter(|assignment| !self.is_stopped && has_all(assignment))
     }
 
     /// Creates the state machine, and loads the saved state.
     fn begin(&mut self, wait: &mut dyn FnMut()) -> Result<usize, End> {
-        let Some(orders) = self.find_start().filter(|orders| self.feed.is_readable(orders.valid_at)) else {
+        let Some(assignment) =
+            self.find_start().filter(|assignment| self.feed.is_readable(assignment.valid_at))
+        else {
             return Ok(0);
         };
-        let Orders { id, saved, next_offset, .. } = orders;
+        let ServiceAssignment { id, saved, next_offset, .. } = assignment;
         self.rings.progress.set(Phase::Loading, saved.next_index, Offset::ZERO);
         self.marker.set(next_offset);
         let defect = |text: String| defect(self.node, next_offset, &text);
         let mut machine = guard(|| (self.plan.create)()).map_err(defect)?;
         let mut next_output = Sequence(1);
         if saved.first_part > LogIndex::ZERO {
-            let mut state = StateReader::new(&mut self.feed, &orders, &self.control, wait);
+            let mut state = StateReader::new(&mut self.feed, &assignment, &self.control, wait);
             let loaded = guard(|| machine.load(&mut state)).flatten();
             let first = state.finish()?;
             loaded.map_err(|text| defect(format!("cannot load the saved state: {}", shorten(&text))))?;
@@ -359,7 +363,9 @@ impl ServiceRunner {
     }
 
     fn save_if_ordered(&mut self, running: &Running) {
-        let Some((request, first_index)) = self.orders.and_then(|orders| orders.save) else { return };
+        let Some((request, first_index)) = self.assignment.and_then(|assignment| assignment.save) else {
+            return;
+        };
         let Running { id, next_offset, .. } = *running;
         let next_index = running.next_index();
         if next_index < first_index || self.rings.events.slots() == 0 || !self.saver.accept(request) {

@@ -18,7 +18,7 @@ pub const QUERIES_MAX: usize = 1024;
 
 /// Batcher to service: all that it must know of the cluster. Each replaces the one before.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Orders {
+pub struct ServiceAssignment {
     pub id: ProducerId,
     pub saved: SavedState,
     /// The first event that this state doesn't contain.
@@ -193,7 +193,7 @@ pub struct BatcherServiceRings {
     /// A push doesn't wake the service.
     pub entries: RingSender<Entry>,
     pub wake: WakeHandle,
-    pub orders: RingSender<Option<Orders>>,
+    pub assignments: RingSender<Option<ServiceAssignment>>,
     pub queries: RingSender<Query>,
     /// With the term for which they were sent.
     pub outputs: RingReceiver<(Term, ServiceOutputs)>,
@@ -209,7 +209,7 @@ pub struct ReaderServiceRings {
 
 /// The service's ends, except those for entries.
 pub struct ServiceRings {
-    pub(super) orders: RingReceiver<Option<Orders>>,
+    pub(super) assignments: RingReceiver<Option<ServiceAssignment>>,
     pub(super) queries: RingReceiver<Query>,
     pub(super) outputs: RingSender<(Term, ServiceOutputs)>,
     pub(super) events: RingSender<ServiceEvent>,
@@ -233,7 +233,7 @@ pub fn service_rings(
 ) -> (BatcherServiceRings, ReaderServiceRings, (ServiceRings, FeedRings)) {
     let progress = Arc::new(Progress::default());
     let (entries_out, entries) = ring(4096, WakeHandle::none(), Counter::detached());
-    let (orders_out, orders) = ring(16, service.clone(), Counter::detached());
+    let (assignments_out, assignments) = ring(16, service.clone(), Counter::detached());
     let (queries_out, queries) = ring(QUERIES_MAX, service.clone(), Counter::detached());
     let (outputs, outputs_in) = ring(8192, batcher.clone(), Counter::detached());
     let (events, events_in) = ring(64, batcher.clone(), Counter::detached());
@@ -242,13 +242,13 @@ pub fn service_rings(
     let of_batcher = BatcherServiceRings {
         entries: entries_out,
         wake: service,
-        orders: orders_out,
+        assignments: assignments_out,
         queries: queries_out,
         outputs: outputs_in,
         events: events_in,
         progress: Arc::clone(&progress),
     };
     let feed = FeedRings { entries, requests, replies, commit_tail, progress: Arc::clone(&progress) };
-    let own = ServiceRings { orders, queries, outputs, events, wake_batcher: batcher, progress };
+    let own = ServiceRings { assignments, queries, outputs, events, wake_batcher: batcher, progress };
     (of_batcher, ReaderServiceRings { requests: requests_in, replies: replies_out }, (own, feed))
 }

@@ -7,7 +7,7 @@ use std::sync::mpsc::SyncSender;
 use parking_lot::Mutex;
 
 use super::feed::{Cursor, Feed};
-use super::rings::{Orders, SavePiece, Wanted};
+use super::rings::{SavePiece, ServiceAssignment, Wanted};
 use super::{End, Marker, RunSave, ServiceLimits, StateMachine, guard, shorten};
 use crate::agent::control::Control;
 use crate::agent::ring::WakeHandle;
@@ -35,11 +35,11 @@ pub(super) struct StateReader<'a> {
 impl<'a> StateReader<'a> {
     pub(super) fn new(
         feed: &'a mut Feed,
-        orders: &Orders,
+        assignment: &ServiceAssignment,
         control: &'a Control,
         wait: &'a mut dyn FnMut(),
     ) -> Self {
-        let Orders { saved, valid_at, .. } = *orders;
+        let ServiceAssignment { saved, valid_at, .. } = *assignment;
         let (cursor, state_bytes) = (Cursor::new(Wanted::StateParts, saved.first_part), saved.bytes);
         let (first, current, failure) = (None, None, None);
         Self { feed, control, wait, cursor, valid_at, state_bytes, first, current, position: 0, failure }

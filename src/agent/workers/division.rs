@@ -173,6 +173,13 @@ impl Division {
                 }
             }
         }
+        debug_assert!(self.is_divided(|worker| worker.share), "a partition is in two shares");
+    }
+
+    /// Whether no partition is in the sets of two workers.
+    fn is_divided(&self, set: impl Fn(&Worker) -> u64) -> bool {
+        let add = |all: u64, worker| (all & set(worker) == 0).then(|| all | set(worker));
+        self.workers.iter().try_fold(0, add).is_some()
     }
 
     fn give_equal_part(&mut self, to: usize) {
@@ -228,5 +235,6 @@ impl Division {
             self.workers[place].held |= partitions;
             self.workers[place].granted |= partitions;
         }
+        debug_assert!(self.is_divided(|worker| worker.granted), "a partition has two holders");
     }
 }

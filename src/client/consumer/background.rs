@@ -53,7 +53,7 @@ impl Handle {
     }
 
     pub fn start_thread(&mut self) {
-        if !self.shared.lock().storage().cluster().system.has_threads() {
+        if !self.shared.lock().leader().cluster().system.has_threads() {
             return;
         }
         self.shared.is_thread_wanted.store(true, Ordering::Relaxed);

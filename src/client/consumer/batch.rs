@@ -7,9 +7,9 @@ use std::error::Error as StdError;
 use std::fmt;
 use std::time::Duration;
 
+use super::leader_queue::Deadline;
 use super::readers::Found;
-use super::storage::Deadline;
-use super::{Call, Consumer, Outputs};
+use super::{Consumer, LockedConsumer, Outputs};
 use crate::base::ids::Offset;
 use crate::client::error::Error;
 use crate::client::subscriber::{KeptEvent, StoredEvent};
@@ -149,13 +149,16 @@ impl Consumer {
             return Err(Error::BadName("bad size of a batch: use 1 or more events".to_owned()));
         }
         self.end_last_event()?;
-        let mut call =
-            Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
-        let deadline = call.engine.storage().deadline_after(timeout);
+        let mut call = LockedConsumer {
+            engine: self.engine.lock()?,
+            readers: &mut self.readers,
+            reports: &mut self.reports,
+        };
+        let deadline = call.engine.leader().deadline_after(timeout);
         match call.collect(&mut self.collection, (events_max, wait), deadline)? {
             Collected::Nothing => call.receive().map(|()| None),
             Collected::Single => {
-                let timeout = call.engine.storage().until(deadline);
+                let timeout = call.engine.leader().until(deadline);
                 drop(call);
                 let Some((found, outputs)) = self.begin_attempt(timeout, true)? else { return Ok(None) };
                 Ok(self.readers.copy_event(found).map(|event| Batch { members: vec![(event, outputs)] }))
@@ -196,7 +199,7 @@ impl Consumer {
     /// The batch has failed, so its events come again one by one.
     pub(super) fn fail_batch(&mut self, error: &str) -> Result<(), Error> {
         let (places, mut engine) = (std::mem::take(&mut self.collection).places, self.engine.lock()?);
-        self.reports.on_failed_batch(engine.storage().now_ns(), &self.name, &places, error);
+        self.reports.on_failed_batch(engine.leader().now_ns(), &self.name, &places, error);
         engine.repeat_batch(&places);
         Ok(())
     }
@@ -211,7 +214,7 @@ impl Consumer {
     }
 }
 
-impl Call<'_> {
+impl LockedConsumer<'_> {
     fn collect(
         &mut self,
         batch: &mut Collection,
@@ -221,15 +224,15 @@ impl Call<'_> {
         loop {
             if batch.places.is_empty() || batch.due.is_some() {
                 let found = self.find_event(batch.due.map_or(deadline, |due| due.min(deadline)), false)?;
-                let storage = self.engine.storage();
+                let leader = self.engine.leader();
                 match found {
                     Some(found) if !self.engine.needs_own_attempt(found, events_max) => {
-                        batch.due = batch.due.or_else(|| Some(storage.deadline_after(wait)));
+                        batch.due = batch.due.or_else(|| Some(leader.deadline_after(wait)));
                         self.add_to_batch(batch, found, events_max);
                     }
                     Some(_) if batch.places.is_empty() => return Ok(Collected::Single),
-                    None if storage.was_woken()
-                        || batch.due.is_none_or(|due| !storage.until(due).is_zero()) =>
+                    None if leader.was_woken()
+                        || batch.due.is_none_or(|due| !leader.until(due).is_zero()) =>
                     {
                         return Ok(Collected::Nothing);
                     }
@@ -238,7 +241,7 @@ impl Call<'_> {
                 continue;
             }
             self.engine.update()?;
-            if self.engine.storage_mut().take_woken() || !self.engine.wait_for_needed_answers(deadline)? {
+            if self.engine.leader_mut().take_woken() || !self.engine.wait_for_needed_answers(deadline)? {
                 return Ok(Collected::Nothing);
             }
             if !self.engine.has_running_partitions() {

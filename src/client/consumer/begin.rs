@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::outputs::is_dead_letter_topic;
 use super::readers::Found;
-use super::{Call, Consumer, Outputs};
+use super::{Consumer, LockedConsumer, Outputs};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::filter::Filter;
@@ -71,8 +71,11 @@ impl Consumer {
         timeout: Duration,
         has_batches: bool,
     ) -> Result<Option<(Found, Outputs)>, Error> {
-        let mut call =
-            Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
+        let mut call = LockedConsumer {
+            engine: self.engine.lock()?,
+            readers: &mut self.readers,
+            reports: &mut self.reports,
+        };
         let Some(found) = call.prepare_attempt(timeout, has_batches)? else {
             call.receive()?;
             return Ok(None);
@@ -96,11 +99,14 @@ impl Consumer {
         if self.standby.is_some() && self.attempt.is_some() {
             self.check_state(std::slice::from_ref(&outputs))?;
         }
-        let mut call =
-            Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
+        let mut call = LockedConsumer {
+            engine: self.engine.lock()?,
+            readers: &mut self.readers,
+            reports: &mut self.reports,
+        };
         let Attempt { found, before } = self.attempt.ok_or(Error::NotBegun)?;
-        call.engine.storage().check()?;
-        if !call.engine.storage().can_store(found.partition, &outputs, (found.offset, before)) {
+        call.engine.leader().check()?;
+        if !call.engine.leader().can_store(found.partition, &outputs, (found.offset, before)) {
             return Err(Error::NotBegun);
         }
         if let Err(error) = outputs.check() {
@@ -123,7 +129,7 @@ impl Consumer {
         let Some(standby) = standby.filter(|_| !has_asked) else { return Ok(()) };
         let Some((position, filter)) = standby.read_until() else { return Ok(()) };
         // Without the lock, so that the thread keeps the consumer meanwhile.
-        let cluster = self.engine.lock()?.storage().cluster().clone();
+        let cluster = self.engine.lock()?.leader().cluster().clone();
         // If the log can't be read, the state may be old.
         if !has_outputs_from(&cluster, &self.name, position, filter).unwrap_or(true) {
             return Ok(());
@@ -135,9 +141,9 @@ impl Consumer {
         ));
         self.abandon()?;
         let mut engine = self.engine.lock()?;
-        let epoch = engine.storage().requests().advances()[0].epoch().0;
+        let epoch = engine.leader().requests().advances()[0].epoch().0;
         engine.release();
-        Err(engine.storage_mut().end(Error::ConsumerFenced { name: self.name.clone(), epoch }))
+        Err(engine.leader_mut().end(Error::ConsumerFenced { name: self.name.clone(), epoch }))
     }
 
     /// The attempt has failed, and its outputs are dropped. The same event comes again after a pause, or becomes a dead letter: see
@@ -154,16 +160,19 @@ impl Consumer {
         if self.collection.is_given() {
             return self.fail_batch(&text);
         }
-        let mut call =
-            Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
+        let mut call = LockedConsumer {
+            engine: self.engine.lock()?,
+            readers: &mut self.readers,
+            reports: &mut self.reports,
+        };
         let Attempt { found, before } = self.attempt.take().ok_or(Error::NotBegun)?;
         if !call.end_attempt(found)? {
             return Ok(());
         }
         if !is_rejected {
-            let name = call.engine.storage().requests().name_of(found.partition);
+            let name = call.engine.leader().requests().name_of(found.partition);
             call.reports.on_failure(
-                call.engine.storage().now_ns(),
+                call.engine.leader().now_ns(),
                 &name,
                 found.partition,
                 found.offset.0,
@@ -227,16 +236,16 @@ impl Consumer {
         call.engine.release();
         call.readers.pause(call.engine.partitions_mut());
         call.arrange();
-        call.engine.storage().check()
+        call.engine.leader().check()
     }
 }
 
-impl Call<'_> {
+impl LockedConsumer<'_> {
     /// Waits until an event can begin. `None`: the time is over, or a waker has ended the wait.
     fn prepare_attempt(&mut self, timeout: Duration, has_batches: bool) -> Result<Option<Found>, Error> {
-        let deadline = self.engine.storage().deadline_after(timeout);
+        let deadline = self.engine.leader().deadline_after(timeout);
         while let Some(found) = self.find_event(deadline, false)? {
-            if self.engine.storage_mut().take_woken() {
+            if self.engine.leader_mut().take_woken() {
                 break;
             }
             let needs_pause = self.engine.resume(found.partition);
@@ -269,10 +278,10 @@ impl Call<'_> {
     /// The event becomes a dead letter.
     fn give_up(&mut self, found: Found, error: &str, is_rejected: bool) -> Result<(), Error> {
         let Some(event) = self.readers.event(found) else { return Ok(()) };
-        let (name, storage) = (self.engine.worker().name(), self.engine.storage());
+        let (name, leader) = (self.engine.worker().name(), self.engine.leader());
         let outputs =
-            storage.outputs_of(found.partition, found.offset, self.engine.attempts(found.partition).count());
-        let mut outputs = outputs.with_time(storage.cluster().system.unix_ns());
+            leader.outputs_of(found.partition, found.offset, self.engine.attempts(found.partition).count());
+        let mut outputs = outputs.with_time(leader.cluster().system.unix_ns());
         // Otherwise two consumers that read everything could give up each other's dead letters for ever.
         if is_dead_letter_topic(event.topic) && !self.readers.front().filter().names(event.topic) {
             let StoredEvent { offset, topic, .. } = event;

@@ -2,24 +2,24 @@
 
 use std::time::Duration;
 
-use super::Call;
+use super::LockedConsumer;
+use super::leader_queue::Deadline;
 use super::partitions::State;
 use super::readers::Found;
-use super::storage::Deadline;
 use crate::base::ids::Offset;
 use crate::client::error::Error;
 use crate::entry::partitions_in;
 
-impl Call<'_> {
+impl LockedConsumer<'_> {
     /// `None`: the time is over, or a waker has ended the wait. `is_hurried`: a failed event comes again without its pause.
     pub fn find_event(&mut self, deadline: Deadline, is_hurried: bool) -> Result<Option<Found>, Error> {
-        self.engine.storage().check()?;
+        self.engine.leader().check()?;
         self.engine.end_release();
         let mut wait = None;
         loop {
             let found = self.search(wait.take(), is_hurried)?;
             if self.readers.front_mut().take_other_ready() {
-                self.engine.storage_mut().turn(Duration::ZERO)?;
+                self.engine.leader_mut().turn(Duration::ZERO)?;
             }
             self.engine.update()?;
             if !self.engine.wait_for_needed_answers(deadline)? {
@@ -29,7 +29,7 @@ impl Call<'_> {
                 continue;
             }
             self.report_gap(deadline)?;
-            let is_allowed = self.engine.storage().is_allowed();
+            let is_allowed = self.engine.leader().is_allowed();
             match found {
                 Some(found) if !found.is_current(self.engine.partitions()) => continue,
                 Some(found) if is_allowed => return Ok(Some(found)),
@@ -37,12 +37,12 @@ impl Call<'_> {
                 _ => {}
             }
             // Without an event, a consumer needs no leader.
-            let needs_leader = !is_allowed && (found.is_some() || !self.engine.storage().is_connected());
-            let left = self.engine.storage().until(deadline);
+            let needs_leader = !is_allowed && (found.is_some() || !self.engine.leader().is_connected());
+            let left = self.engine.leader().until(deadline);
             if needs_leader {
-                self.engine.storage_mut().check_allowed(left)?;
+                self.engine.leader_mut().check_allowed(left)?;
             }
-            if self.engine.storage_mut().take_woken() || left.is_zero() {
+            if self.engine.leader_mut().take_woken() || left.is_zero() {
                 return Ok(None);
             }
             wait = Some(left.min(self.prepare_wait(true)?));
@@ -51,12 +51,12 @@ impl Call<'_> {
 
     fn is_plan_due(&self) -> bool {
         // Partitions that were assigned together share one subscription.
-        self.engine.partitions().is_plan_due() && self.engine.storage().requests().opening() == 0
+        self.engine.partitions().is_plan_due() && self.engine.leader().requests().opening() == 0
     }
 
     pub fn arrange(&mut self) {
         if self.is_plan_due() {
-            let requests = self.engine.storage().requests();
+            let requests = self.engine.leader().requests();
             if !requests.worker().is_shared() {
                 let (name, id) = (requests.worker().name(), requests.advances()[0].producer_id());
                 self.readers.front_mut().exclude_outputs(name, Some(id));
@@ -69,7 +69,7 @@ impl Call<'_> {
     fn search(&mut self, wait: Option<Duration>, is_hurried: bool) -> Result<Option<Found>, Error> {
         if let Some(wait) = wait {
             let received = self.readers.receive(wait);
-            self.engine.storage_mut().finish_wait();
+            self.engine.leader_mut().finish_wait();
             self.note_gap(received)?;
         }
         if self.readers.has_gap() {
@@ -78,9 +78,9 @@ impl Call<'_> {
         self.arrange();
         // Only the pause after a failure needs the clock. At `u64::MAX`, each pause is over.
         let has_failure = self.engine.partitions().failed() != 0;
-        let now_ns = if has_failure && !is_hurried { self.engine.storage().now_ns() } else { u64::MAX };
+        let now_ns = if has_failure && !is_hurried { self.engine.leader().now_ns() } else { u64::MAX };
         let found = self.readers.search(self.engine.partitions_mut(), now_ns);
-        self.engine.storage_mut().requests_mut().set_passed(self.readers.passed());
+        self.engine.leader_mut().requests_mut().set_passed(self.readers.passed());
         let found = self.note_gap(found)?;
         if found.is_none() {
             self.engine.note_no_event();
@@ -91,11 +91,11 @@ impl Call<'_> {
     /// Receives although no reader wants an event. Otherwise the descriptor would stay readable, and an event loop would never
     /// sleep.
     pub fn receive(&mut self) -> Result<(), Error> {
-        if !self.engine.storage().was_woken() {
+        if !self.engine.leader().was_woken() {
             let received = self.readers.receive(Duration::ZERO);
             self.note_gap(received)?;
             if self.readers.front_mut().take_other_ready() {
-                self.engine.storage_mut().turn(Duration::ZERO)?;
+                self.engine.leader_mut().turn(Duration::ZERO)?;
             }
         }
         Ok(())
@@ -103,23 +103,23 @@ impl Call<'_> {
 
     /// Sends what waits, and returns how long to wait for the network at most. `can_start`: the program can take an event.
     pub fn prepare_wait(&mut self, can_start: bool) -> Result<Duration, Error> {
-        self.engine.storage_mut().prepare_wait()?;
+        self.engine.leader_mut().prepare_wait()?;
         self.engine.update()?;
-        let limit = self.engine.storage_mut().prepare_wait()?;
-        let (engine, storage) = (&*self.engine, self.engine.storage());
+        let limit = self.engine.leader_mut().prepare_wait()?;
+        let (engine, leader) = (&*self.engine, self.engine.leader());
         let held = match () {
             () if engine.has_news() => Some(Duration::ZERO),
-            () if engine.needs_answers() => Some(storage.until_no_progress()),
+            () if engine.needs_answers() => Some(leader.until_no_progress()),
             () if !can_start => Some(Duration::MAX),
             () if self.readers.has_gap() || self.is_plan_due() => Some(Duration::ZERO),
-            () if storage.is_allowed() => None,
+            () if leader.is_allowed() => None,
             // Once this time is over, only a waiting event makes the call fail.
-            () => Some(
-                Some(storage.until_not_allowed()).filter(|left| !left.is_zero()).unwrap_or(Duration::MAX),
-            ),
+            () => {
+                Some(Some(leader.until_not_allowed()).filter(|left| !left.is_zero()).unwrap_or(Duration::MAX))
+            }
         };
         let retry = engine.partitions().next_retry();
-        let retry = retry.map(|(at_ns, _)| Duration::from_nanos(at_ns.saturating_sub(storage.now_ns())));
+        let retry = retry.map(|(at_ns, _)| Duration::from_nanos(at_ns.saturating_sub(leader.now_ns())));
         let until_event = self.readers.prepare_wait(engine.partitions(), held.is_none());
         Ok(held.or(retry).unwrap_or(Duration::MAX).min(until_event).min(limit).min(engine.until_due()))
     }
@@ -129,7 +129,7 @@ impl Call<'_> {
         let error = match result {
             Err(error @ Error::Trimmed { .. }) => error,
             // Its positions must not be stored any more.
-            Err(error @ Error::EventsLost { .. }) => return Err(self.engine.storage_mut().end(error)),
+            Err(error @ Error::EventsLost { .. }) => return Err(self.engine.leader_mut().end(error)),
             result => return result,
         };
         self.readers.note_gap(error, self.engine.partitions_mut());
@@ -140,13 +140,13 @@ impl Call<'_> {
     /// Returns the error about deleted events. The leader has confirmed the positions.
     fn report_gap(&mut self, deadline: Deadline) -> Result<(), Error> {
         let gap = self.readers.take_gap();
-        gap.map_or(Ok(()), |error| self.explain_gap(error, self.engine.storage().until(deadline)))
+        gap.map_or(Ok(()), |error| self.explain_gap(error, self.engine.leader().until(deadline)))
     }
 
     /// `Ok`: the deleted events belong to partitions that this program doesn't have any more.
     pub fn explain_gap(&self, error: Error, limit: Duration) -> Result<(), Error> {
         let Error::Trimmed { first_offset, .. } = error else { return Err(error) };
-        let (partitions, requests) = (self.engine.partitions(), self.engine.storage().requests());
+        let (partitions, requests) = (self.engine.partitions(), self.engine.leader().requests());
         let Some((position, lowest)) = partitions.lowest().filter(|(lowest, _)| lowest.0 < first_offset)
         else {
             return Ok(());
@@ -159,7 +159,7 @@ impl Call<'_> {
         } else {
             requests.name_of(lowest)
         };
-        let cluster = self.engine.storage().cluster();
+        let cluster = self.engine.leader().cluster();
         let cluster = (!limit.is_zero()).then(|| cluster.clone().with_timeout(limit.min(cluster.timeout)));
         // The reader's node may be behind, and its answer comes only after the events that were sent before it.
         let newest = cluster.as_ref().and_then(|cluster| cluster.first_offset().ok());

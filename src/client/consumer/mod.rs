@@ -4,7 +4,7 @@
 //!   Consumer ─▶ find ─▶ readers: one or two Subscribers receive the events
 //!                   ─▶ engine ◀─ background (the thread)
 //!                        ├─ partitions: how far each one is
-//!                        └─ storage ─▶ requests ─▶ worker, lease: which partitions this program has
+//!                        └─ leader_queue ─▶ requests ─▶ worker, lease: which partitions this program has
 //!                                               ─▶ advances: positions and outputs
 //! ```
 
@@ -15,6 +15,7 @@ mod batch;
 mod begin;
 mod engine;
 mod find;
+mod leader_queue;
 mod lease;
 mod open;
 mod outputs;
@@ -23,7 +24,6 @@ mod readers;
 mod reports;
 mod requests;
 mod run;
-mod storage;
 mod takeover;
 mod wait;
 mod worker;
@@ -37,12 +37,12 @@ pub use self::batch::Batch;
 use self::batch::Collection;
 use self::begin::Attempt;
 use self::engine::Engine;
+use self::leader_queue::LeaderQueue;
 pub(super) use self::open::check_name;
 pub use self::outputs::Outputs;
 use self::readers::{Found, Readers};
 use self::reports::Reports;
 pub use self::run::Reject;
-use self::storage::Storage;
 use super::error::Error;
 use super::links::Waker;
 use super::standby::Standby;
@@ -144,15 +144,19 @@ pub struct Consumer {
 }
 
 /// A consumer during a call of the program. Meanwhile its thread does nothing.
-struct Call<'a> {
+struct LockedConsumer<'a> {
     engine: MutexGuard<'a, Engine>,
     readers: &'a mut Readers,
     reports: &'a mut Reports,
 }
 
 impl Consumer {
-    fn call(&mut self) -> Result<Call<'_>, Error> {
-        Ok(Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports })
+    fn call(&mut self) -> Result<LockedConsumer<'_>, Error> {
+        Ok(LockedConsumer {
+            engine: self.engine.lock()?,
+            readers: &mut self.readers,
+            reports: &mut self.reports,
+        })
     }
 
     /// Without a thread, each program would lose a slow event to the next one, for ever. So the first such event starts it again.
@@ -161,8 +165,8 @@ impl Consumer {
         if self.engine.has_thread() || self.keeps_thread || !has_event {
             return;
         }
-        let is_slow = |storage: &Storage| storage.now_ns() >= storage.last_turn_ns() + SLOW_EVENT_NS;
-        if self.engine.lock().is_ok_and(|engine| is_slow(engine.storage())) {
+        let is_slow = |leader: &LeaderQueue| leader.now_ns() >= leader.last_turn_ns() + SLOW_EVENT_NS;
+        if self.engine.lock().is_ok_and(|engine| is_slow(engine.leader())) {
             warn(format_args!(
                 "consumer '{}' had no call for over 2s during an event, so another program may repeat it; from now on, a thread \
                  reports that this one is alive",
@@ -192,8 +196,11 @@ impl Consumer {
     fn take_next(&mut self, timeout: Duration, is_last_done: bool) -> Result<Option<StoredEvent<'_>>, Error> {
         self.watch_event_time();
         self.drop_batch()?;
-        let mut call =
-            Call { engine: self.engine.lock()?, readers: &mut self.readers, reports: &mut self.reports };
+        let mut call = LockedConsumer {
+            engine: self.engine.lock()?,
+            readers: &mut self.readers,
+            reports: &mut self.reports,
+        };
         if self.attempt.take().is_some() {
             // Its event is still the next one.
             call.engine.end_events();
@@ -201,12 +208,12 @@ impl Consumer {
         if self.returned_last.take_if(|_| is_last_done).is_some() {
             call.engine.finish_returned(None);
         }
-        let deadline = call.engine.storage().deadline_after(timeout);
+        let deadline = call.engine.leader().deadline_after(timeout);
         let Some(found) = call.find_event(deadline, true)? else {
             call.receive()?;
             return Ok(None);
         };
-        let Call { mut engine, readers, .. } = call;
+        let LockedConsumer { mut engine, readers, .. } = call;
         engine.start_event(found.partition, found.offset);
         engine.partitions_mut().count_event(found.partition);
         self.returned_last = Some(found);
@@ -237,10 +244,10 @@ impl Consumer {
     pub fn flush(&mut self) -> Result<(), Error> {
         self.finish_before(u64::MAX);
         let mut engine = self.engine.lock()?;
-        engine.storage().check()?;
+        engine.leader().check()?;
         engine.follow()?;
         engine.store_all(0);
-        engine.storage_mut().wait_until_stored()
+        engine.leader_mut().wait_until_stored()
     }
 
     /// Ends [`run`](Self::run), [`begin`](Self::begin) or [`next`](Self::next) from another thread.

@@ -5,13 +5,13 @@ use std::time::Duration;
 use super::background::Handle;
 use super::batch::Collection;
 use super::engine::Engine;
+use super::leader_queue::LeaderQueue;
 use super::outputs::dead_letter_topic;
 use super::partitions::State;
 use super::readers::Readers;
 use super::reports::Reports;
-use super::storage::Storage;
 use super::worker::Worker;
-use super::{Call, Consumer};
+use super::{Consumer, LockedConsumer};
 use crate::base::ids::Offset;
 use crate::client::admin::Admin;
 use crate::client::cluster::Cluster;
@@ -139,12 +139,12 @@ fn open(
         list.iter_mut().for_each(|reader| reader.exclude_outputs(name, None));
     }
     let worker = Worker::new(name, filter.text(), is_shared, start.is_some(), &*cluster.system);
-    let storage = Storage::new(cluster, &expected, worker)?;
-    list[0].links().watch_other(storage.links())?;
+    let leader = LeaderQueue::new(cluster, &expected, worker)?;
+    list[0].links().watch_other(leader.links())?;
     let mut consumer = Consumer {
         name: name.to_owned(),
-        waker: storage.waker(),
-        engine: Handle::new(Engine::new(storage, start.map(|_| Offset(position.offset)))),
+        waker: leader.waker(),
+        engine: Handle::new(Engine::new(leader, start.map(|_| Offset(position.offset)))),
         readers: Readers::new(list),
         attempt: None,
         returned_last: None,
@@ -195,38 +195,38 @@ fn stored_positions(admin: &mut Admin, name: &str) -> Result<Vec<u64>, Error> {
     Ok(admin.partitions_of(name)?.iter().filter_map(|partition| partition.position).collect())
 }
 
-impl Call<'_> {
+impl LockedConsumer<'_> {
     /// Waits until the assigned partitions are open, or another program is known to have some.
     fn wait_for_assignment(&mut self) -> Result<(), Error> {
-        let deadline = self.engine.storage().deadline_after(self.engine.storage().cluster().timeout);
+        let deadline = self.engine.leader().deadline_after(self.engine.leader().cluster().timeout);
         loop {
             self.engine.follow()?;
-            let left = self.engine.storage().until(deadline);
+            let left = self.engine.leader().until(deadline);
             // A new leader knows only after a while that there is no other program.
             let is_decided = self.engine.partitions().all_in(State::Open) != 0
                 || self.engine.worker().other().is_some()
                 || left.is_zero();
-            let storage = self.engine.storage_mut();
-            if !storage.is_allowed() {
-                storage.check_allowed(Duration::MAX)?;
-            } else if is_decided && storage.is_idle() {
+            let leader = self.engine.leader_mut();
+            if !leader.is_allowed() {
+                leader.check_allowed(Duration::MAX)?;
+            } else if is_decided && leader.is_idle() {
                 return Ok(());
             }
             let until_decided = Some(left).filter(|left| !left.is_zero()).unwrap_or(TURN_MAX);
-            storage.wait_for_answers(until_decided.min(storage.until_not_allowed()))?;
+            leader.wait_for_answers(until_decided.min(leader.until_not_allowed()))?;
         }
     }
 
     /// Waits until all partitions have a position, whoever has them. If some began later, they would lack events.
     fn wait_for_creation(&mut self, admin: &mut Admin) -> Result<(), Error> {
-        let deadline = self.engine.storage().deadline_after(self.engine.storage().cluster().timeout);
+        let deadline = self.engine.leader().deadline_after(self.engine.leader().cluster().timeout);
         let name = self.engine.worker().name().to_owned();
         while stored_positions(admin, &name)?.len() < PARTITIONS {
-            if self.engine.storage().until(deadline).is_zero() {
+            if self.engine.leader().until(deadline).is_zero() {
                 let text = format!("another worker has not stored where consumer '{name}' starts; try again");
                 return Err(Error::NotReady { text });
             }
-            self.engine.storage_mut().turn(CREATION_INTERVAL)?;
+            self.engine.leader_mut().turn(CREATION_INTERVAL)?;
             self.engine.follow()?;
         }
         self.engine.forget_start();

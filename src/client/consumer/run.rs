@@ -110,7 +110,7 @@ impl Consumer {
         self.drop_batch()?;
         let mut engine = self.engine.lock()?;
         engine.store_last(0);
-        engine.storage().check()
+        engine.leader().check()
     }
 
     /// The thread continues after [`wait`](crate::wait) and [`arm`](crate::arm). For clients in other languages, which use these for

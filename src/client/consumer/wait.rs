@@ -23,7 +23,7 @@ impl Wait for Consumer {
             }
             let limit = call.prepare_wait(can_start)?;
             let due = due.filter(|_| !call.engine.needs_answers());
-            Ok(due.map_or(limit, |due| limit.min(call.engine.storage().until(due))))
+            Ok(due.map_or(limit, |due| limit.min(call.engine.leader().until(due))))
         });
         // The next call returns the error.
         limit.unwrap_or(Duration::ZERO)
@@ -31,7 +31,7 @@ impl Wait for Consumer {
 
     fn finish_wait(&mut self) {
         if let Ok(mut call) = self.call() {
-            call.engine.storage_mut().finish_wait();
+            call.engine.leader_mut().finish_wait();
             call.readers.finish_wait();
         }
     }

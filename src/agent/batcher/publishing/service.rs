@@ -37,9 +37,13 @@ impl<C: Clock> Publishing<C> {
     pub fn append_state_part(&mut self, part: &StatePart, bytes: &[u8], cx: &mut Context) {
         let last = cx.log.last();
         if accepts_events(cx)
-            && self.producers.find_service().is_some_and(|service| service.id == part.id)
+            && let Some(service) = self.producers.find_service().filter(|service| service.id == part.id)
             && part.fits(last.index.next(), last.next_offset)
         {
+            debug_assert!(
+                !part.is_last() || part.next_output <= service.next_sequence,
+                "a state must follow its outputs"
+            );
             self.append_request(cx, |context| encode_state_part(context, part, bytes));
         }
     }

@@ -1,6 +1,8 @@
 //! What the leader does for the service.
 
-use super::{Batcher, has_later_state};
+use super::{Services, View, has_later_state};
+use crate::agent::batcher::context::Context;
+use crate::agent::batcher::publishing::Publishing;
 use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::NodeId;
@@ -58,87 +60,82 @@ impl TransferSchedule {
     }
 }
 
-impl<C: Clock> Batcher<C> {
+impl Services {
     /// Adds the leader's request to this node's report, and passes it to the service if it is for this node.
-    pub(super) fn lead_service(&mut self, report: &mut ServiceReport) {
-        let own = self.cx.settings.node_id;
+    pub fn arrange_save(&mut self, report: &mut ServiceReport, view: &View<'_>) {
+        let own = view.cx.settings.node_id;
         let is_saver = |(node, report): (NodeId, &ServiceReport)| node != own && report.saver == Some(node);
-        let has_other_saver = self.service_reports().any(is_saver);
-        if self.cx.raft.is_leader() {
-            self.open_service();
+        let has_other_saver = self.reports(view).any(is_saver);
+        if view.cx.raft.is_leader() {
             if has_other_saver || report.saver.is_some() {
-                self.services.saves.request = None;
+                self.saves.request = None;
             } else {
-                self.choose_saver();
+                self.choose_saver(view);
             }
-            self.transfer_to_service(report);
-            if let Some((saver, request)) = self.services.saves.request {
+            if let Some((saver, request)) = self.saves.request {
                 (report.saver, report.request) = (Some(saver), request);
             }
         } else {
-            (self.services.saves.request, self.services.transfers.0) = (None, None);
+            self.saves.request = None;
         }
-        let leader = self.cx.raft.leader().and_then(|leader| self.peers.find(leader));
+        let leader = view.cx.raft.leader().and_then(|leader| view.peers.find(leader));
         let of_leader =
             leader.and_then(|leader| leader.service.as_ref()).map_or(&*report, |(report, _)| report);
-        let Some(local) = &mut self.services.local else { return };
+        let Some(local) = &mut self.local else { return };
         if has_other_saver {
             local.cancel_request();
         } else if of_leader.saver == Some(own) {
-            local.request_save(of_leader.request, self.publishing.producers().applied_index());
+            local.request_save(of_leader.request, view.producers.applied_index());
         }
     }
 
-    /// The service begins at the start of this node's log. No trim may be on its way.
-    fn open_service(&mut self) {
-        let is_possible = self.members.configurations().newest().cluster_version >= SERVICES_SINCE
-            && self.publishing.producers().find_service().is_none()
-            && self.retention.trim_in_progress().is_none()
-            && self.confirmed_commit().is_some();
-        let is_free = |name: &str| self.publishing.producers().find(name).is_none();
+    /// The name that the leader must open. That service begins at the start of this node's log, so no trim may be on its way.
+    pub fn find_new_service(&self, view: &View<'_>) -> Option<String> {
+        let is_possible = view.cx.raft.is_leader()
+            && view.members.configurations().newest().cluster_version >= SERVICES_SINCE
+            && view.producers.find_service().is_none()
+            && view.retention.trim_in_progress().is_none()
+            && view.confirmed_commit().is_some();
+        let is_free = |name: &str| view.producers.find(name).is_none();
         let waits =
             |report: &ServiceReport| report.condition == ServiceCondition::Waiting && is_free(&report.name);
-        let found = self.service_reports().find(|(_, report)| is_possible && waits(report));
-        if let Some(name) = found.map(|(_, report)| report.name.clone()) {
-            self.publishing.open_service(&name, self.retention.log_start(), &mut self.cx);
-        }
+        let found = self.reports(view).find(|(_, report)| is_possible && waits(report));
+        found.map(|(_, report)| report.name.clone())
     }
 
-    fn choose_saver(&mut self) {
+    fn choose_saver(&mut self, view: &View<'_>) {
         use ServiceCondition::{Behind, Paused, Running};
-        let (own, now_ns) = (self.cx.settings.node_id, self.cx.now_ns);
-        if now_ns < self.services.saves.pause_end_ns || self.confirmed_commit().is_none() {
+        let (own, now_ns) = (view.cx.settings.node_id, view.cx.now_ns);
+        if now_ns < self.saves.pause_end_ns || view.confirmed_commit().is_none() {
             return;
         }
-        self.services.saves.request = None;
-        let Some(stored) = self.publishing.producers().service() else { return };
-        let Some(reason) = self.find_reason_to_save(&stored) else { return };
-        let able = self
-            .service_reports()
-            .filter(|(_, report)| matches!(report.condition, Running | Paused | Behind));
-        let asked = &self.services.saves.asked;
+        self.saves.request = None;
+        let Some(stored) = view.producers.service() else { return };
+        let Some(reason) = self.find_reason_to_save(&stored, view) else { return };
+        let able =
+            self.reports(view).filter(|(_, report)| matches!(report.condition, Running | Paused | Behind));
+        let asked = &self.saves.asked;
         // A follower, so that the leader's outputs don't wait for the copy.
         let rank = |(node, report): &(NodeId, &ServiceReport)| {
             (asked.iter().position(|asked| asked == node), report.condition == Behind, *node == own, *node)
         };
         let Some((node, _)) = able.min_by_key(rank) else { return };
         tracing::info!("asking node {node} to save the service's state, because {reason}");
-        let saves = &mut self.services.saves;
+        let saves = &mut self.saves;
         saves.asked.retain(|asked| *asked != node);
         saves.asked.push(node);
-        saves.request = Some((node, fold64(self.cx.raft.term().0, now_ns) | 1));
-        saves.pause_end_ns = now_ns + self.services.limits.save_pause_ns;
+        saves.request = Some((node, fold64(view.cx.raft.term().0, now_ns) | 1));
+        saves.pause_end_ns = now_ns + self.limits.save_pause_ns;
     }
 
-    fn find_reason_to_save(&self, stored: &StoredService<'_>) -> Option<&'static str> {
+    fn find_reason_to_save(&self, stored: &StoredService<'_>, view: &View<'_>) -> Option<&'static str> {
         let (first, bytes) = (stored.saved.next_index, stored.saved.bytes);
         // The segments also show what was written before this node's start.
-        let grown_bytes =
-            self.services.saves.grown_bytes.max(self.retention.bytes_from(first).saturating_sub(bytes));
+        let grown_bytes = self.saves.grown_bytes.max(view.retention.bytes_from(first).saturating_sub(bytes));
         let lacks_state = |(_, report): (NodeId, &ServiceReport)| {
             report.condition == ServiceCondition::LacksState && report.index > first
         };
-        let working = self.service_reports().filter(|(_, report)| report.condition.is_working());
+        let working = self.reports(view).filter(|(_, report)| report.condition.is_working());
         let reached = working.map(|(_, report)| report.offset).max();
         let is_stuck = |(_, report): (NodeId, &ServiceReport)| {
             report.condition == ServiceCondition::Stopped
@@ -146,18 +143,16 @@ impl<C: Clock> Batcher<C> {
                 && Some(report.offset) < reached
         };
         match () {
-            () if grown_bytes
-                >= bytes.saturating_mul(GROWTH_FACTOR).max(self.services.limits.growth_bytes_min) =>
-            {
+            () if grown_bytes >= bytes.saturating_mul(GROWTH_FACTOR).max(self.limits.growth_bytes_min) => {
                 Some("the log has grown")
             }
-            () if self.lacks_service_state() || self.service_reports().any(lacks_state) => {
+            () if view.lacks_state() || self.reports(view).any(lacks_state) => {
                 Some("a node lacks the last one")
             }
-            () if self.service_reports().any(is_stuck) => {
+            () if self.reports(view).any(is_stuck) => {
                 Some("a service has stopped, and could continue with it")
             }
-            () if self.retention.keeps_old_events(first, self.cx.log.log_time_ns(self.cx.now_ns)) => {
+            () if view.retention.keeps_old_events(first, view.cx.log.log_time_ns(view.cx.now_ns)) => {
                 Some("it keeps events beyond log.retention_age")
             }
             () => None,
@@ -165,42 +160,54 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Appends the parts that have arrived.
-    pub(super) fn append_parts(&mut self) -> usize {
+    pub fn append_parts(&mut self, publishing: &mut Publishing<impl Clock>, cx: &mut Context) -> usize {
         let mut work = 0;
-        while !self.services.parts.is_empty()
-            && self.publishing.has_capacity(&self.cx)
-            && let Some((part, bytes)) = self.services.parts.pop_front()
+        while !self.parts.is_empty()
+            && publishing.has_capacity(cx)
+            && let Some((part, bytes)) = self.parts.pop_front()
         {
-            self.publishing.append_state_part(&part, &bytes, &mut self.cx);
+            publishing.append_state_part(&part, &bytes, cx);
             work += 1;
         }
         work
     }
 
     /// Only a leader writes outputs. So if its service doesn't work, and that of another voter is further, that one should lead.
-    fn transfer_to_service(&mut self, own: &ServiceReport) {
+    pub fn find_better_leader(
+        &mut self,
+        own: &ServiceReport,
+        may_transfer: bool,
+        view: &View<'_>,
+    ) -> Option<NodeId> {
         let is_further = |report: &ServiceReport| report.offset > own.offset;
-        let best =
-            self.working_successors().filter(|(_, report)| is_further(report)).map(|(node, _)| node).min();
-        if own.condition.is_working() {
-            self.services.transfers.0 = None;
+        let best = self
+            .working_successors(view)
+            .filter(|(_, report)| is_further(report))
+            .map(|(node, _)| node)
+            .min();
+        if own.condition.is_working() || !view.cx.raft.is_leader() {
+            self.transfers.0 = None;
         } else if let Some(target) = best
-            && !self.transfer.is_requested()
-            && !self.cx.control.is_draining()
-            && self.services.transfers.is_due(self.cx.now_ns)
+            && may_transfer
+            && !view.cx.control.is_draining()
+            && self.transfers.is_due(view.cx.now_ns)
         {
             tracing::warn!(
                 "asking node {target} to lead, because its service works, and that of this node doesn't"
             );
-            self.services.counters.transfers.increment();
-            self.transfer.request(target, None, self.cx.now_ns);
+            self.counters.transfers.increment();
+            return Some(target);
         }
+        None
     }
 
     /// The other voters that have a working service, and nearly the whole log.
-    pub(in super::super) fn working_successors(&self) -> impl Iterator<Item = (NodeId, &ServiceReport)> {
-        let (raft, last) = (&self.cx.raft, self.cx.log.last().index);
-        self.service_reports().filter(move |(node, report)| {
+    pub fn working_successors<'a>(
+        &'a self,
+        view: &View<'a>,
+    ) -> impl Iterator<Item = (NodeId, &'a ServiceReport)> {
+        let (raft, last) = (&view.cx.raft, view.cx.log.last().index);
+        self.reports(view).filter(move |(node, report)| {
             let is_close =
                 raft.progress(*node).is_some_and(|peer| last.since(peer.stable()) <= SUCCESSOR_LAG_MAX);
             let is_other_voter = *node != raft.id() && raft.membership().is_voter(*node);

@@ -2,10 +2,12 @@
 
 use super::queries::WaitingQueries;
 use super::save::Save;
-use super::{Batcher, has_later_state};
+use super::{Services, View, has_later_state};
 use crate::agent::batcher::context::Context;
+use crate::agent::batcher::peers::Peers;
+use crate::agent::batcher::publishing::Publishing;
 use crate::agent::commands::{ReplyTo, SenderCommand};
-use crate::agent::service::{BatcherServiceRings, Orders, Phase, ServiceEvent};
+use crate::agent::service::{BatcherServiceRings, Phase, ServiceAssignment, ServiceEvent};
 use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset, Sequence};
@@ -13,6 +15,7 @@ use crate::base::service::ServiceCondition;
 use crate::entry::{Entry, SERVICES_SINCE, StatePart};
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
 use crate::protocol::peer::{Report, ServiceReport};
+use crate::stream::Producers;
 
 /// A service that takes longer to apply a committed entry, or for a query, is behind.
 const LAG_NS_MAX: u64 = 3 * NS_PER_S;
@@ -25,7 +28,7 @@ pub(super) struct LocalService {
     /// Bytes of all entries that it was sent.
     sent_bytes: u64,
     /// As sent last.
-    orders: Option<Orders>,
+    assignment: Option<ServiceAssignment>,
     /// Why it has stopped.
     defect: Option<String>,
     /// That, or why it can't begin.
@@ -74,7 +77,7 @@ impl LocalService {
             name,
             rings,
             sent_bytes: 0,
-            orders: None,
+            assignment: None,
             defect: None,
             problem: None,
             ready_at,
@@ -91,7 +94,7 @@ impl LocalService {
     }
 
     const fn takes_entries(&self) -> bool {
-        self.orders.is_some() && self.defect.is_none()
+        self.assignment.is_some() && self.defect.is_none()
     }
 
     pub(super) fn note_applied(
@@ -155,18 +158,17 @@ impl LocalService {
     }
 }
 
-impl<C: Clock> Batcher<C> {
-    pub(super) fn take_from_service(&mut self) -> usize {
-        let Self { services, publishing, cx, .. } = self;
-        let Some(local) = &mut services.local else { return 0 };
+impl Services {
+    pub fn take_from_service(&mut self, publishing: &mut Publishing<impl Clock>, cx: &mut Context) -> usize {
+        let Some(local) = &mut self.local else { return 0 };
         let mut work = 0;
         while work < cx.settings.limits.requests_limit
             && publishing.has_capacity(cx)
             && let Some((term, outputs)) = local.rings.outputs.pop()
         {
             work += 1;
-            if let Some(orders) = local.orders.filter(|_| term == cx.raft.term()) {
-                publishing.add_service_outputs(orders.id, &outputs, cx);
+            if let Some(assignment) = local.assignment.filter(|_| term == cx.raft.term()) {
+                publishing.add_service_outputs(assignment.id, &outputs, cx);
             }
         }
         while cx.reply_backlog.is_empty()
@@ -182,54 +184,59 @@ impl<C: Clock> Batcher<C> {
                     let clocks = [cx.now_ns, publishing.clock().unix_ns()];
                     started.part.save = clocks.into_iter().fold(cx.settings.seed, fold64);
                     (local.save, local.save_at) =
-                        (Some(Save::new(started, services.limits.part_bytes, cx.now_ns)), None);
+                        (Some(Save::new(started, self.limits.part_bytes, cx.now_ns)), None);
                 }
                 // Its state may be wrong, and its outputs may never be written.
                 ServiceEvent::Stopped(text) => (local.defect, local.save) = (Some(text), None),
             }
-            services.next_update_ns = 0;
+            self.next_update_ns = 0;
         }
         work
     }
 
     /// Sends the next parts of this node's save to the leader.
-    pub(super) fn send_parts(&mut self) -> usize {
-        let Some(local) = &mut self.services.local else { return 0 };
+    pub fn send_parts(&mut self, producers: &Producers, peers: &mut Peers, cx: &Context) -> usize {
+        let Some(local) = &mut self.local else { return 0 };
         let Some(save) = &mut local.save else { return 0 };
-        let leader = self.cx.raft.leader().map(|leader| (leader, self.cx.raft.term()));
-        let Some(due) = save.take_due(self.publishing.producers().service(), leader, self.cx.now_ns) else {
+        let leader = cx.raft.leader().map(|leader| (leader, cx.raft.term()));
+        let Some(due) = save.take_due(producers.service(), leader, cx.now_ns) else {
             local.save_problem = local.save.take().and_then(|save| save.problem);
             return 1;
         };
-        self.services.counters.parts_sent_again.add(due.repeated);
+        self.counters.parts_sent_again.add(due.repeated);
         let work = due.parts.len();
         for (part, bytes) in due.parts {
-            match leader.and_then(|(leader, _)| self.peers.slot_of(leader)) {
+            match leader.and_then(|(leader, _)| peers.slot_of(leader)) {
                 Some(slot) => {
                     let command = SenderCommand::Report(Report::StatePart { part: Box::new(part), bytes });
-                    self.peers.send_if_supported(slot, FEATURE_CLUSTER_VERSION_4, command, &self.cx);
+                    peers.send_if_supported(slot, FEATURE_CLUSTER_VERSION_4, command, cx);
                 }
-                None => self.services.receive_part(part, bytes),
+                None => self.receive_part(part, bytes),
             }
         }
         work
     }
 
+    pub fn end_overdue_queries(&mut self, cx: &mut Context) {
+        if let Some(local) = &mut self.local {
+            local.queries.end_overdue(local.rings.progress.get().2, cx);
+        }
+    }
+
     /// Finds out the condition of this node's service. Returns what the others must know of it.
-    pub(super) fn update_local_service(&mut self) -> ServiceReport {
-        let Some(mut local) = self.services.local.take() else { return ServiceReport::default() };
+    pub fn update_local_service(&mut self, view: &View<'_>) -> ServiceReport {
+        let Some(mut local) = self.local.take() else { return ServiceReport::default() };
         let (phase, next_index, offset) = local.rings.progress.get();
-        let (mut condition, problem) = self.find_condition(&local, phase);
+        let (mut condition, problem) = find_condition(&local, phase, view);
         if let Some(text) = problem.as_ref().filter(|_| problem != local.problem && local.defect.is_none()) {
             tracing::warn!("{text}");
         }
         local.problem = problem;
-        self.update_readiness(&mut local, condition, next_index);
-        let committed = self.cx.log.applied().index;
+        update_readiness(&mut local, condition, next_index, view);
+        let committed = view.cx.log.applied().index;
         let reached = if condition == ServiceCondition::Running { next_index } else { committed.next() };
-        local.queries.end_overdue(offset, &mut self.cx);
-        let is_behind = local.lag.is_behind(reached, committed, self.cx.now_ns)
-            || local.queries.is_held_up(LAG_NS_MAX, self.cx.now_ns);
+        let is_behind = local.lag.is_behind(reached, committed, view.cx.now_ns)
+            || local.queries.is_held_up(LAG_NS_MAX, view.cx.now_ns);
         if condition == ServiceCondition::Running && (is_behind || next_index <= local.ready_at) {
             condition = ServiceCondition::Behind;
         }
@@ -238,18 +245,18 @@ impl<C: Clock> Batcher<C> {
             name: local.name.clone(),
             condition,
             offset,
-            index: if lacks_state { self.retention.log_start().index } else { next_index },
-            saver: local.save.is_some().then_some(self.cx.settings.node_id),
+            index: if lacks_state { view.retention.log_start().index } else { next_index },
+            saver: local.save.is_some().then_some(view.cx.settings.node_id),
             request: local.save.as_ref().map_or(0, |_| local.last_request),
         };
-        self.update_counters(&mut local, &report);
-        self.services.local = Some(local);
+        self.update_counters(&mut local, &report, view);
+        self.local = Some(local);
         report
     }
 
-    fn update_counters(&self, local: &mut LocalService, report: &ServiceReport) {
-        let (counters, now_ns) = (&self.services.counters, self.cx.now_ns);
-        let stored = self.publishing.producers().service();
+    fn update_counters(&self, local: &mut LocalService, report: &ServiceReport, view: &View<'_>) {
+        let (counters, now_ns) = (&self.counters, view.cx.now_ns);
+        let stored = view.producers.service();
         counters.condition.set(report.condition as u64);
         counters.offset.set(report.offset.0);
         counters.is_starting.set((!local.is_ready).into());
@@ -260,89 +267,87 @@ impl<C: Clock> Batcher<C> {
         counters.outputs_waiting_ms.set(waiting_ns / NS_PER_MS);
     }
 
-    fn find_condition(&self, local: &LocalService, phase: Phase) -> (ServiceCondition, Option<String>) {
-        let (producers, node, name) = (self.publishing.producers(), self.cx.settings.node_id, &local.name);
-        if local.defect.is_some() {
-            return (ServiceCondition::Stopped, local.defect.clone());
-        }
-        let refusal = match (producers.service(), producers.find(name)) {
-            (Some(stored), _) if stored.name != name => format!(
-                "node {node} runs the service '{name}', but the cluster has '{}'; use one name on all nodes",
-                stored.name
-            ),
-            (None, Some(known)) if !known.is_service => {
-                let kind = if known.consumer.is_some() { "consumer" } else { "producer" };
-                format!(
-                    "the service can't begin, because a {kind} has the name '{name}'; choose another name, or use `tercet {kind} \
-                     delete`"
-                )
-            }
-            (None, _) => {
-                let obstacle = self.members.obstacle_to("services", SERVICES_SINCE, &self.peers, &self.cx);
-                let obstacle = obstacle.filter(|_| self.confirmed_commit().is_some());
-                return (ServiceCondition::Waiting, obstacle.map(|(_, text)| text));
-            }
-            (Some(_), _) => {
-                let condition = match phase {
-                    Phase::Idle if self.lacks_service_state() => ServiceCondition::LacksState,
-                    Phase::Idle | Phase::Loading => ServiceCondition::Loading,
-                    Phase::Running => ServiceCondition::Running,
-                    Phase::Paused => ServiceCondition::Paused,
-                };
-                return (condition, None);
-            }
-        };
-        (ServiceCondition::Refused, Some(refusal))
-    }
-
-    /// The last committed entry, if the current leader has confirmed it.
-    pub(super) fn confirmed_commit(&self) -> Option<LogIndex> {
-        let applied = self.cx.log.applied().index;
-        let is_current = self.cx.raft.term_at(applied) == Some(self.cx.raft.term());
-        self.known_commit().filter(|_| is_current).map(|commit| commit.max(applied))
-    }
-
-    fn update_readiness(&self, local: &mut LocalService, condition: ServiceCondition, next_index: LogIndex) {
-        if !local.is_confirmed {
-            let confirmed = self.confirmed_commit();
-            local.ready_at = confirmed.map_or(local.ready_at, |commit| commit.max(local.ready_at));
-            (local.is_confirmed, local.is_ready) = (confirmed.is_some(), false);
-        }
-        // A new cluster has only its first entry, and no leader until all nodes run.
-        let is_early = self.cx.now_ns < self.cx.started_ns + LEADER_WAIT_NS && local.ready_at != LogIndex(1);
-        let expects_commit = !local.is_confirmed && (is_early || self.cx.raft.leader().is_some());
-        local.is_ready |= match condition {
-            _ if local.problem.is_some() => true,
-            _ if expects_commit => false,
-            ServiceCondition::Waiting => !local.is_confirmed,
-            // Its outputs can't be written without a leader.
-            ServiceCondition::Paused if !local.is_confirmed => true,
-            ServiceCondition::Running | ServiceCondition::Paused => next_index > local.ready_at,
-            _ => false,
-        };
-    }
-
     /// Sends the service what has changed.
-    pub(super) fn send_orders(&mut self) {
-        let Some(local) = &mut self.services.local else { return };
-        let (producers, raft) = (self.publishing.producers(), &self.cx.raft);
-        let orders = producers.service().filter(|stored| stored.name == local.name).map(|stored| {
-            let last = local.orders.filter(|last| last.id == stored.id);
+    pub fn send_assignment(&mut self, view: &View<'_>) {
+        let Some(local) = &mut self.local else { return };
+        let (producers, raft) = (view.producers, &view.cx.raft);
+        let assignment = producers.service().filter(|stored| stored.name == local.name).map(|stored| {
+            let last = local.assignment.filter(|last| last.id == stored.id);
             let newest = producers.find_service().filter(|newest| newest.id == stored.id && raft.is_leader());
             let announced = last.and_then(|last| last.leading).filter(|(term, _)| *term == raft.term());
             let same_state = last.filter(|last| last.saved == stored.saved);
-            Orders {
+            ServiceAssignment {
                 id: stored.id,
                 saved: stored.saved,
                 next_offset: stored.next_offset,
                 valid_at: same_state.map_or(producers.applied_index(), |last| last.valid_at),
-                log_start: self.retention.log_start().index,
+                log_start: view.retention.log_start().index,
                 leading: newest.map(|newest| announced.unwrap_or((raft.term(), newest.next_sequence))),
                 save: local.save_at.map(|index| (local.last_request, index)),
             }
         });
-        if orders != local.orders && local.rings.orders.push(orders).is_ok() {
-            local.orders = orders;
+        if assignment != local.assignment && local.rings.assignments.push(assignment).is_ok() {
+            local.assignment = assignment;
         }
     }
+}
+
+fn find_condition(local: &LocalService, phase: Phase, view: &View<'_>) -> (ServiceCondition, Option<String>) {
+    let (producers, node, name) = (view.producers, view.cx.settings.node_id, &local.name);
+    if local.defect.is_some() {
+        return (ServiceCondition::Stopped, local.defect.clone());
+    }
+    let refusal = match (producers.service(), producers.find(name)) {
+        (Some(stored), _) if stored.name != name => format!(
+            "node {node} runs the service '{name}', but the cluster has '{}'; use one name on all nodes",
+            stored.name
+        ),
+        (None, Some(known)) if !known.is_service => {
+            let kind = if known.consumer.is_some() { "consumer" } else { "producer" };
+            format!(
+                "the service can't begin, because a {kind} has the name '{name}'; choose another name, or use `tercet {kind} \
+                     delete`"
+            )
+        }
+        (None, _) => {
+            let obstacle = view.members.obstacle_to("services", SERVICES_SINCE, view.peers, view.cx);
+            let obstacle = obstacle.filter(|_| view.confirmed_commit().is_some());
+            return (ServiceCondition::Waiting, obstacle.map(|(_, text)| text));
+        }
+        (Some(_), _) => {
+            let condition = match phase {
+                Phase::Idle if view.lacks_state() => ServiceCondition::LacksState,
+                Phase::Idle | Phase::Loading => ServiceCondition::Loading,
+                Phase::Running => ServiceCondition::Running,
+                Phase::Paused => ServiceCondition::Paused,
+            };
+            return (condition, None);
+        }
+    };
+    (ServiceCondition::Refused, Some(refusal))
+}
+
+fn update_readiness(
+    local: &mut LocalService,
+    condition: ServiceCondition,
+    next_index: LogIndex,
+    view: &View<'_>,
+) {
+    if !local.is_confirmed {
+        let confirmed = view.confirmed_commit();
+        local.ready_at = confirmed.map_or(local.ready_at, |commit| commit.max(local.ready_at));
+        (local.is_confirmed, local.is_ready) = (confirmed.is_some(), false);
+    }
+    // A new cluster has only its first entry, and no leader until all nodes run.
+    let is_early = view.cx.now_ns < view.cx.started_ns + LEADER_WAIT_NS && local.ready_at != LogIndex(1);
+    let expects_commit = !local.is_confirmed && (is_early || view.cx.raft.leader().is_some());
+    local.is_ready |= match condition {
+        _ if local.problem.is_some() => true,
+        _ if expects_commit => false,
+        ServiceCondition::Waiting => !local.is_confirmed,
+        // Its outputs can't be written without a leader.
+        ServiceCondition::Paused if !local.is_confirmed => true,
+        ServiceCondition::Running | ServiceCondition::Paused => next_index > local.ready_at,
+        _ => false,
+    };
 }

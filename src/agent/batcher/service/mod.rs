@@ -16,12 +16,15 @@ use std::collections::VecDeque;
 
 use self::leading::{SaveSchedule, TransferSchedule};
 use self::local::LocalService;
-use super::Batcher;
+use super::context::Context;
+use super::members::Members;
+use super::peers::Peers;
+use super::retention::Retention;
 use crate::agent::access::LimitedClient;
 use crate::agent::commands::{ReplyTo, SenderCommand};
 use crate::agent::counter_set::counter_set;
 use crate::agent::service::{BatcherServiceRings, ServiceLimits};
-use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
+use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, LogIndex, NodeId, Offset};
 use crate::base::service::ServiceCondition;
 use crate::entry::{Entry, EntryKind, StatePart};
@@ -29,7 +32,7 @@ use crate::metrics::{Counters, names, split_text};
 use crate::protocol::client::{QueryOutcome, ServerMessage};
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
 use crate::protocol::peer::{Report, ServiceReport};
-use crate::stream::StoredService;
+use crate::stream::{Producers, StoredService};
 
 /// The condition is checked at most so often, and at least every five of these.
 const UPDATE_EVERY_NS: u64 = 10 * NS_PER_MS;
@@ -57,6 +60,40 @@ counter_set!(ServiceCounters {
     parts_sent_again = "service_parts_sent_again",
     transfers = "service_transfers",
 });
+
+/// The other parts of the batcher, which the service can read but not change.
+pub struct View<'a> {
+    pub cx: &'a Context,
+    pub producers: &'a Producers,
+    pub members: &'a Members,
+    pub peers: &'a Peers,
+    pub retention: &'a Retention,
+    /// The last entry that this node knows to be committed, if it has a leader.
+    pub known_commit: Option<LogIndex>,
+}
+
+impl View<'_> {
+    fn lacks_state(&self) -> bool {
+        service_start(self.producers, self.retention) < self.retention.log_start().index
+    }
+
+    /// The last committed entry, if the current leader has confirmed it.
+    fn confirmed_commit(&self) -> Option<LogIndex> {
+        let applied = self.cx.log.applied().index;
+        let is_current = self.cx.raft.term_at(applied) == Some(self.cx.raft.term());
+        self.known_commit.filter(|_| is_current).map(|commit| commit.max(applied))
+    }
+}
+
+/// The log must keep this entry and all later ones for the service.
+pub fn service_start(producers: &Producers, retention: &Retention) -> LogIndex {
+    match (producers.service(), producers.find_service()) {
+        (stored, Some(newest)) if stored.is_none_or(|stored| stored.id != newest.id) => {
+            retention.log_start().index
+        }
+        (stored, _) => stored.map_or(LogIndex(COUNTER_MAX), |stored| stored.saved.next_index),
+    }
+}
 
 pub struct Services {
     limits: ServiceLimits,
@@ -132,117 +169,84 @@ impl Services {
         let problem = problem.into_iter().flat_map(|text| split_text(names::SERVICE_PROBLEM, text));
         split_text(names::SERVICE_NAME, &local.name).into_iter().chain(problem).collect()
     }
-}
 
-/// Whether this service has stopped before the saved state. If it could not load a state, it has stopped at that one.
-fn has_later_state(report: &ServiceReport, stored: &StoredService<'_>) -> bool {
-    report.condition == ServiceCondition::Stopped
-        && stored.next_offset > report.offset.next()
-        && stored.saved.next_index > report.index
-}
-
-impl<C: Clock> Batcher<C> {
-    /// Gives this node a service.
-    #[must_use]
-    pub fn with_service(mut self, service: Option<(String, BatcherServiceRings)>) -> Self {
-        if let Some((name, rings)) = service {
-            let at_start = self.publishing.position(&self.cx.log).index;
-            self.services.local = Some(LocalService::new(name, rings, at_start));
-            self.services.counters.is_starting.set(1);
-            // It needs each commit at once, like a subscriber.
-            let _ = self.cx.rings.subscribers.try_enter(usize::MAX);
-        }
-        self
+    /// Gives this node a service. `at_start` is the last entry that is known to be committed.
+    pub fn set_local(&mut self, name: String, rings: BatcherServiceRings, at_start: LogIndex) {
+        self.local = Some(LocalService::new(name, rings, at_start));
+        self.counters.is_starting.set(1);
     }
 
     /// The condition of this node's service, and its problem.
-    pub fn service_report(&self) -> (&ServiceReport, Option<&str>) {
-        (&self.services.report, self.services.local.as_ref().and_then(|local| local.problem.as_deref()))
+    pub fn report(&self) -> (&ServiceReport, Option<&str>) {
+        (&self.report, self.local.as_ref().and_then(|local| local.problem.as_deref()))
     }
 
-    /// All work for the service in one turn.
-    pub(super) fn run_service(&mut self) -> usize {
-        let work = self.take_from_service() + self.send_parts() + self.append_parts();
-        if self.cx.now_ns < self.services.next_update_ns {
-            return work;
+    /// Whether it is time to check the condition again.
+    pub const fn begin_update(&mut self, now_ns: u64) -> bool {
+        let is_due = now_ns >= self.next_update_ns;
+        if is_due {
+            self.next_update_ns = now_ns + UPDATE_EVERY_NS;
         }
-        self.services.next_update_ns = self.cx.now_ns + UPDATE_EVERY_NS;
-        let mut report = self.update_local_service();
-        self.lead_service(&mut report);
-        self.send_report(report);
-        self.send_orders();
-        let stored = self.publishing.producers().service();
-        let counters = &self.services.counters;
+        is_due
+    }
+
+    /// Returns the first event that no node's service has applied.
+    pub fn finish_update(&mut self, view: &View<'_>) -> Offset {
+        self.send_assignment(view);
+        let (stored, counters) = (view.producers.service(), &self.counters);
         counters.saved_at.set(stored.map_or(0, |stored| stored.saved.next_index.0));
         let stored = stored.filter(|stored| stored.saved.first_part > LogIndex::ZERO);
         counters.saved_offset.set(stored.map_or(0, |stored| stored.next_offset.prev().0));
         counters.saved_bytes.set(stored.map_or(0, |stored| stored.saved.bytes));
-        let applied = self.service_reports().map(|(_, report)| report.offset).max();
-        self.cx.service_position = applied.unwrap_or_default().next();
-        work
+        self.reports(view).map(|(_, report)| report.offset).max().unwrap_or_default().next()
     }
 
-    fn send_report(&mut self, report: ServiceReport) {
-        let Services { report: last, next_report_ns, .. } = &mut self.services;
+    pub fn send_report(&mut self, report: ServiceReport, peers: &mut Peers, cx: &Context) {
+        let Self { report: last, next_report_ns, .. } = self;
         let is_news =
             (last.condition, last.saver, last.request) != (report.condition, report.saver, report.request);
-        if is_news || (self.cx.now_ns >= *next_report_ns && report != ServiceReport::default()) {
-            *next_report_ns = self.cx.now_ns + REPORT_EVERY_NS;
-            for slot in 0..self.peers.len() {
+        if is_news || (cx.now_ns >= *next_report_ns && report != ServiceReport::default()) {
+            *next_report_ns = cx.now_ns + REPORT_EVERY_NS;
+            for slot in 0..peers.len() {
                 let command = SenderCommand::Report(Report::Service(Box::new(report.clone())));
-                self.peers.send_if_supported(slot, FEATURE_CLUSTER_VERSION_4, command, &self.cx);
+                peers.send_if_supported(slot, FEATURE_CLUSTER_VERSION_4, command, cx);
             }
         }
         *last = report;
     }
 
     /// This node and the connected members, as far as they run a service.
-    fn service_reports(&self) -> impl Iterator<Item = (NodeId, &ServiceReport)> {
-        let peers = self.peers.iter().filter(|peer| self.members.is_linked(peer)).filter_map(|peer| {
+    fn reports<'a>(&'a self, view: &View<'a>) -> impl Iterator<Item = (NodeId, &'a ServiceReport)> {
+        let View { cx, peers, members, .. } = *view;
+        let peers = peers.iter().filter(|peer| members.is_linked(peer)).filter_map(|peer| {
             let (report, received_ns) = peer.service.as_ref()?;
-            (self.cx.now_ns < received_ns + REPORT_AGE_NS_MAX).then_some((peer.id(), &**report))
+            (cx.now_ns < received_ns + REPORT_AGE_NS_MAX).then_some((peer.id(), &**report))
         });
-        let all = std::iter::once((self.cx.settings.node_id, &self.services.report)).chain(peers);
+        let all = std::iter::once((cx.settings.node_id, &self.report)).chain(peers);
         all.filter(|(_, report)| report.condition != ServiceCondition::None)
     }
 
-    /// The log must keep this entry and all later ones for the service.
-    pub(super) fn service_start(&self) -> LogIndex {
-        let producers = self.publishing.producers();
-        match (producers.service(), producers.find_service()) {
-            (stored, Some(newest)) if stored.is_none_or(|stored| stored.id != newest.id) => {
-                self.retention.log_start().index
-            }
-            (stored, _) => stored.map_or(LogIndex(COUNTER_MAX), |stored| stored.saved.next_index),
-        }
-    }
-
-    /// Whether this node's log begins too late for the service.
-    pub fn lacks_service_state(&self) -> bool {
-        self.service_start() < self.retention.log_start().index
-    }
-
     /// The first entry that the slowest working service needs.
-    pub(super) fn slowest_service(&self) -> Option<LogIndex> {
+    pub fn first_needed(&self, view: &View<'_>) -> Option<LogIndex> {
         use ServiceCondition::{Behind, Loading, Paused, Running};
-        let reports = self.service_reports().map(|(_, report)| report);
+        let reports = self.reports(view).map(|(_, report)| report);
         let working =
             reports.filter(|report| matches!(report.condition, Loading | Running | Paused | Behind));
         working.map(|report| report.index).filter(|index| *index > LogIndex::ZERO).min()
     }
 
     /// Why the consumer with this name can't be deleted: its service would begin again.
-    pub(super) fn obstacle_to_deletion(&self, name: &str) -> Option<String> {
-        self.publishing.producers().find_service().filter(|service| service.name == name)?;
+    pub fn obstacle_to_deletion(&self, name: &str, view: &View<'_>) -> Option<String> {
+        view.producers.find_service().filter(|service| service.name == name)?;
         let runs =
             |report: &ServiceReport| report.name == name && report.condition != ServiceCondition::LacksState;
-        if let Some((node, _)) = self.service_reports().find(|(_, report)| runs(report)) {
+        if let Some((node, _)) = self.reports(view).find(|(_, report)| runs(report)) {
             return Some(format!(
                 "it is a service, and node {node} runs it; first restart all nodes without it"
             ));
         }
-        let raft = &self.cx.raft;
-        let is_linked = |node| self.peers.find(node).is_some_and(|peer| self.members.is_linked(peer));
+        let raft = &view.cx.raft;
+        let is_linked = |node| view.peers.find(node).is_some_and(|peer| view.members.is_linked(peer));
         let answers = |node| node == raft.id() || (is_linked(node) && raft.was_heard_lately(node));
         let node = raft.membership().members().find(|node| !answers(*node))?;
         Some(format!(
@@ -250,10 +254,16 @@ impl<C: Clock> Batcher<C> {
         ))
     }
 
-    pub(super) fn query_service(&mut self, reply_to: ReplyTo, name: &str, offset: Offset, request: &[u8]) {
-        let node = self.cx.settings.node_id;
-        let is_misnamed = self.publishing.producers().service().is_some_and(|stored| stored.name != name);
-        let text = match &mut self.services.local {
+    pub fn query(
+        &mut self,
+        reply_to: ReplyTo,
+        (name, offset, request): (&str, Offset, &[u8]),
+        producers: &Producers,
+        cx: &mut Context,
+    ) {
+        let node = cx.settings.node_id;
+        let is_misnamed = producers.service().is_some_and(|stored| stored.name != name);
+        let text = match &mut self.local {
             _ if is_misnamed => {
                 format!("the cluster's service is not '{name}'; `tercet status` shows its name")
             }
@@ -261,7 +271,7 @@ impl<C: Clock> Batcher<C> {
             Some(local) if local.name != name => {
                 format!("node {node} runs another service than '{name}'; `tercet status` shows its name")
             }
-            Some(local) => match local.query(reply_to, offset, request, &mut self.cx) {
+            Some(local) => match local.query(reply_to, offset, request, cx) {
                 Ok(()) => return,
                 Err(text) => text,
             },
@@ -269,6 +279,13 @@ impl<C: Clock> Batcher<C> {
         let (request_id, text) = (reply_to.request_id, &text[..]);
         let outcome =
             if is_misnamed { QueryOutcome::Failed { text } } else { QueryOutcome::Unavailable { text } };
-        self.cx.answer(reply_to.connection, &ServerMessage::QueryReply { request_id, outcome });
+        cx.answer(reply_to.connection, &ServerMessage::QueryReply { request_id, outcome });
     }
+}
+
+/// Whether this service has stopped before the saved state. If it could not load a state, it has stopped at that one.
+fn has_later_state(report: &ServiceReport, stored: &StoredService<'_>) -> bool {
+    report.condition == ServiceCondition::Stopped
+        && stored.next_offset > report.offset.next()
+        && stored.saved.next_index > report.index
 }

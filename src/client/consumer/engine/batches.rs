@@ -28,7 +28,7 @@ impl Engine {
     /// Whether this program may still begin the events that it holds.
     pub fn has_running_partitions(&self) -> bool {
         let own = self.partitions.all_in(State::Open) & self.worker().lease().assigned();
-        self.partitions.running() & !own == 0 && self.storage.is_allowed()
+        self.partitions.running() & !own == 0 && self.leader.is_allowed()
     }
 
     /// Like [`is_start_stored`](Self::is_start_stored), for the first event of each partition in the batch.
@@ -47,24 +47,24 @@ impl Engine {
         let is_takeover = self.begin_takeover();
         places.first().into_iter().for_each(|(_, first)| self.note_event(*first));
         let outputs =
-            |&(partition, offset)| self.storage.outputs_of(partition, offset, 0).with_takeover(is_takeover);
+            |&(partition, offset)| self.leader.outputs_of(partition, offset, 0).with_takeover(is_takeover);
         places.iter().map(outputs).collect()
     }
 
     /// Each event is done, unless another program has taken over its partition.
     pub fn finish_batch(&mut self, events: impl Iterator<Item = (usize, Outputs)>) -> Result<(), Error> {
-        if let Err(error) = self.storage.check().and_then(|()| self.follow()) {
+        if let Err(error) = self.leader.check().and_then(|()| self.follow()) {
             self.repeat_batch(&[]);
             return Err(error);
         }
         let (open, mut requested) = (self.partitions.all_in(State::Open), 0);
         for (partition, mut outputs) in events.filter(|(partition, _)| open & 1 << partition != 0) {
-            outputs.renumber(self.storage.requests().advances()[partition].next_sequence());
+            outputs.renumber(self.leader.requests().advances()[partition].next_sequence());
             requested |= u64::from(self.add_finished(partition, outputs.before().0, outputs)) << partition;
         }
         self.note_success();
         self.end_events();
-        if requested == 0 { Ok(()) } else { self.storage.send_soon(requested) }
+        if requested == 0 { Ok(()) } else { self.leader.send_soon(requested) }
     }
 
     /// The events of the batch come again. Those at `failed` come one by one.

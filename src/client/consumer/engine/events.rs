@@ -23,7 +23,7 @@ impl Engine {
     /// The readers have no event for the program. If their node is behind, it isn't free: another worker may have the events.
     pub fn note_no_event(&mut self) {
         if self.partitions.have_read(self.worker().last_offset()) {
-            let now_ns = self.storage.now_ns();
+            let now_ns = self.leader.now_ns();
             self.worker_mut().note_free(now_ns);
         }
     }
@@ -49,7 +49,7 @@ impl Engine {
     pub(super) fn store_start(&mut self, partition: usize, offset: Offset) -> bool {
         let attempts = self.attempts(partition);
         let is_early = self.counted_events > 0
-            && self.partitions.is_counted(partition, offset, self.storage.last_turn_ns());
+            && self.partitions.is_counted(partition, offset, self.leader.last_turn_ns());
         if !is_early
             || attempts.are_endless()
             || self.partitions.requested(partition) == (offset, attempts.next())
@@ -65,12 +65,12 @@ impl Engine {
             return Ok(true);
         }
         self.is_draining = true;
-        self.storage.turn(Duration::ZERO).map(|()| false)
+        self.leader.turn(Duration::ZERO).map(|()| false)
     }
 
     /// Whether the partitions of the program's events were opened over a minute ago.
     pub fn is_past_start(&self) -> bool {
-        let is_early = |partition| self.partitions.is_counted(partition, Offset::ZERO, self.storage.now_ns());
+        let is_early = |partition| self.partitions.is_counted(partition, Offset::ZERO, self.leader.now_ns());
         !partitions_in(self.partitions.running()).any(is_early)
     }
 
@@ -83,7 +83,7 @@ impl Engine {
     }
 
     pub(super) fn note_event(&mut self, offset: Offset) {
-        let now_ns = self.storage.last_turn_ns();
+        let now_ns = self.leader.last_turn_ns();
         self.event_ns = now_ns;
         self.worker_mut().note_event(offset, now_ns);
     }
@@ -103,7 +103,7 @@ impl Engine {
         self.start_event(partition, offset);
         // Counted at the start, so that a panic counts even if the program catches it.
         self.partitions.set_attempts(partition, attempts.next());
-        self.storage.outputs_of(partition, offset, attempts.count()).with_takeover(is_takeover)
+        self.leader.outputs_of(partition, offset, attempts.count()).with_takeover(is_takeover)
     }
 
     /// The program has no event any more.
@@ -131,7 +131,7 @@ impl Engine {
     /// The event is done. Its outputs are written with the new position.
     pub fn finish_event(&mut self, partition: usize, offset: Offset, outputs: Outputs) -> Result<(), Error> {
         if self.add_finished(partition, offset, outputs) {
-            self.storage.send_soon(1 << partition)
+            self.leader.send_soon(1 << partition)
         } else {
             Ok(())
         }
@@ -154,13 +154,13 @@ impl Engine {
 
     /// The next event comes again after a pause. `before`: its attempts, without the one that has failed.
     pub fn pause_partition(&mut self, partition: usize, before: u32, pause: Duration) {
-        let retry_ns = self.storage.now_ns() + ns(pause);
+        let retry_ns = self.leader.now_ns() + ns(pause);
         self.partitions.set_failure(partition, Some(Failure { before, retry_ns }));
     }
 
     pub fn store_attempts(&mut self, partition: usize) -> Result<(), Error> {
         self.store_each(1 << partition);
-        self.storage.send_soon(1 << partition)
+        self.leader.send_soon(1 << partition)
     }
 
     /// The current attempt doesn't count; it is given as its partition and the attempts before it. If there is none, the last
@@ -181,6 +181,6 @@ impl Engine {
         }
         self.follow()?;
         self.store_all(0);
-        self.storage.turn(Duration::ZERO)
+        self.leader.turn(Duration::ZERO)
     }
 }

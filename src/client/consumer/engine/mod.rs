@@ -7,9 +7,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::attempts::Attempts;
+use super::leader_queue::{Deadline, LeaderQueue};
 use super::outputs::Outputs;
 use super::partitions::{Partitions, State};
-use super::storage::{Deadline, Storage};
 use super::worker::Worker;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
@@ -37,7 +37,7 @@ const COUNTED_PER_PARTITION: usize = 100;
 const DELETE_LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) struct Engine {
-    storage: Storage,
+    leader: LeaderQueue,
     partitions: Partitions,
     /// Where partitions without a position begin. `None`: all had one.
     start: Option<Offset>,
@@ -69,10 +69,10 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    pub fn new(storage: Storage, start: Option<Offset>) -> Self {
+    pub fn new(leader: LeaderQueue, start: Option<Offset>) -> Self {
         Self {
-            partitions: Partitions::new(storage.requests().advances().len()),
-            storage,
+            partitions: Partitions::new(leader.requests().advances().len()),
+            leader,
             start,
             policy: Attempts::new(0),
             counted_events: 0,
@@ -92,7 +92,7 @@ impl Engine {
     }
 
     fn check_invariants(&self) {
-        let (partitions, requests) = (&self.partitions, self.storage.requests());
+        let (partitions, requests) = (&self.partitions, self.leader.requests());
         partitions.check_invariants();
         requests.check_invariants();
         let unused = partitions.all_in(State::Open) & !partitions.running();
@@ -105,12 +105,12 @@ impl Engine {
         assert_eq!(partitions.all_in(State::Opening), requests.opening());
     }
 
-    pub const fn storage(&self) -> &Storage {
-        &self.storage
+    pub const fn leader(&self) -> &LeaderQueue {
+        &self.leader
     }
 
-    pub const fn storage_mut(&mut self) -> &mut Storage {
-        &mut self.storage
+    pub const fn leader_mut(&mut self) -> &mut LeaderQueue {
+        &mut self.leader
     }
 
     pub const fn partitions(&self) -> &Partitions {
@@ -122,11 +122,11 @@ impl Engine {
     }
 
     pub const fn worker(&self) -> &Worker {
-        self.storage.requests().worker()
+        self.leader.requests().worker()
     }
 
     const fn worker_mut(&mut self) -> &mut Worker {
-        self.storage.requests_mut().worker_mut()
+        self.leader.requests_mut().worker_mut()
     }
 
     pub const fn is_armed(&self) -> bool {
@@ -148,13 +148,13 @@ impl Engine {
 
     /// The program has its consumer.
     pub const fn finish_opening(&mut self) {
-        self.storage.tolerate_refusals();
+        self.leader.tolerate_refusals();
         self.worker_mut().end_creation();
     }
 
     /// Receives answers and stores positions, if that is due. Doesn't wait.
     pub fn update(&mut self) -> Result<(), Error> {
-        self.storage.turn_if_due()?;
+        self.leader.turn_if_due()?;
         self.follow()?;
         self.store_if_due()
     }
@@ -163,8 +163,8 @@ impl Engine {
     pub fn follow(&mut self) -> Result<(), Error> {
         while self.has_news() {
             self.take_answers()?;
-            self.storage.requests_mut().cancel_unwanted_opens();
-            let (assigned, requests) = (self.worker().lease().assigned(), self.storage.requests());
+            self.leader.requests_mut().cancel_unwanted_opens();
+            let (assigned, requests) = (self.worker().lease().assigned(), self.leader.requests());
             self.partitions.change(!requests.opening(), State::Opening, State::Closed);
             self.partitions.change(!requests.storing(), State::Leaving, State::Closed);
             let unassigned = self.partitions.all_in(State::Open) & !assigned & !self.partitions.running();
@@ -172,10 +172,10 @@ impl Engine {
             self.partitions.change(unassigned, State::Open, State::Leaving);
             let new = assigned & !self.partitions.held();
             self.partitions.change(new, State::Closed, State::Opening);
-            self.storage.open(new);
+            self.leader.open(new);
             let held = self.partitions.held();
             self.worker_mut().set_held(held);
-            self.storage.turn(Duration::ZERO)?;
+            self.leader.turn(Duration::ZERO)?;
         }
         if cfg!(debug_assertions) {
             self.check_invariants();
@@ -186,7 +186,7 @@ impl Engine {
 
     /// Whether [`follow`](Self::follow) has something to do.
     pub fn has_news(&self) -> bool {
-        let (partitions, requests, worker) = (&self.partitions, self.storage.requests(), self.worker());
+        let (partitions, requests, worker) = (&self.partitions, self.leader.requests(), self.worker());
         let (assigned, held) = (worker.lease().assigned(), partitions.held());
         let is_answered = requests.has_lost()
             || partitions.all_in(State::Opening) != requests.opening()
@@ -202,9 +202,9 @@ impl Engine {
 
     fn take_answers(&mut self) -> Result<(), Error> {
         if let Some(text) = self.worker().refusal().filter(|_| self.worker().is_shared()).map(str::to_owned) {
-            return Err(self.storage.end(Error::NeedsUpgrade { text }));
+            return Err(self.leader.end(Error::NeedsUpgrade { text }));
         }
-        let lost = self.storage.requests_mut().take_lost();
+        let lost = self.leader.requests_mut().take_lost();
         if lost & self.partitions.all_in(State::Open) != 0 {
             warn(format_args!(
                 "another program has continued consumer '{}' while this one was frozen or cut off; both may have handled its last \
@@ -217,7 +217,7 @@ impl Engine {
         if std::mem::replace(&mut self.changes, changes) != changes {
             self.confirm_positions();
         }
-        let opened = self.storage.requests_mut().take_opened();
+        let opened = self.leader.requests_mut().take_opened();
         if self.start.is_none() && opened.iter().any(|(_, opened)| opened.position == Offset::ZERO) {
             return Err(self.end_deleted(opened));
         }
@@ -227,15 +227,15 @@ impl Engine {
 
     /// The consumer was deleted while this program waited for it. Opening has created its names again, so they are deleted once more.
     fn end_deleted(&mut self, mut opened: Vec<(usize, ConsumerOpened)>) -> Error {
-        self.storage.finish();
-        opened.append(&mut self.storage.requests_mut().take_opened());
+        self.leader.finish();
+        opened.append(&mut self.leader.requests_mut().take_opened());
         let created = opened.iter().filter(|(_, opened)| opened.position == Offset::ZERO);
-        let mut names = created.map(|(partition, _)| self.storage.requests().name_of(*partition));
-        let cluster = self.storage.cluster().clone().with_timeout(DELETE_LIMIT);
+        let mut names = created.map(|(partition, _)| self.leader.requests().name_of(*partition));
+        let cluster = self.leader.cluster().clone().with_timeout(DELETE_LIMIT);
         // If this fails, names without a position remain. They hold up nothing.
         let _ = Admin::new(&cluster)
             .and_then(|mut admin| names.try_for_each(|name| admin.delete_consumer(&name)));
-        self.storage.end(Error::UnknownConsumer { name: self.worker().name().to_owned(), is_deleted: true })
+        self.leader.end(Error::UnknownConsumer { name: self.worker().name().to_owned(), is_deleted: true })
     }
 
     fn on_opened(&mut self, partition: usize, opened: &ConsumerOpened) {
@@ -251,7 +251,7 @@ impl Engine {
             (REPEATED_EVENTS_MAX, Offset(u64::MAX))
         };
         self.counted_events = (self.counted_events + counted).min(REPEATED_EVENTS_MAX);
-        self.partitions.open(partition, opened, position, (self.storage.now_ns() + COUNTED_NS, last));
+        self.partitions.open(partition, opened, position, (self.leader.now_ns() + COUNTED_NS, last));
         if opened.attempts > 0 {
             (self.crashed, self.events_since_crash) = (self.crashed | 1 << partition, 0);
         } else {
@@ -259,7 +259,7 @@ impl Engine {
         }
         // The program may read its own outputs at the next event.
         (self.has_opened, self.is_draining) = (true, true);
-        (self.has_warned, self.stored_ns) = (false, self.storage.now_ns());
+        (self.has_warned, self.stored_ns) = (false, self.leader.now_ns());
         self.worker_mut().note_opened(position);
         self.standby.upgrade().iter().for_each(|standby| standby.note_takeover());
         // Otherwise a restart could begin elsewhere.
@@ -298,12 +298,12 @@ impl Engine {
 
     /// Whether the next event must wait for answers.
     pub fn needs_answers(&self) -> bool {
-        !self.storage.has_stored(self.unstored_max())
+        !self.leader.has_stored(self.unstored_max())
     }
 
     /// Waits for those answers. False: the time is over, or a waker has ended the wait.
     pub fn wait_for_needed_answers(&mut self, deadline: Deadline) -> Result<bool, Error> {
-        if !self.storage.wait_unless_woken(self.unstored_max(), deadline)? {
+        if !self.leader.wait_unless_woken(self.unstored_max(), deadline)? {
             return Ok(false);
         }
         self.is_draining = false;
@@ -317,10 +317,10 @@ impl Engine {
 
     /// The time until positions must be stored, if they have changed.
     pub fn until_due(&self) -> Duration {
-        if self.partitions.moved() & !self.storage.requests().storing() == 0 {
+        if self.partitions.moved() & !self.leader.requests().storing() == 0 {
             return Duration::MAX;
         }
-        Duration::from_nanos(self.due_ns().saturating_sub(self.storage.now_ns()))
+        Duration::from_nanos(self.due_ns().saturating_sub(self.leader.now_ns()))
     }
 
     const fn due_ns(&self) -> u64 {
@@ -331,8 +331,8 @@ impl Engine {
     fn store_if_due(&mut self) -> Result<(), Error> {
         let due = match () {
             () if self.partitions.returned() >= STORE_EVENTS => self.partitions.moved(),
-            () if self.storage.now_ns() >= self.due_ns() => {
-                self.partitions.moved() & !self.storage.requests().storing()
+            () if self.leader.now_ns() >= self.due_ns() => {
+                self.partitions.moved() & !self.leader.requests().storing()
             }
             () => 0,
         };
@@ -340,8 +340,8 @@ impl Engine {
             return Ok(());
         }
         self.store_each(due);
-        self.stored_ns = self.storage.now_ns();
-        self.storage.send_soon(due)
+        self.stored_ns = self.leader.now_ns();
+        self.leader.send_soon(due)
     }
 
     fn store_each(&mut self, set: u64) {
@@ -358,9 +358,9 @@ impl Engine {
     fn request(&mut self, partition: usize, attempts: u32, outputs: Option<Outputs>) {
         let done = self.partitions.note_request(partition, attempts);
         if !self.worker().is_shared() {
-            self.stored_ns = self.storage.last_turn_ns();
+            self.stored_ns = self.leader.last_turn_ns();
         }
-        self.storage.add(partition, self.partitions.requested(partition), done, outputs);
+        self.leader.add(partition, self.partitions.requested(partition), done, outputs);
     }
 
     /// Requests all positions, because the program may end now. `extra` attempts are added to the event that it has.
@@ -370,7 +370,7 @@ impl Engine {
             let attempts = match self.partitions.failure(partition) {
                 _ if self.partitions.running() & 1 << partition != 0 => attempts.saturating_add(extra),
                 // A waker has ended the pause after the failure, so the end of the program may have caused that.
-                Some(failure) if self.storage.was_woken() => failure.before,
+                Some(failure) if self.leader.was_woken() => failure.before,
                 _ => attempts,
             };
             self.store(partition, attempts);
@@ -379,17 +379,17 @@ impl Engine {
 
     /// The same, and waits a little. If this fails, events are repeated.
     pub fn store_last(&mut self, extra: u32) {
-        if self.storage.check().is_ok() && self.follow().is_ok() {
+        if self.leader.check().is_ok() && self.follow().is_ok() {
             self.store_all(extra);
-            self.storage.finish();
+            self.leader.finish();
         }
     }
 
     /// Leaves the partitions to other programs, as if this one had ended.
     pub fn release(&mut self) {
         self.store_last(0);
-        self.storage.leave();
-        self.partitions = Partitions::new(self.storage.requests().advances().len());
+        self.leader.leave();
+        self.partitions = Partitions::new(self.leader.requests().advances().len());
         (self.changes, self.is_released) = (self.worker().changes(), true);
     }
 

@@ -20,7 +20,7 @@ const BYTES_MAX: usize = 8 << 20;
 /// A busy caller sends and receives at least this often.
 const TURN_INTERVAL_NS: u64 = NS_PER_MS;
 
-/// Until when a call may wait, in the time of [`Storage::now_ns`].
+/// Until when a call may wait, in the time of [`LeaderQueue::now_ns`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Deadline(u64);
 
@@ -28,14 +28,14 @@ impl Deadline {
     pub(super) const PAST: Self = Self(0);
 }
 
-pub(super) struct Storage {
+pub(super) struct LeaderQueue {
     queue: Queue<ConsumerRequests>,
     was_woken: bool,
     /// When the lease was last valid, in the time of `Links::active_ns`.
     allowed_ns: u64,
 }
 
-impl Storage {
+impl LeaderQueue {
     /// `expected` has the id of the readers' cluster. Requests for the status need `cluster`, because they get another id.
     pub(super) fn new(cluster: &Cluster, expected: &Cluster, worker: Worker) -> Result<Self, Error> {
         let links = Admin::with_purpose(expected, Purpose::Publisher)?.into_links();
