@@ -6,6 +6,7 @@ use super::cluster::Cluster;
 use super::error::Error;
 use super::links::{Flow, Handler, LinkRef, Links};
 use super::notice::Notice;
+use super::question::Question;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
 use crate::entry::CONSUMERS_SINCE;
@@ -87,8 +88,9 @@ impl Admin {
         judge: impl Fn(&ServerMessage<'_>) -> Option<Verdict<T>>,
     ) -> Result<T, Error> {
         let (links, timeout, started) = (&mut self.links, self.timeout, self.cluster.start_stopwatch());
-        let (cluster, mut notice) = (&self.cluster, Notice::new(&self.cluster, timeout));
         let mut round = Round {
+            cluster: &self.cluster,
+            notice: Notice::new(&self.cluster, timeout),
             request,
             judge,
             sent: None,
@@ -97,25 +99,14 @@ impl Admin {
             last_error: None,
             result: None,
         };
-        loop {
-            if let Some(result) = round.result {
-                return result;
-            }
-            let left = timeout.saturating_sub(started.elapsed());
-            if left.is_zero() {
-                break;
-            }
-            if round.sent.is_none() && round.last_error.is_none() {
-                notice.give_when_due(|waited| round.explain_no_answer(links, cluster, waited));
-            }
-            round.step(links);
-            links.run_once(&mut round, left.min(Duration::from_nanos(RETRY_NS)))?;
+        if let Some(result) = round.ask(links, || timeout.saturating_sub(started.elapsed()))? {
+            return result;
         }
         let sent = round.sent.filter(|(link, _)| links.is_live(*link));
         Err(match (round.last_error.take(), sent) {
             (Some(error), _) => error,
             (None, Some((link, _))) => Error::NoAnswer { server: links.address_of(link), waited: timeout },
-            (None, None) => round.explain_no_answer(links, cluster, timeout),
+            (None, None) => explain_no_answer(links, &self.cluster, timeout),
         })
     }
 }
@@ -133,7 +124,9 @@ impl Cluster {
 }
 
 /// One request, until it is settled.
-struct Round<R, J, T> {
+struct Round<'c, R, J, T> {
+    cluster: &'c Cluster,
+    notice: Notice,
     request: R,
     judge: J,
     /// The connection and id of the request that waits for its answer.
@@ -144,7 +137,7 @@ struct Round<R, J, T> {
     result: Option<Result<T, Error>>,
 }
 
-impl<'m, R, J, T> Round<R, J, T>
+impl<'m, R, J, T> Round<'_, R, J, T>
 where
     R: Fn(u64, NodeId) -> ClientMessage<'m>,
     J: Fn(&ServerMessage<'_>) -> Option<Verdict<T>>,
@@ -195,16 +188,6 @@ where
         self.sent = Some((link, request_id));
     }
 
-    /// The error if no node has got the request.
-    fn explain_no_answer(&self, links: &Links, cluster: &Cluster, waited: Duration) -> Error {
-        let is_connected = links.ready().next().is_some();
-        let error = match is_connected {
-            true => links.explain_no_leader(waited),
-            false => links.explain_no_connection(waited),
-        };
-        cluster.explain(error, waited)
-    }
-
     fn retry_later(&mut self, links: &Links) {
         (self.sent, self.is_repeated) = (None, true);
         self.not_before_ns = links.now_ns().saturating_add(RETRY_NS);
@@ -245,7 +228,36 @@ where
     }
 }
 
-impl<'m, R, J, T> Handler for Round<R, J, T>
+/// The error if no node has got the request.
+fn explain_no_answer(links: &Links, cluster: &Cluster, waited: Duration) -> Error {
+    let error = match links.ready().next() {
+        Some(_) => links.explain_no_leader(waited),
+        None => links.explain_no_connection(waited),
+    };
+    cluster.explain(error, waited)
+}
+
+impl<'m, R, J, T> Question for Round<'_, R, J, T>
+where
+    R: Fn(u64, NodeId) -> ClientMessage<'m>,
+    J: Fn(&ServerMessage<'_>) -> Option<Verdict<T>>,
+{
+    type Answer = Result<T, Error>;
+    const PAUSE: Duration = Duration::from_nanos(RETRY_NS);
+
+    fn send(&mut self, links: &mut Links) {
+        if self.sent.is_none() && self.last_error.is_none() {
+            self.notice.give_when_due(|waited| explain_no_answer(links, self.cluster, waited));
+        }
+        self.step(links);
+    }
+
+    fn take_answer(&mut self, _: &Links) -> Option<Self::Answer> {
+        self.result.take()
+    }
+}
+
+impl<'m, R, J, T> Handler for Round<'_, R, J, T>
 where
     R: Fn(u64, NodeId) -> ClientMessage<'m>,
     J: Fn(&ServerMessage<'_>) -> Option<Verdict<T>>,

@@ -41,6 +41,7 @@ mod position;
 mod process;
 mod publisher;
 mod query;
+mod question;
 mod queue;
 mod service;
 mod standby;

@@ -8,6 +8,7 @@ use super::cluster::Cluster;
 use super::cluster::Server;
 use super::error::Error;
 use super::links::{Flow, Handler, LinkRef, Links};
+use super::question::Question;
 use crate::base::ids::{ClusterId, Offset};
 use crate::entry::Durability;
 use crate::protocol::client::{
@@ -175,6 +176,17 @@ fn most_common(clusters: impl Iterator<Item = (ClusterId, usize)> + Clone) -> Op
     clusters.clone().max_by_key(|(cluster, members)| (count(*cluster), *members)).map(|(cluster, _)| cluster)
 }
 
+/// It asks each server when that connects.
+impl Question for StatusRound {
+    type Answer = ();
+    const PAUSE: Duration = Duration::MAX;
+
+    fn take_answer(&mut self, links: &Links) -> Option<()> {
+        let mut answers = self.answers.iter().enumerate();
+        answers.all(|(slot, answer)| answer.is_some() || links.has_failed(slot)).then_some(())
+    }
+}
+
 impl Handler for StatusRound {
     fn on_connected(
         &mut self,
@@ -240,14 +252,7 @@ impl Cluster {
         let count = self.servers.len();
         let mut round = StatusRound { answers: vec![None; count], clusters: vec![None; count] };
         let started = self.start_stopwatch();
-        loop {
-            let is_settled = |slot: usize| round.answers[slot].is_some() || links.has_failed(slot);
-            let left = timeout.saturating_sub(started.elapsed());
-            if (0..count).all(is_settled) || left.is_zero() {
-                break;
-            }
-            links.run_once(&mut round, left)?;
-        }
+        round.ask(&mut links, || timeout.saturating_sub(started.elapsed()))?;
         let answer_of = |slot: usize| {
             let Some(server) = links.tried_address(slot) else {
                 let (servers, last) =

@@ -8,6 +8,7 @@ use super::cluster::Cluster;
 use super::consumer::check_name;
 use super::error::Error;
 use super::links::{Flow, Handler, LinkRef, Links};
+use super::question::Question;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, NodeId, Offset};
 use crate::base::limits::QUERY_BYTES_MAX;
@@ -103,13 +104,13 @@ impl ServiceClient {
             behind: None,
             result: None,
         };
-        let (offset, answer) = round.run(self.admin.links(), started, timeout)?;
+        let links = self.admin.links();
+        let result = round.ask(links, || timeout.saturating_sub(started.elapsed()))?;
+        let (offset, answer) = result.unwrap_or_else(|| Err(round.explain_timeout(links, timeout)))?;
         self.seen = offset;
         Ok(answer)
     }
-}
 
-impl ServiceClient {
     /// The last event that an answer has included.
     #[cfg(feature = "cli")]
     pub(crate) const fn last_offset(&self) -> u64 {
@@ -143,27 +144,15 @@ struct Round<'a> {
     result: Option<Result<(Offset, Vec<u8>), Error>>,
 }
 
-impl Round<'_> {
-    fn run(
-        &mut self,
-        links: &mut Links,
-        started: Instant,
-        timeout: Duration,
-    ) -> Result<(Offset, Vec<u8>), Error> {
-        loop {
-            self.step(links);
-            if let Some(result) = self.result.take() {
-                return result;
-            }
-            let left = timeout.saturating_sub(started.elapsed());
-            if left.is_zero() {
-                return Err(self.explain_timeout(links, timeout));
-            }
-            links.run_once(self, left.min(Duration::from_nanos(RETRY_NS)))?;
-        }
+impl Question for Round<'_> {
+    type Answer = Result<(Offset, Vec<u8>), Error>;
+    const PAUSE: Duration = Duration::from_nanos(RETRY_NS);
+
+    fn take_answer(&mut self, _: &Links) -> Option<Self::Answer> {
+        self.result.take()
     }
 
-    fn step(&mut self, links: &mut Links) {
+    fn send(&mut self, links: &mut Links) {
         let is_waiting = self.sent.is_some_and(|(link, _)| links.is_live(link));
         if is_waiting || links.now_ns() < self.not_before_ns || self.result.is_some() {
             return;
@@ -200,7 +189,9 @@ impl Round<'_> {
         links.set_silence_limit(link, Some(SILENCE_LIMIT_NS));
         (self.sent, self.has_arrived, self.sent_at) = (Some((link, request_id)), false, Instant::now());
     }
+}
 
+impl Round<'_> {
     fn take_outcome(&mut self, links: &Links, link: LinkRef, outcome: QueryOutcome<'_>) {
         match outcome {
             QueryOutcome::Answered { offset, answer } => self.result = Some(Ok((offset, answer.to_vec()))),
