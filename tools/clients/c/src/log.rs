@@ -3,16 +3,10 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ffi::{CString, c_char, c_int};
-use std::fmt::{self, Write as _};
 use std::io::Write as _;
 use std::mem::MaybeUninit;
 use std::ptr;
 use std::sync::{Mutex, Once, PoisonError};
-
-use tracing::field::{Field, Visit};
-use tracing::level_filters::LevelFilter;
-use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Metadata, Subscriber};
 
 /// If more lines wait, the program does not take them.
 const LINES_MAX: usize = 1000;
@@ -30,8 +24,7 @@ pub fn start() {
     static START: Once = Once::new();
     START.call_once(|| {
         occupy_standard_descriptors();
-        // Nobody else can have set one, because this library has its own copy of `tracing`.
-        let _ = tracing::subscriber::set_global_default(Log);
+        tercet_common::send_warnings_to(write);
         // SAFETY: the function has the right type, exists for as long as the program, and doesn't panic. If the system lacks the
         // memory for this, the last lines are lost.
         unsafe { atexit(show_rest) };
@@ -86,47 +79,6 @@ extern "C" fn show_rest() {
     // In a forked child, a thread of the parent can have the lock for ever.
     if let Ok(mut lines) = LINES.try_lock() {
         lines.take().unwrap_or_default().iter().for_each(|line| show(line));
-    }
-}
-
-/// Passes on warnings and errors.
-struct Log;
-
-impl Subscriber for Log {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        *metadata.level() <= Level::WARN
-    }
-
-    fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(LevelFilter::WARN)
-    }
-
-    fn event(&self, event: &Event<'_>) {
-        let mut line = Line::default();
-        event.record(&mut line);
-        write(line.0);
-    }
-
-    // The client has no spans.
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
-    }
-
-    fn record(&self, _: &Id, _: &Record<'_>) {}
-    fn record_follows_from(&self, _: &Id, _: &Id) {}
-    fn enter(&self, _: &Id) {}
-    fn exit(&self, _: &Id) {}
-}
-
-#[derive(Default)]
-struct Line(String);
-
-impl Visit for Line {
-    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        if field.name() == "message" {
-            // Writing to a string can't fail.
-            let _ = write!(self.0, "{value:?}");
-        }
     }
 }
 

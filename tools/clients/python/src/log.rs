@@ -4,7 +4,6 @@
 //! they put lines into a queue, and the program's next call passes them on.
 
 use std::collections::VecDeque;
-use std::fmt::{self, Write as _};
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, TryLockError};
@@ -12,10 +11,6 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::IntoPyDict;
-use tracing::field::{Field, Visit};
-use tracing::level_filters::LevelFilter;
-use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Metadata, Subscriber};
 
 /// If more lines wait, the program makes no calls.
 const LINES_MAX: usize = 1000;
@@ -39,8 +34,7 @@ fn lock() -> Option<MutexGuard<'static, Option<VecDeque<String>>>> {
 
 /// For the start of the module.
 pub fn start(py: Python<'_>) -> PyResult<()> {
-    // Nobody else can have set one, because this library has its own copy of `tracing`.
-    let _ = tracing::subscriber::set_global_default(Log);
+    tercet_common::send_warnings_to(write);
     if let Some(mut lines) = lock() {
         lines.get_or_insert_default();
     }
@@ -81,45 +75,4 @@ pub fn pass_on(py: Python<'_>, exception: Option<&Bound<'_, PyAny>>) -> PyResult
         logger.call_method("warning", ("%s", line), Some(&arguments))?;
     }
     Ok(())
-}
-
-/// Takes warnings and errors.
-struct Log;
-
-impl Subscriber for Log {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        *metadata.level() <= Level::WARN
-    }
-
-    fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(LevelFilter::WARN)
-    }
-
-    fn event(&self, event: &Event<'_>) {
-        let mut line = Line::default();
-        event.record(&mut line);
-        write(line.0);
-    }
-
-    // The client has no spans.
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
-    }
-
-    fn record(&self, _: &Id, _: &Record<'_>) {}
-    fn record_follows_from(&self, _: &Id, _: &Id) {}
-    fn enter(&self, _: &Id) {}
-    fn exit(&self, _: &Id) {}
-}
-
-#[derive(Default)]
-struct Line(String);
-
-impl Visit for Line {
-    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        if field.name() == "message" {
-            // Writing to a string can't fail.
-            let _ = write!(self.0, "{value:?}");
-        }
-    }
 }

@@ -1,0 +1,61 @@
+//! Queries of services, with connections that stay open.
+
+use std::mem;
+use std::sync::{Mutex, MutexGuard};
+
+use client::{Cluster, Error, ServiceClient};
+
+/// So many clients stay open between queries. Each has a connection to every node.
+const IDLE_MAX: usize = 16;
+
+/// The idle clients of one cluster, for any number of threads.
+///
+/// Each slot has its own lock, and nobody waits for it. After a fork, a lock of another thread stays locked in the child.
+#[derive(Default)]
+pub struct Services([Mutex<Option<Box<Named>>>; IDLE_MAX]);
+
+struct Named {
+    name: String,
+    client: ServiceClient,
+}
+
+impl Services {
+    /// Uses an idle client, or opens one. `cluster` must be the same in all calls.
+    pub fn query(
+        &self,
+        cluster: &Cluster,
+        name: &str,
+        request: &[u8],
+        offset: Option<u64>,
+    ) -> Result<Vec<u8>, Error> {
+        loop {
+            let idle = self.slots().find_map(|mut slot| slot.take_if(|idle| idle.name == name));
+            let mut named = match idle {
+                Some(idle) => idle,
+                None => Box::new(Named { name: name.to_owned(), client: cluster.service(name)? }),
+            };
+            match named.client.query(request, offset) {
+                // The child may have closed the parent's descriptors, and may use their numbers for other files.
+                Err(Error::Forked) => mem::forget(named),
+                result => {
+                    self.keep(named);
+                    return result;
+                }
+            }
+        }
+    }
+
+    /// Prefers an empty slot to one of another service. Without either, it closes the client.
+    fn keep(&self, named: Box<Named>) {
+        let is_other = |idle: &Named| idle.name != named.name;
+        let empty = self.slots().find(|slot| slot.is_none());
+        let slot = empty.or_else(|| self.slots().find(|slot| slot.as_deref().is_none_or(is_other)));
+        if let Some(mut slot) = slot {
+            *slot = Some(named);
+        }
+    }
+
+    fn slots(&self) -> impl Iterator<Item = MutexGuard<'_, Option<Box<Named>>>> {
+        self.0.iter().filter_map(|slot| slot.try_lock().ok())
+    }
+}
