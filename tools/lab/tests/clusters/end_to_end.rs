@@ -1,35 +1,19 @@
-//! Clusters in one process, with real disks, sockets and threads. The tests send frames directly, so that the client
+//! Clusters with real disks, sockets and threads. The tests send frames directly, so that the client
 //! library can't hide a defect by a retry.
 
-use std::time::{Duration, Instant};
-
 use tercet::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use tercet::config::Settings;
 use tercet::config::ThreadingMode;
-use tercet::protocol::client::{AckKind, NodeRole, PublishErrorCode, Purpose};
+use tercet::log::RealDisk;
+use tercet::node::RunningNode;
+use tercet::protocol::client::{AckKind, PublishErrorCode, Purpose};
 
-use crate::raw::{RawClient, start_cluster};
-
-const LIMIT: Duration = Duration::from_secs(20);
-
-/// Waits until all nodes know the same leader, and returns its position.
-fn leader_of(cluster: &crate::raw::RawCluster) -> usize {
-    let deadline = Instant::now() + LIMIT;
-    loop {
-        let statuses: Vec<_> = cluster.nodes.iter().map(|node| node.status()).collect();
-        let leader = statuses.iter().position(|status| status.role == NodeRole::Leader);
-        if let Some(position) = leader
-            && statuses.iter().all(|status| status.leader_id == Some(statuses[position].node_id))
-        {
-            return position;
-        }
-        assert!(Instant::now() < deadline, "no leader: {statuses:?}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
+use crate::cluster::TestNode;
+use crate::raw::{RawClient, assert_equal, start_cluster};
 
 fn events_round_trip(mode: ThreadingMode) {
-    let cluster = start_cluster(3, mode);
-    let leader = leader_of(&cluster);
+    let mut cluster = start_cluster(3, mode);
+    let leader = cluster.leader();
     let mut client = RawClient::connect(cluster.nodes[leader].client, Purpose::Publisher);
     let opened = client.open_producer("raw");
     assert_eq!(opened.next_sequence, Sequence(1));
@@ -56,8 +40,8 @@ fn events_round_trip(mode: ThreadingMode) {
             assert_eq!(body, format!("event {}", position + 1).as_bytes());
         }
     }
-    cluster.wait_equal(Offset(1000), LIMIT);
-    cluster.shut_down();
+    assert_equal(&cluster, 1000);
+    cluster.stop_and_verify();
 }
 
 #[test]
@@ -73,8 +57,8 @@ fn dedicated_mode_delivers_events() {
 #[test]
 fn one_and_five_nodes_work() {
     for nodes in [1, 5] {
-        let cluster = start_cluster(nodes, ThreadingMode::Shared);
-        let leader = leader_of(&cluster);
+        let mut cluster = start_cluster(nodes, ThreadingMode::Shared);
+        let leader = cluster.leader();
         let mut client = RawClient::connect(cluster.nodes[leader].client, Purpose::Publisher);
         let opened = client.open_producer("raw");
         let bodies: Vec<String> = (1..=200).map(|n| format!("event {n}")).collect();
@@ -83,8 +67,8 @@ fn one_and_five_nodes_work() {
         for node in &cluster.nodes {
             assert_eq!(crate::raw::read_all(node.client, 200).len(), 200);
         }
-        cluster.wait_equal(Offset(200), LIMIT);
-        cluster.shut_down();
+        assert_equal(&cluster, 200);
+        cluster.stop_and_verify();
     }
 }
 
@@ -92,7 +76,7 @@ fn one_and_five_nodes_work() {
 fn restarted_cluster_keeps_events_and_producers() {
     let mut cluster = start_cluster(3, ThreadingMode::Shared);
     for round in 0..3u64 {
-        let leader = leader_of(&cluster);
+        let leader = cluster.leader();
         let mut client = RawClient::connect(cluster.nodes[leader].client, Purpose::Publisher);
         let opened = client.open_producer("raw");
         assert_eq!(opened.next_sequence, Sequence(round * 100 + 1));
@@ -100,23 +84,23 @@ fn restarted_cluster_keeps_events_and_producers() {
         let bodies: Vec<String> = (1..=100).map(|n| format!("round {round} event {n}")).collect();
         client.publish(&opened, Sequence(round * 100 + 1), &bodies);
         client.acks(100);
-        cluster = cluster.restart();
+        cluster.stop_and_verify();
+        cluster.nodes.iter_mut().for_each(TestNode::start);
     }
-    leader_of(&cluster);
+    cluster.leader();
     for node in &cluster.nodes {
         assert_eq!(crate::raw::read_all(node.client, 300).len(), 300);
     }
-    cluster.wait_equal(Offset(300), LIMIT);
-    cluster.shut_down();
+    assert_equal(&cluster, 300);
+    cluster.stop_and_verify();
 }
 
 #[test]
 fn outdated_hard_state_is_refused() {
     let mut cluster = start_cluster(1, ThreadingMode::Shared);
-    leader_of(&cluster);
-    let node = cluster.nodes.remove(0);
-    assert_eq!(node.running.shut_down(), None);
-    let path = node.settings.data_dir.join("hard_state");
+    cluster.stop_and_verify();
+    let node = &mut cluster.nodes[0];
+    let path = node.data_dir.join("hard_state");
     let outdated = tercet::log::StoredHardState::default();
     let mut bytes = std::fs::read(&path).expect("reads");
     let half = bytes.len() / 2;
@@ -125,26 +109,20 @@ fn outdated_hard_state_is_refused() {
         bytes[slot..slot + encoded.len()].copy_from_slice(&encoded);
     }
     std::fs::write(&path, bytes).expect("writes");
-    let Err(error) = tercet::node::RunningNode::start(tercet::log::RealDisk, &node.settings, false, None)
-    else {
-        panic!("the node starts")
-    };
-    assert_eq!(error.exit_code(), 4, "{error}");
-    assert!(error.to_string().contains("hard_state"), "{error}");
+    node.launch();
+    assert_eq!(node.wait_end(), Some(4), "{}", node.stderr());
+    node.wait_log("hard_state");
 }
 
 #[test]
 fn dropped_node_can_be_restarted() {
     let mut cluster = start_cluster(1, ThreadingMode::Dedicated);
-    leader_of(&cluster);
-    for _ in 0..2 {
-        let crate::raw::RawNode { client, settings, running } = cluster.nodes.remove(0);
-        drop(running);
-        let (running, report) =
-            tercet::node::RunningNode::start(tercet::log::RealDisk, &settings, false, None)
-                .expect("ports and directory are free");
+    cluster.stop_and_verify();
+    let settings = Settings::from_file(&cluster.nodes[0].config).expect("valid settings");
+    for _ in 0..3 {
+        let (_running, report) =
+            RunningNode::start(RealDisk, &settings, false, None).expect("ports and directory are free");
         assert_eq!(report.cut, None, "a clean stop");
-        cluster.nodes.push(crate::raw::RawNode { client, settings, running });
-        leader_of(&cluster);
+        cluster.leader();
     }
 }

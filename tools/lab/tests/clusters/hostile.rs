@@ -7,20 +7,39 @@ use std::time::{Duration, Instant};
 
 use tercet::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, Offset, Sequence, StartId, Term};
 use tercet::base::prng::Prng;
+use tercet::config::Settings;
 use tercet::entry::Durability;
-use tercet::protocol::client::{
-    ClientHello, ClientHelloReply, ClientMessage, NodeRole, Purpose, ServerMessage,
-};
+use tercet::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Purpose, ServerMessage};
 use tercet::protocol::frame::{ProtocolOffer, RefuseCode, split_frame};
 use tercet::protocol::peer::{PeerFrame, PeerHello, PeerHelloReply, decode_peer_frame, encode_message};
 use tercet::raft::Message;
 
-use crate::cluster::{threading_mode, wait_for};
-use crate::raw::{RawClient, RawCluster, start_cluster};
+use crate::cluster::{TestCluster, threading_mode, wait_for};
+use crate::raw::{RawClient, assert_equal, start_cluster};
 
-fn counter(cluster: &RawCluster, node: usize, name: &str) -> u64 {
-    let counters = cluster.nodes[node].status().counters;
-    counters.iter().find(|(n, _)| n == name).unwrap_or_else(|| panic!("no counter {name}")).1
+fn counter(cluster: &TestCluster, node: usize, name: &str) -> u64 {
+    cluster.status()[node]["counters"][name].as_u64().unwrap_or_else(|| panic!("no counter {name}"))
+}
+
+fn first_settings(cluster: &TestCluster) -> Settings {
+    Settings::from_file(&cluster.nodes[0].config).expect("valid settings")
+}
+
+/// The hello of node 2 to node 1.
+fn peer_hello(cluster: &TestCluster) -> PeerHello {
+    let identity = tercet::log::Identity::read(&tercet::log::RealDisk, &cluster.nodes[1].data_dir);
+    PeerHello {
+        offer: ProtocolOffer::OURS,
+        cluster_id: first_settings(cluster).cluster_id(),
+        from: NodeId(2),
+        to: NodeId(1),
+        incarnation: identity.expect("an identity").incarnation,
+        start: StartId { count: 1, nonce: 1 },
+        group: GroupId(0),
+        durability: Durability::Disk,
+        cluster_version: 1,
+        configuration_index: LogIndex(1),
+    }
 }
 
 /// Sends bytes. Returns whether the node closes the connection within `limit`.
@@ -49,36 +68,20 @@ fn hello_bytes(purpose: Purpose) -> Vec<u8> {
     out
 }
 
-fn publish_works(cluster: &RawCluster, first: u64) {
-    wait_leader(cluster);
-    let leader =
-        cluster.nodes.iter().position(|node| node.status().role == NodeRole::Leader).expect("a leader");
-    let mut client = RawClient::connect(cluster.nodes[leader].client, Purpose::Publisher);
+fn publish_works(cluster: &TestCluster, first: u64) {
+    let mut client = RawClient::connect(cluster.nodes[cluster.leader()].client, Purpose::Publisher);
     let opened = client.open_producer("steady");
     assert_eq!(opened.next_sequence, Sequence(first));
     client.publish(&opened, Sequence(first), &["still here".to_owned()]);
     assert_eq!(client.acks(1)[0].first_offset, Offset(first));
 }
 
-fn wait_leader(cluster: &RawCluster) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !cluster.nodes.iter().any(|node| node.status().role == NodeRole::Leader) {
-        assert!(Instant::now() < deadline, "no leader");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    // Only then do the nodes accept clients.
-    for node in &cluster.nodes {
-        drop(RawClient::connect(node.client, Purpose::Subscriber));
-    }
-}
-
 #[test]
 fn invalid_bytes_close_only_their_connection() {
-    let cluster = start_cluster(3, threading_mode());
-    wait_leader(&cluster);
+    let mut cluster = start_cluster(3, threading_mode());
     publish_works(&cluster, 1);
     let client = cluster.nodes[0].client;
-    let peer = cluster.nodes[0].settings.own().peer.to_listen();
+    let peer = first_settings(&cluster).own().peer.to_listen();
     let mut prng = Prng::new(7);
     let mut cases: Vec<Vec<u8>> = vec![vec![0xff; 64], vec![0; 64], b"GET / HTTP/1.1\r\n\r\n".to_vec()];
     for _ in 0..20 {
@@ -99,15 +102,14 @@ fn invalid_bytes_close_only_their_connection() {
     }
     assert!(counter(&cluster, 0, "conductor_malformed") > before);
     publish_works(&cluster, 2);
-    cluster.wait_equal(Offset(2), Duration::from_secs(20));
-    cluster.shut_down();
+    assert_equal(&cluster, 2);
+    cluster.stop_and_verify();
 }
 
 #[test]
 fn incomplete_handshakes_time_out() {
-    let cluster = start_cluster(1, threading_mode());
-    wait_leader(&cluster);
-    let addresses = [cluster.nodes[0].client, cluster.nodes[0].settings.own().peer.to_listen()];
+    let mut cluster = start_cluster(1, threading_mode());
+    let addresses = [cluster.nodes[0].client, first_settings(&cluster).own().peer.to_listen()];
     for address in addresses {
         assert!(is_closed_after(address, b"", Duration::from_secs(10)), "silence on {address}");
         let hello = hello_bytes(Purpose::Control);
@@ -118,13 +120,12 @@ fn incomplete_handshakes_time_out() {
     }
     assert!(counter(&cluster, 0, "conductor_timed_out") >= 3);
     publish_works(&cluster, 1);
-    cluster.shut_down();
+    cluster.stop_and_verify();
 }
 
 #[test]
 fn invalid_frames_close_only_their_connection() {
-    let cluster = start_cluster(1, threading_mode());
-    wait_leader(&cluster);
+    let mut cluster = start_cluster(1, threading_mode());
     let client = cluster.nodes[0].client;
     let huge = u32::MAX.to_le_bytes();
     for purpose in [Purpose::Publisher, Purpose::Subscriber, Purpose::Control] {
@@ -146,7 +147,7 @@ fn invalid_frames_close_only_their_connection() {
     assert!(counter(&cluster, 0, "dispatcher_clients_refused") >= 4);
     assert!(counter(&cluster, 0, "delivery_subscribers_refused") >= 2);
     publish_works(&cluster, 1);
-    cluster.shut_down();
+    cluster.stop_and_verify();
 }
 
 fn answers(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
@@ -163,8 +164,7 @@ const OTHER_GROUP_REASON: &str = "this node has no such group";
 
 #[test]
 fn client_frames_need_a_known_group() {
-    let cluster = start_cluster(1, threading_mode());
-    wait_leader(&cluster);
+    let mut cluster = start_cluster(1, threading_mode());
     for purpose in [Purpose::Publisher, Purpose::Subscriber, Purpose::Control] {
         let mut bytes = hello_bytes(purpose);
         ClientMessage::Ping { request_id: 1 }.encode(OTHER_GROUP, &mut bytes);
@@ -172,12 +172,12 @@ fn client_frames_need_a_known_group() {
         let text = String::from_utf8_lossy(&answers);
         assert!(text.contains(OTHER_GROUP_REASON), "{purpose:?}: {text}");
     }
-    cluster.shut_down();
+    cluster.stop_and_verify();
 }
 
 #[test]
 fn client_hello_needs_a_known_group() {
-    let cluster = start_cluster(1, threading_mode());
+    let mut cluster = start_cluster(1, threading_mode());
     let (offer, purpose) = (ProtocolOffer::OURS, Purpose::Subscriber);
     let hello = ClientHello { offer, purpose, cluster_id: ClusterId(0), name: "x" };
     let mut bytes = Vec::new();
@@ -192,30 +192,18 @@ fn client_hello_needs_a_known_group() {
         }
         other => panic!("{other:?}"),
     }
-    cluster.shut_down();
+    cluster.stop_and_verify();
 }
 
 #[test]
 fn peer_frames_need_a_known_group() {
     let mut cluster = start_cluster(3, threading_mode());
     publish_works(&cluster, 1);
-    cluster.wait_equal(Offset(1), Duration::from_secs(20));
+    assert_equal(&cluster, 1);
     // Connect as node 2, which has stopped.
-    let incarnation = cluster_incarnation(&cluster, 1);
-    assert_eq!(cluster.nodes.remove(1).running.shut_down(), None);
-    let settings = &cluster.nodes[0].settings;
-    let hello = PeerHello {
-        offer: ProtocolOffer::OURS,
-        cluster_id: settings.cluster_id(),
-        from: NodeId(2),
-        to: NodeId(1),
-        incarnation,
-        start: StartId { count: 2, nonce: 1 },
-        group: GroupId(0),
-        durability: Durability::Disk,
-        cluster_version: 1,
-        configuration_index: LogIndex(1),
-    };
+    let hello = PeerHello { start: StartId { count: 2, nonce: 1 }, ..peer_hello(&cluster) };
+    assert_eq!(cluster.nodes.remove(1).stop(), Some(0));
+    let settings = first_settings(&cluster);
     let mut bytes = Vec::new();
     hello.encode(&mut bytes);
     let beat = Message::Heartbeat { term: Term(1), commit: LogIndex(0), round: 1 };
@@ -226,7 +214,7 @@ fn peer_frames_need_a_known_group() {
         Some(counter(&cluster, 0, "ack_receiver_frames_refused.2")).filter(|count| *count > 0)
     });
     assert_eq!(refused, 1);
-    cluster.shut_down();
+    cluster.stop_and_verify();
 }
 
 /// Sends a hello to the peer port. Returns the refuse code, or `None` if the node accepts it.
@@ -254,25 +242,12 @@ fn peer_reply(address: SocketAddr, hello: &PeerHello) -> Option<RefuseCode> {
 
 #[test]
 fn pitfall_47_and_48_foreign_peers_are_refused() {
-    let cluster = start_cluster(3, threading_mode());
-    wait_leader(&cluster);
-    let settings = &cluster.nodes[0].settings;
-    let address = settings.own().peer.to_listen();
-    let good = PeerHello {
-        offer: ProtocolOffer::OURS,
-        cluster_id: settings.cluster_id(),
-        from: NodeId(2),
-        to: NodeId(1),
-        incarnation: Incarnation(1),
-        start: StartId { count: 1, nonce: 1 },
-        group: GroupId(0),
-        durability: Durability::Disk,
-        cluster_version: 1,
-        configuration_index: LogIndex(1),
-    };
+    let mut cluster = start_cluster(3, threading_mode());
+    let address = first_settings(&cluster).own().peer.to_listen();
+    let good = PeerHello { incarnation: Incarnation(1), ..peer_hello(&cluster) };
     // After this, node 1 has pinned the incarnations of both peers.
     publish_works(&cluster, 1);
-    cluster.wait_equal(Offset(1), Duration::from_secs(20));
+    assert_equal(&cluster, 1);
     let cases = [
         (PeerHello { cluster_id: ClusterId(5), ..good }, RefuseCode::WrongCluster),
         (PeerHello { to: NodeId(3), ..good }, RefuseCode::WrongNode),
@@ -283,38 +258,21 @@ fn pitfall_47_and_48_foreign_peers_are_refused() {
         assert_eq!(peer_reply(address, &hello), Some(code), "{hello:?}");
     }
     publish_works(&cluster, 2);
-    cluster.shut_down();
+    cluster.stop_and_verify();
 }
 
 #[test]
 fn peer_with_other_durability_is_refused() {
-    let cluster = start_cluster(3, threading_mode());
-    let settings = &cluster.nodes[0].settings;
-    let hello = PeerHello {
-        offer: ProtocolOffer::OURS,
-        cluster_id: settings.cluster_id(),
-        from: NodeId(2),
-        to: NodeId(1),
-        incarnation: cluster_incarnation(&cluster, 1),
-        start: StartId { count: 1, nonce: 1 },
-        group: GroupId(0),
-        durability: Durability::Memory,
-        cluster_version: 1,
-        configuration_index: LogIndex(1),
-    };
+    let mut cluster = start_cluster(3, threading_mode());
+    let settings = first_settings(&cluster);
+    let hello = PeerHello { durability: Durability::Memory, ..peer_hello(&cluster) };
     assert_eq!(peer_reply(settings.own().peer.to_listen(), &hello), Some(RefuseCode::DurabilityMismatch));
-    cluster.shut_down();
-}
-
-fn cluster_incarnation(cluster: &RawCluster, node: usize) -> Incarnation {
-    let dir = &cluster.nodes[node].settings.data_dir;
-    tercet::log::Identity::read(&tercet::log::RealDisk, dir).expect("an identity").incarnation
+    cluster.stop_and_verify();
 }
 
 #[test]
 fn client_that_never_reads_is_throttled() {
-    let cluster = start_cluster(1, threading_mode());
-    wait_leader(&cluster);
+    let mut cluster = start_cluster(1, threading_mode());
     for purpose in [Purpose::Subscriber, Purpose::Control] {
         let mut stream = TcpStream::connect(cluster.nodes[0].client).expect("connects");
         stream.write_all(&hello_bytes(purpose)).expect("writes");
@@ -332,13 +290,12 @@ fn client_that_never_reads_is_throttled() {
         assert!(sent < limit, "{purpose:?}: the node read {sent} bytes of requests without sending replies");
     }
     publish_works(&cluster, 1);
-    cluster.shut_down();
+    cluster.stop_and_verify();
 }
 
 #[test]
 fn half_open_connections_block_no_client() {
-    let cluster = start_cluster(3, threading_mode());
-    wait_leader(&cluster);
+    let mut cluster = start_cluster(3, threading_mode());
     let mut held = Vec::new();
     for _ in 0..400 {
         for node in &cluster.nodes {
@@ -347,6 +304,6 @@ fn half_open_connections_block_no_client() {
     }
     publish_works(&cluster, 1);
     drop(held);
-    cluster.wait_equal(Offset(1), Duration::from_secs(20));
-    cluster.shut_down();
+    assert_equal(&cluster, 1);
+    cluster.stop_and_verify();
 }

@@ -1,118 +1,38 @@
-//! A cluster in the process of the test, and a simple client that sends frames over a blocking socket.
+//! A simple client that sends frames over a blocking socket.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use tempfile::TempDir;
-use tercet::base::clock::{NS_PER_MS, NS_PER_S};
-use tercet::base::ids::{ClusterId, Epoch, GroupId, NodeId, Offset, ProducerId, Sequence};
+use tercet::base::clock::NS_PER_MS;
+use tercet::base::ids::{ClusterId, Epoch, GroupId, Offset, ProducerId, Sequence};
 use tercet::base::limits::FRAME_BYTES_MAX;
-use tercet::config::{NodeAddresses, Settings, ThreadingMode};
+use tercet::config::ThreadingMode;
 use tercet::entry::{EventParts, encode_event};
-use tercet::node::RunningNode;
 use tercet::protocol::client::{
-    AckRun, ClientHello, ClientHelloReply, ClientMessage, NodeRole, ProducerOpened, Publish,
-    PublishErrorCode, Purpose, ServerMessage, Subscribe, SubscribeFrom,
+    AckRun, ClientHello, ClientHelloReply, ClientMessage, ProducerOpened, Publish, PublishErrorCode, Purpose,
+    ServerMessage, Subscribe, SubscribeFrom,
 };
 use tercet::protocol::frame::{ProtocolOffer, RefuseCode, split_frame_within};
 
+use crate::cluster::TestCluster;
+
 const GROUP: GroupId = GroupId(0);
 
-pub struct RawNode {
-    pub client: SocketAddr,
-    pub settings: Settings,
-    pub running: RunningNode,
+/// The raw client can't follow a new leader, so long timeouts prevent elections on a busy machine.
+pub fn start_cluster(nodes: u16, mode: ThreadingMode) -> TestCluster {
+    TestCluster::start_with(nodes, |settings| {
+        (settings.threads.mode, settings.election.heartbeat_interval_ns) = (mode, 100 * NS_PER_MS);
+    })
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RawStatus {
-    pub node_id: NodeId,
-    pub role: NodeRole,
-    pub leader_id: Option<NodeId>,
-    pub last_offset: Offset,
-    pub log_checksum_index: u64,
-    pub log_checksum: u64,
-    pub producers_checksum: u64,
-    pub counters: Vec<(String, u64)>,
-}
-
-impl RawNode {
-    pub fn status(&self) -> RawStatus {
-        RawClient::connect(self.client, Purpose::Control).status()
-    }
-}
-
-pub struct RawCluster {
-    pub nodes: Vec<RawNode>,
-    pub dir: TempDir,
-}
-
-/// Formats and starts a cluster. The raw client can't follow a new leader, so long timeouts prevent elections on a busy
-/// machine.
-pub fn start_cluster(nodes: u16, mode: ThreadingMode) -> RawCluster {
-    let dir = tempfile::tempdir().expect("a directory");
-    let free = tercet::cli::local::ports::free_addresses(2 * usize::from(nodes)).expect("free ports");
-    let addresses: Vec<NodeAddresses> = free
-        .chunks_exact(2)
-        .zip(1..)
-        .map(|(pair, id)| NodeAddresses { id: NodeId(id), client: pair[0].into(), peer: pair[1].into() })
-        .collect();
-    let nodes = addresses
-        .iter()
-        .map(|own| {
-            let data_dir: PathBuf = dir.path().join(format!("node-{}", own.id));
-            let mut settings = Settings::with_defaults("raw", own.id, data_dir, &addresses);
-            settings.threads.mode = mode;
-            settings.log.segment_bytes = 8 << 20;
-            settings.election.heartbeat_interval_ns = 400 * NS_PER_MS;
-            settings.election.disk_stall_limit_ns = 10 * NS_PER_S;
-            tercet::node::format(&settings).expect("formats");
-            start_node(settings)
-        })
-        .collect();
-    RawCluster { nodes, dir }
-}
-
-fn start_node(settings: Settings) -> RawNode {
-    let (running, _) = RunningNode::start(tercet::log::RealDisk, &settings, false, None).expect("starts");
-    RawNode { client: settings.own().client.to_listen(), settings, running }
-}
-
-impl RawCluster {
-    /// Waits until all nodes have committed the same log, which ends at `offset`.
-    pub fn wait_equal(&self, offset: Offset, limit: Duration) {
-        let deadline = Instant::now() + limit;
-        loop {
-            let all: Vec<RawStatus> = self.nodes.iter().map(RawNode::status).collect();
-            let first = (all[0].log_checksum_index, all[0].log_checksum, all[0].producers_checksum);
-            let same =
-                all.iter().all(|s| (s.log_checksum_index, s.log_checksum, s.producers_checksum) == first);
-            if same && all.iter().all(|status| status.last_offset == offset) {
-                return;
-            }
-            assert!(Instant::now() < deadline, "nodes differ: {all:?}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    }
-
-    pub fn restart(self) -> Self {
-        let settings: Vec<Settings> = self
-            .nodes
-            .into_iter()
-            .map(|node| {
-                assert_eq!(node.running.shut_down(), None);
-                node.settings
-            })
-            .collect();
-        Self { nodes: settings.into_iter().map(start_node).collect(), dir: self.dir }
-    }
-
-    pub fn shut_down(self) {
-        for node in self.nodes {
-            assert_eq!(node.running.shut_down(), None);
-        }
+/// Checks that all nodes commit the same log, which ends at `offset`.
+pub fn assert_equal(cluster: &TestCluster, offset: u64) {
+    let rows = cluster.wait_in_sync();
+    for row in &rows {
+        assert_eq!(row["last_offset"], offset);
+        assert_eq!(row["log_checksum"].as_str(), Some(rows[0]["log_checksum"].as_str().expect("a text")));
+        assert_eq!(row["producers_checksum"], rows[0]["producers_checksum"]);
     }
 }
 
@@ -229,23 +149,6 @@ impl RawClient {
             ServerMessage::PublishError(error) => Some(error.code),
             ServerMessage::LeaderUpdate(_) => None,
             other => panic!("no error: {other:?}"),
-        })
-    }
-
-    pub fn status(&mut self) -> RawStatus {
-        self.send(&ClientMessage::StatusQuery { request_id: 9 });
-        self.receive(|message| match message {
-            ServerMessage::Status(status) => Some(RawStatus {
-                node_id: status.node_id,
-                role: status.role,
-                leader_id: status.leader_id,
-                last_offset: status.last_offset,
-                log_checksum_index: status.log_checksum_index.0,
-                log_checksum: status.log_checksum,
-                producers_checksum: status.producers_checksum,
-                counters: status.counters.iter().map(|c| (c.name.to_owned(), c.value)).collect(),
-            }),
-            _ => None,
         })
     }
 }
