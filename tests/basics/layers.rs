@@ -1,5 +1,7 @@
-//! Modules of `src/` import only the modules that `docs/CODE_STRUCTURE.md` allows. The compiler can't check this within
-//! one crate.
+//! Modules of `src/` import only the modules that `docs/CODE_STRUCTURE.md` allows, and never in a circle. The compiler can't
+//! check this within one crate.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::files::{Source, rust_files};
 
@@ -67,6 +69,125 @@ fn violations(source: &Source) -> Vec<String> {
         }
     }
     found
+}
+
+/// All paths in a text that begin with `crate`, `super` or `self`. `a::{b, c}` becomes two.
+fn find_paths(text: &str) -> Vec<Vec<&str>> {
+    let is_name = |c: char| c.is_alphanumeric() || c == '_';
+    let (mut paths, mut open, mut path) = (Vec::new(), Vec::<Vec<&str>>::new(), Vec::new());
+    let mut rest = text;
+    while let Some(first) = rest.chars().next() {
+        let length = rest.find(|c| !is_name(c)).unwrap_or(rest.len());
+        let (word, after) = rest.split_at(length.max(first.len_utf8()));
+        rest = after.strip_prefix("::").unwrap_or(after);
+        match word {
+            "{" if !path.is_empty() => open.push(std::mem::take(&mut path)),
+            "}" => drop(open.pop()),
+            _ if length == 0 => path.clear(),
+            _ => {
+                if path.is_empty() {
+                    path = open.last().cloned().unwrap_or_default();
+                }
+                path.push(word);
+                if !after.starts_with("::") {
+                    paths.push(std::mem::take(&mut path));
+                }
+            }
+        }
+    }
+    paths.retain(|path| path.len() > 1 && ["crate", "super", "self"].contains(&path[0]));
+    paths
+}
+
+/// The other files that each file imports, as modules. Tests don't count, and neither do a module and its own children.
+fn find_imports(sources: &[Source]) -> BTreeMap<String, BTreeSet<String>> {
+    let sources = sources.iter().filter(|source| !source.path.contains("/tests"));
+    let modules: BTreeSet<String> = sources.clone().map(|source| module_of(&source.path)).collect();
+    let imports_of = |source: &Source| {
+        let module = module_of(&source.path);
+        let code = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let code: String =
+            code.split_inclusive('\n').filter(|line| !line.trim_start().starts_with("//")).collect();
+        let resolve = |path: Vec<&str>| {
+            let mut names: Vec<&str> = module.split("::").collect();
+            for name in path {
+                match name {
+                    "crate" => names.clear(),
+                    "super" => drop(names.pop()),
+                    "self" => {}
+                    name => names.push(name),
+                }
+            }
+            (1..=names.len()).rev().map(|end| names[..end].join("::")).find(|name| modules.contains(name))
+        };
+        let imports = find_paths(&code).into_iter().filter_map(resolve);
+        let imports =
+            imports.filter(|other| !is_within(other, &module) && !is_within(&module, other)).collect();
+        (module, imports)
+    };
+    sources.map(imports_of).collect()
+}
+
+/// For each file in a circle, the shortest one.
+fn find_circles(sources: &[Source]) -> Vec<String> {
+    let imports = find_imports(sources);
+    let find = |start: &String| {
+        let (mut ways, mut seen) = (VecDeque::from([vec![start.as_str()]]), BTreeSet::new());
+        while let Some(way) = ways.pop_front() {
+            for next in &imports[*way.last()?] {
+                if next == start {
+                    return Some(format!("{} -> {start}", way.join(" -> ")));
+                }
+                if seen.insert(next) {
+                    ways.push_back([&way[..], &[next.as_str()]].concat());
+                }
+            }
+        }
+        None
+    };
+    imports.keys().filter_map(find).collect()
+}
+
+/// Imports of a command by other code than its own, and than the file that runs all commands.
+fn find_command_imports(sources: &[Source]) -> Vec<String> {
+    let command_of =
+        |module: &str| Some(module.strip_prefix("cli::commands::")?.split("::").next()?.to_owned());
+    let mut found = Vec::new();
+    for (module, imports) in find_imports(sources) {
+        let is_foreign =
+            |other: &&String| is_within(other, "cli::commands") && command_of(other) != command_of(&module);
+        found.extend(imports.iter().filter(is_foreign).map(|other| format!("{module} -> {other}")));
+    }
+    found
+}
+
+#[test]
+fn files_import_each_other_in_no_circle() {
+    assert_eq!(find_circles(&rust_files(&["src"])), [""; 0]);
+}
+
+#[test]
+fn commands_are_not_imported() {
+    assert_eq!(find_command_imports(&rust_files(&["src"])), [""; 0]);
+}
+
+#[test]
+fn circles_and_imported_commands_are_found() {
+    let sources = [
+        ("src/a/mod.rs", "use self::x::X;"),
+        ("src/a/x.rs", "use super::{A, y::{Y, Z}};"),
+        ("src/a/y.rs", "fn f() { crate::a::x::g() }"),
+        ("src/cli/events.rs", "use super::commands::top::draw;\n// crate::cli::commands::web::Web"),
+        ("src/cli/commands/mod.rs", "use self::top::draw;"),
+        ("src/cli/commands/top.rs", ""),
+        ("src/cli/commands/web/mod.rs", "use super::top;"),
+        ("src/cli/commands/web/read.rs", "use super::query;\nuse crate::cli::events;"),
+        ("src/cli/commands/web/query.rs", ""),
+    ];
+    let sources = sources.map(|(path, text)| Source { path: path.to_owned(), text: text.to_owned() });
+    assert_eq!(find_circles(&sources), ["a::x -> a::y -> a::x", "a::y -> a::x -> a::y"]);
+    let imported = ["cli::commands::web -> cli::commands::top", "cli::events -> cli::commands::top"];
+    assert_eq!(find_command_imports(&sources), imported);
 }
 
 #[test]
