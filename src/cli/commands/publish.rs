@@ -173,19 +173,11 @@ pub fn run(options: &PublishOptions) -> Outcome {
         Fields { key: options.key.clone(), id: options.id.clone(), id_prefix: id_prefix(&cluster) };
     duplicates.keeps_first = options.keep_first;
     let bar = progress_bar();
-    let job = Job {
-        topic,
-        producer,
-        first_sequence,
-        pace: options.rate.map(Pace::new),
-        interrupt: &interrupt,
-        bar: &bar,
-    };
-    let mut engine = Engine::new(&mut publisher, input, duplicates, ack_log, job);
-    if options.input_format.is_none() && !options.raw {
-        engine = engine.with_format_note();
-    }
-    let (tally, outcome) = engine.run();
+    let job =
+        Job { topic, producer, first_sequence, pace: options.rate.map(Pace::new), interrupt: &interrupt };
+    let notes_format = options.input_format.is_none() && !options.raw;
+    let engine = Engine::new(&mut publisher, input, duplicates, job);
+    let (tally, outcome) = engine.with_reports(&bar, ack_log, notes_format).run();
     bar.finish_and_clear();
     publisher.abandon();
     if options.id.is_some() && producer.is_none() && outcome.is_ok() && tally.published >= IMPORT_LINES_MIN {

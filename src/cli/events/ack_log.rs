@@ -14,6 +14,7 @@ const FLUSH_AFTER: Duration = Duration::from_millis(1);
 const PENDING_BYTES_MAX: usize = 64 << 10;
 
 /// The acknowledgement log. Does nothing if no file is given.
+#[derive(Default)]
 pub struct AckLog {
     file: Option<(File, PathBuf)>,
     /// Complete lines only, so that readers of the file never see a part of a line.
@@ -31,7 +32,7 @@ impl AckLog {
             Ok::<_, Failure>((file, path.to_owned()))
         };
         let file = path.map(open).transpose()?;
-        Ok(Self { file, pending: Vec::new(), unwritten_since: None, failure: None })
+        Ok(Self { file, ..Self::default() })
     }
 
     /// Adds an acknowledgement. [`AckLog::flush_due`] returns write errors.

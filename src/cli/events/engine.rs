@@ -31,7 +31,6 @@ pub struct Job<'a> {
     /// The rate. `None`: as fast as the cluster acknowledges.
     pub pace: Option<Pace>,
     pub interrupt: &'a Interrupt,
-    pub bar: &'a ProgressBar,
 }
 
 pub struct Engine<'a> {
@@ -40,6 +39,7 @@ pub struct Engine<'a> {
     input: Input,
     duplicates: Duplicates,
     ack_log: AckLog,
+    bar: Option<&'a ProgressBar>,
     tally: Tally,
     started: Instant,
     /// Another publisher has taken over the producer's name.
@@ -82,20 +82,15 @@ enum Pause {
 
 impl<'a> Engine<'a> {
     /// Creates a run. `publisher` must be open and set to its first sequence.
-    pub fn new(
-        publisher: &'a mut Publisher,
-        input: Input,
-        duplicates: Duplicates,
-        ack_log: AckLog,
-        job: Job<'a>,
-    ) -> Self {
+    pub fn new(publisher: &'a mut Publisher, input: Input, duplicates: Duplicates, job: Job<'a>) -> Self {
         let (tally, started) = (Tally::default(), Instant::now());
         Self {
             job,
             publisher,
             input,
             duplicates,
-            ack_log,
+            ack_log: AckLog::default(),
+            bar: None,
             tally,
             started,
             is_fenced: false,
@@ -104,10 +99,14 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// Prints a note if the input has plain lines, but the first one looks like the output of `subscribe --json`.
-    pub const fn with_format_note(mut self) -> Self {
-        self.notes_format = !self.duplicates.is_json();
-        self
+    /// For the command `publish`. It also prints a note if the input has plain lines, but the first one looks like the output of
+    /// `subscribe --json`.
+    pub fn with_reports(self, bar: &'a ProgressBar, ack_log: AckLog, notes_format: bool) -> Self {
+        Self { notes_format: notes_format && !self.duplicates.is_json(), bar: Some(bar), ack_log, ..self }
+    }
+
+    fn print(&self, line: &str) {
+        self.bar.map_or_else(|| output::print_stderr(line), |bar| bar.suspend(|| output::print_stderr(line)));
     }
 
     /// Publishes all lines and waits for all acknowledgements. The tally is valid also after an error, which says how to continue.
@@ -173,7 +172,7 @@ impl<'a> Engine<'a> {
                 Pause::Full | Pause::Empty | Pause::Uncompared | Pause::End(_) => WAIT,
             };
             self.poll(wait)?;
-            self.job.bar.set_position(self.tally.acknowledged);
+            self.bar.inspect(|bar| bar.set_position(self.tally.acknowledged));
         }
     }
 
@@ -182,7 +181,7 @@ impl<'a> Engine<'a> {
         let compared = self.duplicates.compare(is_last);
         self.tally.id_conflicts = self.duplicates.conflicts;
         if let Some(warning) = compared.map_err(Stop::Different)? {
-            self.job.bar.suspend(|| output::print_stderr(&warning));
+            self.print(&warning);
             self.tally.warning = Some(warning);
         }
         Ok(())
@@ -302,7 +301,7 @@ impl<'a> Engine<'a> {
             if std::mem::take(&mut self.notes_format) && is_printed_event(line) {
                 let note = "tercet: the input looks like the output of `subscribe --json`, but each line is stored as text; to \
                             publish the events in it, use --input-format json";
-                self.job.bar.suspend(|| output::print_stderr(note));
+                self.print(note);
             }
             self.input.advance();
             self.tally.record_sent(now);

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use time::{Date, Month};
 use toml::value::Datetime;
 
 use crate::base::units::parse_duration_ns;
@@ -79,7 +80,7 @@ fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
         return Err((number > BEYOND_MAX).then(|| format!("for a time, use {}", unix_time_text(number))));
     }
     let (date_text, rest) = text.split_once(['T', 't', ' ']).unwrap_or((text, ""));
-    let Ok(Datetime { date: Some(date), time: None, .. }) = date_text.parse() else {
+    let Some(date) = parse_date(date_text) else {
         return Err(date_text
             .contains('-')
             .then(|| format!("'{date_text}' is no date; write it as 2026-12-17")));
@@ -96,9 +97,9 @@ fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
         return Err(Some(format!("'{time_text}' is no time of day; write it as 06:00:00")));
     };
     let zone_minutes = parse_zone(zone)?;
-    let days = days_since_1970(i64::from(date.year), i64::from(date.month), i64::from(date.day));
-    let minutes = (days * 24 + i64::from(time.hour)) * 60 + i64::from(time.minute) - zone_minutes;
-    let seconds = u64::try_from(minutes * 60 + i64::from(time.second));
+    let minutes = i64::from(time.hour) * 60 + i64::from(time.minute) - zone_minutes;
+    let seconds =
+        u64::try_from(date.midnight().as_utc().unix_timestamp() + minutes * 60 + i64::from(time.second));
     let seconds = seconds.map_err(|_| Some("use a time from 1970 on".to_owned()))?;
     Ok(UNIX_EPOCH + Duration::new(seconds, time.nanosecond))
 }
@@ -170,10 +171,9 @@ fn parse_zone(text: &str) -> Result<i64, Option<String>> {
     found.ok_or_else(|| Some(format!("'{text}' is no time zone; write it as Z or +01:00")))
 }
 
-/// In the Gregorian calendar. Years begin in March here, so that a leap day is the last day of its year.
-const fn days_since_1970(year: i64, month: i64, day: i64) -> i64 {
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 719_469
+fn parse_date(text: &str) -> Option<Date> {
+    let Ok(Datetime { date: Some(date), time: None, .. }) = text.parse() else { return None };
+    Date::from_calendar_date(date.year.into(), Month::try_from(date.month).ok()?, date.day).ok()
 }
 
 #[cfg(test)]

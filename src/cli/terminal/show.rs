@@ -1,5 +1,7 @@
 //! Numbers with units, for people.
 
+use time::UtcDateTime;
+
 /// A time with three significant digits, for example `1.92 ms`.
 pub fn time(ns: f64) -> String {
     let (value, unit) = match ns {
@@ -36,23 +38,8 @@ pub fn count(value: f64) -> String {
 
 /// The date and time in UTC, for example `2026-12-18 17:36 UTC`.
 pub fn date(unix_s: u64) -> String {
-    let (mut days, second) = (unix_s / 86_400, unix_s % 86_400);
-    let mut year = 1970;
-    let is_leap =
-        |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    while days >= 365 + u64::from(is_leap(year)) {
-        days -= 365 + u64::from(is_leap(year));
-        year += 1;
-    }
-    let mut month = 1;
-    for length in [31, 28 + u64::from(is_leap(year)), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31] {
-        if days < length {
-            break;
-        }
-        days -= length;
-        month += 1;
-    }
-    format!("{year}-{month:02}-{:02} {:02}:{:02} UTC", days + 1, second / 3_600, second / 60 % 60)
+    let time = UtcDateTime::from_unix_timestamp(unix_s.cast_signed()).unwrap_or(UtcDateTime::MAX);
+    format!("{} {:02}:{:02} UTC", time.date(), time.hour(), time.minute())
 }
 
 #[cfg(test)]

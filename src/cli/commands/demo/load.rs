@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::base::prng::Prng;
 use crate::cli::local::ack_gaps::AckGaps;
+use crate::cli::local::comparison::make_body;
 use crate::cli::local::pace::Pace;
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::metrics::LatencyRecorder;
@@ -25,8 +25,8 @@ pub struct Plan {
 }
 
 pub struct LoadResult {
-    /// The acknowledged offset of each sequence, from 1. Zero: not acknowledged.
-    pub offsets: Vec<u64>,
+    /// The acknowledged offset of each sequence, from 1. `None`: not acknowledged.
+    pub offsets: Vec<Option<u64>>,
     /// Latency of the events acknowledged before the kill.
     pub before: LatencyRecorder,
     pub all: LatencyRecorder,
@@ -36,14 +36,8 @@ pub struct LoadResult {
 
 impl LoadResult {
     pub fn acknowledged(&self) -> u64 {
-        self.offsets.iter().filter(|offset| **offset > 0).count() as u64
+        self.offsets.iter().flatten().count() as u64
     }
-}
-
-/// Writes the body of an event to `out`. It depends only on the sequence, so that a reader can check it.
-pub fn body(sequence: u64, size: usize, out: &mut Vec<u8>) {
-    out.resize(size, 0);
-    Prng::new(sequence).fill(out);
 }
 
 /// Publishes the load from `start` on and waits for all acknowledgements. The caller sets `killed` when it kills the
@@ -58,7 +52,7 @@ pub fn run(
     let pace = Pace::new(plan.rate);
     let total = pace.due_before(plan.duration.as_nanos() as u64);
     let mut seen = LoadResult {
-        offsets: vec![0; total as usize],
+        offsets: vec![None; total as usize],
         before: LatencyRecorder::new(),
         all: LatencyRecorder::new(),
         gaps: AckGaps::default(),
@@ -99,7 +93,7 @@ fn send(
     scratch: &mut Vec<u8>,
 ) -> Result<(), Error> {
     while *sent_count < due {
-        body(*sent_count + 1, plan.size, scratch);
+        make_body(*sent_count + 1, plan.size, scratch);
         if publisher.try_send(Event::new(TOPIC, scratch))?.is_none() {
             break;
         }
@@ -110,27 +104,12 @@ fn send(
 
 fn record_ack(seen: &mut LoadResult, ack: &Ack, pace: &Pace, now: Duration, killed: bool) {
     if let Some(known) = seen.offsets.get_mut((ack.sequence - 1) as usize) {
-        *known = ack.offset.unwrap_or(0);
+        *known = ack.offset;
     }
     let latency = now.saturating_sub(Duration::from_nanos(pace.due_ns(ack.sequence - 1)));
     let latency_ns = latency.as_nanos() as u64;
     seen.all.record_ns(latency_ns);
     if !killed {
         seen.before.record_ns(latency_ns);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::body;
-
-    #[test]
-    fn bodies_depend_only_on_sequence() {
-        let (mut one, mut two, mut again) = (Vec::new(), Vec::new(), Vec::new());
-        body(1, 256, &mut one);
-        body(2, 256, &mut two);
-        body(1, 256, &mut again);
-        assert_eq!((one.len(), &one), (256, &again));
-        assert_ne!(one, two);
     }
 }

@@ -5,19 +5,17 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use indicatif::ProgressBar;
-
 use super::load::{self, LoadResult};
-use super::proof::{self, Comparison, Faults};
+use super::proof;
 use super::report::Report;
 use crate::base::ids::{LogIndex, NodeId};
-use crate::cli::events::ack_log::AckLog;
 use crate::cli::events::duplicates::Duplicates;
 use crate::cli::events::engine::{Engine, Job};
 use crate::cli::events::input::Input;
 use crate::cli::events::tally::Tally;
 use crate::cli::health::checksum_text;
 use crate::cli::local::cluster::NodeProcesses;
+use crate::cli::local::comparison::{Comparison, Faults};
 use crate::cli::local::verify::check;
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::interrupt::Interrupt;
@@ -111,10 +109,8 @@ impl<'a> Demo<'a> {
             first_sequence: 1,
             pace: None,
             interrupt: self.interrupt,
-            bar: &ProgressBar::hidden(),
         };
-        let (tally, outcome) =
-            Engine::new(&mut publisher, input, duplicates, AckLog::create(None)?, job).run();
+        let (tally, outcome) = Engine::new(&mut publisher, input, duplicates, job).run();
         outcome.map(|()| tally)
     }
 
@@ -217,7 +213,7 @@ impl<'a> Demo<'a> {
 
     fn compare_logs(&mut self, seen: &LoadResult) -> Result<Vec<NodeStatus>, Failure> {
         self.begin_step("comparing the three logs")?;
-        let last = seen.offsets.iter().copied().max().unwrap_or(0);
+        let last = seen.offsets.iter().flatten().copied().max().unwrap_or(0);
         let begun = Instant::now();
         let statuses = proof::wait_until_equal(&self.servers, last, self.interrupt)?;
         let sums = |status: &NodeStatus| (status.log_checksum, status.producers_checksum);

@@ -4,7 +4,6 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::Instant;
 
-use indicatif::ProgressBar;
 use serde_json::Value;
 
 use super::error::{STOPS, TOO_LARGE, WebError};
@@ -13,7 +12,6 @@ use super::publishers::{Named, Publishers};
 use super::source::{OTHER_EVENT, Source, explain_known_key};
 use super::upload::{Lines, check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
-use crate::cli::events::ack_log::AckLog;
 use crate::cli::events::duplicates::Duplicates;
 use crate::cli::events::engine::{Engine, Job, Stop};
 use crate::cli::events::event::{Fields, KEY_BYTES_MAX, id_prefix};
@@ -204,9 +202,8 @@ fn run_engine(
     duplicates.fields =
         Fields { key: options.key.clone(), id: options.id.clone(), id_prefix: id_prefix(cluster) };
     duplicates.keeps_first = options.keeps_first;
-    let (interrupt, bar) = (&publishers.interrupt, ProgressBar::hidden());
-    let job = Job { topic, producer, first_sequence, pace: None, interrupt, bar: &bar };
-    let engine = Engine::new(publisher, input, duplicates, AckLog::create(None)?, job);
+    let job = Job { topic, producer, first_sequence, pace: None, interrupt: &publishers.interrupt };
+    let engine = Engine::new(publisher, input, duplicates, job);
     let mut stored = 0;
     let (tally, outcome) = engine.run_for_program(&mut |done| {
         stored = done;

@@ -5,13 +5,14 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use tercet::cli::local::comparison::Comparison;
 use tercet::{NodeStatus, StartAt};
 
 use super::consumers::Results;
 use super::readers::Received;
 use super::watcher::Leaders;
 use super::workers::WorkerFault;
-use crate::harness::check::{self, Comparison};
+use crate::harness::check;
 use crate::harness::cluster::Cluster;
 use crate::harness::error::LabResult;
 use crate::harness::interrupt::Interrupt;
@@ -158,7 +159,7 @@ fn read_node(
             return;
         }
         match comparisons.get_mut(usize::from(writer)) {
-            Some(comparison) => comparison.see(event.offset, event.sequence, event.body),
+            Some(comparison) => comparison.check_event(event.offset, event.sequence, event.body),
             None => unknown += 1,
         }
     })?;

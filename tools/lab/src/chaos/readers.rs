@@ -6,13 +6,13 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tercet::cli::local::comparison::make_body;
 use tercet::{Cluster, StartAt, StoredEvent, Subscriber};
 
 use super::TOPIC;
 use super::checker::{Seen, writer_number};
 use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
-use crate::harness::load;
 
 const WAIT: Duration = Duration::from_millis(50);
 /// Limit of the errors that a reader records.
@@ -34,7 +34,7 @@ impl Received {
         if event.offset != expected {
             self.record_error(format!("offset {} arrived where {expected} was expected", event.offset));
         }
-        load::body(event.sequence, size, scratch);
+        make_body(event.sequence, size, scratch);
         if event.topic == TOPIC && scratch != event.body {
             self.record_error(format!("wrong body at offset {}", event.offset));
         }

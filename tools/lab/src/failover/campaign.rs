@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use tercet::NodeStatus;
 use tercet::base::prng::Prng;
+use tercet::cli::local::comparison::Comparison;
 
 use super::report::{Report, Round};
 use super::{Args, Kind};
-use crate::harness::check::{self, Comparison};
+use crate::harness::check;
 use crate::harness::cluster::{Cluster, Plan, TIMEOUT};
 use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
@@ -317,7 +318,7 @@ impl<'a> Campaign<'a> {
         for node in &cluster.nodes {
             let mut comparison = Comparison::new(&offsets, self.args.size);
             check::read(node.direct, TOPIC, end, self.interrupt, |event| {
-                comparison.see(event.offset, event.sequence, event.body);
+                comparison.check_event(event.offset, event.sequence, event.body);
             })?;
             report.faults = report.faults.plus(&comparison.finish());
         }

@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
+use tercet::cli::local::comparison::Faults;
 
 use super::{Args, Kind};
-use crate::harness::check::Faults;
 
 /// Upper bounds of the histogram's rows, in milliseconds. Greater values have their own row.
 const BOUNDS_MS: [u64; 20] =

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tercet::base::prng::Prng;
+use tercet::cli::local::comparison::make_body;
 use tercet::{Cluster, Error, Event, Publisher, Waker};
 
 use super::error::{LabError, LabResult};
@@ -139,12 +139,6 @@ pub struct Concluded {
     pub sent: u64,
     /// The reason if events are unacknowledged although they should be.
     pub failure: Option<LabError>,
-}
-
-/// Makes the body of an event from its sequence, so that every reader can check it.
-pub fn body(sequence: u64, size: usize, out: &mut Vec<u8>) {
-    out.resize(size, 0);
-    Prng::new(sequence).fill(out);
 }
 
 impl Load {
@@ -306,7 +300,7 @@ impl Worker {
             }
             let due = self.pace.due_before(self.start.elapsed().as_nanos() as u64);
             while sent < due && !stopping {
-                body(sent + 1, self.plan.size, &mut scratch);
+                make_body(sent + 1, self.plan.size, &mut scratch);
                 if self.publisher.try_send(Event::new(&self.plan.topic, &scratch))?.is_none() {
                     break;
                 }

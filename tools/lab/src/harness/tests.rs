@@ -4,7 +4,6 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::harness::check::{Comparison, Faults};
 use crate::harness::load::{self, AckRun, History};
 use crate::harness::proxy::{Direction, LinkId, Proxy, Traffic};
 use tercet::cli::local::pace::Pace;
@@ -197,33 +196,4 @@ fn missing_and_repeated_acknowledgements_are_counted() {
     assert_eq!(with(&[run(1, 2, 7, 0), run(4, 1, 9, 0)]).1, 1, "no acknowledgement of the third event");
     assert_eq!(with(&[run(1, 4, 7, 0), run(2, 1, 8, 0)]).1, 1, "two acknowledgements of the second event");
     assert_eq!(with(&[run(1, 5, 7, 0)]).1, 1, "an acknowledgement of an event that was never sent");
-}
-
-/// Compares delivered events (sequence, offset) with the acknowledged offsets; zero means not acknowledged.
-fn compare(acknowledged: &[u64], seen: &[(u64, u64)]) -> Faults {
-    let known: Vec<Option<u64>> =
-        acknowledged.iter().map(|offset| (*offset > 0).then_some(*offset)).collect();
-    let mut comparison = Comparison::new(&known, 16);
-    for (sequence, offset) in seen {
-        let mut body = Vec::new();
-        load::body(*sequence, 16, &mut body);
-        comparison.see(*offset, *sequence, &body);
-    }
-    comparison.finish()
-}
-
-#[test]
-fn comparison_distinguishes_kinds_of_errors() {
-    let faults = |lost, doubled, misplaced, damaged| Faults { lost, doubled, misplaced, damaged };
-    assert_eq!(compare(&[5, 6, 0], &[(1, 5), (2, 6), (3, 9)]), Faults::default());
-    assert_eq!(compare(&[5, 6, 0], &[(1, 5), (2, 6)]), Faults::default());
-    assert_eq!(compare(&[5, 6, 7], &[(1, 5), (3, 7)]), faults(1, 0, 0, 0));
-    assert_eq!(compare(&[5, 6, 7], &[(1, 5), (2, 6), (2, 7), (3, 7)]), faults(0, 1, 0, 0));
-    assert_eq!(compare(&[5, 0, 7], &[(1, 5), (3, 7), (2, 8)]), faults(0, 0, 1, 0));
-    assert_eq!(compare(&[5, 6], &[(1, 5), (2, 7)]), faults(0, 0, 1, 0));
-    assert_eq!(compare(&[5], &[(1, 5), (2, 6)]), faults(0, 0, 0, 1));
-    let known = [Some(1)];
-    let mut comparison = Comparison::new(&known, 16);
-    comparison.see(1, 1, b"another body, same size!"[..16].as_ref());
-    assert_eq!(comparison.finish(), faults(0, 0, 0, 1));
 }

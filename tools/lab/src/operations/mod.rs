@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use tercet::base::ids::LogIndex;
 use tercet::base::limits::SEGMENT_BYTES_MIN;
+use tercet::cli::local::comparison::Comparison;
 use tercet::config::Settings;
 use tercet::entry::{CLUSTER_VERSION_MAX, CONSUMERS_SINCE, ID_ATTRIBUTE};
 use tercet::log::{self, LogOptions, RealDisk};
@@ -20,7 +21,7 @@ use tercet::node::GROUP;
 use tercet::{Cluster as Client, Error, Event, StartAt};
 
 use crate::harness::arguments;
-use crate::harness::check::{self, Comparison};
+use crate::harness::check;
 use crate::harness::cluster::{Cluster, Plan, TIMEOUT, with_host_name};
 use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
@@ -285,7 +286,7 @@ impl Operator<'_> {
             let mut comparison = Comparison::new(&offsets, self.args.size);
             let end = statuses[0].last_offset.unwrap_or(0);
             check::read(node.direct, TOPIC, end, &self.interrupt, |event| {
-                comparison.see(event.offset, event.sequence, event.body);
+                comparison.check_event(event.offset, event.sequence, event.body);
             })?;
             errors += comparison.finish().sum();
         }

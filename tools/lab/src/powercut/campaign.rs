@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use tercet::base::prng::Prng;
+use tercet::cli::local::comparison::{Comparison, Faults};
 use tercet::config::ThreadingMode;
 use tercet::entry::Durability;
 use tercet::{Error, NodeStatus, StartAt};
 
-use crate::harness::check::{self, Comparison, Faults};
+use crate::harness::check;
 use crate::harness::cluster::{Cluster, Plan, TIMEOUT};
 use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
@@ -336,7 +337,7 @@ impl<'a> Campaign<'a> {
         check::read_from(tercet::Cluster::at(&[server])?, TOPIC, from, end, self.interrupt, |event| {
             let of = comparisons.iter_mut().rev().find(|(producer, ..)| *producer == event.producer);
             if let Some((_, comparison, count, highest)) = of {
-                comparison.see(event.offset, event.sequence, event.body);
+                comparison.check_event(event.offset, event.sequence, event.body);
                 *count += 1;
                 *highest = (*highest).max(event.sequence);
             }

@@ -12,11 +12,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tercet::cli::local::comparison::{Comparison, Faults, make_body};
 use tercet::{Event, NodeRole, NodeStatus, Publisher};
-use tercet_lab::harness::check::{self, Comparison, Faults};
+use tercet_lab::harness::check;
 use tercet_lab::harness::cluster::{Cluster, Plan, TIMEOUT};
 use tercet_lab::harness::interrupt::Interrupt;
-use tercet_lab::harness::load::{self, AckRun, History, Load, LoadPlan};
+use tercet_lab::harness::load::{AckRun, History, Load, LoadPlan};
 use tercet_lab::harness::namespaces::{self, Entered, Namespaces};
 use tercet_lab::harness::proxy::Traffic;
 
@@ -80,7 +81,7 @@ impl ManualPublisher {
     fn send(&mut self, events: u64) {
         let mut body = Vec::new();
         for _ in 0..events {
-            load::body(self.publisher.next_sequence(), SIZE, &mut body);
+            make_body(self.publisher.next_sequence(), SIZE, &mut body);
             self.publisher.send(Event::new(self.topic, &body)).unwrap();
         }
     }
@@ -145,7 +146,7 @@ fn assert_exactly_once(cluster: &Cluster, topic: &str, history: &History, events
 fn read_and_compare(server: SocketAddr, topic: &str, end: u64, offsets: &[Option<u64>]) -> (u64, Faults) {
     let (mut comparison, mut events) = (Comparison::new(offsets, SIZE), 0);
     check::read(server, topic, end, &Interrupt::default(), |event| {
-        comparison.see(event.offset, event.sequence, event.body);
+        comparison.check_event(event.offset, event.sequence, event.body);
         events += 1;
     })
     .unwrap();
