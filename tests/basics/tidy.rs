@@ -91,10 +91,12 @@ fn documents_are_linked_and_links_work() {
         }
         let dir = page.parent().expect("a directory");
         for target in links(&fs::read_to_string(&page).expect("a page")) {
-            match dir.join(&target).canonicalize() {
-                Err(_) => broken.push(format!("{}: {target}", page.display())),
-                Ok(file) if file.extension().is_some_and(|extension| extension == "md") => waiting.push(file),
-                Ok(_) => {}
+            let (file, anchor) = target.split_once('#').unwrap_or((&target, ""));
+            let file = if file.is_empty() { Ok(page.clone()) } else { dir.join(file).canonicalize() };
+            match file {
+                Ok(file) if file.extension().is_none_or(|extension| extension != "md") => {}
+                Ok(file) if anchor.is_empty() || has_anchor(&file, anchor) => waiting.push(file),
+                _ => broken.push(format!("{}: {target}", page.display())),
             }
         }
     }
@@ -104,14 +106,34 @@ fn documents_are_linked_and_links_work() {
     assert!(lost.is_empty(), "no page links to {lost:?}");
 }
 
+/// GitHub makes an anchor from each heading: small letters, `-` for a space, and no punctuation.
+fn has_anchor(page: &Path, anchor: &str) -> bool {
+    let text: String = fs::read_to_string(page).expect("a page").split("```").step_by(2).collect();
+    let anchor_of = |heading: &str| {
+        let heading = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        heading.replace(|c: char| !c.is_alphanumeric() && !matches!(c, '-' | '_'), "")
+    };
+    text.lines().any(|line| line.starts_with('#') && anchor_of(line) == anchor)
+}
+
+/// The paths in backticks, which tell contributors where to look.
+#[test]
+fn documents_name_existing_files() {
+    let is_path = |word: &&str| ["src/", "tests/", "tools/", "benches/"].iter().any(|dir| word.starts_with(dir));
+    for page in files(&root().join("docs"), "md") {
+        let paths = page.text.split('`').filter(is_path).filter(|path| !path.contains([' ', '*']));
+        paths.for_each(|path| assert!(root().join(path).exists(), "{}: {path} is missing", page.path));
+    }
+}
+
 fn canonical(path: &Path) -> PathBuf {
     path.canonicalize().expect("a file")
 }
 
-/// Returns the targets of `[text](target)` that are files.
+/// Returns the targets of `[text](target)` that are in the repository.
 fn links(text: &str) -> Vec<String> {
     // Lambdas in C++ look like links.
     let text: String = text.split("```").step_by(2).collect();
-    let targets = text.split("](").skip(1).map(|rest| rest.split([')', '#', ' ']).next().unwrap_or_default());
+    let targets = text.split("](").skip(1).map(|rest| rest.split([')', ' ']).next().unwrap_or_default());
     targets.filter(|target| !target.is_empty() && !target.contains("://")).map(str::to_owned).collect()
 }

@@ -25,6 +25,32 @@ fn check_part(name: &str, text: &str, is_equal: impl Fn(&str, &str) -> bool) {
     }
 }
 
+/// Stands for the three options of a client's certificate.
+pub const TLS_OPTIONS: &str = "[TLS OPTIONS]";
+
+fn squeeze(line: &str) -> String {
+    line.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// The page shows these once, and must have the same texts as each command.
+fn without_common_options(help: &str) -> String {
+    let page = fs::read_to_string(PAGE).expect("the page");
+    let (_, common) = page.split_once("\nCommon options:\n").expect("the common options");
+    let common: Vec<String> = common.lines().take_while(|line| *line != "```").map(squeeze).collect();
+    let (mut shown, mut count) = (String::new(), 0);
+    for line in help.lines() {
+        let is_common = common.contains(&squeeze(line));
+        count += usize::from(is_common);
+        if !is_common {
+            shown += &format!("{line}\n");
+        } else if line.contains("--tls-cert") {
+            shown += &format!("      {TLS_OPTIONS}\n");
+        }
+    }
+    assert_eq!(count, if shown.contains(TLS_OPTIONS) { common.len() } else { 1 }, "common options in {help}");
+    shown.replace("\nOptions:\n\n", "\n").trim_end_matches("Options:\n").to_owned()
+}
+
 /// The help of a command and of its subcommands. Most commands with subcommands do nothing by themselves.
 fn help(command: &[&str], out: &mut String) {
     let text = run(&[command, &["--help"]].concat()).expect_code(0).text();
@@ -37,7 +63,8 @@ fn help(command: &[&str], out: &mut String) {
         .filter(|name| *name != "help")
         .collect();
     if subcommands.is_empty() || text.contains("[OPTIONS]") {
-        out.push_str(&format!("### tercet {}\n\n```text\n{}\n```\n\n", command.join(" "), text.trim_end()));
+        let shown = without_common_options(&text);
+        out.push_str(&format!("### tercet {}\n\n```text\n{}\n```\n\n", command.join(" "), shown.trim_end()));
     }
     for subcommand in subcommands {
         help(&[command, &[subcommand]].concat(), out);

@@ -12,9 +12,8 @@ use crate::{directory, docs, stored};
 /// Prefix of the names of seeds. Fuzzing found the other files of a corpus; they never change.
 const SEED: &str = "seed-";
 
-/// The hex dumps of a page. Their names contain only letters, digits and `-`.
-fn dumps(page: &str) -> Vec<(String, Vec<u8>)> {
-    let mut dumps = docs::hex_dumps(page);
+/// The dumps, with only letters, digits and `-` in their names.
+fn named(mut dumps: Vec<(String, Vec<u8>)>) -> Vec<(String, Vec<u8>)> {
     for (name, _) in &mut dumps {
         *name = name.chars().map(|c| if c.is_alphanumeric() { c } else { '-' }).collect();
         *name = name.trim_matches('-').to_owned();
@@ -31,7 +30,7 @@ fn seeds() -> BTreeMap<(&'static str, String), Vec<u8>> {
         );
     };
     let mut streams = [Vec::new(), Vec::new(), Vec::new()];
-    for (name, bytes) in dumps("NETWORK_PROTOCOL.md") {
+    for (name, bytes) in named(docs::hex_dumps(docs::MESSAGE_DUMPS)) {
         let (target, port) = match bytes[4] {
             0x00..0x40 => ("peer_message", 0),
             0x40..0x80 => ("client_message", 1),
@@ -48,7 +47,7 @@ fn seeds() -> BTreeMap<(&'static str, String), Vec<u8>> {
         add("frames", name, stream);
     }
     let mut log = Vec::new();
-    for (name, bytes) in dumps("PROTOCOL.md") {
+    for (name, bytes) in named(docs::stored_dumps()) {
         if name.starts_with("entry") {
             let body_bytes = u32::from_le_bytes(bytes[12..16].try_into().unwrap()) as usize;
             let body = &bytes[EntryHeader::BYTES..EntryHeader::BYTES + body_bytes];

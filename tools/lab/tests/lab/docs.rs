@@ -4,6 +4,9 @@
 
 use std::path::{Path, PathBuf};
 
+pub const ENTRY_DUMPS: &str = "../data/entry-dumps.md";
+pub const MESSAGE_DUMPS: &str = "../data/message-dumps.md";
+
 pub fn path(page: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)
 }
@@ -36,7 +39,12 @@ pub fn hex_dumps(page: &str) -> Vec<(String, Vec<u8>)> {
     blocks.collect()
 }
 
-pub fn hex_dump(page: &str, name: &str) -> Vec<u8> {
-    let found = hex_dumps(page).into_iter().find(|(found, _)| found == name);
-    found.unwrap_or_else(|| panic!("docs/{page} has no block '```hex {name}'")).1
+/// All that show stored bytes.
+pub fn stored_dumps() -> Vec<(String, Vec<u8>)> {
+    [hex_dumps("PROTOCOL.md"), hex_dumps(ENTRY_DUMPS)].concat()
+}
+
+pub fn stored_dump(name: &str) -> Vec<u8> {
+    let found = stored_dumps().into_iter().find(|(found, _)| found == name);
+    found.unwrap_or_else(|| panic!("there is no block '```hex {name}'")).1
 }

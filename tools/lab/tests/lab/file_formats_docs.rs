@@ -91,7 +91,7 @@ fn identity() -> Identity {
 
 /// The first entry of a log, from the dump on the same page.
 fn first_entry() -> Entry {
-    Entry::decode(&docs::hex_dump(PAGE, "entry-configuration")).unwrap()
+    Entry::decode(&docs::stored_dump("entry-configuration")).unwrap()
 }
 
 fn formatted() -> SimDisk {

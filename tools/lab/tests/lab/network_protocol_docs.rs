@@ -1,4 +1,4 @@
-//! Decodes and encodes the hex dump of every message in `docs/NETWORK_PROTOCOL.md`, and compares the bytes.
+//! Decodes and encodes the hex dump of every message of `docs/NETWORK_PROTOCOL.md`, and compares the bytes.
 //!
 //! After a deliberate change of a layout, `TERCET_WRITE_DOCS=1 cargo test --test lab network_protocol_docs` writes new
 //! dumps. Check the difference before you commit it.
@@ -37,7 +37,7 @@ use tercet::protocol::peer::{
 use tercet::raft::{AppendOutcome, Message};
 
 use crate::docs;
-use crate::docs::grouped;
+use crate::docs::{MESSAGE_DUMPS, grouped};
 
 const GROUP: GroupId = GroupId(0);
 
@@ -109,7 +109,7 @@ fn every_message_matches_its_dump() {
         write_dumps();
     }
     let mut seen = BTreeSet::new();
-    for (name, bytes) in docs::hex_dumps(PAGE) {
+    for (name, bytes) in docs::hex_dumps(MESSAGE_DUMPS) {
         let (frame, consumed) =
             split_frame(&bytes).unwrap_or_else(|error| panic!("{name}: {error}")).expect("a complete frame");
         assert_eq!(consumed, bytes.len(), "{name}: bytes after the frame");
@@ -119,7 +119,7 @@ fn every_message_matches_its_dump() {
         seen.insert(frame.header.kind);
     }
     let missing: Vec<_> = kind::ALL.iter().filter(|(kind, _)| !seen.contains(kind)).collect();
-    assert!(missing.is_empty(), "docs/{PAGE} has no dump of {missing:?}");
+    assert!(missing.is_empty(), "{MESSAGE_DUMPS} has no dump of {missing:?}");
 }
 
 #[test]
@@ -159,10 +159,13 @@ fn frame_bytes() -> String {
 
 /// Writes the bytes of all samples into the page.
 fn write_dumps() {
-    let mut page = docs::read(PAGE);
+    let mut page = docs::read(MESSAGE_DUMPS);
     for (name, bytes) in samples() {
         let fence = format!("\n```hex {name}\n");
-        let Some(start) = page.find(&fence).map(|at| at + fence.len()) else { panic!("no block '{name}'") };
+        if !page.contains(&fence) {
+            page += &format!("{fence}```\n");
+        }
+        let start = page.find(&fence).expect("the block") + fence.len();
         let end = start + page[start - 1..].find("\n```").expect("the end of the block");
         let mut body = String::new();
         for (row, line) in bytes.chunks(16).enumerate() {
@@ -171,7 +174,7 @@ fn write_dumps() {
         }
         page.replace_range(start..end, &body);
     }
-    std::fs::write(docs::path(PAGE), page).expect("the page is writable");
+    std::fs::write(docs::path(MESSAGE_DUMPS), page).expect("the page is writable");
 }
 
 const CLUSTER: ClusterId = ClusterId(0x0f0e_0d0c_0b0a_0908_0706_0504_0302_0100);

@@ -1,4 +1,4 @@
-//! Compares the tables and hex dumps in `docs/PROTOCOL.md` with the code. With `TERCET_WRITE_DOCS=1`, it writes the tables.
+//! Compares `docs/PROTOCOL.md` and `data/entry-dumps.md` with the code. With `TERCET_WRITE_DOCS=1`, it writes the tables.
 
 use tercet::base::checksum::fold64;
 use tercet::base::ids::{
@@ -26,10 +26,10 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn assert_same(name: &str, made: &[u8]) {
-    let documented = docs::hex_dump(PAGE, name);
+    let documented = docs::stored_dump(name);
     assert!(
         documented == made,
-        "docs/{PAGE}, {name}: the code writes\n{}\nthe page has\n{}",
+        "{name}: the code writes\n{}\nthe dump has\n{}",
         hex(made),
         hex(&documented)
     );
@@ -225,7 +225,7 @@ fn tables_follow_from_the_code() {
 
 #[test]
 fn every_dump_is_tested() {
-    let mut found: Vec<String> = docs::hex_dumps(PAGE).into_iter().map(|(name, _)| name).collect();
+    let mut found: Vec<String> = docs::stored_dumps().into_iter().map(|(name, _)| name).collect();
     found.sort();
     let tested = [
         "chain-steps",
