@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-pub const ENTRY_DUMPS: &str = "../data/entry-dumps.md";
+pub const STORED_DUMPS: &str = "../data/stored-dumps.md";
 pub const MESSAGE_DUMPS: &str = "../data/message-dumps.md";
 
 pub fn path(page: &str) -> PathBuf {
@@ -41,7 +41,7 @@ pub fn hex_dumps(page: &str) -> Vec<(String, Vec<u8>)> {
 
 /// All that show stored bytes.
 pub fn stored_dumps() -> Vec<(String, Vec<u8>)> {
-    [hex_dumps("PROTOCOL.md"), hex_dumps(ENTRY_DUMPS)].concat()
+    [hex_dumps("PROTOCOL.md"), hex_dumps(STORED_DUMPS)].concat()
 }
 
 pub fn stored_dump(name: &str) -> Vec<u8> {

@@ -44,7 +44,7 @@ fn dumps(page: &str) -> BTreeMap<String, Vec<Line>> {
 
 fn bytes_of(name: &str) -> Vec<u8> {
     let lines =
-        dumps(&docs::read(PAGE)).remove(name).unwrap_or_else(|| panic!("{PAGE} has no dump '{name}'"));
+        dumps(&docs::read(docs::STORED_DUMPS)).remove(name).unwrap_or_else(|| panic!("there is no dump '{name}'"));
     lines.into_iter().flat_map(|(_, bytes)| bytes).collect()
 }
 
@@ -130,7 +130,7 @@ fn hard_state() -> StoredHardState {
 
 #[test]
 fn dumps_have_correct_names_and_offsets() {
-    let dumps = dumps(&docs::read(PAGE));
+    let dumps = dumps(&docs::read(docs::STORED_DUMPS));
     let names: Vec<&str> = dumps.keys().map(String::as_str).collect();
     let all = ["checkpoint-file", "checkpoint-image", "hard-state", "identity", "segment-header"];
     assert_eq!(names, [&all[..], &["slot-fresh", "slot-sealed"]].concat());
@@ -154,7 +154,7 @@ fn tables_match_the_dumps() {
         ("File", "checkpoint-file"),
     ]
     .into();
-    let dumps = dumps(&docs::read(PAGE));
+    let dumps = dumps(&docs::read(docs::STORED_DUMPS));
     let mut compared = 0;
     for (heading, rows) in tables(&docs::read(PAGE)) {
         for pair in rows.windows(2) {
