@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::harness::load::{self, AckRun, History};
+use crate::harness::load::{AckRun, History};
 use crate::harness::proxy::{Direction, LinkId, Proxy, Traffic};
 use tercet::cli::local::pace::Pace;
 use tercet::cli::local::ports::free_addresses;
