@@ -119,7 +119,8 @@ fn has_anchor(page: &Path, anchor: &str) -> bool {
 /// The paths in backticks, which tell contributors where to look.
 #[test]
 fn documents_name_existing_files() {
-    let is_path = |word: &&str| ["src/", "tests/", "tools/", "benches/"].iter().any(|dir| word.starts_with(dir));
+    let is_path =
+        |word: &&str| ["src/", "tests/", "tools/", "benches/"].iter().any(|dir| word.starts_with(dir));
     for page in files(&root().join("docs"), "md") {
         let paths = page.text.split('`').filter(is_path).filter(|path| !path.contains([' ', '*']));
         paths.for_each(|path| assert!(root().join(path).exists(), "{}: {path} is missing", page.path));

@@ -44,7 +44,8 @@ fn without_names(text: &str) -> String {
 fn flags(page: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for (command, help) in examples(part(page, "commands")) {
-        let help = help.replace(TLS_OPTIONS, "--tls-cert <>\n  --tls-key <>\n  --tls-ca <>") + "\n  -h, --help";
+        let help =
+            help.replace(TLS_OPTIONS, "--tls-cert <>\n  --tls-key <>\n  --tls-ca <>") + "\n  -h, --help";
         // Long descriptions stand below their flag.
         let is_flag = |line: &&str| line.starts_with("  ") && !line.starts_with("          ");
         for line in help.lines().filter(is_flag) {

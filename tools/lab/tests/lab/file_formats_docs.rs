@@ -43,8 +43,9 @@ fn dumps(page: &str) -> BTreeMap<String, Vec<Line>> {
 }
 
 fn bytes_of(name: &str) -> Vec<u8> {
-    let lines =
-        dumps(&docs::read(docs::STORED_DUMPS)).remove(name).unwrap_or_else(|| panic!("there is no dump '{name}'"));
+    let lines = dumps(&docs::read(docs::STORED_DUMPS))
+        .remove(name)
+        .unwrap_or_else(|| panic!("there is no dump '{name}'"));
     lines.into_iter().flat_map(|(_, bytes)| bytes).collect()
 }
 

@@ -27,12 +27,7 @@ fn hex(bytes: &[u8]) -> String {
 
 fn assert_same(name: &str, made: &[u8]) {
     let documented = docs::stored_dump(name);
-    assert!(
-        documented == made,
-        "{name}: the code writes\n{}\nthe dump has\n{}",
-        hex(made),
-        hex(&documented)
-    );
+    assert!(documented == made, "{name}: the code writes\n{}\nthe dump has\n{}", hex(made), hex(&documented));
 }
 
 fn context(index: u64, prev_chain: u64) -> SealContext {
