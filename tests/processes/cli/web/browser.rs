@@ -151,11 +151,11 @@ fn page_shows_what_is_wrong() {
     let flapping = "const change = kind => ({ kind, server: 'x', note: 'slow disk', time_unix_ms: lastTime() });
         showLately([...record.changes, ...Array.from({ length: 20 }, (_, at) => change(at % 2 ? 'solved' : 'problem'))]);
         return [...document.querySelectorAll('#lately li')].map(line => line.innerText)";
-    let lines = browser.run(flapping).to_string();
-    assert!(
-        lines.find("is down") < lines.find("slow disk, 10 times (solved)") && lines.contains("is down"),
-        "{lines}"
-    );
+    // The page gets the changes later than the status.
+    let lines = wait_for("the change", || {
+        Some(browser.run(flapping).to_string()).filter(|it| it.contains("is down"))
+    });
+    assert!(lines.find("is down") < lines.find("slow disk, 10 times (solved)"), "{lines}");
     cluster.nodes[(leader + 1) % 3].kill();
     wait_for_title("bad ⚠ no leader");
 }

@@ -429,6 +429,10 @@ fn fail_power_after_each_start(cluster: &mut Cluster) -> Result<(), Violation> {
     Ok(())
 }
 
+fn is_saver(node: &SimNode) -> bool {
+    node.serving().is_some_and(|at| at.batcher.service_report().0.saver == Some(node.id))
+}
+
 fn interrupt_saves(cluster: &mut Cluster) -> Result<(), Violation> {
     let count = |cluster: &Cluster, counter| -> u64 {
         let running = cluster.nodes.iter().flat_map(|node| &node.running);
@@ -437,10 +441,11 @@ fn interrupt_saves(cluster: &mut Cluster) -> Result<(), Violation> {
     let count_saves = |cluster: &Cluster| count(cluster, "service_states_saved");
     let mut has_interrupted = false;
     for round in 0..20 {
-        // The leader isn't always cut off during a save.
+        // The save can end before the leader is cut off.
         if round >= 4 && has_interrupted {
             break;
         }
+        cluster.reach("a save", |cluster| cluster.nodes.iter().any(is_saver))?;
         let old = cluster.reach_leader()?;
         cluster.isolate_only(old);
         cluster
@@ -470,10 +475,7 @@ fn hold_save(cluster: &mut Cluster) -> Result<(), Violation> {
     if saves() > 1 {
         return Err(Violation::new("a node stays the saver", format!("`save` was called {} times", saves())));
     }
-    let is_saver = |node: &&mut SimNode| {
-        node.serving().is_some_and(|at| at.batcher.service_report().0.saver == Some(node.id))
-    };
-    cluster.nodes.iter_mut().filter(is_saver).for_each(|node| node.crash(Crash::Killed));
+    cluster.nodes.iter_mut().filter(|node| is_saver(node)).for_each(|node| node.crash(Crash::Killed));
     record.holds_saves.store(false, Ordering::Relaxed);
     cluster.watch(3 * pause_ns, |_| saves() > 1)?;
     let what = "no other node has begun to save";
