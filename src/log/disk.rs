@@ -244,6 +244,8 @@ pub trait DiskFile: Send + Sync {
 /// A disk. Each user has its own value; several values may use one device.
 pub trait Disk: Send {
     type File: DiskFile + 'static;
+    /// Its operations take no real time, so the system's clock must not measure them.
+    const IS_SIMULATED: bool = false;
 
     /// Creates a file that only its owner can read, with `len` zero bytes of allocated space (PITFALLS 58). Fails if it
     /// exists. The file is durable once it and its directory are synced.

@@ -73,7 +73,7 @@ settings! {
             OneOf(&[("disk", Durability::Disk), ("memory", Durability::Memory)]),
             "acknowledge events that a majority has flushed (\"disk\"), or only written (\"memory\")";
         "segment_bytes" segment_bytes: u64 = 64 << 20, Size(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX),
-            "size of a log file";
+            "size of a log file: 8MiB to 2GiB";
         // `config` also checks that it isn't less than a segment.
         "retention_bytes" retention_bytes: Option<u64> = None, Optional(Size(0..=u64::MAX)), example "10GiB",
             "delete the oldest entries beyond this size; default: keep all";

@@ -120,7 +120,7 @@ impl<D: Disk> LogStore<D> {
         let mut took = None;
         if let Some((synced, duration, flushed)) = self.syncs.finish() {
             self.note_sync(synced, flushed)?;
-            took = flushed.map(|_| duration);
+            took = flushed.map(|_| if D::IS_SIMULATED { Duration::ZERO } else { duration });
         }
         self.continue_naming()?;
         Ok(took)

@@ -606,6 +606,7 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     type File = SimFile;
+    const IS_SIMULATED: bool = true;
 
     fn create(&self, path: &Path, len: u64) -> Result<SimFile, DiskError> {
         let mut state = self.state.lock();
