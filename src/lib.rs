@@ -87,9 +87,10 @@ use modules::*;
 
 pub use base::ids::{ClusterId, Incarnation};
 pub use client::{
-    Ack, Batch, Client, Cluster, Consumer, ConsumerStatus, Error, ErrorKind, Event, Member, MemberStep,
-    Members, NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher, Readable, Reject, ServiceClient,
-    SharedPublisher, StartAt, StoredEvent, Subscriber, TopicStatus, Waker, WorkerStatus, arm, wait,
+    Ack, Batch, Change, Client, Cluster, Consumer, ConsumerStatus, Error, ErrorKind, Event, Member,
+    MemberStep, Members, NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher, Readable, Reject,
+    Row, ServiceClient, SharedPublisher, StartAt, StoredEvent, Subscriber, Table, TableStatus, TopicStatus,
+    Waker, Watcher, WorkerStatus, arm, wait,
 };
 #[cfg(feature = "node")]
 pub use config::{Settings, SettingsBuilder};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::agent::service::{Input, ServicePlan, StateMachine};
 use crate::base::ids::Sequence;
+use crate::base::service::ServiceKind;
 use crate::client::{Outputs, StoredEvent, check_service_name};
 use crate::node::NodeBuilder;
 
@@ -100,7 +101,7 @@ pub fn plan_service<S: Service + 'static>(
 ) -> ServicePlan {
     let own = name.to_owned();
     let create = move || Box::new(Adapter { name: own.clone(), service: create() }) as Box<dyn StateMachine>;
-    ServicePlan { name: name.to_owned(), create: Arc::new(create) }
+    ServicePlan { kind: ServiceKind::Program, name: name.to_owned(), create: Arc::new(create) }
 }
 
 struct Adapter<S> {

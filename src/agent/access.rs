@@ -67,6 +67,12 @@ impl LimitedClient {
                 let topics = TopicFilter::parse_list(filter)?;
                 (false, format!("read '{}'", topics.parts().iter().find(|part| !may.may_read(part))?))
             }
+            Permission::ReadTable(table) => (self.may_read(table), format!("read the table '{table}'")),
+            Permission::PublishIf(publish) => {
+                let table = publish.events().next()?.ok()?.topic;
+                let missing = self.find_missing(Permission::Publish(publish));
+                return missing.or_else(|| self.find_missing(Permission::ReadTable(table)));
+            }
             Permission::Administer => (false, "administer the cluster".to_owned()),
         };
         (!is_allowed).then(|| self.refuse(&action))
@@ -92,6 +98,14 @@ impl LimitedClient {
 
     pub fn may_read(&self, topic: &str) -> bool {
         self.permissions.read.iter().any(|allowed| allowed.matches(topic))
+    }
+
+    /// Its filters, with a space between them.
+    pub fn readable_topics(&self) -> String {
+        let text = |filter: &TopicFilter| {
+            if *filter == TopicFilter::All { "*".to_owned() } else { filter.to_string() }
+        };
+        self.permissions.read.iter().map(text).collect::<Vec<_>>().join(" ")
     }
 
     /// Whether its subscriptions get whole entries.

@@ -10,6 +10,7 @@ use crate::base::ids::{
     Term,
 };
 use crate::entry::{Configuration, Entry, LogBase, Member};
+use crate::entry::{EventView, RowChange, check_key};
 use crate::log::{CheckpointRequest, Corruption, DiskErrorKind, ReadError, SegmentStart, StoredHardState};
 use crate::net::SharedBytes;
 use crate::protocol::client::{
@@ -215,8 +216,24 @@ pub struct PublishFrame {
     pub events: SharedBytes,
     /// The length of the shortest and of the longest id. `None`: no event has one.
     pub id_bytes: Option<(usize, usize)>,
+    pub rows: Rows,
     /// When the dispatcher read it.
     pub received_ns: u64,
+}
+
+/// Whether events are rows of tables. For several events, the greatest value counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Rows {
+    None,
+    Valid,
+    BadKey,
+}
+
+impl Rows {
+    pub fn of(event: &EventView<'_>) -> Self {
+        let row = RowChange::find(event.topic, event.attributes, event.body);
+        row.map_or(Self::None, |row| check_key(row.key).map_or(Self::BadKey, |()| Self::Valid))
+    }
 }
 
 /// A consumer's new position, with its outputs.
@@ -234,6 +251,8 @@ pub struct AdvanceFrame {
 pub enum BatcherRequest {
     /// Events to append.
     Publish(PublishFrame),
+    /// One row, and the version that its key must have.
+    PublishIf(PublishFrame, Offset),
     Advance(AdvanceFrame),
     /// A connection that has sent positions of this consumer has closed.
     ConsumerClosed {

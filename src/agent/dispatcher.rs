@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::Agent;
 use super::access::{LimitedClient, User};
 use super::clients::Clients;
-use super::commands::{AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId, PublishFrame};
+use super::commands::{AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId, PublishFrame, Rows};
 use super::fair_share::{FairShare, Uncommitted};
 use super::greeter::{ClientGreeter, Credits, Received, ServerInfo};
 use super::rings::DispatcherRings;
@@ -23,14 +23,16 @@ use super::workers::Workers;
 use crate::base::ids::{GroupId, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness};
-use crate::entry::{Durability, PARTITIONS, check_event};
+use crate::entry::{Durability, PARTITIONS, check_event, next_checked};
 use crate::metrics::{Counter, CounterKey, Counters};
 use crate::net::SharedBytes;
 use crate::protocol::client::{
     AckKind, AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Publish, PublishAck, PublishError,
     PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, TimeCount, TimeHistogram, Work,
 };
-use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_5, FEATURE_NOT_STORED, Frame};
+use crate::protocol::frame::{
+    FEATURE_CLUSTER_VERSION_5, FEATURE_CLUSTER_VERSION_7, FEATURE_NOT_STORED, Frame,
+};
 
 #[derive(Clone, Copy, Debug)]
 pub struct DispatcherLimits {
@@ -239,9 +241,7 @@ impl<N: Net> Dispatcher<N> {
                 let access = self.clients.greeter().access().clone();
                 let text = text.map_or_else(|| publish_error_text(code), String::from);
                 let features = self.clients.find(connection).map_or(0, |client| client.features);
-                let is_unknown =
-                    code == PublishErrorCode::NeedsUpgrade && features & FEATURE_CLUSTER_VERSION_5 == 0;
-                let code = if is_unknown { PublishErrorCode::Malformed } else { code };
+                let code = error_code_for(code, features);
                 self.release(connection, u64::from(count));
                 if code == PublishErrorCode::NotAllowed
                     && let Some(client) = self.client(connection)
@@ -556,6 +556,7 @@ impl<N: Net> Dispatcher<N> {
         Ok(match message {
             ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO }
             | ClientMessage::OpenWithFilter { request_id, name, .. }
+            | ClientMessage::OpenWithState { request_id, name, .. }
                 if !may_open(name) =>
             {
                 self.refuse(
@@ -579,14 +580,16 @@ impl<N: Net> Dispatcher<N> {
             }
             ClientMessage::LatencyQuery { request_id } => Handled::Answer(self.latency(*request_id)),
             ClientMessage::Publish(publish) => {
-                // First, because `parse_publish` counts the bytes until the batcher returns them.
-                let (events, bytes) = (u64::from(publish.event_count), publish.bytes.len() as u64);
-                self.shares.add(uncommitted, events, bytes, self.now_ns);
-                let limit = self.limits.credits.events;
-                if uncommitted.events > u64::from(limit) {
-                    return Err(format!("credit exceeded: more than {limit} unacknowledged events"));
-                }
+                self.use_credit(uncommitted, publish)?;
                 Handled::Request(BatcherRequest::Publish(self.parse_publish(id, limited, publish, received)?))
+            }
+            ClientMessage::PublishIf { publish: Publish { event_count: 2.., .. }, .. } => {
+                return Err("invalid publish_if frame: it has several events".to_owned());
+            }
+            ClientMessage::PublishIf { if_offset, publish } => {
+                self.use_credit(uncommitted, publish)?;
+                let frame = self.parse_publish(id, limited, publish, received)?;
+                Handled::Request(BatcherRequest::PublishIf(frame, *if_offset))
             }
             ClientMessage::Advance(advance) => Handled::Request(BatcherRequest::Advance(AdvanceFrame {
                 request_id: advance.request_id,
@@ -599,6 +602,16 @@ impl<N: Net> Dispatcher<N> {
         })
     }
 
+    /// Call this before `parse_publish`, which counts the bytes until the batcher returns them.
+    fn use_credit(&mut self, uncommitted: &mut Uncommitted, publish: &Publish<'_>) -> Result<(), String> {
+        self.shares.add(uncommitted, publish.event_count.into(), publish.bytes.len() as u64, self.now_ns);
+        let limit = self.limits.credits.events;
+        if uncommitted.events > u64::from(limit) {
+            return Err(format!("credit exceeded: more than {limit} unacknowledged events"));
+        }
+        Ok(())
+    }
+
     /// `received` contains the events, unless they are few enough to copy.
     fn parse_publish(
         &mut self,
@@ -608,7 +621,7 @@ impl<N: Net> Dispatcher<N> {
         received: Option<&SharedBytes>,
     ) -> Result<PublishFrame, String> {
         let mut at = 0;
-        let (mut previous, mut id_bytes) = (None::<Sequence>, None);
+        let (mut previous, mut id_bytes, mut rows) = (None::<Sequence>, None, Rows::None);
         for _ in 0..publish.event_count {
             let event = check_event(&publish.bytes[at..])
                 .map_err(|error| format!("invalid event in a publish frame: {error}"))?;
@@ -619,9 +632,13 @@ impl<N: Net> Dispatcher<N> {
             if previous.is_some_and(|previous| event.sequence() != previous.next()) {
                 return Err("invalid publish frame: its sequences are not contiguous".to_owned());
             }
-            if let Some((_, id)) = event.id(&publish.bytes[at..]) {
-                let (least, most) = id_bytes.unwrap_or((id.len(), id.len()));
-                id_bytes = Some((id.len().min(least), id.len().max(most)));
+            if event.has_attributes() {
+                if let Some((_, id)) = event.id(&publish.bytes[at..]) {
+                    let (least, most) = id_bytes.unwrap_or((id.len(), id.len()));
+                    id_bytes = Some((id.len().min(least), id.len().max(most)));
+                }
+                rows =
+                    next_checked(&publish.bytes[at..]).map_or(rows, |(event, _)| rows.max(Rows::of(&event)));
             }
             previous = Some(event.sequence());
             at += event.event_bytes();
@@ -640,6 +657,7 @@ impl<N: Net> Dispatcher<N> {
             last_sequence: previous.unwrap_or(Sequence::ZERO),
             events,
             id_bytes,
+            rows,
             received_ns: self.now_ns,
         })
     }
@@ -659,6 +677,16 @@ enum Handled {
     Request(BatcherRequest),
     Refusal(Vec<u8>),
     Answer(ServerMessage<'static>),
+}
+
+/// Older clients don't know the codes for ids and tables.
+const fn error_code_for(code: PublishErrorCode, features: u64) -> PublishErrorCode {
+    let needed = match code {
+        PublishErrorCode::NeedsUpgrade => FEATURE_CLUSTER_VERSION_5,
+        PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => FEATURE_CLUSTER_VERSION_7,
+        _ => 0,
+    };
+    if features & needed == needed { code } else { PublishErrorCode::Malformed }
 }
 
 /// Older clients don't know the kinds for ids.
@@ -719,6 +747,9 @@ fn publish_error_text(code: PublishErrorCode) -> String {
             format!("the event is larger than {limit_bytes} bytes; split it")
         }
         PublishErrorCode::NeedsUpgrade => "the cluster version is too old; upgrade all nodes".to_owned(),
+        PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => {
+            "the tables take no rows now; try again".to_owned()
+        }
         PublishErrorCode::Malformed => "invalid encoding of the event; update the client".to_owned(),
         PublishErrorCode::NotAllowed => {
             "it may not use this producer; change the clients file of the nodes".to_owned()

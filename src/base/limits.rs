@@ -36,7 +36,7 @@ pub const NODES_MAX: usize = 7;
 /// The cluster version of a new cluster (decision 0006).
 pub const CLUSTER_VERSION_FIRST: u32 = 1;
 /// The newest cluster version that this build supports.
-pub const CLUSTER_VERSION_MAX: u32 = 6;
+pub const CLUSTER_VERSION_MAX: u32 = 7;
 /// The highest limit of remembered ids of events.
 pub const IDS_MAX: u32 = 1_000_000;
 /// Most attributes of one event.
@@ -45,6 +45,12 @@ pub const ATTRIBUTES_COUNT_MAX: usize = 64;
 pub const ID_BYTES_MAX: usize = 255;
 /// Largest query of a service, and largest answer.
 pub const QUERY_BYTES_MAX: usize = 1 << 20;
+/// Longest key of a row.
+pub const KEY_BYTES_MAX: usize = 1024;
+/// Longest answer to a read of a table: it has space for the largest row.
+pub const PAGE_BYTES_MAX: usize = EVENT_BODY_BYTES_MAX + 2 * KEY_BYTES_MAX;
+/// For `tables.bytes_max`, a row counts as its key, its value and so many bytes.
+pub const ROW_OVERHEAD_BYTES: u64 = 100;
 /// Recent runs (sequences and their offsets) that are kept for each producer.
 pub const PRODUCER_RUNS_MAX: usize = 32;
 

@@ -1,5 +1,25 @@
 //! The condition of a node's service. Nodes send it to each other, and `tercet status` shows it.
 
+/// A node can run two state machines, each with its own thread and saved state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ServiceKind {
+    /// The service of the program that contains the node.
+    Program = 0,
+    Tables = 1,
+}
+
+impl ServiceKind {
+    pub const ALL: [Self; 2] = [Self::Program, Self::Tables];
+
+    /// For messages.
+    pub const fn noun(self) -> &'static str {
+        match self {
+            Self::Program => "service",
+            Self::Tables => "table store",
+        }
+    }
+}
+
 /// The numbers are sent and shown in metrics, so they must never change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ServiceCondition {

@@ -9,14 +9,14 @@ use super::notice::Notice;
 use super::question::Question;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
-use crate::entry::CONSUMERS_SINCE;
+use crate::entry::{CONSUMERS_SINCE, TABLES_SINCE};
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, ClientHelloAccept, ClientMessage, CommitAnswer, Leader, MembersAnswer,
     Purpose, RequestErrorCode, ServerMessage, TransferOutcome,
 };
 use crate::protocol::frame::{
     FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3, FEATURE_CLUSTER_VERSION_6,
-    FEATURE_CONSUMER_DETAILS, FEATURE_FILTERS, FEATURE_TOPICS, FEATURE_WORKERS,
+    FEATURE_CLUSTER_VERSION_7, FEATURE_CONSUMER_DETAILS, FEATURE_FILTERS, FEATURE_TOPICS, FEATURE_WORKERS,
 };
 
 const INBOX_BYTES: usize = 32 << 10;
@@ -147,10 +147,21 @@ where
         if is_waiting || links.now_ns() < self.not_before_ns || self.result.is_some() {
             return;
         }
-        let (Some(leader), _) = links.leader() else { return };
+        let is_for_any_node =
+            matches!((self.request)(0, NodeId(0)), ClientMessage::ReadTable { is_current: false, .. });
+        let Some(leader) = links.leader().0.or(is_for_any_node.then_some(NodeId(0))) else { return };
         let request_id = links.next_request_id();
         let message = (self.request)(request_id, leader);
         let mut link = links.of_node(leader);
+        if is_for_any_node {
+            // After the only listed node, or the leader, each one in turn.
+            let turn = request_id as usize % links.ready().count().max(1);
+            link = links
+                .only_server()
+                .or(link)
+                .filter(|_| !self.is_repeated)
+                .or_else(|| links.ready().nth(turn));
+        }
         // A follower can be behind, or no member any more.
         if matches!(message, ClientMessage::Copy { .. }) && !self.is_repeated {
             let follower = links.ready().find(|ready| links.node_of(*ready) != Some(leader));
@@ -173,6 +184,9 @@ where
                         if matches!(message, ClientMessage::OffsetAt { .. }) { "times" } else { "consumers" };
                     Error::NeedsUpgrade { text: explain_old_node(what, CONSUMERS_SINCE, leader) }
                 }
+                FEATURE_CLUSTER_VERSION_7 => Error::NeedsUpgrade {
+                    text: explain_old_node("tables", TABLES_SINCE, links.node_of(link).unwrap_or(leader)),
+                },
                 FEATURE_TOPICS => Error::NeedsUpgrade {
                     text: format!(
                         "a list of topics needs a newer release on node {}; upgrade it",
@@ -311,6 +325,7 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
         | ClientMessage::OffsetAt { .. } => FEATURE_CLUSTER_VERSION_3,
         ClientMessage::WindowEnd { .. } | ClientMessage::DescribeConsumers { .. } => FEATURE_CONSUMER_DETAILS,
         ClientMessage::FindWaiting { .. } | ClientMessage::SetIdsMax { .. } => FEATURE_CLUSTER_VERSION_6,
+        ClientMessage::ReadTable { .. } => FEATURE_CLUSTER_VERSION_7,
         ClientMessage::ListWorkers { .. } => FEATURE_WORKERS,
         ClientMessage::Topics { filter, .. } if filter.contains(' ') => FEATURE_FILTERS,
         ClientMessage::Topics { .. } => FEATURE_TOPICS,

@@ -30,6 +30,25 @@ pub enum Error {
         /// The reason.
         text: String,
     },
+    /// The condition of a write to a [table](crate::Table) doesn't hold. Nothing was stored.
+    #[error("conflict: {text}; nothing was stored, so read the row again")]
+    Conflict {
+        /// The table and the key.
+        text: String,
+    },
+    /// The tables have reached `tables.bytes_max`, and the leader has refused a put until the time was over.
+    #[error("{text}")]
+    TablesFull {
+        /// The leader's reason.
+        text: String,
+    },
+    /// A write to a [table](crate::Table) may be stored or not. It isn't sent again.
+    #[error("the row may be stored or not, so read it again: {reason}")]
+    UnknownResult {
+        /// What went wrong.
+        #[source]
+        reason: Box<Error>,
+    },
     /// No node answered in time.
     #[error(
         "no node reachable among {servers} within {waited:?} ({last}); check that the cluster runs and the addresses are \
@@ -563,7 +582,7 @@ impl Error {
     /// | calls of [`Cluster`](crate::Cluster) that change something | It asks for the same state again, for example that a name is deleted. If that is done, because only the answer was lost, it can return an error such as [`UnknownProducer`](Self::UnknownProducer). |
     #[must_use]
     pub const fn is_temporary(&self) -> bool {
-        self.exit_code() == 3 && !matches!(self, Self::NotFlushed { .. })
+        self.exit_code() == 3 && !matches!(self, Self::NotFlushed { .. } | Self::UnknownResult { .. })
     }
 
     /// The exit code of the command `tercet`: 3 for no node, leader or progress in time, 2 for mistakes of the user, 4
@@ -571,7 +590,9 @@ impl Error {
     #[must_use]
     pub const fn exit_code(&self) -> u8 {
         match self {
-            Self::NotAcknowledged { reason, .. } | Self::NotFlushed { reason, .. } => reason.exit_code(),
+            Self::NotAcknowledged { reason, .. }
+            | Self::NotFlushed { reason, .. }
+            | Self::UnknownResult { reason } => reason.exit_code(),
             Self::Interrupted => 5,
             Self::NoNodeReachable { .. }
             | Self::NotAccepted { .. }
@@ -585,6 +606,7 @@ impl Error {
             | Self::NoQuorumWithout { .. }
             | Self::ChangeInProgress
             | Self::NotReady { .. }
+            | Self::TablesFull { .. }
             | Self::NoAnswer { .. } => 3,
             Self::BadServers { .. }
             | Self::WrongCluster { .. }
@@ -605,6 +627,7 @@ impl Error {
             | Self::BeyondEnd { .. }
             | Self::EventsLost { .. } => 4,
             Self::Refused { .. }
+            | Self::Conflict { .. }
             | Self::Fenced { .. }
             | Self::IdentityExpired { .. }
             | Self::TooManyProducers { .. }

@@ -57,7 +57,7 @@ impl Error {
             | Self::Unreachable { .. }
             | Self::NotReady { .. }
             | Self::NoAnswer { .. } => ErrorKind::Unavailable,
-            Self::NotAcknowledged { .. } => ErrorKind::NotAcknowledged,
+            Self::NotAcknowledged { .. } | Self::UnknownResult { .. } => ErrorKind::NotAcknowledged,
             Self::BadServers { .. }
             | Self::BadCertificate { .. }
             | Self::BadName(_)
@@ -80,9 +80,10 @@ impl Error {
             | Self::ConsumerFenced { .. }
             | Self::ConsumerReset { .. }
             | Self::NotFlushed { .. } => ErrorKind::PublisherEnded,
-            Self::TooManyProducers { .. } | Self::TooManyMembers | Self::AcksNotTaken { .. } => {
-                ErrorKind::LimitReached
-            }
+            Self::TooManyProducers { .. }
+            | Self::TooManyMembers
+            | Self::TablesFull { .. }
+            | Self::AcksNotTaken { .. } => ErrorKind::LimitReached,
             Self::UnknownProducer { .. }
             | Self::UnknownConsumer { .. }
             | Self::UnknownMember { .. }
@@ -106,6 +107,7 @@ impl Error {
             | Self::UsedDirectory { .. }
             | Self::NotCaughtUp { .. }
             | Self::NoQuorumWithout { .. }
+            | Self::Conflict { .. }
             | Self::ChangeInProgress => ErrorKind::Conflict,
             Self::Interrupted => ErrorKind::Interrupted,
             Self::Forked | Self::System { .. } => ErrorKind::System,

@@ -47,6 +47,7 @@ mod service;
 mod standby;
 mod subscriber;
 pub mod system;
+mod table;
 mod times;
 mod topics;
 mod transfer;
@@ -71,6 +72,7 @@ pub use self::service::ServiceClient;
 #[cfg(feature = "node")]
 pub(crate) use self::service::check_service_name;
 pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
+pub use self::table::{Change, Row, Table, TableStatus, Watcher};
 #[cfg(feature = "cli")]
 pub(crate) use self::times::{EndTime, WindowEnd};
 pub use self::topics::TopicStatus;

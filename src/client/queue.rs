@@ -41,6 +41,11 @@ pub(super) trait Requests {
     /// From now on, none counts as sent.
     fn rewind(&mut self);
 
+    /// Why the leader doesn't take the requests, if it has said so.
+    fn refusal(&self) -> Option<Error> {
+        None
+    }
+
     /// A node has accepted a connection.
     fn on_connected(&mut self, _: &mut Links, _: LinkRef) {}
 
@@ -180,7 +185,9 @@ impl<R: Requests> Queue<R> {
 
     /// The error of a call that has waited so long, as far as this client knows the reason.
     pub(super) fn explain_timeout(&self, waited: Duration) -> Error {
-        self.state.leader_link.explain_timeout(&self.links, self.requests.waiting_events(), waited)
+        let explain =
+            || self.state.leader_link.explain_timeout(&self.links, self.requests.waiting_events(), waited);
+        self.requests.refusal().unwrap_or_else(explain)
     }
 
     /// Waits a little for the last answers.

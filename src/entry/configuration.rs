@@ -30,6 +30,8 @@ pub const IDS_SINCE: u32 = 5;
 pub const FILTERS_SINCE: u32 = 6;
 /// The first cluster version in which ids have their own limit, and a table that is half as large again.
 pub const IDS_MAX_SINCE: u32 = 6;
+/// The first cluster version with tables.
+pub const TABLES_SINCE: u32 = 7;
 
 layout! {
     pub(super) struct ConfigurationHeader {

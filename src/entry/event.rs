@@ -198,7 +198,7 @@ impl RawEvent {
         self.producer_slot.get()
     }
 
-    pub(super) const fn has_attributes(&self) -> bool {
+    pub const fn has_attributes(&self) -> bool {
         self.attributes_bytes.get() != 0
     }
 

@@ -151,6 +151,7 @@ impl std::fmt::Debug for ProducersView<'_> {
 pub(super) struct Summary {
     single_run: Option<Sequence>,
     has_no_ids: bool,
+    has_no_attributes: bool,
 }
 
 /// A decoded batch. The decoder checked everything, so reading it can't fail.
@@ -250,6 +251,11 @@ impl<'a> EventsView<'a> {
         !self.summary.has_no_ids
     }
 
+    /// False if it is known that no event is a row.
+    pub const fn may_have_rows(&self) -> bool {
+        !self.summary.has_no_attributes
+    }
+
     pub(super) fn summarize(&self) -> Summary {
         let first = self.identities().next().map_or(Sequence::ZERO, |(_, sequence)| sequence);
         let (mut next, mut plain) = (first, 0);
@@ -261,12 +267,14 @@ impl<'a> EventsView<'a> {
             (next, plain) = (next.next(), plain + raw.event_bytes());
         }
         let (mut is_single, mut has_no_ids) = (self.producers.len() == 1, true);
+        let mut has_no_attributes = true;
         for (raw, bytes) in raw_events(&self.events[plain..]) {
+            has_no_attributes &= !raw.has_attributes();
             is_single &= raw.sequence() == next;
             has_no_ids = has_no_ids && raw.id(bytes).is_none();
             next = next.next();
         }
-        Summary { single_run: is_single.then_some(first), has_no_ids }
+        Summary { single_run: is_single.then_some(first), has_no_ids, has_no_attributes }
     }
 
     pub const fn iter(&self) -> Events<'a> {

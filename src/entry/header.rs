@@ -60,6 +60,8 @@ pub enum EntryKind {
     Advance = 7,
     /// Deletes a producer and its name.
     DeleteProducer = 9,
+    /// No body. Rows after it count for the tables.
+    BeginTables = 10,
 }
 
 impl EntryKind {
@@ -81,6 +83,7 @@ impl EntryKind {
             6 => Ok(Self::ServiceState),
             7 => Ok(Self::Advance),
             9 => Ok(Self::DeleteProducer),
+            10 => Ok(Self::BeginTables),
             8 => Err(EntryError::ReservedKind(code)),
             _ => Err(EntryError::UnknownKind(code)),
         }
@@ -232,6 +235,7 @@ impl EntryHeader {
             | EntryKind::Trim
             | EntryKind::ServiceState
             | EntryKind::Advance
+            | EntryKind::BeginTables
             | EntryKind::DeleteProducer => self.event_count == 0,
         };
         if !count_ok {

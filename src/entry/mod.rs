@@ -31,6 +31,7 @@ mod open_producer;
 mod owned;
 mod partition;
 mod probe;
+mod row;
 mod seal;
 mod service_state;
 mod topic_counts;
@@ -42,7 +43,7 @@ pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE};
 pub use batch::BatchAccumulator;
 pub use configuration::{
     CONSUMERS_SINCE, Configuration, FILTERS_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member, MemberAddresses,
-    SERVICES_SINCE,
+    SERVICES_SINCE, TABLES_SINCE,
 };
 pub use error::EntryError;
 pub use event::{
@@ -61,9 +62,10 @@ pub use partition::{
     KEY_ATTRIBUTE, PARTITIONS, consumer_of, partition_name, partition_of, partitions_in, split_partition,
 };
 pub use probe::{Probe, probe};
+pub use row::{DEAD_LETTER_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, check_key};
 pub use seal::{
-    SealContext, encode_advance, encode_configuration, encode_delete_producer, encode_noop,
-    encode_open_producer, encode_state_part, encode_trim,
+    SealContext, encode_advance, encode_begin_tables, encode_configuration, encode_delete_producer,
+    encode_noop, encode_open_producer, encode_state_part, encode_trim,
 };
 pub use service_state::{STATE_PART_BYTES_MAX, StatePart};
 pub use topic_counts::{TopicCounts, TopicRow};

@@ -102,6 +102,10 @@ pub fn encode_noop(context: &SealContext) -> Entry {
     finish(start(0), EntryKind::Noop, 0, context)
 }
 
+pub fn encode_begin_tables(context: &SealContext) -> Entry {
+    finish(start(0), EntryKind::BeginTables, 0, context)
+}
+
 /// An entry with the cluster's configuration.
 ///
 /// # Panics

@@ -209,6 +209,8 @@ pub const HARD_STATE_NAME: &str = "hard_state";
 pub const ADDRESSES_NAME: &str = "addresses";
 /// Shows at which event a service has ended the process.
 pub const SERVICE_NAME: &str = "service";
+/// The same for the tables.
+pub const TABLES_NAME: &str = "tables";
 
 #[cfg(test)]
 mod tests {

@@ -82,3 +82,13 @@ pub const DISK_SIZE_BYTES: &str = "disk_size_bytes";
 pub const FLUSH_MEAN_US: &str = "flush_mean_us";
 pub const REFUSED_LATELY: &str = "refused_lately";
 pub const REPAIRED_BEFORE_START: &str = "repaired_entries";
+// The tables, as for the service.
+pub const REFUSED_ROWS: &str = "batcher_refused_rows";
+pub const TABLES_BYTES: &str = "tables_bytes";
+pub const TABLES_BYTES_MAX: &str = "tables_bytes_max";
+pub const TABLES_CONDITION: &str = "tables_condition";
+pub const TABLES_IS_STARTING: &str = "tables_is_starting";
+pub const TABLES_OFFSET: &str = "tables_offset";
+pub const TABLES_PROBLEM: &str = "tables_problem";
+pub const TABLES_ROWS: &str = "tables_rows";
+pub const TABLES_SAVED_OFFSET: &str = "tables_saved_offset";

@@ -228,7 +228,7 @@ pub fn restore_to<D: Disk + Clone>(
     let checkpoint = log::read_checkpoint(source, input, &place.options)?;
     if !needs.are_met(checkpoint.as_ref()) {
         return Err(unusable(
-            "lacks the state of the service; use a backup, or the directory of another node",
+            "lacks the state of the service or of the tables; use a backup, or the directory of another node",
         ));
     }
     let configuration = configuration.or_else(|| checkpoint.as_ref()?.configuration().ok());

@@ -34,7 +34,7 @@ use crate::agent::batcher::{BatcherLimits, BatcherSettings, RetentionSettings};
 use crate::agent::boot::Booted;
 use crate::agent::conductor::ConductorSettings;
 use crate::agent::control::{Control, Fatal};
-use crate::agent::service::ServicePlan;
+use crate::agent::service::{ServicePlan, Tables};
 use crate::base::checksum::fold64;
 use crate::base::document::Document;
 use crate::base::ids::{EntryId, GroupId, LogIndex, StartId};
@@ -42,7 +42,7 @@ use crate::base::limits::NODES_MAX;
 use crate::config::Settings;
 use crate::entry::Configuration;
 use crate::http::HttpServer;
-use crate::log::layout::{LOCK_NAME, SERVICE_NAME};
+use crate::log::layout::{LOCK_NAME, SERVICE_NAME, TABLES_NAME};
 use crate::log::{Disk, DiskErrorKind, Identity, KnownAddresses, LogError, RealDisk};
 use crate::metrics::{Counters, names};
 use crate::net::bind_listener;
@@ -77,7 +77,7 @@ pub struct RunningNode<D: Disk + Clone + 'static = RealDisk> {
     gauges: Option<HostGauges>,
     known_addresses: KnownAddresses,
     security: Security,
-    service: Option<ServiceThread>,
+    services: [Option<ServiceThread>; 2],
     /// Damaged entries that were repaired since the process started.
     repaired_entries: u64,
     _http: Option<HttpServer>,
@@ -136,7 +136,8 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         let monitor = Monitor::new();
         let http = settings.http.listen.map(|listen| start_http(listen, monitor.clone()));
         let mut node = Self {
-            service: service.map(|plan| ServiceThread::new(plan, settings.data_dir.join(SERVICE_NAME))),
+            services: [(service, SERVICE_NAME), (Some(Tables::plan()), TABLES_NAME)]
+                .map(|(plan, marker)| Some(ServiceThread::new(plan?, settings.data_dir.join(marker)))),
             known_addresses: KnownAddresses::read(&disk, &settings.data_dir),
             disk,
             settings,
@@ -199,7 +200,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
             is_repairing: false,
             waits: open::describe_wait(settings.node_id, &opened.start),
         };
-        let mut parts = parts(settings, opened, listeners, self.service.clone());
+        let mut parts = parts(settings, opened, listeners, self.services.clone());
         self.complete(&mut parts.conductor);
         let manager = NodeThreads::start(parts, Control::new())?;
         self.started(manager, Phase::Running);
@@ -365,12 +366,15 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         manager.is_ending() && !is_repaired && !self.has_full_disk()
     }
 
-    /// True if the node is a member of the cluster and accepts connections on both ports, and its service has started.
+    /// True if the node is a member of the cluster and accepts connections on both ports, and its service and tables have started.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let is_ready = |control: &Control| control.is_ready() && control.damage().is_none();
-        let has_started =
-            |manager: &NodeThreads| manager.counters().value(names::SERVICE_IS_STARTING) == Some(0);
+        let has_started = |manager: &NodeThreads| {
+            [names::SERVICE_IS_STARTING, names::TABLES_IS_STARTING]
+                .iter()
+                .all(|name| manager.counters().value(name) == Some(0))
+        };
         self.repair.is_none()
             && self.control().is_some_and(is_ready)
             && self.manager.as_ref().is_some_and(has_started)
@@ -401,7 +405,7 @@ impl<D: Disk + Clone + 'static> Drop for RunningNode<D> {
         if let Some(fatal) = self.manager.take().and_then(Self::end) {
             tracing::error!("node {} failed: {}", self.settings.node_id, fatal.line());
         }
-        self.service.iter().for_each(ServiceThread::wait_for_end);
+        self.services.iter().flatten().for_each(ServiceThread::wait_for_end);
     }
 }
 
@@ -452,7 +456,7 @@ fn parts<D: Disk>(
     settings: &Settings,
     opened: Booted<D>,
     listeners: Listeners,
-    service: Option<ServiceThread>,
+    services: [Option<ServiceThread>; 2],
 ) -> NodeParts<D> {
     let identity = opened.identity;
     let seed = seed(&identity);
@@ -476,7 +480,7 @@ fn parts<D: Disk>(
         cluster_version_max: settings.cluster_version_max,
         listed: settings.addresses(),
         seed,
-        limits: BatcherLimits::default(),
+        limits: BatcherLimits { tables_bytes_max: settings.tables.bytes_max, ..BatcherLimits::default() },
         version: env!("CARGO_PKG_VERSION"),
     };
     NodeParts {
@@ -484,7 +488,7 @@ fn parts<D: Disk>(
         conductor,
         pins: opened.start.hard_state.pins.clone(),
         durability,
-        service,
+        services,
         store: opened.store,
         start: opened.start,
         listeners,

@@ -1,7 +1,8 @@
-//! Finds out whether a log has all that its service needs. A node that was too slow can have a log without the saved state.
+//! Finds out whether a log has all that its service and its tables need. A node that was too slow can have a log without the saved state.
 
 use crate::base::ids::{COUNTER_MAX, LogIndex, ProducerId};
-use crate::entry::{EntryView, OpenProducer};
+use crate::base::service::ServiceKind;
+use crate::entry::{EntryKind, EntryView, OpenProducer};
 use crate::log::Checkpoint;
 use crate::stream::Producers;
 
@@ -10,7 +11,8 @@ pub(super) struct ServiceNeeds {
     first: Option<LogIndex>,
     /// From the entries: a producer, and the first entry that it needs. A deleted one needs none.
     changes: Vec<(ProducerId, LogIndex)>,
-    opened: Option<ProducerId>,
+    /// By the kind of service.
+    opened: [Option<ProducerId>; 2],
 }
 
 impl ServiceNeeds {
@@ -19,7 +21,12 @@ impl ServiceNeeds {
         let index = entry.header().index;
         self.first.get_or_insert(index);
         if let Ok(OpenProducer { service: Some(start), .. }) = entry.open_producer() {
-            self.changes.push((*self.opened.insert(ProducerId(index.0)), start.index));
+            self.changes
+                .push((*self.opened[ServiceKind::Program as usize].insert(ProducerId(index.0)), start.index));
+        }
+        if entry.header().kind == EntryKind::BeginTables {
+            self.changes
+                .push((*self.opened[ServiceKind::Tables as usize].insert(ProducerId(index.0)), index));
         }
         let saved = entry.state_part().ok().filter(|(part, _)| part.is_last());
         self.changes.extend(saved.map(|(part, _)| (part.id, part.next_index)));
@@ -30,14 +37,14 @@ impl ServiceNeeds {
         let producers = checkpoint.and_then(|checkpoint| {
             Producers::decode_state(&checkpoint.producers, &checkpoint.configuration().ok()?).ok()
         });
-        let stored = producers
-            .as_ref()
-            .and_then(Producers::service)
-            .map(|stored| (stored.id, stored.saved.next_index));
-        self.changes.extend(stored);
-        let newest = self.opened.max(stored.map(|(id, _)| id));
-        let needed = self.changes.iter().filter(|(id, _)| Some(*id) == newest).map(|(_, index)| *index).max();
-        needed.is_none() || needed >= self.first
+        ServiceKind::ALL.into_iter().all(|kind| {
+            let stored = producers.as_ref().and_then(|producers| producers.stored(kind));
+            self.changes.extend(stored.map(|stored| (stored.id, stored.saved.next_index)));
+            let newest = self.opened[kind as usize].max(stored.map(|stored| stored.id));
+            let needed =
+                self.changes.iter().filter(|(id, _)| Some(*id) == newest).map(|(_, index)| *index).max();
+            needed.is_none() || needed >= self.first
+        })
     }
 }
 

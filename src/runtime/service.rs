@@ -1,4 +1,4 @@
-//! The thread of the service. Unlike the threads of agents, it may hang or end without ending the node. It isn't pinned.
+//! The thread of a service, or of the tables. Unlike the threads of agents, it may hang or end without ending the node. It isn't pinned.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,15 +8,17 @@ use std::time::{Duration, Instant};
 
 use crossbeam::sync::Parker;
 use parking_lot::Mutex;
+use rustix::thread::{sched_getaffinity, sched_setaffinity};
 
 use super::clock::OsClock;
-use crate::agent::control::{CommitTail, Control};
+use crate::agent::control::{CommitTail, Control, Fatal};
 use crate::agent::service::{
     BatcherServiceRings, Marker, ReaderServiceRings, ServiceLimits, ServicePlan, ServiceRunner, service_rings,
 };
 use crate::agent::wake::{Sleeper, WakeHandle, sleep};
 use crate::base::clock::Clock;
 use crate::base::ids::NodeId;
+use crate::base::service::ServiceKind;
 
 /// A node that stops waits so long for its service.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
@@ -49,10 +51,18 @@ impl ServiceThread {
     ) -> io::Result<((String, BatcherServiceRings), ReaderServiceRings)> {
         let parker = Parker::new();
         let unparker = parker.unparker().clone();
-        let wake = WakeHandle::new(move || unparker.unpark());
+        let begin = Arc::<Mutex<Option<Box<dyn FnOnce() + Send>>>>::default();
+        let at_first_wake = Arc::clone(&begin);
+        let wake = WakeHandle::new(move || {
+            at_first_wake.lock().take().into_iter().for_each(|begin| begin());
+            unparker.unpark();
+        });
         let (of_batcher, of_reader, rings) = service_rings([batcher, reader, wake.clone()], commit_tail);
         let (plan, path, earlier) = (self.plan.clone(), self.marker.clone(), self.thread.lock().take());
+        let (cores, first_wake, own_control) = (sched_getaffinity(None), wake.clone(), control.clone());
         let run = move || {
+            // A pinned thread may have started this one.
+            let _ = cores.and_then(|cores| sched_setaffinity(None, &cores));
             // Both state machines may share something with the program.
             earlier.into_iter().for_each(|earlier| drop(earlier.join()));
             let markers = Marker::open(&path).unwrap_or_else(|error| {
@@ -71,7 +81,20 @@ impl ServiceThread {
                 }
             }
         };
-        *self.thread.lock() = Some(spawn("service", run)?);
+        if self.plan.kind == ServiceKind::Program {
+            *self.thread.lock() = Some(spawn("service", run)?);
+        } else {
+            // Most clusters have no tables. The batcher wakes them first when they have begun.
+            let thread = Arc::clone(&self.thread);
+            *begin.lock() =
+                Some(Box::new(move || match (!own_control.is_stopped()).then(|| spawn("tables", run)) {
+                    Some(Ok(started)) => *thread.lock() = Some(started),
+                    Some(Err(error)) => own_control
+                        .fail(Fatal::Unknown(format!("cannot start the thread of the tables: {error}"))),
+                    None => {}
+                }));
+            first_wake.announce_sleep();
+        }
         Ok(((self.plan.name.clone(), of_batcher), of_reader))
     }
 
@@ -83,7 +106,10 @@ impl ServiceThread {
             std::thread::sleep(Duration::from_millis(1));
         }
         if !thread.is_finished() {
-            tracing::warn!("the service has not returned within {STOP_LIMIT:?}; the node stops without it");
+            tracing::warn!(
+                "the {} has not returned within {STOP_LIMIT:?}; the node stops without it",
+                self.plan.kind.noun()
+            );
         }
     }
 }

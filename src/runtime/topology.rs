@@ -57,7 +57,8 @@ pub struct NodeParts<D: Disk> {
     pub pins: Pins,
     pub store: LogStore<D>,
     pub durability: Durability,
-    pub service: Option<ServiceThread>,
+    /// By their kinds.
+    pub services: [Option<ServiceThread>; 2],
     pub listeners: Listeners,
     pub threading: ThreadSettings,
 }
@@ -484,14 +485,18 @@ fn place_agents<D: Disk + Clone + 'static>(
     let common = CommonParts { conductor, pins, listeners };
     let wakes = [AgentRole::Batcher, AgentRole::Reader].map(|role| plan.wake_handle(role));
     let commit_tail = rings.batcher.commit_tail.clone();
-    let service =
-        parts.service.map(|service| service.start(batcher.node_id, wakes, commit_tail, control.clone()));
-    let (service, reads) = service.transpose()?.unzip();
-    threads.wakes.lock().extend(service.as_ref().map(|(_, rings)| rings.wake.clone()));
+    let (mut services, mut reads) = ([None, None], [None, None]);
+    for (place, service) in parts.services.iter().enumerate() {
+        let start = |it: &ServiceThread| {
+            it.start(batcher.node_id, wakes.clone(), commit_tail.clone(), control.clone())
+        };
+        (services[place], reads[place]) = service.as_ref().map(start).transpose()?.unzip();
+    }
+    threads.wakes.lock().extend(services.iter().flatten().map(|(_, rings)| rings.wake.clone()));
     let (writer, reader) =
         place_common_agents::<D>(plan, common, rings, (threads, counters), |plan, rings| {
             let batcher = Batcher::new(batcher, start, OsClock, rings, control.clone(), counters);
-            plan.add_agent(AgentRole::Batcher, batcher.with_service(service));
+            plan.add_agent(AgentRole::Batcher, batcher.with_services(services));
         })?;
     let (store, durability) = (parts.store, parts.durability);
     let lists = store.topic_lists(ListLimits::default());
@@ -499,7 +504,7 @@ fn place_agents<D: Disk + Clone + 'static>(
     plan.add_agent(
         AgentRole::Reader,
         Reader::new(lists, SyncTask::run_elsewhere, OsClock, reader, control.clone(), counters)
-            .with_service(reads),
+            .with_services(reads),
     );
     plan.add_log_writer(writer, counters);
     Ok(())

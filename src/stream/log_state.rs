@@ -1,8 +1,38 @@
 //! The state of the log after an entry, without the producers.
 
 use super::ids::IdLimits;
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Configuration, EntryHeader, IDS_MAX_SINCE, IDS_SINCE};
+use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId};
+use crate::base::layout::layout;
+use crate::entry::{
+    Configuration, EntryHeader, EntryKind, IDS_MAX_SINCE, IDS_SINCE, StatePart, TABLES_SINCE,
+};
+
+layout! {
+    /// The last valid state of the tables. Before their first save, the empty state at their start.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+    pub(super) struct TablesRow {
+        /// The index of the entry that has begun the tables. The parts of their states have it.
+        pub(super) id: ProducerId, from 1;
+        /// The first entry that the state doesn't contain.
+        pub(super) next_index: LogIndex, from 1;
+        /// The first event that it doesn't contain.
+        pub(super) next_offset: Offset, from 1;
+        /// The entry with its first part. Zero: nothing is saved yet.
+        pub(super) first_part: LogIndex;
+        /// Its size.
+        pub(super) bytes: u64, to COUNTER_MAX;
+    }
+}
+
+impl TablesRow {
+    /// The last part of a state makes it valid, unless a newer one is valid already.
+    pub(super) fn complete_state(&mut self, last: &StatePart) {
+        let StatePart { id, next_index, next_offset, first_part, position: bytes, .. } = *last;
+        if id == self.id && self.next_index < next_index {
+            *self = Self { id, next_index, next_offset, first_part, bytes };
+        }
+    }
+}
 
 /// Position, log time and limits after an entry. The table has these for the last applied entry, the overlay for the last
 /// appended entry.
@@ -24,6 +54,10 @@ pub(super) struct LogState {
     pub(super) has_ids: bool,
     /// Their limit. `None`: the cluster version is too old, and the table has only `names_max` rows.
     pub(super) ids_max: Option<u32>,
+    /// The cluster version has tables.
+    pub(super) may_have_tables: bool,
+    /// `None` before the entry that begins them.
+    pub(super) tables: Option<TablesRow>,
 }
 
 impl LogState {
@@ -38,6 +72,8 @@ impl LogState {
         names_max: 0,
         has_ids: false,
         ids_max: None,
+        may_have_tables: false,
+        tables: None,
     };
 
     /// The log time at the next entry. It never decreases, even if the time in the entry does.
@@ -55,6 +91,11 @@ impl LogState {
         self.log_time_ns = self.log_time_at(header);
         self.index = header.index;
         self.next_offset = header.next_offset();
+        if header.kind == EntryKind::BeginTables && self.may_have_tables && self.tables.is_none() {
+            let (id, next_index) = (ProducerId(header.index.0), header.index);
+            let (next_offset, first_part) = (header.base_offset, LogIndex::ZERO);
+            self.tables = Some(TablesRow { id, next_index, next_offset, first_part, bytes: 0 });
+        }
         if let Some(configuration) = configuration {
             self.configure(configuration);
         }
@@ -66,6 +107,7 @@ impl LogState {
     pub(super) fn configure(&mut self, configuration: &Configuration) {
         self.window_ns = configuration.producers_window_ns;
         self.has_ids |= configuration.cluster_version >= IDS_SINCE;
+        self.may_have_tables |= configuration.cluster_version >= TABLES_SINCE;
         self.producers_max = configuration.producers_max;
         if configuration.producers_names_max > 0 {
             self.names_max = configuration.producers_names_max;

@@ -45,6 +45,7 @@ pub use ids::{IdKey, Original, id_key};
 pub use permissions::{ClientPermissions, Clients};
 pub use producers::{
     Admit, Applied, ApplyError, KnownProducer, OpenError, OpenPlan, Opened, Producers, StoredService,
+    TABLES_NAME, join_filter,
 };
 pub use state::{LAYOUTS, StateError};
 pub use table::{BrokenRule, ConsumerState, EXPIRED_PER_ENTRY_MAX, SavedState};

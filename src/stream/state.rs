@@ -5,7 +5,7 @@
 use thiserror::Error;
 
 use super::ids::{IdLimits, IdRow};
-use super::log_state::LogState;
+use super::log_state::{LogState, TablesRow};
 use super::overlay::Overlay;
 use super::producers::Producers;
 use super::runs::{Run, Runs};
@@ -30,6 +30,7 @@ pub const LAYOUTS: &[Layout] = &[
     Run::LAYOUT,
     ConsumerRow::LAYOUT,
     SavedState::LAYOUT,
+    TablesRow::LAYOUT,
     IdRow::LAYOUT,
 ];
 
@@ -156,6 +157,11 @@ impl Producers {
                 producer.filter.iter().for_each(|filter| put_filter(out, filter));
             }
         }
+        if self.may_have_tables() {
+            let tables = self.table().log_state.tables;
+            out.put_u8(tables.is_some().into());
+            tables.iter().for_each(|tables| out.put(&tables.encode()));
+        }
         if self.table().log_state.ids_max.is_some() {
             out.put_u8(self.table().ids.is_complete.into());
         }
@@ -192,6 +198,13 @@ impl Producers {
                 return Err(StateError::Malformed("the producers are not sorted by id"));
             }
             last_id = id;
+        }
+        if table.log_state.may_have_tables {
+            table.log_state.tables = match reader.u8()? {
+                0 => None,
+                1 => Some(TablesRow::parse(&mut reader)?),
+                _ => return Err(StateError::OutOfRange("the flag of the tables")),
+            };
         }
         if table.log_state.has_ids {
             decode_ids(&mut reader, &mut table)?;

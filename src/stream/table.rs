@@ -308,13 +308,17 @@ impl Table {
     }
 
     pub(super) fn checksum(&self) -> u64 {
-        self.checksum ^ self.ids.checksum()
+        self.checksum ^ self.checksum_of_rest()
+    }
+
+    fn checksum_of_rest(&self) -> u64 {
+        self.ids.checksum() ^ self.log_state.tables.map_or(0, |tables| hash64(0, &tables.encode()))
     }
 
     /// The checksum, computed again from all producers.
     #[cfg(test)]
     pub(super) fn recompute_checksum(&self) -> u64 {
-        self.producers.iter().fold(self.ids.checksum(), |sum, (id, producer)| {
+        self.producers.iter().fold(self.checksum_of_rest(), |sum, (id, producer)| {
             let name_hash = hash_name(&producer.name, producer.filter.as_deref());
             sum ^ producer.hash_with(*id, name_hash, producer.runs.recompute_hash())
         })
@@ -397,6 +401,7 @@ impl Table {
 
     /// The last part of a state makes it valid, unless a newer one is valid already.
     pub(super) fn complete_state(&mut self, last: &StatePart, now_ns: u64) {
+        self.log_state.tables.iter_mut().for_each(|tables| tables.complete_state(last));
         let saved = self.get(last.id).and_then(Producer::saved_state);
         if saved.is_some_and(|saved| saved.next_index < last.next_index) {
             let StatePart { next_index, first_part, position: bytes, .. } = *last;

@@ -26,7 +26,7 @@ impl<C: Clock> Batcher<C> {
         let peer = self.cx.settings.node_id;
         let request = CatchUpRequest { purpose, peer, first, upto, bytes_max: COPY_BYTES_MAX };
         // The client then asks the leader.
-        let is_incomplete = first == self.retention.log_start().index && self.lacks_service_state();
+        let is_incomplete = first == self.retention.log_start().index && self.service_start() < first;
         if first > upto || is_incomplete || self.cx.rings.to_reader.push(request).is_err() {
             self.send_copied_log(reply_to, Vec::new());
         }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::Batcher;
+use super::service::Services;
 use crate::agent::rings::DeliveryNotice;
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, Offset};
@@ -25,7 +26,8 @@ impl<C: Clock> Batcher<C> {
             if self.cx.control.is_stopped() {
                 return;
             }
-            self.services.note_applied(&entry, self.cx.now_ns);
+            let producers = self.publishing.producers();
+            self.services.iter_mut().for_each(|it| it.note_applied(&entry, producers, self.cx.now_ns));
             // Parts of a state would push the events out of delivery's window.
             if entry.header().kind != EntryKind::ServiceState {
                 // When the ring is full, delivery reads the entry from the log instead.
@@ -35,7 +37,7 @@ impl<C: Clock> Batcher<C> {
         let applied = self.cx.log.applied();
         self.cx.rings.commit_tail.set_committed(applied.index.0, applied.last_offset().0);
         self.set_commit_hint();
-        self.services.wake();
+        self.services.iter_mut().for_each(Services::wake);
         let producers_max = self.members.configurations().newest().producers_max;
         self.publishing.reply_to_clients(commit, producers_max, &mut self.cx);
     }

@@ -9,7 +9,7 @@ use crate::agent::control::{Control, Fatal};
 use crate::agent::rings::BatcherRings;
 use crate::base::ids::{NodeId, Offset, Term};
 use crate::metrics::Counters;
-use crate::protocol::client::{Leader, RequestErrorCode, ServerMessage};
+use crate::protocol::client::{Leader, PublishErrorCode, RequestErrorCode, ServerMessage};
 use crate::raft::Raft;
 use crate::stream::KnownProducer;
 
@@ -29,6 +29,8 @@ pub struct Context {
     pub announced_old_node: Option<NodeId>,
     /// The first event that no node's service has applied.
     pub service_position: Offset,
+    /// Why this node's tables take no puts now.
+    pub refusal_of_puts: Option<(PublishErrorCode, String)>,
     pub counters: BatcherCounters,
     /// The counters of all agents.
     pub registry: Counters,

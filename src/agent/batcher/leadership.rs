@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::Batcher;
 use super::leader_watch::NO_LEADER_AFTER_NS;
 use super::peers::Peer;
+use super::service::Services;
 use super::timers::Patience;
 use super::transfer::Step;
 use crate::agent::commands::{BatcherReply, DialError, ReplyTo};
@@ -33,7 +34,7 @@ impl<C: Clock> Batcher<C> {
     pub(super) fn announce_leader(&mut self, term: Term, leader: Option<NodeId>) {
         // Log messages contain the role and the term.
         self.update_gauges_now();
-        self.services.update_soon();
+        self.services.iter_mut().for_each(Services::update_soon);
         let (leads, newest) = (leader.map(|leader| (leader, term)), self.leader_watch.newest());
         if leads == newest {
             self.leader_watch.keep_leader();
@@ -192,9 +193,9 @@ impl<C: Clock> Batcher<C> {
     pub(super) fn advance_transfer(&mut self) {
         if self.cx.control.is_draining() && self.transfer.begin_last() {
             self.transfer.finish(TransferOutcome::TimedOut, &mut self.cx);
-            let (services, view) = self.services_with_view();
-            let stable = |node: &NodeId| view.cx.raft.progress(*node).map(Progress::stable);
-            let with_service = services.working_successors(&view).map(|(node, _)| node).max_by_key(stable);
+            let working = self.working_successors();
+            let stable = |node: &NodeId| self.cx.raft.progress(*node).map(Progress::stable);
+            let with_service = working.into_iter().max_by_key(stable);
             if let Some(target) = with_service.or_else(|| self.cx.raft.best_successor()) {
                 self.transfer.request(target, None, self.cx.now_ns);
             }

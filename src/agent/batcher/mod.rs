@@ -46,6 +46,7 @@ mod settings;
 mod shared_retention;
 mod stages;
 mod start;
+mod tables;
 mod timers;
 mod times;
 mod transfer;
@@ -113,7 +114,8 @@ pub struct Batcher<C> {
     /// When the core last reported a change.
     was_leader: bool,
     transfer: LeadershipTransfer,
-    services: Services,
+    /// By their kinds.
+    services: [Services; 2],
     gauges: Gauges,
 }
 
@@ -145,6 +147,7 @@ impl<C: Clock> Agent for Batcher<C> {
         }
         work += self.run_service();
         work += self.take_requests();
+        work += self.check_conditions();
         work += self.publishing.seal_batch_if_due(&mut self.cx);
         work += self.trim_if_due();
         self.advance_transfer();
@@ -172,7 +175,7 @@ impl<C: Clock> Agent for Batcher<C> {
             self.timers.next_deadline_ns(),
             self.publishing.deadline_ns(),
             self.disk_watch.deadline_ns(),
-            self.services.deadline_ns(),
+            self.services.iter().filter_map(Services::deadline_ns).min(),
             self.transfer.deadline_ns().filter(|_| !self.cx.raft.is_transferring()),
             self.retention
                 .deadline_ns(&self.cx.log)
@@ -270,8 +273,7 @@ impl<C: Clock> Batcher<C> {
         let applied = self.cx.log.applied().index;
         let reached = reached.map_or(applied, |reached| reached.min(applied));
         let position = self.publishing.producers().oldest_position();
-        let (services, view) = self.services_with_view();
-        let index = services.first_needed(&view).map_or(reached.next(), |index| index.min(reached.next()));
+        let index = self.first_needed_by_services().map_or(reached.next(), |index| index.min(reached.next()));
         let needed = LogStart { index, offset: position.unwrap_or(Offset(COUNTER_MAX)) };
         let trim = self.retention.find_trim(needed, self.service_start(), &self.cx.log, self.cx.now_ns);
         if let Some((log_start, reason)) = trim {

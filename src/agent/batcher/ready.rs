@@ -53,7 +53,11 @@ impl<C: Clock> Batcher<C> {
                 }
             }
             for (token, outcome) in ready.reads {
-                self.publishing.finish_query(token, outcome.is_ok(), &mut self.cx);
+                if let Some((reply_to, query)) =
+                    self.publishing.finish_query(token, outcome.is_ok(), &mut self.cx)
+                {
+                    self.query_tables(reply_to, self.cx.log.applied().last_offset(), &query);
+                }
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use super::Batcher;
 use super::divergence::is_from_leader;
+use super::service::Services;
 use crate::agent::commands::{
     CatchUpPurpose, CatchUpReply, ConductorRequest, LinkState, PeerMessage, PeerMessageBody,
 };
@@ -94,7 +95,8 @@ impl<C: Clock> Batcher<C> {
         match body {
             PeerMessageBody::RolledBack => self.members.note_rolled_back(&mut self.cx),
             PeerMessageBody::Report(Report::StatePart { part, bytes }, _) => {
-                self.services.receive_part(*part, bytes)
+                // One queue serves both kinds.
+                self.services[0].receive_part(*part, bytes)
             }
             PeerMessageBody::Report(report, start) => {
                 self.peers.note_report(slot, (report, start), self.publishing.clock(), self.cx.now_ns);
@@ -144,7 +146,7 @@ impl<C: Clock> Batcher<C> {
     fn link_changed(&mut self, slot: usize, state: LinkState) {
         self.peers.link_changed(slot, state, self.cx.now_ns);
         self.send_retention(slot);
-        self.services.update_soon();
+        self.services.iter_mut().for_each(Services::update_soon);
         let id = self.peers[slot].id();
         self.leader_watch.connection_changed(id);
         if self.members.is_linked(&self.peers[slot]) {

@@ -3,10 +3,11 @@
 use super::publishing::Query;
 use super::{Batcher, Peer, Publishing};
 use crate::agent::access::LimitedClient;
-use crate::agent::commands::{BatcherReply, BatcherRequest, ConnectionId, ReplyTo};
+use crate::agent::commands::{BatcherReply, BatcherRequest, ConnectionId, ReplyTo, Rows};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::Offset;
 use crate::base::limits::{ID_BYTES_MAX, STORED_FILTER_BYTES_MAX};
+use crate::base::service::ServiceKind;
 use crate::entry::{CONSUMERS_SINCE, FILTERS_SINCE, IDS_SINCE, OpenProducer};
 use crate::protocol::client::{
     ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, PublishErrorCode, RequestErrorCode,
@@ -14,6 +15,7 @@ use crate::protocol::client::{
 };
 use crate::protocol::frame::Frame;
 use crate::raft::{ProgressState, Role};
+use crate::stream::join_filter;
 
 impl<C: Clock> Batcher<C> {
     /// Takes publishers' requests while there is capacity. The others wait in the ring (rule 4). Requests of control
@@ -38,12 +40,18 @@ impl<C: Clock> Batcher<C> {
     fn take_request(&mut self, request: BatcherRequest) {
         match request {
             BatcherRequest::Publish(frame) => {
-                match frame.id_bytes.and_then(|bytes| self.obstacle_to_ids(bytes)) {
-                    Some((code, text)) => Publishing::<C>::refuse_ids(frame, code, text, &mut self.cx),
+                let obstacle = frame.id_bytes.and_then(|bytes| self.obstacle_to_ids(bytes));
+                match obstacle.or_else(|| self.obstacle_to_rows(&frame)) {
+                    Some((code, text)) => Publishing::<C>::refuse_frame(frame, code, text, &mut self.cx),
                     None => self.publishing.take_events(frame, 0, &mut self.cx),
                 }
             }
-            BatcherRequest::Advance(frame) => self.publishing.advance_consumer(frame, &mut self.cx),
+            BatcherRequest::PublishIf(frame, if_offset) => self.take_condition(frame, if_offset),
+            BatcherRequest::Advance(frame) => {
+                let obstacle =
+                    (frame.outputs.rows == Rows::Valid).then(|| self.obstacle_to_tables()).flatten();
+                self.publishing.advance_consumer(frame, obstacle, &mut self.cx);
+            }
             BatcherRequest::ConsumerClosed { connection, consumer } => {
                 self.publishing.note_closed_consumer(consumer, connection, &self.cx);
             }
@@ -79,24 +87,6 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::ListProducers { request_id, after } => {
                 publishing.list_producers(reply_to(request_id), after, cx);
             }
-            ClientMessage::OpenConsumer { request_id, name, reset_to } => {
-                self.open_consumer(reply_to(request_id), name, (reset_to, ""));
-            }
-            ClientMessage::OpenWithFilter { request_id, name, filter } => {
-                self.open_consumer(reply_to(request_id), name, (Offset::ZERO, filter));
-            }
-            ClientMessage::FindWaiting { request_id, names } => {
-                self.find_waiting(reply_to(request_id), names, limited)
-            }
-            ClientMessage::DeleteConsumer { request_id, name } => {
-                self.delete_consumer(reply_to(request_id), name)
-            }
-            ClientMessage::Query { request_id, name, offset, request } => {
-                self.query_service(reply_to(request_id), (name, offset, request));
-            }
-            ClientMessage::ListConsumers { request_id, after } => {
-                publishing.list_consumers(reply_to(request_id), after, limited, cx);
-            }
             ClientMessage::CommitQuery { request_id, leader_required } => {
                 publishing.answer_commit_query(reply_to(request_id), leader_required, cx);
             }
@@ -119,22 +109,43 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::WindowEnd { request_id, unix_ns } => {
                 self.find_window_end(reply_to(request_id), unix_ns);
             }
-            ClientMessage::DescribeConsumers { request_id, is_single, name } => {
-                self.describe_consumers(reply_to(request_id), name, is_single, limited);
-            }
             ClientMessage::Copy { request_id, what, from } => self.copy(reply_to(request_id), what, from),
-            // These never arrive here: other agents answer them, and events come in requests of their own.
-            ClientMessage::Hello(_)
-            | ClientMessage::Ping { .. }
-            | ClientMessage::Unsubscribe { .. }
-            | ClientMessage::LatencyQuery { .. }
-            | ClientMessage::Work(_)
-            | ClientMessage::ListWorkers { .. }
-            | ClientMessage::Publish(_)
-            | ClientMessage::Advance(_)
-            | ClientMessage::Topics { .. }
-            | ClientMessage::Subscribe(_)
-            | ClientMessage::SubscribeCredit { .. } => {}
+            ClientMessage::Query { request_id, name, offset, request } => {
+                self.query_service(reply_to(request_id), (name, offset, request));
+            }
+            ClientMessage::ReadTable { request_id, is_current, offset, read } => {
+                self.read_table(reply_to(request_id), (!is_current).then_some(offset), read, limited);
+            }
+            message => self.answer_about_consumers(reply_to(message.request_id()), limited, message),
+        }
+    }
+
+    fn answer_about_consumers(
+        &mut self,
+        reply_to: ReplyTo,
+        limited: Option<&LimitedClient>,
+        message: ClientMessage<'_>,
+    ) {
+        match message {
+            ClientMessage::OpenConsumer { name, reset_to, .. } => {
+                self.open_consumer(reply_to, name, reset_to, ("", ""))
+            }
+            ClientMessage::OpenWithFilter { name, filter, .. } => {
+                self.open_consumer(reply_to, name, Offset::ZERO, (filter, ""));
+            }
+            ClientMessage::OpenWithState { name, filter, table, .. } => {
+                self.open_consumer(reply_to, name, Offset::ZERO, (filter, table));
+            }
+            ClientMessage::FindWaiting { names, .. } => self.find_waiting(reply_to, names, limited),
+            ClientMessage::DeleteConsumer { name, .. } => self.delete_consumer(reply_to, name),
+            ClientMessage::ListConsumers { after, .. } => {
+                self.publishing.list_consumers(reply_to, after, limited, &mut self.cx);
+            }
+            ClientMessage::DescribeConsumers { is_single, name, .. } => {
+                self.describe_consumers(reply_to, name, is_single, limited);
+            }
+            // The others never arrive here: other agents answer them, and events come in requests of their own.
+            _ => {}
         }
     }
 
@@ -155,11 +166,20 @@ impl<C: Clock> Batcher<C> {
         self.cx.answer(connection, &ServerMessage::Members { request_id, answer });
     }
 
-    fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, (reset_to, filter): (Offset, &str)) {
-        let can_store = self.members.configurations().newest().cluster_version >= FILTERS_SINCE
-            && filter.len() <= STORED_FILTER_BYTES_MAX;
-        let filter = if can_store { filter } else { "" };
-        let obstacle = self.members.obstacle_to("consumers", CONSUMERS_SINCE, &self.peers, &self.cx);
+    /// `filter` and `table` can be empty.
+    fn open_consumer(
+        &mut self,
+        reply_to: ReplyTo,
+        name: &str,
+        reset_to: Offset,
+        (filter, table): (&str, &str),
+    ) {
+        let can_store = self.members.configurations().newest().cluster_version >= FILTERS_SINCE;
+        let filter = &if can_store { join_filter(filter, table) } else { String::new() };
+        let obstacle = match table {
+            "" => self.members.obstacle_to("consumers", CONSUMERS_SINCE, &self.peers, &self.cx),
+            _ => self.obstacle_to_tables(),
+        };
         match obstacle.filter(|_| self.cx.raft.is_leader()) {
             Some((code, text)) => self.cx.refuse(reply_to, code, &text),
             None => self.publishing.open_consumer(reply_to, name, (reset_to, filter), &mut self.cx),
@@ -167,7 +187,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     fn delete_consumer(&mut self, reply_to: ReplyTo, name: &str) {
-        let (services, view) = self.services_with_view();
+        let (services, view) = self.services_with_view(ServiceKind::Program);
         match services.obstacle_to_deletion(name, &view).filter(|_| self.cx.raft.is_leader()) {
             Some(text) => self.cx.refuse(reply_to, RequestErrorCode::OtherKindOfName, &text),
             None => self.publishing.delete_consumer(reply_to, name, &mut self.cx),
@@ -213,7 +233,8 @@ impl<C: Clock> Batcher<C> {
         let reply = BatcherReply::status(
             connection,
             status,
-            &[self.services.texts(limited), self.cx.registry.snapshot()].concat(),
+            &[self.services.each_ref().map(|it| it.texts(limited)).concat(), self.cx.registry.snapshot()]
+                .concat(),
         );
         self.cx.reply(reply);
     }

@@ -1,76 +1,119 @@
-//! Connects the service with the other parts of the batcher.
+//! Connects the service and the tables with the other parts of the batcher.
 
 use super::Batcher;
 use super::service::{Services, View, service_start};
 use crate::agent::commands::ReplyTo;
 use crate::agent::service::BatcherServiceRings;
 use crate::base::clock::Clock;
-use crate::base::ids::{LogIndex, Offset};
+use crate::base::ids::{LogIndex, NodeId, Offset};
+use crate::base::service::ServiceKind::{self, Program, Tables};
 use crate::protocol::peer::ServiceReport;
 
 impl<C: Clock> Batcher<C> {
-    /// Gives this node a service.
+    /// Gives this node a service of each kind that has a name and rings.
     #[must_use]
-    pub fn with_service(mut self, service: Option<(String, BatcherServiceRings)>) -> Self {
-        if let Some((name, rings)) = service {
-            self.services.set_local(name, rings, self.publishing.position(&self.cx.log).index);
-            // It needs each commit at once, like a subscriber.
+    pub fn with_services(mut self, services: [Option<(String, BatcherServiceRings)>; 2]) -> Self {
+        if services[Program as usize].is_some() {
+            // It needs each commit at once, like a subscriber. The tables of a follower can wait for the next message.
             let _ = self.cx.rings.subscribers.try_enter(usize::MAX);
+        }
+        for (own, service) in self.services.iter_mut().zip(services) {
+            let Some((name, rings)) = service else { continue };
+            own.is_used(self.publishing.producers());
+            own.set_local(name, rings, self.publishing.position(&self.cx.log).index);
         }
         self
     }
 
-    /// The condition of this node's service, and its problem.
-    pub fn service_report(&self) -> (&ServiceReport, Option<&str>) {
-        self.services.report()
+    /// The condition of a service on this node, and its problem.
+    pub fn service_report(&self, kind: ServiceKind) -> (&ServiceReport, Option<&str>) {
+        self.services[kind as usize].report()
     }
 
-    pub(super) fn services_with_view(&mut self) -> (&mut Services, View<'_>) {
+    pub(super) fn services_with_view(&mut self, kind: ServiceKind) -> (&mut Services, View<'_>) {
         let known_commit = self.known_commit();
         let Self { services, cx, publishing, members, peers, retention, .. } = self;
-        (services, View { cx, producers: publishing.producers(), members, peers, retention, known_commit })
+        let view =
+            View { kind, cx, producers: publishing.producers(), members, peers, retention, known_commit };
+        (&mut services[kind as usize], view)
     }
 
-    /// All work for the service in one turn.
+    /// All work for the service and the tables in one turn.
     pub(super) fn run_service(&mut self) -> usize {
-        let Self { services, publishing, peers, cx, .. } = self;
-        let work = services.take_from_service(publishing, cx)
-            + services.send_parts(publishing.producers(), peers, cx)
-            + services.append_parts(publishing, cx);
-        if services.begin_update(cx.now_ns) {
-            services.end_overdue_queries(cx);
-            self.update_service();
+        let mut work = 0;
+        for kind in ServiceKind::ALL {
+            let Self { services, publishing, peers, cx, .. } = self;
+            let services = &mut services[kind as usize];
+            if !services.is_used(publishing.producers()) {
+                continue;
+            }
+            work += services.take_from_service(publishing, cx)
+                + services.send_parts(publishing.producers(), peers, cx)
+                + services.append_parts(publishing, cx);
+            if services.begin_update(cx.now_ns) {
+                services.end_overdue_queries(cx);
+                self.update_service(kind);
+            }
         }
         work
     }
 
-    fn update_service(&mut self) {
+    fn update_service(&mut self, kind: ServiceKind) {
         let may_transfer = !self.transfer.is_requested();
-        let (services, view) = self.services_with_view();
+        // Otherwise the two kinds could pass leadership back and forth.
+        let (other, view) = self.services_with_view(if kind == Tables { Program } else { Tables });
+        let worse = other.find_worse_nodes(&view);
+        let (services, view) = self.services_with_view(kind);
         let mut report = services.update_local_service(&view);
         let new_service = services.find_new_service(&view);
         services.arrange_save(&mut report, &view);
-        if let Some(target) = services.find_better_leader(&report, may_transfer, &view) {
+        let is_allowed = |node| may_transfer && !worse.contains(&node);
+        if let Some(target) = services.find_better_leader(&report, is_allowed, &view) {
             self.transfer.request(target, None, self.cx.now_ns);
         }
         if let Some(name) = new_service {
             self.publishing.open_service(&name, self.retention.log_start(), &mut self.cx);
         }
-        self.services.send_report(report, &mut self.peers, &self.cx);
-        let (services, view) = self.services_with_view();
-        self.cx.service_position = services.finish_update(&view);
+        self.services[kind as usize].send_report(report, &mut self.peers, &self.cx);
+        let (services, view) = self.services_with_view(kind);
+        let position = services.finish_update(&view);
+        match kind {
+            Program => self.cx.service_position = position,
+            Tables => self.cx.refusal_of_puts = services.find_refusal_of_puts(&view),
+        }
     }
 
     pub(super) fn query_service(&mut self, reply_to: ReplyTo, query: (&str, Offset, &[u8])) {
-        self.services.query(reply_to, query, self.publishing.producers(), &mut self.cx);
+        self.services[Program as usize].query(reply_to, query, self.publishing.producers(), &mut self.cx);
     }
 
+    /// The other voters with nearly the whole log at which most kinds of services work.
+    pub(super) fn working_successors(&mut self) -> Vec<NodeId> {
+        let [program, tables] = ServiceKind::ALL.map(|kind| {
+            let (services, view) = self.services_with_view(kind);
+            services.working_successors(&view).map(|(node, _)| node).collect::<Vec<_>>()
+        });
+        let both = program.iter().copied().filter(|node| tables.contains(node)).collect();
+        [both, program, tables].into_iter().find(|nodes| !nodes.is_empty()).unwrap_or_default()
+    }
+
+    /// The first entry that the slowest working service of any node needs.
+    pub(super) fn first_needed_by_services(&mut self) -> Option<LogIndex> {
+        let needed = ServiceKind::ALL.map(|kind| {
+            let (services, view) = self.services_with_view(kind);
+            services.first_needed(&view)
+        });
+        needed.into_iter().flatten().min()
+    }
+
+    /// The log must keep this entry and all later ones for the saved states.
     pub(super) fn service_start(&self) -> LogIndex {
-        service_start(self.publishing.producers(), &self.retention)
+        let start_of = |kind| service_start(kind, self.publishing.producers(), &self.retention);
+        start_of(Program).min(start_of(Tables))
     }
 
-    /// Whether this node's log begins too late for the service.
-    pub fn lacks_service_state(&self) -> bool {
-        self.service_start() < self.retention.log_start().index
+    /// Whether this node's log begins too late for a service.
+    pub fn lacks_state(&self, kind: ServiceKind) -> bool {
+        service_start(kind, self.publishing.producers(), &self.retention) < self.retention.log_start().index
     }
 }

@@ -28,6 +28,8 @@ pub struct BatcherLimits {
     /// After a checkpoint of n times this size, the next n segments get no checkpoint.
     pub checkpoint_bytes_limit: usize,
     pub service: ServiceLimits,
+    /// The setting `tables.bytes_max`.
+    pub tables_bytes_max: u64,
 }
 
 impl Default for BatcherLimits {
@@ -41,6 +43,7 @@ impl Default for BatcherLimits {
             append_bytes_limit: 256 << 10,
             checkpoint_bytes_limit: 1 << 20,
             service: ServiceLimits::default(),
+            tables_bytes_max: u64::MAX,
         }
     }
 }
@@ -87,6 +90,9 @@ counter_set!(BatcherCounters {
     refused_epoch = "batcher_refused_epoch",
     refused_producer = "batcher_refused_producer",
     refused_event = "batcher_refused_event",
+    refused_rows = names::REFUSED_ROWS,
+    conflicts = "batcher_conflicts",
+    conditions_asked_again = "batcher_conditions_asked_again",
     elections_won = "batcher_elections_won",
     leaderships_lost = "batcher_leaderships_lost",
     // Messages dropped because a peer sender's ring was full.

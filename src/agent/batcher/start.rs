@@ -17,6 +17,7 @@ use crate::agent::control::Control;
 use crate::agent::rings::BatcherRings;
 use crate::base::clock::Clock;
 use crate::base::ids::{Offset, Term};
+use crate::base::service::ServiceKind;
 use crate::entry::{Configuration, Entry, LogStart};
 use crate::log::{DiskProgress, SegmentStart, StoredHardState};
 use crate::metrics::Counters;
@@ -102,7 +103,7 @@ impl<C: Clock> Batcher<C> {
             leader_watch: LeaderWatch::default(),
             was_leader: false,
             transfer: LeadershipTransfer::default(),
-            services: Services::new(settings.limits.service, counters),
+            services: ServiceKind::ALL.map(|kind| Services::new(kind, settings.limits.service, counters)),
             gauges: Gauges::new(counters),
             cx: Context {
                 raft,
@@ -117,6 +118,7 @@ impl<C: Clock> Batcher<C> {
                 announced_leader: (Term::ZERO, None),
                 announced_old_node: None,
                 service_position: Offset::ZERO,
+                refusal_of_puts: None,
                 counters: BatcherCounters::new(counters),
                 registry: counters.clone(),
             },

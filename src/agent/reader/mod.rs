@@ -54,7 +54,7 @@ pub struct Reader<D: Disk, C> {
     run_sync: fn(Arc<SyncTask>),
     clock: C,
     rings: ReaderRings<D::File>,
-    service: Option<ReaderServiceRings>,
+    services: [Option<ReaderServiceRings>; 2],
     control: Control,
     caught_up: Option<CatchUpReply>,
     cold: Option<ColdReadReply>,
@@ -84,7 +84,8 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
 
     fn do_work(&mut self, now_ns: u64, _readiness: &[Readiness]) -> usize {
         let urgent = self.apply_segment_changes() + self.serve_peers();
-        let searched = self.serve_delivery() + self.serve_service() + self.find_waiting();
+        let searched =
+            self.serve_delivery() + self.serve_service(0) + self.serve_service(1) + self.find_waiting();
         // Searches don't delay the lists. Without lists they would take even longer, and deletions would stop consumers.
         let work = searched + if urgent == 0 { self.write_lists(now_ns) } else { urgent };
         if work == 0 { self.scrub(now_ns) } else { work }
@@ -99,7 +100,7 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
     }
 
     fn is_stalled(&self) -> bool {
-        let has_request = self.service.as_ref().is_some_and(|rings| !rings.requests.is_empty());
+        let has_request = self.services.iter().flatten().any(|rings| !rings.requests.is_empty());
         self.caught_up.is_some() || self.cold.is_some() || has_request || !self.rings.searches.1.is_empty()
     }
 }
@@ -125,7 +126,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             run_sync,
             clock,
             rings,
-            service: None,
+            services: [None, None],
             control,
             caught_up: None,
             cold: None,
@@ -134,10 +135,10 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         }
     }
 
-    /// Also reads for this node's service.
+    /// Also reads for this node's service and its tables.
     #[must_use]
-    pub fn with_service(self, service: Option<ReaderServiceRings>) -> Self {
-        Self { service, ..self }
+    pub fn with_services(self, services: [Option<ReaderServiceRings>; 2]) -> Self {
+        Self { services, ..self }
     }
 
     pub const fn lists(&self) -> &TopicLists<D> {
@@ -278,8 +279,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         usize::from(is_new || self.cold.is_none())
     }
 
-    fn serve_service(&mut self) -> usize {
-        let rings = self.service.as_mut().filter(|rings| rings.replies.slots() > 0);
+    fn serve_service(&mut self, place: usize) -> usize {
+        let rings = self.services[place].as_mut().filter(|rings| rings.replies.slots() > 0);
         let Some(request) = rings.and_then(|rings| rings.requests.pop()) else { return 0 };
         self.apply_segment_changes();
         let ReadRequest { wanted, first, upto, bytes_max } = request;
@@ -291,7 +292,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         });
         self.check(&read);
         let reply = ReadReply { request, found: read.map(|end| (entries, end)) };
-        let sent = self.service.as_mut().map(|rings| rings.replies.push(reply).is_ok());
+        let sent = self.services[place].as_mut().map(|rings| rings.replies.push(reply).is_ok());
         assert_eq!(sent, Some(true), "the ring had a free slot");
         1
     }

@@ -523,7 +523,9 @@ impl<D: Disk> RepairAgent<D> {
     fn answer_client(&mut self, request: BatcherRequest) {
         let reply = match request {
             BatcherRequest::ConsumerClosed { .. } | BatcherRequest::PublisherClosed(_) => return,
-            BatcherRequest::Publish(frame) | BatcherRequest::Advance(AdvanceFrame { outputs: frame, .. }) => {
+            BatcherRequest::Publish(frame)
+            | BatcherRequest::PublishIf(frame, _)
+            | BatcherRequest::Advance(AdvanceFrame { outputs: frame, .. }) => {
                 self.replies.push_back(BatcherReply::Taken { bytes: frame.events.len() });
                 BatcherReply::NotLeader { connection: frame.connection }
             }

@@ -12,6 +12,7 @@ mod kept;
 mod marker;
 mod rings;
 mod state;
+mod tables;
 
 pub use marker::Marker;
 pub use rings::{
@@ -19,6 +20,7 @@ pub use rings::{
     ReaderServiceRings, SavePiece, ServiceAssignment, ServiceEvent, ServiceOutputs, ServiceRings,
     StartedSave, Wanted, service_rings,
 };
+pub use tables::Tables;
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -34,6 +36,7 @@ use super::control::Control;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::QUERY_BYTES_MAX;
+use crate::base::service::ServiceKind;
 use crate::entry::{Entry, EntryHeader, EventView, STATE_PART_BYTES_MAX, StatePart};
 use crate::protocol::client::QueryOutcome;
 
@@ -63,11 +66,17 @@ pub trait StateMachine {
     fn save(&self) -> WriteState;
 
     fn load(&mut self, state: &mut dyn Read) -> Result<(), String>;
+
+    /// The rows and bytes of tables.
+    fn size(&self) -> (u64, u64) {
+        (0, 0)
+    }
 }
 
 /// A service's name, and how to create its state machine.
 #[derive(Clone)]
 pub struct ServicePlan {
+    pub kind: ServiceKind,
     pub name: String,
     pub create: Arc<dyn Fn() -> Box<dyn StateMachine> + Send + Sync>,
 }
@@ -139,7 +148,8 @@ impl Running {
 /// The loop of a service. One thread makes all calls.
 pub struct ServiceRunner {
     plan: ServicePlan,
-    node: NodeId,
+    /// For messages.
+    place: (ServiceKind, NodeId),
     limits: ServiceLimits,
     rings: ServiceRings,
     feed: Feed,
@@ -170,8 +180,8 @@ impl ServiceRunner {
     ) -> Self {
         let deadly = marker.count_ends();
         let mut runner = Self {
+            place: (plan.kind, node),
             plan,
-            node,
             limits,
             feed: Feed::new(feed, limits.read_bytes),
             saver: Saver::new(run_save, save_marker, rings.wake_batcher.clone(), limits),
@@ -189,7 +199,7 @@ impl ServiceRunner {
         };
         if let Some(offset) = deadly {
             runner.rings.progress.set_offset(offset.prev());
-            runner.end(defect(node, offset, "the process ended there three times"));
+            runner.end(defect(runner.place, offset, "the process ended there three times"));
         }
         runner
     }
@@ -267,7 +277,7 @@ impl ServiceRunner {
         let ServiceAssignment { id, saved, next_offset, .. } = assignment;
         self.rings.progress.set(Phase::Loading, saved.next_index, Offset::ZERO);
         self.marker.set(next_offset);
-        let defect = |text: String| defect(self.node, next_offset, &text);
+        let defect = |text: String| defect(self.place, next_offset, &text);
         let mut machine = guard(|| (self.plan.create)()).map_err(defect)?;
         let mut next_output = Sequence(1);
         if saved.first_part > LogIndex::ZERO {
@@ -276,7 +286,11 @@ impl ServiceRunner {
             let first = state.finish()?;
             loaded.map_err(|text| defect(format!("cannot load the saved state: {}", shorten(&text))))?;
             next_output = first.next_output;
-            tracing::info!("the service has loaded its state at offset {}", next_offset.prev());
+            tracing::info!(
+                "the {} has loaded its state at offset {}",
+                self.plan.kind.noun(),
+                next_offset.prev()
+            );
         }
         self.kept.restart(next_output);
         let entries = Cursor::new(Wanted::Events, saved.next_index);
@@ -330,7 +344,7 @@ impl ServiceRunner {
                 self.marker.set(offset);
                 let input = Input { entry: entry.header(), offset, producer: producer.name, event };
                 let applied = guard(|| running.machine.apply(&input, self.kept.next_output()));
-                let (count, bytes) = applied.map_err(|text| defect(self.node, offset, &text))?;
+                let (count, bytes) = applied.map_err(|text| defect(self.place, offset, &text))?;
                 if count > 0 {
                     self.kept.add(count, bytes);
                     self.kept.send(&mut self.rings.outputs);
@@ -386,7 +400,8 @@ impl ServiceRunner {
         match end {
             End::Trimmed(first) => {
                 tracing::warn!(
-                    "the log lacks the next events of the service; it continues with a saved state"
+                    "the log lacks the next events of the {}; it continues with a saved state",
+                    self.plan.kind.noun()
                 );
                 self.log_start = first;
             }
@@ -409,6 +424,7 @@ impl ServiceRunner {
         match &self.running {
             Some(running) => {
                 let phase = if self.is_paused() { Phase::Paused } else { Phase::Running };
+                progress.set_size(running.machine.size());
                 progress.set_next_output(self.kept.next_output());
                 progress.set(phase, running.next_index(), running.next_offset.prev());
             }
@@ -429,7 +445,7 @@ impl ServiceRunner {
                 break;
             };
             let running = self.running.as_ref().filter(|_| query.offset < next_offset && query.claim.take());
-            let frame = running.map(|running| answer(running, &query));
+            let frame = running.map(|running| answer(self.plan.kind, running, &query));
             self.events.push(ServiceEvent::Answered { number: query.number, frame });
             // The next query may take long.
             self.events.flush(&mut self.rings.events);
@@ -439,11 +455,11 @@ impl ServiceRunner {
     }
 }
 
-fn answer(running: &Running, query: &Query) -> Vec<u8> {
+fn answer(kind: ServiceKind, running: &Running, query: &Query) -> Vec<u8> {
     let failed = |text: String| query.encode_reply(QueryOutcome::Failed { text: &text });
     // The state can't change here, so the service continues after a panic. Otherwise any client could stop it on all nodes.
     match guard(|| running.machine.query(&query.request)) {
-        Ok(answer) if answer.len() > QUERY_BYTES_MAX => failed(format!(
+        Ok(answer) if kind == ServiceKind::Program && answer.len() > QUERY_BYTES_MAX => failed(format!(
             "the answer has {} bytes, the limit is {QUERY_BYTES_MAX}; ask for less",
             answer.len()
         )),
@@ -454,9 +470,11 @@ fn answer(running: &Running, query: &Query) -> Vec<u8> {
     }
 }
 
-fn defect(node: NodeId, offset: Offset, reason: &str) -> End {
+fn defect((kind, node): (ServiceKind, NodeId), offset: Offset, reason: &str) -> End {
+    let (noun, advice) =
+        (kind.noun(), if kind == ServiceKind::Program { "correct the program and " } else { "" });
     End::Defect(format!(
-        "the service stopped at offset {offset} on node {node}: {reason}; correct the program and restart the node"
+        "the {noun} stopped at offset {offset} on node {node}: {reason}; {advice}restart the node"
     ))
 }
 

@@ -36,7 +36,8 @@ pub struct ServiceAssignment {
 pub struct Query {
     /// The batcher's number for it.
     pub number: u64,
-    pub request_id: u64,
+    /// `None`: the batcher asks for itself, and gets only the answer.
+    pub request_id: Option<u64>,
     /// It waits for this event.
     pub offset: Offset,
     pub deadline_ns: u64,
@@ -58,7 +59,13 @@ impl Claim {
 impl Query {
     pub(super) fn encode_reply(&self, outcome: QueryOutcome<'_>) -> Vec<u8> {
         let mut frame = Vec::new();
-        ServerMessage::QueryReply { request_id: self.request_id, outcome }.encode(GroupId(0), &mut frame);
+        match (self.request_id, outcome) {
+            (Some(request_id), _) => {
+                ServerMessage::QueryReply { request_id, outcome }.encode(GroupId(0), &mut frame)
+            }
+            (None, QueryOutcome::Answered { answer, .. }) => frame.extend(answer),
+            (None, _) => {}
+        }
         frame
     }
 }
@@ -121,6 +128,7 @@ pub struct Progress {
     offset: AtomicU64,
     next_output: AtomicU64,
     taken_bytes: AtomicU64,
+    size: [AtomicU64; 2],
 }
 
 impl Progress {
@@ -141,6 +149,16 @@ impl Progress {
     /// The first output that it has not computed.
     pub fn next_output(&self) -> Sequence {
         Sequence(self.next_output.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn set_size(&self, (rows, bytes): (u64, u64)) {
+        self.size[0].store(rows, Ordering::Relaxed);
+        self.size[1].store(bytes, Ordering::Relaxed);
+    }
+
+    /// The rows and bytes of tables.
+    pub fn size(&self) -> (u64, u64) {
+        self.size.each_ref().map(|part| part.load(Ordering::Relaxed)).into()
     }
 
     pub(super) fn note_taken(&self, entry: &Entry) {

@@ -103,6 +103,11 @@ settings! {
             "maximum number of names: all producers, active or not, and consumers; ids of events have this limit until `tercet ids --max`";
     }
 
+    [tables] TableSettings, "" {
+        "bytes_max" bytes_max: u64 = 256 << 20, Size(1..=u64::MAX),
+            "all keys and values, and 100 bytes for each row; beyond it, the leader refuses puts";
+    }
+
     [threads] ThreadSettings, "" {
         "mode" mode: ThreadingMode = ThreadingMode::Auto,
             OneOf(&[

@@ -16,7 +16,7 @@ use crate::entry::{ID_ATTRIBUTE, consumer_of, validate_topic};
 use crate::{Cluster, Error, ErrorKind, Event, Publisher, StartAt, StoredEvent};
 
 /// An event that was published again has this attribute: the offset of its dead letter, in decimal digits.
-const DEAD_LETTER: &str = "tercet.dead_letter";
+const DEAD_LETTER: &str = crate::entry::DEAD_LETTER_ATTRIBUTE;
 /// The topic where the event of a dead letter was.
 const TOPIC: &str = "tercet.topic";
 /// Its offset.

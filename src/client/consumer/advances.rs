@@ -108,6 +108,10 @@ impl Advances {
         self.next_sequence
     }
 
+    pub fn first_unacknowledged(&self) -> Sequence {
+        self.list.front().map_or(self.next_sequence, |request| request.next_sequence)
+    }
+
     pub const fn renewals(&self) -> u32 {
         self.renewals
     }
@@ -184,9 +188,8 @@ impl Advances {
     }
 
     pub fn on_gap(&self, expected: Sequence) -> Answer<'static> {
-        let first = self.list.front().map_or(self.next_sequence, |request| request.next_sequence);
         let error = Error::SequenceGap { expected: expected.0, sent: self.next_sequence.0 };
-        Answer::Gap { was_acknowledged: expected < first, error }
+        Answer::Gap { was_acknowledged: expected < self.first_unacknowledged(), error }
     }
 
     fn remove(&mut self, count: usize, load: &mut Load) {

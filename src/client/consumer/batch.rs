@@ -148,6 +148,9 @@ impl Consumer {
         if events_max == 0 {
             return Err(Error::BadName("bad size of a batch: use 1 or more events".to_owned()));
         }
+        if self.state.is_some() {
+            return Err(Error::BadName("a consumer with a state has no batches; use `run`".to_owned()));
+        }
         self.end_last_event()?;
         let mut call = LockedConsumer {
             engine: self.engine.lock()?,

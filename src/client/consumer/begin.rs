@@ -3,14 +3,18 @@
 use std::error::Error as StdError;
 use std::time::Duration;
 
+use super::advances::Advances;
 use super::outputs::is_dead_letter_topic;
 use super::readers::Found;
+use super::state::{State, StateOfEvent};
 use super::{Consumer, LockedConsumer, Outputs};
+use crate::base::ids::Sequence;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::filter::Filter;
 use crate::client::subscriber::{StartAt, StoredEvent, Subscriber};
 use crate::client::warn::warn;
+use crate::entry::KEY_ATTRIBUTE;
 
 /// An event that the program has.
 #[derive(Clone, Copy)]
@@ -81,7 +85,14 @@ impl Consumer {
             return Ok(None);
         };
         self.attempt = Some(Attempt { found, before: call.engine.attempts(found.partition).count() });
-        Ok(Some((found, call.engine.begin_attempt(found.partition, found.offset))))
+        let state = self.state.as_ref().map(|state| call.prepare_state(state, found));
+        Ok(Some((found, call.engine.begin_attempt(found.partition, found.offset).with_state(state))))
+    }
+
+    /// If the state could not be read, the attempt doesn't count, whatever the program has made of that.
+    fn check_reads(&mut self) -> Result<(), Error> {
+        let Some(error) = self.state.as_ref().and_then(State::take_failure) else { return Ok(()) };
+        self.give_back().and(Err(error))
     }
 
     /// The event is done. The cluster writes its outputs together with the new position, or not at all. Doesn't wait for this:
@@ -96,6 +107,7 @@ impl Consumer {
     /// * The consumer has ended, as for [`next`](Self::next), or the cluster refuses earlier outputs.
     pub fn commit(&mut self, outputs: Outputs) -> Result<(), Error> {
         self.watch_event_time();
+        self.check_reads()?;
         if self.standby.is_some() && self.attempt.is_some() {
             self.check_state(std::slice::from_ref(&outputs))?;
         }
@@ -117,6 +129,7 @@ impl Consumer {
         if !call.end_attempt(found)? {
             return Ok(());
         }
+        outputs.update_state();
         call.engine.note_success();
         call.reports.on_success(&self.name, found.partition, found.offset.0);
         call.finish_with(found, outputs)
@@ -154,6 +167,7 @@ impl Consumer {
     /// * The consumer has ended, as for [`next`](Self::next).
     pub fn fail(&mut self, error: impl Into<Box<dyn StdError>>) -> Result<(), Error> {
         self.watch_event_time();
+        self.check_reads()?;
         // It can run code of the program, so the lock comes later.
         let error = error.into();
         let (text, is_rejected) = (super::run::explain(&*error), super::run::has_rejected(&*error));
@@ -241,6 +255,16 @@ impl Consumer {
 }
 
 impl LockedConsumer<'_> {
+    fn prepare_state(&self, state: &State, found: Found) -> StateOfEvent {
+        let (all, partition) = (self.engine.leader().requests().advances(), found.partition);
+        let unacknowledged =
+            |partition: usize| all.get(partition).map_or(Sequence::ZERO, Advances::first_unacknowledged);
+        state.begin(partition, (all[partition].producer_id(), all[partition].epoch()), unacknowledged);
+        let key = || self.readers.event(found)?.attributes().find(|(name, _)| *name == KEY_ATTRIBUTE);
+        let key = self.engine.worker().is_shared().then(|| key().unwrap_or_default().1.into());
+        StateOfEvent { state: state.clone(), partition, key }
+    }
+
     /// Waits until an event can begin. `None`: the time is over, or a waker has ended the wait.
     fn prepare_attempt(&mut self, timeout: Duration, has_batches: bool) -> Result<Option<Found>, Error> {
         let deadline = self.engine.leader().deadline_after(timeout);

@@ -24,6 +24,7 @@ mod readers;
 mod reports;
 mod requests;
 mod run;
+mod state;
 mod takeover;
 mod wait;
 mod worker;
@@ -43,6 +44,7 @@ pub use self::outputs::Outputs;
 use self::readers::{Found, Readers};
 use self::reports::Reports;
 pub use self::run::Reject;
+use self::state::State;
 use super::error::Error;
 use super::links::Waker;
 use super::standby::Standby;
@@ -141,6 +143,8 @@ pub struct Consumer {
     /// `wait` and `arm` don't end the thread, because events can be slow.
     keeps_thread: bool,
     reports: Reports,
+    /// The table that it alone writes.
+    state: Option<State>,
 }
 
 /// A consumer during a call of the program. Meanwhile its thread does nothing.

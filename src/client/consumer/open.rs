@@ -10,6 +10,7 @@ use super::outputs::dead_letter_topic;
 use super::partitions::State;
 use super::readers::Readers;
 use super::reports::Reports;
+use super::state::State as ConsumerState;
 use super::worker::Worker;
 use super::{Consumer, LockedConsumer};
 use crate::base::ids::Offset;
@@ -20,6 +21,7 @@ use crate::client::filter::Filter;
 use crate::client::queue::TURN_MAX;
 use crate::client::standby::Standby;
 use crate::client::subscriber::{StartAt, Subscriber};
+use crate::client::table::Table;
 use crate::client::warn::warn;
 use crate::entry::{PARTITIONS, validate_topic};
 
@@ -72,7 +74,7 @@ impl Cluster {
     /// # Errors
     /// The same.
     pub fn consumer_of(&self, name: &str, start: StartAt, filters: &[&str]) -> Result<Consumer, Error> {
-        open(self, name, false, start, filters)
+        open(self, (name, false), start, filters, "")
     }
 
     /// Like [`shared_consumer`](Self::shared_consumer), with [several filters](Self::subscribe_to).
@@ -85,7 +87,38 @@ impl Cluster {
         start: StartAt,
         filters: &[&str],
     ) -> Result<Consumer, Error> {
-        open(self, name, true, start, filters)
+        open(self, (name, true), start, filters, "")
+    }
+}
+
+impl Table {
+    /// Like [`Cluster::consumer_of`], for a consumer whose state is this table. It alone may write it. [`Outputs::get`](crate::Outputs::get)
+    /// reads it, and rows that it puts are written together with its position.
+    ///
+    /// ```no_run
+    /// use tercet::{Cluster, StartAt};
+    ///
+    /// let visits = Cluster::new("127.0.0.1:9001")?.table("visits")?;
+    /// visits.consumer("counter", StartAt::Earliest, &["pages"])?.run(|page, outputs| {
+    ///     let count: u64 = outputs.get("visits", page.body)?.map_or(Ok(0), |count| String::from_utf8_lossy(&count).parse())?;
+    ///     Ok(outputs.put("visits", page.body, (count + 1).to_string())?)
+    /// })?;
+    /// # Ok::<(), tercet::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for `consumer_of`.
+    pub fn consumer(&self, name: &str, start: StartAt, filters: &[&str]) -> Result<Consumer, Error> {
+        open(self.cluster(), (name, false), start, filters, self.name())
+    }
+
+    /// The same for [`Cluster::shared_consumer_of`]. Each key that an event uses must be the event's own key, or that and `|` and
+    /// anything. So each row belongs to one partition.
+    ///
+    /// # Errors
+    /// As for `shared_consumer_of`.
+    pub fn shared_consumer(&self, name: &str, start: StartAt, filters: &[&str]) -> Result<Consumer, Error> {
+        open(self.cluster(), (name, true), start, filters, self.name())
     }
 }
 
@@ -107,12 +140,13 @@ pub(in super::super) fn check_name(name: &str) -> Result<(), Error> {
     })
 }
 
+/// `table` has its state, or is empty.
 fn open(
     cluster: &Cluster,
-    name: &str,
-    is_shared: bool,
+    (name, is_shared): (&str, bool),
     start: StartAt,
     filters: &[&str],
+    table: &str,
 ) -> Result<Consumer, Error> {
     check_name(name)?;
     let filter = Filter::parse(filters)?;
@@ -121,6 +155,7 @@ fn open(
             "consumer '{name}' doesn't receive its own dead letters; use another name to read them"
         ));
     }
+    let state = (!table.is_empty()).then(|| ConsumerState::open(cluster, table)).transpose()?;
     let mut admin = Admin::new(cluster)?;
     let start = find_start(&mut admin, name, is_shared, start)?;
     // Before the name is opened. So if the start or the filter is refused, the name stays as it is.
@@ -138,7 +173,8 @@ fn open(
         list[0].links().watch_other(list[1].links())?;
         list.iter_mut().for_each(|reader| reader.exclude_outputs(name, None));
     }
-    let worker = Worker::new(name, filter.text(), is_shared, start.is_some(), &*cluster.system);
+    let worker =
+        Worker::new(name, filter.text(), is_shared, start.is_some(), &*cluster.system).with_table(table);
     let leader = LeaderQueue::new(cluster, &expected, worker)?;
     list[0].links().watch_other(leader.links())?;
     let mut consumer = Consumer {
@@ -152,6 +188,7 @@ fn open(
         standby: None,
         keeps_thread: false,
         reports: Reports::default(),
+        state,
     };
     let mut call = consumer.call()?;
     call.wait_for_assignment()?;

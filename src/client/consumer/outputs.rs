@@ -2,12 +2,14 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::state::StateOfEvent;
 use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
 use crate::client::error::Error;
 use crate::client::publisher::Event;
 use crate::client::subscriber::StoredEvent;
-use crate::entry::{EventParts, EventView, checked_events, encode_event, next_checked};
+use crate::client::table::{check_key, send_change};
+use crate::entry::{EventParts, EventView, RowChange, checked_events, encode_event, next_checked};
 
 /// The last output of an event has this attribute: the position that is stored with it, in decimal digits.
 const POSITION: &str = "tercet.position";
@@ -37,6 +39,8 @@ pub struct Outputs {
     is_takeover: bool,
     /// The program has asked for that.
     was_asked: AtomicBool,
+    has_rows: bool,
+    state: Option<StateOfEvent>,
 }
 
 impl Outputs {
@@ -46,6 +50,10 @@ impl Outputs {
 
     pub(super) fn with_takeover(self, is_takeover: bool) -> Self {
         Self { is_takeover, ..self }
+    }
+
+    pub(super) fn with_state(self, state: Option<StateOfEvent>) -> Self {
+        Self { state, ..self }
     }
 
     pub(super) fn with_time(self, unix_ns: u64) -> Self {
@@ -73,6 +81,8 @@ impl Outputs {
             error: None,
             is_takeover: false,
             was_asked: AtomicBool::new(false),
+            has_rows: false,
+            state: None,
         }
     }
 
@@ -101,10 +111,70 @@ impl Outputs {
     /// failed, whatever the program does next.
     pub fn send(&mut self, event: Event<'_>) -> Result<(), Error> {
         let added = self.add(event);
-        if let Err(error) = &added {
-            self.error.get_or_insert_with(|| error.clone());
+        self.note_error(added)
+    }
+
+    fn note_error<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
+        result.inspect_err(|error| self.error = self.error.take().or_else(|| Some(error.clone())))
+    }
+
+    /// Adds an event that puts a row into a [table](crate::Table).
+    ///
+    /// # Errors
+    /// The key is not valid, and those of [`send`](Self::send).
+    pub fn put(&mut self, table: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        send_change(RowChange { table, key: key.as_ref(), value: Some(value.as_ref()) }, |event| {
+            self.send(event)
+        })
+    }
+
+    /// Adds an event that deletes a row.
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    pub fn delete(&mut self, table: &str, key: impl AsRef<[u8]>) -> Result<(), Error> {
+        send_change(RowChange { table, key: key.as_ref(), value: None }, |event| self.send(event))
+    }
+
+    /// The value of a key in the consumer's [state](crate::Table::consumer). It includes all earlier puts, also those that aren't
+    /// written yet, but not those of failed attempts. Only the first use of a key asks the cluster.
+    ///
+    /// # Errors
+    /// * The table is not the consumer's state, or the key is not valid. The attempt has then failed.
+    /// * The cluster doesn't answer. Then the attempt stores nothing and doesn't count, and its end returns this error again.
+    pub fn get(&mut self, table: &str, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
+        let value = self.find_value(table, key.as_ref());
+        self.note_error(value)
+    }
+
+    fn find_value(&self, table: &str, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        let Some(own) = self.state.as_ref().filter(|own| own.state.table() == table) else {
+            let advice = match self.position {
+                Some(_) => "open the consumer with this table as its state",
+                None => "a service keeps its state itself",
+            };
+            return Err(Error::BadName(format!(
+                "cannot get rows of the table '{}' here; {advice}",
+                table.escape_debug()
+            )));
+        };
+        check_key(key).and_then(|()| own.check_key(key))?;
+        let rows = checked_events(&self.bytes).filter_map(|event| event.row());
+        match rows.filter(|row| (row.table, row.key) == (table, key)).last() {
+            Some(row) => Ok(row.value.map(<[u8]>::to_vec)),
+            None => own.state.get(own.partition, key),
         }
-        added
+    }
+
+    pub(super) const fn has_rows(&self) -> bool {
+        self.has_rows
+    }
+
+    /// They will be written, so later events must see their rows.
+    pub(super) fn update_state(&self) {
+        if let Some(own) = self.state.as_ref().filter(|_| self.has_rows) {
+            own.state.note_outputs(own.partition, &self.bytes);
+        }
     }
 
     fn add(&mut self, event: Event<'_>) -> Result<(), Error> {
@@ -112,10 +182,22 @@ impl Outputs {
         if usize::from(self.count) == BATCH_EVENTS_MAX {
             return Err(exceeded);
         }
+        if let Some(row) = RowChange::find(event.topic, event.attributes.iter().copied(), event.body) {
+            check_key(row.key)?;
+            self.state
+                .iter()
+                .filter(|own| own.state.table() == row.table)
+                .try_for_each(|own| own.check_key(row.key))?;
+            self.has_rows = true;
+        }
         if self.position.is_some() {
             self.unmark_last();
         }
-        let event = Event { timestamp_unix_ns: event.timestamp_unix_ns.or(self.written_unix_ns), ..event };
+        let time = event
+            .timestamp_unix_ns
+            .or(self.written_unix_ns)
+            .or_else(|| Some(self.state.as_ref()?.state.unix_ns()));
+        let event = Event { timestamp_unix_ns: time, ..event };
         let position = self.position.as_ref().map(|position| (POSITION, position.as_bytes()));
         let given = event.attributes.iter().copied().filter(|(name, _)| *name != POSITION);
         let attributes: Vec<_> = position.into_iter().chain(given).collect();

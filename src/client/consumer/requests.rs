@@ -3,18 +3,18 @@
 use super::advances::{Advances, Load, split_id};
 use super::outputs::Outputs;
 use super::worker::{WORK_ID, Worker};
-use crate::base::ids::{Offset, Term};
-use crate::client::admin::Verdict;
+use crate::base::ids::{NodeId, Offset, Term};
+use crate::client::admin::{Verdict, explain_old_node};
 use crate::client::consumers::judge_error;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
 use crate::client::queue::{Answer, Requests};
 use crate::client::subscriber::Passed;
-use crate::entry::{PARTITIONS, partition_name, partitions_in};
+use crate::entry::{PARTITIONS, TABLES_SINCE, partition_name, partitions_in};
 use crate::protocol::client::{
     AdvanceOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
 };
-use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_6, FEATURE_TERMS};
+use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_6, FEATURE_CLUSTER_VERSION_7, FEATURE_TERMS};
 
 /// Marks the ids of requests that open a partition.
 const OPEN_ID: u64 = 1 << 62;
@@ -35,7 +35,7 @@ pub(super) struct ConsumerRequests {
     opened: Vec<(usize, ConsumerOpened)>,
     /// Other programs have opened these, and the engine hasn't seen it yet.
     lost: u64,
-    /// Why the leader has not opened a partition yet.
+    /// Why the leader has not opened a partition yet, or not taken outputs.
     obstacle: Option<Error>,
     /// The cluster has refused outputs. This ends the consumer, after a last request.
     refusal: Option<Error>,
@@ -45,6 +45,8 @@ pub(super) struct ConsumerRequests {
     checked_term: Term,
     /// The leader is asked for that.
     is_checking: bool,
+    /// An output was a row.
+    has_rows: bool,
 }
 
 impl Requests for ConsumerRequests {
@@ -76,15 +78,23 @@ impl Requests for ConsumerRequests {
         if unsent != 0 && self.worker.is_allowed(links.now_ns()) {
             for partition in partitions_in(unsent) {
                 let (request_id, name) = (OPEN_ID | partition as u64, &self.name_of(partition));
+                let (filter, table) = (self.worker.filter(), self.worker.table());
                 let open = match links.credit_of(link).features & FEATURE_CLUSTER_VERSION_6 {
+                    _ if !table.is_empty() => {
+                        ClientMessage::OpenWithState { request_id, name, filter, table }
+                    }
                     0 => ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO },
-                    _ => ClientMessage::OpenWithFilter { request_id, name, filter: self.worker.filter() },
+                    _ => ClientMessage::OpenWithFilter { request_id, name, filter },
                 };
                 links.send(link, &open);
             }
             self.opening_sent |= unsent;
         }
-        if self.storing != 0 && self.has_checked_log(links, link) {
+        if self.has_rows && links.credit_of(link).features & FEATURE_CLUSTER_VERSION_7 == 0 {
+            // It would store rows that don't count.
+            let text = explain_old_node("tables", TABLES_SINCE, links.node_of(link).unwrap_or(NodeId(0)));
+            self.obstacle = Some(Error::NeedsUpgrade { text });
+        } else if self.storing != 0 && self.has_checked_log(links, link) {
             partitions_in(self.storing)
                 .for_each(|partition| self.advances[partition].send(partition, links, link));
         }
@@ -121,6 +131,10 @@ impl Requests for ConsumerRequests {
             {
                 self.worker.on_refusal(text, links.now_ns());
             }
+            ServerMessage::RequestError { code: RequestErrorCode::StorageFull, text, .. } => {
+                self.obstacle = Some(Error::TablesFull { text: text.to_owned() });
+                return Ok(Answer::NotReady(text));
+            }
             ServerMessage::RequestError { text, .. } => {
                 match judge_error::<()>(self.worker.name(), message) {
                     Some(Verdict::Failed(error)) => return Err(error),
@@ -152,6 +166,7 @@ impl ConsumerRequests {
             passed: Passed::default(),
             checked_term: Term::ZERO,
             is_checking: false,
+            has_rows: false,
         }
     }
 
@@ -217,6 +232,7 @@ impl ConsumerRequests {
 
     /// Adds a request for a position and its attempts, with which `done` more events are done. The outputs are written with it.
     pub fn add(&mut self, partition: usize, to: (Offset, u32), done: usize, outputs: Option<Outputs>) {
+        self.has_rows |= outputs.as_ref().is_some_and(Outputs::has_rows);
         self.advances[partition].add(to, done, outputs, &mut self.load);
         self.storing |= 1 << partition;
     }
@@ -309,6 +325,7 @@ impl ConsumerRequests {
             }
         };
         if advances.is_empty() {
+            self.obstacle.take_if(|_| self.storing == 1 << partition && self.opening == 0);
             self.storing &= !(1 << partition);
         }
         Ok(answer)

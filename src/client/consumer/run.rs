@@ -129,6 +129,13 @@ impl Consumer {
         self.engine.turn_as_thread()
     }
 
+    /// So that the simulator reaches this limit with a few rows.
+    #[cfg(feature = "internals")]
+    #[doc(hidden)]
+    pub fn limit_state(&self, bytes: usize) {
+        self.state.iter().for_each(|state| state.lock().bytes_max = bytes);
+    }
+
     /// After so many failed attempts, [`run`](Self::run) gives up an event, in an outage too. 0: never, so one event can stop all
     /// others for ever, and attempts that kill the program aren't counted.
     #[must_use]

@@ -28,6 +28,7 @@ pub(super) struct Worker {
     is_new: bool,
     id: u64,
     filter: String,
+    table: String,
     /// The program knows that another one has another filter.
     has_warned: bool,
     started_unix_ns: u64,
@@ -57,6 +58,7 @@ impl Worker {
             is_new,
             id: system.random(),
             filter: if filter.is_empty() { "*" } else { filter }.to_owned(),
+            table: String::new(),
             has_warned: false,
             resets: 0,
             started_unix_ns: system.unix_ns(),
@@ -74,7 +76,16 @@ impl Worker {
 
     /// The same program, as one that the leader doesn't know.
     pub fn successor(&self, system: &dyn System) -> Self {
-        Self::new(&self.name, &self.filter, self.is_shared, self.is_new, system)
+        Self::new(&self.name, &self.filter, self.is_shared, self.is_new, system).with_table(&self.table)
+    }
+
+    pub fn with_table(self, table: &str) -> Self {
+        Self { table: table.to_owned(), ..self }
+    }
+
+    /// The table with its state, or empty.
+    pub fn table(&self) -> &str {
+        &self.table
     }
 
     pub fn name(&self) -> &str {

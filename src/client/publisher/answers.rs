@@ -88,17 +88,24 @@ impl Core {
         if self.outbox.first() > first { self.note_progress() } else { Answer::Nothing }
     }
 
-    pub(super) fn on_publish_error(
+    pub(super) fn on_publish_error<'a>(
         &mut self,
         links: &Links,
         link: LinkRef,
-        refusal: &PublishError<'_>,
-    ) -> Result<Answer<'static>, Error> {
+        refusal: &PublishError<'a>,
+    ) -> Result<Answer<'a>, Error> {
         if self.identity.is_none_or(|identity| identity.producer_id != refusal.producer_id) {
             return Ok(Answer::Nothing);
         }
+        self.was_refused = true;
         let waiting = self.outbox.len();
         let error = match refusal.code {
+            PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => {
+                let (text, is_full) = (refusal.text.to_owned(), refusal.code == PublishErrorCode::TablesFull);
+                self.refusal =
+                    Some(if is_full { Error::TablesFull { text } } else { Error::NotReady { text } });
+                return Ok(Answer::NotReady(refusal.text));
+            }
             PublishErrorCode::SequenceGap { expected } => {
                 let error = Error::SequenceGap { expected: expected.0, sent: refusal.sequence.0 };
                 if expected >= self.first_sequence {

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use super::event::{AckRange, Event};
 use super::outbox::{Frame, Outbox};
 use super::pending::Pending;
-use crate::base::ids::{Epoch, NodeId, ProducerId, Sequence};
+use crate::base::ids::{Epoch, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::ID_BYTES_MAX;
 use crate::client::admin::explain_old_node;
 use crate::client::cluster::Cluster;
@@ -17,9 +17,11 @@ use crate::client::links::{LinkRef, Links, PUBLISHES_MAX};
 use crate::client::notice::Notice;
 use crate::client::queue::{Answer, Requests};
 use crate::client::warn::warn;
-use crate::entry::{ID_ATTRIBUTE, IDS_SINCE};
+use crate::entry::{ID_ATTRIBUTE, IDS_SINCE, RowChange, TABLES_SINCE, check_key};
 use crate::protocol::client::{ClientMessage, Publish, ServerMessage};
-use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_5, FEATURE_PRODUCER_NAMES, FEATURE_USE_PRODUCER};
+use crate::protocol::frame::{
+    FEATURE_CLUSTER_VERSION_5, FEATURE_CLUSTER_VERSION_7, FEATURE_PRODUCER_NAMES, FEATURE_USE_PRODUCER,
+};
 
 /// A write takes no more frames after so many bytes. Those that the socket doesn't accept are copied.
 const WRITE_BYTES: usize = 256 << 10;
@@ -59,8 +61,18 @@ pub(super) struct Core {
     pub(super) event_bytes_max: usize,
     /// The last event with an id.
     last_with_id: Sequence,
-    /// The leader, if it doesn't know ids. It would store duplicates.
-    old_leader: Option<NodeId>,
+    /// The last one that is a row.
+    last_row: Sequence,
+    /// The leader, and the features that it lacks. It would store duplicates, or rows that don't count.
+    leader: (NodeId, u64),
+    /// The only event is stored only if its key has this version.
+    pub(super) condition: Option<Offset>,
+    /// Why the leader has refused an event for now, until one is acknowledged.
+    pub(super) refusal: Option<Error>,
+    /// The leader has refused what was sent last.
+    pub(super) was_refused: bool,
+    /// A connection was lost while an event had no answer.
+    pub(super) was_interrupted: bool,
     /// Says once that events wait.
     pub(super) notice: Notice,
 }
@@ -81,7 +93,12 @@ impl Core {
             first_sequence: Sequence(1),
             event_bytes_max: usize::MAX,
             last_with_id: Sequence::ZERO,
-            old_leader: None,
+            last_row: Sequence::ZERO,
+            leader: (NodeId(0), 0),
+            condition: None,
+            refusal: None,
+            was_refused: false,
+            was_interrupted: false,
             notice: Notice::new(cluster, cluster.timeout),
         }
     }
@@ -89,20 +106,41 @@ impl Core {
     /// Adds an event to the outbox. After an error, nothing has changed.
     pub(super) fn push(&mut self, event: &Event<'_>) -> Result<Sequence, Error> {
         let id = event.attributes.iter().find(|(name, _)| *name == ID_ATTRIBUTE);
-        if let Some((_, id)) = id {
-            if !(1..=ID_BYTES_MAX).contains(&id.len()) {
-                return Err(Error::BadName(format!(
-                    "bad id: it has {} bytes; use 1 to {ID_BYTES_MAX}",
-                    id.len()
-                )));
-            }
-            if let Some(node) = self.old_leader {
-                return Err(Error::NeedsUpgrade { text: explain_old_node("event ids", IDS_SINCE, node) });
-            }
+        if let Some(bytes) = id.map(|(_, id)| id.len()).filter(|bytes| !(1..=ID_BYTES_MAX).contains(bytes)) {
+            return Err(Error::BadName(format!("bad id: it has {bytes} bytes; use 1 to {ID_BYTES_MAX}")));
         }
+        let row = RowChange::find(event.topic, event.attributes.iter().copied(), event.body);
+        row.map_or(Ok(()), |row| check_key(row.key)).map_err(Error::BadName)?;
+        self.check_leader(id.is_some(), row.is_some())?;
         let sequence = self.outbox.push(&event.to_parts(Sequence(1)), self.event_bytes_max)?;
         self.last_with_id = id.map_or(self.last_with_id, |_| sequence);
+        self.last_row = row.map_or(self.last_row, |_| sequence);
         Ok(sequence)
+    }
+
+    fn check_leader(&self, has_id: bool, has_row: bool) -> Result<(), Error> {
+        let (node, lacking) = self.leader;
+        let text = match () {
+            () if has_id && lacking & FEATURE_CLUSTER_VERSION_5 != 0 => {
+                explain_old_node("event ids", IDS_SINCE, node)
+            }
+            () if has_row && lacking & FEATURE_CLUSTER_VERSION_7 != 0 => {
+                explain_old_node("tables", TABLES_SINCE, node)
+            }
+            () => return Ok(()),
+        };
+        Err(Error::NeedsUpgrade { text })
+    }
+
+    /// An error if the events must wait for a newer leader.
+    fn check_leader_for_outbox(&self) -> Result<(), Error> {
+        let is_waiting = |last: Sequence| last >= self.outbox.first() && !self.outbox.is_empty();
+        self.check_leader(is_waiting(self.last_with_id), is_waiting(self.last_row))
+    }
+
+    /// Whether a copy of an unacknowledged event may be in the log, or on its way.
+    pub(super) const fn is_in_doubt(&self) -> bool {
+        self.was_interrupted || (self.outbox.awaiting_ack() > 0 && !self.was_refused)
     }
 
     fn open_producer(&mut self, links: &mut Links, link: LinkRef) {
@@ -147,11 +185,22 @@ impl Core {
                 event_count: frame.count as u16,
                 bytes: self.outbox.events_of(frame),
             };
-            links.publish(link, self.frames.iter().map(publish));
+            self.was_refused = false;
+            match self.condition {
+                Some(if_offset) => {
+                    links.send(
+                        link,
+                        &ClientMessage::PublishIf { if_offset, publish: publish(&self.frames[0]) },
+                    );
+                    links.flush(link);
+                }
+                None => links.publish(link, self.frames.iter().map(publish)),
+            }
         }
     }
 
     pub(super) fn note_progress(&mut self) -> Answer<'static> {
+        self.refusal = None;
         if self.notice.restart() {
             warn(format_args!("publisher '{}' continues: events are acknowledged again", self.name));
         }
@@ -192,10 +241,9 @@ impl Requests for Core {
     }
 
     fn send(&mut self, links: &mut Links, link: LinkRef) {
-        let is_old = links.credit_of(link).features & FEATURE_CLUSTER_VERSION_5 == 0;
-        self.old_leader = is_old.then(|| links.node_of(link)).flatten();
+        self.leader = (links.node_of(link).unwrap_or(NodeId(0)), !links.credit_of(link).features);
         match self.identity {
-            Some(_) if is_old && self.last_with_id >= self.outbox.first() && !self.outbox.is_empty() => {}
+            Some(_) if self.check_leader_for_outbox().is_err() => {}
             Some(identity) => self.send_events(links, link, identity),
             None => self.open_producer(links, link),
         }
@@ -203,8 +251,13 @@ impl Requests for Core {
 
     fn rewind(&mut self) {
         self.may_reopen &= self.outbox.awaiting_ack() == 0;
+        self.was_interrupted = self.is_in_doubt();
         self.open_request = None;
         self.outbox.rewind();
+    }
+
+    fn refusal(&self) -> Option<Error> {
+        self.refusal.clone().or_else(|| self.check_leader_for_outbox().err())
     }
 
     fn on_connected(&mut self, links: &mut Links, link: LinkRef) {

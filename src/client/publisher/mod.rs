@@ -26,7 +26,7 @@ use super::cluster::Cluster;
 use super::error::Error;
 use super::links::Waker;
 use super::wait::{Client, sealed::Wait};
-use crate::base::ids::Sequence;
+use crate::base::ids::{Offset, Sequence};
 use crate::entry::validate_name;
 
 pub(super) fn check_name(name: &str) -> Result<(), Error> {
@@ -324,6 +324,31 @@ impl Publisher {
         }
         core.outbox.start_at(sequence);
         core.first_sequence = sequence;
+    }
+
+    /// Publishes the only event in flight, and returns its offset. `None`: its condition doesn't hold. After an error, the publisher
+    /// has ended, so it doesn't send the event later.
+    pub(super) fn publish_alone(
+        &self,
+        event: Event<'_>,
+        condition: Option<Offset>,
+    ) -> Result<Option<u64>, Error> {
+        let mut engine = self.handle.lock()?;
+        let core = &mut engine.queue.requests;
+        (core.condition, core.was_interrupted) = (condition, false);
+        let sequence = engine.send(&event, 0)?;
+        let waited = engine.wait_for_acks_before(sequence.next());
+        let core = &mut engine.queue.requests;
+        let (offset, is_conflict) =
+            (core.acks.pop_back().and_then(|run| run.ack(0).offset), core.outbox.not_stored.take().is_some());
+        let error = match waited {
+            Ok(()) if offset.is_some() || is_conflict => return Ok(offset),
+            Ok(()) => Error::UnknownResult { reason: Box::new(Error::IdentityExpired { waiting: 1 }) },
+            Err(reason) if core.is_in_doubt() => Error::UnknownResult { reason: Box::new(reason) },
+            Err(reason) => reason,
+        };
+        engine.close();
+        Err(engine.queue.end(error))
     }
 
     /// Limits the number of events in flight: 16,384 by default. The nodes have limits of their own.

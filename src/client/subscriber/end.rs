@@ -27,6 +27,10 @@ impl Subscriber {
         self.end = self.end.min(offset);
     }
 
+    pub(in super::super) const fn remove_end(&mut self) {
+        self.end = u64::MAX;
+    }
+
     /// Ends before the first event that is written at this time or later. The leader's clock decides, so that needs a leader.
     pub fn end_before_time(&mut self, time: SystemTime) {
         self.end_time = Some(EndTime::new(time));

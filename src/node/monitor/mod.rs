@@ -119,6 +119,9 @@ impl Monitor {
                     format!("catching up: {} missing", counted(missing, "entry is", "entries are"))
                 }
             },
+            Phase::Running if value(names::TABLES_IS_STARTING) > 0 => {
+                format!("the tables are starting: they have applied offset {}", value(names::TABLES_OFFSET))
+            }
             Phase::Running if value(names::SERVICE_IS_STARTING) > 0 => {
                 format!("the service is starting: it has applied offset {}", value(names::SERVICE_OFFSET))
             }

@@ -16,6 +16,7 @@ mod publish;
 mod query;
 mod status;
 mod subscribe;
+mod tables;
 mod work;
 
 pub use consumers::{
@@ -43,6 +44,7 @@ pub use subscribe::{
     Entries, EntriesError, EventRun, Events, Subscribe, SubscribeFrom, SubscriptionError,
     SubscriptionErrorCode,
 };
+pub use tables::{ReadKind, RowRef, TableRead, decode_page, encode_page};
 pub use work::{Assignment, WORKER_SILENCE_NS, WORKERS_MAX, Work, WorkerRow};
 
 use std::borrow::Cow;
@@ -87,7 +89,7 @@ wire_enum! {
         NotReady = 3,
         /// The node's storage failed. The node accepts no events any more.
         StorageFailed = 4,
-        /// The node's disk is full. Reading still works, and the node recovers when there is free space again.
+        /// The outputs put a row, and the tables have reached their limit. Retry.
         StorageFull = 5,
         /// Connections of this purpose can't send this request.
         WrongPurpose = 6,
@@ -304,6 +306,25 @@ wire_messages! {
         SET_IDS_MAX => SetIdsMax { request_id: u64, ids_max: u32 },
         /// Ends a subscription. It has no reply. Requires the feature `FEATURE_UNSUBSCRIBE`.
         UNSUBSCRIBE => Unsubscribe { subscription: u32 },
+        /// Reads this node's tables. The reply is [`ServerMessage::QueryReply`]. Like the next two, it requires the feature
+        /// `FEATURE_CLUSTER_VERSION_7`.
+        READ_TABLE => ReadTable {
+            request_id: u64,
+            /// Only the leader replies, with all that was acknowledged before.
+            is_current: bool,
+            /// Otherwise the tables must have applied this event.
+            offset: Offset,
+            read: TableRead<'a>,
+        },
+        /// Publishes one row, if its key has this version. Zero: if it has no row.
+        PUBLISH_IF => PublishIf { if_offset: Offset, publish: Publish<'a> },
+        /// Like `OpenWithFilter`, and the cluster also stores the table with the consumer's state.
+        OPEN_WITH_STATE => OpenWithState {
+            request_id: u64,
+            name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
+            filter: &'a str as name(FILTER_BYTES_MAX),
+            table: &'a str as name(TOPIC_BYTES_MAX),
+        },
     }
 }
 
@@ -324,6 +345,10 @@ pub enum Permission<'a> {
     UseConsumer(&'a str),
     /// To read the topics of this filter. Empty: all topics.
     Read(&'a str),
+    /// To read this table.
+    ReadTable(&'a str),
+    /// To publish this row, and to read its table.
+    PublishIf(Publish<'a>),
     /// Everything.
     Administer,
 }
@@ -529,7 +554,15 @@ impl<'a> ClientMessage<'a> {
             Self::DeleteConsumer { name, .. } | Self::ListWorkers { name, .. } => {
                 (&[Control], Permission::UseConsumer(name))
             }
-            Self::OpenWithFilter { name, .. } => (&[Publisher], Permission::UseConsumer(name)),
+            Self::PublishIf { publish, .. } => (&[Publisher], Permission::PublishIf(*publish)),
+            Self::ReadTable { read, .. } => match read.kind {
+                // Other tables are left out.
+                ReadKind::Tables | ReadKind::Owners => (&[Control], Permission::None),
+                _ => (&[Control], Permission::ReadTable(read.table)),
+            },
+            Self::OpenWithFilter { name, .. } | Self::OpenWithState { name, .. } => {
+                (&[Publisher], Permission::UseConsumer(name))
+            }
             Self::Work(work) => (&[Publisher], Permission::UseConsumer(work.name)),
             Self::Advance(advance) => (&[Publisher], Permission::PublishOutputs(advance.outputs())),
             // The batcher leaves out consumers of others.
@@ -571,6 +604,8 @@ impl<'a> ClientMessage<'a> {
             | Self::Query { request_id, .. }
             | Self::ListTerms { request_id }
             | Self::OpenWithFilter { request_id, .. }
+            | Self::OpenWithState { request_id, .. }
+            | Self::ReadTable { request_id, .. }
             | Self::FindWaiting { request_id, .. }
             | Self::SetIdsMax { request_id, .. }
             | Self::LatencyQuery { request_id } => *request_id,
@@ -578,6 +613,7 @@ impl<'a> ClientMessage<'a> {
             Self::Advance(advance) => advance.request_id,
             Self::Hello(_)
             | Self::Publish(_)
+            | Self::PublishIf { .. }
             | Self::Subscribe(_)
             | Self::SubscribeCredit { .. }
             | Self::Unsubscribe { .. }

@@ -47,7 +47,7 @@ wire_enum! {
         /// They are not stored, because the events at these offsets have their ids. Zero: the offsets are not known. Only for clients
         /// with the feature `FEATURE_CLUSTER_VERSION_5`.
         DuplicateId = 4,
-        /// They are not stored, and are no duplicates: duplicates of other ids have used up their sequences. Only for clients with
+        /// They are not stored, and are no duplicates: their conditions don't hold, or duplicates of other ids have used up their sequences. Only for clients with
         /// the feature `FEATURE_NOT_STORED`.
         NotStored = 5,
     }
@@ -100,6 +100,11 @@ pub enum PublishErrorCode {
     /// An event has an id, and the cluster version is too old for that. Only for clients with the feature
     /// `FEATURE_CLUSTER_VERSION_5`.
     NeedsUpgrade,
+    /// The event puts a row, and the tables have reached their limit. Send it again later. Only for clients with the feature
+    /// `FEATURE_CLUSTER_VERSION_7`.
+    TablesFull,
+    /// The same, but the leader's tables are behind or don't work.
+    TablesBehind,
 }
 
 /// Rejects the events of a frame from `sequence` on. Earlier events of the frame get their own reply.
@@ -250,6 +255,8 @@ impl PublishErrorCode {
             Self::Malformed => (5, 0),
             Self::NotAllowed => (9, 0),
             Self::NeedsUpgrade => (10, 0),
+            Self::TablesFull => (11, 0),
+            Self::TablesBehind => (12, 0),
         }
     }
 
@@ -262,6 +269,8 @@ impl PublishErrorCode {
             5 => Self::Malformed,
             9 => Self::NotAllowed,
             10 => Self::NeedsUpgrade,
+            11 => Self::TablesFull,
+            12 => Self::TablesBehind,
             _ => return None,
         };
         (read.parts() == (code, detail)).then_some(read)

@@ -1,7 +1,7 @@
-//! The reply to a query of a service.
+//! The reply to a query of a service, or to a read of a table.
 
 use crate::base::ids::Offset;
-use crate::base::limits::QUERY_BYTES_MAX;
+use crate::base::limits::PAGE_BYTES_MAX;
 
 use super::super::frame::wire_choice;
 
@@ -28,7 +28,7 @@ pub enum QueryOutcome<'a> {
 }
 
 wire_choice!(QueryOutcome<'a> {
-    0 => Answered { offset, answer: bytes(QUERY_BYTES_MAX) },
+    0 => Answered { offset, answer: bytes(PAGE_BYTES_MAX) },
     1 => NotYet { offset },
     2 => Unavailable { text: text(REASON_BYTES_MAX) },
     3 => Failed { text: text(REASON_BYTES_MAX) },

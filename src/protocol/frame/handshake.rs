@@ -50,6 +50,8 @@ pub const FEATURE_CLUSTER_VERSION_6: u64 = 65_536;
 pub const FEATURE_UNSUBSCRIBE: u64 = 1 << 17;
 /// The client knows `AckKind::NotStored`.
 pub const FEATURE_NOT_STORED: u64 = 1 << 18;
+/// The node supports cluster version 7, which tables need, and its settings allow it. The client knows the refusals of rows.
+pub const FEATURE_CLUSTER_VERSION_7: u64 = 1 << 19;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {
@@ -58,7 +60,8 @@ pub const fn cluster_version_features(version: u32) -> u64 {
         3 => cluster_version_features(2) | FEATURE_CLUSTER_VERSION_3,
         4 => cluster_version_features(3) | FEATURE_CLUSTER_VERSION_4,
         5 => cluster_version_features(4) | FEATURE_CLUSTER_VERSION_5,
-        _ => cluster_version_features(5) | FEATURE_CLUSTER_VERSION_6,
+        6 => cluster_version_features(5) | FEATURE_CLUSTER_VERSION_6,
+        _ => cluster_version_features(6) | FEATURE_CLUSTER_VERSION_7,
     }
 }
 
@@ -81,7 +84,8 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_USE_PRODUCER
     | FEATURE_CLUSTER_VERSION_6
     | FEATURE_UNSUBSCRIBE
-    | FEATURE_NOT_STORED;
+    | FEATURE_NOT_STORED
+    | FEATURE_CLUSTER_VERSION_7;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.

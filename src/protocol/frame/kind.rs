@@ -6,10 +6,10 @@
 //! | `0x10-0x1f` | Raft messages |
 //! | `0x20-0x21` | repair of damaged entries |
 //! | `0x22-0x27` | checkpoint transfer |
-//! | `0x28` | a part of a service's state |
-//! | `0x29-0x3f` | reserved for nodes |
-//! | `0x40-0x57`, `0x60-0x6e` | client to node |
-//! | `0x58-0x5f`, `0x6f-0x7f` | reserved for clients |
+//! | `0x28-0x29` | services and tables |
+//! | `0x2a-0x3f` | reserved for nodes |
+//! | `0x40-0x57`, `0x60-0x73` | client to node |
+//! | `0x58-0x5f`, `0x74-0x7f` | reserved for clients |
 //! | `0x80-0xa5` | node to client |
 //! | `0xa6-0xbf` | reserved for replies |
 //! | `0x00`, `0xc0-0xff` | never used |
@@ -82,6 +82,8 @@ kinds! {
     CHECKPOINT = 0x22, "checkpoint";
     /// A part of a service's state, for the leader to append.
     SERVICE_STATE = 0x28, "service_state";
+    /// How far the sender's tables are, once a second.
+    TABLES = 0x29, "tables";
 
     // See `ClientMessage` and `ServerMessage`.
     CLIENT_HELLO = 0x40, "client_hello";
@@ -118,6 +120,9 @@ kinds! {
     FIND_WAITING = 0x6e, "find_waiting";
     SET_IDS_MAX = 0x6f, "set_ids_max";
     UNSUBSCRIBE = 0x70, "unsubscribe";
+    READ_TABLE = 0x71, "read_table";
+    PUBLISH_IF = 0x72, "publish_if";
+    OPEN_WITH_STATE = 0x73, "open_with_state";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";

@@ -19,6 +19,7 @@ wire_messages! {
         RETENTION => Retention(settings: RetentionSettings),
         SUBSCRIBERS => Subscribers { has_subscribers: bool },
         SERVICE => Service(report: Box<ServiceReport>),
+        TABLES => Tables(report: Box<ServiceReport>),
         /// For the leader, which appends it.
         SERVICE_STATE => StatePart { part: Box<StatePart>, bytes: Vec<u8> as bytes(STATE_PART_BYTES_MAX) },
     }

@@ -8,7 +8,7 @@ use thiserror::Error;
 
 pub use self::admit::Admit;
 pub use self::open::{OpenError, OpenPlan};
-pub use self::queries::{KnownProducer, StoredService};
+pub use self::queries::{KnownProducer, StoredService, TABLES_NAME, join_filter};
 use super::groups::{Groups, last_positions};
 use super::ids::{IdRow, IdTable, rows_of};
 use super::log_state::LogState;
@@ -107,7 +107,7 @@ impl Producers {
         let mut applied = Applied::Nothing;
         let mut configuration = None;
         match header.kind {
-            EntryKind::Noop | EntryKind::Trim => {}
+            EntryKind::Noop | EntryKind::Trim | EntryKind::BeginTables => {}
             EntryKind::Advance => {
                 for to in entry.positions()?.iter() {
                     let moved = self.table.move_position(to, now_ns);
@@ -211,7 +211,7 @@ impl Producers {
         let at = (header.index, log_state.log_time_at(&header));
         let mut configuration = None;
         match header.kind {
-            EntryKind::Noop | EntryKind::Trim | EntryKind::ServiceState => {
+            EntryKind::Noop | EntryKind::Trim | EntryKind::ServiceState | EntryKind::BeginTables => {
                 self.overlay.end_staging(std::iter::empty())
             }
             EntryKind::Advance => {

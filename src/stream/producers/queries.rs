@@ -4,7 +4,21 @@ use std::ops::Range;
 
 use super::Producers;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use crate::base::limits::STORED_FILTER_BYTES_MAX;
+use crate::base::service::ServiceKind;
+use crate::stream::log_state::TablesRow;
 use crate::stream::table::{ConsumerState, SavedState};
+
+/// What reports call the state machine of the tables. It is no producer, so a producer can have this name too.
+pub const TABLES_NAME: &str = "tables";
+
+/// The text that the cluster stores for a consumer: its filter, and in a second line the table with its state. A filter that is too
+/// long is left out.
+pub fn join_filter(filter: &str, table: &str) -> String {
+    let state = if table.is_empty() { String::new() } else { format!("\n{table}") };
+    let fits = filter.len() + state.len() <= STORED_FILTER_BYTES_MAX && !filter.contains('\n');
+    if fits { filter.to_owned() + &state } else { state }
+}
 
 /// A producer, as of the end of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -120,6 +134,26 @@ impl Producers {
         Some(StoredService { id, name, saved: service?, next_offset: position, next_output })
     }
 
+    /// The committed service, or the tables.
+    pub fn stored(&self, kind: ServiceKind) -> Option<StoredService<'_>> {
+        if kind == ServiceKind::Program {
+            return self.service();
+        }
+        let TablesRow { id, next_index, next_offset, first_part, bytes } = self.table.log_state.tables?;
+        let saved = SavedState { next_index, first_part, bytes };
+        Some(StoredService { id, name: TABLES_NAME, saved, next_offset, next_output: Sequence(1) })
+    }
+
+    /// Whether the committed cluster version has tables.
+    pub const fn may_have_tables(&self) -> bool {
+        self.table.log_state.may_have_tables
+    }
+
+    /// Whether the tables could begin at the end of the log, and haven't.
+    pub fn can_begin_tables(&self) -> bool {
+        self.tail().may_have_tables && self.tail().tables.is_none()
+    }
+
     /// The number of committed ids, and the log time of the newest one that this process has forgotten.
     pub fn remembered_ids(&self) -> (usize, Option<u64>) {
         (self.table.ids.len(), self.table.ids.forgotten_ns())
@@ -162,7 +196,12 @@ impl Producers {
 
     /// The committed filter of a consumer, as in a request. `None`: it isn't known.
     pub fn filter_of(&self, id: ProducerId) -> Option<&str> {
-        self.table.get(id)?.filter.as_deref()
+        self.table.get(id)?.filter.as_deref()?.split('\n').next().filter(|filter| !filter.is_empty())
+    }
+
+    /// The table with the state of a consumer.
+    pub fn state_of(&self, id: ProducerId) -> Option<&str> {
+        Some(self.table.get(id)?.filter.as_deref()?.split_once('\n')?.1)
     }
 
     /// The committed consumers that have a position, the one that is furthest behind first.

@@ -14,6 +14,7 @@ use crate::agent::commands::{CatchUpReply, DialError, LinkState, PeerIdentity, P
 use crate::agent::rings::BatcherPeerRings;
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, NodeId, StartId};
+use crate::base::service::ServiceKind;
 use crate::entry::Entry;
 use crate::log::ReadError;
 use crate::metrics::Counters;
@@ -48,8 +49,8 @@ pub struct Peer {
     /// Whether this node has subscribers, as the peer knows on this stream.
     reported_subscribers: Option<bool>,
     pub retention: Option<PeerRetention>,
-    /// Its last report of a service, and when that came.
-    pub service: Option<(Box<ServiceReport>, u64)>,
+    /// Its last report of each kind of service, and when that came.
+    pub services: [Option<(Box<ServiceReport>, u64)>; 2],
     pub ack_clock: AckClock,
     /// The sender was told to close the stream.
     pub is_closing: bool,
@@ -78,7 +79,7 @@ impl Peer {
             has_subscribers: false,
             reported_subscribers: None,
             retention: None,
-            service: None,
+            services: [None, None],
             ack_clock: AckClock::default(),
             is_closing: false,
             is_down: false,
@@ -215,7 +216,8 @@ impl Peers {
             Report::FlushTime { flush_ns } => peer.flush_ns = flush_ns,
             Report::ClockTime { unix_ns } => peer.gauges.note_clock(unix_ns, clock.unix_ns()),
             Report::Subscribers { has_subscribers } => peer.has_subscribers = has_subscribers,
-            Report::Service(report) => peer.service = Some((report, now_ns)),
+            Report::Service(report) => peer.services[ServiceKind::Program as usize] = Some((report, now_ns)),
+            Report::Tables(report) => peer.services[ServiceKind::Tables as usize] = Some((report, now_ns)),
             // The batcher takes it before.
             Report::StatePart { .. } => {}
             Report::Retention(settings) => {

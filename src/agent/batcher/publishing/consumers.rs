@@ -1,10 +1,11 @@
 //! Requests of consumers: opening a name, and storing a position together with its outputs.
 
 use super::producers::consumer_row;
+use super::rows::has_put;
 use super::{Publishing, Query, WaitingRequest, accepts_events, release};
 use crate::agent::access::LimitedClient;
 use crate::agent::batcher::context::Context;
-use crate::agent::commands::{AdvanceFrame, BatcherReply, ConnectionId, PublishFrame, ReplyTo};
+use crate::agent::commands::{AdvanceFrame, BatcherReply, ConnectionId, PublishFrame, ReplyTo, Rows};
 use crate::base::clock::Clock;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::entry::{
@@ -12,7 +13,7 @@ use crate::entry::{
     partition_name, split_partition,
 };
 use crate::protocol::client::{
-    AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerRow, RequestErrorCode, ServerMessage,
+    AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerRow, PublishErrorCode, RequestErrorCode, ServerMessage,
 };
 use crate::stream::{Admit, KnownProducer};
 
@@ -107,11 +108,18 @@ impl<C: Clock> Publishing<C> {
         self.programs.note_closed(consumer, connection, cx.now_ns);
     }
 
-    /// Stores a consumer's position, and its outputs in the same entry.
-    pub fn advance_consumer(&mut self, frame: AdvanceFrame, cx: &mut Context) {
+    /// Stores a consumer's position, and its outputs in the same entry, unless there is an obstacle.
+    pub fn advance_consumer(
+        &mut self,
+        frame: AdvanceFrame,
+        obstacle: Option<(RequestErrorCode, String)>,
+        cx: &mut Context,
+    ) {
         let (connection, request_id) = (frame.outputs.connection, frame.request_id);
         if !accepts_events(cx) {
             cx.reply(BatcherReply::NotLeader { connection });
+        } else if let Some((code, text)) = obstacle {
+            cx.refuse(ReplyTo { connection, request_id }, code, &text);
         } else if let Some(outcome) = self.add_advance(&frame, cx) {
             cx.answer(connection, &ServerMessage::Advanced { request_id, outcome });
         }
@@ -178,12 +186,12 @@ impl<C: Clock> Publishing<C> {
     }
 
     fn add_position(&mut self, reply_to: ReplyTo, to: ConsumerPosition, cx: &mut Context) {
-        let open = &mut self.batch.positions;
-        open.add(to, cx.now_ns + cx.settings.batch.delay_max_ns);
-        open.add_waiter(reply_to.connection, WaitingRequest::Advance(reply_to.request_id, Offset::ZERO));
-        if open.is_full() {
-            self.seal_batch(cx);
-        }
+        self.batch.positions.add(to, cx.now_ns + cx.settings.batch.delay_max_ns);
+        self.reply_after_positions(
+            reply_to.connection,
+            WaitingRequest::Advance(reply_to.request_id, Offset::ZERO),
+            cx,
+        );
     }
 
     fn add_outputs(
@@ -192,13 +200,34 @@ impl<C: Clock> Publishing<C> {
         frame: &AdvanceFrame,
         cx: &mut Context,
     ) -> Option<AdvanceOutcome> {
-        let PublishFrame { producer_id: id, epoch, last_sequence, ref events, received_ns, .. } =
+        let PublishFrame { producer_id: id, epoch, last_sequence, ref events, received_ns, rows, .. } =
             frame.outputs;
+        if let Some((code, text)) =
+            cx.refusal_of_puts.clone().filter(|_| rows == Rows::Valid && has_put(events))
+        {
+            let is_full = code == PublishErrorCode::TablesFull;
+            cx.refuse(
+                reply_to,
+                if is_full { RequestErrorCode::StorageFull } else { RequestErrorCode::NotReady },
+                &text,
+            );
+            return None;
+        }
         let (first, name) = (frame.next_sequence, self.producers.name_of(id).unwrap_or_default());
         let dead_letters = count_dead_letters(events, consumer_of(name));
-        let outputs =
-            Outputs { id, epoch, first, count: last_sequence.next().since(first), events, received_ns };
-        if !is_consistent(frame) || self.add_together(&outputs, Some(reply_to), cx).is_err() {
+        let outputs = Outputs {
+            id,
+            epoch,
+            first,
+            count: last_sequence.next().since(first),
+            events,
+            received_ns,
+            has_rows: rows != Rows::None,
+        };
+        if rows == Rows::BadKey
+            || !is_consistent(frame)
+            || self.add_together(&outputs, Some(reply_to), cx).is_err()
+        {
             return Some(AdvanceOutcome::BadOutputs);
         }
         cx.counters.dead_letters.add(dead_letters);
@@ -212,6 +241,10 @@ impl<C: Clock> Publishing<C> {
         reply_to: Option<ReplyTo>,
         cx: &mut Context,
     ) -> Result<(), EntryError> {
+        if outputs.has_rows {
+            self.begin_tables(cx);
+            self.conditions.note_taken(outputs.events);
+        }
         let mut added = self.push_outputs(outputs, cx);
         if added == Err(EntryError::BatchFull) && !self.batch.events.is_empty() {
             self.seal_batch(cx);
@@ -227,7 +260,7 @@ impl<C: Clock> Publishing<C> {
 
     /// Returns the offset of the first output, counted from zero within the batch.
     fn push_outputs(&mut self, outputs: &Outputs<'_>, cx: &Context) -> Result<Offset, EntryError> {
-        let Outputs { id, epoch, first, count, events, received_ns } = *outputs;
+        let Outputs { id, epoch, first, count, events, received_ns, .. } = *outputs;
         let before = self.batch.events.event_count();
         let producer = ProducerRef { id, epoch, name: self.producers.name_of(id).unwrap_or_default() };
         self.batch.events.push_together(cx.now_ns, producer, events, count as usize)?;
@@ -248,6 +281,7 @@ pub(super) struct Outputs<'a> {
     pub count: u64,
     pub events: &'a [u8],
     pub received_ns: u64,
+    pub has_rows: bool,
 }
 
 /// Whether the sequences and the stored position agree with the outputs. The dispatcher has checked the events.

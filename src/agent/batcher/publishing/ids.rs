@@ -15,8 +15,8 @@ pub(super) fn first_key(bytes: &[u8]) -> Option<IdKey> {
 }
 
 impl<C: Clock> Publishing<C> {
-    /// Refuses all events of a frame because of their ids.
-    pub fn refuse_ids(frame: PublishFrame, code: PublishErrorCode, text: String, cx: &mut Context) {
+    /// Refuses all events of a frame.
+    pub fn refuse_frame(frame: PublishFrame, code: PublishErrorCode, text: String, cx: &mut Context) {
         let first = raw_events(&frame.events).next().map_or(Sequence::ZERO, |(raw, _)| raw.sequence());
         refuse_events(&frame, first, code, Some(text.into()), cx);
         release(frame, cx);
@@ -45,14 +45,7 @@ impl<C: Clock> Publishing<C> {
         let skipped_at = match admit {
             Admit::Append if original.is_some() => {
                 cx.counters.duplicate_ids.increment();
-                self.producers.stage_skip(id);
-                let to = ConsumerPosition {
-                    id,
-                    epoch: frame.epoch,
-                    attempts: 0,
-                    position: Offset(sequence.next().0),
-                };
-                self.batch.positions.add_skip(to, cx.now_ns + cx.settings.batch.delay_max_ns);
+                self.use_up_sequence(frame, sequence, cx);
                 None
             }
             Admit::Skipped { index } => index,
@@ -61,10 +54,7 @@ impl<C: Clock> Publishing<C> {
         };
         let Some(skipped_at) = skipped_at else {
             // The original is before the `advance` entry, so it is committed too when the reply leaves.
-            self.batch.positions.add_waiter(connection, WaitingRequest::Publish(run));
-            if self.batch.positions.is_full() {
-                self.seal_batch(cx);
-            }
+            self.reply_after_positions(connection, WaitingRequest::Publish(run), cx);
             return true;
         };
         // The id may have been forgotten since the first request, and stored again in a later entry.

@@ -8,6 +8,7 @@ mod positions;
 mod producers;
 mod programs;
 mod queries;
+mod rows;
 mod service;
 mod waiters;
 
@@ -19,12 +20,13 @@ pub use waiters::WaitingRequest;
 use self::positions::OpenPositions;
 use self::programs::Programs;
 use self::queries::Queries;
+use self::rows::{Conditions, has_put};
 use self::waiters::{Waiter, Waiters};
 use super::context::Context;
 use super::log_tail::LogPosition;
 use super::settings::BatcherSettings;
 use super::stages::BatchClock;
-use crate::agent::commands::{BatcherReply, ConnectionId, LogCommand, PublishFrame, ReplyTo};
+use crate::agent::commands::{BatcherReply, ConnectionId, LogCommand, PublishFrame, ReplyTo, Rows};
 use crate::agent::control::Fatal;
 use crate::base::clock::Clock;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, ProducerId, Sequence};
@@ -98,6 +100,7 @@ pub struct Publishing<C> {
     waiters: Waiters,
     programs: Programs,
     queries: Queries,
+    conditions: Conditions,
     /// When a no-op may next move the log's time on, to let producers expire.
     next_time_entry_ns: u64,
     /// The producer that each open connection uses.
@@ -128,6 +131,7 @@ impl<C: Clock> Publishing<C> {
             waiters: Waiters::new(applied.index),
             programs: Programs::default(),
             queries: Queries::default(),
+            conditions: Conditions::default(),
             next_time_entry_ns: 0,
             connected: BTreeMap::new(),
             elected_ns: 0,
@@ -157,7 +161,10 @@ impl<C: Clock> Publishing<C> {
 
     /// Whether no client waits for an acknowledgement.
     pub fn is_idle(&self) -> bool {
-        !self.has_open_batch() && self.batch.unfinished.is_none() && self.waiters.count() == 0
+        !self.has_open_batch()
+            && self.batch.unfinished.is_none()
+            && self.waiters.count() == 0
+            && self.conditions.is_empty()
     }
 
     pub fn deadline_ns(&self) -> Option<u64> {
@@ -209,7 +216,8 @@ impl<C: Clock> Publishing<C> {
             match taken {
                 Ok(end) => at = end,
                 Err(code) => {
-                    refuse_events(&frame, sequence, code, None, cx);
+                    let refusal = cx.refusal_of_puts.as_ref().filter(|(refused, _)| *refused == code);
+                    refuse_events(&frame, sequence, code, refusal.map(|(_, text)| text[..].into()), cx);
                     break;
                 }
             }
@@ -246,7 +254,10 @@ impl<C: Clock> Publishing<C> {
             return Ok(end);
         }
         let run = match admit {
-            Admit::Append => return self.add_to_batch(frame, (event, key), end, cx),
+            Admit::Append if frame.rows == Rows::None => {
+                return Ok(end + self.add_to_batch(frame, (event, key), &frame.events[end..], cx)?);
+            }
+            Admit::Append => return self.add_rows(frame, (event, key), end, cx),
             Admit::DuplicatePending { offset, index } => {
                 cx.counters.duplicates.increment();
                 // The original may still be in the open batch.
@@ -272,11 +283,31 @@ impl<C: Clock> Publishing<C> {
         Ok(end)
     }
 
-    fn add_to_batch(
+    /// Like [`add_to_batch`](Self::add_to_batch), for a frame with rows. Returns the end of what it took.
+    fn add_rows(
         &mut self,
         frame: &PublishFrame,
         (event, key): (&EventView<'_>, Option<IdKey>),
         end: usize,
+        cx: &mut Context,
+    ) -> Result<usize, PublishErrorCode> {
+        let following = match &cx.refusal_of_puts {
+            Some((code, _)) if has_put(event.encoded) => return Err(*code),
+            Some(_) => &[],
+            None => &frame.events[end..],
+        };
+        self.begin_tables(cx);
+        let bytes = self.add_to_batch(frame, (event, key), following, cx)?;
+        self.conditions.note_taken(&frame.events[end - event.encoded.len()..end + bytes]);
+        Ok(end + bytes)
+    }
+
+    /// Adds the event, and those of `following` that fit. Returns their bytes.
+    fn add_to_batch(
+        &mut self,
+        frame: &PublishFrame,
+        (event, key): (&EventView<'_>, Option<IdKey>),
+        following: &[u8],
         cx: &mut Context,
     ) -> Result<usize, PublishErrorCode> {
         let (id, epoch) = (frame.producer_id, frame.epoch);
@@ -290,7 +321,7 @@ impl<C: Clock> Publishing<C> {
             self.batch_clock.open(frame.received_ns, cx.now_ns);
         }
         let name = self.producers.name_of(id).ok_or(PublishErrorCode::UnknownProducer)?;
-        let (before, following) = (self.batch.events.event_count(), &frame.events[end..]);
+        let before = self.batch.events.event_count();
         let pushed = self.batch.events.push(cx.now_ns, ProducerRef { id, epoch, name }, event.encoded);
         pushed.map_err(|_| PublishErrorCode::EventTooLarge { limit_bytes: EVENT_BYTES_MAX as u32 })?;
         let bytes = match frame.id_bytes {
@@ -304,7 +335,7 @@ impl<C: Clock> Publishing<C> {
         if self.batch.events.is_full() {
             self.seal_batch(cx);
         }
-        Ok(end + bytes)
+        Ok(bytes)
     }
 
     /// A batch is sealed when it is full, when no other one is in flight, or after the configured delay (rule 8).
@@ -409,6 +440,7 @@ impl<C: Clock> Publishing<C> {
         self.programs = Programs::default();
         self.batch_clock.clear();
         let mut connections = self.batch.clear();
+        connections.extend(self.conditions.clear(cx));
         let mut changes = Vec::new();
         for Waiter { connection, request } in self.waiters.abandon() {
             match request {
@@ -449,6 +481,7 @@ fn refuse_events(
         PublishErrorCode::EventTooLarge { .. }
         | PublishErrorCode::Malformed
         | PublishErrorCode::NeedsUpgrade => &counters.refused_event,
+        PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => &counters.refused_rows,
     };
     refused.add(count.into());
     cx.reply(BatcherReply::PublishError { connection, producer_id, sequence, count, code, text });

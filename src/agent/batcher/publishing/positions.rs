@@ -1,12 +1,12 @@
-//! The next `advance` entry: positions of consumers without outputs, and sequences that duplicates of ids use up. It follows the
+//! The next `advance` entry: positions of consumers without outputs, and sequences that duplicates of ids and conflicts use up. It follows the
 //! events of the open batch.
 
 use super::waiters::Waiter;
 use super::{Publishing, WaitingRequest};
 use crate::agent::batcher::context::Context;
-use crate::agent::commands::ConnectionId;
+use crate::agent::commands::{ConnectionId, PublishFrame};
 use crate::base::clock::Clock;
-use crate::base::ids::ProducerId;
+use crate::base::ids::{Offset, ProducerId, Sequence};
 use crate::entry::{ConsumerPosition, POSITIONS_MAX, encode_advance};
 
 /// Many duplicates of one publisher need only one position, but each needs a reply.
@@ -59,6 +59,27 @@ impl OpenPositions {
 }
 
 impl<C: Clock> Publishing<C> {
+    /// After `Admit::Append`: the event is not stored, and neither is a later copy.
+    pub(super) fn use_up_sequence(&mut self, frame: &PublishFrame, sequence: Sequence, cx: &Context) {
+        let (id, position) = (frame.producer_id, Offset(sequence.next().0));
+        self.producers.stage_skip(id);
+        let to = ConsumerPosition { id, epoch: frame.epoch, attempts: 0, position };
+        self.batch.positions.add_skip(to, cx.now_ns + cx.settings.batch.delay_max_ns);
+    }
+
+    /// The client gets its reply when the next `advance` entry is committed.
+    pub(super) fn reply_after_positions(
+        &mut self,
+        connection: ConnectionId,
+        request: WaitingRequest,
+        cx: &mut Context,
+    ) {
+        self.batch.positions.add_waiter(connection, request);
+        if self.batch.positions.is_full() {
+            self.seal_batch(cx);
+        }
+    }
+
     /// The events that arrived before the positions are in the log already.
     pub(super) fn seal_positions(&mut self, cx: &mut Context) {
         if self.batch.positions.deadline_ns.is_none() {

@@ -9,8 +9,10 @@ use crate::protocol::client::{CommitAnswer, RequestErrorCode, ServerMessage};
 /// Queries that wait at a time. More are answered with 'no leader'.
 const QUERIES_MAX: usize = 1024;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub enum Query {
+    /// With the query for the tables.
+    Tables(Vec<u8>),
     Commit,
     Terms,
     /// A consumer has sent this position, when the log had this last event. A deposed leader may only lack the events.
@@ -36,27 +38,33 @@ impl<C> Publishing<C> {
     pub fn ask_quorum(&mut self, reply_to: ReplyTo, query: Query, cx: &mut Context) {
         let queries = &mut self.queries;
         if !cx.raft.is_leader() || queries.waiting.len() >= QUERIES_MAX {
-            return finish(reply_to, query, false, cx);
+            finish(reply_to, query, false, cx);
+            return;
         }
         queries.waiting.push((queries.next_token, reply_to, query));
         cx.raft.read_index(queries.next_token);
         queries.next_token += 1;
     }
 
-    /// A quorum has confirmed this leader, or leadership was lost.
-    pub fn finish_query(&mut self, token: u64, is_confirmed: bool, cx: &mut Context) {
+    /// A quorum has confirmed this leader, or leadership was lost. Returns a query that the tables must answer now.
+    pub fn finish_query(
+        &mut self,
+        token: u64,
+        is_confirmed: bool,
+        cx: &mut Context,
+    ) -> Option<(ReplyTo, Vec<u8>)> {
         let waiting = &mut self.queries.waiting;
-        let Some(place) = waiting.iter().position(|query| query.0 == token) else { return };
-        let (_, reply_to, query) = waiting.swap_remove(place);
-        finish(reply_to, query, is_confirmed, cx);
+        let (_, reply_to, query) = waiting.swap_remove(waiting.iter().position(|query| query.0 == token)?);
+        Some((reply_to, finish(reply_to, query, is_confirmed, cx)?))
     }
 }
 
-fn finish(reply_to: ReplyTo, query: Query, is_confirmed: bool, cx: &mut Context) {
+fn finish(reply_to: ReplyTo, query: Query, is_confirmed: bool, cx: &mut Context) -> Option<Vec<u8>> {
     let ReplyTo { connection, request_id } = reply_to;
     match query {
         Query::Commit => answer(reply_to, is_confirmed, is_confirmed, cx),
         _ if !is_confirmed => cx.reply(BatcherReply::NotLeader { connection }),
+        Query::Tables(query) => return Some(query),
         Query::Terms => {
             cx.answer(connection, &ServerMessage::Terms { request_id, terms: cx.rings.terms.list() })
         }
@@ -69,6 +77,7 @@ fn finish(reply_to: ReplyTo, query: Query, is_confirmed: bool, cx: &mut Context)
             cx.refuse(reply_to, RequestErrorCode::NotAllowed, &text);
         }
     }
+    None
 }
 
 fn answer(

@@ -6,8 +6,9 @@ use crate::agent::batcher::context::Context;
 use crate::agent::service::ServiceOutputs;
 use crate::base::clock::Clock;
 use crate::base::ids::ProducerId;
+use crate::base::service::ServiceKind;
 use crate::entry::{
-    LogStart, OpenProducer, StatePart, encode_open_producer, encode_state_part, validate_name,
+    LogStart, OpenProducer, StatePart, checked_events, encode_open_producer, encode_state_part, validate_name,
 };
 
 impl<C: Clock> Publishing<C> {
@@ -28,7 +29,9 @@ impl<C: Clock> Publishing<C> {
         let Some(service) = service.filter(|service| service.next_sequence == outputs.first) else { return };
         let (first, count, events) = (outputs.first, outputs.count.into(), &outputs.bytes[..]);
         let dead_letters = count_dead_letters(events, service.name);
-        let outputs = Outputs { id, epoch: service.epoch, first, count, events, received_ns: cx.now_ns };
+        let has_rows = checked_events(events).any(|event| event.row().is_some());
+        let outputs =
+            Outputs { id, epoch: service.epoch, first, count, events, received_ns: cx.now_ns, has_rows };
         self.add_together(&outputs, None, cx).expect("the outputs of one event fit into an entry");
         cx.counters.dead_letters.add(dead_letters);
     }
@@ -36,12 +39,15 @@ impl<C: Clock> Publishing<C> {
     /// Drops a part of a deleted service.
     pub fn append_state_part(&mut self, part: &StatePart, bytes: &[u8], cx: &mut Context) {
         let last = cx.log.last();
+        let service = self.producers.find_service().filter(|service| service.id == part.id);
+        let is_of_tables =
+            self.producers.stored(ServiceKind::Tables).is_some_and(|tables| tables.id == part.id);
         if accepts_events(cx)
-            && let Some(service) = self.producers.find_service().filter(|service| service.id == part.id)
+            && (service.is_some() || is_of_tables)
             && part.fits(last.index.next(), last.next_offset)
         {
             debug_assert!(
-                !part.is_last() || part.next_output <= service.next_sequence,
+                !part.is_last() || service.is_none_or(|service| part.next_output <= service.next_sequence),
                 "a state must follow its outputs"
             );
             self.append_request(cx, |context| encode_state_part(context, part, bytes));

@@ -6,7 +6,7 @@ use crate::agent::batcher::publishing::Publishing;
 use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::NodeId;
-use crate::base::service::ServiceCondition;
+use crate::base::service::{ServiceCondition, ServiceKind};
 use crate::entry::{Entry, SERVICES_SINCE, StatePart};
 use crate::protocol::peer::ServiceReport;
 use crate::stream::StoredService;
@@ -79,8 +79,9 @@ impl Services {
             self.saves.request = None;
         }
         let leader = view.cx.raft.leader().and_then(|leader| view.peers.find(leader));
-        let of_leader =
-            leader.and_then(|leader| leader.service.as_ref()).map_or(&*report, |(report, _)| report);
+        let of_leader = leader
+            .and_then(|leader| leader.services[self.kind as usize].as_ref())
+            .map_or(&*report, |(report, _)| report);
         let Some(local) = &mut self.local else { return };
         if has_other_saver {
             local.cancel_request();
@@ -92,6 +93,7 @@ impl Services {
     /// The name that the leader must open. That service begins at the start of this node's log, so no trim may be on its way.
     pub fn find_new_service(&self, view: &View<'_>) -> Option<String> {
         let is_possible = view.cx.raft.is_leader()
+            && self.kind == ServiceKind::Program
             && view.members.configurations().newest().cluster_version >= SERVICES_SINCE
             && view.producers.find_service().is_none()
             && view.retention.trim_in_progress().is_none()
@@ -110,7 +112,7 @@ impl Services {
             return;
         }
         self.saves.request = None;
-        let Some(stored) = view.producers.service() else { return };
+        let Some(stored) = view.stored() else { return };
         let Some(reason) = self.find_reason_to_save(&stored, view) else { return };
         let able =
             self.reports(view).filter(|(_, report)| matches!(report.condition, Running | Paused | Behind));
@@ -120,7 +122,7 @@ impl Services {
             (asked.iter().position(|asked| asked == node), report.condition == Behind, *node == own, *node)
         };
         let Some((node, _)) = able.min_by_key(rank) else { return };
-        tracing::info!("asking node {node} to save the service's state, because {reason}");
+        tracing::info!("asking node {node} to save the {}'s state, because {reason}", self.kind.noun());
         let saves = &mut self.saves;
         saves.asked.retain(|asked| *asked != node);
         saves.asked.push(node);
@@ -172,33 +174,41 @@ impl Services {
         work
     }
 
-    /// Only a leader writes outputs. So if its service doesn't work, and that of another voter is further, that one should lead.
+    /// Only a leader writes outputs. So if its service doesn't work, and that of another voter is further, that one should lead. It
+    /// must be `allowed`.
     pub fn find_better_leader(
         &mut self,
         own: &ServiceReport,
-        may_transfer: bool,
+        is_allowed: impl Fn(NodeId) -> bool,
         view: &View<'_>,
     ) -> Option<NodeId> {
         let is_further = |report: &ServiceReport| report.offset > own.offset;
         let best = self
             .working_successors(view)
-            .filter(|(_, report)| is_further(report))
+            .filter(|(node, report)| is_further(report) && is_allowed(*node))
             .map(|(node, _)| node)
             .min();
         if own.condition.is_working() || !view.cx.raft.is_leader() {
             self.transfers.0 = None;
         } else if let Some(target) = best
-            && may_transfer
             && !view.cx.control.is_draining()
             && self.transfers.is_due(view.cx.now_ns)
         {
             tracing::warn!(
-                "asking node {target} to lead, because its service works, and that of this node doesn't"
+                "asking node {target} to lead, because its {} works, and that of this node doesn't",
+                self.kind.noun()
             );
             self.counters.transfers.increment();
             return Some(target);
         }
         None
+    }
+
+    /// The voters at which this service is worse than here.
+    pub fn find_worse_nodes(&self, view: &View<'_>) -> Vec<NodeId> {
+        let works = |node: &NodeId| self.working_successors(view).any(|(other, _)| other == *node);
+        let members = view.cx.raft.membership().members();
+        members.filter(|node| self.report.condition.is_working() && !works(node)).collect()
     }
 
     /// The other voters that have a working service, and nearly the whole log.

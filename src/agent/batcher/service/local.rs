@@ -1,6 +1,6 @@
 //! This node's service: what it gets from the batcher, what it sends, and its condition.
 
-use super::queries::WaitingQueries;
+use super::queries::{Asker, WaitingQueries, answer_not_yet};
 use super::save::Save;
 use super::{Services, View, has_later_state};
 use crate::agent::batcher::context::Context;
@@ -11,22 +11,32 @@ use crate::agent::service::{BatcherServiceRings, Phase, ServiceAssignment, Servi
 use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset, Sequence};
-use crate::base::service::ServiceCondition;
+use crate::base::service::{ServiceCondition, ServiceKind};
 use crate::entry::{Entry, SERVICES_SINCE, StatePart};
+use crate::protocol::client::PublishErrorCode;
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
 use crate::protocol::peer::{Report, ServiceReport};
 use crate::stream::Producers;
+use std::collections::VecDeque;
 
 /// A service that takes longer to apply a committed entry, or for a query, is behind.
 const LAG_NS_MAX: u64 = 3 * NS_PER_S;
 /// For so long after its start, a node expects to learn from a leader what is committed.
 const LEADER_WAIT_NS: u64 = 500 * NS_PER_MS;
 
+/// Tables that have not applied so many times [`ServiceLimits::entries_bytes`](crate::agent::service::ServiceLimits) take no puts.
+const BACKLOG_FACTOR: usize = 4;
+
 pub(super) struct LocalService {
+    kind: ServiceKind,
     pub(super) name: String,
     rings: BatcherServiceRings,
     /// Bytes of all entries that it was sent.
     sent_bytes: u64,
+    /// It has an entry that it should apply at once.
+    needs_wake: bool,
+    /// For tables: an entry after each `entries_bytes` that they have not applied, and the bytes since the last one.
+    backlog: (VecDeque<LogIndex>, u64),
     /// As sent last.
     assignment: Option<ServiceAssignment>,
     /// Why it has stopped.
@@ -72,17 +82,25 @@ impl Lag {
 }
 
 impl LocalService {
-    pub(super) fn new(name: String, rings: BatcherServiceRings, ready_at: LogIndex) -> Self {
+    /// Without `ready_at`, the node's start doesn't wait for it.
+    pub(super) fn new(
+        (kind, name): (ServiceKind, String),
+        rings: BatcherServiceRings,
+        ready_at: Option<LogIndex>,
+    ) -> Self {
         Self {
+            kind,
+            needs_wake: false,
+            backlog: Default::default(),
             name,
             rings,
             sent_bytes: 0,
             assignment: None,
             defect: None,
             problem: None,
-            ready_at,
-            is_confirmed: false,
-            is_ready: false,
+            ready_at: ready_at.unwrap_or_default(),
+            is_confirmed: ready_at.is_none(),
+            is_ready: ready_at.is_none(),
             lag: Lag::default(),
             awaited_output: (Sequence::ZERO, 0),
             queries: WaitingQueries::default(),
@@ -111,14 +129,26 @@ impl LocalService {
         {
             self.sent_bytes += bytes;
         }
+        // Other entries can wait until the next update, or the next read.
+        self.needs_wake |=
+            self.kind == ServiceKind::Program || entry.events().is_ok_and(|it| it.may_have_rows());
+        if self.kind == ServiceKind::Tables && part.is_none() {
+            let (marks, since) = &mut self.backlog;
+            *since += bytes;
+            if *since >= bytes_max {
+                marks.truncate(BACKLOG_FACTOR - 1);
+                marks.push_front(entry.index());
+                *since = 0;
+            }
+        }
         self.save.take_if(|save| !save.note_applied(entry, part, now_ns));
         if part.is_some_and(StatePart::is_last) {
             (self.save_at, self.save_problem) = (None, None);
         }
     }
 
-    pub(super) fn wake(&self) {
-        if self.takes_entries() {
+    pub(super) fn wake(&mut self) {
+        if std::mem::take(&mut self.needs_wake) && self.takes_entries() {
             self.rings.wake.notify();
         }
     }
@@ -153,7 +183,9 @@ impl LocalService {
         cx: &mut Context,
     ) -> Result<(), String> {
         self.problem.clone().map_or(Ok(()), Err)?;
-        self.queries.add(reply_to, offset, request, &mut self.rings, cx);
+        if !self.queries.add(Asker::Client(reply_to), offset, request, &mut self.rings, cx.now_ns) {
+            answer_not_yet(reply_to, self.rings.progress.get().2, cx);
+        }
         Ok(())
     }
 }
@@ -184,7 +216,7 @@ impl Services {
                     let clocks = [cx.now_ns, publishing.clock().unix_ns()];
                     started.part.save = clocks.into_iter().fold(cx.settings.seed, fold64);
                     (local.save, local.save_at) =
-                        (Some(Save::new(started, self.limits.part_bytes, cx.now_ns)), None);
+                        (Some(Save::new(self.kind, started, self.limits.part_bytes, cx.now_ns)), None);
                 }
                 // Its state may be wrong, and its outputs may never be written.
                 ServiceEvent::Stopped(text) => (local.defect, local.save) = (Some(text), None),
@@ -199,7 +231,7 @@ impl Services {
         let Some(local) = &mut self.local else { return 0 };
         let Some(save) = &mut local.save else { return 0 };
         let leader = cx.raft.leader().map(|leader| (leader, cx.raft.term()));
-        let Some(due) = save.take_due(producers.service(), leader, cx.now_ns) else {
+        let Some(due) = save.take_due(producers.stored(self.kind), leader, cx.now_ns) else {
             local.save_problem = local.save.take().and_then(|save| save.problem);
             return 1;
         };
@@ -215,6 +247,44 @@ impl Services {
             }
         }
         work
+    }
+
+    /// Asks for the version of a row. False: try again later.
+    pub fn ask_version(&mut self, number: u64, offset: Offset, query: &[u8], cx: &Context) -> bool {
+        let local = self.local.as_mut().filter(|local| local.problem.is_none());
+        local.is_some_and(|it| {
+            it.queries.add(Asker::Condition(number), offset, query, &mut it.rings, cx.now_ns)
+        })
+    }
+
+    /// The answers to these questions. `None`: ask again.
+    pub fn take_versions(&mut self) -> impl Iterator<Item = (u64, Option<Vec<u8>>)> {
+        self.local.iter_mut().flat_map(|local| local.queries.take_versions())
+    }
+
+    /// Why these tables take no puts now. If they don't know their size, they could grow without a limit.
+    pub fn find_refusal_of_puts(&self, view: &View<'_>) -> Option<(PublishErrorCode, String)> {
+        let (local, bytes_max) = (self.local.as_ref()?, view.cx.settings.limits.tables_bytes_max);
+        let ((phase, next_index, _), (_, bytes)) = (local.rings.progress.get(), local.rings.progress.size());
+        let is_new = view.stored()?.saved.first_part == LogIndex::ZERO && !view.lacks_state();
+        let is_behind = (phase != Phase::Running && !is_new)
+            || !local.is_ready
+            || local.backlog.0.get(BACKLOG_FACTOR - 1).is_some_and(|oldest| next_index <= *oldest);
+        let node = view.cx.settings.node_id;
+        let (code, text) = match () {
+            () if local.problem.is_some() => {
+                (PublishErrorCode::TablesBehind, "don't work; see `tercet status`".to_owned())
+            }
+            () if is_behind => (PublishErrorCode::TablesBehind, "are far behind the log".to_owned()),
+            () if bytes < bytes_max => return None,
+            () => (
+                PublishErrorCode::TablesFull,
+                format!(
+                    "have {bytes} bytes, and tables.bytes_max is {bytes_max}; delete rows, or raise the limit"
+                ),
+            ),
+        };
+        Some((code, format!("the tables of node {node} {text}")))
     }
 
     pub fn end_overdue_queries(&mut self, cx: &mut Context) {
@@ -250,15 +320,20 @@ impl Services {
             request: local.save.as_ref().map_or(0, |_| local.last_request),
         };
         self.update_counters(&mut local, &report, view);
+        local.needs_wake |= next_index <= committed;
+        local.wake();
         self.local = Some(local);
         report
     }
 
     fn update_counters(&self, local: &mut LocalService, report: &ServiceReport, view: &View<'_>) {
         let (counters, now_ns) = (&self.counters, view.cx.now_ns);
-        let stored = view.producers.service();
+        let stored = view.stored();
         counters.condition.set(report.condition as u64);
         counters.offset.set(report.offset.0);
+        let (rows, bytes) = local.rings.progress.size();
+        let size = [rows, bytes, view.cx.settings.limits.tables_bytes_max];
+        counters.size.iter().zip(size).for_each(|(counter, value)| counter.set(value));
         counters.is_starting.set((!local.is_ready).into());
         counters.has_later_state.set(stored.is_some_and(|stored| has_later_state(report, &stored)).into());
         let saving_ms = local.save.as_ref().map(|save| (now_ns - save.started_ns) / NS_PER_MS + 1);
@@ -271,7 +346,7 @@ impl Services {
     pub fn send_assignment(&mut self, view: &View<'_>) {
         let Some(local) = &mut self.local else { return };
         let (producers, raft) = (view.producers, &view.cx.raft);
-        let assignment = producers.service().filter(|stored| stored.name == local.name).map(|stored| {
+        let assignment = view.stored().filter(|stored| stored.name == local.name).map(|stored| {
             let last = local.assignment.filter(|last| last.id == stored.id);
             let newest = producers.find_service().filter(|newest| newest.id == stored.id && raft.is_leader());
             let announced = last.and_then(|last| last.leading).filter(|(term, _)| *term == raft.term());
@@ -297,7 +372,7 @@ fn find_condition(local: &LocalService, phase: Phase, view: &View<'_>) -> (Servi
     if local.defect.is_some() {
         return (ServiceCondition::Stopped, local.defect.clone());
     }
-    let refusal = match (producers.service(), producers.find(name)) {
+    let refusal = match (view.stored(), producers.find(name)) {
         (Some(stored), _) if stored.name != name => format!(
             "node {node} runs the service '{name}', but the cluster has '{}'; use one name on all nodes",
             stored.name

@@ -1,4 +1,5 @@
-//! The service, as the batcher sees it. Every node takes part, also one without a service of its own: it may lead.
+//! A service, as the batcher sees it: that of the program, or the tables. Every node takes part, also one without a service of its
+//! own: it may lead.
 //!
 //! | file | work |
 //! |---|---|
@@ -22,15 +23,14 @@ use super::peers::Peers;
 use super::retention::Retention;
 use crate::agent::access::LimitedClient;
 use crate::agent::commands::{ReplyTo, SenderCommand};
-use crate::agent::counter_set::counter_set;
 use crate::agent::service::{BatcherServiceRings, ServiceLimits};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, LogIndex, NodeId, Offset};
-use crate::base::service::ServiceCondition;
+use crate::base::service::{ServiceCondition, ServiceKind};
 use crate::entry::{Entry, EntryKind, StatePart};
-use crate::metrics::{Counters, names, split_text};
+use crate::metrics::{Counter, Counters, names, split_text};
 use crate::protocol::client::{QueryOutcome, ServerMessage};
-use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
+use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_4, FEATURE_CLUSTER_VERSION_7};
 use crate::protocol::peer::{Report, ServiceReport};
 use crate::stream::{Producers, StoredService};
 
@@ -42,27 +42,55 @@ const REPORT_AGE_NS_MAX: u64 = 3 * REPORT_EVERY_NS;
 /// The leader drops further parts. The saver sends them again.
 const PARTS_MAX: usize = 128;
 
-counter_set!(ServiceCounters {
-    condition = names::SERVICE_CONDITION,
-    offset = names::SERVICE_OFFSET,
-    // 1 until the service has applied what was committed at the start.
-    is_starting = names::SERVICE_IS_STARTING,
-    // The last valid state. The first entry that it doesn't contain is 0 if the cluster has no service.
-    saved_at = names::SERVICE_SAVED_AT,
-    saved_offset = names::SERVICE_SAVED_OFFSET,
-    saved_bytes = names::SERVICE_SAVED_BYTES,
-    // 1 if the service has stopped, and would get past that with the saved state.
-    has_later_state = names::SERVICE_HAS_LATER_STATE,
-    // 0 unless this node saves.
-    saving_ms = names::SERVICE_SAVING_MS,
-    outputs_waiting_ms = names::SERVICE_OUTPUTS_WAITING_MS,
-    states_saved = "service_states_saved",
-    parts_sent_again = "service_parts_sent_again",
-    transfers = "service_transfers",
-});
+struct ServiceCounters {
+    condition: Counter,
+    offset: Counter,
+    /// 1 until the service has applied what was committed at the start.
+    is_starting: Counter,
+    /// The last valid state. The first entry that it doesn't contain is 0 if the cluster has no service.
+    saved_at: Counter,
+    saved_offset: Counter,
+    saved_bytes: Counter,
+    /// 1 if the service has stopped, and would get past that with the saved state.
+    has_later_state: Counter,
+    /// 0 unless this node saves.
+    saving_ms: Counter,
+    outputs_waiting_ms: Counter,
+    states_saved: Counter,
+    parts_sent_again: Counter,
+    transfers: Counter,
+    /// Rows, bytes, and the limit of bytes.
+    size: [Counter; 3],
+}
+
+impl ServiceCounters {
+    fn new(kind: ServiceKind, counters: &Counters) -> Self {
+        let add = |names: [&'static str; 2]| match names[kind as usize] {
+            "" => Counter::detached(),
+            name => counters.register(name),
+        };
+        Self {
+            condition: add([names::SERVICE_CONDITION, names::TABLES_CONDITION]),
+            offset: add([names::SERVICE_OFFSET, names::TABLES_OFFSET]),
+            is_starting: add([names::SERVICE_IS_STARTING, names::TABLES_IS_STARTING]),
+            saved_at: add([names::SERVICE_SAVED_AT, ""]),
+            saved_offset: add([names::SERVICE_SAVED_OFFSET, names::TABLES_SAVED_OFFSET]),
+            saved_bytes: add([names::SERVICE_SAVED_BYTES, "tables_saved_bytes"]),
+            has_later_state: add([names::SERVICE_HAS_LATER_STATE, ""]),
+            saving_ms: add([names::SERVICE_SAVING_MS, "tables_saving_ms"]),
+            outputs_waiting_ms: add([names::SERVICE_OUTPUTS_WAITING_MS, ""]),
+            states_saved: add(["service_states_saved", "tables_states_saved"]),
+            parts_sent_again: add(["service_parts_sent_again", "tables_parts_sent_again"]),
+            transfers: add(["service_transfers", "tables_transfers"]),
+            size: [names::TABLES_ROWS, names::TABLES_BYTES, names::TABLES_BYTES_MAX]
+                .map(|name| add(["", name])),
+        }
+    }
+}
 
 /// The other parts of the batcher, which the service can read but not change.
 pub struct View<'a> {
+    pub kind: ServiceKind,
     pub cx: &'a Context,
     pub producers: &'a Producers,
     pub members: &'a Members,
@@ -73,8 +101,12 @@ pub struct View<'a> {
 }
 
 impl View<'_> {
+    fn stored(&self) -> Option<StoredService<'_>> {
+        self.producers.stored(self.kind)
+    }
+
     fn lacks_state(&self) -> bool {
-        service_start(self.producers, self.retention) < self.retention.log_start().index
+        service_start(self.kind, self.producers, self.retention) < self.retention.log_start().index
     }
 
     /// The last committed entry, if the current leader has confirmed it.
@@ -86,8 +118,9 @@ impl View<'_> {
 }
 
 /// The log must keep this entry and all later ones for the service.
-pub fn service_start(producers: &Producers, retention: &Retention) -> LogIndex {
-    match (producers.service(), producers.find_service()) {
+pub fn service_start(kind: ServiceKind, producers: &Producers, retention: &Retention) -> LogIndex {
+    // The tables begin at their own entry, which no trim can pass before it is committed.
+    match (producers.stored(kind), producers.find_service().filter(|_| kind == ServiceKind::Program)) {
         (stored, Some(newest)) if stored.is_none_or(|stored| stored.id != newest.id) => {
             retention.log_start().index
         }
@@ -96,6 +129,9 @@ pub fn service_start(producers: &Producers, retention: &Retention) -> LogIndex {
 }
 
 pub struct Services {
+    kind: ServiceKind,
+    /// False for tables before their first entry. Until then they cost nothing.
+    is_used: bool,
     limits: ServiceLimits,
     local: Option<LocalService>,
     /// What this node reports, and when it repeats that.
@@ -110,8 +146,10 @@ pub struct Services {
 }
 
 impl Services {
-    pub fn new(limits: ServiceLimits, counters: &Counters) -> Self {
+    pub fn new(kind: ServiceKind, limits: ServiceLimits, counters: &Counters) -> Self {
         Self {
+            kind,
+            is_used: kind == ServiceKind::Program,
             limits,
             local: None,
             report: ServiceReport::default(),
@@ -120,20 +158,32 @@ impl Services {
             saves: SaveSchedule::default(),
             transfers: TransferSchedule::default(),
             parts: VecDeque::new(),
-            counters: ServiceCounters::new(counters),
+            counters: ServiceCounters::new(kind, counters),
         }
     }
 
     pub fn deadline_ns(&self) -> Option<u64> {
         let update_ns = self.next_update_ns + 4 * UPDATE_EVERY_NS;
-        let save = self.local.as_ref()?.save.as_ref();
+        let save = self.local.as_ref().filter(|_| self.is_used)?.save.as_ref();
         Some(save.and_then(save::Save::deadline_ns).map_or(update_ns, |save_ns| save_ns.min(update_ns)))
     }
 
+    /// Whether the cluster has this kind of service, or could begin it at any time.
+    pub fn is_used(&mut self, producers: &Producers) -> bool {
+        self.is_used = self.is_used || producers.stored(self.kind).is_some();
+        self.is_used
+    }
+
     /// The entry was applied.
-    pub fn note_applied(&mut self, entry: &Entry, now_ns: u64) {
+    pub fn note_applied(&mut self, entry: &Entry, producers: &Producers, now_ns: u64) {
+        if !self.is_used(producers) {
+            return;
+        }
         let is_part = entry.header().kind == EntryKind::ServiceState;
         let part = is_part.then(|| entry.view().state_part().ok()).flatten().map(|(part, _)| part);
+        let is_of_tables =
+            |part: &StatePart| producers.stored(ServiceKind::Tables).is_some_and(|it| it.id == part.id);
+        let part = part.filter(|part| is_of_tables(part) == (self.kind == ServiceKind::Tables));
         self.saves.note_applied(entry, part.as_ref(), now_ns + self.limits.save_pause_ns);
         if part.is_some_and(|part| part.is_last()) {
             self.counters.states_saved.increment();
@@ -145,8 +195,8 @@ impl Services {
     }
 
     /// Call this after the commit position is published, because the service reads the entries that it didn't get.
-    pub fn wake(&self) {
-        self.local.iter().for_each(LocalService::wake);
+    pub fn wake(&mut self) {
+        self.local.iter_mut().for_each(LocalService::wake);
     }
 
     /// The leader or a connection has changed.
@@ -163,17 +213,23 @@ impl Services {
 
     /// The name and the problem of this node's service, for a status. They can show what events contain.
     pub fn texts(&self, limited: Option<&LimitedClient>) -> Vec<(String, u64)> {
-        let is_visible = |local: &&LocalService| limited.is_none_or(|client| client.may_read(&local.name));
+        let is_visible = |local: &&LocalService| {
+            self.kind == ServiceKind::Tables || limited.is_none_or(|client| client.may_read(&local.name))
+        };
         let Some(local) = self.local.as_ref().filter(is_visible) else { return Vec::new() };
-        let problem = local.problem.as_ref().or(local.save_problem.as_ref());
-        let problem = problem.into_iter().flat_map(|text| split_text(names::SERVICE_PROBLEM, text));
+        let problem = local.problem.as_ref().or(local.save_problem.as_ref()).into_iter();
+        if self.kind == ServiceKind::Tables {
+            return problem.flat_map(|text| split_text(names::TABLES_PROBLEM, text)).collect();
+        }
+        let problem = problem.flat_map(|text| split_text(names::SERVICE_PROBLEM, text));
         split_text(names::SERVICE_NAME, &local.name).into_iter().chain(problem).collect()
     }
 
     /// Gives this node a service. `at_start` is the last entry that is known to be committed.
     pub fn set_local(&mut self, name: String, rings: BatcherServiceRings, at_start: LogIndex) {
-        self.local = Some(LocalService::new(name, rings, at_start));
-        self.counters.is_starting.set(1);
+        // A node stays ready when the tables begin.
+        self.local = Some(LocalService::new((self.kind, name), rings, self.is_used.then_some(at_start)));
+        self.counters.is_starting.set(self.is_used.into());
     }
 
     /// The condition of this node's service, and its problem.
@@ -193,7 +249,7 @@ impl Services {
     /// Returns the first event that no node's service has applied.
     pub fn finish_update(&mut self, view: &View<'_>) -> Offset {
         self.send_assignment(view);
-        let (stored, counters) = (view.producers.service(), &self.counters);
+        let (stored, counters) = (view.stored(), &self.counters);
         counters.saved_at.set(stored.map_or(0, |stored| stored.saved.next_index.0));
         let stored = stored.filter(|stored| stored.saved.first_part > LogIndex::ZERO);
         counters.saved_offset.set(stored.map_or(0, |stored| stored.next_offset.prev().0));
@@ -208,8 +264,15 @@ impl Services {
         if is_news || (cx.now_ns >= *next_report_ns && report != ServiceReport::default()) {
             *next_report_ns = cx.now_ns + REPORT_EVERY_NS;
             for slot in 0..peers.len() {
-                let command = SenderCommand::Report(Report::Service(Box::new(report.clone())));
-                peers.send_if_supported(slot, FEATURE_CLUSTER_VERSION_4, command, cx);
+                let (feature, report) = match self.kind {
+                    ServiceKind::Program => {
+                        (FEATURE_CLUSTER_VERSION_4, Report::Service(Box::new(report.clone())))
+                    }
+                    ServiceKind::Tables => {
+                        (FEATURE_CLUSTER_VERSION_7, Report::Tables(Box::new(report.clone())))
+                    }
+                };
+                peers.send_if_supported(slot, feature, SenderCommand::Report(report), cx);
             }
         }
         *last = report;
@@ -219,7 +282,7 @@ impl Services {
     fn reports<'a>(&'a self, view: &View<'a>) -> impl Iterator<Item = (NodeId, &'a ServiceReport)> {
         let View { cx, peers, members, .. } = *view;
         let peers = peers.iter().filter(|peer| members.is_linked(peer)).filter_map(|peer| {
-            let (report, received_ns) = peer.service.as_ref()?;
+            let (report, received_ns) = peer.services[self.kind as usize].as_ref()?;
             (cx.now_ns < received_ns + REPORT_AGE_NS_MAX).then_some((peer.id(), &**report))
         });
         let all = std::iter::once((cx.settings.node_id, &self.report)).chain(peers);
@@ -262,7 +325,7 @@ impl Services {
         cx: &mut Context,
     ) {
         let node = cx.settings.node_id;
-        let is_misnamed = producers.service().is_some_and(|stored| stored.name != name);
+        let is_misnamed = producers.stored(self.kind).is_some_and(|stored| stored.name != name);
         let text = match &mut self.local {
             _ if is_misnamed => {
                 format!("the cluster's service is not '{name}'; `tercet status` shows its name")

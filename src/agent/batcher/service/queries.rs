@@ -14,9 +14,16 @@ const BYTES_MAX: usize = 16 << 20;
 /// A query waits so long for its offset and its turn. Then the client can ask another node.
 const WAIT_NS: u64 = 200 * NS_PER_MS;
 
+#[derive(Clone, Copy)]
+pub(super) enum Asker {
+    Client(ReplyTo),
+    /// This leader, for the condition with this number.
+    Condition(u64),
+}
+
 struct Waiting {
-    /// `None`: the client has its reply, but the service still has the query.
-    reply_to: Option<ReplyTo>,
+    /// `None`: it has its reply, but the service still has the query.
+    asker: Option<Asker>,
     claim: Claim,
     deadline_ns: u64,
     bytes: usize,
@@ -27,19 +34,22 @@ pub(super) struct WaitingQueries {
     waiting: BTreeMap<u64, Waiting>,
     bytes: usize,
     last_number: u64,
+    versions: Vec<(u64, Option<Vec<u8>>)>,
 }
 
 impl WaitingQueries {
+    /// False: too many wait.
     pub(super) fn add(
         &mut self,
-        reply_to: ReplyTo,
+        asker: Asker,
         offset: Offset,
         request: &[u8],
         rings: &mut BatcherServiceRings,
-        cx: &mut Context,
-    ) {
-        let (number, deadline_ns, bytes) = (self.last_number + 1, cx.now_ns + WAIT_NS, request.len());
-        let (request_id, claim) = (reply_to.request_id, Claim::default());
+        now_ns: u64,
+    ) -> bool {
+        let (number, deadline_ns, bytes) = (self.last_number + 1, now_ns + WAIT_NS, request.len());
+        let request_id = if let Asker::Client(reply_to) = asker { Some(reply_to.request_id) } else { None };
+        let claim = Claim::default();
         let query = || Query {
             number,
             request_id,
@@ -48,33 +58,37 @@ impl WaitingQueries {
             request: request.to_vec(),
             claim: claim.clone(),
         };
-        if self.waiting.len() < QUERIES_MAX
+        let is_added = self.waiting.len() < QUERIES_MAX
             && self.bytes + bytes <= BYTES_MAX
-            && rings.queries.push(query()).is_ok()
-        {
-            self.waiting.insert(number, Waiting { reply_to: Some(reply_to), claim, deadline_ns, bytes });
+            && rings.queries.push(query()).is_ok();
+        if is_added {
+            self.waiting.insert(number, Waiting { asker: Some(asker), claim, deadline_ns, bytes });
             (self.last_number, self.bytes) = (number, self.bytes + bytes);
-        } else {
-            answer_not_yet(reply_to, rings.progress.get().2, cx);
         }
+        is_added
     }
 
     /// The service has answered a query, or given it up. It has applied the events up to `applied`.
     pub(super) fn finish(&mut self, number: u64, frame: Option<Vec<u8>>, applied: Offset, cx: &mut Context) {
-        let Some(Waiting { reply_to, bytes, .. }) = self.waiting.remove(&number) else { return };
+        let Some(Waiting { asker, bytes, .. }) = self.waiting.remove(&number) else { return };
         self.bytes -= bytes;
-        match (reply_to, frame) {
-            (Some(ReplyTo { connection, .. }), Some(frame)) => {
+        match (asker, frame) {
+            (Some(Asker::Client(ReplyTo { connection, .. })), Some(frame)) => {
                 cx.reply(BatcherReply::Message { connection, frame })
             }
-            (Some(reply_to), None) => answer_not_yet(reply_to, applied, cx),
+            (Some(Asker::Client(reply_to)), None) => answer_not_yet(reply_to, applied, cx),
+            (Some(Asker::Condition(number)), page) => self.versions.push((number, page)),
             (None, _) => {}
         }
     }
 
+    pub(super) fn take_versions(&mut self) -> impl Iterator<Item = (u64, Option<Vec<u8>>)> {
+        self.versions.drain(..)
+    }
+
     /// Whether the service has been working on one query for so long.
     pub(super) fn is_held_up(&self, time_ns: u64, now_ns: u64) -> bool {
-        let oldest = self.waiting.values().find(|query| query.reply_to.is_some());
+        let oldest = self.waiting.values().find(|query| query.asker.is_some());
         oldest.is_some_and(|query| query.deadline_ns + time_ns < now_ns)
     }
 
@@ -82,12 +96,16 @@ impl WaitingQueries {
         let now_ns = cx.now_ns;
         let overdue = self.waiting.values_mut().take_while(|query| query.deadline_ns <= now_ns);
         for query in overdue.filter(|query| query.claim.take()) {
-            query.reply_to.take().into_iter().for_each(|reply_to| answer_not_yet(reply_to, applied, cx));
+            match query.asker.take() {
+                Some(Asker::Client(reply_to)) => answer_not_yet(reply_to, applied, cx),
+                Some(Asker::Condition(number)) => self.versions.push((number, None)),
+                None => {}
+            }
         }
     }
 }
 
-fn answer_not_yet(ReplyTo { connection, request_id }: ReplyTo, offset: Offset, cx: &mut Context) {
+pub(super) fn answer_not_yet(ReplyTo { connection, request_id }: ReplyTo, offset: Offset, cx: &mut Context) {
     cx.answer(
         connection,
         &ServerMessage::QueryReply { request_id, outcome: QueryOutcome::NotYet { offset } },

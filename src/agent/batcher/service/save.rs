@@ -6,6 +6,7 @@ use std::sync::mpsc::Receiver;
 use crate::agent::service::{SavePiece, StartedSave};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, NodeId, Term};
+use crate::base::service::ServiceKind;
 use crate::entry::{Entry, StatePart};
 use crate::stream::StoredService;
 
@@ -25,6 +26,7 @@ pub(super) struct DueParts {
 }
 
 pub(super) struct Save {
+    kind: ServiceKind,
     /// The next part.
     next: StatePart,
     /// `None`: the program has written the whole state.
@@ -47,8 +49,14 @@ pub(super) struct Save {
 }
 
 impl Save {
-    pub(super) fn new(StartedSave { part, pieces }: StartedSave, part_bytes: usize, started_ns: u64) -> Self {
+    pub(super) fn new(
+        kind: ServiceKind,
+        StartedSave { part, pieces }: StartedSave,
+        part_bytes: usize,
+        started_ns: u64,
+    ) -> Self {
         Self {
+            kind,
             next: part,
             pieces: Some(pieces),
             unconfirmed: VecDeque::new(),
@@ -141,8 +149,10 @@ impl Save {
                 }
                 SavePiece::End(Ok(())) => self.pieces = None,
                 SavePiece::End(Err(text)) => {
-                    let problem =
-                        format!("cannot save the service's state: {text}; the log grows until a save works");
+                    let problem = format!(
+                        "cannot save the {}'s state: {text}; the log grows until a save works",
+                        self.kind.noun()
+                    );
                     tracing::error!("{problem}");
                     self.problem = Some(problem);
                     return None;

@@ -59,6 +59,7 @@ fn kind_text(kind: EntryKind) -> &'static str {
         EntryKind::ServiceState => "service_state",
         EntryKind::Advance => "advance",
         EntryKind::DeleteProducer => "delete_producer",
+        EntryKind::BeginTables => "begin_tables",
     }
 }
 
@@ -76,7 +77,7 @@ fn to_json(entry: &EntryView<'_>, commit_hint: LogIndex) -> Value {
     });
     let Some(object) = line.as_object_mut() else { return line };
     let (key, contents) = match header.kind {
-        EntryKind::Noop => return line,
+        EntryKind::Noop | EntryKind::BeginTables => return line,
         EntryKind::Events => {
             object.insert("first_offset".to_owned(), json!(header.base_offset.0));
             let last = header.next_offset().prev();
@@ -178,7 +179,7 @@ fn write_text(out: &mut impl Write, entry: &EntryView<'_>) -> io::Result<()> {
     let header = entry.header();
     let (index, term, kind) = (header.index, header.term, kind_text(header.kind));
     let contents = match header.kind {
-        EntryKind::Noop => Ok(String::new()),
+        EntryKind::Noop | EntryKind::BeginTables => Ok(String::new()),
         EntryKind::Events => {
             let last = header.next_offset().prev();
             let events = counted(header.event_count.into(), "event", "events");

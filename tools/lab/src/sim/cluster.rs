@@ -1,10 +1,12 @@
 //! The discrete-event loop: time jumps to the next event, then everything that is due runs and is checked.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::coverage::{Coverage, rare};
 use super::faults::{Adversary, fault};
+use super::invariants::History;
 use super::invariants::{Invariants, View};
 use super::net::{Host, SharedWorld, SimNet, World};
 use super::node::{Crash, Outcome, Serving, Shape, SimNode, client_owner};
@@ -41,6 +43,17 @@ const SUBSCRIBERS: Host = 200;
 const SHORT_SUBSCRIBERS: Host = 300;
 const COMMIT_READERS: Host = 400;
 const CONSUMERS: Host = 500;
+const TABLES: Host = 700;
+
+fn draw_table_programs(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
+    let state = Kind::State { is_shared: plan.generator("state").chance(300_000) };
+    let kinds = [Kind::Table, Kind::Table, Kind::Table, Kind::Watcher, state, state];
+    kinds
+        .into_iter()
+        .zip(TABLES..)
+        .map(|(kind, host)| ((kind, host), host))
+        .filter(|_| plan.has(Feature::Tables))
+}
 
 /// The simulated cluster with its clients.
 pub struct Cluster {
@@ -55,6 +68,8 @@ pub struct Cluster {
     pub commit_readers: Vec<CommitReader>,
     /// In some runs: a publisher, and two programs for each consumer.
     pub programs: Vec<Program>,
+    /// What they have done with tables.
+    pub history: Rc<RefCell<History>>,
     pub workers: Option<Workers>,
     pub inputs: Inputs,
     pub operator: Operator,
@@ -108,7 +123,9 @@ impl Cluster {
             (0..2 * names as u16).map(|place| ((Kind::OldConsumer, place / 2), CONSUMERS + place));
         let library =
             plan.has(Feature::Library).then_some(((Kind::Publisher, LIBRARY), PUBLISHERS + LIBRARY));
-        let programs = consumers.chain(library).map(program);
+        let history = Rc::<RefCell<History>>::default();
+        let programs = consumers.chain(library).chain(draw_table_programs(plan)).map(program);
+        let programs = programs.inspect(|program| program.record_mut().history = Rc::clone(&history));
         let workers =
             || Workers::new(Rc::clone(&world), shape.nodes, plan.workers, plan.generator("workers"));
         let adversary = Adversary::new(plan);
@@ -121,6 +138,7 @@ impl Cluster {
             short_subscribers: short_subscribers.collect(),
             commit_readers: commit_readers.collect(),
             programs: programs.collect(),
+            history: Rc::clone(&history),
             workers: plan.has(Feature::Workers).then(workers),
             inputs: Inputs::default(),
             operator: Operator::new(shape.nodes, net(OPERATOR), prng(OPERATOR), transfers_leadership)

@@ -41,6 +41,8 @@ pub enum Feature {
     Workers,
     Service,
     Ids,
+    /// Only profiles have it, together with a service.
+    Tables,
     /// Nodes are asked to stop, and not killed. After a disk error, their file system is read-only.
     CleanStops,
     SlowDisks,
@@ -72,6 +74,7 @@ impl Feature {
         (Self::Workers, 125_000),
         (Self::Service, 100_000),
         (Self::Ids, 100_000),
+        (Self::Tables, 0),
         (Self::CleanStops, 100_000),
         (Self::SlowDisks, 90_000),
         (Self::SlowLinks, 170_000),
@@ -184,6 +187,11 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
         Feature::Service => add_service(shape, ServiceKind::Correct, prng),
         // The number of names is also the size of the table of ids.
         Feature::Ids => (shape.batcher.checkpoint_bytes_limit, shape.names_max) = (2 << 10, 50),
+        Feature::Tables => {
+            // Each table's publisher has a name, and so has each partition. A few rows reach the smallest limit.
+            (shape.names_max, shape.batcher.tables_bytes_max) =
+                (1000, [3_300, u64::MAX, u64::MAX][prng.below(3) as usize]);
+        }
         // With less in flight, or smaller segments, a follower that is behind would need minutes.
         Feature::SlowDisks => {
             shape.segment_bytes = 512 << 10;

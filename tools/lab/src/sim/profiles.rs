@@ -384,6 +384,28 @@ const CLIENTS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "tables",
+        about: "programs and a service use tables, under all faults; then the cluster is restored",
+        features: &[Feature::Tables, Feature::Service, Feature::Restore],
+        adjust: publish_little,
+        reaches: &["conflict", "condition_asked_again", "put_refused", "watcher_caught_up", rare::RESTORED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "rows",
+        about: "tables save their state while leaders change, disks are lost and retention deletes",
+        features: &[Feature::Tables, Feature::Service],
+        faults: &[fault::KILL, fault::TRANSFER, fault::DISK_LOST, fault::PARTITION_FULL, fault::STREAM_RESET],
+        adjust: |plan| {
+            delete_soon(plan);
+            plan.publishers.truncate(1);
+            plan.shape.batcher.service.growth_bytes_min =
+                [16 << 10, 256 << 10][plan.generator("saves").below(2) as usize];
+        },
+        reaches: &["tables_state_saved", "trim", "write_unknown"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "ids",
         about: "events have ids, and nodes restart from checkpoints",
         features: &[Feature::Ids],

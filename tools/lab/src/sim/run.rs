@@ -9,12 +9,15 @@ use super::cluster::Cluster;
 use super::coverage::rare;
 use super::faults::{DiskWork, fault};
 use super::invariants::End;
+use super::invariants::Request;
 use super::node::{DATA_DIR, SimNode};
 use super::plan::{Feature, Plan};
 use super::profiles::Profile;
 use super::report::{Report, Violation};
 use crate::bugs::BUG_VARIABLE;
+use tercet::Error;
 use tercet::base::clock::NS_PER_S;
+use tercet::base::service::ServiceKind;
 use tercet::entry::Entry;
 use tercet::log;
 
@@ -88,13 +91,22 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
     count_rare_states(report, &cluster);
     let last = end.log().last();
     report.events_committed = last.map_or(0, |entry| entry.header().next_offset().prev().0);
-    cluster.invariants.finish(&end)
+    cluster.invariants.finish(&end)?;
+    cluster.history.borrow().check(end.log()).map_err(|what| Violation::new("tables are linearizable", what))
 }
 
 fn count_rare_states(report: &mut Report, cluster: &Cluster) {
     let loaded =
         cluster.shape.service.as_ref().map_or(0, |(_, record)| record.loaded.load(Ordering::Relaxed));
     report.rare.insert("service_state_loaded", loaded);
+    let history = cluster.history.borrow();
+    let is_unknown =
+        |it: &Request| matches!(it, Request::Write { result: Err(Error::UnknownResult { .. }), .. });
+    report.rare.insert("write_unknown", history.count(is_unknown));
+    report.rare.insert(
+        "watcher_caught_up",
+        history.count(|it| matches!(it, Request::Watch(seen) if seen.len() > 1)),
+    );
     for node in &cluster.nodes {
         for (name, count) in &node.rare {
             *report.rare.entry(name).or_insert(0) += count;
@@ -201,7 +213,7 @@ fn stop_and_read(cluster: &mut Cluster) -> Result<End, Violation> {
         .nodes
         .iter()
         .filter_map(SimNode::serving)
-        .all(|serving| serving.batcher.lacks_service_state());
+        .all(|serving| serving.batcher.lacks_state(ServiceKind::Program));
     cluster.nodes[0].count_rare("service_state_lost", is_state_lost.into());
     let archives: Vec<BTreeMap<u64, Entry>> =
         cluster.nodes.iter_mut().map(|node| std::mem::take(&mut node.archive)).collect();

@@ -430,7 +430,9 @@ fn fail_power_after_each_start(cluster: &mut Cluster) -> Result<(), Violation> {
 }
 
 fn is_saver(node: &SimNode) -> bool {
-    node.serving().is_some_and(|at| at.batcher.service_report().0.saver == Some(node.id))
+    node.serving().is_some_and(|at| {
+        at.batcher.service_report(tercet::base::service::ServiceKind::Program).0.saver == Some(node.id)
+    })
 }
 
 fn interrupt_saves(cluster: &mut Cluster) -> Result<(), Violation> {

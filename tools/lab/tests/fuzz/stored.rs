@@ -83,6 +83,7 @@ pub fn check_encoding(view: &EntryView<'_>) {
         EntryKind::Noop => encode_noop(&context),
         EntryKind::Configuration => encode_configuration(&context, &view.configuration().unwrap()).unwrap(),
         EntryKind::OpenProducer => encode_open_producer(&context, view.open_producer().unwrap()).unwrap(),
+        EntryKind::BeginTables => tercet::entry::encode_begin_tables(&context),
         EntryKind::DeleteProducer => encode_delete_producer(&context, view.deleted_producer().unwrap()),
         EntryKind::Trim => encode_trim(&context, view.trim().unwrap()),
         EntryKind::ServiceState => {

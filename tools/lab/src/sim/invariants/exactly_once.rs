@@ -38,7 +38,7 @@ impl Invariant for ExactlyOnce {
                     ));
                 }
                 *due += 1;
-                if is_consumer(producer.name) {
+                if is_consumer(producer.name) || event.row().is_some() {
                     continue;
                 }
                 let number: u16 = producer.name[1..].parse().map_err(|_| "unknown producer name")?;

@@ -24,9 +24,11 @@ mod retention;
 mod service;
 mod state_machine_safety;
 mod subscriptions;
+mod tables;
 mod topics;
 mod votes;
 
+pub use self::tables::{History, Operation, ROWS, Request, STATE};
 use super::report::Violation;
 use super::workload::{Ack, Delivered, Fact, SubscriptionStart, TopicsCounted};
 use tercet::agent::batcher::{BatcherLimits, Configurations, Holdings, RetentionSettings};

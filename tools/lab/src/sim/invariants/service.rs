@@ -68,7 +68,10 @@ impl<'a> Reference<'a> {
         if let Some(start) = entry.view().trim().ok().filter(|start| start.index > self.needed) {
             return Err(format!("the log starts at {}, but the service needs {}", start.index, self.needed));
         }
-        if let Some((last, _)) = entry.view().state_part().ok().filter(|(part, _)| part.is_last()) {
+        let is_own = |part: &StatePart| self.log[part.id.0 as usize - 1].open_producer().is_ok();
+        if let Some((last, _)) =
+            entry.view().state_part().ok().filter(|(part, _)| part.is_last() && is_own(part))
+        {
             self.check_state(&last, entry.index())?;
             self.needed = self.needed.max(last.next_index);
         }

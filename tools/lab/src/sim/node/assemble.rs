@@ -173,12 +173,10 @@ impl Site<'_> {
             let answers_out = std::mem::replace(&mut reader.to_delivery, to_answers);
             let clock = SimClock::new(Rc::clone(self.world), self.clock.clone());
             let lists = booted.store.topic_lists(self.shape.lists);
-            let started = SimService::start(self, &batcher.commit_tail, control);
-            let (service, rings) =
-                started.map(|(service, batcher, reader)| (service, (batcher, reader))).unzip();
-            let (service_of_batcher, service_of_reader) = rings.unzip();
+            let (services, of_batcher, of_reader) =
+                SimService::start_all(self, &batcher.commit_tail, control);
             Core::Serving(Box::new(Serving {
-                service,
+                services,
                 writer: LogWriter::new(
                     booted.store,
                     durability,
@@ -195,7 +193,7 @@ impl Site<'_> {
                     control.clone(),
                     counters,
                 )
-                .with_service(service_of_batcher),
+                .with_services(of_batcher),
                 reader: Reader::new(
                     lists,
                     |task| drop(task.run().clone()),
@@ -204,7 +202,7 @@ impl Site<'_> {
                     control.clone(),
                     counters,
                 )
-                .with_service(service_of_reader),
+                .with_services(of_reader),
                 reports: (reports_in, reports_out),
                 commands: (commands_in, to_writer),
                 answers: (answers_in, answers_out),

@@ -41,7 +41,7 @@ use tercet::node::{NewNode, NodeFailure, Restored, restore_to};
 use tercet::raft::is_unknown_tail;
 
 /// Rare states, with the agents' counters that count them.
-const COUNTED: [(&str, &str); 27] = [
+const COUNTED: [(&str, &str); 31] = [
     ("trim", "batcher_trims"),
     ("single_entry", "log_writer_single_entries"),
     ("checkpoint", "log_writer_checkpoints"),
@@ -68,6 +68,10 @@ const COUNTED: [(&str, &str); 27] = [
     ("service_state_saved", "service_states_saved"),
     ("service_part_sent_again", "service_parts_sent_again"),
     ("transfer_for_service", "service_transfers"),
+    ("tables_state_saved", "tables_states_saved"),
+    ("conflict", "batcher_conflicts"),
+    ("condition_asked_again", "batcher_conditions_asked_again"),
+    ("put_refused", "batcher_refused_rows"),
     ("rollback_noticed", "batcher_rolled_back"),
 ];
 
@@ -536,7 +540,9 @@ impl SimNode {
         }
         let (own, is_stalled) = running.find_due();
         let own = own.map(|at| self.clock.world_when(at));
-        let service = running.serving().and_then(|serving| serving.service.as_ref()?.due_ns());
+        let service = running.serving().and_then(|serving| {
+            serving.services.iter().flatten().filter_map(service::SimService::due_ns).min()
+        });
         let disk =
             [self.writer_due_ns, self.reader_due_ns, self.reports_due_ns, self.replies_due_ns, service]
                 .into_iter()
@@ -604,12 +610,13 @@ impl SimNode {
     /// The service may need the reader, so it waits while the disk stalls.
     fn run_service(&mut self, now_ns: u64, delay_ns: u64) {
         let Some(serving) = self.running.as_mut().and_then(Running::serving_mut) else { return };
-        let Some(service) = &mut serving.service else { return };
-        if now_ns < self.stalled_until_ns {
-            service.note_wake(now_ns);
-        } else if service.run(now_ns, &self.clock, (&mut serving.reader, &mut serving.writer)) {
-            self.has_new_work = true;
-            self.reader_due_ns.get_or_insert(now_ns + delay_ns);
+        for service in serving.services.iter_mut().flatten() {
+            if now_ns < self.stalled_until_ns {
+                service.note_wake(now_ns);
+            } else if service.run(now_ns, &self.clock, (&mut serving.reader, &mut serving.writer)) {
+                self.has_new_work = true;
+                self.reader_due_ns.get_or_insert(now_ns + delay_ns);
+            }
         }
     }
 

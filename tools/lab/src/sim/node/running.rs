@@ -40,7 +40,8 @@ pub struct Serving {
     pub batcher: Batcher<SimClock>,
     pub writer: LogWriter<SimDisk, SimClock>,
     pub reader: Reader<SimDisk, SimClock>,
-    pub service: Option<SimService>,
+    /// By their kinds.
+    pub services: [Option<SimService>; 2],
     /// Reports of the log writer that are delayed, and the ring that they go to.
     pub(super) reports: (RingReceiver<LogEvent>, RingSender<LogEvent>),
     /// Commands for the log writer, which [`Serving::forward_commands`] archives on the way.

@@ -11,10 +11,11 @@ use tercet::agent::Agent;
 use tercet::agent::control::{CommitTail, Control};
 use tercet::agent::ring::WakeHandle;
 use tercet::agent::service::{
-    BatcherServiceRings, ReaderServiceRings, RunSave, ServiceRunner, service_rings,
+    BatcherServiceRings, ReaderServiceRings, RunSave, ServicePlan, ServiceRunner, Tables, service_rings,
 };
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::prng::Prng;
+use tercet::base::service::ServiceKind;
 
 /// Loading that needs more reads than this never ends.
 const READS_MAX: u64 = 100_000;
@@ -25,6 +26,9 @@ thread_local! {
     /// The closure of the save that the last step has begun.
     static BEGUN: Cell<Option<Closure>> = Cell::default();
 }
+
+type Started =
+    ([Option<SimService>; 2], [Option<(String, BatcherServiceRings)>; 2], [Option<ReaderServiceRings>; 2]);
 
 pub struct SimService {
     pub runner: ServiceRunner,
@@ -44,14 +48,30 @@ pub struct SimService {
 }
 
 impl SimService {
-    /// Also returns the ends of the batcher and the reader.
-    pub(super) fn start(
+    /// The service and the tables, if the run has them. Also returns the ends of the batcher and the reader.
+    pub(super) fn start_all(site: &Site<'_>, commit_tail: &CommitTail, control: &Control) -> Started {
+        let mut all = Started::default();
+        let service = site
+            .shape
+            .service
+            .clone()
+            .map(|(kind, record)| (plan_counter(kind, Arc::clone(&record)), record));
+        for (plan, record) in service.into_iter().chain([(Tables::plan(), Arc::default())]) {
+            let (place, (service, of_batcher, of_reader)) =
+                (plan.kind as usize, Self::start(site, plan, record, commit_tail, control));
+            (all.0[place], all.1[place], all.2[place]) = (Some(service), Some(of_batcher), Some(of_reader));
+        }
+        all
+    }
+
+    fn start(
         site: &Site<'_>,
+        plan: ServicePlan,
+        record: Arc<ServiceRecord>,
         commit_tail: &CommitTail,
         control: &Control,
-    ) -> Option<(Self, (String, BatcherServiceRings), ReaderServiceRings)> {
-        let (kind, record) = site.shape.service.clone()?;
-        let (plan, is_woken) = (plan_counter(kind, Arc::clone(&record)), Arc::new(AtomicBool::new(false)));
+    ) -> (Self, (String, BatcherServiceRings), ReaderServiceRings) {
+        let (kind, is_woken) = (plan.kind, Arc::new(AtomicBool::new(false)));
         let flag = Arc::clone(&is_woken);
         let wake = WakeHandle::new(move || flag.store(true, Ordering::Relaxed));
         let (of_batcher, of_reader, rings) =
@@ -63,12 +83,16 @@ impl SimService {
         let (name, limits) = (plan.name.clone(), site.shape.batcher.service);
         let runner =
             ServiceRunner::new(plan, site.id, limits, rings, (Default::default(), run_save), control.clone());
-        let (mut prng, now_ns) = (Prng::new(!site.seed), site.world.borrow().now_ns());
+        let (mut prng, now_ns) = (Prng::new(!site.seed ^ kind as u64), site.world.borrow().now_ns());
         let delay_ns = [50_000, NS_PER_MS, 20 * NS_PER_MS][prng.below(3) as usize];
         let hangs_at_ns = prng.chance(150_000).then(|| now_ns + prng.below(3 * NS_PER_S));
         let hangs_at_ns = hangs_at_ns.filter(|_| !record.holds_saves.load(Ordering::Relaxed));
-        let (due_ns, save_delay_ns) =
-            (Some(now_ns), if prng.chance(150_000) { prng.below(4 * NS_PER_S) } else { 0 });
+        // The tables wait until they are woken.
+        wake.announce_sleep();
+        let (due_ns, save_delay_ns) = (
+            (kind == ServiceKind::Program).then_some(now_ns),
+            if prng.chance(150_000) { prng.below(4 * NS_PER_S) } else { 0 },
+        );
         let service = Self {
             runner,
             wake,
@@ -81,7 +105,7 @@ impl SimService {
             record,
             prng,
         };
-        Some((service, (name, of_batcher), of_reader))
+        (service, (name, of_batcher), of_reader)
     }
 
     pub(super) fn due_ns(&self) -> Option<u64> {

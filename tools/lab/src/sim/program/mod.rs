@@ -4,14 +4,16 @@ mod consume;
 mod machine;
 mod publish;
 mod subscribe;
+mod table;
 mod tap;
 
-use std::cell::{Ref, RefMut};
+use std::cell::{Ref, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use self::machine::{Machine, Process};
+use super::invariants::History;
 use super::net::{Host, SharedWorld};
 use super::node::client_address;
 use super::report::Violation;
@@ -38,6 +40,13 @@ pub enum Kind {
     /// It stands by while another program has the consumer.
     Standby,
     Shared,
+    /// It writes and reads a table.
+    Table,
+    Watcher,
+    /// A consumer with a state.
+    State {
+        is_shared: bool,
+    },
 }
 
 /// The event or the batch that a program handles.
@@ -94,6 +103,8 @@ pub struct Record {
     stored: (Offset, u32),
     /// The last event that it has published.
     acknowledged: u64,
+    /// All programs with tables share it.
+    pub history: Rc<RefCell<History>>,
     facts: Vec<Fact>,
     violation: Option<Violation>,
 }
@@ -196,6 +207,9 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
         let (ended, pause_ms_max) = match kind {
             Kind::Publisher => (publish::run(machine, &cluster), 600),
             Kind::Subscriber => (subscribe::run(machine, &cluster), 50),
+            Kind::Table => (table::write_and_read(machine, &cluster, nodes), 100),
+            Kind::Watcher => (table::watch(machine, &cluster), 50),
+            Kind::State { is_shared } => (table::count_changes(machine, &cluster, is_shared), 600),
             _ => (consume::run(machine, &cluster), 600),
         };
         let mut record = machine.record.borrow_mut();

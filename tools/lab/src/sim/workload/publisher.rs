@@ -471,6 +471,8 @@ impl Publisher {
             | PublishErrorCode::NeedsUpgrade
             | PublishErrorCode::Malformed
             | PublishErrorCode::NotAllowed
+            | PublishErrorCode::TablesFull
+            | PublishErrorCode::TablesBehind
             | PublishErrorCode::EventTooLarge { .. } => Step::Fail(Violation::new(
                 "acknowledged events are durable",
                 format!("p{} with identity {:?} was refused: {code:?}", self.producer, self.identity),

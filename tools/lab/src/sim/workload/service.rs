@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::is_consumer;
+use crate::sim::invariants::ROWS;
 use tercet::agent::service::ServicePlan;
 use tercet::base::checksum::{fold64, hash64};
 use tercet::service::plan_service;
@@ -97,6 +98,10 @@ impl Service for Counter {
         for number in 0..count {
             let first = self.key.map_or(0, |key| self.first_in_hash_map(key));
             outputs.send(Event::new("balances", &format!("{number} {first} {:x}", self.hash)))?;
+        }
+        // It competes with the conditions of programs.
+        if event.topic == ROWS && draw.is_multiple_of(4) {
+            outputs.put(ROWS, "k0", format!("for {}", event.offset))?;
         }
         if count > 0 && account == 0 { Err("this account is closed".into()) } else { Ok(()) }
     }

@@ -494,6 +494,7 @@ impl Bench {
         let last_sequence = Sequence(sequence);
         let chunk = PublishFrame {
             id_bytes: None,
+            rows: tercet::agent::commands::Rows::None,
             connection: CLIENT,
             limited: None,
             producer_id,

@@ -249,6 +249,7 @@ pub fn request(
 ) -> BatcherRequest {
     let outputs = PublishFrame {
         id_bytes: None,
+        rows: tercet::agent::commands::Rows::None,
         limited: None,
         connection: CLIENT,
         producer_id,

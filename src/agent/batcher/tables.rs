@@ -1,0 +1,131 @@
+//! Connects the tables with requests of clients: reads, rows and their conditions.
+
+use super::publishing::Query;
+use super::{Batcher, Publishing};
+use crate::agent::access::LimitedClient;
+use crate::agent::commands::{PublishFrame, ReplyTo, Rows};
+use crate::base::clock::Clock;
+use crate::base::ids::Offset;
+use crate::base::limits::{KEY_BYTES_MAX, QUERY_BYTES_MAX};
+use crate::base::service::ServiceKind::Tables;
+use crate::entry::{TABLES_SINCE, consumer_of};
+use crate::protocol::client::{
+    PublishErrorCode, QueryOutcome, ReadKind, RequestErrorCode, RowRef, ServerMessage, TableRead, encode_page,
+};
+
+impl<C: Clock> Batcher<C> {
+    /// Why this leader has no tables yet.
+    pub(super) fn obstacle_to_tables(&self) -> Option<(RequestErrorCode, String)> {
+        let obstacle = self.members.obstacle_to("tables", TABLES_SINCE, &self.peers, &self.cx);
+        obstacle.filter(|_| self.cx.raft.is_leader())
+    }
+
+    /// Why this leader refuses the rows of a frame.
+    pub(super) fn obstacle_to_rows(&self, frame: &PublishFrame) -> Option<(PublishErrorCode, String)> {
+        match frame.rows {
+            Rows::None => None,
+            Rows::BadKey => Some((
+                PublishErrorCode::Malformed,
+                format!("a row needs the attribute `key` with 1 to {KEY_BYTES_MAX} bytes"),
+            )),
+            Rows::Valid => self.obstacle_to_tables().map(|(code, text)| match code {
+                RequestErrorCode::NeedsUpgrade => (PublishErrorCode::NeedsUpgrade, text),
+                _ => (PublishErrorCode::TablesBehind, text),
+            }),
+        }
+    }
+
+    pub(super) fn take_condition(&mut self, frame: PublishFrame, if_offset: Offset) {
+        let is_valid = frame.rows != Rows::None && frame.id_bytes.is_none();
+        let invalid =
+            || (PublishErrorCode::Malformed, "only a row without an id can have a condition".to_owned());
+        match self.obstacle_to_rows(&frame).or_else(|| (!is_valid).then(invalid)) {
+            Some((code, text)) => Publishing::<C>::refuse_frame(frame, code, text, &mut self.cx),
+            None => self.publishing.take_condition(frame, if_offset, &mut self.cx),
+        }
+    }
+
+    /// Passes questions and answers between the conditions and the tables.
+    pub(super) fn check_conditions(&mut self) -> usize {
+        let Self { services, publishing, cx, .. } = self;
+        let tables = &mut services[Tables as usize];
+        tables.take_versions().for_each(|(number, page)| publishing.note_version(number, page.as_deref()));
+        let work = publishing.finish_conditions(cx);
+        if publishing.producers().stored(Tables).is_some() {
+            publishing.ask_conditions(|number, offset, query| tables.ask_version(number, offset, query, cx));
+        }
+        work
+    }
+
+    /// Without an offset, the answer includes all that was acknowledged before.
+    pub(super) fn read_table(
+        &mut self,
+        reply_to: ReplyTo,
+        offset: Option<Offset>,
+        read: TableRead<'_>,
+        limited: Option<&LimitedClient>,
+    ) {
+        if let Some((code, text)) = self.obstacle_to_tables() {
+            return self.cx.refuse(reply_to, code, &text);
+        }
+        let query = match read.kind {
+            ReadKind::Owners => return self.list_owners(reply_to, &read, limited),
+            ReadKind::Tables => {
+                let filters = limited.map_or_else(|| "*".to_owned(), LimitedClient::readable_topics);
+                TableRead { table: &filters, ..read }.to_query()
+            }
+            _ => read.to_query(),
+        };
+        match offset {
+            Some(offset) => self.query_tables(reply_to, offset, &query),
+            None => self.publishing.ask_quorum(reply_to, Query::Tables(query), &mut self.cx),
+        }
+    }
+
+    pub(super) fn query_tables(&mut self, reply_to: ReplyTo, offset: Offset, query: &[u8]) {
+        let (producers, applied) = (self.publishing.producers(), self.cx.log.applied().last_offset());
+        if let Some(stored) = producers.stored(Tables) {
+            return self.services[Tables as usize].query(
+                reply_to,
+                (stored.name, offset, query),
+                producers,
+                &mut self.cx,
+            );
+        }
+        // Rows before the cluster version never count, so a reader of the log must start after them.
+        let outcome = match offset <= applied && producers.may_have_tables() && !self.publishing.is_ahead() {
+            true => QueryOutcome::Answered { offset: applied, answer: &encode_page([], 0) },
+            false => QueryOutcome::NotYet { offset: applied },
+        };
+        self.cx.answer(
+            reply_to.connection,
+            &ServerMessage::QueryReply { request_id: reply_to.request_id, outcome },
+        );
+    }
+
+    /// The consumers with this state, or with this name. An empty table or key stands for any.
+    fn list_owners(&mut self, reply_to: ReplyTo, read: &TableRead<'_>, limited: Option<&LimitedClient>) {
+        let producers = self.publishing.producers();
+        let consumers = producers.consumers_after("");
+        let mut owners: Vec<_> = consumers
+            .filter_map(|known| Some((consumer_of(known.name), producers.state_of(known.id)?)))
+            .collect();
+        owners.dedup();
+        owners.retain(|(name, table)| {
+            (read.table.is_empty() || read.table == *table)
+                && (read.key.is_empty() || read.key == name.as_bytes())
+                && limited.is_none_or(|client| client.may_read(table))
+        });
+        let rows = owners.iter().map(|(name, table)| RowRef {
+            offset: 0,
+            key: name.as_bytes(),
+            value: table.as_bytes(),
+        });
+        let (answer, offset) = (&encode_page(rows, QUERY_BYTES_MAX), self.cx.log.applied().last_offset());
+        let outcome = QueryOutcome::Answered { offset, answer };
+        self.cx.answer(
+            reply_to.connection,
+            &ServerMessage::QueryReply { request_id: reply_to.request_id, outcome },
+        );
+    }
+}

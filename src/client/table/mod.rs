@@ -1,0 +1,263 @@
+//! Tables: the last value of each key (decision 0028).
+
+mod read;
+mod watch;
+
+use std::fmt;
+
+pub(super) use self::read::RowReader;
+pub use self::watch::{Change, Watcher};
+use super::cluster::Cluster;
+use super::error::Error;
+use super::publisher::{Event, Publisher};
+use crate::base::ids::{COUNTER_MAX, Offset};
+use crate::entry::{KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, validate_topic};
+use crate::protocol::client::{ReadKind, TableRead};
+
+/// A key and its last value.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Row {
+    /// 1 to 1,024 bytes.
+    pub key: Vec<u8>,
+    /// Up to 1 MiB.
+    pub value: Vec<u8>,
+    /// The offset of the event that has put it. This is the row's version.
+    pub offset: u64,
+}
+
+/// The size of a table.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct TableStatus {
+    /// Its name, which is the topic of its events.
+    pub name: String,
+    /// The number of its rows.
+    pub rows: u64,
+    /// Its part of `tables.bytes_max`.
+    pub bytes: u64,
+}
+
+/// The last value of each key, kept by the cluster. It keeps its connections, so open it once.
+///
+/// ```no_run
+/// use tercet::{Cluster, Error};
+///
+/// let mut counters = Cluster::new("127.0.0.1:9001")?.table("counters")?;
+/// loop {
+///     let row = counters.get("visits")?;
+///     let count = row.as_ref().map_or(Ok(0), |row| String::from_utf8_lossy(&row.value).parse::<u64>())?;
+///     match counters.put_if("visits", (count + 1).to_string(), row.map(|row| row.offset)) {
+///         Err(Error::Conflict { .. }) => continue,
+///         result => break println!("stored at offset {}", result?),
+///     }
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// All calls wait for at most the cluster's [timeout](Cluster::with_timeout). If a write fails with
+/// [`UnknownResult`](Error::UnknownResult), it may be stored or not. After any other error, it is not.
+pub struct Table {
+    cluster: Cluster,
+    name: String,
+    reader: RowReader,
+    /// Opened at the first write, and again after an error.
+    publisher: Option<Publisher>,
+}
+
+pub(crate) fn check_table_name(name: &str) -> Result<(), Error> {
+    validate_topic(name).map_err(|_| {
+        let name = name.escape_debug();
+        Error::BadName(format!(
+            "bad table name '{name}': use 1 to 255 bytes without spaces, control characters and '*'"
+        ))
+    })
+}
+
+pub(super) fn check_key(key: &[u8]) -> Result<(), Error> {
+    crate::entry::check_key(key).map_err(Error::BadName)
+}
+
+/// Passes the event of a change to `send`.
+pub(super) fn send_change<T>(
+    change: RowChange<'_>,
+    send: impl FnOnce(Event<'_>) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let mark = change.mark();
+    let attributes = [(KEY_ATTRIBUTE, change.key), (ROW_ATTRIBUTE, mark.as_bytes())];
+    send(Event::new(change.table, change.value.unwrap_or_default()).with_attributes(&attributes))
+}
+
+impl Cluster {
+    /// The table with this name. Nobody creates it: a table exists while it has rows. It connects at its first call.
+    ///
+    /// # Errors
+    /// The name is no valid topic.
+    pub fn table(&self, name: &str) -> Result<Table, Error> {
+        check_table_name(name)?;
+        Ok(Table {
+            cluster: self.clone(),
+            name: name.to_owned(),
+            reader: RowReader::new(self)?,
+            publisher: None,
+        })
+    }
+
+    /// All tables that have rows and that this client may read, ordered by name.
+    ///
+    /// # Errors
+    /// There is no leader in time, or the cluster has no tables yet because a node is too old.
+    pub fn tables(&self) -> Result<Vec<TableStatus>, Error> {
+        let pages = RowReader::new(self)?.read_pages(TableRead::new(ReadKind::Tables, "", &[]))?;
+        let status = |Row { key, value, offset }| TableStatus {
+            name: String::from_utf8_lossy(&key).into_owned(),
+            rows: offset,
+            bytes: value.try_into().map_or(0, u64::from_le_bytes),
+        };
+        Ok(pages.rows.into_iter().map(status).collect())
+    }
+
+    /// The names of consumers and the tables with their states. An empty argument stands for any.
+    #[cfg(feature = "cli")]
+    pub(crate) fn find_states(&self, consumer: &str, table: &str) -> Result<Vec<(String, String)>, Error> {
+        let read = TableRead::new(ReadKind::Owners, table, consumer.as_bytes());
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let rows = RowReader::new(self)?.read(read, None)?.rows;
+        Ok(rows.iter().map(|row| (text(&row.key), text(&row.value))).collect())
+    }
+}
+
+impl Table {
+    /// Its name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(super) const fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// The row with this key. It includes everything that was acknowledged before this call.
+    ///
+    /// # Errors
+    /// The key is not valid, this client may not read the table, or there is no leader in time.
+    pub fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Row>, Error> {
+        Ok(self.reader.get(&self.name, key.as_ref(), None)?.0)
+    }
+
+    /// Like [`get`](Self::get), but it only has to include the event at `offset`. It may include later ones. Any node can answer
+    /// that, also without a leader.
+    ///
+    /// # Errors
+    /// As for `get`, or no node has this event in time.
+    pub fn get_at(&mut self, key: impl AsRef<[u8]>, offset: u64) -> Result<Option<Row>, Error> {
+        Ok(self.reader.get(&self.name, key.as_ref(), Some(Offset(offset.min(COUNTER_MAX))))?.0)
+    }
+
+    /// Stores a row, and returns its offset when it is durable. For many rows, [`Publisher::put`] is faster.
+    ///
+    /// # Errors
+    /// The key or the value is not valid, the tables stay [full](Error::TablesFull), or there is no leader in time.
+    pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<u64, Error> {
+        self.write(key.as_ref(), Some(value.as_ref()), None)
+    }
+
+    /// Like [`put`](Self::put), but only if the key's row has exactly this offset. `None`: only if the key has no row.
+    ///
+    /// # Errors
+    /// [`Conflict`](Error::Conflict), and those of `put`.
+    pub fn put_if(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        offset: Option<u64>,
+    ) -> Result<u64, Error> {
+        self.write(key.as_ref(), Some(value.as_ref()), Some(offset.map_or(Offset::ZERO, version_of)))
+    }
+
+    /// Deletes a row, and returns the offset of that event. It is no error if the key has no row.
+    ///
+    /// # Errors
+    /// The key is not valid, or there is no leader in time.
+    pub fn delete(&mut self, key: impl AsRef<[u8]>) -> Result<u64, Error> {
+        self.write(key.as_ref(), None, None)
+    }
+
+    /// Like [`delete`](Self::delete), but only if the key's row has exactly this offset.
+    ///
+    /// # Errors
+    /// [`Conflict`](Error::Conflict), and those of `delete`.
+    pub fn delete_if(&mut self, key: impl AsRef<[u8]>, offset: u64) -> Result<u64, Error> {
+        self.write(key.as_ref(), None, Some(version_of(offset)))
+    }
+
+    fn write(&mut self, key: &[u8], value: Option<&[u8]>, if_offset: Option<Offset>) -> Result<u64, Error> {
+        check_key(key)?;
+        let time = self.cluster.system.unix_ns();
+        loop {
+            let was_open = self.publisher.is_some();
+            let publisher = self.publisher.take().map_or_else(|| self.cluster.anonymous_publisher(), Ok)?;
+            let write =
+                |event: Event<'_>| publisher.publish_alone(event.with_timestamp_unix_ns(time), if_offset);
+            let stored = match send_change(RowChange { table: &self.name, key, value }, write) {
+                // The cluster has forgotten the producer while it was idle.
+                Err(Error::IdentityExpired { .. }) if was_open => continue,
+                stored => stored?,
+            };
+            self.publisher = Some(publisher);
+            return stored.ok_or_else(|| Error::Conflict { text: self.explain_conflict(key, if_offset) });
+        }
+    }
+
+    fn explain_conflict(&self, key: &[u8], if_offset: Option<Offset>) -> String {
+        let (key, table) = (String::from_utf8_lossy(&key[..key.len().min(60)]), &self.name);
+        match if_offset.unwrap_or_default() {
+            Offset::ZERO => format!("the table '{table}' already has the key '{}'", key.escape_debug()),
+            _ => format!(
+                "the key '{}' of the table '{table}' has another offset, or no row",
+                key.escape_debug()
+            ),
+        }
+    }
+
+    /// The simulator needs several pages for a few rows.
+    #[cfg(feature = "internals")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_page_bytes(mut self, bytes: u32) -> Self {
+        self.reader.page_bytes = bytes;
+        self
+    }
+}
+
+/// On the wire, zero stands for a key without a row. No row has the offset zero, and none the highest one.
+fn version_of(offset: u64) -> Offset {
+    Offset(if offset == 0 { COUNTER_MAX } else { offset.min(COUNTER_MAX) })
+}
+
+impl Publisher {
+    /// Like [`send`](Self::send), for an event that puts a row into a [table](Table).
+    ///
+    /// # Errors
+    /// The key is not valid, and those of `send`.
+    pub fn put(&mut self, table: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<u64, Error> {
+        send_change(RowChange { table, key: key.as_ref(), value: Some(value.as_ref()) }, |event| {
+            self.send(event)
+        })
+    }
+
+    /// The same for an event that deletes a row.
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    pub fn delete(&mut self, table: &str, key: impl AsRef<[u8]>) -> Result<u64, Error> {
+        send_change(RowChange { table, key: key.as_ref(), value: None }, |event| self.send(event))
+    }
+}
+
+impl fmt::Debug for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Table('{}')", self.name)
+    }
+}

@@ -1,0 +1,92 @@
+//! Reads rows from the nodes' tables.
+
+use super::{Row, check_key};
+use crate::base::ids::Offset;
+use crate::client::admin::{Admin, Verdict};
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
+use crate::protocol::client::{
+    ClientMessage, QueryOutcome, ReadKind, RequestErrorCode, RowRef, ServerMessage, TableRead, decode_page,
+};
+
+pub(in super::super) struct RowReader {
+    admin: Admin,
+    pub(super) page_bytes: u32,
+}
+
+/// The rows of one or more answers.
+pub(super) struct Pages {
+    pub rows: Vec<Row>,
+    /// The last event that the first answer includes, and the same for the last answer.
+    pub offsets: (Offset, Offset),
+    has_more: bool,
+}
+
+impl RowReader {
+    pub fn new(cluster: &Cluster) -> Result<Self, Error> {
+        Ok(Self { admin: Admin::new(cluster)?, page_bytes: u32::MAX })
+    }
+
+    /// The row, and the last event that the answer includes. That is at least `offset`, or all that was acknowledged before.
+    pub fn get(
+        &mut self,
+        table: &str,
+        key: &[u8],
+        offset: Option<Offset>,
+    ) -> Result<(Option<Row>, Offset), Error> {
+        check_key(key)?;
+        let mut page = self.read(TableRead::new(ReadKind::Row, table, key), offset)?;
+        Ok((page.rows.pop(), page.offsets.0))
+    }
+
+    /// The first page is current, and each further one is at least as new as the one before.
+    pub(super) fn read_pages(&mut self, read: TableRead<'_>) -> Result<Pages, Error> {
+        let read = TableRead { bytes_max: self.page_bytes, ..read };
+        let mut all = self.read(read, None)?;
+        while let Some(last) = all.rows.last().filter(|_| all.has_more) {
+            let mut next = self.read(TableRead { after: &last.key, ..read }, Some(all.offsets.1))?;
+            all.rows.append(&mut next.rows);
+            (all.offsets.1, all.has_more) = (next.offsets.1, next.has_more);
+        }
+        Ok(all)
+    }
+
+    pub(super) fn read(&mut self, read: TableRead<'_>, offset: Option<Offset>) -> Result<Pages, Error> {
+        self.admin.links().check_process()?;
+        let (is_current, offset) = (offset.is_none(), offset.unwrap_or_default());
+        let request = |request_id, _| ClientMessage::ReadTable { request_id, is_current, offset, read };
+        self.admin.ask(request, |answer| judge(answer, offset))
+    }
+}
+
+fn judge(answer: &ServerMessage<'_>, wanted: Offset) -> Option<Verdict<Pages>> {
+    let not_ready = |text: String| Verdict::Retry(Some(Error::NotReady { text }));
+    Some(match *answer {
+        ServerMessage::QueryReply { outcome, .. } => match outcome {
+            QueryOutcome::Answered { offset, answer } => {
+                let (rows, has_more) = decode_page(answer)?;
+                let own =
+                    |RowRef { offset, key, value }| Row { key: key.to_vec(), value: value.to_vec(), offset };
+                Verdict::Done(Pages {
+                    rows: rows.into_iter().map(own).collect(),
+                    offsets: (offset, offset),
+                    has_more,
+                })
+            }
+            QueryOutcome::NotYet { offset } if offset < wanted => not_ready(format!(
+                "the tables have applied offset {offset}, not {wanted}; check the offset, and `tercet status`"
+            )),
+            QueryOutcome::NotYet { .. } => {
+                not_ready("the tables are busy or behind; see `tercet status`".to_owned())
+            }
+            QueryOutcome::Unavailable { text } | QueryOutcome::Failed { text } => not_ready(text.to_owned()),
+        },
+        ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {
+            not_ready(text.to_owned())
+        }
+        ServerMessage::RequestError { code: RequestErrorCode::NeedsUpgrade, text, .. } => {
+            Verdict::Failed(Error::NeedsUpgrade { text: text.to_owned() })
+        }
+        _ => return None,
+    })
+}

@@ -1,0 +1,217 @@
+//! All rows of a table at one offset, and the changes after it.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
+use std::time::Duration;
+
+use super::read::Pages;
+use super::{Row, Table};
+use crate::base::ids::Offset;
+use crate::base::limits::KEY_BYTES_MAX;
+use crate::client::error::Error;
+use crate::client::filter::Filter;
+use crate::client::links::Waker;
+use crate::client::subscriber::{StartAt, StoredEvent, Subscriber};
+use crate::client::wait::{Client, sealed::Wait};
+use crate::entry::{RowChange, check_key};
+use crate::protocol::client::{ReadKind, TableRead};
+
+/// A [`Watcher`] returns all rows as `Put`, then `CaughtUp` once, and then each change.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Change {
+    /// The key has this row now.
+    Put(Row),
+    /// The key has no row now. It may have had none before.
+    Delete {
+        /// The key.
+        key: Vec<u8>,
+        /// The offset of the event.
+        offset: u64,
+    },
+    /// The rows so far are exactly the table after the event at this offset. Zero: before the first event.
+    CaughtUp {
+        /// The last event that the rows include.
+        offset: u64,
+    },
+}
+
+/// Follows a table. See [`Table::watch`].
+pub struct Watcher {
+    rows: std::vec::IntoIter<Row>,
+    /// Until it is returned.
+    mark: Option<Offset>,
+    prefix: Vec<u8>,
+    log: Subscriber,
+}
+
+fn change_of(event: &StoredEvent<'_>, prefix: &[u8]) -> Option<Change> {
+    let RowChange { key, value, .. } = RowChange::find(event.topic, event.attributes(), event.body)?;
+    let (key, offset) =
+        ((key.starts_with(prefix) && check_key(key).is_ok()).then(|| key.to_vec())?, event.offset);
+    Some(match value {
+        Some(value) => Change::Put(Row { key, value: value.to_vec(), offset }),
+        None => Change::Delete { key, offset },
+    })
+}
+
+impl Table {
+    /// All rows whose keys begin with `prefix`, ordered by key. They are exactly the table at one offset, and include everything that
+    /// was acknowledged before this call.
+    ///
+    /// # Errors
+    /// As for [`get`](Self::get).
+    pub fn list(&mut self, prefix: impl AsRef<[u8]>) -> Result<Vec<Row>, Error> {
+        Ok(self.list_with_offset(prefix.as_ref())?.0)
+    }
+
+    /// Also returns the last event that the rows include.
+    #[doc(hidden)]
+    pub fn list_with_offset(&mut self, prefix: &[u8]) -> Result<(Vec<Row>, u64), Error> {
+        self.collect(prefix, false).map(|(pages, _)| (pages.rows, pages.offsets.1.0))
+    }
+
+    /// Reads the same rows as [`list`](Self::list), and follows their changes.
+    ///
+    /// ```no_run
+    /// use std::{collections::BTreeMap, time::Duration};
+    /// use tercet::{Change, Cluster};
+    ///
+    /// let mut watcher = Cluster::new("127.0.0.1:9001")?.table("prices")?.watch("EUR")?;
+    /// let mut prices = BTreeMap::new();
+    /// while let Some(change) = watcher.next(Duration::MAX)? {
+    ///     match change {
+    ///         Change::Put(row) => drop(prices.insert(row.key, row.value)),
+    ///         Change::Delete { key, .. } => drop(prices.remove(&key)),
+    ///         Change::CaughtUp { .. } => println!("{} prices", prices.len()),
+    ///     }
+    /// }
+    /// # Ok::<(), tercet::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`get`](Self::get).
+    pub fn watch(&mut self, prefix: impl AsRef<[u8]>) -> Result<Watcher, Error> {
+        let (pages, log) = self.collect(prefix.as_ref(), true)?;
+        let (rows, mark, prefix) = (pages.rows.into_iter(), Some(pages.offsets.1), prefix.as_ref().to_vec());
+        Ok(Watcher { rows, mark, prefix, log: log.expect("it was requested") })
+    }
+
+    /// The rows at the offset of their last page. The subscriber continues there.
+    fn collect(&mut self, prefix: &[u8], needs_log: bool) -> Result<(Pages, Option<Subscriber>), Error> {
+        if prefix.len() > KEY_BYTES_MAX {
+            return Err(Error::BadName(format!(
+                "bad prefix: it has {} bytes; use up to {KEY_BYTES_MAX}",
+                prefix.len()
+            )));
+        }
+        let started = self.cluster.start_stopwatch();
+        loop {
+            let mut pages = self.reader.read_pages(TableRead::new(ReadKind::Page, &self.name, prefix))?;
+            if pages.offsets.0 == pages.offsets.1 && !needs_log {
+                return Ok((pages, None));
+            }
+            match self.catch_up(&mut pages, prefix) {
+                // Retention was faster.
+                Err(Error::Trimmed { .. }) if started.elapsed() < self.cluster.timeout => {}
+                log => return Ok((pages, Some(log?))),
+            }
+        }
+    }
+
+    /// Applies the events between the first page and the last one. Those that a page has already are applied again, in order.
+    fn catch_up(&self, pages: &mut Pages, prefix: &[u8]) -> Result<Subscriber, Error> {
+        let (first, last) = pages.offsets;
+        let mut log =
+            Subscriber::open(&self.cluster, StartAt::Offset(first.next().0), Filter::parse(&[&self.name])?)?;
+        log.end_before(last.next().0);
+        let mut changes = BTreeMap::new();
+        while !log.has_ended() {
+            let before = log.position();
+            match log.next(self.cluster.timeout)?.and_then(|event| change_of(&event, prefix)) {
+                Some(Change::Put(row)) => drop(changes.insert(row.key.clone(), Some(row))),
+                Some(Change::Delete { key, .. }) => drop(changes.insert(key, None)),
+                _ if log.position() == before => {
+                    let text = format!("no listed node has reached offset {last}; see `tercet status`");
+                    return Err(Error::NotReady { text });
+                }
+                _ => {}
+            }
+        }
+        log.remove_end();
+        if !changes.is_empty() {
+            pages.rows.retain(|row| !changes.contains_key(&row.key));
+            pages.rows.extend(changes.into_values().flatten());
+            // Both parts are sorted, so this only merges them.
+            pages.rows.sort_by(|one, other| one.key.cmp(&other.key));
+        }
+        Ok(log)
+    }
+}
+
+impl Watcher {
+    /// The next row, the mark, or the next change. `None`: there was none within `timeout`, or a [`Waker`] has ended the wait.
+    ///
+    /// # Errors
+    /// Those of [`Subscriber::next`]. After [`Trimmed`](Error::Trimmed), retention has deleted changes: forget all rows, and watch
+    /// again. After a temporary error, call this again.
+    pub fn next(&mut self, timeout: Duration) -> Result<Option<Change>, Error> {
+        if let Some(row) = self.rows.next() {
+            return Ok(Some(Change::Put(row)));
+        }
+        if let Some(Offset(offset)) = self.mark.take() {
+            self.rows = Vec::new().into_iter();
+            return Ok(Some(Change::CaughtUp { offset }));
+        }
+        let started_ns = self.log.links().now_ns();
+        loop {
+            let waited = Duration::from_nanos(self.log.links().now_ns() - started_ns);
+            let Some(event) = self.log.next(timeout.saturating_sub(waited))? else { return Ok(None) };
+            // Events that never end must not keep the caller from its other work.
+            match change_of(&event, &self.prefix) {
+                None if waited <= timeout.max(Duration::from_millis(1)) => {}
+                change => return Ok(change),
+            }
+        }
+    }
+
+    /// Ends a wait from another thread.
+    #[must_use]
+    pub fn waker(&self) -> Waker {
+        self.log.waker()
+    }
+}
+
+impl Client for Watcher {}
+
+impl Wait for Watcher {
+    fn prepare_wait(&mut self) -> Duration {
+        if self.mark.is_some() { Duration::ZERO } else { self.log.prepare_wait() }
+    }
+
+    fn finish_wait(&mut self) {
+        self.log.finish_wait();
+    }
+
+    fn set_timer(&mut self, after: Duration) -> Result<(), Error> {
+        self.log.set_timer(after)
+    }
+}
+
+impl AsFd for Watcher {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.log.as_fd()
+    }
+}
+
+impl AsRawFd for Watcher {
+    fn as_raw_fd(&self) -> RawFd {
+        self.log.as_raw_fd()
+    }
+}
+
+impl fmt::Debug for Watcher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Watcher('{}' at {})", self.log.filter().text(), self.log.position())
+    }
+}

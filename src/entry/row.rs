@@ -1,0 +1,86 @@
+//! Which events change a row of a table (decision 0028).
+
+use super::event::EventView;
+use super::partition::KEY_ATTRIBUTE;
+use crate::base::limits::KEY_BYTES_MAX;
+
+/// Its value is `put` or `delete`, a space, and the topic. So a copy of the event in another topic is no row.
+pub const ROW_ATTRIBUTE: &str = "tercet.row";
+/// A dead letter that is published again has it. It would bring back an old value.
+pub const DEAD_LETTER_ATTRIBUTE: &str = "tercet.dead_letter";
+
+/// A put or a delete.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RowChange<'a> {
+    pub table: &'a str,
+    pub key: &'a [u8],
+    /// `None` for a delete.
+    pub value: Option<&'a [u8]>,
+}
+
+impl<'a> RowChange<'a> {
+    /// The change that an event asks for. Its key may be invalid. Of several attributes with one name, the first counts.
+    pub fn find(
+        topic: &'a str,
+        attributes: impl IntoIterator<Item = (&'a str, &'a [u8])>,
+        body: &'a [u8],
+    ) -> Option<Self> {
+        let (mut mark, mut key) = (None, None);
+        for (name, value) in attributes {
+            match name {
+                ROW_ATTRIBUTE => mark = mark.or(Some(value)),
+                KEY_ATTRIBUTE => key = key.or(Some(value)),
+                DEAD_LETTER_ATTRIBUTE => return None,
+                _ => {}
+            }
+        }
+        let value = match mark?.strip_suffix(topic.as_bytes())? {
+            b"put " => Some(body),
+            b"delete " => None,
+            _ => return None,
+        };
+        Some(Self { table: topic, key: key.unwrap_or_default(), value })
+    }
+
+    /// The value of its attribute [`ROW_ATTRIBUTE`].
+    pub fn mark(&self) -> String {
+        [if self.value.is_some() { "put " } else { "delete " }, self.table].concat()
+    }
+}
+
+/// # Errors
+/// A line for the user.
+pub fn check_key(key: &[u8]) -> Result<(), String> {
+    match key.len() {
+        1..=KEY_BYTES_MAX => Ok(()),
+        bytes => Err(format!("bad key: it has {bytes} bytes; use 1 to {KEY_BYTES_MAX}")),
+    }
+}
+
+impl<'a> EventView<'a> {
+    /// The change of a row that this event is.
+    pub fn row(&self) -> Option<RowChange<'a>> {
+        RowChange::find(self.topic, self.attributes, self.body).filter(|row| check_key(row.key).is_ok())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RowChange;
+
+    #[test]
+    fn only_marked_events_of_their_own_topic_are_rows() {
+        let find = |topic, attributes: &[(&'static str, &'static str)]| {
+            let attributes = attributes.iter().map(|(name, value)| (*name, value.as_bytes()));
+            RowChange::find(topic, attributes, b"v").map(|row| (row.key, row.value.is_some()))
+        };
+        let (put, key) = (("tercet.row", "put t"), ("key", "k"));
+        assert_eq!(find("t", &[key, put, ("key", "other")]), Some((&b"k"[..], true)));
+        assert_eq!(find("t", &[("tercet.row", "delete t"), put, key]), Some((&b"k"[..], false)));
+        assert_eq!(find("t", &[put]), Some((&b""[..], true)));
+        assert_eq!(find("t", &[key]), None);
+        assert_eq!(find("t.dead-letter", &[put, key]), None);
+        assert_eq!(find("t", &[("tercet.row", "put at"), key]), None);
+        assert_eq!(find("t", &[put, key, ("tercet.dead_letter", "7")]), None);
+    }
+}
