@@ -134,6 +134,22 @@ groups:
           summary: "The service on {{ $labels.instance }} does not work; `tercet status` says why"
           playbook: docs/playbooks/service-does-not-work.md
 
+      - alert: TercetTablesAlmostFull
+        expr: tercet_tables_bytes >= 0.8 * (tercet_tables_limit_bytes > 0)
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The tables on {{ $labels.instance }} have {{ $value | humanize1024 }}B, at least 80 % of their limit"
+          playbook: docs/playbooks/tables-are-full.md
+
+      - alert: TercetTablesNotWorking
+        expr: tercet_tables_condition >= 5
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The tables on {{ $labels.instance }} do not work; `tercet status` says why"
+          playbook: docs/playbooks/tables-are-full.md
+
       - alert: TercetNoSpaceForServiceState
         # The log is trimmed only after the next save, and the state may have grown.
         expr: tercet_disk_free_bytes < 3 * tercet_service_saved_bytes

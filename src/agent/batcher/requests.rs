@@ -6,7 +6,7 @@ use crate::agent::access::LimitedClient;
 use crate::agent::commands::{BatcherReply, BatcherRequest, ConnectionId, ReplyTo, Rows};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::Offset;
-use crate::base::limits::{ID_BYTES_MAX, STORED_FILTER_BYTES_MAX};
+use crate::base::limits::ID_BYTES_MAX;
 use crate::base::service::ServiceKind;
 use crate::entry::{CONSUMERS_SINCE, FILTERS_SINCE, IDS_SINCE, OpenProducer};
 use crate::protocol::client::{

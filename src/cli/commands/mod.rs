@@ -19,6 +19,7 @@ mod publish;
 mod query;
 mod status;
 mod subscribe;
+mod table;
 mod top;
 mod topic;
 mod transfer;
@@ -46,6 +47,7 @@ use self::publish::PublishOptions;
 use self::query::QueryOptions;
 use self::status::StatusOptions;
 use self::subscribe::SubscribeOptions;
+use self::table::TableCommand;
 use self::top::TopOptions;
 use self::topic::TopicCommand;
 use self::transfer::TransferOptions;
@@ -76,6 +78,11 @@ pub enum Command {
     Publish(PublishOptions),
     /// Print committed events in order
     Subscribe(SubscribeOptions),
+    /// Read and write tables: the last value of each key
+    Table {
+        #[command(subcommand)]
+        command: TableCommand,
+    },
     /// Ask the service that runs in the nodes, and print its answer
     Query(QueryOptions),
     /// Show the state of each node (exit code 3 if the cluster cannot store events)
@@ -149,6 +156,7 @@ pub fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, comm
         Command::Node(options) => node::run(disk, extend, &options),
         Command::Publish(options) => publish::run(&options),
         Command::Subscribe(options) => subscribe::run(&options),
+        Command::Table { command } => table::run(&command),
         Command::Query(options) => query::run(&options),
         Command::Ids(options) => ids::run(&options),
         Command::Status(options) => status::run(&options),

@@ -72,6 +72,9 @@ pub struct PublishOptions {
     /// lines are skipped. Shared consumers keep the order of each key
     #[arg(long, value_name = "FIELD")]
     pub key: Option<String>,
+    /// Each event puts a row into the table with the name of its topic. The value is the whole body
+    #[arg(long, requires = "key")]
+    pub rows: bool,
     /// Take the id from this field, as for --key. An event is not stored if a recent one has the same topic and id
     #[arg(long, value_name = "FIELD")]
     pub id: Option<String>,
@@ -169,8 +172,12 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let (name, sequences) = (producer.unwrap_or_default(), (first_sequence, expected));
     let mut duplicates = Duplicates::new(cluster.clone(), topic, name, sequences)
         .with_input(&options.input, options.is_json());
-    duplicates.fields =
-        Fields { key: options.key.clone(), id: options.id.clone(), id_prefix: id_prefix(&cluster) };
+    duplicates.fields = Fields {
+        key: options.key.clone(),
+        id: options.id.clone(),
+        id_prefix: id_prefix(&cluster),
+        are_rows: options.rows,
+    };
     duplicates.keeps_first = options.keep_first;
     let bar = progress_bar();
     let job =

@@ -8,12 +8,14 @@ use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use super::field::{find_field, to_text};
-use crate::base::limits::{ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
-use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE};
+use crate::base::limits::{self, ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
+use crate::entry::{
+    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, ROW_ATTRIBUTE, RowChange,
+};
 use crate::{Cluster, Event};
 
 /// Other attributes need space too.
-pub const KEY_BYTES_MAX: usize = crate::base::limits::ATTRIBUTES_BYTES_MAX / 2;
+pub const KEY_BYTES_MAX: usize = limits::ATTRIBUTES_BYTES_MAX / 2;
 
 /// The fields of each body that become attributes.
 #[derive(Default)]
@@ -21,6 +23,8 @@ pub struct Fields {
     pub key: Option<String>,
     pub id: Option<String>,
     pub id_prefix: String,
+    /// Each event puts a row with its key.
+    pub are_rows: bool,
 }
 
 impl Fields {
@@ -152,7 +156,16 @@ impl<'a> InputEvent<'a> {
     /// Sets attributes to fields of the body. The error names the attribute, and says what is wrong.
     pub fn with_fields(mut self, fields: &Fields) -> Result<Self, (&'static str, String)> {
         if let Some(field) = &fields.key {
-            let key = self.read_field("key", field, KEY_BYTES_MAX).map_err(|reason| ("key", reason))?;
+            let bytes_max = if fields.are_rows { limits::KEY_BYTES_MAX } else { KEY_BYTES_MAX };
+            let key = self.read_field("key", field, bytes_max).map_err(|reason| ("key", reason))?;
+            if fields.are_rows {
+                if key.is_empty() {
+                    return Err(("key", format!("the field `{}` is empty", field.escape_debug())));
+                }
+                let mark = RowChange { table: &self.topic, key: &[], value: Some(&[]) }.mark();
+                self.attributes.retain(|(name, _)| name != DEAD_LETTER_ATTRIBUTE);
+                self.set(ROW_ATTRIBUTE, mark);
+            }
             self.set(KEY_ATTRIBUTE, key);
         }
         if let Some(field) = &fields.id {

@@ -1,4 +1,4 @@
-//! Publishing lines, and reading and printing events: for `publish`, `subscribe`, `consumer` and `web`.
+//! Publishing lines, and reading and printing events: for `publish`, `subscribe`, `consumer`, `table` and `web`.
 
 pub mod ack_log;
 pub mod duplicates;
@@ -10,4 +10,5 @@ pub mod input;
 pub mod place;
 pub mod print;
 pub mod retry;
+pub mod rows;
 pub mod tally;

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::security::check_security;
 use super::service::check_service;
+use super::tables::check_tables;
 use super::{Finding, Row, counter, finding, peer_counter, peer_counters};
 use crate::base::document::Document;
 use crate::base::units::{duration_text, show_ns, size_text};
@@ -162,6 +163,7 @@ impl<'a> ClusterView<'a> {
         found.extend(check_disk(status));
         found.extend(check_security(status));
         found.extend(check_service(status, &self.answers));
+        found.extend(check_tables(status));
         found.extend(self.check_clients(status));
         found.extend(self.check_authorities(status));
         found.extend(check_damage(status));

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use super::consumers::ConsumerSummary;
 use super::problems::{Problem, entries_to_repair, find_problems, is_recovering, is_rolled_back, storage};
 use super::service::service_to_json;
+use super::tables::tables_to_json;
 use super::{Row, checksum_text, counter, slowest};
 use crate::client::SlowEvent;
 use crate::metrics::names;
@@ -76,6 +77,7 @@ fn node_to_json((server, row): &Row) -> Value {
         "rolled_back": is_rolled_back(status),
         "storage": storage(status),
         "service": service_to_json(status),
+        "tables": tables_to_json(status),
         "counters": counters,
     })
 }

@@ -166,6 +166,7 @@ pub static FAMILIES: &[Family] = &[
                 ("old_epoch", "batcher_refused_epoch"),
                 ("unknown_producer", "batcher_refused_producer"),
                 ("invalid", "batcher_refused_event"),
+                ("tables", names::REFUSED_ROWS),
             ],
         ),
     ),
@@ -319,6 +320,19 @@ pub static FAMILIES: &[Family] = &[
             "Size of the service's saved state",
             Source::Counter(names::SERVICE_SAVED_BYTES, 1.0),
         ),
+    ),
+    gauge(
+        "tables_condition",
+        "As tercet_service_condition. 0: there was no row yet",
+        Source::Counter(names::TABLES_CONDITION, 1.0),
+    ),
+    in_unit(
+        BaseUnit::Bytes,
+        gauge("tables", "Keys, values and overhead of all rows", Source::Counter(names::TABLES_BYTES, 1.0)),
+    ),
+    in_unit(
+        BaseUnit::Bytes,
+        gauge("tables_limit", "The setting tables.bytes_max", Source::Counter(names::TABLES_BYTES_MAX, 1.0)),
     ),
 ];
 
@@ -529,8 +543,9 @@ mod tests {
                 "{name} is not in:\n{text}"
             );
         }
-        // 30 for every node, three for its certificate and its clients file, five for consumers, four for the service, one for ids.
-        assert!(FAMILIES.len() <= 43, "{} metrics are too many to find the right one", FAMILIES.len());
+        // 30 for every node, three for its certificate and its clients file, five for consumers, four for the service, three for the
+        // tables, one for ids.
+        assert!(FAMILIES.len() <= 46, "{} metrics are too many to find the right one", FAMILIES.len());
         assert!(text.ends_with("# EOF\n"));
     }
 

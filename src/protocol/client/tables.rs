@@ -56,7 +56,7 @@ impl<'a> TableRead<'a> {
     }
 
     /// As a query for the state machine.
-    pub fn to_query(&self) -> Vec<u8> {
+    pub fn to_query(self) -> Vec<u8> {
         let mut out = vec![self.kind.code()];
         out.put_u32(self.bytes_max);
         [self.table.as_bytes(), self.key, self.after].iter().for_each(|part| put_part(&mut out, part));

@@ -78,6 +78,32 @@ tests:
             exp_annotations:
               summary: The service on b does not work; `tercet status` says why
               playbook: docs/playbooks/service-does-not-work.md
+  - name: the tables of one node are almost full, and those of another have stopped
+    interval: 15s
+    input_series:
+      - { series: 'tercet_tables_bytes{job="tercet", instance="a"}', values: 8192x24 }
+      - { series: 'tercet_tables_limit_bytes{job="tercet", instance="a"}', values: 10240x24 }
+      - { series: 'tercet_tables_bytes{job="tercet", instance="b"}', values: 8191x24 }
+      - { series: 'tercet_tables_limit_bytes{job="tercet", instance="b"}', values: 10240x24 }
+      - { series: 'tercet_tables_bytes{job="tercet", instance="c"}', values: 0x24 }
+      - { series: 'tercet_tables_limit_bytes{job="tercet", instance="c"}', values: 0x24 }
+      - { series: 'tercet_tables_condition{job="tercet", instance="a"}', values: 2 5x4 3x20 }
+      - { series: 'tercet_tables_condition{job="tercet", instance="b"}', values: 3 7x24 }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: TercetTablesAlmostFull
+        exp_alerts:
+          - exp_labels: { job: tercet, instance: a, severity: warning }
+            exp_annotations:
+              summary: The tables on a have 8kiB, at least 80 % of their limit
+              playbook: docs/playbooks/tables-are-full.md
+      - eval_time: 3m
+        alertname: TercetTablesNotWorking
+        exp_alerts:
+          - exp_labels: { job: tercet, instance: b, severity: warning }
+            exp_annotations:
+              summary: The tables on b do not work; `tercet status` says why
+              playbook: docs/playbooks/tables-are-full.md
   - name: a consumer gives up an event, and then the leader dies
     interval: 15s
     input_series:

@@ -5,7 +5,7 @@ use crate::agent::batcher::context::Context;
 use crate::agent::commands::{BatcherReply, PublishFrame};
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, Offset, Sequence};
-use crate::entry::{ConsumerPosition, EventView, raw_events};
+use crate::entry::{EventView, raw_events};
 use crate::protocol::client::{AckKind, PublishErrorCode};
 use crate::stream::{Admit, IdKey, id_key};
 

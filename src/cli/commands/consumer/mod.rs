@@ -16,6 +16,7 @@ use crate::cli::health::lists::{consumer_json, consumer_with_workers_json, consu
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
+use crate::entry::consumer_of;
 use crate::{Cluster, ConsumerStatus};
 
 const CONSUMER_COLUMNS: &str = "POSITION       first event that is not done\n\
@@ -129,6 +130,13 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
     } else {
         let name = name.escape_debug();
         output::print_stdout(format_args!("consumer '{name}' continues at offset {position}\n"))?;
+    }
+    // The position has changed, so a failure here is none of the command.
+    for (_, table) in cluster.find_states(consumer_of(name), "").unwrap_or_default() {
+        output::print_stderr(format_args!(
+            "warning: the consumer's state in the table '{table}' stays as it is, so repeated events count twice there; see \
+             `tercet table list {table}`"
+        ));
     }
     Ok(ExitCode::SUCCESS)
 }

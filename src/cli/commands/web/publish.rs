@@ -199,8 +199,12 @@ fn run_engine(
     let (cluster, name) = (&publishers.cluster, producer.unwrap_or_default());
     let mut duplicates = Duplicates::new(cluster.clone(), topic, name, (first_sequence, next))
         .with_input(Path::new("-"), rules.is_json);
-    duplicates.fields =
-        Fields { key: options.key.clone(), id: options.id.clone(), id_prefix: id_prefix(cluster) };
+    duplicates.fields = Fields {
+        key: options.key.clone(),
+        id: options.id.clone(),
+        id_prefix: id_prefix(cluster),
+        are_rows: false,
+    };
     duplicates.keeps_first = options.keeps_first;
     let job = Job { topic, producer, first_sequence, pace: None, interrupt: &publishers.interrupt };
     let engine = Engine::new(publisher, input, duplicates, job);
