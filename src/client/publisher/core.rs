@@ -261,12 +261,13 @@ impl Requests for Core {
     }
 
     fn on_connected(&mut self, links: &mut Links, link: LinkRef) {
+        // Before the flush: if that ends the connection, its limits are gone.
+        self.event_bytes_max = self.event_bytes_max.min(links.credit_of(link).event_bytes_max);
         // Any node can become the leader while this publisher is idle.
         if self.is_anonymous && links.credit_of(link).features & FEATURE_USE_PRODUCER != 0 {
             links.send(link, &ClientMessage::UseProducer { name: &self.name });
             links.flush(link);
         }
-        self.event_bytes_max = self.event_bytes_max.min(links.credit_of(link).event_bytes_max);
     }
 
     fn on_answer<'a>(

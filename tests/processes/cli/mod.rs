@@ -23,6 +23,7 @@ mod releases;
 mod security;
 mod selections;
 mod start;
+mod tables;
 mod time_windows;
 mod topics;
 mod web;

@@ -9,7 +9,9 @@ pub mod consumers;
 mod faults;
 mod ledger;
 mod orders;
+mod phases;
 mod readers;
+mod tables;
 mod watcher;
 mod workers;
 
@@ -86,6 +88,10 @@ pub struct Args {
     /// With --ledger: some queries take 8 s, and some saves 4 or 12 s
     #[arg(long, requires = "ledger")]
     slow: bool,
+    /// Use tables, with a retention of 10 s: eight clients add to a counter, and four workers keep 100,000 positions. Nodes are
+    /// replaced, added and restored
+    #[arg(long, conflicts_with_all = ["writers", "readers", "workers", "ledger"])]
+    tables: bool,
     /// Give nodes and clients certificates
     #[arg(long)]
     tls: bool,
@@ -122,6 +128,9 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
     eprintln!("seed {seed}");
     if args.ledger {
         return ledger::run(args, lab, seed, &interrupt);
+    }
+    if args.tables {
+        return tables::run(args, lab, seed, &interrupt);
     }
     let mut setup = set_up(args, lab, seed, &interrupt)?;
     let mut injector = Injector::new(Prng::new(seed), args.calm.unwrap_or(CALM_MAX));

@@ -45,6 +45,7 @@ pub struct Plan {
     /// Size of segments; `None` for the default.
     pub segment_bytes: Option<u64>,
     pub retention_bytes: Option<u64>,
+    pub retention_age_ns: Option<u64>,
     pub heartbeat_interval: Option<Duration>,
     /// Whether all connections to nodes go through proxies that can fail. The proxies of a killed node refuse them.
     pub proxied: bool,
@@ -74,6 +75,7 @@ impl Plan {
             threads: ThreadingMode::Auto,
             segment_bytes: None,
             retention_bytes: None,
+            retention_age_ns: None,
             heartbeat_interval: None,
             proxied: false,
             has_faulty_disks: false,
@@ -540,6 +542,7 @@ fn prepare(
     let mut settings = Settings::with_defaults("lab", NodeId(id), data_dir.clone(), seen);
     settings.log.durability = plan.durability;
     settings.log.retention_bytes = plan.retention_bytes;
+    settings.log.retention_age_ns = plan.retention_age_ns;
     settings.threads.mode = plan.threads;
     if let Some(bytes) = plan.segment_bytes {
         settings.log.segment_bytes = bytes;

@@ -26,6 +26,7 @@ use tercet::protocol::client::{
     RequestErrorCode, ServerMessage, StatusReply, Subscribe, SubscribeFrom, SubscriptionError,
     SubscriptionErrorCode, TimeCount, TimeHistogram, TransferOutcome, Waiting, Work, WorkerRow,
 };
+use tercet::protocol::client::{ReadKind, TableRead};
 use tercet::protocol::frame::{
     Frame, HELLO_FRAME_BYTES_MAX, ProtocolOffer, RefuseCode, TEXT_BYTES_MAX, kind, split_frame,
 };
@@ -203,6 +204,9 @@ fn samples() -> Vec<(String, Vec<u8>)> {
     let mut bytes = Vec::new();
     ClientMessage::Publish(publish).encode(GROUP, &mut bytes);
     all.push(("publish".to_owned(), bytes));
+    let mut bytes = Vec::new();
+    ClientMessage::PublishIf { if_offset: Offset(1707), publish }.encode(GROUP, &mut bytes);
+    all.push(("publish_if".to_owned(), bytes));
     let advance = Advance {
         request_id: 5,
         producer_id: ProducerId(2),
@@ -286,7 +290,7 @@ fn append_frame(entries: Vec<Entry>) -> PeerFrame<'static> {
 const NODE_4: PeerAddress<'_> =
     PeerAddress { node_id: NodeId(4), client: "node-4.example:9001", peer: "node-4.example:9101" };
 
-fn reports() -> [Report; 6] {
+fn reports() -> [Report; 7] {
     let settings = RetentionSettings { bytes: Some(10 << 30), age_ns: None, slack_bytes: 256 << 20 };
     let part = StatePart {
         id: ProducerId(3),
@@ -309,6 +313,14 @@ fn reports() -> [Report; 6] {
             index: LogIndex(42),
             saver: Some(NodeId(2)),
             request: 9,
+        })),
+        Report::Tables(Box::new(ServiceReport {
+            name: "tables".to_owned(),
+            condition: ServiceCondition::Running,
+            offset: Offset(1707),
+            index: LogIndex(42),
+            saver: None,
+            request: 0,
         })),
         Report::StatePart { part: Box::new(part), bytes: b"bob 20".to_vec() },
     ]
@@ -395,6 +407,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         credit_bytes: 1 << 20,
         filter: "quakes*",
     };
+    let read = TableRead::new(ReadKind::Row, "prices", b"EURUSD");
     vec![
         ("", ClientMessage::Hello(hello)),
         ("", ClientMessage::Ping { request_id: 5 }),
@@ -423,6 +436,16 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::ListTerms { request_id: 5 }),
         ("", ClientMessage::UseProducer { name: "publish-1" }),
         ("", ClientMessage::OpenWithFilter { request_id: 5, name: "mailer", filter: "orders.*" }),
+        (
+            "",
+            ClientMessage::OpenWithState {
+                request_id: 5,
+                name: "risk",
+                filter: "orders",
+                table: "positions",
+            },
+        ),
+        ("", ClientMessage::ReadTable { request_id: 5, is_current: true, offset: Offset::ZERO, read }),
         ("", ClientMessage::FindWaiting { request_id: 5, names: "mailer" }),
         ("", ClientMessage::SetIdsMax { request_id: 5, ids_max: 300_000 }),
         ("", ClientMessage::Unsubscribe { subscription: 1 }),

@@ -80,7 +80,8 @@ impl<'a> Log<'a> {
         match entry.header().kind {
             EntryKind::OpenProducer => {
                 let open = entry.open_producer().map_err(|error| error.to_string())?;
-                if open.consumer.is_some() {
+                // The invariant of the tables checks the consumer with a state.
+                if open.consumer.is_some() && !open.name.starts_with(super::STATE) {
                     let partition = split_partition(open.name).map(|(_, partition)| partition);
                     let (id, filter) = (ProducerId(entry.index().0), filter_of(open.name));
                     let first = Known { id, partition, filter, ..Known::default() };

@@ -9,11 +9,12 @@ use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::NodeId;
 use tercet::{Change, Cluster, Consumer, Error, StartAt, Table};
 
+const KEYS: u64 = 10;
 const WAIT: Duration = Duration::from_millis(300);
 
 /// Few keys, so that requests meet.
 fn draw_key(machine: &Machine) -> Vec<u8> {
-    let count = if machine.chance(700_000) { 2 } else { 10 };
+    let count = if machine.chance(700_000) { 2 } else { KEYS };
     format!("k{}", machine.between(0, count - 1)).into_bytes()
 }
 
@@ -48,7 +49,11 @@ pub fn write_and_read(machine: &Machine, cluster: &Cluster, nodes: u16) -> Resul
         machine.sleep(machine.between(0, 15) * NS_PER_MS);
         Ok(())
     };
-    run_until_stop(machine, &mut table, step, |_| Ok(()))
+    // Otherwise the tables could stay full, and the consumers would never finish.
+    let delete_all = |table: &mut Table| {
+        (0..KEYS).try_for_each(|key| write(machine, table, (format!("k{key}").into_bytes(), false), None))
+    };
+    run_until_stop(machine, &mut table, step, delete_all)
 }
 
 fn finish(machine: &Machine, operation: Operation, request: Request) {

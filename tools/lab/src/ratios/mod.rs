@@ -1,4 +1,6 @@
-//! `tercet-lab ratios` measures what a service and ids cost. The variants run in turns, each on a new cluster of three nodes.
+//! `tercet-lab ratios` measures what a service, ids and tables cost. The variants run in turns, each on a new cluster of three nodes.
+
+mod rows;
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -25,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(1);
 const TABLE_RATE: u32 = 10_000;
 const SAMPLES: usize = 500;
 
-/// Measures rates and latencies with and without a service, or ids
+/// Measures rates and latencies with and without a service, ids or tables
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// What to measure
@@ -63,6 +65,10 @@ enum Subject {
     State,
     /// Pauses with a full table of ids, at 10,000 events/s, with retention. Halfway, a node joins
     Table,
+    /// Rates and latencies of rows, to those of plain events
+    Rows,
+    /// Memory, watching, saving and starting with 100,000 and a million rows
+    ManyRows,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,6 +91,8 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
         Subject::Rates => measure_rates(args, &interrupt)?,
         Subject::Latencies => measure_latencies(args, &start(args, Variant::EmptyService, &interrupt)?)?,
         Subject::Table => measure_table(args, &interrupt)?,
+        Subject::Rows => rows::measure_rows(args, &interrupt)?,
+        Subject::ManyRows => rows::measure_many(args, &interrupt)?,
         Subject::State => measure_state(args, &mut start(args, Variant::EmptyService, &interrupt)?)?,
     }
     Ok(ExitCode::SUCCESS)

@@ -1,0 +1,197 @@
+//! Tables with real nodes: the commands, their limits and permissions, and what survives.
+
+use std::time::Duration;
+
+use serde_json::json;
+use tercet::{Change, Cluster, Error, Event, StartAt};
+
+use super::permissions;
+use crate::cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, use_certificate, wait_for};
+
+fn client(cluster: &TestCluster) -> Cluster {
+    Cluster::new(&cluster.servers()).expect("addresses").with_timeout(LIMIT)
+}
+
+/// `words` are separated by spaces.
+fn table(cluster: &TestCluster, words: &str) -> CommandOutput {
+    let servers = cluster.servers();
+    let timeout: &[&str] = if words.contains("--timeout") { &[] } else { &["--timeout", "60s"] };
+    run(&[&["table"], &words.split(' ').collect::<Vec<_>>()[..], &["--servers", &servers], timeout].concat())
+}
+
+fn printed(cluster: &TestCluster, words: &str) -> String {
+    table(cluster, words).expect_code(0).text()
+}
+
+#[test]
+fn commands_write_and_read_rows() {
+    let mut cluster = TestCluster::start(3);
+    table(&cluster, "get prices EURUSD").expect_code(1).expect_line("has no key 'EURUSD'");
+    assert_eq!(printed(&cluster, "put prices EURUSD 1.08 --if-absent"), "1\n");
+    table(&cluster, "put prices EURUSD 9 --if-absent").expect_code(1).expect_line("already has the key");
+    table(&cluster, "put prices EURUSD 9 --if-offset 0").expect_code(1).expect_line("has another offset");
+    assert_eq!(printed(&cluster, "put prices EURUSD -1.09 --if-offset 1"), "2\n");
+    table(&cluster, "delete prices EURUSD --if-offset 1").expect_code(1);
+    assert_eq!(printed(&cluster, "put prices USDJPY 150"), "3\n");
+    cluster.kill_and_restart();
+    assert_eq!(printed(&cluster, "get prices EURUSD"), "-1.09");
+    assert_eq!(printed(&cluster, "list prices"), "EURUSD\t-1.09\t2\nUSDJPY\t150\t3\n");
+    assert_eq!(
+        table(&cluster, "list prices --prefix US --json").json(),
+        json!({ "offset": 3, "rows": [{ "key": "USDJPY", "value": "150", "offset": 3 }] })
+    );
+    assert_eq!(printed(&cluster, "delete prices EURUSD --if-offset 2"), "4\n");
+    assert_eq!(table(&cluster, "list --json").json()["tables"][0]["rows"], 1);
+    table(&cluster, "get prices EURUSD --offset 4").expect_code(1);
+}
+
+#[test]
+fn any_bytes_are_a_key_and_a_value() {
+    let cluster = TestCluster::start(1);
+    let mut odd = client(&cluster).table("odd").expect("a name");
+    let (largest_key, largest_value) = (vec![b'z'; 1024], vec![7; 1 << 20]);
+    odd.put(b"a/%20 \0<b>\t\\\xff", b"two\nlines").expect("a leader");
+    odd.put(&largest_key, &largest_value).expect("a leader");
+    assert_eq!(printed(&cluster, "list odd --prefix a"), "a/%20 \\0<b>\\t\\\\\\xff\ttwo\\nlines\t1\n");
+    let row = json!({ "key_base64": "YS8lMjAgADxiPglc/w==", "value": "two\nlines", "offset": 1 });
+    assert_eq!(table(&cluster, "list odd --prefix a --json").json()["rows"][0], row);
+    assert_eq!(odd.get(&largest_key).expect("a leader").expect("a row").value, largest_value);
+    assert_eq!(odd.list("").expect("a leader")[1].value, largest_value);
+}
+
+#[test]
+fn bad_rows_store_nothing() {
+    let cluster = TestCluster::start(1);
+    let long = "k".repeat(1025);
+    table(&cluster, &format!("put t {long} v"))
+        .expect_code(2)
+        .expect_line("it has 1025 bytes; use 1 to 1024");
+    table(&cluster, "put t  v").expect_code(2).expect_line("it has 0 bytes");
+    table(&cluster, "put t* k v").expect_code(2).expect_line("bad table name");
+    table(&cluster, &format!("watch t --prefix {long}")).expect_code(2).expect_line("bad prefix");
+    let publish = ["publish", "--servers", &cluster.servers(), "--topic", "t", "--key", "k", "--rows"];
+    for line in [json!({}), json!({ "k": "" }), json!({ "k": long })] {
+        run_with(&publish, format!("{line}\n").as_bytes()).expect_code(2).expect_line("the field `k`");
+    }
+    cluster.assert_events(b"");
+    run_with(&publish, b"{\"k\":1,\"v\":1}\n{\"k\":1,\"v\":2}\n").expect_code(0);
+    assert_eq!(printed(&cluster, "get t 1"), r#"{"k":1,"v":2}"#);
+}
+
+#[test]
+fn permissions_apply_to_each_table() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let clients = "[shop]\npublish = ['own', 'inbox']\nread = ['own']\n";
+    let cluster = permissions::start(dir.path(), &["shop"], clients);
+    printed(&cluster, "put secret k v");
+    use_certificate(Some(dir.path().join("shop.pem")));
+    printed(&cluster, "put own k v --if-absent");
+    printed(&cluster, "put inbox k v");
+    for words in
+        ["get secret k", "list secret", "watch secret", "put secret k w", "put inbox k w --if-offset 3"]
+    {
+        let output = table(&cluster, words);
+        assert!(output.code != Some(0) && output.stdout.is_empty(), "{words}");
+        output.expect_line("may not");
+    }
+    assert_eq!(table(&cluster, "list --json").json()["tables"].as_array().map(Vec::len), Some(1));
+    use_certificate(Some(dir.path().join("admin.pem")));
+    assert_eq!(cluster.status()[0]["last_offset"], 3);
+}
+
+#[test]
+fn full_tables_accept_only_deletes() {
+    let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 2000);
+    let mut rows = client(&cluster).table("t").expect("a name");
+    rows.put("large", [0; 1000]).expect("a leader");
+    let has_note =
+        || run(&["status", "--servers", &cluster.servers()]).text().contains("the tables are full");
+    wait_for("full tables", || has_note().then_some(()));
+    // The leader compares the size with the limit at intervals.
+    let refused = wait_for("a refusal", || {
+        Some(table(&cluster, "put t large2 v --timeout 1s")).filter(|it| it.code != Some(0))
+    });
+    refused.expect_code(3).expect_line("tables.bytes_max is 2000; delete rows");
+    cluster.publish("plain\n");
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| client(&cluster).table("t")?.put("small", "v"));
+        rows.delete("large").expect("a leader");
+        waiting.join().expect("no panic").expect("space");
+    });
+    assert_eq!(printed(&cluster, "get t small"), "v");
+}
+
+#[test]
+fn rows_outlive_their_events() {
+    let mut cluster = TestCluster::start_trimmed();
+    let mut rows = client(&cluster).table("t").expect("a name");
+    let offset = rows.put("old", "1").expect("a leader");
+    rows.put("gone", "1").and_then(|_| rows.delete("gone")).expect("a leader");
+    wait_for("retention", || {
+        cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat());
+        (cluster.status()[0]["first_offset"].as_u64() > Some(offset + 2)).then_some(())
+    });
+    cluster.kill_and_restart();
+    let expected = format!("old\t1\t{offset}\n");
+    assert_eq!(printed(&cluster, "list t"), expected);
+    let backup = cluster.path("backup").to_string_lossy().into_owned();
+    run(&["backup", "--servers", &cluster.servers(), "--output", &backup]).expect_code(0);
+    cluster.restore(&backup);
+    let mut rows = client(&cluster).table("t").expect("a name");
+    let mut watcher = rows.watch("").expect("a leader");
+    let deleted = rows.delete_if("old", offset).expect("the same version");
+    let mut next = || wait_for("a change", || watcher.next(Duration::from_secs(1)).expect("a node"));
+    assert!(matches!(next(), Change::Put(row) if row.offset == offset));
+    assert!(matches!(next(), Change::CaughtUp { offset } if offset < deleted));
+    assert_eq!(next(), Change::Delete { key: b"old".to_vec(), offset: deleted });
+}
+
+#[test]
+fn watch_ends_with_its_reader() {
+    let cluster = TestCluster::start(1);
+    printed(&cluster, "put t k v");
+    let script = r#""$@" | head -n 2"#;
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-c", script, "sh"]).args(crate::cluster::TERCET);
+    shell.args(["table", "watch", "t", "--json", "--servers", &cluster.servers()]);
+    let lines = crate::cluster::spawn_program(&mut shell).wait().expect_code(0).json_lines();
+    let put = json!({ "change": "put", "key": "k", "value": "v", "offset": 1 });
+    assert_eq!(lines, [put, json!({ "change": "caught_up", "offset": 1 })]);
+}
+
+#[test]
+fn dead_letters_change_no_table() {
+    let cluster = TestCluster::start(1);
+    printed(&cluster, "put t k old");
+    let mut consumer =
+        client(&cluster).consumer("c", StartAt::Earliest, "t").expect("a leader").with_attempts(1);
+    consumer.begin(LIMIT).expect("a node").expect("the row");
+    consumer.fail("no").and_then(|()| consumer.flush()).expect("a leader");
+    drop(consumer);
+    printed(&cluster, "put t k new");
+    run(&["consumer", "retry", "c", "--servers", &cluster.servers()]).expect_code(0);
+    cluster.assert_events(b"old\nnew\nold\n");
+    assert_eq!(printed(&cluster, "get t k"), "new");
+    assert_eq!(client(&cluster).tables().expect("a leader").len(), 1);
+}
+
+#[test]
+fn commands_warn_of_a_consumers_state() {
+    let cluster = TestCluster::start(1);
+    client(&cluster)
+        .publisher("shop")
+        .and_then(|it| it.into_shared().publish(Event::new("orders", "1")))
+        .expect("a leader");
+    let totals = client(&cluster).table("totals").expect("a name");
+    let mut consumer = totals.consumer("sums", StartAt::Earliest, &["orders"]).expect("a leader");
+    let (_, mut outputs) = consumer.begin(LIMIT).expect("a node").expect("the order");
+    assert!(matches!(outputs.get("other", "k"), Err(Error::BadName(_))));
+    outputs.put("totals", "k", "1").expect("a row");
+    assert_eq!(outputs.get("totals", "k").expect("its own put"), Some(b"1".to_vec()));
+    consumer.commit(outputs).and_then(|()| consumer.flush()).expect("a leader");
+    drop(consumer);
+    let reset = ["consumer", "reset", "sums", "--to", "earliest", "--servers", &cluster.servers()];
+    run(&reset).expect_code(0).expect_line("state in the table 'totals' stays");
+    table(&cluster, "delete totals k").expect_code(0).expect_line("the state of the consumer 'sums'");
+    assert_eq!(table(&cluster, "put other k v").expect_code(0).stderr, "");
+}
