@@ -185,13 +185,18 @@ fn commands_warn_of_a_consumers_state() {
     let totals = client(&cluster).table("totals").expect("a name");
     let mut consumer = totals.consumer("sums", StartAt::Earliest, &["orders"]).expect("a leader");
     let (_, mut outputs) = consumer.begin(LIMIT).expect("a node").expect("the order");
+    outputs.put("totals", "k", "lost").expect("a row");
     assert!(matches!(outputs.get("other", "k"), Err(Error::BadName(_))));
+    consumer.commit(outputs).expect("a failed attempt");
+    let (_, mut outputs) = consumer.begin(LIMIT).expect("a node").expect("the order again");
+    assert_eq!(outputs.get("totals", "k").expect("a leader"), None);
     outputs.put("totals", "k", "1").expect("a row");
     assert_eq!(outputs.get("totals", "k").expect("its own put"), Some(b"1".to_vec()));
     consumer.commit(outputs).and_then(|()| consumer.flush()).expect("a leader");
     drop(consumer);
     let reset = ["consumer", "reset", "sums", "--to", "earliest", "--servers", &cluster.servers()];
     run(&reset).expect_code(0).expect_line("state in the table 'totals' stays");
+    assert_eq!(printed(&cluster, "get totals k"), "1");
     table(&cluster, "delete totals k").expect_code(0).expect_line("the state of the consumer 'sums'");
     assert_eq!(table(&cluster, "put other k v").expect_code(0).stderr, "");
 }
