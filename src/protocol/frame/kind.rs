@@ -167,7 +167,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x28 | 0x40..=0x57 | 0x60..=0x70 | 0x80..=0xa5), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x29 | 0x40..=0x57 | 0x60..=0x73 | 0x80..=0xa5), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

@@ -168,6 +168,7 @@ fn reports_round_trip() {
         Report::Retention(RetentionSettings::default()),
         Report::Retention(RetentionSettings { bytes: Some(0), age_ns: Some(7), slack_bytes: u64::MAX }),
         Report::Service(Box::default()),
+        Report::Tables(Box::default()),
         Report::Service(Box::new(super::ServiceReport {
             name: "n".repeat(255),
             condition: crate::base::service::ServiceCondition::Refused,
@@ -382,7 +383,7 @@ fn pitfall_15_stable_index_above_appended_is_rejected() {
 
 #[test]
 fn client_frames_are_rejected_by_name() {
-    for kind in [kind::PUBLISH, kind::CLIENT_HELLO, 0x29, 0x00, 0xff] {
+    for kind in [kind::PUBLISH, kind::CLIENT_HELLO, 0x2a, 0x00, 0xff] {
         let bytes = raw_frame(kind, &[0; 8], b"");
         let error = decode(&bytes).unwrap_err();
         let expected = ProtocolError::UnexpectedKind { what: "a node's peer port", kind };

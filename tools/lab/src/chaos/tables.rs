@@ -1,6 +1,6 @@
 //! `chaos --tables`: clients add to one counter by conditions, and workers keep the positions of many accounts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -28,6 +28,7 @@ const COUNTER: &str = "counter";
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Some faults last longer, so some results are unknown.
 const ADDER_TIMEOUT: Duration = Duration::from_millis(500);
+const SECONDS_AHEAD_MAX: usize = 2;
 const PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
@@ -149,20 +150,25 @@ impl Run<'_> {
     }
 }
 
+/// Sends the orders of each second at once. It waits for workers that are behind, because retention would soon pass them.
 fn send_orders(client: &Cluster, args: &Args, totals: &Totals, has_ended: &AtomicBool) -> Result<(), Error> {
-    let (mut publisher, begun, first) =
-        (client.publisher("shop")?, Instant::now(), totals.orders.load(Relaxed));
+    let (mut publisher, mut ends) = (client.publisher("shop")?, VecDeque::from([0; SECONDS_AHEAD_MAX]));
     while !has_ended.load(Relaxed) {
-        let due = first + (begun.elapsed().as_secs_f64() * f64::from(args.rate)) as u64;
-        for (account, amount) in (totals.orders.swap(due, Relaxed)..due).map(order_of) {
+        let (begun, first) = (Instant::now(), totals.orders.fetch_add(args.rate.into(), Relaxed));
+        for (account, amount) in (first..first + u64::from(args.rate)).map(order_of) {
             let (key, body) =
                 (account.to_string(), format!("{:1$}", format!("{amount} "), args.size as usize));
             publisher.send(Event::new("orders", &body).with_attributes(&[("key", key.as_bytes())]))?;
         }
-        publisher.poll(Duration::ZERO)?.for_each(drop);
-        std::thread::sleep(PAUSE);
+        publisher.flush()?;
+        ends.push_back(publisher.poll(Duration::ZERO)?.filter_map(|ack| ack.offset).max().unwrap_or(0));
+        let due = ends.pop_front();
+        while !has_ended.load(Relaxed) && client.consumer_status("risk")?.position.max(Some(0)) < due {
+            std::thread::sleep(5 * PAUSE);
+        }
+        std::thread::sleep(Duration::from_secs(1).saturating_sub(begun.elapsed()));
     }
-    publisher.flush()
+    Ok(())
 }
 
 fn add_to_counter(client: &Cluster, totals: &Totals, has_ended: &AtomicBool) -> Result<(), Error> {

@@ -41,7 +41,7 @@ pub enum Feature {
     Workers,
     Service,
     Ids,
-    /// Only profiles have it, together with a service.
+    /// Programs that use tables. The run also has a service.
     Tables,
     /// Nodes are asked to stop, and not killed. After a disk error, their file system is read-only.
     CleanStops,
@@ -74,7 +74,7 @@ impl Feature {
         (Self::Workers, 125_000),
         (Self::Service, 100_000),
         (Self::Ids, 100_000),
-        (Self::Tables, 0),
+        (Self::Tables, 50_000),
         (Self::CleanStops, 100_000),
         (Self::SlowDisks, 90_000),
         (Self::SlowLinks, 170_000),

@@ -67,7 +67,10 @@ impl Profile {
         let features = Feature::RATES.iter().filter(|(feature, rate)| {
             self.features.contains(feature) || (self.has_other_features && is_drawn(*feature, *rate))
         });
-        let features: Vec<Feature> = features.map(|(feature, _)| *feature).collect();
+        let mut features: Vec<Feature> = features.map(|(feature, _)| *feature).collect();
+        if features.contains(&Feature::Tables) && !features.contains(&Feature::Service) {
+            features.push(Feature::Service);
+        }
         let mut plan = Plan::draw(seed, &features, nodes);
         if self.script.is_some() {
             plan.calm();
@@ -385,8 +388,9 @@ const CLIENTS: &[Profile] = &[
     },
     Profile {
         name: "tables",
-        about: "programs and a service use tables, under all faults; then the cluster is restored",
-        features: &[Feature::Tables, Feature::Service, Feature::Restore],
+        about: "programs and a service use tables, with other features and all faults; then the cluster is restored",
+        features: &[Feature::Tables, Feature::Restore],
+        has_other_features: true,
         adjust: publish_little,
         reaches: &["conflict", "condition_asked_again", "put_refused", "watcher_caught_up", rare::RESTORED],
         ..Profile::PLAIN
@@ -394,7 +398,7 @@ const CLIENTS: &[Profile] = &[
     Profile {
         name: "rows",
         about: "tables save their state while leaders change, disks are lost and retention deletes",
-        features: &[Feature::Tables, Feature::Service],
+        features: &[Feature::Tables],
         faults: &[fault::KILL, fault::TRANSFER, fault::DISK_LOST, fault::PARTITION_FULL, fault::STREAM_RESET],
         adjust: |plan| {
             delete_soon(plan);

@@ -106,3 +106,11 @@ fn pitfall_68_and_69_and_70_ledgers_equal_the_reference() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert!(String::from_utf8_lossy(&output.stdout).contains("equal the reference"));
 }
+
+#[test]
+fn pitfall_71_tables_equal_the_reference() {
+    let output =
+        Command::new(LAB).args(["chaos", "--tables", "--duration", "5s", "--rate", "200"]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("all nodes have the right"));
+}

@@ -65,7 +65,8 @@ impl Invariant for Ids {
         let stored = find_stored(end)?;
         let (skipped, all): (_, BTreeSet<_>) =
             (find_skipped(end), stored.values().map(|(id, _)| id).collect());
-        for (name, sequence) in &skipped {
+        // The publishers of tables use up sequences by conflicts.
+        for (name, sequence) in skipped.iter().filter(|(name, _)| !name.starts_with("anonymous-")) {
             let id = name[1..].parse().ok().and_then(|producer| id_of_event(producer, Sequence(*sequence)));
             if !id.is_some_and(|id| all.contains(&id)) {
                 return Err(format!("{name} sequence {sequence} is used up, but no event has its id"));
