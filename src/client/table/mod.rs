@@ -9,7 +9,7 @@ pub(super) use self::read::RowReader;
 pub use self::watch::{Change, Watcher};
 use super::cluster::Cluster;
 use super::error::Error;
-use super::publisher::{Event, Publisher};
+use super::publisher::{Event, Publisher, SharedPublisher};
 use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::entry::{KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, validate_topic};
 use crate::protocol::client::{ReadKind, TableRead};
@@ -79,10 +79,7 @@ pub(super) fn check_key(key: &[u8]) -> Result<(), Error> {
 }
 
 /// Passes the event of a change to `send`.
-pub(super) fn send_change<T>(
-    change: RowChange<'_>,
-    send: impl FnOnce(Event<'_>) -> Result<T, Error>,
-) -> Result<T, Error> {
+pub(super) fn send_change<T>(change: RowChange<'_>, send: impl FnOnce(Event<'_>) -> T) -> T {
     let mark = change.mark();
     let attributes = [(KEY_ATTRIBUTE, change.key), (ROW_ATTRIBUTE, mark.as_bytes())];
     send(Event::new(change.table, change.value.unwrap_or_default()).with_attributes(&attributes))
@@ -253,6 +250,37 @@ impl Publisher {
     /// As for [`put`](Self::put).
     pub fn delete(&mut self, table: &str, key: impl AsRef<[u8]>) -> Result<u64, Error> {
         send_change(RowChange { table, key: key.as_ref(), value: None }, |event| self.send(event))
+    }
+}
+
+impl SharedPublisher {
+    /// Like [`Publisher::put`].
+    ///
+    /// # Errors
+    /// The key is not valid, and those of [`send`](Self::send).
+    pub fn put(&self, table: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<u64, Error> {
+        Event::with_row(table, key.as_ref(), Some(value.as_ref()), |event| self.send(event))
+    }
+
+    /// Like [`Publisher::delete`].
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    pub fn delete(&self, table: &str, key: impl AsRef<[u8]>) -> Result<u64, Error> {
+        Event::with_row(table, key.as_ref(), None, |event| self.send(event))
+    }
+}
+
+impl Event<'_> {
+    /// Passes the event of a put to `send`, or without a value that of a delete. For clients in other languages.
+    #[doc(hidden)]
+    pub fn with_row<T>(
+        table: &str,
+        key: &[u8],
+        value: Option<&[u8]>,
+        send: impl FnOnce(Event<'_>) -> T,
+    ) -> T {
+        send_change(RowChange { table, key, value }, send)
     }
 }
 
