@@ -7,7 +7,7 @@ use tercet::config::Settings;
 use tercet::{Cluster, StartAt};
 
 use crate::certificates::Authority;
-use crate::cluster::{TestCluster, unused_address, use_certificate, wait_for};
+use crate::cluster::{LIMIT, TestCluster, unused_address, use_certificate, wait_for};
 use crate::driver::{Answer, Driver, Event, Start, event};
 use crate::start_rust;
 
@@ -307,4 +307,242 @@ pub fn certificates_are_checked(start: Start) {
     });
     assert_eq!(refusals[0], refusals[1]);
     assert!(refusals[0].iter().all(|(kind, _)| *kind == 4), "{refusals:?}");
+}
+
+fn open_table(start: Start, cluster: &TestCluster, name: &str) -> Driver {
+    let mut driver = Driver::connect(start, &cluster.servers());
+    driver.ok("table", [name]);
+    driver
+}
+
+/// The rows of the driver's table, such as `a=1`.
+fn list_rows(driver: &mut Driver) -> Vec<String> {
+    driver.ok("list", [""]).chunks(3).map(|row| format!("{}={}", row[0], row[1])).collect()
+}
+
+fn publish_orders(driver: &mut Driver, keys: &[&str]) {
+    driver.ok("publisher", ["shop"]);
+    for (number, key) in (1_u32..).zip(keys) {
+        driver.ok("publish", ["orders", &number.to_string(), "0", "0", "other", "", "key", key]);
+    }
+}
+
+pub fn rows_keep_any_key(start: Start) {
+    let cluster = TestCluster::start(1);
+    let mut driver = open_table(start, &cluster, "größe");
+    assert_eq!(driver.call("get", ["a", "0"]), Answer::None);
+    assert_eq!([driver.ok("list", [""]), driver.ok("tables", NO_FIELDS)], [NO_FIELDS; 2]);
+    let (longest, large) = ("k".repeat(1024), "\0☃".repeat(150_000));
+    // In the order of their keys. Two large values need two pages.
+    let rows = [
+        ("\0", ""),
+        (" a b ", "\0"),
+        ("%41", &large),
+        ("a", "1"),
+        ("a\0b", "2"),
+        ("a/../b", &large),
+        (&longest, "\n"),
+    ];
+    let mut expected = Vec::new();
+    for (key, value) in rows.into_iter().rev() {
+        let row = [key.to_owned(), value.to_owned(), driver.ok("put", [key, value, ""]).remove(0)];
+        assert!(driver.ok("get", [key, "0"]) == row && driver.ok("get", [key, &row[2]]) == row, "{key:?}");
+        expected.insert(0, row);
+    }
+    assert!(driver.ok("list", [""]) == expected.concat());
+    assert_eq!(driver.ok("list", ["a\0"]), expected[4]);
+    assert_eq!(driver.ok("delete", ["a\0b", ""]), ["8"]);
+    assert_eq!(driver.call("get", ["a\0b", "0"]), Answer::None);
+    assert_eq!(driver.ok("get", ["a", "0"]), expected[3]);
+
+    driver.ok("publisher", ["import"]);
+    assert_eq!(driver.ok("send_delete", ["größe", "\0"]), ["1"]);
+    // More than the first request of C++ has space for.
+    let names: Vec<String> = (10..30).map(|number| number.to_string() + &"x".repeat(253)).collect();
+    names.iter().for_each(|name| drop(driver.ok("send_put", [name, "a b", "\0"])));
+    driver.ok("close", NO_FIELDS);
+    let tables = driver.ok("tables", NO_FIELDS);
+    let sizes = names.iter().map(|name| [name, "1"]).chain([["größe", "5"]]);
+    assert!(tables.chunks(3).map(|table| &table[..2]).eq(sizes), "{tables:?}");
+    assert!(tables[62].parse::<usize>().expect("a size") > 2 * large.len(), "{tables:?}");
+    driver.ok("table", [&names[0]]);
+    assert_eq!(list_rows(&mut driver), ["a b=\0"]);
+    driver.end();
+}
+
+pub fn conditions_decide_writes(start: Start) {
+    let cluster = TestCluster::start(1);
+    let mut driver = open_table(start, &cluster, "locks");
+    assert_eq!(driver.error("put", ["a", "no row", "1"]).0, 9);
+    let first = driver.ok("put", ["a", "first", "absent"]).remove(0);
+    let (kind, text) = driver.error("put", ["a", "second", "absent"]);
+    assert_eq!((kind, text.contains("'locks' already has the key 'a'")), (9, true), "{text}");
+    let second = driver.ok("put", ["a", "second", &first]).remove(0);
+    assert_eq!(driver.error("put", ["a", "third", &first]).0, 9);
+    assert_eq!(driver.error("delete", ["a", &first]).0, 9);
+    assert_eq!(driver.ok("get", ["a", "0"]), ["a", "second", &second]);
+    driver.ok("delete", ["a", &second]);
+    assert_eq!(driver.error("delete", ["a", &second]).0, 9);
+    driver.ok("put", ["a", "again", "absent"]);
+    assert_eq!(texts(&mut driver, "locks"), ["first", "second", "", "again"]);
+    driver.end();
+}
+
+pub fn watcher_gets_rows_mark_and_changes(start: Start) {
+    let cluster = TestCluster::start(1);
+    let mut driver = open_table(start, &cluster, "prices");
+    let limit = [LIMIT.as_millis().to_string()];
+    driver.ok("watch", [""]);
+    assert_eq!(driver.ok("change", ["0"]), ["caught_up", "", "", "0"]);
+    for (key, value) in [("EURUSD", "old"), ("EURUSD", "1.08"), ("EURGBP", "0.85"), ("GBPUSD", "1.27")] {
+        driver.ok("put", [key, value, ""]);
+    }
+    assert_eq!(driver.ok("change", &limit), ["put", "EURUSD", "old", "1"]);
+
+    driver.ok("watch", ["EUR"]);
+    driver.ok("put", ["GBPUSD", "other prefix", ""]);
+    driver.ok("delete", ["EURGBP", ""]);
+    driver.ok("put", ["EURUSD", "", ""]);
+    // The watcher doesn't need its table.
+    driver.ok("table", ["other"]);
+    for expected in [
+        ["put", "EURGBP", "0.85", "3"],
+        ["put", "EURUSD", "1.08", "2"],
+        ["caught_up", "", "", "4"],
+        ["delete", "EURGBP", "", "6"],
+        ["put", "EURUSD", "", "7"],
+    ] {
+        assert_eq!(driver.ok("change", &limit), expected);
+    }
+    assert_eq!(driver.call("change", ["0"]), Answer::None);
+    driver.end();
+}
+
+/// The call must fail with `BadInput`, and with a text that has the given part.
+#[track_caller]
+fn expect_bad_input(driver: &mut Driver, command: &str, fields: &[&str], part: &str) {
+    let (kind, text) = driver.error(command, fields);
+    assert!(kind == 3 && text.contains(part) && !text.contains('\n'), "{command}: {kind} {text}");
+}
+
+pub fn bad_rows_are_refused(start: Start) {
+    let cluster = TestCluster::start(1);
+    let mut driver = open_table(start, &cluster, "t");
+    driver.ok("publisher", ["import"]);
+    let long = "k".repeat(1025);
+    for key in ["", &long] {
+        let part = format!("bad key: it has {} bytes", key.len());
+        for (command, fields) in [
+            ("get", &[key, "0"][..]),
+            ("put", &[key, "1", ""]),
+            ("put", &[key, "1", "absent"]),
+            ("delete", &[key, ""]),
+            ("send_put", &["t", key, "1"]),
+            ("send_delete", &["t", key]),
+        ] {
+            expect_bad_input(&mut driver, command, fields, &part);
+        }
+    }
+    expect_bad_input(&mut driver, "list", &[&long], "bad prefix");
+    expect_bad_input(&mut driver, "watch", &[&long], "bad prefix");
+    expect_bad_input(&mut driver, "put", &["a", &"x".repeat(2 << 20), ""], "bytes");
+    expect_bad_input(&mut driver, "send_put", &["two words", "a", "1"], "bad topic");
+    for name in ["", "two words", "t*"] {
+        expect_bad_input(&mut driver, "table", &[name], "bad table name");
+    }
+    driver.ok("close", NO_FIELDS);
+    assert_eq!(driver.ok("put", ["a", "1", ""]), ["1"], "nothing was stored before");
+    driver.end();
+}
+
+pub fn state_has_no_puts_of_failed_attempts(start: Start) {
+    let cluster = TestCluster::start(1);
+    let mut driver = open_table(start, &cluster, "sums");
+    publish_orders(&mut driver, &["a"; 3]);
+    driver.ok("state_consumer", ["adder", "orders", "0"]);
+    driver.event("begin");
+    assert_eq!(driver.call("output_get", ["sums", "a"]), Answer::None);
+    for (key, value) in [("a", "1"), ("\0 /%", ""), ("gone", "1")] {
+        driver.ok("output_put", ["sums", key, value]);
+        assert_eq!(driver.ok("output_get", ["sums", key]), [value]);
+    }
+    driver.ok("commit", NO_FIELDS);
+
+    assert_eq!(driver.event("begin").text(), "2");
+    driver.ok("output_put", ["sums", "a", "failed"]);
+    driver.ok("output_put", ["sums", "new", "failed"]);
+    driver.ok("output_delete", ["sums", "\0 /%"]);
+    driver.ok("fail", ["no database"]);
+    assert_eq!(driver.event("begin").text(), "2");
+    assert_eq!(driver.ok("output_get", ["sums", "a"]), ["1"]);
+    assert_eq!(driver.call("output_get", ["sums", "new"]), Answer::None);
+    assert_eq!(driver.ok("output_get", ["sums", "\0 /%"]), [""]);
+    driver.ok("output_put", ["sums", "a", "3"]);
+    driver.ok("output_delete", ["sums", "gone"]);
+    driver.ok("commit", NO_FIELDS);
+    driver.ok("flush_consumer", NO_FIELDS);
+    driver.end();
+
+    let mut driver = open_table(start, &cluster, "sums");
+    assert_eq!(list_rows(&mut driver), ["\0 /%=", "a=3"]);
+    driver.ok("state_consumer", ["adder", "orders", "0"]);
+    assert_eq!(driver.event("begin").text(), "3");
+    assert_eq!(driver.ok("output_get", ["sums", "a"]), ["3"]);
+    assert_eq!(driver.call("output_get", ["sums", "gone"]), Answer::None);
+    driver.ok("commit", NO_FIELDS);
+    driver.end();
+}
+
+pub fn wrong_use_of_state_is_refused(start: Start) {
+    let cluster = TestCluster::start(1);
+    let mut driver = open_table(start, &cluster, "positions");
+    publish_orders(&mut driver, &["alice"; 2]);
+    driver.ok("state_consumer", ["risk", "orders", "1"]);
+    expect_bad_input(&mut driver, "run_batch", &["positions"], "has no batches");
+    driver.event("begin");
+    driver.ok("output_put", ["positions", "alice", "failed"]);
+    expect_bad_input(&mut driver, "output_get", &["prices", "alice"], "the table 'prices'");
+    expect_bad_input(&mut driver, "output_get", &["positions", ""], "bad key");
+    expect_bad_input(&mut driver, "output_put", &["positions", &"k".repeat(1025), ""], "bad key");
+    for key in ["bob", "alice2", "bob|alice"] {
+        expect_bad_input(&mut driver, "output_get", &["positions", key], "that of the event, 'alice'");
+        expect_bad_input(&mut driver, "output_put", &["positions", key, "1"], "that of the event");
+        expect_bad_input(&mut driver, "output_delete", &["positions", key], "that of the event");
+    }
+    // The attempt has failed, although the program ignores the errors.
+    driver.ok("commit", NO_FIELDS);
+    assert_eq!(driver.event("begin").text(), "1");
+    driver.ok("output_put", ["positions", "alice|EURUSD", "5"]);
+    driver.ok("commit", NO_FIELDS);
+    driver.ok("flush_consumer", NO_FIELDS);
+    assert_eq!(list_rows(&mut driver), ["alice|EURUSD=5"]);
+
+    // Without a state, a consumer can put rows, also in batches, but not get them.
+    driver.ok("consumer", ["last", "earliest", "orders", "0"]);
+    driver.event("begin");
+    expect_bad_input(&mut driver, "output_get", &["positions", "alice"], "as its state");
+    driver.ok("consumer", ["batches", "earliest", "orders", "0"]);
+    driver.ok("run_batch", ["last"]);
+    driver.ok("flush_consumer", NO_FIELDS);
+    driver.ok("table", ["last"]);
+    assert_eq!(list_rows(&mut driver), ["alice=2"]);
+    driver.end();
+}
+
+pub fn unanswered_get_stores_nothing(start: Start) {
+    let mut cluster = TestCluster::start(1);
+    let mut driver = Driver::start(start);
+    driver.ok("cluster", [&cluster.servers(), "500", ""]);
+    driver.ok("table", ["sums"]);
+    publish_orders(&mut Driver::connect(start_rust, &cluster.servers()), &["a"]);
+    driver.insist("state_consumer", &["adder", "orders", "0"]);
+    driver.event("begin");
+    cluster.nodes[0].kill();
+    assert_eq!(driver.error("output_get", ["sums", "a"]).0, 1);
+    // The program mistakes the error for a missing row.
+    driver.ok("output_put", ["sums", "a", "wrong"]);
+    assert_eq!(driver.error("commit", NO_FIELDS).0, 1);
+    cluster.nodes[0].start();
+    assert_eq!(driver.event("begin").text(), "1");
+    assert_eq!(list_rows(&mut open_table(start_rust, &cluster, "sums")), NO_FIELDS);
 }

@@ -14,6 +14,8 @@ static std::optional<tercet::cluster> cluster;
 static std::optional<tercet::publisher> publisher;
 static std::optional<tercet::subscriber> subscriber;
 static std::optional<tercet::consumer> consumer;
+static std::optional<tercet::table> table;
+static std::optional<tercet::watcher> watcher;
 
 static std::string encode(std::string_view bytes) {
   const char *digits = "0123456789abcdef";
@@ -81,6 +83,32 @@ static void run(const std::string &topic, const std::string &last) {
     if (event.body == last) consumer->wake();
     if (event.body.substr(0, 3) == "bad") throw std::runtime_error("bad event");
   });
+}
+
+static void run_batch(const std::string &name) {
+  consumer->run_batch(2, tercet::forever, [&](const tercet::batch &batch) {
+    for (std::size_t place = 0; place < batch.size(); place++)
+      batch.outputs(place).put(name, batch[place].key, batch[place].body);
+    consumer->wake();
+  });
+}
+
+/// The fields of a row, after a space.
+static std::string show(const tercet::row &row) {
+  return ' ' + encode(row.key) + ' ' + encode(row.value) + ' ' + std::to_string(row.offset);
+}
+
+static std::string show(const tercet::change &change) {
+  const char *kind = change.kind == tercet::change_kind::put     ? "ok put"
+                     : change.kind == tercet::change_kind::erase ? "ok delete"
+                                                                 : "ok caught_up";
+  return kind + show(static_cast<const tercet::row &>(change));
+}
+
+static std::uint64_t put(const std::string &key, const std::string &value, const std::string &condition) {
+  if (condition.empty()) return table->put(key, value);
+  if (condition == "absent") return table->put_if(key, value, std::nullopt);
+  return table->put_if(key, value, std::stoull(condition));
 }
 
 using command = std::function<std::string(const fields &)>;
@@ -157,6 +185,53 @@ static const std::map<std::string, command> commands{
     {"reject", plain([](auto &f) { consumer->reject(f.at(1)); })},
     {"run", plain([](auto &f) { run(f.at(1), f.at(2)); })},
     {"flush_consumer", plain([](auto &) { consumer->flush(); })},
+    {"table", plain([](auto &f) { table = cluster->table(f.at(1)); })},
+    {"tables",
+     [](auto &) {
+       std::string line = "ok";
+       for (const tercet::table_status &found : cluster->tables())
+         line += ' ' + encode(found.name) + ' ' + std::to_string(found.rows) + ' ' + std::to_string(found.bytes);
+       return line;
+     }},
+    {"get",
+     [](auto &f) {
+       const std::uint64_t offset = std::stoull(f.at(2));
+       auto row = offset > 0 ? table->get_at(f[1], offset) : table->get(f[1]);
+       return row ? "ok" + show(*row) : "none"s;
+     }},
+    {"list",
+     [](auto &f) {
+       std::string line = "ok";
+       for (const tercet::row &row : table->list(f.at(1)))
+         line += show(row);
+       return line;
+     }},
+    {"put", [](auto &f) { return "ok " + std::to_string(put(f.at(1), f.at(2), f.at(3))); }},
+    {"delete",
+     [](auto &f) {
+       return "ok " + std::to_string(f.at(2).empty() ? table->erase(f[1]) : table->erase_if(f[1], std::stoull(f[2])));
+     }},
+    {"watch", plain([](auto &f) { watcher = table->watch(f.at(1)); })},
+    {"change",
+     [](auto &f) {
+       auto change = watcher->next(timeout(f.at(1)));
+       return change ? show(*change) : "none"s;
+     }},
+    {"send_put", [](auto &f) { return "ok " + std::to_string(publisher->put(f.at(1), f.at(2), f.at(3))); }},
+    {"send_delete", [](auto &f) { return "ok " + std::to_string(publisher->erase(f.at(1), f.at(2))); }},
+    {"state_consumer", plain([](auto &f) {
+       consumer.reset();
+       consumer = f.at(3) == "1" ? table->shared_consumer(f[1], tercet::earliest, {f[2]})
+                                 : table->consumer(f[1], tercet::earliest, {f[2]});
+     })},
+    {"output_get",
+     [](auto &f) {
+       auto value = consumer->outputs().get(f.at(1), f.at(2));
+       return value ? "ok " + encode(*value) : "none"s;
+     }},
+    {"output_put", plain([](auto &f) { consumer->outputs().put(f.at(1), f.at(2), f.at(3)); })},
+    {"output_delete", plain([](auto &f) { consumer->outputs().erase(f.at(1), f.at(2)); })},
+    {"run_batch", plain([](auto &f) { run_batch(f.at(1)); })},
 };
 
 static std::string answer(const std::string &line) {
@@ -198,4 +273,6 @@ int main() {
   publisher.reset();
   subscriber.reset();
   consumer.reset();
+  table.reset();
+  watcher.reset();
 }

@@ -1,5 +1,6 @@
 """The driver in Python. tests/clients/main.rs describes its commands."""
 
+import math
 import os
 import sys
 from collections.abc import Callable
@@ -40,6 +41,11 @@ def show(event: tercet.Event | None) -> str:
     return " ".join(["event", *map(str, numbers), *(quote(text, safe="") for text in texts)])
 
 
+def show_row(row: tercet.Row | tercet.Change) -> str:
+    """Its fields, after a space."""
+    return f" {quote(row.key, safe='')} {quote(row.value, safe='')} {row.offset}"
+
+
 class Driver:
     """Has a method for each command. It returns the answer, if that isn't `ok`."""
 
@@ -49,6 +55,8 @@ class Driver:
     subscriber: tercet.Subscriber
     consumer: tercet.Consumer
     outputs: tercet.Outputs
+    table: tercet.Table
+    watcher: tercet.Watcher
 
     def answer(self, line: str) -> str:
         command, _, rest = line.partition(" ")
@@ -167,6 +175,62 @@ class Driver:
 
     def do_flush_consumer(self) -> None:
         self.consumer.flush()
+
+    def do_table(self, name: bytes) -> None:
+        self.table = self.cluster.table(name.decode())
+
+    def do_tables(self) -> str:
+        return "ok" + "".join(f" {quote(it.name, safe='')} {it.rows} {it.bytes}" for it in self.cluster.tables())
+
+    def do_get(self, key: bytes, offset: bytes) -> str:
+        row = self.table.get(key, offset=int(offset) or None)
+        return "ok" + show_row(row) if row else "none"
+
+    def do_list(self, prefix: bytes) -> str:
+        return "ok" + "".join(map(show_row, self.table.list(prefix)))
+
+    def do_put(self, key: bytes, value: bytes, condition: bytes) -> str:
+        offset = int(condition) if condition.isdigit() else None
+        return f"ok {self.table.put(key, value, if_offset=offset, if_absent=condition == b'absent')}"
+
+    def do_delete(self, key: bytes, condition: bytes) -> str:
+        return f"ok {self.table.delete(key, if_offset=int(condition) if condition else None)}"
+
+    def do_watch(self, prefix: bytes) -> None:
+        self.watcher = self.table.watch(prefix=prefix)
+
+    def do_change(self, timeout: bytes) -> str:
+        change = self.watcher.next(int(timeout) / 1000)
+        return f"ok {change.kind}{show_row(change)}" if change else "none"
+
+    def do_send_put(self, table: bytes, key: bytes, value: bytes) -> str:
+        return f"ok {self.publisher.put(table.decode(), key, value)}"
+
+    def do_send_delete(self, table: bytes, key: bytes) -> str:
+        return f"ok {self.publisher.delete(table.decode(), key)}"
+
+    def do_state_consumer(self, name: bytes, filter: bytes, is_shared: bytes) -> None:
+        self.drop("consumer")
+        open_consumer = self.cluster.shared_consumer if int(is_shared) else self.cluster.consumer
+        self.consumer = open_consumer(name.decode(), filter.decode(), state=self.table.name)
+
+    def do_output_get(self, table: bytes, key: bytes) -> str:
+        value = self.outputs.get(table.decode(), key)
+        return "none" if value is None else f"ok {quote(value, safe='')}"
+
+    def do_output_put(self, table: bytes, key: bytes, value: bytes) -> None:
+        self.outputs.put(table.decode(), key, value)
+
+    def do_output_delete(self, table: bytes, key: bytes) -> None:
+        self.outputs.delete(table.decode(), key)
+
+    def do_run_batch(self, table: bytes) -> None:
+        def put(batch: list[tuple[tercet.Event, tercet.Outputs]]) -> None:
+            for event, outputs in batch:
+                outputs.put(table.decode(), event.key, event.body)
+            self.consumer.stop()
+
+        self.consumer.run_batch(put, size=2, wait=math.inf)
 
 
 def main() -> None:

@@ -131,8 +131,8 @@ impl Driver {
     }
 
     pub fn call(&mut self, command: &str, fields: impl IntoIterator<Item: AsRef<[u8]>>) -> Answer {
-        let fields: Vec<String> = fields.into_iter().map(|field| encode(field.as_ref())).collect();
-        self.call_raw(command, &fields.join(" "))
+        let fields = fields.into_iter().map(|field| encode(field.as_ref()));
+        self.call_raw(&fields.fold(command.to_owned(), |line, field| line + " " + &field), "")
     }
 
     /// The fields of the answer to a call that succeeds.

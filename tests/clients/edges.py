@@ -24,9 +24,11 @@ import time
 import unittest
 from collections.abc import AsyncIterable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import Any, TypeVar
 
 import tercet
+
+Item = TypeVar("Item")
 
 CLUSTER = tercet.Cluster()
 NOBODY = tercet.Cluster(os.environ["NOBODY"])
@@ -65,7 +67,7 @@ def press_ctrl_c() -> None:
     os.kill(os.getpid(), signal.SIGINT)
 
 
-async def first(events: AsyncIterable[tercet.Event]) -> tercet.Event:
+async def first(events: AsyncIterable[Item]) -> Item:
     return await anext(aiter(events))
 
 
@@ -117,6 +119,33 @@ class CtrlC(unittest.TestCase):
         self.check(*calls)
         with silent_node():
             self.check(*calls)
+
+    def test_tables(self) -> None:
+        nowhere, table = NOBODY.table("t"), CLUSTER.table("interrupted-rows")
+        table.put("a", "1")
+        watcher = table.watch("b")
+        self.assertEqual(next(watcher).kind, "caught_up")
+        self.check(NOBODY.tables, lambda: nowhere.put("a", ""), watcher.next, lambda: asyncio.run(first(watcher)))
+        with silent_node():
+            self.check(lambda: table.get("a"), table.watch, lambda: table.put("a", "2", if_absent=True))
+        table.put("b", "3")
+        self.assertEqual([row.value for row in table.list()], [b"1", b"3"])
+        self.assertEqual(next(watcher).value, b"3")
+
+    def test_get_of_state(self) -> None:
+        publish("interrupted-state", "1")
+        consumer = CLUSTER.consumer("interrupted-get", "interrupted-state", state="interrupted-sums", attempts=1)
+
+        def wait(event: tercet.Event, outputs: tercet.Outputs) -> None:
+            with silent_node(), contextlib.ExitStack() as at_end:
+                timer = threading.Timer(0.3, press_ctrl_c)
+                at_end.callback(timer.cancel)
+                timer.start()
+                outputs.get("interrupted-sums", "a")
+
+        self.assertRaises(KeyboardInterrupt, consumer.run, wait)
+        self.assertEqual(next(consumer).body, b"1")
+        self.assertEqual(read("interrupted-get.dead-letter"), [])
 
     def test_last_attempt_does_not_count(self) -> None:
         publish("orders", "1")
@@ -503,13 +532,100 @@ class Asyncio(unittest.TestCase):
         asyncio.run(main())
 
 
+class Tables(unittest.TestCase):
+    def test_mistakes_become_errors(self) -> None:
+        table: Any = CLUSTER.table("mistakes")
+        self.assertRaises(TypeError, table.get, None)
+        self.assertRaises(TypeError, table.put, "a", 1)
+        self.assertRaises(OverflowError, table.put, "a", "1", if_offset=-1)
+        self.assertRaisesRegex(tercet.BadInput, "use `if_absent", table.put, "a", "1", if_offset=0)
+        self.assertRaisesRegex(tercet.BadInput, "one condition", table.put, "a", "1", if_offset=1, if_absent=True)
+        self.assertRaisesRegex(tercet.BadInput, "bad table name", CLUSTER.consumer, "mistakes", state="")
+        self.assertEqual(table.list(), [])
+
+    def test_key_of_event_is_its_first(self) -> None:
+        with CLUSTER.publisher() as publisher:
+            publisher.send("keys", "", attributes=[("other", "a"), ("key", b"\xff"), ("key", "c")])
+            publisher.send("keys", "")
+        self.assertEqual([event.key for event in CLUSTER.subscribe("keys", until_end=True)], [b"\xff", b""])
+
+    def test_threads_share_a_counter(self) -> None:
+        table = CLUSTER.table("counters")
+
+        def add(_: int) -> None:
+            for _ in range(1000):
+                row = table.get("visits")
+                with contextlib.suppress(tercet.Conflict):
+                    if row is None:
+                        table.put("visits", "1", if_absent=True)
+                    else:
+                        table.put("visits", str(int(row.value) + 1), if_offset=row.offset)
+                    return
+
+        with ThreadPoolExecutor(4) as threads:
+            list(threads.map(add, range(40)))
+        self.assertEqual([row.value for row in table.list()], [b"40"])
+
+    def test_forked_child_can_use_the_table(self) -> None:
+        table = CLUSTER.table("forked")
+        table.put("parent", "1")
+        child = multiprocessing.get_context("fork").Process(target=table.put, args=("child", "2"))
+        child.start()
+        child.join()
+        table.put("parent", "3")
+        self.assertEqual([row.value for row in table.list()], [b"2", b"3"])
+
+    def test_waiting_get_blocks_no_other_thread(self) -> None:
+        publish("waiting-state", "1")
+        consumer = CLUSTER.consumer("waiting-get", "waiting-state", state="waiting-sums")
+        _, outputs = consumer.begin() or self.fail("no event")
+
+        def get() -> bytes | None:
+            while True:
+                # Another try if the other thread was there first.
+                with contextlib.suppress(tercet.BadInput):
+                    return outputs.get("waiting-sums", "a")
+
+        with ThreadPoolExecutor() as threads:
+            with silent_node(), self.assertRaisesRegex(tercet.BadInput, "another call uses these outputs"):
+                value = threads.submit(get)
+                while not value.done():
+                    self.assertTrue(outputs.is_takeover)
+            self.assertIsNone(value.result())
+        consumer.commit(outputs)
+
+    def test_loop_serves_watcher_and_state(self) -> None:
+        publish("async-amounts", "1", "2", "3")
+        watcher = CLUSTER.table("async-sums").watch()
+        consumer = CLUSTER.consumer("async-adder", "async-amounts", state="async-sums")
+
+        async def add(event: tercet.Event, outputs: tercet.Outputs) -> None:
+            total = await asyncio.to_thread(outputs.get, "async-sums", "all")
+            outputs.put("async-sums", "all", str(int(total or 0) + int(event.body)))
+
+        async def main() -> list[bytes]:
+            adder, values = asyncio.create_task(consumer.run_async(add)), []
+            async for change in watcher:
+                values.append(change.value)
+                if len(values) == 4:
+                    watcher.stop()
+            consumer.stop()
+            await adder
+            return values
+
+        self.assertEqual(asyncio.run(main()), [b"", b"1", b"3", b"6"])
+
+
 class Values(unittest.TestCase):
     def test_values_can_be_pickled_and_copied(self) -> None:
         with CLUSTER.publisher() as publisher:
             ack = publisher.publish("pickled", "1", attributes={"key": "a"}, priority=2)
         with CLUSTER.consumer("pickled-worker", "pickled") as consumer:
             event = next(consumer)
-        for value in ack, event, CLUSTER.consumers()[0], *CLUSTER.status().values():
+        table = CLUSTER.table("pickled-rows")
+        table.put(b"\xff", "1")
+        of_tables = table.list()[0], next(table.watch()), CLUSTER.tables()[0]
+        for value in ack, event, CLUSTER.consumers()[0], *CLUSTER.status().values(), *of_tables:
             names = [name for name in dir(value) if not name.startswith("_")]
             for other in pickle.loads(pickle.dumps(value)), copy.copy(value), copy.deepcopy(value):
                 self.assertIs(type(other), type(value))

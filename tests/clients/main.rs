@@ -12,7 +12,8 @@
 //! of the line. In texts and bytes, `%` and two hexadecimal digits stand for one byte: for `%`, for the space, and for all bytes that
 //! aren't printable ASCII. Numbers are decimal.
 //!
-//! A driver has at most one cluster, publisher, subscriber and consumer. A command that opens another one drops the old one first.
+//! A driver has at most one cluster, publisher, subscriber, consumer, table and watcher. A command that opens another one drops the old one
+//! first.
 //!
 //! | command | answer | |
 //! |---|---|---|
@@ -36,6 +37,19 @@
 //! | `reject REASON` | `ok` | |
 //! | `run TOPIC LAST` | `ok` | see below |
 //! | `flush_consumer` | `ok` | |
+//! | `table NAME` | `ok` | |
+//! | `tables` | `ok NAME ROWS BYTES …` | |
+//! | `get KEY OFFSET` | `ok KEY VALUE OFFSET` or `none` | the offset 0: none |
+//! | `list PREFIX` | `ok KEY VALUE OFFSET …` | |
+//! | `put KEY VALUE CONDITION` | `ok OFFSET` | the condition is empty, `absent`, or an offset |
+//! | `delete KEY CONDITION` | `ok OFFSET` | the condition is empty, or an offset |
+//! | `watch PREFIX` | `ok` | |
+//! | `change TIMEOUT_MS` | `ok KIND KEY VALUE OFFSET` or `none` | of the watcher; the kind is `put`, `delete` or `caught_up` |
+//! | `send_put TABLE KEY VALUE`, `send_delete TABLE KEY` | `ok SEQUENCE` | of the publisher |
+//! | `state_consumer NAME FILTER IS_SHARED` | `ok` | its state is the table; the last field is 0 or 1 |
+//! | `output_get TABLE KEY` | `ok VALUE` or `none` | |
+//! | `output_put TABLE KEY VALUE`, `output_delete TABLE KEY` | `ok` | |
+//! | `run_batch TABLE` | `ok` | waits for a batch of two events, puts the body of each under its key, and ends |
 //! | `fork COMMAND…` | that of the command | runs a command in a forked child, with the clients of the parent |
 //!
 //! `EVENT…` stands for the fields `TOPIC BODY PRIORITY TIMESTAMP`, and then a name and a value for each attribute. The timestamp 0 means
@@ -110,14 +124,21 @@ cases! {
     {
         cases:
             any_bytes_arrive_intact,
+            bad_rows_are_refused,
             certificates_are_checked,
+            conditions_decide_writes,
             copies_share_the_events_of_a_slow_one,
             deleted_events_are_reported,
             errors_are_those_of_the_rust_client,
             failing_event_becomes_a_dead_letter,
             forked_child_needs_clients_of_its_own,
             known_id_is_a_duplicate,
-            repeated_events_are_written_once;
+            repeated_events_are_written_once,
+            rows_keep_any_key,
+            state_has_no_puts_of_failed_attempts,
+            unanswered_get_stores_nothing,
+            watcher_gets_rows_mark_and_changes,
+            wrong_use_of_state_is_refused;
         failover:
             killed_leaders_and_programs_lose_nothing;
         services:

@@ -88,6 +88,17 @@ impl Page {
         running.wait().expect_code(0);
     }
 
+    fn check_tables(&self) {
+        assert_eq!(self.run("prices.py").text(), "put b'EURUSD' b'1.0843'\n");
+        let (_running, mut publisher) =
+            (self.start("risk.py"), self.client.publisher("trader").expect("a leader"));
+        for quantity in ["700", "400", "-50"] {
+            let order = Event::new("orders", quantity).with_attributes(&[("key", b"alice")]);
+            publisher.publish(order).expect("a leader");
+        }
+        self.expect("positions", "650");
+    }
+
     fn count_files(&self, prefix: &str) -> usize {
         let files =
             fs::read_dir(&self.dir).expect("a directory").map(|file| file.expect("an entry").file_name());
@@ -125,6 +136,7 @@ fn programs_of_the_page_for_python_work() {
     page.expect("results", "8: 7992");
     page.run("desk.py");
     page.expect("notes", "hold");
+    page.check_tables();
     let ledger = LedgerNode::start();
     for expected in ["b'20'\nb'-20'\n", "already stored\nb'20'\nb'-20'\n"] {
         assert_eq!(page.start_with("transfer.py", &ledger.servers).wait().expect_code(0).text(), expected);

@@ -5,7 +5,10 @@ use std::ffi::c_int;
 use std::io::{BufRead, Write};
 use std::time::Duration;
 
-use tercet::{Cluster, Consumer, Error, Event, Outputs, Publisher, Reject, StoredEvent, Subscriber};
+use tercet::{
+    Change, Cluster, Consumer, Error, Event, Outputs, Publisher, Reject, Row, StartAt, StoredEvent,
+    Subscriber, Table, Watcher,
+};
 
 use crate::fields::{decode, encode, join};
 
@@ -24,6 +27,8 @@ struct Clients {
     subscriber: Option<Subscriber>,
     consumer: Option<Consumer>,
     outputs: Option<Outputs>,
+    table: Option<Table>,
+    watcher: Option<Watcher>,
 }
 
 /// Reads commands until the end of the input.
@@ -63,6 +68,24 @@ fn show(event: &StoredEvent<'_>) -> String {
     let attributes = event.attributes().flat_map(|(name, value)| [name.as_bytes(), value]);
     let fields = numbers.iter().map(String::as_bytes).chain(parts).chain(attributes);
     format!("event {}", join(fields))
+}
+
+/// The fields of a row, after a space.
+fn show_row(key: &[u8], value: &[u8], offset: u64) -> String {
+    format!(" {} {offset}", join([key, value]))
+}
+
+fn show_rows(rows: &[Row]) -> String {
+    rows.iter().fold("ok".to_owned(), |line, row| line + &show_row(&row.key, &row.value, row.offset))
+}
+
+fn show_change(change: Option<Change>) -> String {
+    match change {
+        Some(Change::Put(row)) => format!("ok put{}", show_row(&row.key, &row.value, row.offset)),
+        Some(Change::Delete { key, offset }) => format!("ok delete{}", show_row(&key, b"", offset)),
+        Some(Change::CaughtUp { offset }) => format!("ok caught_up{}", show_row(b"", b"", offset)),
+        None => "none".to_owned(),
+    }
 }
 
 /// Calls `send` with the event of a command.
@@ -122,7 +145,7 @@ impl Clients {
             (command, fields) => {
                 return match self.call_publisher(command, fields, arguments) {
                     Some(answer) => answer,
-                    None => self.call_consumer(command, fields, arguments),
+                    None => self.call_table(command, fields, arguments),
                 };
             }
         }
@@ -159,9 +182,53 @@ impl Clients {
             ("publish", _) => with_event(event, |event| part(publisher).publish(event)).map(|ack| {
                 format!("ok {} {} {}", ack.sequence, ack.offset.unwrap_or(0), u8::from(ack.is_duplicate))
             }),
+            ("send_put", [table, key, value]) => {
+                part(publisher).put(text(table), key, value).map(|sequence| format!("ok {sequence}"))
+            }
+            ("send_delete", [table, key]) => {
+                part(publisher).delete(text(table), key).map(|sequence| format!("ok {sequence}"))
+            }
             ("flush", []) => part(publisher).flush().map(|()| "ok".to_owned()),
             _ => return None,
         })
+    }
+
+    fn call_table(&mut self, command: &str, fields: &[&[u8]], event: &[Vec<u8>]) -> Result<String, Error> {
+        let (table, stored) = (self.table.as_mut(), |offset| format!("ok {offset}"));
+        match (command, fields) {
+            ("table", [name]) => self.table = Some(part(self.cluster.as_ref()).table(text(name))?),
+            ("tables", []) => {
+                let all = part(self.cluster.as_ref()).tables()?;
+                let all =
+                    all.iter().map(|it| format!(" {} {} {}", encode(it.name.as_bytes()), it.rows, it.bytes));
+                return Ok(format!("ok{}", all.collect::<String>()));
+            }
+            ("get", [key, offset]) => {
+                let row = match number(offset) {
+                    0 => part(table).get(key)?,
+                    offset => part(table).get_at(key, offset)?,
+                };
+                return Ok(row.map_or_else(|| "none".to_owned(), |row| show_rows(&[row])));
+            }
+            ("list", [prefix]) => return Ok(show_rows(&part(table).list(prefix)?)),
+            ("put", [key, value, b""]) => return part(table).put(key, value).map(stored),
+            ("put", [key, value, b"absent"]) => return part(table).put_if(key, value, None).map(stored),
+            ("put", [key, value, offset]) => {
+                return part(table).put_if(key, value, Some(number(offset))).map(stored);
+            }
+            ("delete", [key, b""]) => return part(table).delete(key).map(stored),
+            ("delete", [key, offset]) => return part(table).delete_if(key, number(offset)).map(stored),
+            ("watch", [prefix]) => self.watcher = Some(part(table).watch(prefix)?),
+            ("change", [time]) => return part(self.watcher.as_mut()).next(timeout(time)).map(show_change),
+            ("state_consumer", [name, filter, is_shared]) => {
+                (self.consumer, self.outputs) = (None, None);
+                let open = if number(is_shared) == 1 { Table::shared_consumer } else { Table::consumer };
+                self.consumer =
+                    Some(open(part(table.as_deref()), text(name), StartAt::Earliest, &[text(filter)])?);
+            }
+            _ => return self.call_consumer(command, fields, event),
+        }
+        Ok("ok".to_owned())
     }
 
     fn call_consumer(&mut self, command: &str, fields: &[&[u8]], event: &[Vec<u8>]) -> Result<String, Error> {
@@ -185,6 +252,15 @@ impl Clients {
                 return Ok(format!("ok {}", u8::from(part(self.outputs.as_ref()).is_takeover())));
             }
             ("output", _) => with_event(event, |event| part(self.outputs.as_mut()).send(event))?,
+            ("output_get", [table, key]) => {
+                let value = part(self.outputs.as_mut()).get(text(table), key)?;
+                return Ok(value.map_or_else(|| "none".to_owned(), |value| format!("ok {}", encode(&value))));
+            }
+            ("output_put", [table, key, value]) => {
+                part(self.outputs.as_mut()).put(text(table), key, value)?
+            }
+            ("output_delete", [table, key]) => part(self.outputs.as_mut()).delete(text(table), key)?,
+            ("run_batch", [table]) => run_batch(consumer, text(table))?,
             ("commit", []) => consumer.commit(part(self.outputs.take()))?,
             ("fail", [error]) => consumer.fail(text(error))?,
             ("reject", [reason]) => consumer.fail(Reject::new(text(reason)))?,
@@ -222,5 +298,16 @@ fn run(consumer: &mut Consumer, topic: &str, last: &[u8]) -> Result<(), Error> {
             waker.wake()?;
         }
         if event.body.starts_with(b"bad") { Err("bad event".into()) } else { Ok(()) }
+    })
+}
+
+fn run_batch(consumer: &mut Consumer, table: &str) -> Result<(), Error> {
+    let waker = consumer.waker();
+    consumer.run_batch(2, Duration::MAX, |batch| {
+        for (event, outputs) in batch.iter_mut() {
+            let (_, key) = part(event.attributes().find(|(name, _)| *name == "key"));
+            outputs.put(table, key, event.body)?;
+        }
+        Ok(waker.wake()?)
     })
 }

@@ -154,6 +154,23 @@ fn repeated_transfer_counts_once() {
 }
 
 #[test]
+fn programs_with_tables_work() {
+    let installed = installed();
+    let (nodes, dir) = (TestCluster::start(1), tempfile::tempdir().expect("a temporary directory"));
+    let start = |file| spawn_program(&mut command(installed, &compile(installed, dir.path(), file), &nodes));
+    assert_eq!(start("prices.cpp").wait().expect_code(0).text(), "EURUSD 1.0843\n");
+    assert_eq!(start("price.c").wait().expect_code(0).text(), "1.0843\n");
+    let client = Cluster::new(&nodes.servers()).expect("addresses");
+    let (_running, mut publisher) = (start("risk.cpp"), client.publisher("desk").expect("a leader"));
+    for quantity in ["700", "400", "-50"] {
+        publisher
+            .publish(Event::new("orders", quantity).with_attributes(&[("key", b"alice")]))
+            .expect("a leader");
+    }
+    wait_event(&client, "positions", "650");
+}
+
+#[test]
 fn mistakes_become_errors() {
     let installed = installed();
     let (nodes, dir) = (TestCluster::start(1), tempfile::tempdir().expect("a temporary directory"));

@@ -6,6 +6,7 @@
 #include <filesystem>
 #include <fstream>
 #include <iostream>
+#include <poll.h>
 #include <thread>
 #include <unistd.h>
 
@@ -203,6 +204,50 @@ static void check_queries(const char *servers) {
          "each thread has its own answer");
 }
 
+static void check_table_arguments(const char *servers) {
+  tercet_cluster *cluster = nullptr;
+  tercet_table *table = nullptr;
+  tercet_watcher *watcher = nullptr;
+  const tercet_row *row = nullptr;
+  const tercet_bytes key{"\xff\0", 2}, bad{nullptr, 1};
+  expect(tercet_table_get(table, key, 0, &row) == TERCET_BAD_INPUT &&
+             tercet_watcher_next(watcher, 0, &row) == TERCET_BAD_INPUT &&
+             tercet_consumer_get(nullptr, key, key, nullptr) == TERCET_BAD_INPUT,
+         "there is no handle");
+  expect(tercet_cluster_new(servers, &cluster) == 0 && tercet_table_open(cluster, "plain", &table) == 0,
+         "a table opens");
+  for (int result : {tercet_table_get(table, bad, 0, &row), tercet_table_put(table, key, bad, nullptr),
+                     tercet_table_delete(table, bad, nullptr), tercet_table_list(table, bad, &row, nullptr),
+                     tercet_table_watch(table, bad, &watcher), tercet_cluster_tables(cluster, nullptr, 1)})
+    expect(result == TERCET_BAD_INPUT, "a bad pointer is refused");
+  expect(tercet_table_put_if(table, key, {nullptr, 0}, 0, nullptr) == 0 &&
+             tercet_table_get(table, key, 0, &row) == 1 && row->value.data && row->value.size == 0,
+         "an empty value has a valid pointer");
+  expect(tercet_table_get(table, row->key, 0, &row) == 1 &&
+             tercet_table_delete_if(table, row->key, row->offset, nullptr) == 0,
+         "a row can be the argument of the next call");
+  expect(tercet_table_get(table, key, 0, &row) == 0 && !row, "the row is deleted");
+  expect(tercet_cluster_tables(cluster, nullptr, 0) == 0, "a table without rows doesn't exist");
+  tercet_table_free(table);
+  tercet_cluster_free(cluster);
+}
+
+static void check_watcher_in_event_loop(const tercet::cluster &cluster) {
+  auto watcher = cluster.table("watched").watch();
+  expect(watcher.arm() && watcher.next(0ms)->kind == tercet::change_kind::caught_up, "the mark needs no wait");
+  watcher.wake();
+  expect(!watcher.next(tercet::forever), "`wake` ends the call");
+  auto publisher = cluster.anonymous_publisher().into_shared();
+  publisher.put("watched", "a", "1");
+  publisher.erase("watched", "a");
+  std::string seen;
+  for (pollfd readable{watcher.fd(), POLLIN, 0}; seen.size() < 3;) {
+    expect(watcher.arm() || poll(&readable, 1, 60000) == 1, "the descriptor becomes readable");
+    if (auto change = watcher.next(0ms)) seen += change->key + change->value;
+  }
+  expect(seen == "a1a", "the changes arrive in order");
+}
+
 // A warning ends no program whose standard error nobody reads.
 static void check_broken_stderr(const char *address) {
   int ends[2], before = dup(2);
@@ -229,6 +274,8 @@ int main(int, char **arguments) {
   check_open_attempt(arguments[1]);
   check_batches(cluster);
   check_queries(arguments[3]);
+  check_table_arguments(arguments[1]);
+  check_watcher_in_event_loop(cluster);
 
   // Another thread can't use the subscriber, but it can end the call.
   auto subscriber = cluster.subscribe(tercet::latest, "nothing");

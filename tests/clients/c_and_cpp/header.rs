@@ -16,7 +16,7 @@ use crate::files::{files, root, rust_files};
 #[path = "../../../tools/clients/c/src/types.rs"]
 mod types;
 
-use types::{Ack, Attribute, Bytes, Options, StoredEvent};
+use types::{Ack, Attribute, Bytes, Options, Row, StoredEvent, TableStatus};
 
 const HEADER: &str = include_str!("../../../tools/clients/c/include/tercet.h");
 
@@ -78,8 +78,11 @@ fn layouts() -> Vec<Layout> {
             body,
             attributes,
             attribute_count,
-            priority
+            priority,
+            key
         ),
+        layout!(Row, "tercet_row", false, key, value, offset),
+        layout!(TableStatus, "tercet_table_status", false, name, rows, bytes),
     ]
 }
 
@@ -163,15 +166,20 @@ fn compare(header: &str) -> Result<(), String> {
     let mut text = format!("{header}\ntypedef int (*check)(void *);\n");
     let known = functions(header);
     assert!(known.len() > 40, "{known:?}");
-    for name in known {
+    for &name in &known {
         if !prototypes.iter().any(|(found, _)| found == name) {
             return Err(format!("the library has no {name}"));
         }
     }
-    text.extend(prototypes.into_iter().map(|(_, prototype)| prototype));
+    // An earlier release lacks later functions, and their types.
+    let prototypes = prototypes.into_iter().filter(|(name, _)| known.contains(name.as_str()));
+    text.extend(prototypes.map(|(_, prototype)| prototype));
     for layout in layouts() {
         let name = layout.name;
         let start = format!("typedef struct {name} {{");
+        if header != HEADER && !header.contains(name) {
+            continue;
+        }
         let (_, fields) = header.split_once(&start).ok_or(format!("there is no {name}"))?;
         let fields = fields.split('}').next().unwrap_or_default();
         let compare = if layout.may_grow { "<=" } else { "==" };

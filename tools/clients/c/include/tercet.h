@@ -33,10 +33,10 @@ enum {
   TERCET_BAD_INPUT = -3,        /* a name, an address, a position or an event is not allowed */
   TERCET_REFUSED = -4,          /* the servers don't serve this client */
   TERCET_PUBLISHER_ENDED = -5,  /* free this publisher or consumer, and open it again */
-  TERCET_LIMIT_REACHED = -6,    /* too many producers, or acknowledgements that nobody has taken */
+  TERCET_LIMIT_REACHED = -6,    /* full tables, too many producers, or acknowledgements that nobody has taken */
   TERCET_NOT_FOUND = -7,        /* for example, the events are deleted */
   TERCET_DATA_LOSS = -8,        /* events are damaged, lost or out of order: check the nodes */
-  TERCET_CONFLICT = -9,         /* the cluster can't make this change now */
+  TERCET_CONFLICT = -9,         /* a condition doesn't hold, or the cluster can't make this change now */
   TERCET_INTERRUPTED = -10,     /* your check has ended the call */
   TERCET_SYSTEM = -11           /* the system refused a resource, or the process has forked */
 };
@@ -72,6 +72,7 @@ typedef struct tercet_stored_event {
   const tercet_attribute *attributes;
   size_t attribute_count;
   uint8_t priority;
+  tercet_bytes key; /* the value of the first attribute "key"; empty without one */
 } tercet_stored_event;
 
 /* Optional parts of an event that you publish. Start with `tercet_options options = {0};`. */
@@ -91,11 +92,25 @@ typedef struct tercet_ack {
   uint8_t is_duplicate;
 } tercet_ack;
 
+/* A key of a table, and its last value. */
+typedef struct tercet_row {
+  tercet_bytes key, value;
+  uint64_t offset; /* of the event that has put it: the row's version */
+} tercet_row;
+
+typedef struct tercet_table_status {
+  char name[256]; /* ends with a zero */
+  uint64_t rows;
+  uint64_t bytes; /* its part of the setting tables.bytes_max */
+} tercet_table_status;
+
 typedef struct tercet_cluster tercet_cluster;
 typedef struct tercet_publisher tercet_publisher;
 typedef struct tercet_shared_publisher tercet_shared_publisher;
 typedef struct tercet_subscriber tercet_subscriber;
 typedef struct tercet_consumer tercet_consumer;
+typedef struct tercet_table tercet_table;
+typedef struct tercet_watcher tercet_watcher;
 
 /* Cluster: where the nodes are. `servers` is a list such as "10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001". This
  * connects to nothing. Clients copy the settings when you open them, so you can free the cluster first. */
@@ -123,6 +138,9 @@ int tercet_cluster_offset_at_strict(tercet_cluster *cluster, uint64_t unix_ns, u
  * The cluster keeps the connections for later queries, until you free it or change a setting. */
 int tercet_cluster_query(tercet_cluster *cluster, const char *service, tercet_bytes request, uint64_t offset,
                          tercet_bytes *answer);
+/* Returns the number of tables that have rows and that this client may read. `tables` gets the first `tables_max` of
+ * them, sorted by name. */
+int tercet_cluster_tables(tercet_cluster *cluster, tercet_table_status *tables, size_t tables_max);
 void tercet_cluster_free(tercet_cluster *cluster);
 
 /* Publisher: writes each event once, also if a node fails meanwhile. Open it once, and keep it. Only one publisher
@@ -137,6 +155,10 @@ int tercet_publisher_try_send(tercet_publisher *publisher, tercet_bytes topic, t
 /* Returns when the event is durable. */
 int tercet_publisher_publish(tercet_publisher *publisher, tercet_bytes topic, tercet_bytes body,
                              const tercet_options *options, tercet_ack *ack);
+/* Like `send`, for an event that puts a row into a table, or deletes one. */
+int tercet_publisher_put(tercet_publisher *publisher, tercet_bytes table, tercet_bytes key, tercet_bytes value,
+                         uint64_t *sequence);
+int tercet_publisher_delete(tercet_publisher *publisher, tercet_bytes table, tercet_bytes key, uint64_t *sequence);
 /* Waits for acknowledgements, and returns their number. Others remain for the next call. With `acks` NULL, all are
  * dropped. */
 int tercet_publisher_poll(tercet_publisher *publisher, int64_t timeout_ms, tercet_ack *acks, size_t acks_max);
@@ -165,6 +187,10 @@ int tercet_shared_publisher_send(tercet_shared_publisher *publisher, tercet_byte
                                  const tercet_options *options, uint64_t *sequence);
 int tercet_shared_publisher_publish(tercet_shared_publisher *publisher, tercet_bytes topic, tercet_bytes body,
                                     const tercet_options *options, tercet_ack *ack);
+int tercet_shared_publisher_put(tercet_shared_publisher *publisher, tercet_bytes table, tercet_bytes key,
+                                tercet_bytes value, uint64_t *sequence);
+int tercet_shared_publisher_delete(tercet_shared_publisher *publisher, tercet_bytes table, tercet_bytes key,
+                                   uint64_t *sequence);
 int tercet_shared_publisher_flush(tercet_shared_publisher *publisher);
 void tercet_shared_publisher_free(tercet_shared_publisher *publisher);
 
@@ -260,6 +286,59 @@ int tercet_consumer_arm(tercet_consumer *consumer);
 int tercet_consumer_wake(tercet_consumer *consumer);
 /* Stores the position, for at most a second. */
 void tercet_consumer_free(tercet_consumer *consumer);
+
+/* Table: the last value of each key. Nobody creates it, and it connects at its first call. Open it once, and keep it.
+ * A key has 1 to 1,024 bytes. */
+int tercet_table_open(tercet_cluster *cluster, const char *name, tercet_table **table);
+/* 1: `row` is the key's row. 0: it has none. The answer includes the event at `offset`; with 0, all events that were
+ * acknowledged before this call. The row's key and value can be arguments of the next call. */
+int tercet_table_get(tercet_table *table, tercet_bytes key, uint64_t offset, const tercet_row **row);
+/* All rows whose keys begin with `prefix`, ordered by key. They are exactly the table at one offset. */
+int tercet_table_list(tercet_table *table, tercet_bytes prefix, const tercet_row **rows, size_t *count);
+/* These return when the change is durable. `offset` gets that of its event, and can be NULL. After
+ * TERCET_NOT_ACKNOWLEDGED, the change may be stored or not, so read the row again. After other errors, it is not. */
+int tercet_table_put(tercet_table *table, tercet_bytes key, tercet_bytes value, uint64_t *offset);
+int tercet_table_delete(tercet_table *table, tercet_bytes key, uint64_t *offset);
+/* The same, if the key's row has exactly the offset `if_offset`. Otherwise: TERCET_CONFLICT. For a put, 0 means that
+ * the key must have no row. */
+int tercet_table_put_if(tercet_table *table, tercet_bytes key, tercet_bytes value, uint64_t if_offset,
+                        uint64_t *offset);
+int tercet_table_delete_if(tercet_table *table, tercet_bytes key, uint64_t if_offset, uint64_t *offset);
+/* Watchers and consumers of the table continue. */
+void tercet_table_free(tercet_table *table);
+
+/* Watcher: returns the rows of `list` as TERCET_PUT, then TERCET_CAUGHT_UP once, and then each change. */
+int tercet_table_watch(tercet_table *table, tercet_bytes prefix, tercet_watcher **watcher);
+enum {
+  TERCET_PUT = 1,
+  TERCET_DELETE = 2,   /* the row has no value */
+  TERCET_CAUGHT_UP = 3 /* the row has only an offset: the last event that the rows so far include */
+};
+/* Returns one of these. 0: no change has arrived yet, or `wake` has ended the call. After TERCET_NOT_FOUND, retention
+ * has deleted changes: forget all rows, and watch again. */
+int tercet_watcher_next(tercet_watcher *watcher, int64_t timeout_ms, const tercet_row **row);
+/* As for a subscriber. */
+int tercet_watcher_fd(tercet_watcher *watcher);
+int tercet_watcher_arm(tercet_watcher *watcher);
+int tercet_watcher_wake(tercet_watcher *watcher);
+void tercet_watcher_free(tercet_watcher *watcher);
+
+/* Like tercet_consumer_open_list(), for a consumer whose state is this table. Only it may write the table. It has no
+ * batches. */
+int tercet_table_consumer(tercet_table *table, const char *name, const char *start, const char *const *filters,
+                          size_t count, tercet_consumer **consumer);
+/* The same for a shared consumer. An event can use a row only if the row's key, up to its first '|', is the event's
+ * key. */
+int tercet_table_shared_consumer(tercet_table *table, const char *name, const char *start,
+                                 const char *const *filters, size_t count, tercet_consumer **consumer);
+/* During an attempt: reads the state, with all earlier puts except those of failed attempts. 1: `value` is valid until
+ * the next `get` or the end of the attempt. 0: the key has no row. If the cluster doesn't answer, the attempt stores
+ * nothing and doesn't count: `commit` and `fail` then return the same error. */
+int tercet_consumer_get(tercet_consumer *consumer, tercet_bytes table, tercet_bytes key, tercet_bytes *value);
+/* Like `send_for`, for an event that puts a row into any table, or deletes one. Without a batch, `place` is 0. */
+int tercet_consumer_put(tercet_consumer *consumer, size_t place, tercet_bytes table, tercet_bytes key,
+                        tercet_bytes value);
+int tercet_consumer_delete(tercet_consumer *consumer, size_t place, tercet_bytes table, tercet_bytes key);
 
 /* The next line of the library's log, or NULL. Until the first call, warnings go to standard error. */
 const char *tercet_next_log_line(void);

@@ -6,225 +6,9 @@
 #ifndef TERCET_HPP
 #define TERCET_HPP
 
-#include <chrono>
-#include <cstddef>
-#include <cstdint>
-#include <exception>
-#include <iterator>
-#include <memory>
-#include <optional>
-#include <stdexcept>
-#include <string>
-#include <string_view>
-#include <type_traits>
-#include <utility>
-#include <vector>
-
-#include "tercet.h"
+#include "tercet_types.hpp"
 
 namespace tercet {
-
-/// What a program can do about an error.
-enum class error_kind {
-  unavailable = -TERCET_UNAVAILABLE,           ///< No node, leader or progress in time. Call again.
-  not_acknowledged = -TERCET_NOT_ACKNOWLEDGED, ///< The event was taken. Don't publish it again, but flush.
-  bad_input = -TERCET_BAD_INPUT,
-  refused = -TERCET_REFUSED,
-  publisher_ended = -TERCET_PUBLISHER_ENDED, ///< Open the publisher or consumer again.
-  limit_reached = -TERCET_LIMIT_REACHED,
-  not_found = -TERCET_NOT_FOUND,
-  data_loss = -TERCET_DATA_LOSS,
-  conflict = -TERCET_CONFLICT,
-  interrupted = -TERCET_INTERRUPTED,
-  system = -TERCET_SYSTEM
-};
-
-/// Why a call failed. `what()` also says what to do.
-class error : public std::runtime_error {
-public:
-  /// The last error of a C function on this thread, which has returned this result.
-  explicit error(int result)
-      : std::runtime_error(tercet_error_text()), kind_(static_cast<error_kind>(-result)),
-        is_temporary_(tercet_error_is_temporary() != 0) {}
-
-  error_kind kind() const noexcept { return kind_; }
-  /// No node, leader or progress was found in time, and the client remains usable.
-  bool is_temporary() const noexcept { return is_temporary_; }
-
-private:
-  error_kind kind_;
-  bool is_temporary_;
-};
-
-/// For programs with Qt, where `forever` is a macro.
-inline constexpr std::chrono::milliseconds no_timeout = (std::chrono::milliseconds::max)();
-#pragma push_macro("forever")
-#undef forever
-inline constexpr std::chrono::milliseconds forever = no_timeout;
-#pragma pop_macro("forever")
-
-namespace detail {
-
-inline int check(int result) {
-  if (result < 0) throw error(result);
-  return result;
-}
-
-/// In C, a negative timeout waits for ever.
-inline std::int64_t to_timeout(std::chrono::milliseconds time) {
-  return time == no_timeout ? -1 : time.count() < 0 ? 0 : time.count();
-}
-
-inline tercet_bytes bytes(std::string_view view) { return {view.data(), view.size()}; }
-inline std::string_view view(tercet_bytes bytes) {
-  return {static_cast<const char *>(bytes.data), bytes.size};
-}
-
-inline std::uint64_t unix_ns(std::chrono::system_clock::time_point time) {
-  const auto ns = std::chrono::duration_cast<std::chrono::nanoseconds>(time.time_since_epoch()).count();
-  return ns > 0 ? static_cast<std::uint64_t>(ns) : 0;
-}
-
-/// Never empty, because C takes no null.
-inline std::vector<const char *> texts(const std::vector<std::string> &list) {
-  std::vector<const char *> texts(list.size() + 1);
-  for (std::size_t at = 0; at < list.size(); at++)
-    texts[at] = list[at].c_str();
-  return texts;
-}
-
-template <class T, void (*Free)(T *)> struct deleter {
-  void operator()(T *handle) const noexcept { Free(handle); }
-};
-template <class T, void (*Free)(T *)> using owned = std::unique_ptr<T, deleter<T, Free>>;
-
-} // namespace detail
-
-/// Any data as the body of an event, for example `tercet::bytes(&order, sizeof order)`.
-inline std::string_view bytes(const void *data, std::size_t size) {
-  return {static_cast<const char *>(data), size};
-}
-
-struct attribute {
-  std::string_view name, value;
-};
-
-/// The attributes of a stored event: `for (auto [name, value] : event.attributes)`.
-class attributes {
-public:
-  class iterator {
-  public:
-    using iterator_category = std::input_iterator_tag;
-    using iterator_concept = std::forward_iterator_tag;
-    using value_type = attribute;
-    using difference_type = std::ptrdiff_t;
-    using reference = attribute;
-    struct pointer {
-      attribute value;
-      const attribute *operator->() const { return &value; }
-    };
-
-    iterator() = default;
-    explicit iterator(const tercet_attribute *at) : at_(at) {}
-    attribute operator*() const { return {detail::view(at_->name), detail::view(at_->value)}; }
-    pointer operator->() const { return {**this}; }
-    iterator &operator++() {
-      ++at_;
-      return *this;
-    }
-    iterator operator++(int) { return iterator{at_++}; }
-    bool operator==(const iterator &other) const { return at_ == other.at_; }
-    bool operator!=(const iterator &other) const { return at_ != other.at_; }
-
-  private:
-    const tercet_attribute *at_ = nullptr;
-  };
-
-  using value_type = attribute;
-  using const_iterator = iterator;
-
-  attributes(const tercet_attribute *first, std::size_t size) : first_(first), size_(size) {}
-  iterator begin() const { return iterator{first_}; }
-  iterator end() const { return iterator{first_ + size_}; }
-  std::size_t size() const noexcept { return size_; }
-  bool empty() const noexcept { return size_ == 0; }
-
-private:
-  const tercet_attribute *first_;
-  std::size_t size_;
-};
-
-/// An event in the log. It is borrowed: valid until the next call of its subscriber or consumer.
-struct stored_event {
-  std::uint64_t offset;            ///< Its position among all events, from 1.
-  std::uint64_t sequence;          ///< Its number within its producer, from 1.
-  std::uint64_t timestamp_unix_ns; ///< The producer's clock.
-  std::uint64_t written_unix_ns;   ///< The leader's clock.
-  std::string_view topic, producer, body;
-  tercet::attributes attributes;
-  std::uint8_t priority;
-
-  explicit stored_event(const tercet_stored_event &event)
-      : offset(event.offset), sequence(event.sequence), timestamp_unix_ns(event.timestamp_unix_ns),
-        written_unix_ns(event.written_unix_ns), topic(detail::view(event.topic)),
-        producer(detail::view(event.producer)), body(detail::view(event.body)),
-        attributes(event.attributes, event.attribute_count), priority(event.priority) {}
-};
-
-/// An event to publish. It borrows its texts, so use it in the same expression:
-/// `publisher.send(tercet::event("orders", body).with_attribute("trace", id))`.
-class event {
-public:
-  event(std::string_view topic, std::string_view body) : topic_(topic), body_(body) {}
-
-  event &with_attribute(std::string_view name, std::string_view value) {
-    attributes_.push_back({detail::bytes(name), detail::bytes(value)});
-    return *this;
-  }
-  /// Passed on to subscribers; Tercet doesn't use it.
-  event &with_priority(std::uint8_t priority) noexcept {
-    options_.priority = priority;
-    return *this;
-  }
-  /// Default: now.
-  event &with_timestamp_unix_ns(std::uint64_t timestamp) noexcept {
-    options_.timestamp_unix_ns = timestamp;
-    return *this;
-  }
-
-  /// Calls a C function that sends events.
-  template <class Send> int apply(Send &&send) const {
-    tercet_options options = options_;
-    options.attributes = attributes_.data();
-    options.attribute_count = attributes_.size();
-    return detail::check(send(detail::bytes(topic_), detail::bytes(body_), &options));
-  }
-
-private:
-  std::string_view topic_, body_;
-  std::vector<tercet_attribute> attributes_;
-  tercet_options options_{};
-};
-
-/// The cluster has written an event durably.
-struct ack {
-  std::uint64_t sequence;
-  /// For a duplicate, that of the first event. Empty: not known.
-  std::optional<std::uint64_t> offset;
-  /// An earlier event has this sequence or this id (the attribute "tercet.id"), so this one wasn't written.
-  bool is_duplicate;
-};
-
-namespace detail {
-
-inline std::optional<std::uint64_t> known(std::uint64_t offset) {
-  return offset > 0 ? std::optional(offset) : std::nullopt;
-}
-inline ack ack_of(const tercet_ack &found) {
-  return {found.sequence, known(found.offset), found.is_duplicate != 0};
-}
-
-} // namespace detail
 
 /// For any number of threads. Copies mean the same publisher.
 class shared_publisher {
@@ -254,6 +38,20 @@ public:
       return tercet_shared_publisher_publish(handle_.get(), topic, body, options, &found);
     });
     return detail::ack_of(found);
+  }
+  /// Like `send`, for an event that puts a row into a table.
+  std::uint64_t put(std::string_view table, std::string_view key, std::string_view value) const {
+    std::uint64_t sequence = 0;
+    detail::check(tercet_shared_publisher_put(handle_.get(), detail::bytes(table), detail::bytes(key),
+                                              detail::bytes(value), &sequence));
+    return sequence;
+  }
+  /// The same for an event that deletes a row.
+  std::uint64_t erase(std::string_view table, std::string_view key) const {
+    std::uint64_t sequence = 0;
+    detail::check(
+        tercet_shared_publisher_delete(handle_.get(), detail::bytes(table), detail::bytes(key), &sequence));
+    return sequence;
   }
   /// Returns when all events are durable that were sent before.
   void flush() const { detail::check(tercet_shared_publisher_flush(handle_.get())); }
@@ -300,6 +98,20 @@ public:
       return tercet_publisher_publish(handle_.get(), topic, body, options, &found);
     });
     return detail::ack_of(found);
+  }
+  /// Like `send`, for an event that puts a row into a table.
+  std::uint64_t put(std::string_view table, std::string_view key, std::string_view value) {
+    std::uint64_t sequence = 0;
+    detail::check(tercet_publisher_put(handle_.get(), detail::bytes(table), detail::bytes(key),
+                                       detail::bytes(value), &sequence));
+    return sequence;
+  }
+  /// The same for an event that deletes a row.
+  std::uint64_t erase(std::string_view table, std::string_view key) {
+    std::uint64_t sequence = 0;
+    detail::check(
+        tercet_publisher_delete(handle_.get(), detail::bytes(table), detail::bytes(key), &sequence));
+    return sequence;
   }
 
   /// Returns the acknowledgements that have arrived. If there are none, it waits for the first one.
@@ -418,6 +230,24 @@ public:
     event.apply([&](auto topic, auto body, auto options) {
       return tercet_consumer_send_for(consumer_, place_, topic, body, options);
     });
+  }
+
+  /// The value of a key in the consumer's state, with all earlier puts except those of failed attempts. If the
+  /// cluster doesn't answer, the attempt stores nothing and doesn't count, even if you catch the error.
+  std::optional<std::string> get(std::string_view table, std::string_view key) {
+    tercet_bytes value{};
+    if (detail::check(tercet_consumer_get(consumer_, detail::bytes(table), detail::bytes(key), &value)) == 0)
+      return std::nullopt;
+    return std::string(detail::view(value));
+  }
+  /// Adds an event that puts a row into a table.
+  void put(std::string_view table, std::string_view key, std::string_view value) {
+    detail::check(
+        tercet_consumer_put(consumer_, place_, detail::bytes(table), detail::bytes(key), detail::bytes(value)));
+  }
+  /// Adds an event that deletes a row.
+  void erase(std::string_view table, std::string_view key) {
+    detail::check(tercet_consumer_delete(consumer_, place_, detail::bytes(table), detail::bytes(key)));
   }
 
   /// Other programs may have handled events since the last one that this program has finished, or before its
@@ -606,6 +436,114 @@ private:
   std::string text_;
 };
 
+namespace detail {
+
+/// `owner` is a cluster or a table.
+template <class Open, class Owner>
+consumer open_consumer(Open open, Owner *owner, const std::string &name, const start_at &start,
+                       const std::vector<std::string> &filters) {
+  tercet_consumer *opened = nullptr;
+  check(open(owner, name.c_str(), start.c_str(), texts(filters).data(), filters.size(), &opened));
+  return consumer(opened);
+}
+
+} // namespace detail
+
+/// Follows a table: all rows as `put`, then `caught_up` once, and then each change.
+class watcher {
+public:
+  explicit watcher(tercet_watcher *handle) : handle_(handle) {}
+
+  /// Empty: no change has arrived yet, or `wake` has ended the call. After the error `not_found`, retention has
+  /// deleted changes: forget all rows, and watch again.
+  std::optional<change> next(std::chrono::milliseconds timeout) {
+    const tercet_row *found = nullptr;
+    const int kind = detail::check(tercet_watcher_next(handle_.get(), detail::to_timeout(timeout), &found));
+    if (kind == 0) return std::nullopt;
+    return change{detail::row_of(*found), static_cast<change_kind>(kind)};
+  }
+
+  /// These three are as for a subscriber.
+  int fd() { return detail::check(tercet_watcher_fd(handle_.get())); }
+  bool arm() { return detail::check(tercet_watcher_arm(handle_.get())) > 0; }
+  void wake() const noexcept { tercet_watcher_wake(handle_.get()); }
+
+private:
+  detail::owned<tercet_watcher, tercet_watcher_free> handle_;
+};
+
+/// The last value of each key, kept by the cluster. Open it once, and keep it. For one thread at a time.
+///
+/// A write returns the offset of its event when that is durable. After the error `not_acknowledged`, it may be
+/// stored or not, so read the row again. After other errors, it is not.
+class table {
+public:
+  explicit table(tercet_table *handle) : handle_(handle) {}
+
+  /// Includes everything that was acknowledged before this call. Empty: the key has no row.
+  std::optional<row> get(std::string_view key) { return get_at(key, 0); }
+  /// Only has to include the event at `offset`. Any node can answer that. With 0, this is `get`.
+  std::optional<row> get_at(std::string_view key, std::uint64_t offset) {
+    const tercet_row *found = nullptr;
+    if (detail::check(tercet_table_get(handle_.get(), detail::bytes(key), offset, &found)) == 0)
+      return std::nullopt;
+    return detail::row_of(*found);
+  }
+  /// All rows whose keys begin with `prefix`, ordered by key. They are exactly the table at one offset.
+  std::vector<row> list(std::string_view prefix = {}) {
+    const tercet_row *found = nullptr;
+    std::size_t count = 0;
+    detail::check(tercet_table_list(handle_.get(), detail::bytes(prefix), &found, &count));
+    std::vector<row> rows;
+    for (std::size_t at = 0; at < count; at++)
+      rows.push_back(detail::row_of(found[at]));
+    return rows;
+  }
+  /// Reads the same rows as `list`, and follows their changes.
+  watcher watch(std::string_view prefix = {}) {
+    tercet_watcher *opened = nullptr;
+    detail::check(tercet_table_watch(handle_.get(), detail::bytes(prefix), &opened));
+    return watcher(opened);
+  }
+
+  std::uint64_t put(std::string_view key, std::string_view value) {
+    return write(tercet_table_put, detail::bytes(key), detail::bytes(value));
+  }
+  /// Only if the key's row has exactly this offset. `std::nullopt` or 0: only if the key has no row. Otherwise
+  /// the error is `conflict`.
+  std::uint64_t put_if(std::string_view key, std::string_view value, std::optional<std::uint64_t> offset) {
+    return write(tercet_table_put_if, detail::bytes(key), detail::bytes(value), offset.value_or(0));
+  }
+  /// Deletes a row. It is no error if the key has none.
+  std::uint64_t erase(std::string_view key) { return write(tercet_table_delete, detail::bytes(key)); }
+  /// Only if the key's row has exactly this offset. Otherwise the error is `conflict`.
+  std::uint64_t erase_if(std::string_view key, std::uint64_t offset) {
+    return write(tercet_table_delete_if, detail::bytes(key), offset);
+  }
+
+  /// A consumer whose state is this table: `outputs.get` reads it, and nobody else may write it. It has no
+  /// batches.
+  tercet::consumer consumer(const std::string &name, const start_at &start,
+                            const std::vector<std::string> &filters) {
+    return detail::open_consumer(tercet_table_consumer, handle_.get(), name, start, filters);
+  }
+  /// The same for a shared consumer. An event can use a row only if the row's key, up to its first '|', is the
+  /// event's key.
+  tercet::consumer shared_consumer(const std::string &name, const start_at &start,
+                                   const std::vector<std::string> &filters) {
+    return detail::open_consumer(tercet_table_shared_consumer, handle_.get(), name, start, filters);
+  }
+
+private:
+  template <class Write, class... Arguments> std::uint64_t write(Write function, Arguments... arguments) {
+    std::uint64_t offset = 0;
+    detail::check(function(handle_.get(), arguments..., &offset));
+    return offset;
+  }
+
+  detail::owned<tercet_table, tercet_table_free> handle_;
+};
+
 /// Where the nodes are. This connects to nothing. Clients copy the settings when you open them.
 class cluster {
 public:
@@ -667,7 +605,7 @@ public:
   }
   tercet::consumer consumer_of(const std::string &name, const start_at &start,
                                const std::vector<std::string> &filters) const {
-    return open_consumer(tercet_consumer_open_list, name, start, filters);
+    return detail::open_consumer(tercet_consumer_open_list, handle_.get(), name, start, filters);
   }
 
   /// The same, but all programs with this name share the events. Those with the same attribute "key" are
@@ -678,7 +616,27 @@ public:
   }
   tercet::consumer shared_consumer_of(const std::string &name, const start_at &start,
                                       const std::vector<std::string> &filters) const {
-    return open_consumer(tercet_consumer_open_shared_list, name, start, filters);
+    return detail::open_consumer(tercet_consumer_open_shared_list, handle_.get(), name, start, filters);
+  }
+
+  /// Nobody creates a table: it exists while it has rows. It connects at its first call.
+  tercet::table table(const std::string &name) const {
+    tercet_table *opened = nullptr;
+    detail::check(tercet_table_open(handle_.get(), name.c_str(), &opened));
+    return tercet::table(opened);
+  }
+  /// All tables that have rows and that this client may read, sorted by name.
+  std::vector<table_status> tables() const {
+    std::vector<tercet_table_status> found;
+    std::size_t count = 16;
+    while (count > found.size()) {
+      found.resize(count);
+      count = static_cast<std::size_t>(detail::check(tercet_cluster_tables(handle_.get(), found.data(), count)));
+    }
+    std::vector<table_status> all;
+    for (std::size_t at = 0; at < count; at++)
+      all.push_back({found[at].name, found[at].rows, found[at].bytes});
+    return all;
   }
 
   /// The offset of the last event. Empty: the log has none.
@@ -717,14 +675,6 @@ private:
     tercet_publisher *publisher = nullptr;
     detail::check(tercet_publisher_open(handle_.get(), name, &publisher));
     return tercet::publisher(publisher);
-  }
-
-  tercet::consumer open_consumer(decltype(&tercet_consumer_open_list) open, const std::string &name,
-                                 const start_at &start, const std::vector<std::string> &filters) const {
-    tercet_consumer *consumer = nullptr;
-    detail::check(open(handle_.get(), name.c_str(), start.c_str(), detail::texts(filters).data(), filters.size(),
-                       &consumer));
-    return tercet::consumer(consumer);
   }
 
   detail::owned<tercet_cluster, tercet_cluster_free> handle_;

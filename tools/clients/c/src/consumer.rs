@@ -7,10 +7,11 @@ use std::ptr;
 use client::{Batch, Error, Outputs, Reject};
 
 use crate::cluster::{Cluster, free, open, put, text, timeout};
-use crate::error::{bad_input, guard};
+use crate::error::{bad_input, bad_text, guard};
 use crate::handle::{Handle, none};
 use crate::publisher::with_event;
 use crate::subscriber::{Shown, filter_list, start_at};
+use crate::table::{data, with_row};
 use crate::types::{Bytes, Options, Out, StoredEvent, Text};
 
 pub type Consumer = Handle<Worker>;
@@ -20,8 +21,11 @@ pub struct Worker {
     consumer: Option<client::Consumer>,
     shown: Shown,
     attempt: Option<Attempt>,
+    /// The last value of `get`.
+    value: Vec<u8>,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each event")]
 enum Attempt {
     Event(Outputs),
     /// With its events as C sees them.
@@ -33,10 +37,10 @@ fn bad_place(place: usize) -> Error {
 }
 
 impl Worker {
-    fn wrap(consumer: client::Consumer) -> Box<Consumer> {
+    pub fn wrap(consumer: client::Consumer) -> Box<Consumer> {
         Handle::new(
             consumer.waker(),
-            Self { consumer: Some(consumer), shown: Shown::nothing(), attempt: None },
+            Self { consumer: Some(consumer), shown: Shown::nothing(), attempt: None, value: Vec::new() },
         )
     }
 
@@ -130,7 +134,7 @@ extern "C" fn tercet_consumer_next(
 ) -> c_int {
     guard(|| {
         let mut worker = Handle::lock(consumer)?;
-        let Worker { consumer, shown, attempt } = &mut *worker;
+        let Worker { consumer, shown, attempt, .. } = &mut *worker;
         *attempt = None;
         let found = consumer.as_mut().ok_or_else(none)?.next(timeout(timeout_ms))?;
         let result = c_int::from(found.is_some());
@@ -152,7 +156,7 @@ extern "C" fn tercet_consumer_begin(
 ) -> c_int {
     guard(|| {
         let mut worker = Handle::lock(consumer)?;
-        let Worker { consumer, shown, attempt } = &mut *worker;
+        let Worker { consumer, shown, attempt, .. } = &mut *worker;
         *attempt = None;
         let (found, empty) = consumer.as_mut().ok_or_else(none)?.begin(timeout(timeout_ms))?.unzip();
         *attempt = empty.map(Attempt::Event);
@@ -227,6 +231,49 @@ extern "C" fn tercet_consumer_send_for(
         let mut worker = Handle::lock(consumer)?;
         let outputs = worker.outputs(place)?;
         with_event(&topic, &body, options, |event| outputs.send(event)).map(|()| 0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_get(
+    consumer: Option<&Consumer>,
+    table: Bytes,
+    key: Bytes,
+    value: Out<Bytes>,
+) -> c_int {
+    guard(|| {
+        let mut worker = Handle::lock(consumer)?;
+        let found = worker.outputs(0)?.get(table.text().ok_or_else(bad_text)?, data(&key)?)?;
+        let result = c_int::from(found.is_some());
+        worker.value = found.unwrap_or_default();
+        put(value, Bytes::of(&worker.value));
+        Ok(result)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_put(
+    consumer: Option<&Consumer>,
+    place: usize,
+    table: Bytes,
+    key: Bytes,
+    value: Bytes,
+) -> c_int {
+    guard(|| {
+        with_row(&table, &key, Some(&value), |event| Handle::lock(consumer)?.outputs(place)?.send(event))
+            .map(|()| 0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_delete(
+    consumer: Option<&Consumer>,
+    place: usize,
+    table: Bytes,
+    key: Bytes,
+) -> c_int {
+    guard(|| {
+        with_row(&table, &key, None, |event| Handle::lock(consumer)?.outputs(place)?.send(event)).map(|()| 0)
     })
 }
 

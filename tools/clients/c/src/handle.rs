@@ -10,7 +10,8 @@ use crate::error::bad_input;
 
 /// A client for one thread at a time. Only its waker is for any thread.
 pub struct Handle<T> {
-    waker: Waker,
+    /// A table has none.
+    waker: Option<Waker>,
     is_used: AtomicBool,
     state: UnsafeCell<T>,
 }
@@ -22,8 +23,8 @@ pub struct Use<'a, T> {
 }
 
 impl<T> Handle<T> {
-    pub fn new(waker: Waker, state: T) -> Box<Self> {
-        Box::new(Self { waker, is_used: AtomicBool::new(false), state: UnsafeCell::new(state) })
+    pub fn new(waker: impl Into<Option<Waker>>, state: T) -> Box<Self> {
+        Box::new(Self { waker: waker.into(), is_used: AtomicBool::new(false), state: UnsafeCell::new(state) })
     }
 
     pub fn into_state(self) -> T {
@@ -44,8 +45,8 @@ impl<T> Handle<T> {
 
     /// Does no more than a system call, so signal handlers can use it.
     pub fn wake(handle: Option<&Self>) -> Result<(), Error> {
-        let Some(handle) = handle else { return Err(none()) };
-        handle.waker.wake().map_err(|error| bad_input(format!("cannot wake the client: {error}")))
+        let Some(waker) = handle.and_then(|handle| handle.waker.as_ref()) else { return Err(none()) };
+        waker.wake().map_err(|error| bad_input(format!("cannot wake the client: {error}")))
     }
 }
 

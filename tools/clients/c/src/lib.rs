@@ -9,4 +9,5 @@ mod handle;
 mod log;
 mod publisher;
 mod subscriber;
+mod table;
 mod types;

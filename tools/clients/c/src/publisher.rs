@@ -10,6 +10,7 @@ use client::{Error, Event, SharedPublisher as Shared};
 use crate::cluster::{Cluster, free, open, put, text, timeout};
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::{Handle, none};
+use crate::table::with_row;
 use crate::types::{Ack, Bytes, Options, Out, Text};
 
 pub type Publisher = Handle<client::Publisher>;
@@ -98,6 +99,33 @@ extern "C" fn tercet_publisher_publish(
     guard(|| {
         let mut publisher = Handle::lock(publisher)?;
         put(ack, ack_of(with_event(&topic, &body, options, |event| publisher.publish(event))?));
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_publisher_put(
+    publisher: Option<&Publisher>,
+    table: Bytes,
+    key: Bytes,
+    value: Bytes,
+    sequence: Out<u64>,
+) -> c_int {
+    guard(|| {
+        put(sequence, with_row(&table, &key, Some(&value), |event| Handle::lock(publisher)?.send(event))?);
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_publisher_delete(
+    publisher: Option<&Publisher>,
+    table: Bytes,
+    key: Bytes,
+    sequence: Out<u64>,
+) -> c_int {
+    guard(|| {
+        put(sequence, with_row(&table, &key, None, |event| Handle::lock(publisher)?.send(event))?);
         Ok(0)
     })
 }
@@ -213,6 +241,36 @@ extern "C" fn tercet_shared_publisher_publish(
     guard(|| {
         let publisher = publisher.ok_or_else(none)?;
         put(ack, ack_of(with_event(&topic, &body, options, |event| publisher.0.publish(event))?));
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_shared_publisher_put(
+    publisher: Option<&SharedPublisher>,
+    table: Bytes,
+    key: Bytes,
+    value: Bytes,
+    sequence: Out<u64>,
+) -> c_int {
+    guard(|| {
+        put(
+            sequence,
+            with_row(&table, &key, Some(&value), |event| publisher.ok_or_else(none)?.0.send(event))?,
+        );
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_shared_publisher_delete(
+    publisher: Option<&SharedPublisher>,
+    table: Bytes,
+    key: Bytes,
+    sequence: Out<u64>,
+) -> c_int {
+    guard(|| {
+        put(sequence, with_row(&table, &key, None, |event| publisher.ok_or_else(none)?.0.send(event))?);
         Ok(0)
     })
 }

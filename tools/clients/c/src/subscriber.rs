@@ -39,6 +39,7 @@ impl Shown {
             attributes: ptr::null(),
             attribute_count: 0,
             priority: 0,
+            key: Bytes::EMPTY,
         };
         Self { event, attributes: Vec::new() }
     }
@@ -51,6 +52,7 @@ impl Shown {
                 .attributes()
                 .map(|(name, value)| Attribute { name: Bytes::of(name.as_bytes()), value: Bytes::of(value) }),
         );
+        let key = self.attributes.iter().find(|attribute| attribute.name.get() == Some(b"key"));
         self.event = StoredEvent {
             offset: event.offset,
             sequence: event.sequence,
@@ -62,6 +64,7 @@ impl Shown {
             attributes: self.attributes.as_ptr(),
             attribute_count: self.attributes.len(),
             priority: event.priority,
+            key: key.map_or(Bytes::EMPTY, |attribute| attribute.value),
         };
         self.as_ptr()
     }

@@ -6,7 +6,7 @@
 
 use std::ffi::{CStr, c_char, c_void};
 use std::mem::MaybeUninit;
-use std::{ptr, slice, str};
+use std::{slice, str};
 
 /// Where a function puts a result. It may be uninitialized before.
 pub type Out<'a, T> = Option<&'a mut MaybeUninit<T>>;
@@ -49,10 +49,11 @@ pub struct Bytes {
 }
 
 impl Bytes {
-    pub const EMPTY: Self = Self { data: ptr::null(), size: 0 };
+    /// C functions such as `memcpy` need a valid pointer, also for no bytes.
+    pub const EMPTY: Self = Self { data: c"".as_ptr().cast(), size: 0 };
 
     pub const fn of(bytes: &[u8]) -> Self {
-        Self { data: bytes.as_ptr().cast(), size: bytes.len() }
+        if bytes.is_empty() { Self::EMPTY } else { Self { data: bytes.as_ptr().cast(), size: bytes.len() } }
     }
 
     /// `None`: no memory can have this size, or there is none. A size of -1 looks like that.
@@ -90,6 +91,7 @@ pub struct StoredEvent {
     pub attributes: *const Attribute,
     pub attribute_count: usize,
     pub priority: u8,
+    pub key: Bytes,
 }
 
 /// The optional parts of an event. Later versions use reserved bytes for more of them.
@@ -122,4 +124,19 @@ pub struct Ack {
     /// Zero: not known.
     pub offset: u64,
     pub is_duplicate: u8,
+}
+
+#[repr(C)]
+pub struct Row {
+    pub key: Bytes,
+    pub value: Bytes,
+    pub offset: u64,
+}
+
+#[repr(C)]
+pub struct TableStatus {
+    /// It ends with a zero.
+    pub name: [u8; 256],
+    pub rows: u64,
+    pub bytes: u64,
 }

@@ -1,7 +1,7 @@
 //! The parts that the clients for C and for Python share.
 
-mod services;
+mod pool;
 mod warnings;
 
-pub use services::Services;
+pub use pool::{Pool, Services};
 pub use warnings::send_warnings_to;

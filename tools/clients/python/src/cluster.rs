@@ -14,6 +14,7 @@ use crate::publisher::Publisher;
 use crate::selection::{Filters, Start, Time, Until};
 use crate::status::{ConsumerStatus, NodeStatus};
 use crate::subscriber::Subscriber;
+use crate::table::{Table, TableStatus};
 
 /// A cluster: where its nodes are, and how long to wait for them. Creating it connects to nothing.
 ///
@@ -143,8 +144,11 @@ impl Cluster {
     /// another program uses the name, this one stands by and gets no events. `attempts` says how often an event
     /// is tried before it becomes a dead letter; 0 is for ever. By default, it is tried five times, or for 10
     /// minutes while all events fail.
-    #[pyo3(signature = (name, filter=Filters::all(), *, start=Start::EARLIEST, strict=false, attempts=None),
-        text_signature = "($self, name, filter='', *, start='earliest', strict=False, attempts=None)")]
+    ///
+    /// `state` is the name of a table that only this consumer writes. `Outputs.get` reads it.
+    #[pyo3(signature = (name, filter=Filters::all(), *, start=Start::EARLIEST, strict=false, attempts=None, state=None),
+        text_signature = "($self, name, filter='', *, start='earliest', strict=False, attempts=None, state=None)")]
+    #[expect(clippy::too_many_arguments, reason = "most are keywords in Python")]
     fn consumer(
         &self,
         py: Python<'_>,
@@ -153,19 +157,25 @@ impl Cluster {
         start: Start,
         strict: bool,
         attempts: Option<u32>,
+        state: Option<&str>,
     ) -> PyResult<Consumer> {
         let opened = call(py, || {
             let (start, _) = start.find(&self.cluster, strict, Some(name))?;
-            self.cluster.consumer_of(name, start, &filter.list())
+            match state {
+                Some(table) => self.cluster.table(table)?.consumer(name, start, &filter.list()),
+                None => self.cluster.consumer_of(name, start, &filter.list()),
+            }
         })?;
-        Ok(Consumer::new(opened, attempts))
+        Ok(Consumer::new(opened, attempts, state.is_some()))
     }
 
     /// Like `consumer`, but all programs with this name share the events, and take over from each other.
     ///
     /// Events with the same attribute "key" are handled one after the other, in order. Others have no order.
-    #[pyo3(signature = (name, filter=Filters::all(), *, start=Start::EARLIEST, strict=false, attempts=None),
-        text_signature = "($self, name, filter='', *, start='earliest', strict=False, attempts=None)")]
+    /// An event can use a row of `state` only if the row's key, up to its first "|", is the event's key.
+    #[pyo3(signature = (name, filter=Filters::all(), *, start=Start::EARLIEST, strict=false, attempts=None, state=None),
+        text_signature = "($self, name, filter='', *, start='earliest', strict=False, attempts=None, state=None)")]
+    #[expect(clippy::too_many_arguments, reason = "most are keywords in Python")]
     fn shared_consumer(
         &self,
         py: Python<'_>,
@@ -174,12 +184,27 @@ impl Cluster {
         start: Start,
         strict: bool,
         attempts: Option<u32>,
+        state: Option<&str>,
     ) -> PyResult<Consumer> {
         let opened = call(py, || {
             let (start, _) = start.find(&self.cluster, strict, Some(name))?;
-            self.cluster.shared_consumer_of(name, start, &filter.list())
+            match state {
+                Some(table) => self.cluster.table(table)?.shared_consumer(name, start, &filter.list()),
+                None => self.cluster.shared_consumer_of(name, start, &filter.list()),
+            }
         })?;
-        Ok(Consumer::new(opened, attempts))
+        Ok(Consumer::new(opened, attempts, state.is_some()))
+    }
+
+    /// The table with this name. Nobody creates it: a table exists while it has rows. It connects at its first
+    /// call.
+    fn table(&self, py: Python<'_>, name: &str) -> PyResult<Table> {
+        Table::open(py, &self.cluster, name)
+    }
+
+    /// All tables that have rows and that this client may read, sorted by name.
+    fn tables(&self, py: Python<'_>) -> PyResult<Vec<TableStatus>> {
+        Ok(call(py, || self.cluster.tables())?.into_iter().map(TableStatus::from).collect())
     }
 
     /// Asks the service that runs in the nodes, and returns its answer.

@@ -4,7 +4,7 @@ use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use client::{Client, Error, Reject};
+use client::{Client, Error, Reject, StoredEvent};
 use pyo3::exceptions::{PyBaseException, PyException, PyKeyError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
@@ -30,6 +30,19 @@ pub struct Consumer {
 struct Worker {
     consumer: client::Consumer,
     texts: Texts,
+    has_state: bool,
+}
+
+/// Never waits for the cluster.
+fn begin_now<'a>(
+    py: Python<'_>,
+    consumer: &'a mut client::Consumer,
+    has_state: bool,
+) -> PyResult<Option<(StoredEvent<'a>, client::Outputs)>> {
+    // Another thread can still be in `get` of an earlier attempt. It has the state, and needs the global lock to continue.
+    let begun =
+        if has_state { py.detach(|| consumer.begin(Duration::ZERO)) } else { consumer.begin(Duration::ZERO) };
+    begun.map_err(to_exception)
 }
 
 impl AsClient for Worker {
@@ -39,11 +52,11 @@ impl AsClient for Worker {
 }
 
 impl Consumer {
-    pub fn new(consumer: client::Consumer, attempts: Option<u32>) -> Self {
+    pub fn new(consumer: client::Consumer, attempts: Option<u32>, has_state: bool) -> Self {
         // Each wait here looks like an event loop, but handlers can take long.
         let consumer = attempts.into_iter().fold(consumer.keep_thread(), client::Consumer::with_attempts);
         let waker = consumer.waker();
-        let worker = Handle::new("consumer", waker, Worker { consumer, texts: Texts::default() });
+        let worker = Handle::new("consumer", waker, Worker { consumer, texts: Texts::default(), has_state });
         Self { worker, is_running: AtomicBool::new(false) }
     }
 
@@ -77,10 +90,10 @@ impl Consumer {
     }
 
     /// Whether the program has called `stop`.
-    fn take_stop(&self, worker: &mut Worker) -> PyResult<bool> {
+    fn take_stop(&self, py: Python<'_>, worker: &mut Worker) -> PyResult<bool> {
         let is_stopped = self.worker.take_stop();
         // The client must notice this too. Then a failure doesn't count if the end of the program may have caused it.
-        if is_stopped && worker.consumer.begin(Duration::ZERO).map_err(to_exception)?.is_some() {
+        if is_stopped && begin_now(py, &mut worker.consumer, worker.has_state)?.is_some() {
             worker.consumer.abandon().map_err(to_exception)?;
         }
         Ok(is_stopped)
@@ -88,10 +101,10 @@ impl Consumer {
 
     /// Like `begin`. Never waits.
     fn find_attempt(&self, py: Python<'_>, worker: &mut Worker) -> PyResult<Found<(Event, Outputs)>> {
-        if self.take_stop(worker)? {
+        if self.take_stop(py, worker)? {
             return Ok(Found::End);
         }
-        match worker.consumer.begin(Duration::ZERO).map_err(to_exception)? {
+        match begin_now(py, &mut worker.consumer, worker.has_state)? {
             Some((event, outputs)) => {
                 Ok(Found::Some((worker.texts.copy(py, &event)?, Outputs::new(outputs))))
             }
@@ -269,7 +282,7 @@ impl Consumer {
     ) -> PyResult<Option<Vec<(Event, Outputs)>>> {
         let size = usize::try_from(size).unwrap_or(0);
         let find = |worker: &mut Worker| {
-            if self.take_stop(worker)? {
+            if self.take_stop(py, worker)? {
                 return Ok(Found::End);
             }
             let begun =

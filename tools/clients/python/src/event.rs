@@ -84,6 +84,18 @@ impl Event {
         self.attributes.as_ref().map_or_else(|| PyTuple::empty(py), |attributes| attributes.bind(py).clone())
     }
 
+    /// The value of its first attribute "key". Empty: it has none.
+    #[getter]
+    fn key<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
+        for pair in self.attributes(py) {
+            let (name, value): (Bound<'_, PyString>, _) = pair.extract()?;
+            if name == "key" {
+                return Ok(value);
+            }
+        }
+        Ok(PyBytes::new(py, &[]))
+    }
+
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
         let (topic, body) = (self.topic.bind(py).repr()?, self.body.bind(py).repr()?);
         Ok(format!("Event(offset={}, topic={topic}, body={body})", self.offset))

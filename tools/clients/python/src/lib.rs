@@ -14,6 +14,8 @@ mod publisher;
 mod selection;
 mod status;
 mod subscriber;
+mod table;
+mod watcher;
 
 /// The part of the package `tercet` that is written in Rust.
 #[pyo3::pymodule(name = "_tercet")]
@@ -32,6 +34,10 @@ mod module {
     use crate::status::{ConsumerStatus, NodeStatus};
     #[pymodule_export]
     use crate::subscriber::Subscriber;
+    #[pymodule_export]
+    use crate::table::{Row, Table, TableStatus};
+    #[pymodule_export]
+    use crate::watcher::{Change, Watcher};
     use pyo3::prelude::*;
 
     #[pymodule_init]

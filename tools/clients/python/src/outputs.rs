@@ -1,10 +1,11 @@
 //! `tercet.Outputs`.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 
 use client::{Batch, Error};
 use pyo3::prelude::*;
 
+use crate::call::call;
 use crate::error::to_exception;
 use crate::event::{Data, Options};
 
@@ -14,14 +15,22 @@ use crate::event::{Data, Options};
 pub struct Outputs(Owner);
 
 /// `None`: the attempt has ended.
+#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each event")]
 enum Owner {
     Event(Mutex<Option<client::Outputs>>),
     /// With the place of the event.
     Batch(Arc<Mutex<Option<Batch>>>, usize),
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+/// Never waits: the caller may have the global lock, which a waiting `get` needs.
+fn lock<T>(mutex: &Mutex<T>) -> Result<MutexGuard<'_, T>, Error> {
+    match mutex.try_lock() {
+        Ok(guard) => Ok(guard),
+        Err(TryLockError::Poisoned(poisoned)) => Ok(poisoned.into_inner()),
+        Err(TryLockError::WouldBlock) => {
+            Err(Error::BadName("another call uses these outputs; wait until it has returned".to_owned()))
+        }
+    }
 }
 
 impl Outputs {
@@ -36,27 +45,26 @@ impl Outputs {
 
     /// The event is done, or its whole batch.
     pub fn commit(&self, consumer: &mut client::Consumer) -> Result<(), Error> {
-        // Without the lock, because a thread that waits for it has the global one.
         match &self.0 {
             Owner::Event(outputs) => {
-                let outputs = lock(outputs).take();
+                let outputs = lock(outputs)?.take();
                 consumer.commit(outputs.ok_or(Error::NotBegun)?)
             }
             Owner::Batch(batch, _) => {
-                let batch = lock(batch).take();
+                let batch = lock(batch)?.take();
                 consumer.commit_batch(batch.ok_or(Error::NotBegun)?)
             }
         }
     }
 
-    fn with<T>(&self, work: impl FnOnce(&mut client::Outputs) -> Result<T, Error>) -> PyResult<T> {
+    fn with<T>(&self, work: impl FnOnce(&mut client::Outputs) -> Result<T, Error>) -> Result<T, Error> {
         let result = match &self.0 {
-            Owner::Event(outputs) => lock(outputs).as_mut().map(work),
+            Owner::Event(outputs) => lock(outputs)?.as_mut().map(work),
             Owner::Batch(batch, place) => {
-                lock(batch).as_mut().and_then(|batch| batch.outputs(*place)).map(work)
+                lock(batch)?.as_mut().and_then(|batch| batch.outputs(*place)).map(work)
             }
         };
-        result.unwrap_or(Err(Error::NotBegun)).map_err(to_exception)
+        result.unwrap_or(Err(Error::NotBegun))
     }
 }
 
@@ -66,7 +74,7 @@ impl Outputs {
     /// before its first one. Then read the state that you keep in memory again.
     #[getter]
     fn is_takeover(&self) -> PyResult<bool> {
-        self.with(|outputs| Ok(outputs.is_takeover()))
+        self.with(|outputs| Ok(outputs.is_takeover())).map_err(to_exception)
     }
 
     /// Adds an event. All outputs of an event together have at most 64 events and 1 MiB. The arguments are
@@ -81,6 +89,25 @@ impl Outputs {
         timestamp_ns: Option<u64>,
     ) -> PyResult<()> {
         let options = Options { attributes, priority, timestamp_ns };
-        options.with_event(topic, &body, |event| self.with(|outputs| outputs.send(event)))
+        options
+            .with_event(topic, &body, |event| self.with(|outputs| outputs.send(event)).map_err(to_exception))
+    }
+
+    /// The value of a key in the consumer's `state`, or `None`. It includes all earlier puts, but not those of
+    /// failed attempts. Only the first use of a key waits for the cluster.
+    ///
+    /// If the cluster doesn't answer, the attempt stores nothing and doesn't count, even if you catch the error.
+    fn get(&self, py: Python<'_>, table: &str, key: Data<'_>) -> PyResult<Option<Vec<u8>>> {
+        call(py, || self.with(|outputs| outputs.get(table, &key.0)))
+    }
+
+    /// Adds an event that puts a row into a table.
+    fn put(&self, table: &str, key: Data<'_>, value: Data<'_>) -> PyResult<()> {
+        self.with(|outputs| outputs.put(table, key.0, value.0)).map_err(to_exception)
+    }
+
+    /// Adds an event that deletes a row.
+    fn delete(&self, table: &str, key: Data<'_>) -> PyResult<()> {
+        self.with(|outputs| outputs.delete(table, key.0)).map_err(to_exception)
     }
 }

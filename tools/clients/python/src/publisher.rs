@@ -30,6 +30,16 @@ impl Publisher {
         publisher.clone().ok_or_else(|| bad_input("this publisher is closed"))
     }
 
+    fn send_event(&self, py: Python<'_>, event: client::Event<'_>) -> PyResult<u64> {
+        let publisher = self.get()?;
+        pass_on(py, None)?;
+        // Beside a busy thread, it takes milliseconds to get the global lock again. So only a call that waits releases it.
+        match publisher.try_send(event).map_err(to_exception)? {
+            Some(sequence) => Ok(sequence),
+            None => call(py, || publisher.send(event)),
+        }
+    }
+
     fn take(&self) -> Option<SharedPublisher> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -71,14 +81,18 @@ impl Publisher {
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<u64> {
-        let publisher = self.get()?;
         let options = Options { attributes, priority, timestamp_ns };
-        pass_on(py, None)?;
-        // Beside a busy thread, it takes milliseconds to get the global lock again. So only a call that waits releases it.
-        options.with_event(topic, &body, |event| match publisher.try_send(event).map_err(to_exception)? {
-            Some(sequence) => Ok(sequence),
-            None => call(py, || publisher.send(event)),
-        })
+        options.with_event(topic, &body, |event| self.send_event(py, event))
+    }
+
+    /// Like `send`, for an event that puts a row into a table.
+    fn put(&self, py: Python<'_>, table: &str, key: Data<'_>, value: Data<'_>) -> PyResult<u64> {
+        client::Event::with_row(table, &key.0, Some(&value.0), |event| self.send_event(py, event))
+    }
+
+    /// Like `send`, for an event that deletes a row.
+    fn delete(&self, py: Python<'_>, table: &str, key: Data<'_>) -> PyResult<u64> {
+        client::Event::with_row(table, &key.0, None, |event| self.send_event(py, event))
     }
 
     /// `send_many` for a list or a tuple. `_loops.py` has the rest.

@@ -15,7 +15,22 @@ from ._errors import (
     SystemFailure,
     Unavailable,
 )
-from ._tercet import Ack, Cluster, Consumer, ConsumerStatus, Event, NodeStatus, Outputs, Publisher, Subscriber
+from ._tercet import (
+    Ack,
+    Change,
+    Cluster,
+    Consumer,
+    ConsumerStatus,
+    Event,
+    NodeStatus,
+    Outputs,
+    Publisher,
+    Row,
+    Subscriber,
+    Table,
+    TableStatus,
+    Watcher,
+)
 
 Consumer.run = _loops.run
 Consumer.run_batch = _loops.run_batch
@@ -24,6 +39,7 @@ Publisher.send_many = _loops.send_many
 __all__ = [
     "Ack",
     "BadInput",
+    "Change",
     "Cluster",
     "Conflict",
     "Consumer",
@@ -40,7 +56,11 @@ __all__ = [
     "PublisherEnded",
     "Refused",
     "Reject",
+    "Row",
     "Subscriber",
     "SystemFailure",
+    "Table",
+    "TableStatus",
     "Unavailable",
+    "Watcher",
 ]

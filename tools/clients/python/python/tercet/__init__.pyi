@@ -1,16 +1,18 @@
 """A client of the Tercet event log. The calls that wait let other threads run, and Ctrl-C ends them."""
 
+import builtins
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from os import PathLike
 from types import TracebackType
-from typing import Any, Self, SupportsIndex, TypeAlias, final
+from typing import Any, Literal, Self, SupportsIndex, TypeAlias, final
 
 import pyarrow  # type: ignore[import-untyped]
 
 __all__ = [
     "Ack",
     "BadInput",
+    "Change",
     "Cluster",
     "Conflict",
     "Consumer",
@@ -27,9 +29,13 @@ __all__ = [
     "PublisherEnded",
     "Refused",
     "Reject",
+    "Row",
     "Subscriber",
     "SystemFailure",
+    "Table",
+    "TableStatus",
     "Unavailable",
+    "Watcher",
 ]
 
 _Filter: TypeAlias = str | Iterable[str]
@@ -47,7 +53,10 @@ class Unavailable(Error):
     """No node, leader or progress in time. Call again."""
 
 class NotAcknowledged(Error):
-    """The publisher has taken the event, but it isn't acknowledged. Don't publish it again, but call `flush`."""
+    """The publisher has taken the event, but it isn't acknowledged. Don't publish it again, but call `flush`.
+
+    After a write of a `Table`, the row may be stored or not, so read it again.
+    """
 
 class BadInput(Error, ValueError):
     """A name, an address, a position or an event is not allowed. Correct it."""
@@ -62,7 +71,7 @@ class PublisherEnded(Error):
     """
 
 class LimitReached(Error):
-    """The cluster has too many producers or members."""
+    """The cluster has too many producers or members, or its tables are full."""
 
 class NotFound(Error):
     """There is no such consumer, or the events are deleted."""
@@ -71,7 +80,7 @@ class DataLoss(Error):
     """Events are damaged, lost or out of order. Check the nodes."""
 
 class Conflict(Error):
-    """The cluster can't make this change now."""
+    """The condition of a write to a table doesn't hold, or the cluster can't make this change now."""
 
 class SystemFailure(Error):
     """The operating system refused a resource, or the client belongs to the parent process."""
@@ -112,6 +121,9 @@ class Event:
     @property
     def attributes(self) -> tuple[tuple[str, bytes], ...]:
         """Names and values, in the publisher's order. Names can repeat."""
+    @property
+    def key(self) -> bytes:
+        """The value of its first attribute "key". Empty: it has none."""
 
 @final
 class Ack:
@@ -177,6 +189,7 @@ class Cluster:
         start: _Start = "earliest",
         strict: bool = False,
         attempts: int | None = None,
+        state: str | None = None,
     ) -> Consumer:
         """Opens a consumer: it continues where it stopped, on whatever machine, because the cluster stores its
         position.
@@ -185,6 +198,8 @@ class Cluster:
         another program uses the name, this one stands by and gets no events. `attempts` says how often an event
         is tried before it becomes a dead letter; 0 is for ever. By default, it is tried five times, or for 10
         minutes while all events fail.
+
+        `state` is the name of a table that only this consumer writes. `Outputs.get` reads it.
         """
     def shared_consumer(
         self,
@@ -194,11 +209,19 @@ class Cluster:
         start: _Start = "earliest",
         strict: bool = False,
         attempts: int | None = None,
+        state: str | None = None,
     ) -> Consumer:
         """Like `consumer`, but all programs with this name share the events, and take over from each other.
 
         Events with the same attribute "key" are handled one after the other, in order. Others have no order.
+        An event can use a row of `state` only if the row's key, up to its first "|", is the event's key.
         """
+    def table(self, name: str) -> Table:
+        """The table with this name. Nobody creates it: a table exists while it has rows. It connects at its first
+        call.
+        """
+    def tables(self) -> list[TableStatus]:
+        """All tables that have rows and that this client may read, sorted by name."""
     def query(self, service: str, request: _Data, offset: int | None = None) -> bytes:
         """Asks the service that runs in the nodes, and returns its answer.
 
@@ -265,6 +288,10 @@ class Publisher:
         The event is lost if the process ends before it is acknowledged, so call `flush` or `close` later, or
         use `with`. Waits while too many events aren't acknowledged.
         """
+    def put(self, table: str, key: _Data, value: _Data) -> int:
+        """Like `send`, for an event that puts a row into a table."""
+    def delete(self, table: str, key: _Data) -> int:
+        """Like `send`, for an event that deletes a row."""
     def send_many(self, topic: str, bodies: Iterable[_Data]) -> int:
         """Sends an event for each body, and returns their number. For a list or a tuple, this is faster than
         `send`, and otherwise like it.
@@ -342,6 +369,16 @@ class Outputs:
         """Adds an event. All outputs of an event together have at most 64 events and 1 MiB. The arguments are
         those of `Publisher.send`.
         """
+    def get(self, table: str, key: _Data) -> bytes | None:
+        """The value of a key in the consumer's `state`, or `None`. It includes all earlier puts, but not those of
+        failed attempts. Only the first use of a key waits for the cluster.
+
+        If the cluster doesn't answer, the attempt stores nothing and doesn't count, even if you catch the error.
+        """
+    def put(self, table: str, key: _Data, value: _Data) -> None:
+        """Adds an event that puts a row into a table."""
+    def delete(self, table: str, key: _Data) -> None:
+        """Adds an event that deletes a row."""
 
 @final
 class Consumer(Iterator[Event], AsyncIterator[Event]):
@@ -423,6 +460,101 @@ class Consumer(Iterator[Event], AsyncIterator[Event]):
     def _start_run(self) -> None: ...
     def _end_attempt(self, outputs: Outputs, error: BaseException | None) -> None: ...
     def _end_run(self, error: BaseException | None) -> None: ...
+
+@final
+class Table:
+    """The last value of each key, kept by the cluster. Open it once, and keep it: any number of threads can use it,
+    and a forked child opens its own connections.
+
+    A key has 1 to 1,024 bytes. If a write raises `NotAcknowledged`, the row may be stored or not, so read it
+    again. After any other `Error`, it is not stored.
+    """
+    @property
+    def name(self) -> str:
+        """Its name, which is the topic of its events."""
+    def get(self, key: _Data, *, offset: int | None = None) -> Row | None:
+        """The row with this key, or `None`. It includes everything that was acknowledged before this call.
+
+        With `offset`, it only has to include that event. Any node can answer that, also without a leader.
+        """
+    def put(self, key: _Data, value: _Data, *, if_offset: int | None = None, if_absent: bool = False) -> int:
+        """Stores a row, and returns its offset when it is durable. For many rows, `Publisher.put` is faster.
+
+        With `if_offset`, the key's row must have exactly this offset. With `if_absent`, the key must have no
+        row. Otherwise this stores nothing, and raises `Conflict`.
+        """
+    def delete(self, key: _Data, *, if_offset: int | None = None) -> int:
+        """Deletes a row, and returns the offset of that event. It is no error if the key has no row.
+
+        With `if_offset`, the key's row must have exactly this offset. Otherwise this raises `Conflict`.
+        """
+    def list(self, prefix: _Data = "") -> builtins.list[Row]:
+        """All rows whose keys begin with `prefix`, ordered by key. They are exactly the table at one offset, and
+        include everything that was acknowledged before this call.
+        """
+    def watch(self, prefix: _Data = "") -> Watcher:
+        """Reads the same rows as `list`. The watcher returns them, then a mark, and then each later change."""
+
+@final
+class Row:
+    """A key and its last value."""
+    @property
+    def key(self) -> bytes:
+        """Its key."""
+    @property
+    def value(self) -> bytes:
+        """Its value."""
+    @property
+    def offset(self) -> int:
+        """The offset of the event that has put it. This is the row's version."""
+
+@final
+class Watcher(Iterator[Change], AsyncIterator[Change]):
+    """Follows a table: an iterator of changes, for one thread at a time.
+
+    It leaves nothing out. After `NotFound`, retention has deleted changes: forget all rows, and watch again.
+    """
+    def next(self, timeout: float | None = None) -> Change | None:
+        """The next change. `None`: none has arrived within `timeout` seconds, or the program has called `stop`.
+        Without a timeout, it waits for ever.
+        """
+    def stop(self) -> None:
+        """Ends the current loop or call, or the next one. For any thread, and for signal handlers."""
+    def __next__(self) -> Change: ...
+    def __anext__(self) -> Coroutine[Any, Any, Change]: ...
+    # For the package itself.
+    def _find_next(self) -> Change | None: ...
+    def _arm(self) -> bool: ...
+    def _copy_descriptor(self) -> int: ...
+
+@final
+class Change:
+    """A watcher returns all rows as "put", then the mark "caught_up" once, and then each "put" and "delete"."""
+    @property
+    def kind(self) -> Literal["put", "delete", "caught_up"]:
+        """One of "put", "delete" and "caught_up"."""
+    @property
+    def key(self) -> bytes:
+        """The key of the row. Empty for the mark."""
+    @property
+    def value(self) -> bytes:
+        """The new value. Empty for a delete and for the mark."""
+    @property
+    def offset(self) -> int:
+        """The offset of the event. For the mark: the last event that the rows include, or 0."""
+
+@final
+class TableStatus:
+    """The size of a table."""
+    @property
+    def name(self) -> str:
+        """Its name."""
+    @property
+    def rows(self) -> int:
+        """The number of its rows."""
+    @property
+    def bytes(self) -> int:
+        """Its part of the setting `tables.bytes_max`."""
 
 @final
 class ConsumerStatus:

@@ -6,13 +6,14 @@ import inspect
 import os
 from collections.abc import Callable
 
-from . import BadInput, Consumer, Event, Outputs, Subscriber
+from . import BadInput, Change, Consumer, Event, Outputs, Subscriber, Watcher
 from ._loops import check_result
 
-_awaited: dict[Subscriber | Consumer, tuple[asyncio.AbstractEventLoop, asyncio.Event]] = {}
+_Client = Subscriber | Consumer | Watcher
+_awaited: dict[_Client, tuple[asyncio.AbstractEventLoop, asyncio.Event]] = {}
 
 
-async def _wait(client: Subscriber | Consumer) -> None:
+async def _wait(client: _Client) -> None:
     """Waits until the client can have something."""
     if client._arm():
         await asyncio.sleep(0)
@@ -32,7 +33,7 @@ async def _wait(client: Subscriber | Consumer) -> None:
         await ready.wait()
 
 
-def wake(client: Subscriber | Consumer) -> None:
+def wake(client: _Client) -> None:
     """Any thread has closed the client."""
     if waiting := _awaited.get(client):
         loop, ready = waiting
@@ -41,8 +42,8 @@ def wake(client: Subscriber | Consumer) -> None:
             loop.call_soon_threadsafe(ready.set)
 
 
-async def find_next(client: Subscriber | Consumer) -> Event:
-    """The next event of `async for`."""
+async def find_next(client: _Client) -> Event | Change:
+    """The next event or change of `async for`."""
     while (event := client._find_next()) is None:
         await _wait(client)
     return event

@@ -15,7 +15,10 @@ class Unavailable(Error):
 
 
 class NotAcknowledged(Error):
-    """The publisher has taken the event, but it isn't acknowledged. Don't publish it again, but call `flush`."""
+    """The publisher has taken the event, but it isn't acknowledged. Don't publish it again, but call `flush`.
+
+    After a write of a `Table`, the row may be stored or not, so read it again.
+    """
 
     __module__ = "tercet"
 
@@ -42,7 +45,7 @@ class PublisherEnded(Error):
 
 
 class LimitReached(Error):
-    """The cluster has too many producers or members."""
+    """The cluster has too many producers or members, or its tables are full."""
 
     __module__ = "tercet"
 
@@ -60,7 +63,7 @@ class DataLoss(Error):
 
 
 class Conflict(Error):
-    """The cluster can't make this change now."""
+    """The condition of a write to a table doesn't hold, or the cluster can't make this change now."""
 
     __module__ = "tercet"
 

@@ -1,0 +1,260 @@
+//! `tercet_table` and `tercet_watcher`.
+
+use std::ffi::c_int;
+use std::os::fd::AsRawFd;
+use std::ptr;
+
+use client::{Change, Error, Event};
+
+use crate::cluster::{Cluster, free, open, put, text, timeout};
+use crate::consumer::{Consumer, Worker};
+use crate::error::{bad_input, bad_text, guard};
+use crate::handle::Handle;
+use crate::subscriber::{filter_list, start_at};
+use crate::types::{Bytes, Out, Row, TableStatus, Text};
+
+/// The results of `tercet_watcher_next`.
+const PUT: c_int = 1;
+const DELETE: c_int = 2;
+const CAUGHT_UP: c_int = 3;
+
+pub type Table = Handle<Reader>;
+pub type Watcher = Handle<Follower>;
+
+pub struct Reader {
+    table: client::Table,
+    /// Those that were returned last. They can be arguments of the next call.
+    rows: Vec<client::Row>,
+    shown: Vec<Row>,
+}
+
+pub struct Follower {
+    watcher: client::Watcher,
+    /// The one that was returned last.
+    change: Option<Change>,
+    shown: Row,
+}
+
+impl Reader {
+    /// The result is valid until the next rows.
+    fn show(&mut self, rows: Vec<client::Row>) -> *const Row {
+        self.rows = rows;
+        self.shown = self.rows.iter().map(|row| show_row(&row.key, &row.value, row.offset)).collect();
+        if self.shown.is_empty() { ptr::null() } else { self.shown.as_ptr() }
+    }
+}
+
+const fn show_row(key: &[u8], value: &[u8], offset: u64) -> Row {
+    Row { key: Bytes::of(key), value: Bytes::of(value), offset }
+}
+
+/// A key, a value or a prefix.
+pub fn data(bytes: &Bytes) -> Result<&[u8], Error> {
+    bytes.get().ok_or_else(|| bad_input("a key, a value or a prefix is NULL or has no valid size"))
+}
+
+/// Passes the event of a put to `send`, or without a value that of a delete.
+pub fn with_row<T>(
+    table: &Bytes,
+    key: &Bytes,
+    value: Option<&Bytes>,
+    send: impl FnOnce(Event<'_>) -> Result<T, Error>,
+) -> Result<T, Error> {
+    Event::with_row(table.text().ok_or_else(bad_text)?, data(key)?, value.map(data).transpose()?, send)
+}
+
+fn write(
+    table: Option<&Table>,
+    offset: Out<u64>,
+    work: impl FnOnce(&mut client::Table) -> Result<u64, Error>,
+) -> c_int {
+    guard(|| {
+        put(offset, work(&mut Handle::lock(table)?.table)?);
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_cluster_tables(
+    cluster: Option<&Cluster>,
+    tables: *mut TableStatus,
+    tables_max: usize,
+) -> c_int {
+    guard(|| {
+        if tables.is_null() && tables_max > 0 {
+            return Err(bad_input("the place for the tables is NULL"));
+        }
+        let found = Cluster::get(cluster)?.tables()?;
+        for (place, table) in found.iter().take(tables_max).enumerate() {
+            let mut name = [0; 256];
+            name[..255].iter_mut().zip(table.name.bytes()).for_each(|(to, from)| *to = from);
+            // SAFETY: the caller of the C function has space for `tables_max`.
+            unsafe { tables.add(place).write(TableStatus { name, rows: table.rows, bytes: table.bytes }) };
+        }
+        Ok(c_int::try_from(found.len()).unwrap_or(c_int::MAX))
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_open(
+    cluster: Option<&Cluster>,
+    name: Text,
+    table: Out<Option<Box<Table>>>,
+) -> c_int {
+    open(table, || {
+        let table = Cluster::get(cluster)?.table(text(&name)?)?;
+        Ok(Handle::new(None, Reader { table, rows: Vec::new(), shown: Vec::new() }))
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_get(
+    table: Option<&Table>,
+    key: Bytes,
+    offset: u64,
+    row: Out<*const Row>,
+) -> c_int {
+    guard(|| {
+        let (mut reader, key) = (Handle::lock(table)?, data(&key)?);
+        let found = if offset == 0 { reader.table.get(key) } else { reader.table.get_at(key, offset) }?;
+        let shown = reader.show(found.into_iter().collect());
+        put(row, shown);
+        Ok(c_int::from(!shown.is_null()))
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_list(
+    table: Option<&Table>,
+    prefix: Bytes,
+    rows: Out<*const Row>,
+    count: Out<usize>,
+) -> c_int {
+    guard(|| {
+        let mut reader = Handle::lock(table)?;
+        let found = reader.table.list(data(&prefix)?)?;
+        put(count, found.len());
+        put(rows, reader.show(found));
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_put(table: Option<&Table>, key: Bytes, value: Bytes, offset: Out<u64>) -> c_int {
+    write(table, offset, |table| table.put(data(&key)?, data(&value)?))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_put_if(
+    table: Option<&Table>,
+    key: Bytes,
+    value: Bytes,
+    if_offset: u64,
+    offset: Out<u64>,
+) -> c_int {
+    write(table, offset, |table| {
+        table.put_if(data(&key)?, data(&value)?, (if_offset > 0).then_some(if_offset))
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_delete(table: Option<&Table>, key: Bytes, offset: Out<u64>) -> c_int {
+    write(table, offset, |table| table.delete(data(&key)?))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_delete_if(
+    table: Option<&Table>,
+    key: Bytes,
+    if_offset: u64,
+    offset: Out<u64>,
+) -> c_int {
+    write(table, offset, |table| table.delete_if(data(&key)?, if_offset))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_consumer(
+    table: Option<&Table>,
+    name: Text,
+    start: Text,
+    filters: *const Text,
+    count: usize,
+    consumer: Out<Option<Box<Consumer>>>,
+) -> c_int {
+    open(consumer, || {
+        let table = &Handle::lock(table)?.table;
+        table.consumer(text(&name)?, start_at(&start)?, &filter_list(&filters, count)?).map(Worker::wrap)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_shared_consumer(
+    table: Option<&Table>,
+    name: Text,
+    start: Text,
+    filters: *const Text,
+    count: usize,
+    consumer: Out<Option<Box<Consumer>>>,
+) -> c_int {
+    open(consumer, || {
+        let table = &Handle::lock(table)?.table;
+        table
+            .shared_consumer(text(&name)?, start_at(&start)?, &filter_list(&filters, count)?)
+            .map(Worker::wrap)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_watch(
+    table: Option<&Table>,
+    prefix: Bytes,
+    watcher: Out<Option<Box<Watcher>>>,
+) -> c_int {
+    open(watcher, || {
+        let watcher = Handle::lock(table)?.table.watch(data(&prefix)?)?;
+        Ok(Handle::new(watcher.waker(), Follower { watcher, change: None, shown: show_row(&[], &[], 0) }))
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_free(table: Option<Box<Table>>) {
+    free(table);
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_watcher_next(watcher: Option<&Watcher>, timeout_ms: i64, row: Out<*const Row>) -> c_int {
+    guard(|| {
+        let mut follower = Handle::lock(watcher)?;
+        let Follower { watcher, change, shown } = &mut *follower;
+        *change = watcher.next(timeout(timeout_ms))?;
+        let kind;
+        (kind, *shown) = match change {
+            Some(Change::Put(row)) => (PUT, show_row(&row.key, &row.value, row.offset)),
+            Some(Change::Delete { key, offset }) => (DELETE, show_row(key, &[], *offset)),
+            Some(Change::CaughtUp { offset }) => (CAUGHT_UP, show_row(&[], &[], *offset)),
+            None => (0, show_row(&[], &[], 0)),
+        };
+        put(row, if kind == 0 { ptr::null() } else { &raw const *shown });
+        Ok(kind)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_watcher_fd(watcher: Option<&Watcher>) -> c_int {
+    guard(|| Ok(Handle::lock(watcher)?.watcher.as_raw_fd()))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_watcher_arm(watcher: Option<&Watcher>) -> c_int {
+    guard(|| client::arm(&mut Handle::lock(watcher)?.watcher).map(c_int::from))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_watcher_wake(watcher: Option<&Watcher>) -> c_int {
+    guard(|| Handle::wake(watcher).map(|()| 0))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_watcher_free(watcher: Option<Box<Watcher>>) {
+    free(watcher);
+}

@@ -1,0 +1,195 @@
+//! `tercet.Table`.
+
+use std::borrow::Cow;
+
+use client::Error;
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyType};
+use tercet_common::Pool;
+
+use crate::call::{call, release};
+use crate::error::bad_input;
+use crate::event::Data;
+use crate::pickle::{Reduced, reduce};
+use crate::watcher::Watcher;
+
+const ALL_KEYS: Data<'static> = Data(Cow::Borrowed(&[]));
+
+/// The last value of each key, kept by the cluster. Open it once, and keep it: any number of threads can use it,
+/// and a forked child opens its own connections.
+///
+/// A key has 1 to 1,024 bytes. If a write raises `NotAcknowledged`, the row may be stored or not, so read it
+/// again. After any other `Error`, it is not stored.
+#[pyclass(frozen, module = "tercet")]
+pub struct Table {
+    /// Its name, which is the topic of its events.
+    #[pyo3(get)]
+    name: String,
+    cluster: client::Cluster,
+    clients: Pool<client::Table>,
+}
+
+impl Table {
+    pub fn open(py: Python<'_>, cluster: &client::Cluster, name: &str) -> PyResult<Self> {
+        let table = Self { name: name.to_owned(), cluster: cluster.clone(), clients: Pool::default() };
+        // This checks the name.
+        table.call(py, |_| Ok(()))?;
+        Ok(table)
+    }
+
+    fn call<T: Send>(
+        &self,
+        py: Python<'_>,
+        work: impl Fn(&mut client::Table) -> Result<T, Error> + Send,
+    ) -> PyResult<T> {
+        call(py, || self.clients.with(&self.name, || self.cluster.table(&self.name), work))
+    }
+}
+
+#[pymethods]
+impl Table {
+    /// The row with this key, or `None`. It includes everything that was acknowledged before this call.
+    ///
+    /// With `offset`, it only has to include that event. Any node can answer that, also without a leader.
+    #[pyo3(signature = (key, *, offset=None))]
+    fn get(&self, py: Python<'_>, key: Data<'_>, offset: Option<u64>) -> PyResult<Option<Row>> {
+        let row = self.call(py, |table| match offset {
+            Some(offset) => table.get_at(&key.0, offset),
+            None => table.get(&key.0),
+        })?;
+        Ok(row.map(Row::from))
+    }
+
+    /// Stores a row, and returns its offset when it is durable. For many rows, `Publisher.put` is faster.
+    ///
+    /// With `if_offset`, the key's row must have exactly this offset. With `if_absent`, the key must have no
+    /// row. Otherwise this stores nothing, and raises `Conflict`.
+    #[pyo3(signature = (key, value, *, if_offset=None, if_absent=false))]
+    fn put(
+        &self,
+        py: Python<'_>,
+        key: Data<'_>,
+        value: Data<'_>,
+        if_offset: Option<u64>,
+        if_absent: bool,
+    ) -> PyResult<u64> {
+        match (if_offset, if_absent) {
+            (Some(_), true) => {
+                Err(bad_input("a put has one condition: use either `if_offset` or `if_absent`"))
+            }
+            // A loop that retries after a conflict would never end.
+            (Some(0), _) => Err(bad_input("no row has the offset 0; for a new key, use `if_absent=True`")),
+            (None, false) => self.call(py, |table| table.put(&key.0, &value.0)),
+            _ => self.call(py, |table| table.put_if(&key.0, &value.0, if_offset)),
+        }
+    }
+
+    /// Deletes a row, and returns the offset of that event. It is no error if the key has no row.
+    ///
+    /// With `if_offset`, the key's row must have exactly this offset. Otherwise this raises `Conflict`.
+    #[pyo3(signature = (key, *, if_offset=None))]
+    fn delete(&self, py: Python<'_>, key: Data<'_>, if_offset: Option<u64>) -> PyResult<u64> {
+        self.call(py, |table| match if_offset {
+            Some(offset) => table.delete_if(&key.0, offset),
+            None => table.delete(&key.0),
+        })
+    }
+
+    /// All rows whose keys begin with `prefix`, ordered by key. They are exactly the table at one offset, and
+    /// include everything that was acknowledged before this call.
+    #[pyo3(signature = (prefix=ALL_KEYS), text_signature = "($self, prefix='')")]
+    fn list(&self, py: Python<'_>, prefix: Data<'_>) -> PyResult<Vec<Row>> {
+        Ok(self.call(py, |table| table.list(&prefix.0))?.into_iter().map(Row::from).collect())
+    }
+
+    /// Reads the same rows as `list`. The watcher returns them, then a mark, and then each later change.
+    #[pyo3(signature = (prefix=ALL_KEYS), text_signature = "($self, prefix='')")]
+    fn watch(&self, py: Python<'_>, prefix: Data<'_>) -> PyResult<Watcher> {
+        self.call(py, |table| table.watch(&prefix.0)).map(Watcher::new)
+    }
+
+    fn __repr__(&self) -> String {
+        format!("Table('{}')", self.name)
+    }
+}
+
+impl Drop for Table {
+    fn drop(&mut self) {
+        release(std::mem::take(&mut self.clients));
+    }
+}
+
+/// A key and its last value.
+#[pyclass(frozen, get_all, eq, hash, module = "tercet")]
+#[derive(PartialEq, Eq, Hash)]
+pub struct Row {
+    /// Its key.
+    key: Vec<u8>,
+    /// Its value.
+    value: Vec<u8>,
+    /// The offset of the event that has put it. This is the row's version.
+    offset: u64,
+}
+
+type RowFields = (Vec<u8>, Vec<u8>, u64);
+
+#[pymethods]
+impl Row {
+    fn __reduce__<'py>(&self, py: Python<'py>) -> Reduced<'py, RowFields> {
+        reduce::<Self, _>(py, (self.key.clone(), self.value.clone(), self.offset))
+    }
+
+    #[classmethod]
+    fn _restore(_class: &Bound<'_, PyType>, fields: RowFields) -> Self {
+        let (key, value, offset) = fields;
+        Self { key, value, offset }
+    }
+
+    fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
+        let (key, value) = (PyBytes::new(py, &self.key).repr()?, PyBytes::new(py, &self.value).repr()?);
+        Ok(format!("Row(key={key}, value={value}, offset={})", self.offset))
+    }
+}
+
+impl From<client::Row> for Row {
+    fn from(row: client::Row) -> Self {
+        Self { key: row.key, value: row.value, offset: row.offset }
+    }
+}
+
+/// The size of a table.
+#[pyclass(frozen, get_all, module = "tercet")]
+pub struct TableStatus {
+    /// Its name.
+    name: String,
+    /// The number of its rows.
+    rows: u64,
+    /// Its part of the setting `tables.bytes_max`.
+    bytes: u64,
+}
+
+type TableStatusFields = (String, u64, u64);
+
+#[pymethods]
+impl TableStatus {
+    fn __reduce__<'py>(&self, py: Python<'py>) -> Reduced<'py, TableStatusFields> {
+        reduce::<Self, _>(py, (self.name.clone(), self.rows, self.bytes))
+    }
+
+    #[classmethod]
+    fn _restore(_class: &Bound<'_, PyType>, fields: TableStatusFields) -> Self {
+        let (name, rows, bytes) = fields;
+        Self { name, rows, bytes }
+    }
+
+    fn __repr__(&self) -> String {
+        let Self { name, rows, bytes } = self;
+        format!("TableStatus(name='{name}', rows={rows}, bytes={bytes})")
+    }
+}
+
+impl From<client::TableStatus> for TableStatus {
+    fn from(status: client::TableStatus) -> Self {
+        Self { name: status.name, rows: status.rows, bytes: status.bytes }
+    }
+}
