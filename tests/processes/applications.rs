@@ -241,7 +241,8 @@ impl Books {
             "orders.new" => drop(self.accepted.insert(id)),
             "totals" => {
                 let orders = body["orders"].as_u64().expect("a number");
-                self.reported.insert(product, (orders, cents));
+                let (_, key) = event.attributes().find(|(name, _)| *name == "key").expect("a row");
+                self.reported.insert(String::from_utf8_lossy(key).into_owned(), (orders, cents));
             }
             "orders.paid" | "orders.declined" => {
                 self.results.entry(id).or_default().push(event.topic.to_owned());
@@ -404,6 +405,13 @@ fn orders_are_charged_once_while_programs_and_nodes_die() {
     shop.report.terminate();
     books.read_new(&mut events);
     books.check(&orders, &provider.lock().expect("no panic").charges);
+    let rows = client.table("totals").and_then(|mut totals| totals.list("")).expect("a leader");
+    let rows =
+        rows.into_iter().map(|row| (row.key, serde_json::from_slice::<Value>(&row.value).expect("JSON")));
+    let paid = books.paid.iter().map(|(product, (orders, cents))| {
+        (product.clone().into_bytes(), json!({"orders": orders, "cents": cents}))
+    });
+    assert_eq!(rows.collect::<Vec<_>>(), paid.collect::<Vec<_>>(), "the table has the totals");
 
     for id in &orders[..10] {
         wait_for("the order's state", || {
