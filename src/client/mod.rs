@@ -72,6 +72,8 @@ pub use self::service::ServiceClient;
 #[cfg(feature = "node")]
 pub(crate) use self::service::check_service_name;
 pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
+#[cfg(feature = "cli")]
+pub(crate) use self::table::check_table_name;
 pub use self::table::{Change, Row, Table, TableStatus, Watcher};
 #[cfg(feature = "cli")]
 pub(crate) use self::times::{EndTime, WindowEnd};

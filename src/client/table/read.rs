@@ -59,6 +59,16 @@ impl RowReader {
     }
 }
 
+#[cfg(feature = "cli")]
+impl super::Table {
+    /// About 1 MiB of the rows after the key `after`, the last event that they include, and whether more follow. The caller checks
+    /// that `prefix` and `after` are no longer than a key.
+    pub(crate) fn read_page(&mut self, prefix: &[u8], after: &[u8]) -> Result<(Vec<Row>, u64, bool), Error> {
+        let read = TableRead { after, ..TableRead::new(ReadKind::Page, &self.name, prefix) };
+        self.reader.read(read, None).map(|page| (page.rows, page.offsets.0.0, page.has_more))
+    }
+}
+
 fn judge(answer: &ServerMessage<'_>, wanted: Offset) -> Option<Verdict<Pages>> {
     let not_ready = |text: String| Verdict::Retry(Some(Error::NotReady { text }));
     Some(match *answer {

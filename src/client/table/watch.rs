@@ -55,6 +55,14 @@ fn change_of(event: &StoredEvent<'_>, prefix: &[u8]) -> Option<Change> {
     })
 }
 
+#[cfg(feature = "cli")]
+impl Change {
+    /// The change that an event is, if its key begins with `prefix`.
+    pub(crate) fn find(event: &StoredEvent<'_>, prefix: &[u8]) -> Option<Self> {
+        change_of(event, prefix)
+    }
+}
+
 impl Table {
     /// All rows whose keys begin with `prefix`, ordered by key. They are exactly the table at one offset, and include everything that
     /// was acknowledged before this call.
