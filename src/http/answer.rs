@@ -66,7 +66,7 @@ impl Exchange {
         let _ = write!(self.headers, "{name}: {value}\r\n");
     }
 
-    /// Answers with `status`, such as `200 OK`, and a body of this type.
+    /// Answers with `status`, such as `200 OK`, and a body of this type. For `HEAD` and 304, only its length is sent.
     ///
     /// # Errors
     /// The client has gone, or an answer has begun before.
@@ -75,7 +75,7 @@ impl Exchange {
             return Err(io::Error::other("the answer has begun already"));
         }
         let mut answer = self.head(status, content_type, &format!("Content-Length: {}\r\n", body.len()));
-        if self.request.method != "HEAD" {
+        if self.request.method != "HEAD" && !status.starts_with("304") {
             answer.extend_from_slice(body);
         }
         (&*self.stream).write_all(&answer)?;

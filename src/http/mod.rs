@@ -24,7 +24,7 @@ pub use self::reader::Body;
 use self::reader::{Head, Incoming, Reader};
 pub use self::request::Request;
 #[cfg(feature = "cli")]
-pub use self::request::decode_path;
+pub use self::request::{decode_path, decode_path_bytes};
 use crate::net::{BindError, bind_listener};
 
 /// After a failure to accept a connection.

@@ -108,7 +108,7 @@ impl Reader {
 
     fn start_body(&mut self, request: Request, framing: Framing, limits: &Limits) -> io::Result<Head> {
         self.rest = match framing {
-            Framing::None if request.method == "POST" && self.has_body(&request)? => {
+            Framing::None if matches!(&*request.method, "POST" | "PUT") && self.has_body(&request)? => {
                 return Ok(Head::Invalid(NO_LENGTH));
             }
             Framing::None => Rest::Bytes(0),

@@ -123,6 +123,19 @@ impl Request {
             parts.map(|part| decode(part).ok_or_else(|| format!("'{part}' is not percent-encoded UTF-8")));
         decoded.collect()
     }
+
+    /// Removes a parameter that needn't be text from the query, and returns its value.
+    #[cfg(feature = "cli")]
+    pub fn take_bytes(&mut self, name: &str) -> Result<Option<Vec<u8>>, String> {
+        let mut parts = Vec::from_iter(self.query.split('&'));
+        let Some(at) = parts.iter().position(|part| part.split('=').next() == Some(name)) else {
+            return Ok(None);
+        };
+        let value = parts.remove(at).split_once('=').unwrap_or_default().1;
+        let value = decode_path_bytes(&value.replace('+', " "))?;
+        self.query = parts.join("&");
+        Ok(Some(value))
+    }
 }
 
 /// A part of a path. Unlike in a query, `+` is no space.
@@ -131,12 +144,22 @@ pub fn decode_path(part: &str) -> Result<String, String> {
     percent_decode(&part.replace('+', "%2B")).ok_or_else(|| format!("'{part}' is not percent-encoded UTF-8"))
 }
 
+/// The same for a part that needn't be text.
+#[cfg(feature = "cli")]
+pub fn decode_path_bytes(part: &str) -> Result<Vec<u8>, String> {
+    decode_bytes(part).ok_or_else(|| format!("'{part}' is not percent-encoded; write % as %25"))
+}
+
 fn percent_decode(text: &str) -> Option<String> {
     let text = if text.contains('+') { Cow::Owned(text.replace('+', " ")) } else { Cow::Borrowed(text) };
+    String::from_utf8(decode_bytes(&text)?).ok()
+}
+
+fn decode_bytes(text: &str) -> Option<Vec<u8>> {
     let (mut decoded, mut bytes) = (Vec::with_capacity(text.len()), text.bytes());
     while let Some(byte) = bytes.next() {
         let mut digit = || char::from(bytes.next()?).to_digit(16);
         decoded.push(if byte == b'%' { (16 * digit()? + digit()?) as u8 } else { byte });
     }
-    String::from_utf8(decoded).ok()
+    Some(decoded)
 }

@@ -6,6 +6,7 @@ mod limits;
 mod nginx;
 mod protocol;
 mod selections;
+mod tables;
 mod webdriver;
 
 use std::io::{BufRead, BufReader, Read, Write};

@@ -75,6 +75,12 @@ impl WebError {
         Self::new("404 Not Found", "NotFound", format!("there is no {method} {path}"))
     }
 
+    /// `methods` are those that the path allows.
+    pub fn wrong_method(exchange: &mut Exchange, methods: &str, advice: &str) -> Self {
+        exchange.add_header("Allow", methods);
+        Self::new("405 Method Not Allowed", "BadInput", format!("use {methods}{advice}"))
+    }
+
     pub fn answer(self, exchange: &mut Exchange) -> io::Result<()> {
         match self {
             Self::Connection(error) => Err(error),
@@ -131,6 +137,8 @@ impl From<Error> for WebError {
         let status = match error {
             Error::Trimmed { .. } => "410 Gone",
             Error::EventTooLarge { .. } => TOO_LARGE,
+            Error::Conflict { .. } => "412 Precondition Failed",
+            Error::TablesFull { .. } => "507 Insufficient Storage",
             // No descriptor or memory is free at the moment.
             Error::System { .. } => "503 Service Unavailable",
             _ => status(error.kind()),

@@ -11,8 +11,8 @@ use crate::cli::terminal::exit::Failure;
 use crate::http::{Exchange, Request};
 
 /// Pages of other origins may send these.
-const REQUEST_HEADERS: &str =
-    "Accept, Authorization, Cache-Control, Content-Encoding, Content-Type, Idempotency-Key, Last-Event-ID";
+const REQUEST_HEADERS: &str = "Accept, Authorization, Cache-Control, Content-Encoding, Content-Type, Idempotency-Key, \
+                               If-Match, If-None-Match, Last-Event-ID";
 
 pub struct Guards {
     /// Pages that may use this port, as browsers write them.
@@ -41,7 +41,7 @@ impl Guards {
             exchange.exposes_headers = true;
             if exchange.request.method == "OPTIONS" {
                 // A browser asks this without the token.
-                exchange.add_header("Access-Control-Allow-Methods", "GET, HEAD, POST");
+                exchange.add_header("Access-Control-Allow-Methods", "GET, HEAD, POST, PUT, DELETE");
                 exchange.add_header("Access-Control-Allow-Headers", REQUEST_HEADERS);
                 exchange.add_header("Access-Control-Max-Age", "600");
                 return Err(WebError::Preflight);

@@ -1,5 +1,6 @@
 //! `tercet web`: a page for people, and HTTP for programs.
 
+mod conditions;
 mod error;
 mod guards;
 mod history;
@@ -9,9 +10,11 @@ mod publish;
 mod publishers;
 mod query;
 mod read;
+mod rows;
 mod search;
 mod selection;
 mod source;
+mod tables;
 mod topics;
 mod upload;
 
@@ -33,9 +36,11 @@ use self::publish::publish;
 use self::publishers::Publishers;
 use self::query::{Queries, find_service};
 use self::read::{Streams, read};
+use self::tables::{Tables, Target};
 use self::topics::Topics;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::events::retry::retry;
+use crate::cli::events::rows::tables_json;
 use crate::cli::health::{ANSWER_TIMEOUT, lists};
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::{Interrupt, exit_at_second, node_signals};
@@ -57,7 +62,7 @@ pub struct WebOptions {
     /// Address for browsers and programs. If other machines can reach it, it needs --token-file
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8080")]
     pub listen: SocketAddr,
-    /// Also accept events
+    /// Also accept events, and changes of tables
     #[arg(long)]
     pub allow_publish: bool,
     /// Accept requests of the pages at this address, such as https://log.example.com. Can be repeated
@@ -92,6 +97,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/overview.js"),
     include_str!("page/lists.js"),
     include_str!("page/events.js"),
+    include_str!("page/tables.js"),
     include_str!("page/views.js"),
 );
 /// The files of the page: path, type and content.
@@ -109,6 +115,8 @@ struct Web {
     allows_publish: bool,
     consumers: Shared,
     producers: Shared,
+    table_list: Shared,
+    tables: Tables,
     topics: Topics,
     queries: Queries,
     streams: Arc<Streams>,
@@ -128,6 +136,8 @@ pub fn run(options: &WebOptions) -> Outcome {
         allows_publish: options.allow_publish,
         consumers: Shared::new(|cluster| Ok(lists::consumers_json(&cluster.consumers()?))),
         producers: Shared::new(|cluster| Ok(lists::producers_json(&cluster.producers()?))),
+        table_list: Shared::new(|cluster| Ok(tables_json(&cluster.tables()?))),
+        tables: Tables::new(cluster(TIMEOUT)?),
         topics: Topics::default(),
         queries: Queries::default(),
         streams: Arc::clone(&streams),
@@ -159,11 +169,14 @@ impl Web {
     }
 
     fn route(&self, exchange: &mut Exchange) -> Result<(), WebError> {
+        if let Some(target) = Target::take(&mut exchange.request)? {
+            return self.route_table(exchange, &target);
+        }
         let (method, path) = (exchange.request.method.clone(), exchange.request.path.clone());
         let page = PAGE.iter().find(|(name, ..)| *name == path);
         let methods: &[&str] = match path.as_str() {
             "/v1/status" | "/v1/history" | "/v1/consumers" | "/v1/consumers/show" | "/v1/producers"
-            | "/v1/topics" => &["GET", "HEAD"],
+            | "/v1/tables" | "/v1/topics" => &["GET", "HEAD"],
             "/v1/events" => &["GET", "HEAD", "POST"],
             "/v1/consumers/retry" => &["POST"],
             _ if find_service(&path).is_some() => &["POST"],
@@ -171,9 +184,7 @@ impl Web {
             _ => return Err(WebError::not_found(&method, &path)),
         };
         if !methods.contains(&method.as_str()) {
-            let methods = methods.join(", ");
-            exchange.add_header("Allow", &methods);
-            return Err(WebError::new("405 Method Not Allowed", "BadInput", format!("use {methods}")));
+            return Err(WebError::wrong_method(exchange, &methods.join(", "), ""));
         }
         if let Some((_, kind, content)) = page {
             return Ok(exchange.answer("200 OK", kind, content.as_bytes())?);
@@ -195,6 +206,28 @@ impl Web {
         Ok(exchange.answer("200 OK", JSON, &to_json_line(&answer))?)
     }
 
+    fn route_table(&self, exchange: &mut Exchange, Target { table, key }: &Target) -> Result<(), WebError> {
+        match (exchange.request.method.as_str(), key) {
+            ("GET" | "HEAD", None) => rows::read(exchange, table, &self.tables, &self.streams),
+            (_, None) => {
+                Err(WebError::wrong_method(exchange, "GET, HEAD", ", or add a key: /v1/tables/NAME/KEY"))
+            }
+            ("GET" | "HEAD", Some(key)) => self.tables.get(exchange, table, key),
+            ("PUT" | "DELETE", Some(key)) => {
+                self.check_allows_publish()?;
+                self.tables.change(exchange, table, key, &self.publishers.budget)
+            }
+            (_, Some(_)) => Err(WebError::wrong_method(exchange, "GET, HEAD, PUT, DELETE", "")),
+        }
+    }
+
+    fn check_allows_publish(&self) -> Result<(), WebError> {
+        if self.allows_publish {
+            return Ok(());
+        }
+        Err(WebError::forbidden("this tercet web is read-only; start it with --allow-publish"))
+    }
+
     fn show(&self, path: &str, mut parameters: Parameters) -> Result<Value, WebError> {
         let since = if path == "/v1/history" { parameters.take_number("since")? } else { None };
         parameters.finish()?;
@@ -206,6 +239,7 @@ impl Web {
             }
             "/v1/history" => Ok(self.overview.history(since.unwrap_or(0))),
             "/v1/consumers" => self.consumers.get(&self.publishers.cluster),
+            "/v1/tables" => self.table_list.get(&self.publishers.cluster),
             _ => self.producers.get(&self.publishers.cluster),
         }
     }
@@ -221,9 +255,7 @@ impl Web {
     }
 
     fn change(&self, exchange: &mut Exchange, mut parameters: Parameters) -> Result<Value, WebError> {
-        if !self.allows_publish {
-            return Err(WebError::forbidden("this tercet web is read-only; start it with --allow-publish"));
-        }
+        self.check_allows_publish()?;
         if exchange.request.path == "/v1/events" {
             return publish(exchange, parameters, &self.publishers);
         }

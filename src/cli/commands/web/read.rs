@@ -40,10 +40,10 @@ const BURST: usize = 1024;
 /// A client without events gets something so often, because proxies close silent connections.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// An `EventSource` gets its first answer after this time, whether a node can be reached or not.
-const EVENT_SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
+pub const EVENT_SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node that can't reach the leader may never get to the end.
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
-const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
+pub const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
 
 /// The open answers with events.
 #[derive(Default)]
@@ -58,13 +58,13 @@ pub struct Streams {
 }
 
 #[derive(Default)]
-struct Count {
+pub struct Count {
     open: Mutex<usize>,
     has_fallen: Condvar,
 }
 
 /// An open answer. Dropping it makes space for another one.
-struct Opened<'a>(&'a Count);
+pub struct Opened<'a>(&'a Count);
 
 impl Streams {
     /// Readers get 3/4 of the descriptors, so that other requests find some.
@@ -80,6 +80,16 @@ impl Streams {
         Self { readers_max, interrupt, ..Self::default() }
     }
 
+    pub fn open(&self, follows: bool) -> Result<(Option<Opened<'_>>, Opened<'_>), WebError> {
+        let stream =
+            follows.then(|| self.following.open(STREAMS_MAX, "streams", Duration::ZERO)).transpose()?;
+        Ok((stream, self.reading.open(self.readers_max, "answers with events", Duration::ZERO)?))
+    }
+
+    pub fn must_stop(&self, follows: bool) -> bool {
+        (follows && self.are_stopping.load(Ordering::Relaxed)) || self.interrupt.is_set()
+    }
+
     /// Ends those that follow.
     pub fn stop(&self) {
         self.are_stopping.store(true, Ordering::Relaxed);
@@ -87,7 +97,7 @@ impl Streams {
 }
 
 impl Count {
-    fn open(&self, limit: usize, what: &str, timeout: Duration) -> Result<Opened<'_>, WebError> {
+    pub fn open(&self, limit: usize, what: &str, timeout: Duration) -> Result<Opened<'_>, WebError> {
         let mut open = self.open.lock();
         self.has_fallen.wait_while_for(&mut open, |open| *open >= limit, timeout);
         if *open >= limit {
@@ -107,13 +117,21 @@ impl Drop for Opened<'_> {
 }
 
 /// Where an answer begins and ends.
-struct Range {
+pub struct Range {
     from: Place,
     until: Option<SystemTime>,
     until_offset: Option<u64>,
     count: Option<u64>,
     follows: bool,
     keeps_alive: bool,
+}
+
+impl Range {
+    /// For a subscriber that is open already.
+    pub const fn endless(keeps_alive: bool) -> Self {
+        let from = Place::At(StartAt::Latest);
+        Self { from, until: None, until_offset: None, count: None, follows: true, keeps_alive }
+    }
 }
 
 pub fn read(
@@ -154,9 +172,7 @@ pub fn read(
     if exchange.request.method == "HEAD" {
         return Ok(exchange.start_stream(if accepted { EVENT_STREAM } else { LINES })?.finish()?);
     }
-    let _stream =
-        range.follows.then(|| streams.following.open(STREAMS_MAX, "streams", Duration::ZERO)).transpose()?;
-    let _reader = streams.reading.open(streams.readers_max, "answers with events", Duration::ZERO)?;
+    let _opened = streams.open(range.follows)?;
     if accepted {
         return serve_event_source(exchange, cluster, streams, &selection, &range);
     }
@@ -220,12 +236,12 @@ fn serve_event_source(
     }
 }
 
-struct Output<'a> {
-    stream: Stream<'a>,
+pub struct Output<'a> {
+    pub stream: Stream<'a>,
     selection: &'a Selection,
     range: &'a Range,
     streams: &'a Streams,
-    is_event_source: bool,
+    pub is_event_source: bool,
     /// Events still to send.
     remaining: Option<u64>,
     /// The last offset to send.
@@ -236,7 +252,7 @@ struct Output<'a> {
 }
 
 impl<'a> Output<'a> {
-    fn new(stream: Stream<'a>, selection: &'a Selection, range: &'a Range, streams: &'a Streams) -> Self {
+    pub fn new(stream: Stream<'a>, selection: &'a Selection, range: &'a Range, streams: &'a Streams) -> Self {
         Self {
             stream,
             selection,
@@ -252,7 +268,7 @@ impl<'a> Output<'a> {
     }
 
     /// Sends events until the count or the end is reached. While the client takes nothing, this takes nothing from the node.
-    fn run(&mut self, cluster: &Cluster, subscriber: &mut Subscriber) -> Result<(), WebError> {
+    pub fn run(&mut self, cluster: &Cluster, subscriber: &mut Subscriber) -> Result<(), WebError> {
         let (mut progress, mut taken) = ((subscriber.position().offset, Instant::now()), 0);
         loop {
             if let Some(time) = &mut self.end_time
@@ -321,9 +337,8 @@ impl<'a> Output<'a> {
         Ok(self.remaining != Some(0))
     }
 
-    fn must_stop(&self) -> bool {
-        (self.range.follows && self.streams.are_stopping.load(Ordering::Relaxed))
-            || self.streams.interrupt.is_set()
+    pub fn must_stop(&self) -> bool {
+        self.streams.must_stop(self.range.follows)
     }
 
     fn keep_alive(&mut self, position: Position) -> io::Result<()> {
@@ -347,7 +362,7 @@ impl<'a> Output<'a> {
     }
 
     /// Fails if the client has gone. An empty line after it could make the client forget its id.
-    fn send_comment(&mut self, text: &str) -> io::Result<()> {
+    pub fn send_comment(&mut self, text: &str) -> io::Result<()> {
         writeln!(self.stream, ": {text}")?;
         self.stream.flush()
     }

@@ -6,8 +6,9 @@ use super::error::WebError;
 use super::parameters::Parameters;
 use crate::cli::events::place::Place;
 use crate::cli::events::print::Printer;
+use crate::cli::events::rows::write_change;
 use crate::http::Exchange;
-use crate::{Cluster, Error, StartAt, StoredEvent, Subscriber};
+use crate::{Change, Cluster, Error, StartAt, StoredEvent, Subscriber};
 
 /// Which events, and how they are printed.
 pub struct Selection {
@@ -17,6 +18,8 @@ pub struct Selection {
     is_strict: bool,
     text: Option<String>,
     printer: Printer,
+    /// Only the changes of rows whose keys begin with this.
+    prefix: Option<Vec<u8>>,
 }
 
 impl Selection {
@@ -26,7 +29,13 @@ impl Selection {
             is_strict: parameters.take_flag("strict")?,
             text: parameters.take("contains"),
             printer: parameters.take_number("body_max")?.map_or(Printer::Json, Printer::Shortened),
+            prefix: None,
         })
+    }
+
+    pub fn of_changes(table: &str, prefix: &[u8]) -> Self {
+        let (topics, prefix) = (vec![table.to_owned()], Some(prefix.to_vec()));
+        Self { topics, is_strict: true, text: None, printer: Printer::Json, prefix }
     }
 
     pub fn subscribe(&self, cluster: &Cluster, from: StartAt) -> Result<Subscriber, Error> {
@@ -54,6 +63,9 @@ impl Selection {
     }
 
     pub fn matches(&self, event: &StoredEvent<'_>) -> bool {
+        if let Some(prefix) = &self.prefix {
+            return Change::find(event, prefix).is_some();
+        }
         let Some(text) = self.text.as_deref().filter(|text| !text.is_empty()) else { return true };
         match std::str::from_utf8(event.body) {
             Ok(body) => body.contains(text),
@@ -62,6 +74,11 @@ impl Selection {
     }
 
     pub fn print(&self, out: &mut impl Write, event: &StoredEvent<'_>) -> io::Result<()> {
-        self.printer.print(out, event)
+        let Some(change) = self.prefix.as_ref().and_then(|prefix| Change::find(event, prefix)) else {
+            return self.printer.print(out, event);
+        };
+        let mut line = Vec::new();
+        write_change(&mut line, &change);
+        out.write_all(&line)
     }
 }

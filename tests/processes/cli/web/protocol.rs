@@ -16,7 +16,7 @@ pub fn send_raw(web: &Web, request: &str) -> TcpStream {
     stream
 }
 
-fn ask_raw(web: &Web, request: &str) -> String {
+pub fn ask_raw(web: &Web, request: &str) -> String {
     io::read_to_string(send_raw(web, request)).expect("an answer")
 }
 

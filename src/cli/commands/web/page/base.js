@@ -53,11 +53,18 @@ const bytes = size => {
 // Without the password that the address of the page can contain: browsers refuse requests with one.
 const BASE = location.origin + location.pathname;
 
+// A value can be bytes, because keys needn't be text.
+const toUrl = (path, parameters) => {
+  const encode = ([name, value]) => value instanceof Uint8Array
+    ? `${name}=${Array.from(value, byte => "%" + byte.toString(16).padStart(2, "0")).join("")}`
+    : new URLSearchParams({ [name]: value });
+  return new URL(`v1/${path}?${Object.entries(parameters).filter(([, value]) => value).map(encode).join("&")}`, BASE);
+};
+
 const ask = async (path, parameters = {}, options = {}) => {
-  const given = Object.entries(parameters).filter(([, value]) => value);
   let answer;
   try {
-    answer = await fetch(new URL(`v1/${path}?${new URLSearchParams(given)}`, BASE), options);
+    answer = await fetch(toUrl(path, parameters), options);
   } catch {
     throw new Error("`tercet web` doesn't answer");
   }

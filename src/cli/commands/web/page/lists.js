@@ -1,4 +1,4 @@
-// Consumers, producers and topics
+// Consumers, producers, tables and topics
 
 const ROWS_MAX = 200;
 const compareNames = (one, other) => one.name < other.name ? -1 : 1;
@@ -36,11 +36,18 @@ const producerRow = producer => [
   (producer.active ? "active" : "inactive") + (producer.anonymous ? ", random name" : ""),
 ];
 
-const lists = { consumers: [], producers: [] };
+const TABLE_COLUMNS = [["Table", "wide"], ["Rows", "n"], ["Size", "n"]];
+const tableRow = ({ name, rows, bytes: size }) =>
+  [make("a", { href: "#table?" + new URLSearchParams({ name }) }, name), count(rows), bytes(size)];
+
+const LAYOUTS = {
+  consumers: [CONSUMER_COLUMNS, consumerRow], producers: [PRODUCER_COLUMNS, producerRow], tables: [TABLE_COLUMNS, tableRow],
+};
+const lists = { consumers: [], producers: [], tables: [] };
 const showList = name => {
   const [search, table, note] = $(name).children, wanted = search.value.toLowerCase();
   const found = lists[name].filter(item => item.name.toLowerCase().includes(wanted));
-  const [columns, row] = name === "consumers" ? [CONSUMER_COLUMNS, consumerRow] : [PRODUCER_COLUMNS, producerRow];
+  const [columns, row] = LAYOUTS[name];
   showTable(table, columns, found.slice(0, ROWS_MAX).map(row));
   const rest = found.length > ROWS_MAX ? `; the first ${ROWS_MAX} are shown` : "";
   show(note, mark("dim", `${count(found.length)} of ${count(lists[name].length)} ${name}${rest}`));

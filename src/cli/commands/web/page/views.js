@@ -76,14 +76,23 @@ const tasks = [
     run: async signal => showProducers((await json("producers", {}, signal)).producers),
     fail: failIn("producers"),
   },
+  {
+    interval: 5000,
+    isShown: () => view === "tables",
+    run: async signal => {
+      lists.tables = (await json("tables", {}, signal)).tables;
+      showList("tables");
+    },
+    fail: failIn("tables"),
+  },
 ];
 
 const showView = () => {
   const [name, query] = location.hash.slice(1).split("?"), before = view;
-  view = ["events", "topics", "consumers", "consumer", "producers"].includes(name) ? name : "overview";
+  view = ["events", "topics", "tables", "table", "consumers", "consumer", "producers"].includes(name) ? name : "overview";
   for (const main of document.querySelectorAll("main")) main.hidden = main.id !== view;
   for (const entry of document.querySelectorAll("nav a")) {
-    if (entry.hash === "#" + view.replace(/^consumer$/, "consumers")) entry.setAttribute("aria-current", "page");
+    if (entry.hash === "#" + view.replace(/^(consumer|table)$/, "$1s")) entry.setAttribute("aria-current", "page");
     else entry.removeAttribute("aria-current");
   }
   selection = view === "events" ? Object.fromEntries(new URLSearchParams(query)) : {};
@@ -92,8 +101,9 @@ const showView = () => {
   $("consumer-parts").hidden = true;
   show($("consumer-name"), openedName());
   poll(consumerView);
+  openTable();
 };
 
 onhashchange = showView;
-document.onvisibilitychange = () => [...tasks, consumerView, search, reader].forEach(poll);
+document.onvisibilitychange = () => [...tasks, consumerView, tableView, search, reader].forEach(poll);
 showView();

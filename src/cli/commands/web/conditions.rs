@@ -1,0 +1,102 @@
+//! `If-Match` and `If-None-Match` (RFC 9110, section 13). The entity tag of a row is its offset in quotes.
+
+use super::error::WebError;
+use crate::http::Request;
+
+pub struct Conditions {
+    if_match: Option<Tags>,
+    if_none_match: Option<Tags>,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+enum Tags {
+    Any,
+    /// Without the tags that no row can have.
+    Offsets(Vec<u64>),
+}
+
+impl Conditions {
+    pub fn of(request: &Request) -> Result<Self, WebError> {
+        let parse = |name: &str, counts_weak| {
+            let lower = name.to_ascii_lowercase();
+            let lines = Vec::from_iter(request.headers(&lower));
+            let text = lines.join(",");
+            let bad = || {
+                let text = text.escape_debug();
+                WebError::bad_input(format!("bad {name} '{text}': use *, or offsets in quotes, as in \"17\""))
+            };
+            (!lines.is_empty()).then(|| Tags::parse(&text, counts_weak).ok_or_else(bad)).transpose()
+        };
+        Ok(Self { if_match: parse("If-Match", false)?, if_none_match: parse("If-None-Match", true)? })
+    }
+
+    pub const fn is_empty(&self) -> bool {
+        self.if_match.is_none() && self.if_none_match.is_none()
+    }
+
+    /// The row's offset if only one can pass, so that nobody has to read the row. `Some(None)`: the key must have no row.
+    pub fn find_only_version(&self) -> Option<Option<u64>> {
+        match (&self.if_match, &self.if_none_match) {
+            (Some(Tags::Offsets(offsets)), None) if offsets.len() == 1 => Some(Some(offsets[0])),
+            (None, Some(Tags::Any)) => Some(None),
+            _ => None,
+        }
+    }
+
+    /// `offset` is that of the row, if the key has one.
+    pub fn passes_if_match(&self, offset: Option<u64>) -> bool {
+        self.if_match.as_ref().is_none_or(|tags| tags.contains(offset))
+    }
+
+    pub fn passes_if_none_match(&self, offset: Option<u64>) -> bool {
+        self.if_none_match.as_ref().is_none_or(|tags| !tags.contains(offset))
+    }
+}
+
+impl Tags {
+    /// An empty list is refused: it comes from an empty variable, and must not turn a condition off.
+    fn parse(text: &str, counts_weak: bool) -> Option<Self> {
+        const SEPARATORS: [char; 3] = [',', ' ', '\t'];
+        if text.trim() == "*" {
+            return Some(Self::Any);
+        }
+        let (mut offsets, mut rest) = (Vec::new(), text.trim_start_matches(SEPARATORS));
+        loop {
+            let weak = rest.strip_prefix("W/");
+            let (tag, after) = weak.unwrap_or(rest).strip_prefix('"')?.split_once('"')?;
+            // Tags are compared as text, so "017" is not "17".
+            let offset = tag.parse().ok().filter(|offset: &u64| offset.to_string() == tag);
+            offsets.extend(offset.filter(|_| counts_weak || weak.is_none()));
+            rest = after.trim_start_matches(SEPARATORS);
+            if rest.is_empty() {
+                return Some(Self::Offsets(offsets));
+            }
+            if !after.trim_start().starts_with(',') {
+                return None;
+            }
+        }
+    }
+
+    fn contains(&self, offset: Option<u64>) -> bool {
+        offset.is_some_and(|offset| match self {
+            Self::Any => true,
+            Self::Offsets(offsets) => offsets.contains(&offset),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Tags;
+
+    #[test]
+    fn tags_are_a_list_or_a_star() {
+        let list = r#", "1",W/"2" ,, "a,b", "03", "+4", "", "5","#;
+        assert_eq!(Tags::parse(list, true), Some(Tags::Offsets(vec![1, 2, 5])));
+        assert_eq!(Tags::parse(list, false), Some(Tags::Offsets(vec![1, 5])));
+        assert_eq!(Tags::parse("*", false), Some(Tags::Any));
+        for bad in ["", ",", "1", "\"1", r#""1" "2""#, r#"*, "1""#, r#""1", *"#, r#"w/"1""#] {
+            assert_eq!(Tags::parse(bad, true), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,58 @@
+// The rows of one table
+
+const ROW_COLUMNS = [["Key", "name"], ["Value", "name value"], ["Size", "n rare"], ["Offset", "n"]];
+let pageStarts = []; // For each page up to the shown one, except the first: the key before it.
+let lastKey = null;
+
+const bytesOf = (row, field) => field in row ? new TextEncoder().encode(row[field]) : toBytes(row[field + "_base64"]);
+// Control characters become their symbols, because browsers don't show them.
+const previewOf = (row, field, length) => field in row
+  ? row[field].slice(0, length).replace(/[\0-\x1f]/g, char => String.fromCharCode(0x2400 + char.charCodeAt(0)))
+  : "no text: " + toHex(row[field + "_base64"].slice(0, 4 * length));
+
+const rowCells = (table, row) => {
+  const key = previewOf(row, "key", 1024), href = toUrl("tables", { table, key: bytesOf(row, "key") });
+  return [
+    make("span", { class: "mono", title: key }, key), mark("mono", previewOf(row, "value", PREVIEW)),
+    make("a", { href, download: "value", title: "Download the value" }, bytes(bytesOf(row, "value").length)),
+    offsetLink(row.offset),
+  ];
+};
+
+const tableView = {
+  interval: 2000,
+  isShown: () => view === "table",
+  run: async signal => {
+    // In a path, browsers would remove the name `..`.
+    const table = openedName(), parameters = { table, prefix: $("prefix").value, after: pageStarts.at(-1), count: ROWS_MAX };
+    if (!table) throw new Error("the address names no table");
+    const answer = await ask("tables", parameters, { signal });
+    const rows = (await answer.text()).split("\n").filter(Boolean).map(line => JSON.parse(line));
+    if (signal.aborted) return;
+    showTable($("rows"), ROW_COLUMNS, rows.map(row => rowCells(table, row)));
+    lastKey = answer.headers.get("Tercet-Has-More") === "true" ? bytesOf(rows.at(-1), "key") : null;
+    [$("previous-rows").hidden, $("next-rows").hidden] = [pageStarts.length === 0, !lastKey];
+    const page = lastKey || pageStarts.length > 0 ? `page ${count(pageStarts.length + 1)}, ` : "";
+    show($("rows-note"), mark("dim", `${page}${count(rows.length)} row${rows.length === 1 ? "" : "s"}`));
+  },
+  fail: error => show($("rows-note"), mark("error", error.message)),
+};
+
+const turnPage = (starts, delay = 0) => {
+  [pageStarts, lastKey] = [starts, null];
+  tableView.request?.abort();
+  clearTimeout(tableView.timer);
+  tableView.timer = setTimeout(poll, delay, tableView);
+};
+$("prefix").oninput = () => turnPage([], 200);
+$("previous-rows").onclick = () => turnPage(pageStarts.slice(0, -1));
+$("next-rows").onclick = () => lastKey && turnPage([...pageStarts, lastKey]);
+
+const openTable = () => {
+  $("prefix").value = "";
+  $("previous-rows").hidden = $("next-rows").hidden = true;
+  show($("table-name"), `Table ${openedName()}`);
+  show($("rows"));
+  show($("rows-note"), mark("dim", "asking the leader …"));
+  turnPage([]);
+};

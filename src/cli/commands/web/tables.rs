@@ -1,0 +1,212 @@
+//! `GET`, `PUT` and `DELETE /v1/tables/NAME/KEY`: the body is the value, and the `ETag` is the row's offset.
+
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use serde_json::json;
+
+use super::conditions::Conditions;
+use super::error::WebError;
+use super::parameters::Parameters;
+use super::read::{Count, Opened};
+use super::upload::{Budget, read_body};
+use super::{JSON, TIMEOUT};
+use crate::base::limits::EVENT_BODY_BYTES_MAX;
+use crate::cli::terminal::json::to_json_line;
+use crate::client::check_table_name;
+use crate::entry::check_key;
+use crate::http::{Exchange, Request, decode_path, decode_path_bytes};
+use crate::{Cluster, Error, Table};
+
+/// So many puts can wait for the cluster, and so many other requests. Each needs its own connections.
+const REQUESTS_MAX: usize = 16;
+/// So many clients keep their connections between requests.
+const IDLE_MAX: usize = 2 * REQUESTS_MAX;
+/// Answers with more than one page of rows. Each keeps all its rows in memory.
+const LARGE_MAX: usize = 4;
+
+/// The table of a request, and its key.
+pub struct Target {
+    pub table: String,
+    pub key: Option<Vec<u8>>,
+}
+
+impl Target {
+    /// Both can also be parameters, because most clients remove `.` and `..` from a path, even if they are encoded.
+    pub fn take(request: &mut Request) -> Result<Option<Self>, WebError> {
+        let (table, mut key) = if let Some(path) = request.path.strip_prefix("/v1/tables/") {
+            let (table, key) = path.split_once('/').map_or((path, None), |(table, key)| (table, Some(key)));
+            (decode_path(table), key.map(decode_path_bytes).transpose().map_err(WebError::bad_input)?)
+        } else if request.path == "/v1/tables"
+            && let Some(table) = request.take_bytes("table").map_err(WebError::bad_input)?
+        {
+            (String::from_utf8(table).map_err(|_| "bad table name: use UTF-8".to_owned()), None)
+        } else {
+            return Ok(None);
+        };
+        if key.is_none() {
+            key = request.take_bytes("key").map_err(WebError::bad_input)?;
+        }
+        let table = table.map_err(WebError::bad_input)?;
+        check_table_name(&table)?;
+        key.as_deref().map(check_key).transpose().map_err(WebError::bad_input)?;
+        Ok(Some(Self { table, key }))
+    }
+}
+
+pub struct Tables {
+    pub cluster: Cluster,
+    /// The last used ones are last.
+    idle: Mutex<Vec<Table>>,
+    /// They wait while the tables are full, and must not delay reads and deletes then.
+    puts: Count,
+    others: Count,
+    large: Count,
+}
+
+/// What a write has done.
+struct Written {
+    /// `None`: there was nothing to delete.
+    offset: Option<u64>,
+    /// It is known that the key had no row.
+    is_new: bool,
+}
+
+impl Tables {
+    pub fn new(cluster: Cluster) -> Self {
+        let (idle, puts, others, large) = Default::default();
+        Self { cluster, idle, puts, others, large }
+    }
+
+    /// Keep the result while the rows are in memory.
+    pub fn open_large(&self) -> Result<Opened<'_>, WebError> {
+        self.large.open(LARGE_MAX, "", TIMEOUT).map_err(|_| {
+            let text = format!("{LARGE_MAX} answers with many rows are open; try again, or use count");
+            WebError::unavailable(text)
+        })
+    }
+
+    /// Lends a client of this table to `call`.
+    pub fn lend<T>(
+        &self,
+        name: &str,
+        is_put: bool,
+        call: impl FnOnce(&mut Table) -> Result<T, Error>,
+    ) -> Result<T, WebError> {
+        let count = if is_put { &self.puts } else { &self.others };
+        let _turn = count.open(REQUESTS_MAX, "", TIMEOUT).map_err(|_| {
+            WebError::limit_reached("other requests wait for the tables; see `tercet status`, and try again")
+        })?;
+        let mut idle = self.idle.lock();
+        let known = idle.iter().rposition(|table| table.name() == name).map(|at| idle.remove(at));
+        drop(idle);
+        let mut table = known.map_or_else(|| self.cluster.table(name), Ok)?;
+        let result = call(&mut table);
+        if matches!(result, Ok(_) | Err(Error::Conflict { .. })) {
+            let mut idle = self.idle.lock();
+            let oldest = (idle.len() == IDLE_MAX).then(|| idle.remove(0));
+            idle.push(table);
+            drop(idle);
+            // This can wait for the network.
+            drop(oldest);
+        }
+        result.map_err(|error| match error {
+            Error::TooManyProducers { .. } => WebError::limit_reached(error),
+            _ => error.into(),
+        })
+    }
+
+    pub fn get(&self, exchange: &mut Exchange, name: &str, key: &[u8]) -> Result<(), WebError> {
+        Parameters::of(&exchange.request)?.finish()?;
+        let conditions = Conditions::of(&exchange.request)?;
+        let row = self.lend(name, false, |table| table.get(key))?;
+        let row = row.ok_or_else(|| WebError::new("404 Not Found", "NotFound", describe(name, key, None)))?;
+        let offset = Some(row.offset);
+        add_tag(exchange, row.offset);
+        if !conditions.passes_if_match(offset) {
+            return Err(Error::Conflict { text: describe(name, key, offset) }.into());
+        }
+        let status = if conditions.passes_if_none_match(offset) { "200 OK" } else { "304 Not Modified" };
+        // Anybody may have written the value. Browsers don't show or run this type.
+        Ok(exchange.answer(status, "application/octet-stream", &row.value)?)
+    }
+
+    /// `PUT` or `DELETE`. The answer comes when the change is durable.
+    pub fn change(
+        &self,
+        exchange: &mut Exchange,
+        name: &str,
+        key: &[u8],
+        budget: &Budget,
+    ) -> Result<(), WebError> {
+        Parameters::of(&exchange.request)?.finish()?;
+        let (conditions, is_put) = (Conditions::of(&exchange.request)?, exchange.request.method == "PUT");
+        if exchange.request.header("content-range").is_some() {
+            return Err(WebError::bad_input("a part of a value can't be changed; remove Content-Range"));
+        }
+        let body = is_put.then(|| read_body(exchange, budget, "value", EVENT_BODY_BYTES_MAX)).transpose()?;
+        let value = body.as_ref().map(|(value, _share)| value.as_slice());
+        let Written { offset, is_new } =
+            self.lend(name, is_put, |table| write(table, key, value, &conditions))?;
+        drop(body);
+        if let Some(offset) = offset.filter(|_| is_put) {
+            add_tag(exchange, offset);
+        }
+        let status = if is_put && is_new { "201 Created" } else { "200 OK" };
+        Ok(exchange.answer(status, JSON, &to_json_line(&json!({ "offset": offset })))?)
+    }
+}
+
+/// The cluster knows only conditions with one version. For others, this reads the row, and writes if it is still the same.
+fn write(
+    table: &mut Table,
+    key: &[u8],
+    value: Option<&[u8]>,
+    conditions: &Conditions,
+) -> Result<Written, Error> {
+    if conditions.is_empty() {
+        let offset = if let Some(value) = value { table.put(key, value) } else { table.delete(key) };
+        return Ok(Written { offset: Some(offset?), is_new: false });
+    }
+    if let Some(version) =
+        conditions.find_only_version().filter(|version| version.is_some() || value.is_some())
+    {
+        return write_if(table, key, value, version);
+    }
+    let started = Instant::now();
+    while started.elapsed() < TIMEOUT {
+        let version = table.get(key)?.map(|row| row.offset);
+        if !conditions.passes_if_match(version) || !conditions.passes_if_none_match(version) {
+            return Err(Error::Conflict { text: describe(table.name(), key, version) });
+        }
+        match write_if(table, key, value, version) {
+            Err(Error::Conflict { .. }) => {}
+            written => return written,
+        }
+    }
+    Err(Error::NotReady {
+        text: "others change the row all the time, so nothing was stored; try again".to_owned(),
+    })
+}
+
+fn write_if(
+    table: &mut Table,
+    key: &[u8],
+    value: Option<&[u8]>,
+    version: Option<u64>,
+) -> Result<Written, Error> {
+    let offset = match value {
+        Some(value) => Some(table.put_if(key, value, version)?),
+        None => version.map(|offset| table.delete_if(key, offset)).transpose()?,
+    };
+    Ok(Written { offset, is_new: version.is_none() })
+}
+
+fn add_tag(exchange: &mut Exchange, offset: u64) {
+    exchange.add_header("ETag", &format!("\"{offset}\""));
+}
+
+fn describe(table: &str, key: &[u8], offset: Option<u64>) -> String {
+    let state = offset.map_or_else(|| "no row".to_owned(), |offset| format!("the offset {offset}"));
+    format!("the key '{}' of the table '{table}' has {state}", String::from_utf8_lossy(key).escape_debug())
+}
