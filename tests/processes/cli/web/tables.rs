@@ -319,7 +319,7 @@ fn deleted_changes_leave_no_gap() {
     let cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(1_000_000_000));
     let web = Web::start(&cluster, &["--allow-publish"]);
     web.put(ROW, "1");
-    cluster.wait_deleted(1);
+    cluster.nodes[0].wait_log("deleted the events 1 to 1");
     assert_eq!(web.get("/v1/tables/t?follow=true&from=1").0, 410);
     let mut lines = web.follow("/v1/tables/t", &[EVENT_SOURCE, ("Last-Event-ID", "1")]);
     assert_eq!(take_changes(&mut lines, 3), ["reset", "put k", "caught_up"]);
@@ -338,7 +338,7 @@ fn page_shows_rows_as_text() {
     browser.click("main[@id='tables']//a", "<img");
     browser.wait_for_text(&[
         &format!("Table {MARKUP}"),
-        "a/%41 ␀",
+        "a/%41 \\x00",
         "no text: ff fe",
         "<script>alert(1)",
         "3 rows",

@@ -5,9 +5,9 @@ let pageStarts = []; // For each page up to the shown one, except the first: the
 let lastKey = null;
 
 const bytesOf = (row, field) => field in row ? new TextEncoder().encode(row[field]) : toBytes(row[field + "_base64"]);
-// Control characters become their symbols, because browsers don't show them.
+// Control characters are escaped, because browsers don't show them.
 const previewOf = (row, field, length) => field in row
-  ? row[field].slice(0, length).replace(/[\0-\x1f]/g, char => String.fromCharCode(0x2400 + char.charCodeAt(0)))
+  ? row[field].slice(0, length).replace(/[\0-\x1f]/g, char => "\\x" + toHex(btoa(char)))
   : "no text: " + toHex(row[field + "_base64"].slice(0, 4 * length));
 
 const rowCells = (table, row) => {
