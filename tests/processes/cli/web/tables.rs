@@ -9,7 +9,7 @@ use tercet::Cluster;
 use super::protocol::ask_raw;
 use super::webdriver::Browser;
 use super::{Web, read};
-use crate::cluster::{TestCluster, signal_pid};
+use crate::cluster::{TestCluster, signal_pid, wait_for};
 
 const ROW: &str = "/v1/tables/t/k";
 const EVENT_SOURCE: (&str, &str) = ("Accept", "text/event-stream");
@@ -320,7 +320,16 @@ fn deleted_changes_leave_no_gap() {
     let web = Web::start(&cluster, &["--allow-publish"]);
     web.put(ROW, "1");
     cluster.nodes[0].wait_log("deleted the events 1 to 1");
-    assert_eq!(web.get("/v1/tables/t?follow=true&from=1").0, 410);
+    // The node can still serve the event for a moment.
+    wait_for("410", || {
+        let answer = web.send("GET", "/v1/tables/t?follow=true&from=1", &[], b"");
+        if answer.status() == 410 {
+            return Some(());
+        }
+        let mut lines = BufReader::new(answer.into_body().into_reader()).lines().map_while(Result::ok);
+        assert_eq!(take_changes(&mut lines, 1), ["put k"]);
+        None
+    });
     let mut lines = web.follow("/v1/tables/t", &[EVENT_SOURCE, ("Last-Event-ID", "1")]);
     assert_eq!(take_changes(&mut lines, 3), ["reset", "put k", "caught_up"]);
 }
@@ -370,8 +379,7 @@ fn page_shows_rows_as_text() {
 
 /// `.ci/deep` runs this module, because it waits for timeouts.
 mod deep {
-    use super::{ROW, Signal, TestCluster, Web, start};
-    use crate::cluster::wait_for;
+    use super::{ROW, Signal, TestCluster, Web, start, wait_for};
 
     #[test]
     fn full_tables_refuse_only_puts() {
