@@ -1,6 +1,5 @@
 //! The partitions of a shared consumer: their names, and which one an event belongs to.
 
-use super::AttributesView;
 use crate::base::ids::Offset;
 
 /// Number of partitions of a shared consumer. A set of them is a `u64`.
@@ -9,8 +8,8 @@ pub const PARTITIONS: usize = 64;
 pub const KEY_ATTRIBUTE: &str = "key";
 
 /// The partition of an event.
-pub fn partition_of(offset: Offset, attributes: AttributesView<'_>) -> usize {
-    let hash = match attributes.iter().find(|(name, _)| *name == KEY_ATTRIBUTE) {
+pub fn partition_of<'a>(offset: Offset, attributes: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> usize {
+    let hash = match attributes.into_iter().find(|(name, _)| *name == KEY_ATTRIBUTE) {
         Some((_, key)) => crc32fast::hash(key),
         None => crc32fast::hash(&offset.0.to_le_bytes()),
     };

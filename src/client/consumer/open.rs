@@ -198,7 +198,8 @@ fn open(
     call.wait_for_subscription()?;
     call.engine.finish_opening();
     let stands_by = !is_shared && call.engine.partitions().all_in(State::Open) == 0;
-    let standby = stands_by.then(|| Standby::add(position.cluster_id, name));
+    // A table is never an old state.
+    let standby = (stands_by && table.is_empty()).then(|| Standby::add(position.cluster_id, name));
     standby.iter().for_each(|standby| call.engine.report_takeover_to(standby));
     drop(call);
     consumer.standby = standby;

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{End, Invariant};
 use crate::sim::program::filter_of;
-use crate::sim::workload::{Output, SERVICE, has_outputs, partition_of_input};
+use crate::sim::workload::is_input;
+use crate::sim::workload::{Output, has_outputs, partition_of_input};
 use tercet::base::ids::{Epoch, Offset, ProducerId};
 use tercet::entry::{Entry, EntryKind, split_partition};
 
@@ -116,7 +117,7 @@ impl<'a> Log<'a> {
         for (offset, event) in &events {
             let producer = events.producers().get(event.producer_slot).ok_or("an event has no producer")?;
             let Some(known) = self.consumers.get_mut(producer.name) else {
-                if has_outputs(offset) && producer.name != SERVICE {
+                if has_outputs(offset) && is_input(producer.name, event.topic) {
                     self.inputs.push((offset, event.topic));
                 }
                 continue;

@@ -138,6 +138,12 @@ impl History {
         self.done.push((operation, request, now_ns));
     }
 
+    /// False if the cluster version has no tables, for example.
+    #[must_use]
+    pub const fn has_rows(&self) -> bool {
+        self.known > 0
+    }
+
     /// How many calls were like this.
     pub fn count(&self, is_wanted: impl Fn(&Request) -> bool) -> u64 {
         self.done.iter().filter(|(_, request, _)| is_wanted(request)).count() as u64

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use super::machine::Machine;
 use super::{Kind, Running, run_until_stop};
-use crate::sim::workload::{Output, has_outputs, is_consumer, partition_of_input};
+use crate::sim::workload::is_input;
+use crate::sim::workload::{Output, has_outputs};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::Offset;
+use tercet::entry::partition_of;
 use tercet::{Cluster, Consumer, Error, Event, Outputs, Reject, StartAt, StoredEvent};
 
 /// A program checks so often whether it should stop.
@@ -70,21 +72,28 @@ pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
 #[derive(Clone, Copy)]
 struct Begun {
     offset: Offset,
+    /// In a shared consumer.
+    partition: usize,
     /// It comes from a publisher.
     is_input: bool,
 }
 
 impl Begun {
     fn of(event: &StoredEvent<'_>) -> Self {
-        Self { offset: Offset(event.offset), is_input: !is_consumer(event.producer) }
+        let offset = Offset(event.offset);
+        Self {
+            offset,
+            partition: partition_of(offset, event.attributes()),
+            is_input: is_input(event.producer, event.topic),
+        }
     }
 }
 
 fn note_running(machine: &Machine, events: &[Begun], is_takeover: bool) {
     let (mut record, mut partitions) = (machine.record.borrow_mut(), 0);
     let kind = record.kind;
-    for &Begun { offset, .. } in events {
-        let partition = if kind == Kind::Shared { partition_of_input(offset) } else { 0 };
+    for &Begun { offset, partition, .. } in events {
+        let partition = if kind == Kind::Shared { partition } else { 0 };
         partitions |= 1 << partition;
         record.started.extend((kind != Kind::OldConsumer).then_some((partition, offset)));
         record.next.get_or_insert_default().insert(partition, offset.next());
@@ -129,7 +138,7 @@ fn work(machine: &Machine, consumer: &Consumer) {
 /// Another attempt chooses other outputs.
 fn add_outputs(
     machine: &Machine,
-    Begun { offset: input, is_input }: Begun,
+    Begun { offset: input, is_input, .. }: Begun,
     outputs: &mut Outputs,
 ) -> Result<(), Error> {
     if !is_input || !has_outputs(input) {

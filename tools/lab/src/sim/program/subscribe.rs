@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use super::machine::Machine;
-use crate::sim::workload::{Delivered, Fact, event_hash, is_consumer};
+use crate::sim::workload::is_input;
+use crate::sim::workload::{Delivered, Fact, event_hash};
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{LogIndex, NodeId, Offset, Sequence};
 use tercet::{Cluster, Error, StartAt, Subscriber};
@@ -47,7 +48,7 @@ fn read(machine: &Machine, mut subscriber: Subscriber) -> Result<(), Error> {
             offset,
             expected: std::mem::replace(&mut record.last_read, offset).next(),
             hash: event_hash(event.producer, Sequence(event.sequence), event.body),
-            is_input: !is_consumer(event.producer),
+            is_input: is_input(event.producer, event.topic),
         };
         record.facts.push(Fact::Delivered(delivered));
     }

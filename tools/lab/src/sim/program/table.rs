@@ -51,7 +51,9 @@ pub fn write_and_read(machine: &Machine, cluster: &Cluster, nodes: u16) -> Resul
     };
     // Otherwise the tables could stay full, and the consumers would never finish.
     let delete_all = |table: &mut Table| {
-        (0..KEYS).try_for_each(|key| write(machine, table, (format!("k{key}").into_bytes(), false), None))
+        let has_rows = machine.record.borrow().history.borrow().has_rows();
+        (0..if has_rows { KEYS } else { 0 })
+            .try_for_each(|key| write(machine, table, (format!("k{key}").into_bytes(), false), None))
     };
     run_until_stop(machine, &mut table, step, delete_all)
 }

@@ -25,6 +25,7 @@ pub use publisher::{Publisher, PublisherPlan};
 pub use service::{SERVICE, ServiceKind, ServiceRecord, plan_counter};
 pub use short_subscriber::ShortSubscriber;
 
+use super::invariants::{ROWS, STATE};
 use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
@@ -33,7 +34,7 @@ use tercet::base::bytes::{ByteReader, ByteWriter};
 use tercet::base::checksum::fold64;
 use tercet::base::ids::{EntryId, Epoch, LogIndex, NodeId, Offset, Sequence, Term};
 use tercet::base::prng::Prng;
-use tercet::entry::{AttributesView, TopicRow, partition_of};
+use tercet::entry::{TopicRow, partition_of};
 use tercet::protocol::client::{AckKind, SubscribeFrom};
 use tercet::stream::TopicFilter;
 
@@ -203,7 +204,13 @@ pub const fn has_outputs(input: Offset) -> bool {
 /// The events of publishers have no key.
 #[must_use]
 pub fn partition_of_input(input: Offset) -> usize {
-    partition_of(input, AttributesView::default())
+    partition_of(input, [])
+}
+
+/// Consumers have outputs only for the events of publishers, not for other outputs or for rows.
+#[must_use]
+pub fn is_input(producer: &str, topic: &str) -> bool {
+    !is_consumer(producer) && ![ROWS, STATE].contains(&topic)
 }
 
 #[must_use]

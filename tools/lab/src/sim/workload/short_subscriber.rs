@@ -2,9 +2,7 @@
 //! still reads its log for one of them, and then comes back with others.
 
 use super::link::Link;
-use super::{
-    Delivered, Fact, SubscriptionStart, TopicsCounted, event_hash, hash_topics, is_consumer, parse_filter,
-};
+use super::{Delivered, Fact, SubscriptionStart, TopicsCounted, event_hash, hash_topics, parse_filter};
 use crate::sim::net::SimNet;
 use crate::sim::node::client_address;
 use crate::sim::report::Violation;
@@ -316,7 +314,7 @@ impl ShortSubscriber {
                 offset,
                 expected: offset,
                 hash,
-                is_input: !is_consumer(producer.name),
+                is_input: super::is_input(producer.name, event.topic),
             }));
             if offset >= subscription.start && filter.matches(event.topic) {
                 facts.push(Fact::SubscriptionEvent { subscription_id: subscription.subscription_id, offset });
