@@ -150,6 +150,14 @@ groups:
           summary: "The tables on {{ $labels.instance }} do not work; `tercet status` says why"
           playbook: docs/playbooks/tables-are-full.md
 
+      - alert: TercetNoSpaceForTables
+        expr: tercet_disk_free_bytes < 3 * tercet_tables_bytes
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} will soon lack the space to save the tables"
+          playbook: docs/playbooks/disk-full.md
+
       - alert: TercetNoSpaceForServiceState
         # The log is trimmed only after the next save, and the state may have grown.
         expr: tercet_disk_free_bytes < 3 * tercet_service_saved_bytes

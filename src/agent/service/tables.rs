@@ -1,5 +1,7 @@
 //! The tables: a state machine that keeps the last value of each key (decision 0028).
 
+use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::io::{self, BufReader, Read, Write};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -22,12 +24,67 @@ const TABLE_OVERHEAD_BYTES: u64 = 1024;
 /// Rows that are written or added at once, during a save or a load.
 const PIECE_ROWS: usize = 512;
 
+/// With its length and its variant, such a key is as large as a long one.
+const SHORT_KEY_BYTES: usize = 22;
+
 type Bytes = Arc<[u8]>;
+
+/// Short keys are inside the map's chunks. So a search reads no other memory, which would take most of its time.
+#[derive(Clone)]
+enum Key {
+    Short(u8, [u8; SHORT_KEY_BYTES]),
+    Long(Bytes),
+}
+
+impl From<&[u8]> for Key {
+    fn from(key: &[u8]) -> Self {
+        let mut bytes = [0; SHORT_KEY_BYTES];
+        let Some(start) = bytes.get_mut(..key.len()) else { return Self::Long(key.into()) };
+        start.copy_from_slice(key);
+        Self::Short(key.len() as u8, bytes)
+    }
+}
+
+impl Borrow<[u8]> for Key {
+    fn borrow(&self) -> &[u8] {
+        match self {
+            Self::Short(length, bytes) => &bytes[..usize::from(*length)],
+            Self::Long(bytes) => bytes,
+        }
+    }
+}
+
+impl Ord for Key {
+    fn cmp(&self, other: &Self) -> Ordering {
+        // The zeros after a short key keep the order.
+        let head = |bytes: &[u8; SHORT_KEY_BYTES]| bytes.first_chunk().copied().map(u128::from_be_bytes);
+        match (self, other) {
+            (Self::Short(_, one), Self::Short(_, other)) if head(one) != head(other) => {
+                head(one).cmp(&head(other))
+            }
+            _ => <[u8]>::cmp(self.borrow(), other.borrow()),
+        }
+    }
+}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Key {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Key {}
 
 #[derive(Clone, Default)]
 struct Table {
     /// The offset and the value of each key. A clone shares them, so a save copies only what changes meanwhile.
-    rows: Map<Bytes, (u64, Bytes)>,
+    rows: Map<Key, (u64, Bytes)>,
     bytes: u64,
 }
 
@@ -41,12 +98,13 @@ impl Table {
     }
 
     fn change(&mut self, RowChange { key, value, .. }: RowChange<'_>, offset: u64) {
+        let own = Key::from(key);
         let old = match value.map(|value| (offset, Bytes::from(value))) {
-            Some(new) => match self.rows.get_mut_cow(key) {
+            Some(new) => match self.rows.get_mut_cow(&own) {
                 Some(row) => Some(std::mem::replace(row, new)),
-                None => self.rows.insert_cow(key.into(), new),
+                None => self.rows.insert_cow(own, new),
             },
-            None => self.rows.remove_cow(&Bytes::from(key)),
+            None => self.rows.remove_cow(&own),
         };
         self.bytes += value.map_or(0, |value| size_of_row(key, value));
         self.bytes -= old.map_or(0, |(_, value)| size_of_row(key, &value));
@@ -54,7 +112,7 @@ impl Table {
 
     fn rows_from<'a>(&'a self, first: Bound<&'a [u8]>) -> impl Iterator<Item = RowRef<'a>> {
         let rows = self.rows.range::<[u8], _>((first, Bound::Unbounded));
-        rows.map(|(key, (offset, value))| RowRef { offset: *offset, key, value })
+        rows.map(|(key, (offset, value))| RowRef { offset: *offset, key: key.borrow(), value })
     }
 }
 
@@ -131,6 +189,7 @@ impl Tables {
         }
         loop {
             let (name, (mut left, _)) = read_row(state, &mut buffer)?;
+            let name: &[u8] = name.borrow();
             if name.is_empty() {
                 return Ok(());
             }
@@ -138,8 +197,9 @@ impl Tables {
                 let count = left.min(PIECE_ROWS as u64);
                 let rows =
                     (0..count).map(|_| read_row(state, &mut buffer)).collect::<io::Result<Vec<_>>>()?;
-                self.update(&name, |table| {
-                    table.bytes += rows.iter().map(|(key, (_, value))| size_of_row(key, value)).sum::<u64>();
+                self.update(name, |table| {
+                    table.bytes +=
+                        rows.iter().map(|(key, (_, value))| size_of_row(key.borrow(), value)).sum::<u64>();
                     table.rows = table.rows.insert_many(rows);
                 });
                 left -= count;
@@ -148,7 +208,7 @@ impl Tables {
     }
 }
 
-fn read_row(state: &mut impl Read, buffer: &mut Vec<u8>) -> io::Result<(Bytes, (u64, Bytes))> {
+fn read_row(state: &mut impl Read, buffer: &mut Vec<u8>) -> io::Result<(Key, (u64, Bytes))> {
     let mut head = [0; RowRef::HEAD_BYTES];
     state.read_exact(&mut head)?;
     let head = RowRef::read_head(&mut ByteReader::new(&head)).ok();
@@ -235,7 +295,9 @@ mod tests {
         let (mut prng, mut tables, mut model) = (Prng::new(1), Tables::default(), BTreeMap::new());
         let mut saved = None;
         for offset in 1..20_000 {
-            let key = prng.below(3000).to_string().into_bytes();
+            // Short and long keys, and some that differ only in zeros at their ends.
+            let mut key = prng.below(500).to_string().into_bytes();
+            key.resize(key.len() + [0, 1, 14, 19, 20, 30][prng.below(6) as usize], 0);
             let change =
                 RowChange { table: "t", key: &key, value: prng.chance(700_000).then_some(&key[1..]) };
             tables.update(b"t", |table| table.change(change, offset));

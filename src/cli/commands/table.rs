@@ -12,6 +12,7 @@ use serde_json::json;
 
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::cli::args::connect::{self, ClusterOptions};
+use crate::cli::events::rows::{CHANGES_DELETED, warn_of_consumers};
 use crate::cli::events::rows::{RowJson, tables_json, write_change, write_row};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
@@ -97,11 +98,17 @@ pub struct RowOptions {
 }
 
 pub fn run(command: &TableCommand) -> Outcome {
-    let is_watch = matches!(command, TableCommand::Watch { .. });
-    let interrupt = Interrupt::install(if is_watch { GRACE } else { Duration::ZERO })?;
+    let interrupt = match command {
+        TableCommand::Put { .. } | TableCommand::Delete { .. } => {
+            Interrupt::install_with(GRACE, "interrupted; the row may be stored or not, so read it again")?
+        }
+        TableCommand::Watch { .. } => Interrupt::install_with(GRACE, "interrupted")?,
+        _ => Interrupt::install_with(Duration::ZERO, "interrupted")?,
+    };
     match command {
         TableCommand::Put { row, value, if_offset, if_absent } => {
             let value = if value == "-" { read_value()? } else { value.as_bytes().to_vec() };
+            interrupt.check()?;
             write(row, |table, key| match if_offset.is_some() || *if_absent {
                 true => table.put_if(key, value, *if_offset),
                 false => table.put(key, value),
@@ -150,13 +157,7 @@ fn write(
         true => output::print_json(&json!({ "offset": offset }))?,
         false => output::print_stdout(format_args!("{offset}\n"))?,
     }
-    // The row is stored, so a failure here is none of the command.
-    for (consumer, table) in cluster.find_states("", &row.table).unwrap_or_default() {
-        output::print_stderr(format_args!(
-            "warning: the table '{table}' is the state of the consumer '{}'; if that runs, it won't notice this change",
-            consumer.escape_debug()
-        ));
-    }
+    warn_of_consumers(&cluster, &row.table);
     Ok(())
 }
 
@@ -235,6 +236,9 @@ fn watch(table: &str, prefix: &[u8], options: &ClusterOptions, interrupt: &Inter
             if output::wait_until_stdout_closes(Some(Duration::ZERO)) {
                 return Ok(());
             }
+        }
+        if let Err(crate::Error::Trimmed { .. }) = change {
+            return Err(Failure::new(FAILED, CHANGES_DELETED));
         }
         change?;
     }

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::service::FREE_STATES_MIN;
 use super::{Finding, counter, finding};
 use crate::base::service::ServiceCondition;
 use crate::base::units::counted;
@@ -21,7 +22,7 @@ fn problem_of(status: &NodeStatus) -> Option<String> {
 }
 
 pub(super) fn check_tables(status: &NodeStatus) -> impl Iterator<Item = Finding> {
-    check_size(status).into_iter().chain(check_work(status))
+    [check_size(status), check_space(status), check_work(status)].into_iter().flatten()
 }
 
 /// Only the leader's limit applies.
@@ -34,6 +35,18 @@ fn check_size(status: &NodeStatus) -> Option<Finding> {
         100.. => "the tables are full, so puts are refused".to_owned(),
     };
     Some(finding(note, "Delete rows, or raise tables.bytes_max on all nodes", PAGE))
+}
+
+fn check_space(status: &NodeStatus) -> Option<Finding> {
+    let (free, bytes) = (counter(status, names::DISK_FREE_BYTES), counter(status, names::TABLES_BYTES));
+    (counter(status, names::DISK_SIZE_BYTES) > 0 && free < bytes.saturating_mul(FREE_STATES_MIN)).then(|| {
+        let note = format!("little space to save the tables of {} MiB: {} MiB left", bytes >> 20, free >> 20);
+        finding(
+            note,
+            "The log is trimmed only after the next save. Enlarge the disk, or delete rows",
+            "disk-full.md",
+        )
+    })
 }
 
 fn check_work(status: &NodeStatus) -> Option<Finding> {
@@ -89,5 +102,19 @@ mod tests {
         assert_eq!(notes(NodeRole::Leader, 800), "the tables have 80 % of tables.bytes_max");
         assert_eq!(notes(NodeRole::Leader, 1000), "the tables are full, so puts are refused");
         assert_eq!(notes(NodeRole::Follower, 1000), "");
+    }
+
+    #[test]
+    fn space_for_a_save_is_checked() {
+        let note = |free: i64| {
+            let counters = [
+                (names::DISK_SIZE_BYTES, 1 << 40),
+                (names::DISK_FREE_BYTES, free << 20),
+                (names::TABLES_BYTES, 70 << 20),
+            ];
+            check_tables(&status(1, NodeRole::Follower, &counters)).next().map(|(note, ..)| note)
+        };
+        assert_eq!(note(210), None);
+        assert_eq!(note(209).unwrap(), "little space to save the tables of 70 MiB: 209 MiB left");
     }
 }

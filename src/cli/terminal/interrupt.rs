@@ -71,6 +71,11 @@ pub struct Interrupt {
 impl Interrupt {
     /// Handles signals from now on. The process exits `grace` after the first signal, or at the second one.
     pub fn install(grace: Duration) -> io::Result<Self> {
+        Self::install_with(grace, "interrupted while waiting for a node or a leader")
+    }
+
+    /// Like [`install`](Self::install). It prints `line` if the time is over.
+    pub fn install_with(grace: Duration, line: &'static str) -> io::Result<Self> {
         let interrupt = Self::default();
         let mut signals = stop_signals()?;
         let own = interrupt.clone();
@@ -82,7 +87,7 @@ impl Interrupt {
             own.set();
             std::thread::spawn(move || {
                 std::thread::sleep(grace);
-                print_stderr("tercet: interrupted while waiting for a node or a leader");
+                print_stderr(format_args!("tercet: {line}"));
                 crate::cli::terminal::output::flush_stderr();
                 exit();
             });

@@ -155,7 +155,7 @@ fn open(
             "consumer '{name}' doesn't receive its own dead letters; use another name to read them"
         ));
     }
-    let state = (!table.is_empty()).then(|| ConsumerState::open(cluster, table)).transpose()?;
+    let state = (!table.is_empty()).then(|| ConsumerState::open(cluster, name, table)).transpose()?;
     let mut admin = Admin::new(cluster)?;
     let start = find_start(&mut admin, name, is_shared, start)?;
     // Before the name is opened. So if the start or the filter is refused, the name stays as it is.

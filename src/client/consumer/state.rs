@@ -1,6 +1,6 @@
 //! The rows of the table that a consumer alone writes, as far as it has used them (decision 0028).
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -10,6 +10,7 @@ use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::system::System;
 use crate::client::table::RowReader;
+use crate::client::warn::warn;
 use crate::entry::{PARTITIONS, checked_events};
 
 /// With more, it forgets all rows whose outputs are acknowledged.
@@ -30,7 +31,7 @@ fn size_of(key: &[u8], known: &Known) -> usize {
 struct Partition {
     /// Another program may have written rows between two openings.
     opening: (ProducerId, Epoch),
-    rows: BTreeMap<Box<[u8]>, Known>,
+    rows: HashMap<Box<[u8]>, Known>,
 }
 
 pub(super) struct Rows {
@@ -53,11 +54,18 @@ pub(super) struct State {
 }
 
 impl State {
-    pub fn open(cluster: &Cluster, table: &str) -> Result<Self, Error> {
+    pub fn open(cluster: &Cluster, consumer: &str, table: &str) -> Result<Self, Error> {
         let (mut reader, partitions) =
             (RowReader::new(cluster)?, (0..PARTITIONS).map(|_| Partition::default()).collect());
         // Otherwise the first event would show that the client may not read it, or that a node is too old.
         reader.get(table, b"?", None)?;
+        if let Some((other, _)) = cluster.find_states("", table)?.iter().find(|(other, _)| other != consumer)
+        {
+            warn(format_args!(
+                "warning: the consumers '{consumer}' and '{other}' have the same table '{table}' as their state, so its rows can be \
+                 wrong; use one table for each, or delete the old consumer"
+            ));
+        }
         let rows = Rows { reader, partitions, bytes: 0, bytes_max: BYTES_MAX, offset: None, failure: None };
         Ok(Self {
             table: table.into(),
@@ -145,7 +153,7 @@ impl Rows {
 
     /// Forgets the rows that were read, or written before this output.
     fn forget(&mut self, partition: usize, before: Sequence) {
-        let forgotten = self.partitions[partition].rows.extract_if(.., |_, known| known.sequence < before);
+        let forgotten = self.partitions[partition].rows.extract_if(|_, known| known.sequence < before);
         self.bytes -= forgotten.map(|(key, known)| size_of(&key, &known)).sum::<usize>();
         self.offset = None;
     }
@@ -171,6 +179,9 @@ impl StateOfEvent {
             |key: &[u8]| String::from_utf8_lossy(&key[..key.len().min(60)]).escape_debug().to_string();
         let advice = match own {
             [] => "the event has no key, so it can't use the state of a shared consumer".to_owned(),
+            _ if own.contains(&b'|') => {
+                "the event's key contains '|', so it can't use the state of a shared consumer".to_owned()
+            }
             _ => format!(
                 "in a shared consumer, a key up to its first '|' must be that of the event, '{}'",
                 shown(own)

@@ -115,7 +115,6 @@ impl Cluster {
     }
 
     /// The names of consumers and the tables with their states. An empty argument stands for any.
-    #[cfg(feature = "cli")]
     pub(crate) fn find_states(&self, consumer: &str, table: &str) -> Result<Vec<(String, String)>, Error> {
         let read = TableRead::new(ReadKind::Owners, table, consumer.as_bytes());
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

@@ -7,6 +7,8 @@ use tercet::{Change, Cluster, Error, Event, StartAt};
 
 use super::permissions;
 use crate::cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, use_certificate, wait_for};
+use crate::cluster::{TERCET, spawn_program};
+use crate::needs::require;
 
 fn client(cluster: &TestCluster) -> Cluster {
     Cluster::new(&cluster.servers()).expect("addresses").with_timeout(LIMIT)
@@ -152,9 +154,9 @@ fn watch_ends_with_its_reader() {
     printed(&cluster, "put t k v");
     let script = r#""$@" | head -n 2"#;
     let mut shell = std::process::Command::new("sh");
-    shell.args(["-c", script, "sh"]).args(crate::cluster::TERCET);
+    shell.args(["-c", script, "sh"]).args(TERCET);
     shell.args(["table", "watch", "t", "--json", "--servers", &cluster.servers()]);
-    let lines = crate::cluster::spawn_program(&mut shell).wait().expect_code(0).json_lines();
+    let lines = spawn_program(&mut shell).wait().expect_code(0).json_lines();
     let put = json!({ "change": "put", "key": "k", "value": "v", "offset": 1 });
     assert_eq!(lines, [put, json!({ "change": "caught_up", "offset": 1 })]);
 }
@@ -199,4 +201,32 @@ fn commands_warn_of_a_consumers_state() {
     assert_eq!(printed(&cluster, "get totals k"), "1");
     table(&cluster, "delete totals k").expect_code(0).expect_line("the state of the consumer 'sums'");
     assert_eq!(table(&cluster, "put other k v").expect_code(0).stderr, "");
+    let import = ["publish", "--topic", "totals", "--key", "k", "--rows", "--servers", &cluster.servers()];
+    run_with(&import, br#"{"k":1}"#).expect_code(0).expect_line("the state of the consumer 'sums'");
+    let delete = ["consumer", "delete", "sums", "--servers", &cluster.servers()];
+    run(&delete).expect_code(0).expect_line("state in the table 'totals' stays");
+}
+
+#[test]
+fn recipes_work_and_report_failures() {
+    require(&["jq"]);
+    let cluster = TestCluster::start(1);
+    let start = |title: &str| {
+        let (_, recipe) = include_str!("../../../docs/TABLES.md").split_once(title).expect("a recipe");
+        let script =
+            recipe.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("a script");
+        let script = format!("tercet() {{ \"$PROGRAM\" \"$@\" --timeout 60s; }}\n{script}");
+        let mut shell = std::process::Command::new("sh");
+        spawn_program(
+            shell.args(["-c", &script]).env("PROGRAM", TERCET[0]).env("TERCET_SERVERS", cluster.servers()),
+        )
+    };
+    [(); 4].map(|()| start("### A counter")).into_iter().for_each(|adder| drop(adder.wait().expect_code(0)));
+    assert_eq!(printed(&cluster, "get counters visits"), "4");
+    printed(&cluster, "put counters visits many");
+    assert_ne!(start("### A counter").wait().code, Some(0));
+    assert_eq!(printed(&cluster, "get counters visits"), "many");
+    assert!(start("### A lock").wait().expect_code(0).text().contains("with token 6"));
+    printed(&cluster, "put locks report other --if-absent");
+    assert_eq!(start("### A lock").wait().expect_code(1).text(), "");
 }

@@ -89,7 +89,16 @@ tests:
       - { series: 'tercet_tables_limit_bytes{job="tercet", instance="c"}', values: 0x24 }
       - { series: 'tercet_tables_condition{job="tercet", instance="a"}', values: 2 5x4 3x20 }
       - { series: 'tercet_tables_condition{job="tercet", instance="b"}', values: 3 7x24 }
+      - { series: 'tercet_disk_free_bytes{job="tercet", instance="a"}', values: 24575x24 }
+      - { series: 'tercet_disk_free_bytes{job="tercet", instance="b"}', values: 24575x24 }
     alert_rule_test:
+      - eval_time: 3m
+        alertname: TercetNoSpaceForTables
+        exp_alerts:
+          - exp_labels: { job: tercet, instance: a, severity: critical }
+            exp_annotations:
+              summary: a will soon lack the space to save the tables
+              playbook: docs/playbooks/disk-full.md
       - eval_time: 3m
         alertname: TercetTablesAlmostFull
         exp_alerts:

@@ -12,6 +12,7 @@ use crate::base::units::age_text;
 use crate::cli::args::connect::{self, ClusterOptions};
 use crate::cli::events::place::Place;
 use crate::cli::events::retry::{Retried, retry};
+use crate::cli::health::ANSWER_TIMEOUT;
 use crate::cli::health::lists::{consumer_json, consumer_with_workers_json, consumers_json};
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
@@ -142,7 +143,16 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
 }
 
 fn delete(options: &ConsumerOptions) -> Outcome {
-    let deleted = cluster(&options.cluster)?.delete_consumer(&options.name)?;
+    let cluster = cluster(&options.cluster)?;
+    // Older nodes have no states. Any other failure comes again below.
+    let states =
+        cluster.clone().with_timeout(ANSWER_TIMEOUT).find_states(&options.name, "").unwrap_or_default();
+    let deleted = cluster.delete_consumer(&options.name)?;
+    for (_, table) in states {
+        output::print_stderr(format_args!(
+            "warning: the consumer's state in the table '{table}' stays; see `tercet table list {table}`"
+        ));
+    }
     if options.cluster.json {
         output::print_json(&consumer_json(&deleted))?;
     } else {

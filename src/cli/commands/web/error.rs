@@ -6,12 +6,14 @@ use std::io::{self, Write};
 use serde_json::{Map, Value};
 
 use super::JSON;
+use crate::cli::events::rows::CHANGES_DELETED;
 use crate::cli::terminal::exit::{Failure, UNAVAILABLE, USAGE};
 use crate::cli::terminal::json::to_json_line;
 use crate::http::{Exchange, Stream};
 use crate::{Error, ErrorKind};
 
 pub const TOO_LARGE: &str = "413 Content Too Large";
+const GONE: &str = "410 Gone";
 pub const STOPS: &str = "tercet web is stopping";
 
 /// Why a request is not answered as its client wanted.
@@ -67,6 +69,14 @@ impl WebError {
     pub fn with_field(mut self, name: &str, value: u64) -> Self {
         if let Self::Answer { fields, .. } = &mut self {
             fields.insert(name.to_owned(), value.into());
+        }
+        self
+    }
+
+    /// Replaces the advice for a reader of events.
+    pub fn for_watcher(mut self) -> Self {
+        if let Self::Answer { status: GONE, text, .. } = &mut self {
+            CHANGES_DELETED.clone_into(text);
         }
         self
     }
@@ -135,7 +145,7 @@ impl From<io::Error> for WebError {
 impl From<Error> for WebError {
     fn from(error: Error) -> Self {
         let status = match error {
-            Error::Trimmed { .. } => "410 Gone",
+            Error::Trimmed { .. } => GONE,
             Error::EventTooLarge { .. } => TOO_LARGE,
             Error::Conflict { .. } => "412 Precondition Failed",
             Error::TablesFull { .. } => "507 Insufficient Storage",

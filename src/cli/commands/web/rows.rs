@@ -44,6 +44,9 @@ pub fn read(exchange: &mut Exchange, name: &str, tables: &Tables, streams: &Stre
     let (follows, is_page) =
         (parameters.take_flag("follow")? || is_event_source, count.is_some() || after.is_some());
     if !follows {
+        if parameters.take("from").is_some() {
+            return Err(WebError::bad_input("from is only for changes; add follow=true"));
+        }
         parameters.finish()?;
         return if is_page { wanted.send_page(exchange, after, count) } else { wanted.send_all(exchange) };
     }
@@ -51,6 +54,11 @@ pub fn read(exchange: &mut Exchange, name: &str, tables: &Tables, streams: &Stre
         return Err(WebError::bad_input("a stream has all rows; remove count and after, or follow"));
     }
     let from = parameters.take("from").map(|from| Place::parse("from", &from)).transpose()?;
+    if from.is_some_and(|from| !matches!(from, Place::At(StartAt::Offset(_) | StartAt::Latest))) {
+        return Err(WebError::bad_input(
+            "bad from: deleted changes would be missing; use an offset, or leave it out for all rows",
+        ));
+    }
     let from = match exchange.request.header("last-event-id").filter(|id| is_event_source && !id.is_empty()) {
         Some(NO_POSITION) => None,
         Some(id) => Some(Place::parse("Last-Event-ID", id)?),
@@ -152,9 +160,10 @@ impl<'a> Wanted<'a> {
 
     fn follow(&self, exchange: &mut Exchange, from: Option<Place>, range: &Range) -> Result<(), WebError> {
         let (cluster, selection) = (&self.tables.cluster, Selection::of_changes(self.name, &self.prefix));
-        let mut start = self.start(cluster, &selection, from)?;
+        let mut start = self.start(cluster, &selection, from).map_err(WebError::for_watcher)?;
         let mut output = Output::new(exchange.start_stream(LINES)?, &selection, range, self.streams);
-        send_changes(&mut output, cluster, &mut start).map_err(|error| error.end(&mut output.stream))
+        send_changes(&mut output, cluster, &mut start)
+            .map_err(|error| error.for_watcher().end(&mut output.stream))
     }
 
     /// An `EventSource` gives up at any status except 200. So it waits for a node, and gets all rows if it can't continue.

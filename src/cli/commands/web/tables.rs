@@ -144,6 +144,11 @@ impl Tables {
         if exchange.request.header("content-range").is_some() {
             return Err(WebError::bad_input("a part of a value can't be changed; remove Content-Range"));
         }
+        if exchange.request.header("idempotency-key").is_some() {
+            return Err(WebError::bad_input(
+                "a row has no id; use If-Match or If-None-Match instead of Idempotency-Key",
+            ));
+        }
         let body = is_put.then(|| read_body(exchange, budget, "value", EVENT_BODY_BYTES_MAX)).transpose()?;
         let value = body.as_ref().map(|(value, _share)| value.as_slice());
         let Written { offset, is_new } =

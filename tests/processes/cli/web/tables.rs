@@ -195,7 +195,8 @@ fn bad_requests_store_no_row() {
         ("GET", &format!("t?after={long}"), 400, "bad after: it has 1025 bytes"),
         ("GET", "t?count=0", 400, "use a number from 1"),
         ("GET", "t?count=1&follow=true", 400, "remove count"),
-        ("GET", "t?from=1", 400, "'from' is unknown here"),
+        ("GET", "t?from=1", 400, "add follow=true"),
+        ("GET", "t?follow=true&from=earliest", 400, "deleted changes would be missing"),
     ] {
         let (status, _, text) = web.ask(method, &format!("/v1/tables/{path}"), &[], "1");
         assert!(
