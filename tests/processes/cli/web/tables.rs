@@ -207,6 +207,7 @@ fn bad_requests_store_no_row() {
     assert_eq!(web.send("POST", ROW, &[], b"1").headers()["allow"], "GET, HEAD, PUT, DELETE");
     assert_eq!(web.ask("PUT", ROW, &[], &"x".repeat((1 << 20) + 1)).0, 413);
     assert_eq!(web.ask("PUT", ROW, &[("Content-Range", "bytes 0-0/2")], "1").0, 400);
+    assert_eq!(web.ask("PUT", ROW, &[("Idempotency-Key", "a")], "1").0, 400);
     assert!(ask_raw(&web, &format!("PUT {ROW} HTTP/1.0\r\n\r\nvalue")).starts_with("HTTP/1.1 411 "));
     let origin = ("Origin", "https://shop.example.com");
     let read_only = Web::start(&cluster, &["--allow-origin", origin.1]);
@@ -325,6 +326,7 @@ fn deleted_changes_leave_no_gap() {
     wait_for("410", || {
         let answer = web.send("GET", "/v1/tables/t?follow=true&from=1", &[], b"");
         if answer.status() == 410 {
+            assert!(answer.into_body().read_to_string().unwrap().contains("forget all rows"));
             return Some(());
         }
         let mut lines = BufReader::new(answer.into_body().into_reader()).lines().map_while(Result::ok);
