@@ -61,7 +61,8 @@ pub(super) fn run(args: &Args, lab: PathBuf, seed: u64, interrupt: &Interrupt) -
     let faults = run.injector.counts.values().sum::<u64>();
     let [orders, added, unknown, conflicts] =
         [totals.orders, totals.added, totals.unknown, totals.conflicts].map(AtomicU64::into_inner);
-    let first_offset = run.cluster.statuses(&[1])?[0].first_offset.unwrap_or(0);
+    let status = run.cluster.statuses(&[1])?.remove(0);
+    let first_offset = status.first_offset.unwrap_or(status.last_offset.unwrap_or(0) + 1);
     if args.json {
         let result = json!({
             "seed": seed, "faults_injected": faults, "orders": orders, "positions": rows, "counter": counter,
