@@ -99,15 +99,21 @@ impl Table {
 
     fn change(&mut self, RowChange { key, value, .. }: RowChange<'_>, offset: u64) {
         let own = Key::from(key);
-        let old = match value.map(|value| (offset, Bytes::from(value))) {
-            Some(new) => match self.rows.get_mut_cow(&own) {
-                Some(row) => Some(std::mem::replace(row, new)),
-                None => self.rows.insert_cow(own, new),
-            },
-            None => self.rows.remove_cow(&own),
+        let Some(value) = value else {
+            self.bytes -= self.rows.remove_cow(&own).map_or(0, |(_, old)| size_of_row(key, &old));
+            return;
         };
-        self.bytes += value.map_or(0, |value| size_of_row(key, value));
-        self.bytes -= old.map_or(0, |(_, value)| size_of_row(key, &value));
+        self.bytes += size_of_row(key, value);
+        let Some((version, old)) = self.rows.get_mut_cow(&own) else {
+            self.rows.insert_cow(own, (offset, value.into()));
+            return;
+        };
+        (*version, self.bytes) = (offset, self.bytes - size_of_row(key, old));
+        // A save may share the old value.
+        match Arc::get_mut(old).filter(|old| old.len() == value.len()) {
+            Some(old) => old.copy_from_slice(value),
+            None => *old = value.into(),
+        }
     }
 
     fn rows_from<'a>(&'a self, first: Bound<&'a [u8]>) -> impl Iterator<Item = RowRef<'a>> {
@@ -131,11 +137,11 @@ impl Tables {
     }
 
     fn update(&mut self, name: &[u8], change: impl FnOnce(&mut Table)) {
-        if self.tables.get(name).is_none() {
+        let Some(table) = self.tables.get_mut_cow(name) else {
             self.bytes += Table::new(name).bytes;
             self.tables.insert_cow(name.into(), Table::new(name));
-        }
-        let table = self.tables.get_mut_cow(name).expect("it exists by now");
+            return self.update(name, change);
+        };
         let (rows, bytes) = (table.rows.len() as u64, table.bytes);
         change(table);
         self.rows = self.rows + table.rows.len() as u64 - rows;
@@ -283,6 +289,7 @@ mod tests {
                 TableRead { after: &after, bytes_max: 500, ..TableRead::new(ReadKind::Page, "t", prefix) };
             let page = tables.query(&read.to_query());
             let (rows, has_more) = decode_page(&page).unwrap();
+            assert!(rows.iter().all(|row| row.value == row.offset.to_string().as_bytes()));
             found.extend(rows.iter().map(|row| (row.key.to_vec(), row.offset)));
             if !has_more {
                 return found;
@@ -294,12 +301,13 @@ mod tests {
     fn pages_and_saved_states_have_the_rows_of_their_time() {
         let (mut prng, mut tables, mut model) = (Prng::new(1), Tables::default(), BTreeMap::new());
         let mut saved = None;
-        for offset in 1..20_000 {
+        for offset in 1..20_000_u64 {
             // Short and long keys, and some that differ only in zeros at their ends.
             let mut key = prng.below(500).to_string().into_bytes();
             key.resize(key.len() + [0, 1, 14, 19, 20, 30][prng.below(6) as usize], 0);
+            let value = offset.to_string();
             let change =
-                RowChange { table: "t", key: &key, value: prng.chance(700_000).then_some(&key[1..]) };
+                RowChange { table: "t", key: &key, value: prng.chance(700_000).then_some(value.as_bytes()) };
             tables.update(b"t", |table| table.change(change, offset));
             match change.value {
                 Some(_) => model.insert(key, offset),
