@@ -84,7 +84,7 @@ install_packages() {
 
 install_programs() {
   install_missing c++:g++ chromedriver:chromium-driver cmake:cmake faketime:faketime mkfs.ext4:e2fsprogs \
-    ip:iproute2 nginx:nginx-light openssl:openssl perf:linux-perf pkg-config:pkg-config prometheus:prometheus promtool:prometheus \
+    ip:iproute2 kcat:kcat nginx:nginx-light openssl:openssl perf:linux-perf pkg-config:pkg-config prometheus:prometheus promtool:prometheus \
     python3:python3 strace:strace valgrind:valgrind || return
   python3 -c 'import ensurepip' || install_packages python3-venv
 }

@@ -61,6 +61,8 @@ mod modules {
     pub mod entry;
     #[cfg(feature = "node")]
     pub mod http;
+    #[cfg(feature = "cli")]
+    pub mod kafka;
     #[cfg(feature = "node")]
     pub mod log;
     #[cfg(feature = "node")]

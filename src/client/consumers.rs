@@ -284,7 +284,7 @@ impl Cluster {
 
 impl Admin {
     /// One consumer, or some of those with names after `name`. Also returns the name for the next request, empty at the end.
-    fn describe_consumers(
+    pub(super) fn describe_consumers(
         &mut self,
         name: &str,
         is_single: bool,

@@ -26,6 +26,8 @@ mod check;
 mod cluster;
 mod consumer;
 mod consumers;
+#[cfg(feature = "cli")]
+mod counter;
 mod error;
 mod error_kind;
 mod filter;
@@ -38,6 +40,8 @@ mod members;
 mod notice;
 mod parse;
 mod position;
+#[cfg(feature = "cli")]
+mod position_store;
 mod process;
 mod publisher;
 mod query;
@@ -58,6 +62,8 @@ pub(crate) use self::backup::LogSource;
 pub use self::cluster::Cluster;
 pub use self::consumer::{Batch, Consumer, Outputs, Reject};
 pub use self::consumers::{ConsumerStatus, WorkerStatus};
+#[cfg(feature = "cli")]
+pub(crate) use self::counter::{CountedPart, TopicCounter};
 pub use self::error::Error;
 pub use self::error_kind::ErrorKind;
 #[cfg(feature = "cli")]
@@ -65,6 +71,8 @@ pub(crate) use self::latency::{Latency, STAGES, SlowEvent};
 pub use self::links::Waker;
 pub use self::members::{Member, MemberStep, Members, Producer};
 pub use self::position::Position;
+#[cfg(feature = "cli")]
+pub(crate) use self::position_store::{OpenedConsumer, PositionChange, PositionStore};
 pub use self::publisher::{Ack, Event, Publisher, SharedPublisher};
 pub use self::query::{NodeStatus, PeerStatus};
 pub use self::service::ServiceClient;

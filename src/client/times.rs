@@ -149,7 +149,7 @@ impl Cluster {
     }
 }
 
-fn judge_offset<T>(answer: &ServerMessage<'_>, found: impl Fn(u64) -> T) -> Option<Verdict<T>> {
+pub(super) fn judge_offset<T>(answer: &ServerMessage<'_>, found: impl Fn(u64) -> T) -> Option<Verdict<T>> {
     match answer {
         ServerMessage::OffsetFound { offset, .. } => Some(Verdict::Done(found(offset.0))),
         ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {

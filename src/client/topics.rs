@@ -89,7 +89,7 @@ type Part = (Offset, Offset, Vec<(String, TopicRow)>);
 
 impl Admin {
     /// The part begins after `offset` if the node knows nothing of that deleted event.
-    fn read_topics(&mut self, filter: &str, offset: Offset) -> Result<Part, Error> {
+    pub(super) fn read_topics(&mut self, filter: &str, offset: Offset) -> Result<Part, Error> {
         let not_ready = |text: &str| {
             let text = format!("cannot count the topics: {text}; try again, and check `tercet status`");
             Verdict::Retry(Some(Error::NotReady { text }))

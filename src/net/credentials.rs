@@ -1,4 +1,4 @@
-//! Reads certificates and keys. Only this file and `tls.rs` use rustls.
+//! Reads certificates and keys. Only this file, `tls.rs` and `kafka/socket.rs` use rustls.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -274,6 +274,21 @@ fn configure(
         .with_cert_resolver(key);
     server.send_tls13_tickets = 0;
     Ok((client, server))
+}
+
+/// For a port whose clients have no certificates. The file has a key, its certificate, and perhaps intermediate ones.
+#[cfg(feature = "cli")]
+pub fn read_server_config(file: &Path) -> Result<ServerConfig, CredentialsError> {
+    let pem = separate_sections(&read_files(&file.to_owned().into())?[0]);
+    let provider = provider();
+    let (key, mut chain) = (read_key(file, &pem, &provider)?, read_certificates(file, &pem)?);
+    let place = chain.iter().position(|certificate| fits(&*key, certificate));
+    let place = place
+        .ok_or_else(|| CredentialsError::new(file, "its private key belongs to none of its certificates"))?;
+    chain[..=place].rotate_right(1);
+    let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
+    let builder = builder.map_err(|error| CredentialsError::new(file, error))?.with_no_client_auth();
+    Ok(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)))))
 }
 
 fn read_certificates(file: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {

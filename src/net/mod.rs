@@ -26,6 +26,8 @@ mod unsignalled;
 use std::path::PathBuf;
 
 use crate::base::settings::SecuritySettings;
+#[cfg(feature = "cli")]
+pub use credentials::read_server_config;
 pub use in_buffer::{InBuffer, OverLimit, ReadOutcome, ReadUntil, SharedBytes};
 pub use listener::{BindError, bind_listener};
 pub use mio_net::{MioNet, MioStream, SharedCredentials};

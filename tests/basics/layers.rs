@@ -16,6 +16,7 @@ const RULES: &[(&str, &[&str])] = &[
     ("metrics", &["base"]),
     ("net", &["base"]),
     ("http", &["net"]),
+    ("kafka", &["base", "entry", "net"]),
     ("log", &["base", "entry", "raft"]),
     ("protocol::frame", &["base"]),
     ("protocol::client", &["base", "entry", "protocol::frame"]),
@@ -32,7 +33,7 @@ const RULES: &[(&str, &[&str])] = &[
         ],
     ),
     ("service", &["base", "agent", "client", "node"]),
-    ("cli", &["base", "entry", "metrics", "http", "log", "client", "config", "node"]),
+    ("cli", &["base", "entry", "metrics", "http", "kafka", "log", "client", "config", "node"]),
 ];
 
 fn is_within(path: &str, module: &str) -> bool {

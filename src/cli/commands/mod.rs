@@ -10,6 +10,7 @@ mod dev;
 mod doctor;
 mod format;
 mod ids;
+mod kafka;
 mod log;
 mod manual;
 mod member;
@@ -38,6 +39,7 @@ use self::dev::DevOptions;
 use self::doctor::DoctorOptions;
 use self::format::FormatOptions;
 use self::ids::IdsOptions;
+use self::kafka::KafkaOptions;
 use self::log::LogCommand;
 use self::member::MemberCommand;
 use self::node::RunOptions;
@@ -84,6 +86,8 @@ pub enum Command {
     Top(TopOptions),
     /// Serve a page for browsers, and HTTP for programs
     Web(WebOptions),
+    /// Let the clients of Kafka publish and read
+    Kafka(KafkaOptions),
     /// Transfer leadership to another node
     Transfer(TransferOptions),
     /// Show or change the members of the cluster
@@ -154,6 +158,7 @@ pub fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, comm
         Command::Status(options) => status::run(&options),
         Command::Top(options) => top::run(&options),
         Command::Web(options) => web::run(&options),
+        Command::Kafka(options) => kafka::run(&options),
         Command::Transfer(options) => transfer::run(&options),
         Command::Member { command } => member::run(&command),
         Command::Topic { command } => topic::run(&command),

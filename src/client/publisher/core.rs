@@ -40,6 +40,8 @@ pub(super) struct Core {
     pub(super) name: String,
     /// The producer is deleted at the end.
     pub(super) is_anonymous: bool,
+    /// It is not deleted, although it is anonymous.
+    pub(super) outlives_publisher: bool,
     pub(super) identity: Option<Identity>,
     /// No event of this publisher can be in the log. So if the cluster has forgotten the producer, it can be opened again.
     pub(super) may_reopen: bool,
@@ -70,6 +72,7 @@ impl Core {
         Self {
             name: name.to_owned(),
             is_anonymous,
+            outlives_publisher: false,
             identity: None,
             may_reopen: true,
             first_new_sequence: Sequence::ZERO,
@@ -117,7 +120,11 @@ impl Core {
 
     /// Deletes an anonymous producer. If this message is lost, the cluster deletes it when it needs the space.
     pub(super) fn release(&mut self, links: &mut Links, link: LinkRef) {
-        if self.is_anonymous && self.identity.is_some() && knows_names(links, link) {
+        if self.is_anonymous
+            && !self.outlives_publisher
+            && self.identity.is_some()
+            && knows_names(links, link)
+        {
             let request_id = links.next_request_id();
             links.send(link, &ClientMessage::DeleteProducer { request_id, name: &self.name });
             links.flush(link);

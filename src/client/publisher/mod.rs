@@ -7,6 +7,8 @@ mod engine;
 mod event;
 mod outbox;
 mod pending;
+#[cfg(feature = "cli")]
+mod relay;
 mod shared;
 #[cfg(test)]
 mod tests_outbox;

@@ -13,6 +13,7 @@ mod consumers;
 mod demo;
 mod expiry;
 mod ids;
+mod kafka;
 mod monitoring;
 mod permissions;
 mod pipes;

@@ -25,6 +25,7 @@ mod docs;
 #[path = "../lab/log/fixture.rs"]
 #[allow(dead_code)]
 mod fixture;
+mod kafka;
 mod seeds;
 mod settings;
 mod stored;
@@ -73,6 +74,8 @@ targets! {
     segment: directory::segment, 2_000, 8192;
     directory: directory::directory, 1_200, 256;
     settings: settings::settings, 4_000, 4096;
+    kafka_request: kafka::request, 100_000, 4096;
+    kafka_batch: kafka::batch, 30_000, 4096;
 }
 
 #[test]

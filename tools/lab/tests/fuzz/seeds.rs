@@ -7,7 +7,7 @@ use tercet::entry::EntryHeader;
 use tercet::log::{Identity, Pin, StoredHardState};
 
 use crate::bounded::{Target, corpus, corpus_dir};
-use crate::{directory, docs, stored};
+use crate::{directory, docs, kafka, stored};
 
 /// Prefix of the names of seeds. Fuzzing found the other files of a corpus; they never change.
 const SEED: &str = "seed-";
@@ -66,6 +66,8 @@ fn seeds() -> BTreeMap<(&'static str, String), Vec<u8>> {
     }
     add("entry", "log", log);
     stored_seeds(&mut add);
+    kafka::request_seeds().into_iter().for_each(|(name, bytes)| add("kafka_request", &name, bytes));
+    kafka::batch_seeds().into_iter().for_each(|(name, bytes)| add("kafka_batch", &name, bytes));
     seeds
 }
 

@@ -1,0 +1,302 @@
+//! One connection: its login, and its requests in order.
+
+use std::io;
+use std::net::{IpAddr, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use super::account::Account;
+use super::brokers::CHECK_CLIENT_ID;
+use super::budget::Share;
+use super::fetch::Fetching;
+use super::gateway::{Access, Gateway};
+use super::inbox::{Inbox, InboxError, Received, SMALL_BYTES};
+use super::log::{shown, warn};
+use super::offsets::Groups;
+use super::produce::{PublishError, Publishing};
+use super::random_u64;
+use super::topics;
+use crate::kafka::{
+    Code, Header, REQUEST_BYTES_MAX, Reader, Refusal, Request, RequestError, Socket, Writer, response,
+};
+use crate::{Client, Readable};
+
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// As in Kafka. Most clients close an idle connection earlier.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// How often an idle connection checks its timeouts and its login.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const MEMORY_PAUSE: Duration = Duration::from_millis(5);
+/// Slows down the guessing of passwords.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(250);
+const PLAIN: &str = "PLAIN";
+
+/// Why a connection closes. The text continues the name of the client.
+#[derive(Debug, thiserror::Error)]
+enum End {
+    /// Not worth a line in the log.
+    #[error("has ended")]
+    Normal,
+    #[error("sent {0}")]
+    Inbox(InboxError),
+    #[error("sent {0}")]
+    Request(#[from] RequestError),
+    #[error("uses no TLS, but this gateway has --listen-cert; set its security.protocol to SSL or SASL_SSL")]
+    NoTls,
+    #[error("has not logged in; set its sasl.mechanism to PLAIN, and give it a name and a password")]
+    NoLogin,
+    #[error("has tried to log in, but this gateway has no --logins; turn off SASL in the client")]
+    UnwantedLogin,
+    #[error("sent a wrong password for '{}', or that login doesn't exist; check the file of --logins", shown(.0))]
+    WrongPassword(String),
+    #[error("must send its batches again, so its connection is closed: {0}")]
+    Publish(#[from] PublishError),
+}
+
+impl From<crate::Error> for End {
+    fn from(error: crate::Error) -> Self {
+        Self::Publish(error.into())
+    }
+}
+
+impl From<io::Error> for End {
+    /// The client has gone, or takes nothing.
+    fn from(_: io::Error) -> Self {
+        Self::Normal
+    }
+}
+
+enum Login {
+    Missing,
+    /// SaslAuthenticate comes next. After SaslHandshake 0, its token comes without a header.
+    Begun {
+        is_raw: bool,
+    },
+    Done(Arc<Account>),
+}
+
+struct Connection<'a> {
+    gateway: &'a Gateway,
+    socket: Socket,
+    needs_tls: bool,
+    host: IpAddr,
+    /// Its name in the log.
+    client: String,
+    login: Login,
+    publishing: Publishing<'a>,
+    fetching: Fetching<'a>,
+}
+
+pub fn serve(gateway: &Gateway, stream: TcpStream, host: IpAddr, number: u64) {
+    let cert = gateway.listen_cert();
+    let needs_tls = cert.is_some();
+    let Ok(socket) = Socket::new(stream, cert) else { return };
+    let login = match &gateway.access {
+        Access::Anonymous(account) => Login::Done(Arc::clone(account)),
+        Access::Logins(_) => Login::Missing,
+    };
+    let (publishing, fetching) = (Publishing::new(gateway, number), Fetching::new(gateway, number));
+    let client = format!("a client at {host}");
+    let mut connection = Connection { gateway, socket, needs_tls, host, client, login, publishing, fetching };
+    let Err(mut end) = connection.run();
+    // A client with `acks=0` doesn't wait for its batches.
+    if !matches!(end, End::Publish(_))
+        && let Err(error) = connection.publishing.finish_all()
+    {
+        end = error.into();
+    }
+    // The client may have gone.
+    let _ = connection.publishing.respond(|response| send(&mut connection.socket, response));
+    if let (End::Publish(PublishError::Cluster(crate::Error::Refused { .. })), Login::Done(account)) =
+        (&end, &connection.login)
+    {
+        // The permissions have changed. Each topic is tried alone again, and then the client gets its error.
+        account.writable.forget();
+    }
+    if !matches!(end, End::Normal) {
+        warn(format_args!("{} {end}", connection.client));
+    }
+}
+
+impl<'a> Connection<'a> {
+    fn run(&mut self) -> Result<std::convert::Infallible, End> {
+        let (opened, mut inbox) = (Instant::now(), Inbox::default());
+        let mut last_request = opened;
+        loop {
+            self.publishing.poll()?;
+            self.publishing.respond(|response| send(&mut self.socket, response))?;
+            let (is_over, limit) = match &self.login {
+                Login::Done(account) => (
+                    account.is_revoked.load(Ordering::Relaxed) || last_request.elapsed() >= IDLE_TIMEOUT,
+                    REQUEST_BYTES_MAX,
+                ),
+                _ => (opened.elapsed() >= LOGIN_TIMEOUT, SMALL_BYTES),
+            };
+            if is_over || self.gateway.is_stopping.load(Ordering::SeqCst) {
+                return Err(End::Normal);
+            }
+            if self.publishing.is_full() {
+                self.publishing.wait(None, CHECK_INTERVAL)?;
+                continue;
+            }
+            match inbox.receive(&mut self.socket, limit, &self.gateway.requests) {
+                Ok(Received::Request(bytes, share)) => {
+                    self.handle(&bytes, share)?;
+                    last_request = Instant::now();
+                }
+                Ok(Received::Nothing) => {
+                    self.publishing
+                        .wait(Some(&mut Readable::new(&self.socket) as &mut dyn Client), CHECK_INTERVAL)?;
+                }
+                Ok(Received::NoMemory) => self.publishing.wait(None, MEMORY_PAUSE)?,
+                Err(InboxError::Closed) => return Err(End::Normal),
+                Err(error) => return Err(End::Inbox(error)),
+            }
+        }
+    }
+
+    fn finish_batches(&mut self) -> Result<(), End> {
+        self.publishing.finish_all()?;
+        Ok(self.publishing.respond(|response| send(&mut self.socket, response))?)
+    }
+
+    fn handle(&mut self, bytes: &[u8], share: Option<Share<'a>>) -> Result<(), End> {
+        if let Login::Begun { is_raw: true } = self.login {
+            self.log_in(bytes)?;
+            return Ok(send(&mut self.socket, Writer::new(0))?);
+        }
+        let mut reader = Reader::new(bytes);
+        let header = Header::decode(&mut reader).map_err(RequestError::from)?;
+        if self.client.starts_with("a client") {
+            self.client = format!("client '{}' at {}", shown(header.client_id), self.host);
+        }
+        let (request, mut w) = (Request::decode(&header, &mut reader)?, header.begin_response());
+        let is_check = request == Request::ApiVersions && header.client_id == CHECK_CLIENT_ID;
+        if self.needs_tls && !self.socket.uses_tls() && !is_check {
+            return Err(End::NoTls);
+        }
+        if let (Request::Produce(produce), Login::Done(account)) = (&request, &self.login) {
+            return Ok(self.publishing.start((account, &self.client), produce, w, share)?);
+        }
+        self.finish_batches()?;
+        let mut result = Ok(());
+        // The memory of a response counts until the client has taken it.
+        let mut _share = None;
+        match (request, &self.login) {
+            (Request::ApiVersions, _) => response::api_versions(&mut w),
+            (Request::SaslHandshake { mechanism }, _) => {
+                result = self.begin_login(mechanism, header.version, &mut w)
+            }
+            (Request::SaslAuthenticate { token }, Login::Begun { .. }) => {
+                result = self.log_in(token);
+                let refusal = |_| Code::SaslAuthenticationFailed.because("wrong name or password");
+                response::sasl_authenticate(&mut w, &result.as_ref().copied().map_err(refusal));
+            }
+            (Request::Fetch(fetch), Login::Done(account)) => {
+                _share = Some(self.fetching.answer(account, &fetch, &mut w))
+            }
+            (request, Login::Done(account)) => self.answer(account, request, header.client_id, &mut w),
+            _ => return Err(End::NoLogin),
+        }
+        send(&mut self.socket, w)?;
+        result
+    }
+
+    fn begin_login(&mut self, mechanism: &str, version: i16, w: &mut Writer) -> Result<(), End> {
+        let (code, mechanisms, end): (_, &[_], _) = match (&self.gateway.access, &self.login) {
+            (Access::Anonymous(_), _) => (Code::UnsupportedSaslMechanism, &[], End::UnwantedLogin),
+            (_, Login::Missing) if mechanism == PLAIN => {
+                self.login = Login::Begun { is_raw: version == 0 };
+                response::sasl_handshake(w, None, &[PLAIN]);
+                return Ok(());
+            }
+            (_, Login::Missing) => (Code::UnsupportedSaslMechanism, &[PLAIN], End::NoLogin),
+            _ => (Code::IllegalSaslState, &[PLAIN], End::Normal),
+        };
+        response::sasl_handshake(w, Some(code), mechanisms);
+        Err(end)
+    }
+
+    fn log_in(&mut self, token: &[u8]) -> Result<(), End> {
+        let Access::Logins(logins) = &self.gateway.access else { return Err(End::UnwantedLogin) };
+        let account = logins.check(token).inspect_err(|_| std::thread::sleep(REFUSAL_PAUSE));
+        self.login = Login::Done(account.map_err(End::WrongPassword)?);
+        Ok(())
+    }
+
+    /// Answers a request that doesn't depend on earlier ones of this connection.
+    fn answer(&self, account: &Arc<Account>, request: Request<'_>, client_id: &str, w: &mut Writer) {
+        let (gateway, coordinator) = (self.gateway, &self.gateway.coordinator);
+        let groups = Groups { gateway, account };
+        match request {
+            Request::Metadata(names) => topics::metadata(gateway, account, names, w),
+            Request::CreateTopics(new) => topics::create(gateway, account, &new, w),
+            Request::DescribeConfigs(queries) => topics::describe_configs(&queries, w),
+            Request::ListOffsets(partitions) => topics::list_offsets(account, &partitions, w),
+            Request::InitProducerId { is_transactional: true } => {
+                response::init_producer_id(w, Err(self.refuse_transactions().code));
+            }
+            Request::InitProducerId { .. } => {
+                response::init_producer_id(w, Ok((random_u64() >> 1).cast_signed()))
+            }
+            Request::FindCoordinator { is_transactional: true, .. } => {
+                response::find_coordinator(w, &Err(self.refuse_transactions()));
+            }
+            Request::FindCoordinator { group, .. } => {
+                response::find_coordinator(w, &Ok(gateway.brokers.choose(group)))
+            }
+            Request::JoinGroup(join) => {
+                let name = groups.find(join.caller.group);
+                response::join_group(
+                    w,
+                    name.and_then(|name| coordinator.join(account, &name, &join, (client_id, self.host))),
+                );
+            }
+            Request::SyncGroup(caller, assignments) => {
+                response::sync_group(
+                    w,
+                    groups.find(caller.group).and_then(|name| coordinator.sync(&name, &caller, &assignments)),
+                );
+            }
+            Request::Heartbeat(caller) => {
+                response::heartbeat(
+                    w,
+                    groups.find(caller.group).and_then(|name| coordinator.heartbeat(&name, &caller)),
+                );
+            }
+            Request::LeaveGroup(members) => {
+                let left = members
+                    .into_iter()
+                    .map(|it| (it, groups.find(it.group).and_then(|name| coordinator.leave(&name, &it))));
+                response::leave_group(w, &left.collect::<Vec<_>>());
+            }
+            Request::OffsetCommit(caller, offsets) => groups.commit(&caller, &offsets, w),
+            Request::OffsetFetch { group, partitions } => groups.fetch(group, partitions.as_deref(), w),
+            Request::ListGroups => groups.list(w),
+            Request::DescribeGroups(ids) => groups.describe(&ids, w),
+            Request::DeleteGroups(ids) => groups.delete(&ids, w),
+            // The caller has answered all of these, except a second login.
+            Request::SaslAuthenticate { .. }
+            | Request::SaslHandshake { .. }
+            | Request::ApiVersions
+            | Request::Produce(_)
+            | Request::Fetch(_) => {
+                response::sasl_authenticate(
+                    w,
+                    &Err(Code::IllegalSaslState.because("no login is expected now")),
+                );
+            }
+        }
+    }
+
+    fn refuse_transactions(&self) -> Refusal {
+        let refusal = Refusal::of_transactions();
+        warn(format_args!("{} is refused: {refusal}", self.client));
+        refusal
+    }
+}
+
+fn send(socket: &mut Socket, response: Writer) -> io::Result<()> {
+    response.finish().into_iter().try_for_each(|part| socket.write_all(&part))
+}

@@ -1,0 +1,270 @@
+//! The Fetch requests of one connection.
+//!
+//! A topic has a subscriber while its client continues where it was. If there are too many, quiet topics have none, and wait for
+//! the table of ends.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use super::account::{Account, read_error};
+use super::budget::Share;
+use super::ends::UPDATE_INTERVAL;
+use super::gateway::Gateway;
+use super::pool::{OPEN_MAX, Permit};
+use crate::client::wait;
+use crate::kafka::response::{self, Fetched};
+use crate::kafka::{BatchWriter, Code, Fetch, Record, Writer};
+use crate::{Client, Error, StartAt, Subscriber};
+
+/// A response ends with the event that reaches its limit. That is at most this,
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// and at least this, whatever other connections use.
+const RESPONSE_BYTES_FREE: usize = 64 << 10;
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// A request for so few topics has subscribers also for the quiet ones, and gets their events at once.
+const FEW_TOPICS: usize = 16;
+const QUIET_AFTER: Duration = Duration::from_secs(1);
+/// A request opens so many subscribers, and then reads.
+const OPENED_MAX: usize = 16;
+const CURSORS_MAX: usize = 100_000;
+
+/// Where the client is in a topic.
+#[derive(Clone, Copy)]
+struct Cursor {
+    /// The offset that it will ask for.
+    expected: u64,
+    /// The topic has no event from there up to this offset.
+    position: u64,
+    last_event: Instant,
+}
+
+type SubscriberPermit<'a> = Permit<'a, (u64, String), Subscriber>;
+
+/// One partition of a request.
+struct Reading<'a, 'r> {
+    topic: &'r str,
+    bytes_max: usize,
+    cursor: Result<Cursor, Code>,
+    subscriber: Option<(Subscriber, SubscriberPermit<'a>)>,
+    batches: BatchWriter,
+}
+
+pub struct Fetching<'a> {
+    gateway: &'a Gateway,
+    connection: u64,
+    cursors: HashMap<String, Cursor>,
+    /// Each request begins with another topic, so that a busy one can't hold up the others.
+    turn: usize,
+}
+
+impl<'a> Fetching<'a> {
+    pub fn new(gateway: &'a Gateway, connection: u64) -> Self {
+        Self { gateway, connection, cursors: HashMap::new(), turn: 0 }
+    }
+
+    /// Keep the share until the client has taken the response.
+    pub fn answer(&mut self, account: &Account, request: &Fetch<'_>, w: &mut Writer) -> Share<'a> {
+        let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0).clamp(1, RESPONSE_BYTES_MAX);
+        let deadline = Instant::now()
+            + Duration::from_millis(request.wait_ms.max(0).unsigned_abs().into()).min(WAIT_MAX);
+        let mut all = self.begin(account, request, size);
+        let topics: Vec<_> =
+            all.iter().filter(|reading| reading.cursor.is_ok()).map(|reading| reading.topic).collect();
+        let first = self.turn % all.len().max(1);
+        self.turn += 1;
+        all.rotate_left(first);
+        let mut response = Response {
+            share: self.gateway.responses.take_up_to(0),
+            bytes: 0,
+            bytes_max: size(request.bytes_max),
+        };
+        loop {
+            account.ends.update_if_due(&topics);
+            self.adjust_subscribers(account, &mut all);
+            let mut is_complete = false;
+            for reading in &mut all {
+                is_complete |= reading.read(&mut response);
+            }
+            let left = deadline.saturating_duration_since(Instant::now());
+            if is_complete || response.bytes >= size(request.bytes_min) || left.is_zero() {
+                break;
+            }
+            let subscribers = all.iter_mut().filter_map(|reading| reading.subscriber.as_mut());
+            let mut clients: Vec<_> =
+                subscribers.map(|(subscriber, _)| subscriber as &mut dyn Client).collect();
+            if wait(&mut clients, left.min(UPDATE_INTERVAL)).is_err() {
+                break;
+            }
+        }
+        all.rotate_right(first);
+        let finished = request
+            .partitions
+            .iter()
+            .zip(all)
+            .map(|(asked, reading)| asked.with(self.finish(account, reading, asked.value.offset)));
+        response::fetch(w, &mut finished.collect::<Vec<_>>());
+        response.share
+    }
+
+    fn begin<'r>(
+        &mut self,
+        account: &Account,
+        request: &Fetch<'r>,
+        size: impl Fn(i32) -> usize,
+    ) -> Vec<Reading<'a, 'r>> {
+        let (mut all, mut new_places) = (Vec::with_capacity(request.partitions.len()), Vec::new());
+        for asked in &request.partitions {
+            let topic = asked.topic;
+            let offset = asked.check().map_err(|refusal| refusal.code).and_then(|()| {
+                u64::try_from(asked.value.offset)
+                    .map(|offset| offset.max(1))
+                    .map_err(|_| Code::OffsetOutOfRange)
+            });
+            let known = self.cursors.remove(topic).filter(|known| offset == Ok(known.expected));
+            let subscriber = self
+                .gateway
+                .subscribers
+                .take(&(self.connection, topic.to_owned()))
+                .filter(|_| known.is_some());
+            let cursor = known.map(Ok).unwrap_or_else(|| {
+                let offset = offset?;
+                account.check_readable(topic)?;
+                new_places.push(all.len());
+                Ok(Cursor { expected: offset, position: offset, last_event: Instant::now() })
+            });
+            let (bytes_max, batches) = (size(asked.value.bytes_max), BatchWriter::default());
+            all.push(Reading { topic, bytes_max, cursor, subscriber, batches });
+        }
+        if !new_places.is_empty() {
+            let topics: Vec<_> = new_places.iter().map(|place| all[*place].topic).collect();
+            let log_end = account.ends.update(&topics).map(|()| account.ends.table().log_end);
+            let log_end = log_end.map_err(|error| read_error(&error));
+            for place in new_places {
+                let cursor = &mut all[place].cursor;
+                *cursor = cursor
+                    .and_then(|it| if it.expected > log_end? { Err(Code::OffsetOutOfRange) } else { Ok(it) });
+            }
+        }
+        all
+    }
+
+    /// Opens subscribers for topics with events, and closes those of quiet topics if there are too many.
+    fn adjust_subscribers(&self, account: &Account, mut all: &mut [Reading<'a, '_>]) {
+        let (pool, has_few, mut opened) = (&self.gateway.subscribers, all.len() <= FEW_TOPICS, 0);
+        while let Some(reading) = all.split_off_first_mut() {
+            let Ok(cursor) = &mut reading.cursor else { continue };
+            let quiet_until = account.ends.table().skip_quiet(reading.topic, cursor.position);
+            if reading.subscriber.is_some() {
+                let is_needed = quiet_until.is_none() || cursor.last_event.elapsed() < QUIET_AFTER;
+                reading
+                    .subscriber
+                    .take_if(|_| !(is_needed || (has_few && pool.open_count() <= OPEN_MAX * 3 / 4)));
+                continue;
+            }
+            cursor.position = quiet_until.unwrap_or(cursor.position);
+            let is_wanted = quiet_until.is_none() || (has_few && pool.open_count() < OPEN_MAX / 2);
+            if !is_wanted || opened >= OPENED_MAX {
+                continue;
+            }
+            // If all are in use, the topic whose turn is last gives up its own.
+            let of_last = || all.iter_mut().rev().find_map(|last| Some(last.subscriber.take()?.1));
+            let Some(permit) = pool.permit_new().or_else(of_last) else { continue };
+            opened += 1;
+            match account.cluster.subscribe(StartAt::Offset(cursor.position), reading.topic) {
+                Ok(subscriber) => reading.subscriber = Some((subscriber, permit)),
+                Err(error) => {
+                    reading.cursor = Err(read_error(&error));
+                    // Each further one could wait as long.
+                    opened = if error.is_temporary() { OPENED_MAX } else { opened };
+                }
+            }
+        }
+    }
+
+    fn finish(&mut self, account: &Account, reading: Reading<'a, '_>, asked: i64) -> Result<Fetched, Code> {
+        let cursor = reading.cursor?;
+        if self.cursors.len() >= CURSORS_MAX {
+            self.cursors.clear();
+        }
+        self.cursors.insert(reading.topic.to_owned(), cursor);
+        if let Some((subscriber, permit)) = reading.subscriber {
+            permit.give_back((self.connection, reading.topic.to_owned()), subscriber);
+        }
+        let table = account.ends.table();
+        // A client is at the end only if its own offset equals this one, and only events move that on.
+        let high_watermark = match table.skip_quiet(reading.topic, cursor.position) {
+            Some(_) if asked == 0 && cursor.expected == 1 => 0,
+            Some(_) => cursor.expected,
+            None => table.end(reading.topic).max(cursor.expected),
+        };
+        Ok(Fetched {
+            high_watermark,
+            log_start: table.log_start.min(high_watermark),
+            batches: reading.batches.finish(),
+        })
+    }
+}
+
+impl Drop for Fetching<'_> {
+    fn drop(&mut self) {
+        self.gateway.subscribers.close_idle(|(connection, _), _| *connection == self.connection);
+    }
+}
+
+/// The size of all records so far.
+struct Response<'a> {
+    share: Share<'a>,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl Response<'_> {
+    fn has_space(&mut self) -> bool {
+        if self.bytes >= RESPONSE_BYTES_FREE + self.share.bytes {
+            self.share.grow_to(self.bytes + RESPONSE_BYTES_FREE);
+        }
+        self.bytes < self.bytes_max.min(RESPONSE_BYTES_FREE + self.share.bytes)
+    }
+}
+
+impl Reading<'_, '_> {
+    /// Takes the events that have arrived. True: the response should not wait for more.
+    fn read(&mut self, response: &mut Response<'_>) -> bool {
+        match self.read_events(response) {
+            Ok(is_full) => is_full || self.cursor.is_err(),
+            Err(error) => {
+                self.subscriber = None;
+                // After events, the next request gets the error.
+                if self.batches.len_bytes() == 0 {
+                    self.cursor = Err(read_error(&error));
+                }
+                true
+            }
+        }
+    }
+
+    fn read_events(&mut self, response: &mut Response<'_>) -> Result<bool, Error> {
+        let (Ok(cursor), Some((subscriber, _))) = (&mut self.cursor, &mut self.subscriber) else {
+            return Ok(false);
+        };
+        let expected = cursor.expected;
+        let is_full = loop {
+            let before = self.batches.len_bytes();
+            if before >= self.bytes_max || !response.has_space() {
+                break true;
+            }
+            let Some(event) = subscriber.next(Duration::ZERO)? else { break false };
+            self.batches.push(
+                event.offset,
+                &Record::of_event(event.timestamp_unix_ns, event.body, event.attributes()),
+            );
+            response.bytes += self.batches.len_bytes() - before;
+            (cursor.expected, cursor.position) = (event.offset + 1, event.offset + 1);
+        };
+        cursor.position = cursor.position.max(subscriber.position().offset);
+        if cursor.expected > expected {
+            cursor.last_event = Instant::now();
+        }
+        Ok(is_full)
+    }
+}

@@ -1,0 +1,26 @@
+//! Warnings. Clients repeat their mistakes several times a second, so each text is logged once a minute.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+const INTERVAL: Duration = Duration::from_secs(60);
+/// So many different warnings are logged in this interval.
+const TEXTS_MAX: usize = 256;
+
+pub fn warn(text: impl Display) {
+    static LOGGED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
+    let (text, mut logged) = (text.to_string(), LOGGED.lock());
+    logged.retain(|_, time| time.elapsed() < INTERVAL);
+    if logged.len() < TEXTS_MAX && !logged.contains_key(&text) {
+        tracing::warn!("{text}");
+        logged.insert(text, Instant::now());
+    }
+}
+
+/// The beginning of a text that a client has chosen, without control characters.
+pub fn shown(text: &str) -> impl Display {
+    text[..text.floor_char_boundary(100)].escape_debug()
+}

@@ -1,0 +1,50 @@
+//! Counts topics again and again, on connections that stay open.
+
+use super::admin::Admin;
+use super::cluster::Cluster;
+use super::error::Error;
+use super::times::judge_offset;
+use crate::base::ids::Offset;
+use crate::protocol::client::{ClientMessage, Purpose};
+
+/// The topics of a part of the log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct CountedPart {
+    /// Later than requested if the node knows nothing of deleted events.
+    pub first_offset: u64,
+    pub next_offset: u64,
+    /// The last offset of each topic that this client may read.
+    pub last_offsets: Vec<(String, u64)>,
+}
+
+pub(crate) struct TopicCounter {
+    control: Admin,
+    reader: Admin,
+}
+
+impl TopicCounter {
+    /// Opens no connection yet.
+    pub fn new(cluster: &Cluster) -> Result<Self, Error> {
+        Ok(Self { control: Admin::new(cluster)?, reader: Admin::with_purpose(cluster, Purpose::Subscriber)? })
+    }
+
+    /// The offset of the next event. The leader confirms it with a majority.
+    pub fn log_end(&mut self) -> Result<u64, Error> {
+        Ok(self.control.committed()?.1.next().0)
+    }
+
+    /// The first event that was written at this time or later, or the next one. Doesn't wait for a future time.
+    pub fn offset_at(&mut self, unix_ns: u64) -> Result<u64, Error> {
+        self.control.ask(
+            |request_id, _| ClientMessage::OffsetAt { request_id, unix_ns },
+            |answer| judge_offset(answer, |offset| offset),
+        )
+    }
+
+    /// Counts from a committed event on. Zero: from the oldest one that is kept.
+    pub fn count(&mut self, offset: u64) -> Result<CountedPart, Error> {
+        let (first, next, rows) = self.reader.read_topics("", Offset(offset))?;
+        let last_offsets = rows.into_iter().map(|(topic, row)| (topic, row.last_offset.0)).collect();
+        Ok(CountedPart { first_offset: first.0, next_offset: next.0, last_offsets })
+    }
+}

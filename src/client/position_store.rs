@@ -1,0 +1,195 @@
+//! Reads and stores the positions of many consumers, without subscriptions.
+
+use std::time::Duration;
+
+use super::admin::{Admin, Verdict};
+use super::cluster::Cluster;
+use super::consumers::{ConsumerStatus, judge_error};
+use super::error::Error;
+use super::links::{LinkRef, Links};
+use super::queue::{Answer, Queue, Requests};
+use crate::base::ids::Offset;
+use crate::protocol::client::{
+    Advance, AdvanceOutcome, ClientMessage, ConsumerOpened, Purpose, RequestErrorCode, ServerMessage,
+};
+use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_3, FEATURE_CLUSTER_VERSION_6};
+
+const INBOX_BYTES: usize = 32 << 10;
+/// So many changes are in flight at most.
+const WINDOW: usize = 128;
+
+/// A consumer that this program has opened.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct OpenedConsumer(ConsumerOpened);
+
+impl OpenedConsumer {
+    /// Zero: none is stored.
+    pub const fn position(&self) -> u64 {
+        self.0.position.0
+    }
+
+    /// Whether nobody has opened or reset it since.
+    pub const fn is_current(&self, status: &ConsumerStatus) -> bool {
+        self.0.epoch.0 == status.epoch
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum PositionChange {
+    /// Creates the consumer if necessary, and fences other programs.
+    Open { name: String, filter: String },
+    /// Stores a position that is not lower.
+    Advance(OpenedConsumer, u64),
+    /// Stores any position.
+    Reset { name: String, to: u64 },
+}
+
+pub(crate) struct PositionStore {
+    control: Admin,
+    queue: Queue<Changes>,
+}
+
+impl PositionStore {
+    /// Opens no connection yet. After an error, make a new one.
+    pub fn new(cluster: &Cluster) -> Result<Self, Error> {
+        let links = Links::new(cluster, Purpose::Publisher, INBOX_BYTES, true)?;
+        Ok(Self { control: Admin::new(cluster)?, queue: Queue::new(cluster, links, Changes::default()) })
+    }
+
+    /// The consumers whose names continue this prefix. It includes each position that was stored before this call.
+    pub fn list(&mut self, prefix: &str) -> Result<Vec<ConsumerStatus>, Error> {
+        // A new leader may not have applied them yet.
+        self.control.committed()?;
+        let (mut all, mut after) = (Vec::new(), prefix.to_owned());
+        while after.starts_with(prefix) {
+            let (page, next) = self.control.describe_consumers(&after, false)?;
+            all.extend(page.into_iter().filter(|consumer| consumer.name.starts_with(prefix)));
+            after = next;
+        }
+        Ok(all)
+    }
+
+    pub fn delete(&mut self, name: &str) -> Result<(), Error> {
+        self.control.delete_consumer(name)
+    }
+
+    /// Waits until all are committed, and returns each consumer as it is then. `None`: another program has opened, reset or deleted
+    /// it.
+    pub fn change(&mut self, changes: &[PositionChange]) -> Result<Vec<Option<OpenedConsumer>>, Error> {
+        let mut results = Vec::with_capacity(changes.len());
+        for window in changes.chunks(WINDOW) {
+            let requests = self.queue.for_adding();
+            requests.first_id += WINDOW as u64;
+            requests.open = window.iter().cloned().map(Some).collect();
+            (requests.results, requests.is_sent) = (vec![None; window.len()], false);
+            while self.queue.has_work() {
+                self.queue.wait(Duration::MAX)?;
+            }
+            results.append(&mut self.queue.requests.results);
+        }
+        Ok(results)
+    }
+}
+
+#[derive(Default)]
+struct Changes {
+    first_id: u64,
+    /// `None`: it has its result.
+    open: Vec<Option<PositionChange>>,
+    results: Vec<Option<OpenedConsumer>>,
+    is_sent: bool,
+}
+
+impl Requests for Changes {
+    fn is_empty(&self) -> bool {
+        self.open.iter().all(Option::is_none)
+    }
+
+    fn waiting_events(&self) -> usize {
+        self.open.iter().flatten().count()
+    }
+
+    fn expects_answer(&self) -> bool {
+        self.is_sent && !self.is_empty()
+    }
+
+    fn send(&mut self, links: &mut Links, link: LinkRef) {
+        let features = links.credit_of(link).features;
+        if self.is_sent || features & FEATURE_CLUSTER_VERSION_3 == 0 {
+            return;
+        }
+        for (request_id, change) in (self.first_id..).zip(&self.open) {
+            let message = match change {
+                None => continue,
+                Some(PositionChange::Open { name, .. }) if features & FEATURE_CLUSTER_VERSION_6 == 0 => {
+                    ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO }
+                }
+                Some(PositionChange::Open { name, filter }) => {
+                    ClientMessage::OpenWithFilter { request_id, name, filter }
+                }
+                Some(PositionChange::Reset { name, to }) => {
+                    ClientMessage::OpenConsumer { request_id, name, reset_to: Offset(*to) }
+                }
+                Some(PositionChange::Advance(OpenedConsumer(opened), to)) => {
+                    ClientMessage::Advance(Advance {
+                        request_id,
+                        producer_id: opened.producer_id,
+                        epoch: opened.epoch,
+                        next_sequence: opened.next_sequence,
+                        position: Offset(*to),
+                        attempts: 0,
+                        event_count: 0,
+                        bytes: &[],
+                    })
+                }
+            };
+            links.send(link, &message);
+        }
+        links.flush(link);
+        self.is_sent = true;
+    }
+
+    fn rewind(&mut self) {
+        self.is_sent = false;
+    }
+
+    fn on_answer<'a>(
+        &mut self,
+        links: &mut Links,
+        link: LinkRef,
+        message: &ServerMessage<'a>,
+    ) -> Result<Answer<'a>, Error> {
+        let (ServerMessage::ConsumerOpened(ConsumerOpened { request_id, .. })
+        | ServerMessage::Advanced { request_id, .. }
+        | ServerMessage::RequestError { request_id, .. }) = *message
+        else {
+            return Ok(Answer::Unexpected);
+        };
+        let place = request_id.wrapping_sub(self.first_id) as usize;
+        let Some(Some(change)) = self.open.get(place) else { return Ok(Answer::Nothing) };
+        self.results[place] = match (message, change) {
+            (ServerMessage::ConsumerOpened(opened), _) => Some(OpenedConsumer(*opened)),
+            (
+                ServerMessage::Advanced { outcome, .. },
+                PositionChange::Advance(OpenedConsumer(opened), to),
+            ) => {
+                let is_done = matches!(outcome, AdvanceOutcome::Done { .. });
+                is_done.then_some(OpenedConsumer(ConsumerOpened { position: Offset(*to), ..*opened }))
+            }
+            (ServerMessage::RequestError { code: RequestErrorCode::UnknownConsumer, .. }, _) => None,
+            (ServerMessage::RequestError { code: RequestErrorCode::NotAllowed, text, .. }, _) => {
+                return Err(Error::Refused { server: links.address_of(link), text: (*text).to_owned() });
+            }
+            (ServerMessage::RequestError { text, .. }, _) => {
+                let name = if let PositionChange::Open { name, .. } = change { name } else { "" };
+                return match judge_error::<()>(name, message) {
+                    Some(Verdict::Failed(error)) => Err(error),
+                    _ => Ok(Answer::NotReady(text)),
+                };
+            }
+            _ => return Ok(Answer::Unexpected),
+        };
+        self.open[place] = None;
+        Ok(Answer::Progress)
+    }
+}

@@ -1,0 +1,34 @@
+//! For a gateway, which passes on the batches of other programs.
+
+use super::outbox::{FRAME_BYTES, FRAME_EVENTS};
+use super::{Event, Publisher};
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
+
+impl Cluster {
+    /// Opens a producer that stays when its publisher closes. Like an anonymous one, it expires after `producers.window`.
+    pub(crate) fn expiring_publisher(&self, name: &str) -> Result<Publisher, Error> {
+        let publisher = Publisher::open(self, name, true)?;
+        publisher.handle.lock()?.queue.requests.outlives_publisher = true;
+        Ok(publisher)
+    }
+}
+
+impl Publisher {
+    /// Like [`send`](Self::send), but the first event waits for others, so that a small batch needs only one entry. The publisher
+    /// gets no thread: call [`poll`](Self::poll) afterwards.
+    pub(crate) fn add(&mut self, event: Event<'_>) -> Result<u64, Error> {
+        let mut engine = self.handle.lock()?;
+        if engine.outbox().len() + 1 >= FRAME_EVENTS || engine.outbox().len_bytes() >= FRAME_BYTES {
+            return Ok(engine.send(&event, self.acks.len())?.0);
+        }
+        engine.queue.check()?;
+        let core = engine.queue.for_adding();
+        if core.outbox.is_empty() {
+            core.notice.restart();
+        }
+        let sequence = core.push(&event)?;
+        core.note_pending();
+        Ok(sequence.0)
+    }
+}

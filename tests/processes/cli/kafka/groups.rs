@@ -1,0 +1,144 @@
+//! Members of groups, and their offsets.
+
+use serde_json::Value;
+
+use super::Gateway;
+use super::raw::batch;
+use crate::cluster::{TestCluster, run, wait_for};
+
+const QUICK: &str = "-X session.timeout.ms=3000 -X heartbeat.interval.ms=200 -X auto.commit.interval.ms=100 \
+                     -X fetch.wait.max.ms=100 -X auto.offset.reset=earliest -u";
+
+fn consumer(cluster: &TestCluster, name: &str) -> Value {
+    run(&["consumer", "show", "--servers", &cluster.servers(), name, "--json"]).expect_code(0).json()
+}
+
+/// The number of topics of each member, if the group is stable.
+fn assigned(gateway: &Gateway, group: &str) -> Option<Vec<i32>> {
+    let mut client = gateway.connect();
+    client.send(&super::raw::request(tercet::kafka::Api::DescribeGroups, 0, |w| w.i32(1).string(group)));
+    client.receive(|r| {
+        let (_, _, state, _, _) = (r.take(6)?, r.string()?, r.string()?, r.string()?, r.string()?);
+        let assignments =
+            r.array(|r| Ok((r.string()?, r.string()?, r.string()?, r.bytes()?, r.bytes()?).4))?;
+        let topics = |bytes: &&[u8]| tercet::kafka::Reader::new(&bytes[2..]).i32();
+        (state == "Stable").then(|| assignments.iter().map(topics).collect()).transpose()
+    })
+}
+
+#[test]
+fn members_share_topics_and_take_over() {
+    let cluster = TestCluster::start(1);
+    let mut gateways = Gateway::start_two(&cluster);
+    let (group, mut client) = (gateways[0].own_name(), gateways[0].connect());
+    let options = format!("-G {group} {QUICK} -X partition.assignment.strategy=roundrobin");
+    let [killed, survivor] = [0, 1].map(|place| gateways[place].spawn_kcat(&format!("{options} a b")));
+    wait_for("a topic for each member", || (assigned(&gateways[0], &group)? == [1, 1]).then_some(()));
+    let mut publish_and_wait = |value: &str| {
+        for topic in ["a", "b"] {
+            let offset = client.produce(topic, &batch(&[value])).expect("an offset");
+            wait_for("a commit", || (client.committed(&group, topic) == Ok(offset + 1)).then_some(()));
+        }
+    };
+    publish_and_wait("first");
+    killed.signal(rustix::process::Signal::KILL);
+    assert_eq!(killed.wait().text(), "first\n");
+    publish_and_wait("second");
+    survivor.signal(rustix::process::Signal::KILL);
+    assert_eq!(survivor.wait().text(), "first\nsecond\nsecond\n");
+
+    // The group moves to the other gateway.
+    gateways[0].kill();
+    gateways[1].restart();
+    gateways[1].connect().produce("a", &batch(&["third"])).expect("an offset");
+    assert_eq!(gateways[1].kcat(&format!("{options} -e a b"), ""), "third\n");
+}
+
+#[test]
+fn only_the_coordinator_answers() {
+    let cluster = TestCluster::start(1);
+    let [mut first, second] = Gateway::start_two(&cluster);
+    let (group, mut client) = (first.own_name(), second.connect());
+    wait_for("a refusal", || (client.committed(&group, "t") == Err(16)).then_some(()));
+    first.kill();
+    wait_for("an answer", || (client.committed(&group, "t") == Ok(-1)).then_some(()));
+    second.wait_log(&format!("gateway {} is down", first.address));
+}
+
+#[test]
+fn offsets_are_positions_of_consumers() {
+    let cluster = TestCluster::start(1);
+    let gateway = Gateway::start(&cluster);
+    let (mut client, tool, name) = (gateway.connect(), (-1, String::new()), "kafka/my%20group/t");
+    cluster.publish("1\n2\n3\n");
+    assert_eq!(client.committed("my group", "t"), Ok(-1));
+    for offset in [3, 2] {
+        assert_eq!(client.commit("my group", &tool, "t", offset), Ok(()));
+        assert_eq!(consumer(&cluster, name)["position"], offset);
+    }
+    assert_eq!(client.commit("my group", &tool, "t", 5), Err(1));
+    assert_eq!(client.commit(&"g".repeat(240), &tool, "t", 1), Err(24));
+
+    let member = client.join("my group");
+    assert_eq!(client.commit("my group", &tool, "t", 1), Err(25));
+    assert_eq!(client.committed("my group", "t"), Ok(2));
+    run(&["consumer", "reset", "--servers", &cluster.servers(), name, "--to", "earliest"]).expect_code(0);
+    assert_eq!(client.commit("my group", &member, "t", 3), Err(25), "it must not overwrite the reset");
+    let member = client.join("my group");
+    assert_eq!(client.committed("my group", "t"), Ok(1));
+
+    // At the end of its topic, the group passes events of other topics.
+    assert_eq!(client.produce("other", &batch(&["4", "5"])), Ok(4));
+    assert_eq!(client.list_offset("t", -1), Ok(4));
+    assert_eq!(client.commit("my group", &member, "t", 4), Ok(()));
+    assert_eq!(
+        (consumer(&cluster, name)["position"].as_u64(), client.committed("my group", "t")),
+        (Some(6), Ok(4))
+    );
+    // Clients repeat their last commit, also when the next event has arrived.
+    cluster.publish("6\n");
+    assert_eq!(client.list_offset("t", -1), Ok(7));
+    assert_eq!(client.commit("my group", &member, "t", 4), Ok(()));
+    assert_eq!(client.committed("my group", "t"), Ok(6));
+}
+
+mod deep {
+    use super::{Gateway, TestCluster, batch, consumer, run, wait_for};
+
+    #[test]
+    fn quiet_topic_holds_no_segment() {
+        let cluster = TestCluster::start_with(1, |settings| {
+            (settings.log.retention_bytes, settings.log.retention_slack_bytes) =
+                (Some(8 << 20), Some(64 << 20));
+        });
+        let mut gateway = Gateway::start(&cluster);
+        let (mut client, name) = (gateway.connect(), "kafka/g/quiet");
+        let member = client.join("g");
+        assert_eq!(client.produce("quiet", &batch(&["first"])), Ok(1));
+        assert_eq!(client.commit("g", &member, "quiet", 2), Ok(()));
+        let fill = |megabytes: usize, offset: u64| {
+            cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat().repeat(megabytes));
+            wait_for("retention", || {
+                cluster.publish("tick\n");
+                (cluster.status()[0]["first_offset"].as_u64() > Some(offset)).then_some(())
+            });
+        };
+        // This is within the slack, so retention waits until the position has moved.
+        fill(35, 2);
+        assert_eq!(consumer(&cluster, name)["deleted_unread"], 0);
+        let status = run(&["status", "--servers", &cluster.servers()]).expect_code(0);
+        assert!(!(status.text() + &status.stderr).contains("consumer"), "{}{}", status.text(), status.stderr);
+
+        gateway.restart();
+        let mut client = gateway.connect();
+        let end = client.list_offset("quiet", -1).expect("an offset");
+        assert!(client.committed("g", "quiet").is_ok_and(|offset| offset >= end), "no lag");
+        wait_for("the end for an old reader", || (client.fetch("quiet", 2) == Ok((vec![], 2))).then_some(()));
+
+        let unread = client.produce("quiet", &batch(&["unread"])).expect("an offset");
+        fill(110, unread as u64);
+        let offset = client.committed("g", "quiet").expect("an offset") as u64;
+        let fetched = wait_for("an error", || client.fetch("quiet", offset).err());
+        assert_eq!(fetched, 1);
+    }
+}

@@ -1,0 +1,160 @@
+//! Libraries for Python and JavaScript. The tests install them.
+
+mod deep {
+    use std::collections::HashSet;
+    use std::path::Path;
+    use std::process::Command;
+
+    use rustix::process::Signal;
+    use serde_json::json;
+    use tempfile::TempDir;
+
+    use crate::cli::kafka::{Gateway, bodies, offsets};
+    use crate::cluster::{Running, TestCluster, run, signal_pid, spawn_program, wait_for};
+
+    const CONFLUENT: &str = "confluent-kafka>=2.16,<3";
+    const KAFKA_PYTHON: &str = "kafka-python>=3,<4";
+
+    struct Library {
+        name: &'static str,
+        dir: TempDir,
+    }
+
+    impl Library {
+        fn install(package: &'static str) -> Self {
+            let name = package.split(['>', '=', '@']).next().expect("a name");
+            let script = if name == "kafkajs" {
+                crate::needs::require(&["node", "npm"]);
+                "npm install --prefix . \"$1\" snappyjs@0.7 lz4js@0.2 @bokuweb/zstd-wasm@0.0.27"
+            } else {
+                "python3 -m venv . && bin/pip install \"$1\" lz4 python-snappy zstandard"
+            };
+            let dir = tempfile::tempdir().expect("a directory");
+            spawn_program(Command::new("sh").args(["-c", script, "sh", package]).current_dir(&dir))
+                .wait()
+                .expect_code(0);
+            Self { name, dir }
+        }
+
+        fn spawn(&self, arguments: &[&str]) -> Running {
+            let (dir, scripts) =
+                (self.dir.path(), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/processes/cli/kafka"));
+            if self.name == "kafkajs" {
+                let mut node = Command::new("node");
+                spawn_program(
+                    node.arg(scripts.join("library.js"))
+                        .args(arguments)
+                        .env("NODE_PATH", dir.join("node_modules")),
+                )
+            } else {
+                spawn_program(
+                    Command::new(dir.join("bin/python"))
+                        .arg(scripts.join("library.py"))
+                        .arg(self.name)
+                        .args(arguments),
+                )
+            }
+        }
+
+        /// `refusal` is its error for a transaction, if it has those.
+        fn check_records(&self, refusal: Option<&str>) {
+            let cluster = TestCluster::start(1);
+            let gateways = Gateway::start_two(&cluster);
+            let seen = self.spawn(&["records", &gateways[0].address]).wait().expect_code(0).json();
+            for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
+                let topic = format!("{}.{codec}", self.name);
+                assert_eq!(seen[&topic], json!(offsets(&cluster, &topic)));
+            }
+            if let Some(refusal) = refusal {
+                let text = self.spawn(&["transaction", &gateways[0].address]).wait().expect_code(0).text();
+                println!("{}: {text}", self.name);
+                assert!(text.contains(refusal), "{text}");
+            }
+        }
+
+        /// Publishes to a topic of each of two gateways, while `disturb` runs. That gets a function that waits for new events.
+        fn check_numbers(
+            &self,
+            may_repeat: bool,
+            disturb: impl FnOnce(&mut TestCluster, &mut [Gateway; 2], &dyn Fn(&TestCluster)),
+        ) {
+            let mut cluster = TestCluster::start(3);
+            let mut gateways = Gateway::start_two(&cluster);
+            let topics = gateways.each_ref().map(Gateway::own_name);
+            let addresses = format!("{},{}", gateways[0].address, gateways[1].address);
+            let producer = self.spawn(&["numbers", &addresses, &topics[0], &topics[1]]);
+            let wait_for_events = |cluster: &TestCluster| {
+                for topic in &topics {
+                    let before = offsets(cluster, topic).len();
+                    wait_for("more events", || (offsets(cluster, topic).len() > before + 200).then_some(()));
+                }
+            };
+            wait_for_events(&cluster);
+            disturb(&mut cluster, &mut gateways, &wait_for_events);
+            wait_for_events(&cluster);
+            let result = producer.wait().expect_code(0).json();
+            println!("{}: {result}", self.name);
+            let numbers: Vec<_> =
+                (0..result["count"].as_u64().expect("a count")).map(|number| number.to_string()).collect();
+            for topic in &topics {
+                let (mut stored, mut seen) = (bodies(&cluster, topic), HashSet::new());
+                stored.retain(|body| seen.insert(body.clone()) || !may_repeat);
+                assert!(stored == numbers, "events are lost, doubled or reordered");
+            }
+        }
+
+        fn check_failures(&self) {
+            self.check_numbers(false, |cluster, gateways, wait_for_events| {
+                for gateway in gateways {
+                    gateway.kill();
+                    wait_for_events(cluster);
+                    gateway.restart();
+                    wait_for_events(cluster);
+                }
+                let leader = cluster.leader();
+                cluster.nodes[leader].kill();
+            });
+            self.check_numbers(false, |cluster, [frozen, other], wait_for_events| {
+                signal_pid(frozen.child.id(), Signal::STOP);
+                other.wait_log("is down (no answer)");
+                wait_for_events(cluster);
+                signal_pid(frozen.child.id(), Signal::CONT);
+            });
+            // Events that are in flight at this moment can be stored twice.
+            self.check_numbers(true, |cluster, gateways, _| {
+                let listed =
+                    run(&["producer", "list", "--servers", &cluster.servers()]).expect_code(0).text();
+                let name =
+                    listed.split_whitespace().find(|word| word.starts_with("kafka/")).expect("a producer");
+                run(&["producer", "delete", "--servers", &cluster.servers(), name]).expect_code(0);
+                let has_noticed = |gateway: &Gateway| gateway.stderr().contains("has forgotten producer");
+                wait_for("a warning", || gateways.iter().any(has_noticed).then_some(()));
+            });
+        }
+    }
+
+    #[test]
+    fn confluent_kafka_works() {
+        let (library, cluster) = (Library::install(CONFLUENT), TestCluster::start(1));
+        library.spawn(&["tools", &Gateway::start(&cluster).address]).wait().expect_code(0);
+        library.check_records(Some("TRANSACTIONAL_ID_AUTHORIZATION_FAILED"));
+        library.check_failures();
+    }
+
+    #[test]
+    fn kafka_python_3_works() {
+        let library = Library::install(KAFKA_PYTHON);
+        library.check_records(Some("TransactionalIdAuthorizationFailed"));
+        library.check_failures();
+    }
+
+    #[test]
+    fn kafka_python_2_works() {
+        Library::install("kafka-python==2.0.2").check_records(None);
+    }
+
+    #[test]
+    fn kafkajs_works() {
+        Library::install("kafkajs@2.2.4").check_records(Some("Failed to find group coordinator"));
+    }
+}

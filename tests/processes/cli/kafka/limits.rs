@@ -1,0 +1,83 @@
+//! Many clients and topics.
+
+use tercet::kafka::REQUEST_BYTES_MAX;
+
+use super::Gateway;
+use super::raw::{batch, fetch_request, produce_request, stamped};
+use crate::cluster::{TestCluster, wait_for};
+
+#[test]
+fn announced_requests_need_no_memory() {
+    let (cluster, maximum) =
+        (TestCluster::start(1), rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum);
+    let _ = rustix::process::setrlimit(
+        rustix::process::Resource::Nofile,
+        rustix::process::Rlimit { current: maximum, maximum },
+    );
+    let gateway = Gateway::start(&cluster);
+    println!("idle: {} MiB", gateway.peak_mib());
+    assert!(gateway.peak_mib() < 32, "{} MiB", gateway.peak_mib());
+    let mut clients: Vec<_> = (0..1000).map(|_| gateway.connect()).collect();
+    for client in &mut clients {
+        client.send(&[&(REQUEST_BYTES_MAX as u32).to_be_bytes()[..], &[0]].concat());
+    }
+    assert_eq!(gateway.connect().produce("t", &batch(&vec![[0; 1000]; 5000])), Ok(1));
+    println!("peak: {} MiB", gateway.peak_mib());
+    assert!(gateway.peak_mib() < 256, "{} MiB", gateway.peak_mib());
+    clients.extend((0..30).map(|_| gateway.connect()));
+    gateway.wait_log("1024 connections are open");
+}
+
+#[test]
+fn more_topics_than_publishers_and_subscribers() {
+    let cluster = TestCluster::start(1);
+    let gateway = Gateway::start(&cluster);
+    let (mut client, mut topics) =
+        (gateway.connect(), (0..300).map(|number| (format!("t{number}"), 1)).collect::<Vec<_>>());
+    assert!(client.fetch_all(&topics).iter().all(|fetched| *fetched == Ok((vec![], 1))));
+    for sequence in [0, 1] {
+        let requests = topics
+            .iter()
+            .map(|(topic, _)| produce_request(-1, topic, &stamped(sequence, &[sequence.to_string()])));
+        client.send(&requests.collect::<Vec<_>>().concat());
+        assert!(topics.iter().all(|_| client.produced().is_ok()));
+    }
+    // No topic ever becomes quiet, and each gets its turn.
+    let (mut sent, mut counts) = (2, vec![0; topics.len()]);
+    wait_for("events of each topic", || {
+        client.send(
+            &topics
+                .iter()
+                .flat_map(|(topic, _)| produce_request(0, topic, &batch(&[sent.to_string()])))
+                .collect::<Vec<_>>(),
+        );
+        sent += 1;
+        for (place, fetched) in client.fetch_all(&topics).into_iter().enumerate() {
+            for (offset, value) in fetched.expect("records").0 {
+                assert_eq!(value, counts[place].to_string());
+                (topics[place].1, counts[place]) = (offset + 1, counts[place] + 1);
+            }
+        }
+        counts.iter().all(|count| *count > 2).then_some(())
+    });
+}
+
+mod deep {
+    use super::{Gateway, TestCluster, fetch_request};
+
+    #[test]
+    fn readers_that_take_nothing_need_little_memory() {
+        let cluster = TestCluster::start(1);
+        cluster.publish([&[b'x'; 512][..], b"\n"].concat().repeat(100_000));
+        let gateway = Gateway::start(&cluster);
+        let mut clients: Vec<_> = (0..128).map(|_| gateway.connect()).collect();
+        for client in &mut clients {
+            // More than the buffers of the sockets hold.
+            client.send(&(0..200).map(|_| fetch_request(&[("t", 1)])).collect::<Vec<_>>().concat());
+        }
+        assert!(clients.iter_mut().all(|client| !client.is_closed()));
+        assert_eq!(gateway.connect().read("t", 1, 100_000).len(), 100_000);
+        println!("peak: {} MiB", gateway.peak_mib());
+        assert!(gateway.peak_mib() < 256, "{} MiB", gateway.peak_mib());
+    }
+}

@@ -1,0 +1,120 @@
+//! Passwords, permissions and TLS.
+
+use std::fs;
+use std::path::Path;
+
+use tercet::kafka::Api;
+
+use super::raw::{batch, produce_request, request, stamped};
+use super::{Gateway, bodies};
+use crate::certificates::Authority;
+use crate::cli::permissions;
+use crate::cluster::{TestCluster, run, unused_address, wait_for};
+
+const LOGINS: &str = "[billing]\npassword = 'secret'\ntls_cert = 'billing.pem'\n\
+                      [shipper]\npassword = 'other'\ntls_cert = 'shipper.pem'\n";
+
+/// Also returns the file of the logins.
+fn start_cluster(dir: &Path) -> (TestCluster, String) {
+    let clients =
+        "[billing]\npublish = ['invoices.*']\nread = ['invoices.*']\n[shipper]\npublish = ['logs']\n";
+    fs::write(dir.join("logins.toml"), LOGINS).expect("a file");
+    (permissions::start(dir, &["billing", "shipper"], clients), dir.join("logins.toml").display().to_string())
+}
+
+#[test]
+fn nodes_check_the_permissions_of_a_login() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (cluster, logins) = start_cluster(dir.path());
+    let gateway = Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--logins", &logins]);
+    cluster.publish("private\n");
+    let (mut client, tool) = (gateway.connect(), (-1, String::new()));
+    assert_eq!(client.log_in("billing", "secret"), Ok(()));
+    let batches = [
+        ("invoices.a", batch(&["1"])),
+        ("t", batch(&["x"])),
+        ("t", stamped(0, &["x"])),
+        ("invoices.a", batch(&["2"])),
+    ];
+    client.send(&batches.map(|(topic, batch)| produce_request(-1, topic, &batch)).concat());
+    assert_eq!([0; 4].map(|_| client.produced()), [Ok(2), Err(29), Err(29), Ok(3)]);
+    assert_eq!((client.fetch("t", 1), client.list_offset("t", -1)), (Err(29), Err(29)));
+    assert_eq!(
+        (client.commit("g", &tool, "t", 1), client.commit("g", &tool, "invoices.a", 3)),
+        (Err(29), Ok(()))
+    );
+    assert_eq!(client.read("invoices.a", 1, 2), [(2, "1".to_owned()), (3, "2".to_owned())]);
+    run(&["consumer", "show", "--servers", &cluster.servers(), "billing/kafka/g/invoices.a"]).expect_code(0);
+
+    let mut shipper = gateway.connect();
+    assert_eq!(shipper.log_in("shipper", "other"), Ok(()));
+    assert_eq!((shipper.produce("logs", &stamped(0, &["3"])), shipper.fetch("logs", 1)), (Ok(4), Err(29)));
+    assert_eq!(bodies(&cluster, ""), ["private", "1", "2", "3"]);
+
+    fs::write(dir.path().join("new"), LOGINS.replace("secret", "new")).expect("a file");
+    fs::rename(dir.path().join("new"), &logins).expect("a file");
+    assert!(client.is_closed());
+    assert_eq!(
+        ["secret", "new"].map(|password| gateway.connect().log_in("billing", password)),
+        [Err(58), Ok(())]
+    );
+    assert_eq!(shipper.produce("logs", &stamped(1, &["4"])), Ok(5));
+}
+
+#[test]
+fn client_without_the_password_gets_nothing() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (cluster, logins) = start_cluster(dir.path());
+    let gateway = Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--logins", &logins]);
+    for (name, password) in [("billing", "other"), ("billing", ""), ("nobody", "secret")] {
+        let mut client = gateway.connect();
+        assert_eq!(client.log_in(name, password), Err(58));
+        assert!(client.is_closed());
+    }
+    let requests = [
+        produce_request(-1, "invoices.a", &batch(&["1"])),
+        request(Api::Metadata, 0, |w| w.i32(0)),
+        super::raw::fetch_request(&[("invoices.a", 1)]),
+        (1_u32 << 20).to_be_bytes().to_vec(),
+    ];
+    for (bytes, has_handshake) in requests.iter().flat_map(|bytes| [(bytes, false), (bytes, true)]) {
+        let mut client = gateway.connect();
+        if has_handshake {
+            assert_eq!(client.ask(&request(Api::SaslHandshake, 1, |w| w.string("PLAIN"))), Ok(()));
+        }
+        client.send(bytes);
+        assert!(client.is_closed());
+    }
+    assert_eq!(bodies(&cluster, ""), [""; 0]);
+    assert!(!gateway.stderr().contains("secret"), "{}", gateway.stderr());
+}
+
+#[test]
+fn kcat_logs_in_with_tls() {
+    let (dir, authority) = (tempfile::tempdir().expect("a directory"), Authority::new());
+    let (cluster, logins) = start_cluster(dir.path());
+    let (cert, ca) =
+        (authority.issue(dir.path(), "listen.pem", &["127.0.0.1"]), dir.path().join("listen-ca.pem"));
+    fs::write(&ca, &authority.pem).expect("a file");
+    let (addresses, cert) = ([unused_address(), unused_address()], cert.display().to_string());
+    let options =
+        ["--allow-publish", "--logins", &logins, "--listen-cert", &cert, "--gateways", &addresses.join(",")];
+    let first = Gateway::start_at(&cluster, &addresses[0], &options);
+    first.wait_log("is down");
+    let second = Gateway::start_at(&cluster, &addresses[1], &options);
+    first.wait_log(&format!("gateway {} is up", second.address));
+    let login = format!(
+        "-X security.protocol=SASL_SSL -X ssl.ca.location={} -X sasl.mechanism=PLAIN -X sasl.username=billing -X sasl.password=secret",
+        ca.display()
+    );
+    let lines: String = (0..5000).map(|number| format!("{number:0200}\n")).collect();
+    first.kcat(&format!("-P -t invoices.a {login}"), &lines);
+    assert!(second.kcat(&format!("-G g -o beginning -e {login} invoices.a"), "") == lines);
+    let refused = first.try_kcat(&format!("-P -t other {login}"), "x\n").expect_code(1);
+    assert!(refused.stderr.contains("Topic authorization failed"), "{}", refused.stderr);
+
+    let mut plain = first.connect();
+    plain.send(&request(Api::SaslHandshake, 1, |w| w.string("PLAIN")));
+    assert!(plain.is_closed(), "it must not get as far as the password");
+    wait_for("the reason", || first.stderr().contains("uses no TLS").then_some(()));
+}

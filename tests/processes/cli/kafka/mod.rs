@@ -1,0 +1,186 @@
+//! `tercet kafka`, with kcat and with a client that can make mistakes.
+
+mod bad_input;
+mod groups;
+mod kcat;
+mod libraries;
+mod limits;
+mod logins;
+mod producers;
+mod raw;
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Child, Command};
+
+use serde_json::Value;
+
+use self::raw::Client;
+use crate::cluster::{
+    CommandOutput, Running, TestCluster, run, spawn_program, tercet, unused_address, wait_for,
+};
+
+struct Gateway {
+    address: String,
+    arguments: Vec<String>,
+    log: PathBuf,
+    child: Child,
+}
+
+impl Drop for Gateway {
+    fn drop(&mut self) {
+        self.kill();
+        if std::thread::panicking() {
+            eprintln!("the gateway at {}:\n{}", self.address, self.stderr());
+        }
+    }
+}
+
+impl Gateway {
+    fn start(cluster: &TestCluster) -> Self {
+        Self::start_at(cluster, &unused_address(), &["--allow-publish"])
+    }
+
+    fn start_two(cluster: &TestCluster) -> [Self; 2] {
+        let addresses = [unused_address(), unused_address()];
+        let options = ["--allow-publish", "--gateways", &addresses.join(",")];
+        let all = addresses.each_ref().map(|address| Self::start_at(cluster, address, &options));
+        wait_for("gateways that agree", || (all[0].leaders() == all[1].leaders()).then_some(()));
+        all
+    }
+
+    fn start_at(cluster: &TestCluster, address: &str, options: &[&str]) -> Self {
+        let servers = cluster.servers();
+        let arguments = [&["kafka", "--servers", &servers, "--listen", address], options].concat();
+        let arguments: Vec<String> = arguments.into_iter().map(str::to_owned).collect();
+        let log = cluster.path(&format!("kafka-{address}.log"));
+        let gateway =
+            Self { child: Self::launch(&arguments, &log), address: address.to_owned(), arguments, log };
+        gateway.wait_log("kafka is ready: ");
+        gateway
+    }
+
+    fn launch(arguments: &[String], log: &PathBuf) -> Child {
+        tercet()
+            .args(arguments)
+            .stderr(File::create(log).expect("a file"))
+            .spawn()
+            .expect("the binary starts")
+    }
+
+    fn kill(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+
+    fn restart(&mut self) {
+        self.kill();
+        self.child = Self::launch(&self.arguments, &self.log);
+        self.wait_log("kafka is ready: ");
+    }
+
+    fn stderr(&self) -> String {
+        fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    #[track_caller]
+    fn wait_log(&self, text: &str) {
+        wait_for(text, || self.stderr().contains(text).then_some(()));
+    }
+
+    fn connect(&self) -> Client {
+        Client::connect(&self.address)
+    }
+
+    /// The port of the gateway for each of the topics `t0` to `t31`.
+    fn leaders(&self) -> Vec<u16> {
+        self.connect().leaders(&(0..32).map(|number| format!("t{number}")).collect::<Vec<_>>())
+    }
+
+    /// A topic or group that this gateway serves, as long as the same ones run.
+    fn own_name(&self) -> String {
+        let is_own = |port: &u16| self.address.ends_with(&format!(":{port}"));
+        format!("t{}", wait_for("a topic of this gateway", || self.leaders().iter().position(is_own)))
+    }
+
+    /// The most memory that it has used.
+    fn peak_mib(&self) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("a process");
+        let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
+        kib.expect("a size").parse::<u64>().expect("a number") >> 10
+    }
+
+    /// Arguments are separated by spaces.
+    fn spawn_kcat(&self, arguments: &str) -> Running {
+        crate::needs::require(&["kcat"]);
+        spawn_program(
+            Command::new("kcat").args(["-F", "/dev/null", "-b", &self.address]).args(arguments.split(' ')),
+        )
+    }
+
+    fn try_kcat(&self, arguments: &str, input: &str) -> CommandOutput {
+        let mut kcat = self.spawn_kcat(arguments);
+        kcat.feed(input.as_bytes());
+        kcat.wait()
+    }
+
+    #[track_caller]
+    fn kcat(&self, arguments: &str, input: &str) -> String {
+        self.try_kcat(arguments, input).expect_code(0).text()
+    }
+}
+
+/// The events of a topic, as `tercet subscribe` shows them.
+fn events(cluster: &TestCluster, topic: &str) -> Vec<Value> {
+    let arguments = ["subscribe", "--servers", &cluster.servers(), "--topic", topic, "--until-end", "--json"];
+    run(&arguments).expect_code(0).json_lines()
+}
+
+fn offsets(cluster: &TestCluster, topic: &str) -> Vec<u64> {
+    events(cluster, topic).iter().map(|event| event["offset"].as_u64().expect("an offset")).collect()
+}
+
+fn bodies(cluster: &TestCluster, topic: &str) -> Vec<String> {
+    events(cluster, topic).iter().map(|event| event["body"].as_str().expect("a text").to_owned()).collect()
+}
+
+#[test]
+fn unsafe_or_unusable_addresses_are_refused() {
+    for (options, line) in [
+        (
+            "--listen 0.0.0.0:9092",
+            "other machines can reach 0.0.0.0:9092; add --logins and --listen-cert, or --allow-anonymous",
+        ),
+        ("--listen 0.0.0.0:9092 --logins a", "other machines can reach 0.0.0.0:9092"),
+        (
+            "--listen 0.0.0.0:9092 --allow-anonymous",
+            "clients can't connect to 0.0.0.0:9092; add --advertise HOST:9092",
+        ),
+        ("--gateways 127.0.0.1:1,127.0.0.1:2", "--gateways lacks this gateway's address 127.0.0.1:9092"),
+        ("--advertise host", "the port is missing"),
+        ("--logins /missing", "cannot use /missing"),
+        ("--listen-cert /missing", "cannot use /missing"),
+    ] {
+        let servers = unused_address();
+        let arguments: Vec<&str> =
+            ["kafka", "--servers", &servers].into_iter().chain(options.split(' ')).collect();
+        run(&arguments).expect_code(2).expect_line(line);
+    }
+}
+
+#[test]
+fn gateway_is_read_only_and_needs_no_cluster() {
+    let mut cluster = TestCluster::start(1);
+    cluster.publish("one\n");
+    cluster.nodes[0].kill();
+    let mut gateway = Gateway::start_at(&cluster, &unused_address(), &[]);
+    gateway.wait_log("(read-only; --allow-publish also accepts events)");
+    let mut client = gateway.connect();
+    assert_eq!(client.produce("t", &raw::batch(&["two"])), Err(29));
+    assert_eq!(client.committed("group", "t"), Err(14), "never 'no offset'");
+    assert_eq!(client.fetch("t", 1), Err(6));
+    cluster.nodes[0].start();
+    assert_eq!(client.read("t", 1, 1), [(1, "one".to_owned())]);
+    crate::cluster::signal_pid(gateway.child.id(), rustix::process::Signal::TERM);
+    assert_eq!(wait_for("its end", || gateway.child.try_wait().expect("a child")).code(), Some(0));
+}

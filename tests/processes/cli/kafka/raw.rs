@@ -1,0 +1,210 @@
+//! A client without checks or retries. Errors are Kafka's codes.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use tercet::kafka::{Api, BatchWriter, Header, Malformed, Reader, Record, Writer};
+
+use crate::cluster::{LIMIT, wait_for};
+
+pub fn batch(values: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut writer = BatchWriter::default();
+    for (offset, value) in (0..).zip(values) {
+        writer.push(offset, &Record { value: Some(value.as_ref()), ..Record::default() });
+    }
+    writer.finish()
+}
+
+/// Overwrites bytes of a batch, and corrects its length and checksum.
+pub fn changed(mut batch: Vec<u8>, at: usize, bytes: &[u8]) -> Vec<u8> {
+    batch[at..at + bytes.len()].copy_from_slice(bytes);
+    let (length, checksum) = (batch.len() as u32 - 12, crc32c::crc32c(&batch[21..]));
+    batch[8..12].copy_from_slice(&length.to_be_bytes());
+    batch[17..21].copy_from_slice(&checksum.to_be_bytes());
+    batch
+}
+
+/// A batch of the idempotent producer 7.
+pub fn stamped(sequence: i32, values: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    changed(batch(values), 43, &[&7_i64.to_be_bytes()[..], &[0; 2], &sequence.to_be_bytes()].concat())
+}
+
+pub fn request(api: Api, version: i16, body: impl FnOnce(&mut Writer) -> &mut Writer) -> Vec<u8> {
+    let mut w = Header { key: api as i16, version, correlation_id: 1, client_id: "raw" }.begin_request();
+    body(&mut w);
+    w.finish().concat()
+}
+
+pub fn produce_request(acks: i16, topic: &str, batch: &[u8]) -> Vec<u8> {
+    request(Api::Produce, 3, |w| {
+        w.nullable_string(None).i16(acks).i32(0).i32(1).string(topic).i32(1).i32(0).bytes(batch)
+    })
+}
+
+pub fn fetch_request(topics: &[(impl AsRef<str>, u64)]) -> Vec<u8> {
+    request(Api::Fetch, 4, |w| {
+        w.i32(-1).i32(100).i32(1).i32(i32::MAX).i8(0);
+        w.array(topics, |w, (topic, offset)| {
+            w.string(topic.as_ref()).i32(1).i32(0).i64(*offset as i64).i32(i32::MAX)
+        })
+    })
+}
+
+/// Offsets and values, and the high watermark.
+pub type Fetched = Result<(Vec<(u64, String)>, u64), i16>;
+/// Its generation and id.
+pub type Member = (i32, String);
+
+pub struct Client(pub TcpStream);
+
+fn result<T>(code: i16, value: T) -> Result<T, i16> {
+    if code == 0 { Ok(value) } else { Err(code) }
+}
+
+/// Skips to the first partition's fields.
+fn first_partition(r: &mut Reader<'_>) -> Result<(), Malformed> {
+    r.i32().and_then(|_| r.string()).and_then(|_| r.take(8)).map(drop)
+}
+
+fn read_records(batch: &[u8]) -> Result<Vec<(u64, String)>, Malformed> {
+    if batch.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (base, mut r, mut all) = (Reader::new(batch).i64()?, Reader::new(&batch[61..]), Vec::new());
+    while !r.rest().is_empty() {
+        let mut record = Reader::new(r.varint_bytes()?.unwrap_or_default());
+        let (_, _, delta, _) = (record.i8()?, record.varint()?, record.varint()?, record.varint_bytes()?);
+        let value = String::from_utf8_lossy(record.varint_bytes()?.unwrap_or_default());
+        all.push(((base + delta) as u64, value.into_owned()));
+    }
+    Ok(all)
+}
+
+impl Client {
+    pub fn connect(address: &str) -> Self {
+        let stream = TcpStream::connect(address).expect("a gateway");
+        stream.set_read_timeout(Some(LIMIT)).expect("a socket");
+        Self(stream)
+    }
+
+    pub fn send(&mut self, bytes: &[u8]) {
+        self.0.write_all(bytes).expect("an open connection");
+    }
+
+    /// Waits until the gateway closes the connection or sends something.
+    pub fn is_closed(&mut self) -> bool {
+        self.0
+            .peek(&mut [0])
+            .map_or_else(|error| error.kind() == std::io::ErrorKind::ConnectionReset, |count| count == 0)
+    }
+
+    pub fn receive<T>(&mut self, decode: impl FnOnce(&mut Reader<'_>) -> Result<T, Malformed>) -> T {
+        let mut length = [0; 4];
+        self.0.read_exact(&mut length).expect("a response");
+        let mut bytes = vec![0; u32::from_be_bytes(length) as usize];
+        self.0.read_exact(&mut bytes).expect("a whole response");
+        decode(&mut Reader::new(&bytes[4..])).expect("a valid response")
+    }
+
+    /// For a response that begins with its code.
+    pub fn ask(&mut self, request: &[u8]) -> Result<(), i16> {
+        self.send(request);
+        result(self.receive(|r| r.i16()), ())
+    }
+
+    pub fn log_in(&mut self, name: &str, password: &str) -> Result<(), i16> {
+        self.ask(&request(Api::SaslHandshake, 1, |w| w.string("PLAIN")))?;
+        self.ask(&request(Api::SaslAuthenticate, 0, |w| w.bytes(format!("\0{name}\0{password}").as_bytes())))
+    }
+
+    /// The port of each topic's gateway.
+    pub fn leaders(&mut self, topics: &[String]) -> Vec<u16> {
+        self.send(&request(Api::Metadata, 0, |w| w.array(topics, |w, topic| w.string(topic))));
+        self.receive(|r| {
+            let brokers = r.array(|r| Ok((r.i32()?, r.string()?, r.i32()? as u16)))?;
+            r.array(|r| {
+                let (_, _, _, leader, _) = (r.i16()?, r.string()?, r.take(10)?, r.i32()?, r.take(16)?);
+                Ok(brokers.iter().find(|broker| broker.0 == leader).expect("a listed gateway").2)
+            })
+        })
+    }
+
+    pub fn produce(&mut self, topic: &str, batch: &[u8]) -> Result<i64, i16> {
+        self.send(&produce_request(-1, topic, batch));
+        self.produced()
+    }
+
+    pub fn produced(&mut self) -> Result<i64, i16> {
+        self.receive(|r| first_partition(r).and_then(|()| Ok(result(r.i16()?, r.i64()?))))
+    }
+
+    pub fn fetch_all(&mut self, topics: &[(impl AsRef<str>, u64)]) -> Vec<Fetched> {
+        self.send(&fetch_request(topics));
+        self.receive(|r| {
+            r.i32()?;
+            r.array(|r| {
+                let (_, _, code, end, _, batch) =
+                    (r.string()?, r.take(8)?, r.i16()?, r.i64()?, r.take(12)?, r.bytes()?);
+                Ok(result(code, (read_records(batch)?, end as u64)))
+            })
+        })
+    }
+
+    pub fn fetch(&mut self, topic: &str, offset: u64) -> Fetched {
+        self.fetch_all(&[(topic, offset)]).remove(0)
+    }
+
+    /// Fetches until it has so many records.
+    pub fn read(&mut self, topic: &str, mut offset: u64, count: usize) -> Vec<(u64, String)> {
+        let mut all = Vec::new();
+        wait_for("records", || {
+            all.extend(self.fetch(topic, offset).ok()?.0);
+            offset = all.last().map_or(offset, |last| last.0 + 1);
+            (all.len() >= count).then_some(())
+        });
+        all
+    }
+
+    pub fn list_offset(&mut self, topic: &str, time_ms: i64) -> Result<i64, i16> {
+        self.send(&request(Api::ListOffsets, 1, |w| {
+            w.i32(-1).i32(1).string(topic).i32(1).i32(0).i64(time_ms)
+        }));
+        self.receive(|r| first_partition(r).and_then(|()| Ok(result(r.i16()?, (r.i64()?, r.i64()?).1))))
+    }
+
+    /// Joins as the only member, for ten minutes.
+    pub fn join(&mut self, group: &str) -> Member {
+        self.send(&request(Api::JoinGroup, 0, |w| {
+            w.string(group).i32(600_000).string("").string("consumer").i32(1).string("range").bytes(b"")
+        }));
+        let joined =
+            self.receive(|r| Ok(result(r.i16()?, (r.i32()?, (r.string()?, r.string()?).1.to_owned()))));
+        let (generation, id) = joined.expect("a member");
+        let synced =
+            self.ask(&request(Api::SyncGroup, 0, |w| w.string(group).i32(generation).string(&id).i32(0)));
+        assert_eq!(synced, Ok(()));
+        (generation, id)
+    }
+
+    pub fn commit(
+        &mut self,
+        group: &str,
+        (generation, id): &Member,
+        topic: &str,
+        offset: i64,
+    ) -> Result<(), i16> {
+        self.send(&request(Api::OffsetCommit, 2, |w| {
+            w.string(group).i32(*generation).string(id).i64(-1);
+            w.i32(1).string(topic).i32(1).i32(0).i64(offset).string("")
+        }));
+        self.receive(|r| first_partition(r).and_then(|()| Ok(result(r.i16()?, ()))))
+    }
+
+    pub fn committed(&mut self, group: &str, topic: &str) -> Result<i64, i16> {
+        self.send(&request(Api::OffsetFetch, 1, |w| w.string(group).i32(1).string(topic).i32(1).i32(0)));
+        self.receive(|r| {
+            let (_, offset, _, code) = (first_partition(r)?, r.i64()?, r.string()?, r.i16()?);
+            Ok(result(code, offset))
+        })
+    }
+}
