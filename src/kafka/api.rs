@@ -30,7 +30,8 @@ apis! {
     Fetch = 1, 4..=11;
     ListOffsets = 2, 1..=5;
     Metadata = 3, 0..=8;
-    OffsetCommit = 8, 2..=7;
+    // Older releases of sarama send version 1, whatever is offered.
+    OffsetCommit = 8, 1..=7;
     OffsetFetch = 9, 1..=5;
     FindCoordinator = 10, 0..=2;
     JoinGroup = 11, 0..=5;

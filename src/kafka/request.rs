@@ -302,10 +302,11 @@ fn read_join<'a>(r: &mut Reader<'a>, version: i16) -> Result<Join<'a>, Malformed
 fn read_offset_commit<'a>(r: &mut Reader<'a>, version: i16) -> Result<Request<'a>, Malformed> {
     let caller = read_caller(r, version >= 7)?;
     // The time of retention.
-    r.skip_if(version <= 4, 8)?;
+    r.skip_if((2..=4).contains(&version), 8)?;
     let offsets = read_partitions(r, |r| {
         let offset = r.i64()?;
-        // The leader's epoch, and a text.
+        // A time, the leader's epoch, and a text.
+        r.skip_if(version == 1, 8)?;
         r.skip_if(version >= 6, 4)?;
         r.nullable_string().map(|_| offset)
     })?;

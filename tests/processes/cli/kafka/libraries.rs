@@ -2,18 +2,23 @@
 
 mod deep {
     use std::collections::HashSet;
-    use std::path::Path;
+    use std::path::{Path, PathBuf};
     use std::process::Command;
 
     use rustix::process::Signal;
     use serde_json::json;
     use tempfile::TempDir;
+    use tercet::kafka::Api;
 
     use crate::cli::kafka::{Gateway, bodies, offsets};
     use crate::cluster::{Running, TestCluster, run, signal_pid, spawn_program, wait_for};
 
     const CONFLUENT: &str = "confluent-kafka>=2.16,<3";
     const KAFKA_PYTHON: &str = "kafka-python>=3,<4";
+
+    fn script(name: &str) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/processes/cli/kafka").join(name)
+    }
 
     struct Library {
         name: &'static str,
@@ -23,33 +28,30 @@ mod deep {
     impl Library {
         fn install(package: &'static str) -> Self {
             let name = package.split(['>', '=', '@']).next().expect("a name");
-            let script = if name == "kafkajs" {
+            let install = if name == "kafkajs" {
                 crate::needs::require(&["node", "npm"]);
                 "npm install --prefix . \"$1\" snappyjs@0.7 lz4js@0.2 @bokuweb/zstd-wasm@0.0.27"
             } else {
                 "python3 -m venv . && bin/pip install \"$1\" lz4 python-snappy zstandard"
             };
             let dir = tempfile::tempdir().expect("a directory");
-            spawn_program(Command::new("sh").args(["-c", script, "sh", package]).current_dir(&dir))
+            spawn_program(Command::new("sh").args(["-c", install, "sh", package]).current_dir(&dir))
                 .wait()
                 .expect_code(0);
             Self { name, dir }
         }
 
         fn spawn(&self, arguments: &[&str]) -> Running {
-            let (dir, scripts) =
-                (self.dir.path(), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/processes/cli/kafka"));
+            let dir = self.dir.path();
             if self.name == "kafkajs" {
                 let mut node = Command::new("node");
                 spawn_program(
-                    node.arg(scripts.join("library.js"))
-                        .args(arguments)
-                        .env("NODE_PATH", dir.join("node_modules")),
+                    node.arg(script("library.js")).args(arguments).env("NODE_PATH", dir.join("node_modules")),
                 )
             } else {
                 spawn_program(
                     Command::new(dir.join("bin/python"))
-                        .arg(scripts.join("library.py"))
+                        .arg(script("library.py"))
                         .arg(self.name)
                         .args(arguments),
                 )
@@ -143,7 +145,12 @@ mod deep {
 
     #[test]
     fn kafka_python_3_works() {
-        let library = Library::install(KAFKA_PYTHON);
+        let (library, cluster) = (Library::install(KAFKA_PYTHON), TestCluster::start(1));
+        let (gateway, mut python) =
+            (Gateway::start(&cluster), Command::new(library.dir.path().join("bin/python")));
+        let checked =
+            spawn_program(python.arg(script("versions.py")).arg(&gateway.address)).wait().expect_code(0);
+        assert_eq!(checked.json(), Api::ALL.iter().map(|api| api.versions().len()).sum::<usize>() - 1);
         library.check_records(Some("TransactionalIdAuthorizationFailed"));
         library.check_failures();
     }
