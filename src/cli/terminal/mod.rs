@@ -1,6 +1,7 @@
 //! Output, exit codes and signals, for all commands.
 
 pub mod exit;
+pub mod heap;
 pub mod interrupt;
 pub mod json;
 pub mod log_lines;

@@ -96,6 +96,9 @@ impl<'a> Fetching<'a> {
                 break;
             }
         }
+        if response.has_overdrawn() {
+            all.iter_mut().for_each(|reading| reading.subscriber = None);
+        }
         all.rotate_right(first);
         let finished = request
             .partitions
@@ -219,6 +222,12 @@ struct Response<'a> {
 }
 
 impl Response<'_> {
+    /// Whether a large event has exceeded the budget. Its subscriber then holds as much again.
+    fn has_overdrawn(&mut self) -> bool {
+        self.share.grow_to(self.bytes.saturating_sub(RESPONSE_BYTES_FREE));
+        self.bytes > self.share.bytes + 4 * RESPONSE_BYTES_FREE
+    }
+
     fn has_space(&mut self) -> bool {
         if self.bytes >= RESPONSE_BYTES_FREE + self.share.bytes {
             self.share.grow_to(self.bytes + RESPONSE_BYTES_FREE);

@@ -35,6 +35,7 @@ use self::log::warn;
 use crate::base::address::Address;
 use crate::cli::args::connect::TlsOptions;
 use crate::cli::terminal::exit::{Failure, Outcome};
+use crate::cli::terminal::heap::{limit_heaps, release_free_memory};
 use crate::cli::terminal::interrupt::{exit_at_second, node_signals};
 use crate::cli::terminal::output::print_stderr;
 use crate::node::raise_file_limit;
@@ -90,6 +91,7 @@ pub fn run(options: &KafkaOptions) -> Outcome {
             "other machines can reach {listen}; add --logins and --listen-cert, or --allow-anonymous"
         )));
     }
+    limit_heaps();
     raise_file_limit();
     let gateway = Arc::new(Gateway::new(options)?);
     let mut signals = node_signals()?;
@@ -100,6 +102,7 @@ pub fn run(options: &KafkaOptions) -> Outcome {
         repeat(ADVANCE_INTERVAL, || {
             offsets::advance_quiet_topics(gateway);
             gateway.producers.delete_idle();
+            release_free_memory();
         });
     })?;
     for other in gateway.brokers.others() {

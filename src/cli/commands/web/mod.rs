@@ -38,6 +38,7 @@ use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::events::retry::retry;
 use crate::cli::health::{ANSWER_TIMEOUT, lists};
 use crate::cli::terminal::exit::{Failure, Outcome};
+use crate::cli::terminal::heap::limit_heaps;
 use crate::cli::terminal::interrupt::{Interrupt, exit_at_second, node_signals};
 use crate::cli::terminal::json::to_json_line;
 use crate::cli::terminal::output::print_stderr;
@@ -115,7 +116,7 @@ struct Web {
 }
 
 pub fn run(options: &WebOptions) -> Outcome {
-    upload::limit_heaps();
+    limit_heaps();
     let guards = Guards::new(options)?;
     let cluster = |timeout| connect::cluster(&options.servers, &options.tls, "tercet web", timeout);
     let mut signals = node_signals()?;

@@ -117,15 +117,6 @@ impl Part {
     }
 }
 
-/// The C library reserves 64 MiB of addresses for each of up to eight threads a core. `ulimit -v` counts them.
-pub fn limit_heaps() {
-    // SAFETY: the call only changes a setting, and the C library takes its lock for that.
-    #[cfg(target_env = "gnu")]
-    unsafe {
-        libc::mallopt(libc::M_ARENA_MAX, 1);
-    }
-}
-
 pub fn check_encoding(exchange: &mut Exchange) -> Result<(), WebError> {
     if exchange.request.headers("content-encoding").all(|name| name.eq_ignore_ascii_case("identity")) {
         return Ok(());

@@ -151,7 +151,7 @@ def records():
 def numbers():
     """Publishes 0, 1, ... to each topic until its input ends. Prints their count, and the longest pause."""
     # Only this timeout ends a request to a frozen gateway.
-    producer = client.producer(**{client.timeout_setting: 5000})
+    producer = client.producer(**{client.timeout_setting: 2000})
     results, times = [], {topic: [] for topic in ARGUMENTS}
     reader = threading.Thread(target=sys.stdin.read)
     reader.start()
