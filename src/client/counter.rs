@@ -3,6 +3,7 @@
 use super::admin::Admin;
 use super::cluster::Cluster;
 use super::error::Error;
+use super::links::{LinkRef, Links};
 use super::times::judge_offset;
 use crate::base::ids::Offset;
 use crate::protocol::client::{ClientMessage, Purpose};
@@ -20,17 +21,25 @@ pub(crate) struct CountedPart {
 pub(crate) struct TopicCounter {
     control: Admin,
     reader: Admin,
+    /// The connections that these two have used last.
+    used: [Option<LinkRef>; 2],
+    /// A node closes the connections of a client whose permissions change. So other topics may be left out from now on. It is true
+    /// at the start, and only the caller clears it.
+    pub has_reconnected: bool,
 }
 
 impl TopicCounter {
     /// Opens no connection yet.
     pub fn new(cluster: &Cluster) -> Result<Self, Error> {
-        Ok(Self { control: Admin::new(cluster)?, reader: Admin::with_purpose(cluster, Purpose::Subscriber)? })
+        let (control, reader) = (Admin::new(cluster)?, Admin::with_purpose(cluster, Purpose::Subscriber)?);
+        Ok(Self { control, reader, used: [None; 2], has_reconnected: true })
     }
 
     /// The offset of the next event. The leader confirms it with a majority.
     pub fn log_end(&mut self) -> Result<u64, Error> {
-        Ok(self.control.committed()?.1.next().0)
+        let (_, last_offset) = self.control.committed()?;
+        self.note_links();
+        Ok(last_offset.next().0)
     }
 
     /// The first event that was written at this time or later, or the next one. Doesn't wait for a future time.
@@ -44,7 +53,19 @@ impl TopicCounter {
     /// Counts from a committed event on. Zero: from the oldest one that is kept.
     pub fn count(&mut self, offset: u64) -> Result<CountedPart, Error> {
         let (first, next, rows) = self.reader.read_topics("", Offset(offset))?;
+        self.note_links();
         let last_offsets = rows.into_iter().map(|(topic, row)| (topic, row.last_offset.0)).collect();
         Ok(CountedPart { first_offset: first.0, next_offset: next.0, last_offsets })
+    }
+
+    fn note_links(&mut self) {
+        let to_leader = |links: &Links| links.leader().0.and_then(|leader| links.of_node(leader));
+        let (control, reader) = (self.control.links(), self.reader.links());
+        for (used, link) in
+            self.used.iter_mut().zip([to_leader(control), reader.only_server().or(to_leader(reader))])
+        {
+            self.has_reconnected |= used.is_some() && *used != link;
+            *used = link;
+        }
     }
 }

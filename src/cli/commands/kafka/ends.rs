@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
+use super::allowed::AllowedTopics;
 use crate::client::{CountedPart, TopicCounter};
 use crate::kafka::is_valid_topic;
-use crate::{Cluster, Error};
+use crate::{Cluster, Error, StartAt};
 
 /// Fetches update the table at most so often.
 pub const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,7 +49,7 @@ impl Table {
     }
 
     /// Where a reader at `offset` can continue, if the topic has no event from there on. `None`: it has one, or may have had one.
-    pub fn skip_quiet(&self, topic: &str, offset: u64) -> Option<u64> {
+    fn skip_quiet(&self, topic: &str, offset: u64) -> Option<u64> {
         let is_known = self.log_end > 0 && offset >= self.first_counted && self.knows(topic);
         (is_known && self.last_offset(topic) < offset).then(|| offset.max(self.log_end))
     }
@@ -89,6 +90,8 @@ impl Table {
 pub struct Ends {
     cluster: Cluster,
     table: RwLock<Table>,
+    /// The table leaves out what the login may not read, so other topics can look quiet although they are not.
+    readable: AllowedTopics,
     /// One thread at a time updates. The others can read meanwhile.
     updater: Mutex<Updater>,
 }
@@ -103,11 +106,32 @@ struct Updater {
 
 impl Ends {
     pub fn new(cluster: Cluster) -> Self {
-        Self { cluster, table: RwLock::default(), updater: Mutex::default() }
+        Self {
+            readable: AllowedTopics::new(&cluster),
+            cluster,
+            table: RwLock::default(),
+            updater: Mutex::default(),
+        }
     }
 
     pub fn table(&self) -> RwLockReadGuard<'_, Table> {
         self.table.read()
+    }
+
+    pub fn check_readable(&self, topic: &str) -> Result<(), Error> {
+        if !self.readable.contains(topic) {
+            self.cluster.subscribe(StartAt::Latest, topic)?;
+            // The permission may be new.
+            self.update(&[])?;
+            self.readable.add(topic);
+        }
+        Ok(())
+    }
+
+    /// See [`Table::skip_quiet`].
+    pub fn skip_quiet(&self, topic: &str, offset: u64) -> Option<u64> {
+        let table = self.table();
+        table.skip_quiet(topic, offset).filter(|_| self.readable.contains(topic))
     }
 
     /// Afterwards the table has every event of these topics that was acknowledged before this call.
@@ -159,20 +183,27 @@ impl Ends {
 
     fn count(&self, counter: &mut TopicCounter, topics: &[&str]) -> Result<(), Error> {
         let end = counter.log_end()?;
+        let is_outdated =
+            |counter: &TopicCounter| counter.has_reconnected && self.cluster.certificate_name.is_some();
         loop {
             let counted = self.table().log_end;
-            if counted >= end {
+            if counted >= end || is_outdated(counter) {
                 break;
             }
             let part = counter.count(counted)?;
-            self.table.write().add(part);
+            if !is_outdated(counter) {
+                self.table.write().add(part);
+            }
         }
-        if !self.knows(topics) {
+        if is_outdated(counter) || !self.knows(topics) {
+            counter.has_reconnected = false;
             // Readers must not see the ends move back.
-            let (mut table, end) = (self.table().for_recount(topics), end.max(self.table().log_end));
+            let mut table = self.table().for_recount(topics);
+            let end = end.max(self.table().log_end);
             while table.log_end < end {
                 table.add(counter.count(table.log_end)?);
             }
+            self.readable.forget();
             *self.table.write() = table;
         }
         Ok(())

@@ -119,6 +119,7 @@ impl<'a> Fetching<'a> {
         for asked in &request.partitions {
             let topic = asked.topic;
             let offset = asked.check().map_err(|refusal| refusal.code).and_then(|()| {
+                account.check_readable(topic)?;
                 u64::try_from(asked.value.offset)
                     .map(|offset| offset.max(1))
                     .map_err(|_| Code::OffsetOutOfRange)
@@ -131,7 +132,6 @@ impl<'a> Fetching<'a> {
                 .filter(|_| known.is_some());
             let cursor = known.map(Ok).unwrap_or_else(|| {
                 let offset = offset?;
-                account.check_readable(topic)?;
                 new_places.push(all.len());
                 Ok(Cursor { expected: offset, position: offset, last_event: Instant::now() })
             });
@@ -156,7 +156,7 @@ impl<'a> Fetching<'a> {
         let (pool, has_few, mut opened) = (&self.gateway.subscribers, all.len() <= FEW_TOPICS, 0);
         while let Some(reading) = all.split_off_first_mut() {
             let Ok(cursor) = &mut reading.cursor else { continue };
-            let quiet_until = account.ends.table().skip_quiet(reading.topic, cursor.position);
+            let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
             if reading.subscriber.is_some() {
                 let is_needed = quiet_until.is_none() || cursor.last_event.elapsed() < QUIET_AFTER;
                 reading
@@ -193,9 +193,10 @@ impl<'a> Fetching<'a> {
         if let Some((subscriber, permit)) = reading.subscriber {
             permit.give_back((self.connection, reading.topic.to_owned()), subscriber);
         }
+        let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
         let table = account.ends.table();
         // A client is at the end only if its own offset equals this one, and only events move that on.
-        let high_watermark = match table.skip_quiet(reading.topic, cursor.position) {
+        let high_watermark = match quiet_until {
             Some(_) if asked == 0 && cursor.expected == 1 => 0,
             Some(_) => cursor.expected,
             None => table.end(reading.topic).max(cursor.expected),

@@ -3,6 +3,7 @@
 //! Each connection has a thread, which answers its requests in order. The threads share a [`Gateway`].
 
 mod account;
+mod allowed;
 mod brokers;
 mod budget;
 mod connection;

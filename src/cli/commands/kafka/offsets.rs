@@ -70,9 +70,7 @@ impl Groups<'_> {
                     Err(_) => positions.delete(store, name, topic)?,
                 }
             }
-            positions.commit(store, name, &valid, |topic, offset| {
-                self.account.ends.table().skip_quiet(topic, offset)
-            })
+            positions.commit(store, name, &valid, |topic, offset| self.account.ends.skip_quiet(topic, offset))
         })
     }
 
@@ -222,7 +220,7 @@ pub fn advance_quiet_topics(gateway: &Gateway) {
         let Ok(mut positions) = lock(&shared) else { continue };
         account.ends.update_if_due(&positions.topics().iter().map(String::as_str).collect::<Vec<_>>());
         let skip_quiet = |topic: &str, offset| {
-            account.ends.table().skip_quiet(topic, offset).filter(|_| account.readable.contains(topic))
+            account.check_readable(topic).ok().and_then(|()| account.ends.skip_quiet(topic, offset))
         };
         let _ = Groups { gateway, account: &account }
             .change(&name, |store| positions.advance_quiet(store, skip_quiet));

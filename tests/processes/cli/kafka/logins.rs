@@ -62,6 +62,31 @@ fn nodes_check_the_permissions_of_a_login() {
 }
 
 #[test]
+fn changed_permissions_hide_no_events() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (cluster, logins) = start_cluster(dir.path());
+    let gateway = Gateway::start_at(&cluster, &unused_address(), &["--logins", &logins]);
+    let (mut client, file) = (gateway.connect(), dir.path().join("clients.toml"));
+    assert_eq!(client.log_in("billing", "secret"), Ok(()));
+    let narrow = fs::read_to_string(&file).expect("a file");
+    let wide = narrow.replace("read = [", "read = ['t', ");
+    let permit = |text: &str| {
+        fs::write(dir.path().join("new"), text).expect("a file");
+        fs::rename(dir.path().join("new"), &file).expect("a file");
+    };
+    for offset in [1, 2] {
+        cluster.publish("hidden\n");
+        // The gateway counts the log without this event.
+        assert_eq!(client.list_offset("invoices.a", -1), Ok(1));
+        permit(&wide);
+        assert_eq!(wait_for("the permission", || client.list_offset("t", -1).ok()), offset as i64 + 1);
+        assert_eq!(client.read("t", offset, 1), [(offset, "hidden".to_owned())]);
+        permit(&narrow);
+        wait_for("a refusal", || (client.list_offset("t", -1) == Err(29)).then_some(()));
+    }
+}
+
+#[test]
 fn client_without_the_password_gets_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let (cluster, logins) = start_cluster(dir.path());
