@@ -75,6 +75,8 @@ fn bad_batches_store_nothing() {
     ] {
         assert_eq!(client.produce(topic, &batch), Err(code));
     }
+    client.send(&request(Api::Produce, 0, |w| w.i16(1).i32(0).i32(1).string("t").i32(1).i32(1).bytes(&two)));
+    assert_eq!(client.produced(), Err(3), "partition 1");
     for bomb in bombs() {
         assert_eq!(client.produce("t", &bomb), Err(10), "codec {}", bomb[22]);
     }

@@ -6,7 +6,7 @@ use super::Gateway;
 use super::raw::batch;
 use crate::cluster::{TestCluster, run, wait_for};
 
-const QUICK: &str = "-X session.timeout.ms=3000 -X heartbeat.interval.ms=200 -X auto.commit.interval.ms=100 \
+const QUICK: &str = "-X session.timeout.ms=3000 -X heartbeat.interval.ms=200 \
                      -X fetch.wait.max.ms=100 -X auto.offset.reset=earliest -u";
 
 fn consumer(cluster: &TestCluster, name: &str) -> Value {

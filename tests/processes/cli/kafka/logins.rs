@@ -96,6 +96,13 @@ fn client_without_the_password_gets_nothing() {
         assert_eq!(client.log_in(name, password), Err(58));
         assert!(client.is_closed());
     }
+    // After version 0 of the handshake, the token has no header, and a success is an empty frame.
+    for password in ["other", "secret"] {
+        let (mut client, token) = (gateway.connect(), format!("\0billing\0{password}"));
+        assert_eq!(client.ask(&request(Api::SaslHandshake, 0, |w| w.string("PLAIN"))), Ok(()));
+        client.send(&[&(token.len() as u32).to_be_bytes(), token.as_bytes()].concat());
+        assert_eq!(client.is_closed(), password == "other");
+    }
     let requests = [
         produce_request(-1, "invoices.a", &batch(&["1"])),
         request(Api::Metadata, 0, |w| w.i32(0)),
