@@ -72,7 +72,7 @@ pub use hot_tail::HotTail;
 pub use identity::{FORMAT_VERSION, FormatError, Identity, format};
 pub use published::{Point, Published};
 pub use reader::{LogReader, ReadError};
-pub use real_disk::{RealDisk, RealFile};
+pub use real_disk::{RealDisk, RealFile, give_to_owner};
 pub use recovery::{CutReport, RecoveryReport, RecoveryVisitor};
 pub use repair::{Held, LogRepair, Mismatch, check_copy};
 pub use segment::{CatalogChange, Segment, SegmentStart};

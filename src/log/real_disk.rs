@@ -147,7 +147,7 @@ impl DiskFile for RealFile {
 }
 
 /// Root gives each new file to the owner of its directory, because that user runs the node.
-fn give_to_owner(file: &File, path: &Path) {
+pub fn give_to_owner(file: &File, path: &Path) {
     if !rustix::process::geteuid().is_root() {
         return;
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crossbeam::sync::Parker;
+use crossbeam::sync::{Parker, Unparker};
 use parking_lot::Mutex;
 use rustix::thread::{sched_getaffinity, sched_setaffinity};
 
@@ -32,8 +32,11 @@ const STACK_BYTES: usize = 8 << 20;
 pub struct ServiceThread {
     plan: ServicePlan,
     marker: PathBuf,
-    thread: Arc<Mutex<Option<JoinHandle<()>>>>,
+    thread: Arc<Mutex<Option<Started>>>,
 }
+
+/// A thread, and a way to wake it that starts none.
+type Started = (JoinHandle<()>, Unparker);
 
 impl ServiceThread {
     /// `marker` is the file that shows at which event a process has ended.
@@ -50,7 +53,7 @@ impl ServiceThread {
         control: Control,
     ) -> io::Result<((String, BatcherServiceRings), ReaderServiceRings)> {
         let parker = Parker::new();
-        let unparker = parker.unparker().clone();
+        let (unparker, for_end) = (parker.unparker().clone(), parker.unparker().clone());
         let begin = Arc::<Mutex<Option<Box<dyn FnOnce() + Send>>>>::default();
         let at_first_wake = Arc::clone(&begin);
         let wake = WakeHandle::new(move || {
@@ -64,7 +67,10 @@ impl ServiceThread {
             // A pinned thread may have started this one.
             let _ = cores.and_then(|cores| sched_setaffinity(None, &cores));
             // Both state machines may share something with the program.
-            earlier.into_iter().for_each(|earlier| drop(earlier.join()));
+            if let Some((thread, unparker)) = earlier {
+                unparker.unpark();
+                drop(thread.join());
+            }
             let markers = Marker::open(&path).unwrap_or_else(|error| {
                 tracing::warn!(
                     "cannot use {}: {error}; if the service aborts the process, it will do that after each restart",
@@ -82,13 +88,13 @@ impl ServiceThread {
             }
         };
         if self.plan.kind == ServiceKind::Program {
-            *self.thread.lock() = Some(spawn("service", run)?);
+            *self.thread.lock() = Some((spawn("service", run)?, for_end));
         } else {
             // Most clusters have no tables. The batcher wakes them first when they have begun.
             let thread = Arc::clone(&self.thread);
             *begin.lock() =
                 Some(Box::new(move || match (!own_control.is_stopped()).then(|| spawn("tables", run)) {
-                    Some(Ok(started)) => *thread.lock() = Some(started),
+                    Some(Ok(started)) => *thread.lock() = Some((started, for_end)),
                     Some(Err(error)) => own_control
                         .fail(Fatal::Unknown(format!("cannot start the thread of the tables: {error}"))),
                     None => {}
@@ -100,7 +106,8 @@ impl ServiceThread {
 
     /// Call this after the node's threads have ended.
     pub fn wait_for_end(&self) {
-        let Some(thread) = self.thread.lock().take() else { return };
+        let Some((thread, unparker)) = self.thread.lock().take() else { return };
+        unparker.unpark();
         let started = Instant::now();
         while !thread.is_finished() && started.elapsed() < STOP_LIMIT {
             std::thread::sleep(Duration::from_millis(1));

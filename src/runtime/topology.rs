@@ -492,7 +492,6 @@ fn place_agents<D: Disk + Clone + 'static>(
         };
         (services[place], reads[place]) = service.as_ref().map(start).transpose()?.unzip();
     }
-    threads.wakes.lock().extend(services.iter().flatten().map(|(_, rings)| rings.wake.clone()));
     let (writer, reader) =
         place_common_agents::<D>(plan, common, rings, (threads, counters), |plan, rings| {
             let batcher = Batcher::new(batcher, start, OsClock, rings, control.clone(), counters);

@@ -28,6 +28,7 @@ impl Marker {
     pub fn open(path: &Path) -> io::Result<[Self; 2]> {
         let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         if file.read_exact(&mut [0; 2 * BYTES]).is_err() {
+            crate::log::give_to_owner(&file, path);
             // Real bytes, because a write into a hole of a mapped file can't report a full disk.
             file.write_all_at(&[0; 2 * BYTES], 0)?;
         }

@@ -194,7 +194,9 @@ fn files_belong_to_the_owner_of_the_directory() {
         return skip(Skip::NotPermitted, "only root can give files to another user");
     }
     let mut cluster = TestCluster::start_on(1, |data_dir| chown(data_dir, Some(OWNER), None).unwrap());
-    cluster.publish("one\n");
+    run(&["table", "put", "t", "k", "v", "--if-absent", "--servers", &cluster.servers(), "--timeout", "60s"])
+        .expect_code(0);
+    run(&["table", "get", "t", "k", "--servers", &cluster.servers(), "--timeout", "60s"]).expect_code(0);
     cluster.stop_and_verify();
     let node = &cluster.nodes[0];
     assert!(owners(&node.data_dir).iter().all(|owner| *owner == OWNER), "after format and use by root");

@@ -48,6 +48,19 @@ fn commands_write_and_read_rows() {
 }
 
 #[test]
+fn thread_begins_with_the_first_row() {
+    let mut cluster = TestCluster::start(1);
+    let file = cluster.nodes[0].data_dir.join("tables");
+    cluster.publish("plain\n");
+    table(&cluster, "get t k").expect_code(1);
+    cluster.nodes[0].stop();
+    assert!(!file.exists(), "the thread makes this file");
+    cluster.nodes[0].start();
+    printed(&cluster, "put t k v");
+    wait_for("the thread", || file.exists().then_some(()));
+}
+
+#[test]
 fn any_bytes_are_a_key_and_a_value() {
     let cluster = TestCluster::start(1);
     let mut odd = client(&cluster).table("odd").expect("a name");
