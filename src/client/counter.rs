@@ -5,7 +5,7 @@ use super::cluster::Cluster;
 use super::error::Error;
 use super::links::{LinkRef, Links};
 use super::times::judge_offset;
-use crate::base::ids::Offset;
+use crate::base::ids::{ClusterId, Offset};
 use crate::protocol::client::{ClientMessage, Purpose};
 
 /// The topics of a part of the log.
@@ -23,8 +23,8 @@ pub(crate) struct TopicCounter {
     reader: Admin,
     /// The connections that these two have used last.
     used: [Option<LinkRef>; 2],
-    /// A node closes the connections of a client whose permissions change. So other topics may be left out from now on. It is true
-    /// at the start, and only the caller clears it.
+    /// A node closes the connections of a client whose permissions change. So other topics may be left out from now on. Or the
+    /// cluster has lost events meanwhile. It is true at the start, and only the caller clears it.
     pub has_reconnected: bool,
 }
 
@@ -40,6 +40,11 @@ impl TopicCounter {
         let (_, last_offset) = self.control.committed()?;
         self.note_links();
         Ok(last_offset.next().0)
+    }
+
+    /// `None` before the first answer.
+    pub fn cluster_id(&mut self) -> Option<ClusterId> {
+        self.control.links().cluster_id()
     }
 
     /// The first event that was written at this time or later, or the next one. Doesn't wait for a future time.

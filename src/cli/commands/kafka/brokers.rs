@@ -32,6 +32,9 @@ impl Brokers {
         if !own.can_be_reached() {
             return Err(Failure::usage(match own.port() {
                 0 => format!("clients can't connect to {own}; choose a port"),
+                _ if options.advertise.is_some() => {
+                    format!("clients can't connect to {own}; name this machine in --advertise")
+                }
                 port => format!("clients can't connect to {own}; add --advertise HOST:{port}"),
             }));
         }

@@ -10,7 +10,7 @@ use super::account::{Account, read_error};
 use super::budget::Share;
 use super::ends::UPDATE_INTERVAL;
 use super::gateway::Gateway;
-use super::pool::{OPEN_MAX, Permit};
+use super::pool::Permit;
 use crate::client::wait;
 use crate::kafka::response::{self, Fetched};
 use crate::kafka::{BatchWriter, Code, Fetch, Record, Writer};
@@ -161,11 +161,11 @@ impl<'a> Fetching<'a> {
                 let is_needed = quiet_until.is_none() || cursor.last_event.elapsed() < QUIET_AFTER;
                 reading
                     .subscriber
-                    .take_if(|_| !(is_needed || (has_few && pool.open_count() <= OPEN_MAX * 3 / 4)));
+                    .take_if(|_| !(is_needed || (has_few && pool.open_count() <= pool.open_max * 3 / 4)));
                 continue;
             }
             cursor.position = quiet_until.unwrap_or(cursor.position);
-            let is_wanted = quiet_until.is_none() || (has_few && pool.open_count() < OPEN_MAX / 2);
+            let is_wanted = quiet_until.is_none() || (has_few && pool.open_count() < pool.open_max / 2);
             if !is_wanted || opened >= OPENED_MAX {
                 continue;
             }

@@ -56,7 +56,8 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    pub fn new(options: &KafkaOptions) -> Result<Self, Failure> {
+    /// `open_max` limits the publishers, and the subscribers.
+    pub fn new(options: &KafkaOptions, open_max: usize) -> Result<Self, Failure> {
         let brokers = Brokers::new(options)?;
         let cluster = connect::cluster(&options.servers, &options.tls, "tercet kafka", TIMEOUT)?;
         let read_cert = |file: &PathBuf| ListenCert::read(file).map(|cert| (file.clone(), Mutex::new(cert)));
@@ -68,8 +69,8 @@ impl Gateway {
             allows_publish: options.allow_publish,
             brokers,
             coordinator: Coordinator::default(),
-            producers: Producers::default(),
-            subscribers: Pool::default(),
+            producers: Producers::new(open_max),
+            subscribers: Pool::new(open_max),
             requests: Budget::new(REQUESTS_BYTES),
             responses: Budget::new(RESPONSES_BYTES),
             large_batch: Mutex::default(),

@@ -50,6 +50,9 @@ impl Logins {
         let text =
             str::from_utf8(&bytes).map_err(|_| failure("it is not UTF-8; save it as that".to_owned()))?;
         let parsed = parse(text, self.file.parent().unwrap_or(Path::new(""))).map_err(failure)?;
+        if parsed.is_empty() {
+            warn(format_args!("{} has no login, so no client can connect; add one", self.file.display()));
+        }
         let (old, mut new) = (self.known.lock().clone(), BTreeMap::new());
         for (name, login) in parsed {
             let account = match old.get(&name) {
@@ -103,6 +106,9 @@ fn parse(text: &str, dir: &Path) -> Result<BTreeMap<String, Login>, String> {
         let table =
             table.as_table().ok_or_else(|| format!("'{name}' is in no table; begin a login with [NAME]"))?;
         if let Some(key) = table.keys().find(|key| !KEYS.contains(&key.as_str())) {
+            if table[key].is_table() {
+                return Err(format!("a name with a dot needs quotes; write [\"{name}.{}\"]", shown(key)));
+            }
             return Err(format!("[{name}] has the unknown key '{}'; use {}", shown(key), KEYS.join(", ")));
         }
         let text = |key: &str| {

@@ -76,6 +76,10 @@ pub struct KafkaOptions {
 }
 
 const CONNECTIONS_MAX: usize = 1024;
+/// Of publishers, and of subscribers.
+const OPEN_MAX: usize = 256;
+/// Open files for these limits: one for each connection, up to ten for each publisher and subscriber, and those of the logins.
+const FILES_NEEDED: usize = 8192;
 /// Limits of a process often count the whole stack of each thread.
 const STACK_BYTES: usize = 512 << 10;
 /// After a failure to accept a connection.
@@ -93,11 +97,11 @@ pub fn run(options: &KafkaOptions) -> Outcome {
         )));
     }
     limit_heaps();
-    raise_file_limit();
-    let gateway = Arc::new(Gateway::new(options)?);
+    let (connections_max, open_max) = fit_limits(raise_file_limit());
+    let gateway = Arc::new(Gateway::new(options, open_max)?);
     let mut signals = node_signals()?;
     let listener = crate::kafka::listen(listen).map_err(Failure::usage)?;
-    spawn("kafka", &gateway, move |gateway| accept_all(gateway, &listener))?;
+    spawn("kafka", &gateway, move |gateway| accept_all(gateway, &listener, connections_max))?;
     spawn("kafka-tidy", &gateway, |gateway| repeat(TIDY_INTERVAL, || gateway.tidy()))?;
     spawn("kafka-advance", &gateway, |gateway| {
         repeat(ADVANCE_INTERVAL, || {
@@ -115,6 +119,19 @@ pub fn run(options: &KafkaOptions) -> Outcome {
     exit_at_second(signals);
     gateway.stop();
     Ok(ExitCode::SUCCESS)
+}
+
+/// The limits of connections, and of publishers and subscribers, for so many open files.
+fn fit_limits(files: usize) -> (usize, usize) {
+    let [connections, open] =
+        [CONNECTIONS_MAX, OPEN_MAX].map(|most| (most * files.min(FILES_NEEDED) / FILES_NEEDED).max(1));
+    if files < FILES_NEEDED {
+        print_stderr(format_args!(
+            "warning: the limit of open files ({files}) allows only {connections} connections instead of {CONNECTIONS_MAX}; raise it \
+             to {FILES_NEEDED} (`ulimit -n`, or LimitNOFILE in systemd)"
+        ));
+    }
+    (connections, open)
 }
 
 fn spawn(
@@ -141,14 +158,14 @@ fn repeat(interval: Duration, work: impl Fn()) {
     }
 }
 
-fn accept_all(gateway: &Arc<Gateway>, listener: &TcpListener) {
+fn accept_all(gateway: &Arc<Gateway>, listener: &TcpListener, connections_max: usize) {
     // Each connection has a clone.
     let open = Arc::new(());
     for number in 0.. {
         let started = listener.accept().and_then(|(stream, client)| {
-            if Arc::strong_count(&open) > CONNECTIONS_MAX {
+            if Arc::strong_count(&open) > connections_max {
                 warn(format_args!(
-                    "{CONNECTIONS_MAX} connections are open, so new ones are closed; start more gateways"
+                    "{connections_max} connections are open, so new ones are closed; start more gateways"
                 ));
                 return Ok(());
             }

@@ -7,6 +7,7 @@ use parking_lot::MutexGuard;
 use super::account::{Account, TIMEOUT, group_error};
 use super::coordinator::SharedPositions;
 use super::gateway::Gateway;
+use super::log::{shown, warn};
 use super::positions::{GroupName, Positions};
 use crate::Error;
 use crate::client::PositionStore;
@@ -26,7 +27,12 @@ pub struct Groups<'a> {
 impl Groups<'_> {
     /// An error if another gateway coordinates it.
     pub fn find(self, id: &str) -> Result<GroupName, Code> {
-        let name = GroupName::new(&self.account.prefix, id)?;
+        let name = GroupName::new(&self.account.prefix, id).inspect_err(|_| {
+            warn(format_args!(
+                "the name of the group '{}' is empty or too long; choose another one",
+                shown(id)
+            ));
+        })?;
         if self.gateway.brokers.is_own(id) { Ok(name) } else { Err(Code::NotCoordinator) }
     }
 
@@ -50,7 +56,12 @@ impl Groups<'_> {
 
     fn check_topic<T>(self, name: &GroupName, partition: &Partition<&str, T>) -> Result<(), Code> {
         partition.check().map_err(|refusal| refusal.code)?;
-        name.consumer(partition.topic)?;
+        name.consumer(partition.topic).inspect_err(|_| {
+            let (group, topic) = (shown(name.id()), shown(partition.topic));
+            warn(format_args!(
+                "the names of the group '{group}' and the topic '{topic}' are too long together; shorten one"
+            ));
+        })?;
         let readable = self.account.check_readable(partition.topic);
         readable.map_err(|code| if code == Code::NotLeader { Code::CoordinatorLoadInProgress } else { code })
     }
@@ -223,6 +234,6 @@ pub fn advance_quiet_topics(gateway: &Gateway) {
             account.check_readable(topic).ok().and_then(|()| account.ends.skip_quiet(topic, offset))
         };
         let _ = Groups { gateway, account: &account }
-            .change(&name, |store| positions.advance_quiet(store, skip_quiet));
+            .change(&name, |store| positions.advance_quiet(store, &name, skip_quiet));
     }
 }

@@ -8,9 +8,10 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-pub const OPEN_MAX: usize = 256;
-
-pub struct Pool<K, T>(Mutex<State<K, T>>);
+pub struct Pool<K, T> {
+    pub open_max: usize,
+    state: Mutex<State<K, T>>,
+}
 
 struct State<K, T> {
     /// Each with the time of its return.
@@ -21,20 +22,18 @@ struct State<K, T> {
 /// The right to have one client open.
 pub struct Permit<'a, K, T>(&'a Pool<K, T>);
 
-impl<K, T> Default for Pool<K, T> {
-    fn default() -> Self {
-        Self(Mutex::new(State { idle: HashMap::new(), taken: 0 }))
-    }
-}
-
 impl<K: Hash + Eq + Clone, T> Pool<K, T> {
+    pub fn new(open_max: usize) -> Self {
+        Self { open_max, state: Mutex::new(State { idle: HashMap::new(), taken: 0 }) }
+    }
+
     pub fn open_count(&self) -> usize {
-        let state = self.0.lock();
+        let state = self.state.lock();
         state.idle.len() + state.taken
     }
 
     pub fn take(&self, key: &K) -> Option<(T, Permit<'_, K, T>)> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let (client, _) = state.idle.remove(key)?;
         state.taken += 1;
         Some((client, Permit(self)))
@@ -42,9 +41,9 @@ impl<K: Hash + Eq + Clone, T> Pool<K, T> {
 
     /// Closes the longest idle client if necessary. `None`: all are in use.
     pub fn permit_new(&self) -> Option<Permit<'_, K, T>> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let mut closed = None;
-        if state.idle.len() + state.taken >= OPEN_MAX {
+        if state.idle.len() + state.taken >= self.open_max {
             let oldest = state.idle.iter().min_by_key(|(_, (_, since))| *since)?.0.clone();
             closed = state.idle.remove(&oldest);
         }
@@ -57,35 +56,37 @@ impl<K: Hash + Eq + Clone, T> Pool<K, T> {
     /// `is_unwanted` also gets the time of the last use.
     pub fn close_idle(&self, is_unwanted: impl Fn(&K, Instant) -> bool) {
         let closed: Vec<_> =
-            self.0.lock().idle.extract_if(|key, (_, since)| is_unwanted(key, *since)).collect();
+            self.state.lock().idle.extract_if(|key, (_, since)| is_unwanted(key, *since)).collect();
         drop(closed);
     }
 
     pub fn for_each_idle(&self, visit: impl Fn(&T, Instant)) {
-        self.0.lock().idle.values().for_each(|(client, since)| visit(client, *since));
+        self.state.lock().idle.values().for_each(|(client, since)| visit(client, *since));
     }
 }
 
 impl<K: Hash + Eq, T> Permit<'_, K, T> {
     pub fn give_back(self, key: K, client: T) {
-        let replaced = self.0.0.lock().idle.insert(key, (client, Instant::now()));
+        let replaced = self.0.state.lock().idle.insert(key, (client, Instant::now()));
         drop(replaced);
     }
 }
 
 impl<K, T> Drop for Permit<'_, K, T> {
     fn drop(&mut self) {
-        self.0.0.lock().taken -= 1;
+        self.0.state.lock().taken -= 1;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{OPEN_MAX, Pool};
+    use super::Pool;
+
+    const OPEN_MAX: usize = 3;
 
     #[test]
     fn only_idle_clients_make_space() {
-        let pool = Pool::default();
+        let pool = Pool::new(OPEN_MAX);
         let mut permits: Vec<_> = (0..OPEN_MAX).map(|_| pool.permit_new().unwrap()).collect();
         assert!(pool.permit_new().is_none());
         permits.pop().unwrap().give_back("a", 1);

@@ -159,9 +159,14 @@ impl Positions {
     pub fn advance_quiet(
         &mut self,
         store: &mut PositionStore,
+        name: &GroupName,
         skip_quiet: impl Fn(&str, u64) -> Option<u64>,
     ) -> Result<bool, Error> {
-        let all = self.0.clone();
+        // Idle members don't commit, so nothing else would notice a reset.
+        let (all, listed) = (self.0.clone(), name.list(store)?);
+        if !all.keys().all(|topic| self.is_current(topic, listed.get(topic))) {
+            return Ok(false);
+        }
         let advances = all.iter().filter_map(|(topic, &Stored { consumer, committed })| {
             let position = Some(consumer.position()).filter(|position| *position > 0)?;
             let to = skip_quiet(topic, position).filter(|to| *to > position)?;

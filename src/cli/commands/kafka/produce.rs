@@ -12,7 +12,7 @@ use super::account::{Account, TIMEOUT};
 use super::budget::Share;
 use super::gateway::Gateway;
 use super::log::{shown, warn};
-use super::pool::{OPEN_MAX, Permit};
+use super::pool::Permit;
 use super::producers::{Producer, ProducerKey, find_sequence, producer_name};
 use crate::client::wait;
 use crate::kafka::response::{self, Produced};
@@ -32,7 +32,7 @@ const PERMIT_PAUSE: Duration = Duration::from_millis(5);
 pub enum PublishError {
     #[error(transparent)]
     Cluster(#[from] Error),
-    #[error("all {OPEN_MAX} publishers of this gateway are in use; start more gateways")]
+    #[error("all publishers of this gateway are in use; start more gateways")]
     NoPublisher,
 }
 

@@ -77,7 +77,6 @@ struct Use {
     time: Instant,
 }
 
-#[derive(Default)]
 pub struct Producers {
     pub pool: Pool<ProducerKey, Producer>,
     /// The last use of each named one.
@@ -85,6 +84,10 @@ pub struct Producers {
 }
 
 impl Producers {
+    pub fn new(open_max: usize) -> Self {
+        Self { pool: Pool::new(open_max), uses: Mutex::default() }
+    }
+
     pub fn note_use(&self, account: &Arc<Account>, name: &str, next_sequence: u64) {
         let used = Use { account: Arc::clone(account), next_sequence, time: Instant::now() };
         self.uses.lock().insert(name.to_owned(), used);
@@ -160,7 +163,7 @@ mod tests {
     #[test]
     fn only_idle_producers_beyond_the_limit_go() {
         let (producers, account) =
-            (Producers::default(), Arc::new(Account::new(Cluster::new("127.0.0.1:1").unwrap())));
+            (Producers::new(1), Arc::new(Account::new(Cluster::new("127.0.0.1:1").unwrap())));
         (0..KEPT_MAX + 2).for_each(|number| producers.note_use(&account, &number.to_string(), 1));
         assert!(producers.take_surplus(Instant::now()).is_none());
         let later = Instant::now() + DELETE_AFTER;

@@ -106,6 +106,19 @@ mod deep {
     use super::{Gateway, TestCluster, batch, consumer, run, wait_for};
 
     #[test]
+    fn idle_members_notice_a_reset() {
+        let cluster = TestCluster::start(1);
+        let gateway = Gateway::start(&cluster);
+        cluster.publish("one\n");
+        let mut client = gateway.connect();
+        let member = client.join("g");
+        assert_eq!(client.commit("g", &member, "t", 2), Ok(()));
+        run(&["consumer", "reset", "--servers", &cluster.servers(), "kafka/g/t", "--to", "earliest"])
+            .expect_code(0);
+        gateway.wait_log("its members join again");
+    }
+
+    #[test]
     fn quiet_topic_holds_no_segment() {
         let cluster = TestCluster::start_with(1, |settings| {
             (settings.log.retention_bytes, settings.log.retention_slack_bytes) =

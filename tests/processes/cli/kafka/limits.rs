@@ -4,6 +4,7 @@ use tercet::kafka::REQUEST_BYTES_MAX;
 
 use super::Gateway;
 use super::raw::{batch, fetch_request, produce_request, stamped};
+use crate::cluster::TERCET;
 use crate::cluster::{TestCluster, wait_for};
 
 #[test]
@@ -26,6 +27,24 @@ fn announced_requests_need_no_memory() {
     assert!(gateway.peak_mib() < 256, "{} MiB", gateway.peak_mib());
     clients.extend((0..30).map(|_| gateway.connect()));
     gateway.wait_log("1024 connections are open");
+}
+
+#[test]
+fn few_open_files_lower_the_limits() {
+    let cluster = TestCluster::start(1);
+    let mut gateway = Gateway::start(&cluster);
+    gateway.kill();
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-c", "ulimit -n 256 && exec \"$@\"", "sh"]).args(TERCET).args(&gateway.arguments);
+    gateway.child =
+        shell.stderr(std::fs::File::create(&gateway.log).expect("a file")).spawn().expect("a shell");
+    gateway.wait_log("kafka is ready: ");
+    gateway.wait_log("allows only 32 connections");
+    let mut client = gateway.connect();
+    for number in 0..100 {
+        assert_eq!(client.produce(&format!("t{number}"), &stamped(0, &["x"])), Ok(number + 1));
+    }
+    assert_eq!(gateway.connect().read("t99", 1, 1), [(100, "x".to_owned())]);
 }
 
 #[test]

@@ -169,6 +169,26 @@ fn unsafe_or_unusable_addresses_are_refused() {
 }
 
 #[test]
+fn gateway_ends_after_a_restore() {
+    let mut cluster = TestCluster::start(1);
+    let backup = cluster.path("backup").to_string_lossy().into_owned();
+    run(&["backup", "--servers", &cluster.servers(), "--output", &backup]).expect_code(0);
+    let mut gateway = Gateway::start(&cluster);
+    assert_eq!(gateway.connect().produce("other", &raw::batch(&["1", "2"])), Ok(1));
+    assert_eq!(gateway.connect().list_offset("t", -1), Ok(1));
+    cluster.restore(&backup);
+    cluster.publish("1\n2\n3\n");
+    let ended = wait_for("its end", || {
+        gateway.try_kcat("-Q -t t:0:-1 -m 1", "");
+        gateway.child.try_wait().expect("a child")
+    });
+    assert_eq!(ended.code(), Some(1));
+    gateway.wait_log("for example after a restore; start the gateway again");
+    gateway.restart();
+    assert_eq!(gateway.connect().read("t", 1, 3).len(), 3);
+}
+
+#[test]
 fn gateway_is_read_only_and_needs_no_cluster() {
     let mut cluster = TestCluster::start(1);
     cluster.publish("one\n");
