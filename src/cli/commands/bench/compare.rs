@@ -1,5 +1,6 @@
 //! `tercet bench compare`: the differences between two results.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
@@ -42,9 +43,8 @@ fn warnings(before: &Value, after: &Value) -> Vec<String> {
     // The rates of a ladder depend on its maximum.
     let rate = before["steps"].is_null().then_some("rate");
     let settings = ["size", "connections", "send_interval_us", "duration_s", "durability", "environment"];
-    for setting in rate.into_iter().chain(settings).filter(|setting| before[*setting] != after[*setting]) {
-        let (old, new) = (&before[setting], &after[setting]);
-        warnings.push(format!("the results differ in {setting}: {old} and {new}"));
+    for setting in rate.into_iter().chain(settings) {
+        describe_changes(setting, &before[setting], &after[setting], &mut warnings);
     }
     if before["leader_kill"].is_null() != after["leader_kill"].is_null() {
         warnings.push("the leader was killed in only one of the measurements".to_owned());
@@ -57,6 +57,25 @@ fn warnings(before: &Value, after: &Value) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// One warning for each value that differs. Of an object, only those fields are named.
+fn describe_changes(name: &str, old: &Value, new: &Value, warnings: &mut Vec<String>) {
+    let text = |value: &Value| match value {
+        Value::Null => "not set".to_owned(),
+        Value::Number(number) => number.as_f64().unwrap_or_default().to_string(),
+        Value::String(text) => format!("'{}'", text.escape_debug()),
+        other => other.to_string(),
+    };
+    if old.is_object() || new.is_object() {
+        let fields: BTreeSet<&String> =
+            [old, new].iter().flat_map(|it| it.as_object()).flatten().map(|it| it.0).collect();
+        for field in fields {
+            describe_changes(&field.escape_debug().to_string(), &old[field], &new[field], warnings);
+        }
+    } else if text(old) != text(new) {
+        warnings.push(format!("the results differ in {name}: {} and {}", text(old), text(new)));
+    }
 }
 
 fn read(path: &Path) -> Result<Value, Failure> {
@@ -144,7 +163,8 @@ impl Difference {
 
     fn to_row(&self) -> Vec<String> {
         let show = |value: f64| if self.is_latency { show::time(value * 1e3) } else { show::count(value) };
-        let difference = format!("{:+.1} %", self.pct());
+        let difference =
+            if self.pct().is_finite() { format!("{:+.1} %", self.pct()) } else { "-".to_owned() };
         let values = [show(self.before), show(self.after), difference, self.verdict().to_owned()];
         [self.step.clone(), self.figure.to_owned()].into_iter().chain(values).collect()
     }
@@ -187,6 +207,7 @@ mod tests {
         assert_eq!(verdicts(steady(), unsteady)[1], ("p50", 10.0, "within the noise"));
         let short = result("", 1_000.0, 110.0, &[110.0, 110.0]);
         assert_eq!(verdicts(steady(), short)[1], ("p50", 10.0, "too short to judge"));
+        assert_eq!(compare(&result("", 0.0, 0.0, &[]), &steady())[0].to_row()[4], "-");
     }
 
     #[test]
@@ -194,13 +215,15 @@ mod tests {
         let fixed = json!({ "rate": 5_000.0, "size": 512 });
         assert!(warnings(&fixed, &fixed).is_empty());
         let paced = json!({ "rate": 5_000.0, "size": 512, "send_interval_us": 200.0 });
-        assert_eq!(warnings(&fixed, &paced), ["the results differ in send_interval_us: null and 200.0"]);
+        assert_eq!(warnings(&fixed, &paced), ["the results differ in send_interval_us: not set and 200"]);
+        let on = |kernel| json!({ "environment": { "cpus": 2, "kernel": kernel } });
+        assert_eq!(warnings(&on("6.1"), &on("6.8")), ["the results differ in kernel: '6.1' and '6.8'"]);
         let killed = json!({ "size": 512, "leader_kill": {}, "problem": "the rate was missed" });
         let found = warnings(&fixed, &killed);
         assert_eq!(
             found,
             [
-                "the results differ in rate: 5000.0 and null",
+                "the results differ in rate: 5000 and not set",
                 "the leader was killed in only one of the measurements",
                 "the second result is not valid: the rate was missed",
             ]
