@@ -209,6 +209,8 @@ fn commands_warn_of_a_consumers_state() {
     assert_eq!(outputs.get("totals", "k").expect("its own put"), Some(b"1".to_vec()));
     consumer.commit(outputs).and_then(|()| consumer.flush()).expect("a leader");
     drop(consumer);
+    let shown = run(&["consumer", "show", "sums", "--servers", &cluster.servers()]).expect_code(0).text();
+    assert!(shown.ends_with("\nits state is the table 'totals'\n"), "{shown}");
     let reset = ["consumer", "reset", "sums", "--to", "earliest", "--servers", &cluster.servers()];
     run(&reset).expect_code(0).expect_line("state in the table 'totals' stays");
     assert_eq!(printed(&cluster, "get totals k"), "1");

@@ -111,10 +111,22 @@ fn show(ConsumerOptions { name, cluster: options }: &ConsumerOptions) -> Outcome
     let (found, workers) = (cluster.consumer_status(name)?, cluster.consumer_workers(name)?);
     let printed =
         print(options, std::slice::from_ref(&found), &consumer_with_workers_json(&found, &workers))?;
-    if !options.json && !workers.is_empty() {
+    if options.json {
+        return Ok(printed);
+    }
+    if !workers.is_empty() {
         output::print_stdout(format_args!("\n{}", workers::to_table(&workers, found.is_shared)))?;
     }
+    if let Some(table) = find_state(&cluster, name) {
+        output::print_stdout(format_args!("\nits state is the table '{table}'\n"))?;
+    }
     Ok(printed)
+}
+
+/// Older nodes have no states. The table is only a hint, so no failure here is one of the command.
+fn find_state(cluster: &Cluster, name: &str) -> Option<String> {
+    let states = cluster.clone().with_timeout(ANSWER_TIMEOUT).find_states(consumer_of(name), "");
+    states.ok()?.pop().map(|(_, table)| table)
 }
 
 fn reset(options: &ConsumerResetOptions) -> Outcome {
@@ -132,8 +144,7 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
         let name = name.escape_debug();
         output::print_stdout(format_args!("consumer '{name}' continues at offset {position}\n"))?;
     }
-    // The position has changed, so a failure here is none of the command.
-    for (_, table) in cluster.find_states(consumer_of(name), "").unwrap_or_default() {
+    if let Some(table) = find_state(&cluster, name) {
         output::print_stderr(format_args!(
             "warning: the consumer's state in the table '{table}' stays as it is, so repeated events count twice there; see \
              `tercet table list {table}`"
@@ -144,11 +155,9 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
 
 fn delete(options: &ConsumerOptions) -> Outcome {
     let cluster = cluster(&options.cluster)?;
-    // Older nodes have no states. Any other failure comes again below.
-    let states =
-        cluster.clone().with_timeout(ANSWER_TIMEOUT).find_states(&options.name, "").unwrap_or_default();
+    let state = find_state(&cluster, &options.name);
     let deleted = cluster.delete_consumer(&options.name)?;
-    for (_, table) in states {
+    if let Some(table) = state {
         output::print_stderr(format_args!(
             "warning: the consumer's state in the table '{table}' stays; see `tercet table list {table}`"
         ));
