@@ -300,6 +300,11 @@ pub fn certificates_are_checked(start: Start) {
         driver.ok("publish", event("t", "secret"));
         driver.ok("close", NO_FIELDS);
         assert_eq!(texts(&mut driver, "t")[0], "secret");
+        driver.ok("table", ["other"]);
+        assert_eq!([driver.error("get", ["a", "0"]).0, driver.error("put", ["a", "1", ""]).0], [4; 2]);
+        driver.ok("table", ["t"]);
+        let offset = driver.ok("put", ["a", "1", ""]).remove(0);
+        assert_eq!(driver.ok("get", ["a", "0"]), ["a", "1", &offset]);
         [stranger.to_str().expect("UTF-8"), ""].map(|certificate| {
             driver.ok("cluster", [&cluster.servers(), "2000", certificate]);
             driver.error("publisher", ["stranger"])
@@ -385,6 +390,26 @@ pub fn conditions_decide_writes(start: Start) {
     assert_eq!(driver.error("delete", ["a", &second]).0, 9);
     driver.ok("put", ["a", "again", "absent"]);
     assert_eq!(texts(&mut driver, "locks"), ["first", "second", "", "again"]);
+    driver.end();
+}
+
+pub fn full_tables_refuse_puts(start: Start) {
+    let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 2000);
+    let (mut driver, mut hurried) = (open_table(start, &cluster, "t"), Driver::start(start));
+    driver.ok("put", ["large", &"x".repeat(1000), ""]);
+    hurried.ok("cluster", [&cluster.servers(), "500", ""]);
+    hurried.ok("table", ["t"]);
+    // The leader compares the size with the limit at intervals.
+    let (key, text) = wait_for("a refusal", {
+        let mut keys = (0_u32..).map(|number| number.to_string());
+        move || match keys.next().map(|key| (hurried.call("put", [&key, "", ""]), key))? {
+            (Answer::Error(6, text), key) => Some((key, text)),
+            _ => None,
+        }
+    });
+    assert!(text.contains("tables.bytes_max is 2000"), "{text}");
+    driver.ok("delete", ["large", ""]);
+    assert_eq!(driver.call("get", [&key, "0"]), Answer::None);
     driver.end();
 }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::cases::texts;
-use crate::cluster::{TestCluster, wait_for};
+use crate::cluster::{LIMIT, TestCluster, wait_for};
 use crate::driver::{Answer, Driver, Start, event};
 
 const ROUNDS: usize = 5;
@@ -123,4 +123,26 @@ pub fn killed_leaders_and_programs_lose_nothing(start: Start) {
         let expected = numbers(two).flat_map(|body| ["a", "b"].map(|part| format!("{body}{part}")));
         assert!(copies.into_iter().eq(expected), "the consumer has written other outputs");
     });
+}
+
+pub fn tables_outlive_their_leaders(start: Start) {
+    let mut cluster = TestCluster::start(3);
+    let mut driver = Driver::connect(start, &cluster.servers());
+    let limit = [LIMIT.as_millis().to_string()];
+    driver.ok("table", ["t"]);
+    let mut offset = driver.ok("put", ["a", "first", "absent"]).remove(0);
+    driver.ok("watch", [""]);
+    assert_eq!(driver.ok("change", &limit), ["put", "a", "first", &offset]);
+    assert_eq!(driver.ok("change", &limit)[0], "caught_up");
+    for value in ["second", "third"] {
+        let leader = cluster.leader();
+        cluster.nodes[leader].kill();
+        let old = offset.clone();
+        offset = driver.ok("put", ["a", value, &old]).remove(0);
+        assert_eq!(driver.error("put", ["a", "late", &old]).0, 9);
+        assert_eq!(driver.ok("get", ["a", "0"]), ["a", value, &offset]);
+        assert_eq!(driver.ok("change", &limit), ["put", "a", value, &offset]);
+        cluster.nodes[leader].start();
+    }
+    driver.end();
 }

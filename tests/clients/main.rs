@@ -132,6 +132,7 @@ cases! {
             errors_are_those_of_the_rust_client,
             failing_event_becomes_a_dead_letter,
             forked_child_needs_clients_of_its_own,
+            full_tables_refuse_puts,
             known_id_is_a_duplicate,
             repeated_events_are_written_once,
             rows_keep_any_key,
@@ -140,7 +141,8 @@ cases! {
             watcher_gets_rows_mark_and_changes,
             wrong_use_of_state_is_refused;
         failover:
-            killed_leaders_and_programs_lose_nothing;
+            killed_leaders_and_programs_lose_nothing,
+            tables_outlive_their_leaders;
         services:
             failed_queries_are_reported,
             service_answers_queries;

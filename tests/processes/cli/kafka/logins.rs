@@ -150,3 +150,23 @@ fn kcat_logs_in_with_tls() {
     assert!(plain.is_closed(), "it must not get as far as the password");
     wait_for("the reason", || first.stderr().contains("uses no TLS").then_some(()));
 }
+
+#[test]
+fn certificate_is_replaced_without_a_restart() {
+    let (dir, cluster) = (tempfile::tempdir().expect("a directory"), TestCluster::start(1));
+    let issue = |ca: &str| {
+        let (authority, ca) = (Authority::new(), dir.path().join(ca));
+        fs::write(&ca, &authority.pem).expect("a file");
+        let list = format!("-L -m 2 -X security.protocol=SSL -X ssl.ca.location={}", ca.display());
+        (authority.issue(dir.path(), "listen.pem", &["127.0.0.1"]), list)
+    };
+    let (cert, old) = issue("old.pem");
+    let gateway =
+        Gateway::start_at(&cluster, &unused_address(), &["--listen-cert", &cert.display().to_string()]);
+    let accepts = |list: &str| (gateway.try_kcat(list, "").code == Some(0)).then_some(());
+    fs::write(&cert, "half a file").expect("a file");
+    gateway.wait_log("the earlier certificate stays in use");
+    wait_for("the old certificate", || accepts(&old));
+    let (_, new) = issue("new.pem");
+    wait_for("the new certificate", || accepts(&new));
+}
