@@ -2,7 +2,10 @@
 
 use crate::base::ids::{NodeId, Term};
 
-/// The leader of the newest known term. A term has at most one leader, so the first report of it is enough.
+/// The newest known term that has a leader. A term has at most one, so the first report of it is enough.
+///
+/// A term without a leader doesn't count. Its candidate can crash before it has stored the term, or be cut off. The cluster then
+/// continues in an earlier term.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Leadership {
     pub(super) term: Term,
@@ -19,7 +22,11 @@ impl Leadership {
             return false;
         }
         let before = self.leader;
-        if term > self.term {
+        if leader.is_none() {
+            if term > self.term && before.is_some() && from == before {
+                (self.leader, self.refusing) = (None, before);
+            }
+        } else if term > self.term {
             *self = Self { term, leader, refusing: None };
         } else if self.leader.is_none() && (self.refusing != leader || from == leader) {
             self.leader = leader;
@@ -57,9 +64,20 @@ mod tests {
         assert!(!known.note(Some(B), Term(2), Some(B)), "an older term");
         assert!(!known.note(Some(B), Term(3), None));
         assert_eq!(known.leader, Some(A));
-        assert!(!known.note(Some(B), Term(4), None), "an election is under way");
-        assert_eq!((known.term, known.leader), (Term(4), None));
+        assert!(!known.note(Some(A), Term(4), None), "the leader has stepped down");
+        assert!(!known.note(Some(B), Term(3), Some(A)), "other nodes don't know that yet");
         assert!(known.note(Some(A), Term(4), Some(B)));
+    }
+
+    #[test]
+    fn term_of_a_candidate_hides_no_leader() {
+        let mut known = Leadership::default();
+        known.note(Some(A), Term(3), Some(A));
+        known.note(Some(B), Term(4), None);
+        assert_eq!(known.leader, Some(A));
+        known.note(Some(A), Term(5), None);
+        known.note_refusal(B, Term(6), None);
+        assert!(known.note(Some(A), Term(4), Some(A)), "a restart has lost the later terms");
     }
 
     #[test]

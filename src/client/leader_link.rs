@@ -1,6 +1,6 @@
 //! The connection to the leader, for a [queue](super::queue).
 //!
-//! All requests go over one connection, to the leader of the newest known term. If that connection is lost or another leader is
+//! All requests go over one connection, to the newest known leader. If that connection is lost or another leader is
 //! elected, the connection is closed, and all unanswered requests must be sent again, in order. A closed connection isn't read any
 //! more, so an answer always belongs to the current one.
 

@@ -10,7 +10,7 @@ use super::ADDRESS_BYTES_MAX;
 /// The leader, as a node knows it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Leader<'a> {
-    /// The term of this leader. Ignore a report with a lower term than an earlier one.
+    /// The term of this leader. Ignore a report with a lower term than an earlier one that named a leader.
     pub term: Term,
     /// The leader. `None`: the node knows none, for example during an election.
     pub leader_id: Option<NodeId>,
