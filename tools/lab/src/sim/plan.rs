@@ -251,6 +251,7 @@ fn draw_shape(prng: &mut Prng) -> Shape {
         dispatcher: DispatcherLimits::default(),
         service: None,
         interleaved: prng.chance(500_000),
+        passes_until_pause: u64::MAX,
         election: ElectionSettings {
             disk_stall_limit_ns: prng.between(50, 500) * NS_PER_MS,
             ..ElectionSettings::default()

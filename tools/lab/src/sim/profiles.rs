@@ -411,10 +411,13 @@ const CLIENTS: &[Profile] = &[
     },
     Profile {
         name: "ids",
-        about: "events have ids, and nodes restart from checkpoints",
+        about: "events have ids, also while a checkpoint is encoded, and nodes restart from checkpoints",
         features: &[Feature::Ids],
         faults: &[fault::KILL, fault::TRANSFER, fault::PARTITION_FULL],
-        adjust: delete_soon,
+        adjust: |plan| {
+            delete_soon(plan);
+            plan.shape.passes_until_pause = 5;
+        },
         reaches: &["duplicate_id", "checkpoint"],
         ..Profile::PLAIN
     },

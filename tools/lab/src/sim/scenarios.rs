@@ -108,6 +108,18 @@ pub(super) const SCENARIOS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "lost-term",
+        about: "a candidate reports terms to its clients, and dies before it has stored them",
+        features: &[Feature::Library],
+        adjust: |plan| {
+            (plan.shape.nodes, plan.shape.founders) = (1, 1);
+            plan.publishers.truncate(1);
+        },
+        script: Some(lose_terms_of_candidate),
+        reaches: &[rare::TERM_LOST],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "frozen-worker",
         about: "a frozen worker gets its partitions back, after others have worked on them",
         features: &[Feature::Workers],
@@ -426,6 +438,23 @@ fn fail_power_after_each_start(cluster: &mut Cluster) -> Result<(), Violation> {
             raft(cluster, follower).is_some_and(|raft| raft.leader().is_some())
         })?;
     }
+    Ok(())
+}
+
+/// The clients must accept a leader of an earlier term than they have seen.
+fn lose_terms_of_candidate(cluster: &mut Cluster) -> Result<(), Violation> {
+    let term = |cluster: &Cluster| raft(cluster, 0).map_or(0, |raft| raft.term().0);
+    cluster.reach_leader()?;
+    let lost = term(cluster) + 2;
+    cluster.nodes[0].crash(Crash::Killed);
+    (cluster.nodes[0].stalled_until_ns, cluster.nodes[0].restart_at_ns) = (u64::MAX, Some(cluster.now_ns()));
+    cluster.reach("two elections without a disk", |cluster| term(cluster) >= lost)?;
+    // The clients connect again.
+    cluster.run_for(NS_PER_S)?;
+    cluster.nodes[0].crash(Crash::Killed);
+    (cluster.nodes[0].stalled_until_ns, cluster.nodes[0].restart_at_ns) = (0, Some(cluster.now_ns()));
+    cluster.reach("a leader of an earlier term", |cluster| leads(cluster, 0) && term(cluster) < lost)?;
+    cluster.coverage.count(rare::TERM_LOST);
     Ok(())
 }
 

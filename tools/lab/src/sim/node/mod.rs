@@ -595,9 +595,12 @@ impl SimNode {
         }
         let Some(running) = &mut self.running else { return Ok(Outcome::Alive) };
         if running.control.fatal().is_none() {
-            let (at, order) = ((self.id, now_ns), shape.interleaved);
-            let passes = running.run_agents(at, &self.clock, &self.world, order, &mut self.prng)?;
-            self.has_new_work = false;
+            let passes =
+                running.run_agents((self.id, now_ns), &self.clock, &self.world, shape, &mut self.prng)?;
+            self.has_new_work = passes == shape.passes_until_pause;
+            if self.has_new_work {
+                self.paused_until_ns = now_ns + NS_PER_MS;
+            }
             if passes > 1 {
                 self.writer_due_ns.get_or_insert(now_ns + delay_ns);
                 self.reader_due_ns.get_or_insert(now_ns + delay_ns);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::clock::LocalClock;
 use super::service::SimService;
+use super::shape::Shape;
 use crate::sim::disk::SimDisk;
 use crate::sim::net::{SharedWorld, SimClock, SimNet};
 use crate::sim::report::Violation;
@@ -192,7 +193,7 @@ impl Running {
         self.agents().any(Agent::is_stalled) || self.serving().is_some_and(disk)
     }
 
-    /// Invokes the agents until a complete pass finds no work. Returns the number of passes.
+    /// Invokes the agents until a complete pass finds no work, or the node must pause. Returns the number of passes.
     ///
     /// # Errors
     /// A livelock.
@@ -201,7 +202,7 @@ impl Running {
         (id, now_ns): (NodeId, u64),
         clock: &LocalClock,
         world: &SharedWorld,
-        interleaved: bool,
+        shape: &Shape,
         prng: &mut Prng,
     ) -> Result<u64, Violation> {
         let own_ns = clock.at(now_ns);
@@ -209,7 +210,7 @@ impl Running {
         let mut passes = 0;
         loop {
             passes += 1;
-            if interleaved {
+            if shape.interleaved {
                 for last in (1..order.len()).rev() {
                     order.swap(last, prng.below(last as u64 + 1) as usize);
                 }
@@ -220,7 +221,8 @@ impl Running {
                 let readiness = world.borrow_mut().take_ready((id.0, slot));
                 work += agent.do_work(own_ns, &readiness);
             }
-            if (work == 0 && !world.borrow().host_is_ready(id.0)) || self.control.is_stopped() {
+            let is_done = work == 0 && !world.borrow().host_is_ready(id.0);
+            if is_done || self.control.is_stopped() || passes == shape.passes_until_pause {
                 return Ok(passes);
             }
             if passes > PASSES_MAX {
