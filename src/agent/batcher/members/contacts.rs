@@ -11,7 +11,8 @@ impl Members {
     ///
     /// A pin means: both nodes knew only the first configuration, and neither had connected to another incarnation of the
     /// other one. So a peer is pinned only after it has accepted this node. A peer with a later configuration is not pinned:
-    /// its cluster has started, and its log will name the accepted incarnations.
+    /// its cluster has started, and its log will name the accepted incarnations. A new learner is an exception: its later
+    /// configuration can be one that an earlier leader has lost, and only entries of the present leader can replace it.
     pub fn judge_contact(&mut self, contact: Contact, peers: &Peers, cx: &mut Context) {
         let incarnation = contact.identity.incarnation;
         if self.configurations.newest().member(contact.peer).is_none() {
@@ -22,7 +23,7 @@ impl Members {
         // A node that was formatted to join has no configuration yet. As a voter, it would replace one that this node has never
         // met.
         let is_new = index == LogIndex::ZERO && self.configurations.newest().is_voter(contact.peer);
-        let may_pin = contact.has_accepted && index <= self.configurations.index() && !is_new;
+        let may_pin = contact.has_accepted && !self.is_ahead(contact.peer, index) && !is_new;
         match accepted {
             Some(accepted) if accepted != incarnation => {
                 self.note_refused(contact.peer, incarnation, cx.now_ns);
