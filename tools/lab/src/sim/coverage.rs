@@ -66,6 +66,7 @@ pub mod rare {
     pub const FROZEN_WORKER_RETURNED: &str = "frozen_worker_returned";
     pub const LIMITED_BY_DISK: &str = "limited_by_disk";
     pub const DEPOSED_LEADER_REFUSED: &str = "deposed_leader_refused";
+    pub const LEARNER_ADDED_AGAIN: &str = "learner_added_again";
     pub const TERM_LOST: &str = "term_lost";
     pub const REPORT_LOST: &str = "report_lost";
 

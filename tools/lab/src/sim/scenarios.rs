@@ -73,6 +73,17 @@ pub(super) const SCENARIOS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "undone-addition",
+        about: "a leader that is cut off adds a node, and the next one adds it again at a lower index",
+        adjust: |plan| {
+            plan.shape.nodes = 4;
+            plan.publishers.iter_mut().for_each(|publisher| publisher.window = 10_000);
+        },
+        script: Some(add_learner_twice),
+        reaches: &[rare::LEARNER_ADDED_AGAIN],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "power-failures",
         about: "the power of a follower fails again and again, during its first writes after a start",
         adjust: |plan| plan.publishers.truncate(1),
@@ -423,6 +434,38 @@ fn change_members_in_vain(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.coverage.count(rare::CHANGE_TRUNCATED);
     cluster.transfer_to(old)?;
     cluster.reach_leader().map(drop)
+}
+
+/// The learner then knows a later configuration than its leader.
+fn add_learner_twice(cluster: &mut Cluster) -> Result<(), Violation> {
+    let added_at = |cluster: &Cluster, place: usize| {
+        let known = cluster.nodes[place].serving()?.batcher.configurations();
+        known.newest().member(cluster.nodes[3].id).map(|_| known.index()).filter(|index| index.0 > 0)
+    };
+    // Until the end, the operator changes no members by itself.
+    let founders = std::mem::replace(&mut cluster.shape.founders, cluster.shape.nodes);
+    cluster.nodes[3].restart_at_ns = None;
+    let old = cluster.reach_leader()?;
+    isolate(&cluster.world, &cluster.nodes, &[old, 3]);
+    let before = last_index(cluster, old);
+    cluster.reach("entries that will be lost", |cluster| last_index(cluster, old).0 > before.0 + 1)?;
+    let publishers = std::mem::take(&mut cluster.publishers);
+    cluster.operator.request(cluster.now_ns(), cluster.nodes[old].id, Job::Add(cluster.nodes[3].id));
+    cluster.reach("a new learner", |cluster| added_at(cluster, old).is_some())?;
+    cluster.nodes[3].restart_at_ns = Some(cluster.now_ns());
+    cluster.reach("the learner has that entry", |cluster| added_at(cluster, 3).is_some())?;
+    let (lost, find_new) = (added_at(cluster, 3), |cluster: &Cluster| {
+        (0..3).find(|place| *place != old && leads(cluster, *place))
+    });
+    cluster.reach("another leader", |cluster| find_new(cluster).is_some())?;
+    cluster.world.borrow_mut().heal_all();
+    cluster.shape.founders = founders;
+    cluster.reach("an addition at a lower index", |cluster| {
+        find_new(cluster).and_then(|new| added_at(cluster, new)).is_some_and(|index| Some(index) < lost)
+    })?;
+    cluster.coverage.count(rare::LEARNER_ADDED_AGAIN);
+    cluster.publishers = publishers;
+    Ok(())
 }
 
 /// The first flush after a start also writes the watermark.
