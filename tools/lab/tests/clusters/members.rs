@@ -575,7 +575,12 @@ fn node_with_unrepairable_damage_is_replaced() {
     file.read_exact_at(&mut byte, SEGMENT_BYTES / 2).unwrap();
     file.write_all_at(&[byte[0] ^ 4], SEGMENT_BYTES / 2).unwrap();
     cluster.publish(lines(20 * 64, 60));
-    cluster.wait_deleted(20 * 64);
+    // A repair can use deleted entries until their file is gone.
+    wait_for("the end of the other copies", || {
+        let has_file =
+            |place: usize| cluster.nodes[place % 3].data_dir.join("group-0").join(&segments[0]).exists();
+        (!has_file(away + 1) && !has_file(away + 2)).then_some(())
+    });
     cluster.nodes[away].launch();
     assert_eq!(cluster.nodes[away].wait_end(), Some(4));
     let stderr = cluster.nodes[away].stderr();
