@@ -62,7 +62,7 @@ impl RowReader {
 #[cfg(feature = "cli")]
 impl super::Table {
     /// About 1 MiB of the rows after the key `after`, the last event that they include, and whether more follow. The caller checks
-    /// that `prefix` and `after` are no longer than a key.
+    /// that `prefix` and `after` have at most the length of a key.
     pub(crate) fn read_page(&mut self, prefix: &[u8], after: &[u8]) -> Result<(Vec<Row>, u64, bool), Error> {
         let read = TableRead { after, ..TableRead::new(ReadKind::Page, &self.name, prefix) };
         self.reader.read(read, None).map(|page| (page.rows, page.offsets.0.0, page.has_more))
