@@ -147,59 +147,39 @@ where
         if is_waiting || links.now_ns() < self.not_before_ns || self.result.is_some() {
             return;
         }
-        let is_for_any_node =
-            matches!((self.request)(0, NodeId(0)), ClientMessage::ReadTable { is_current: false, .. });
-        let Some(leader) = links.leader().0.or(is_for_any_node.then_some(NodeId(0))) else { return };
-        let request_id = links.next_request_id();
+        let (leader, request_id) = (links.leader().0.unwrap_or(NodeId(0)), links.next_request_id());
         let message = (self.request)(request_id, leader);
-        let mut link = links.of_node(leader);
-        if is_for_any_node {
-            // After the only listed node, or the leader, each one in turn.
-            let turn = request_id as usize % links.ready().count().max(1);
-            link = links
-                .only_server()
-                .or(link)
-                .filter(|_| !self.is_repeated)
-                .or_else(|| links.ready().nth(turn));
-        }
-        // A follower can be behind, or no member any more.
-        if matches!(message, ClientMessage::Copy { .. }) && !self.is_repeated {
-            let follower = links.ready().find(|ready| links.node_of(*ready) != Some(leader));
-            link = follower.or(link);
-        }
-        if matches!(message, ClientMessage::Topics { .. }) && !self.is_repeated {
-            // Logs can start at different events, so the answer should not depend on which node is fastest.
-            link = links.only_server().or(link);
-        }
-        if link.is_none() && matches!(message, ClientMessage::StatusQuery { .. }) {
-            // Every node can report who leads.
-            link = links.ready().next();
-        }
-        let Some(link) = link else { return };
-        let lacking = required_feature(&message) & !links.credit_of(link).features;
-        if lacking != 0 {
-            self.result = Some(Err(match lacking {
-                FEATURE_CLUSTER_VERSION_3 => {
-                    let what =
-                        if matches!(message, ClientMessage::OffsetAt { .. }) { "times" } else { "consumers" };
-                    Error::NeedsUpgrade { text: explain_old_node(what, CONSUMERS_SINCE, leader) }
-                }
-                FEATURE_CLUSTER_VERSION_7 => Error::NeedsUpgrade {
-                    text: explain_old_node("tables", TABLES_SINCE, links.node_of(link).unwrap_or(leader)),
-                },
-                FEATURE_TOPICS => Error::NeedsUpgrade {
-                    text: format!(
-                        "a list of topics needs a newer release on node {}; upgrade it",
-                        links.node_of(link).unwrap_or(leader)
-                    ),
-                },
-                _ => Error::OldClusterVersion,
-            }));
+        let Some(link) = self.choose_link(links, &message) else { return };
+        if let Err(error) = check_features(links, link, &message) {
+            self.result = Some(Err(error));
             return;
         }
         links.send(link, &message);
         links.flush(link);
         self.sent = Some((link, request_id));
+    }
+
+    fn choose_link(&self, links: &Links, message: &ClientMessage<'_>) -> Option<LinkRef> {
+        let leader = links.leader().0;
+        let to_leader = leader.and_then(|leader| links.of_node(leader));
+        match message {
+            // Any node can answer. After the only listed node, or the leader, each one gets its turn.
+            ClientMessage::ReadTable { is_current: false, request_id, .. } => {
+                let turn = *request_id as usize % links.ready().count().max(1);
+                let first = links.only_server().or(to_leader).filter(|_| !self.is_repeated);
+                first.or_else(|| links.ready().nth(turn))
+            }
+            _ if leader.is_none() => None,
+            // A follower can be behind, or no member any more.
+            ClientMessage::Copy { .. } if !self.is_repeated => {
+                links.ready().find(|ready| links.node_of(*ready) != leader).or(to_leader)
+            }
+            // Logs can start at different events, so the answer should not depend on which node is fastest.
+            ClientMessage::Topics { .. } if !self.is_repeated => links.only_server().or(to_leader),
+            // Every node can report who leads.
+            ClientMessage::StatusQuery { .. } => to_leader.or_else(|| links.ready().next()),
+            _ => to_leader,
+        }
     }
 
     fn retry_later(&mut self, links: &Links) {
@@ -310,6 +290,21 @@ where
         self.step(links);
         Ok(Flow::Next)
     }
+}
+
+fn check_features(links: &Links, link: LinkRef, message: &ClientMessage<'_>) -> Result<(), Error> {
+    let node = links.node_of(link).unwrap_or(NodeId(0));
+    let text = match (required_feature(message) & !links.credit_of(link).features, message) {
+        (0, _) => return Ok(()),
+        (FEATURE_CLUSTER_VERSION_3, ClientMessage::OffsetAt { .. }) => {
+            explain_old_node("times", CONSUMERS_SINCE, node)
+        }
+        (FEATURE_CLUSTER_VERSION_3, _) => explain_old_node("consumers", CONSUMERS_SINCE, node),
+        (FEATURE_CLUSTER_VERSION_7, _) => explain_old_node("tables", TABLES_SINCE, node),
+        (FEATURE_TOPICS, _) => format!("a list of topics needs a newer release on node {node}; upgrade it"),
+        _ => return Err(Error::OldClusterVersion),
+    };
+    Err(Error::NeedsUpgrade { text })
 }
 
 /// The feature without which a node doesn't know the request, and would close the connection. Zero: every node knows it.

@@ -65,8 +65,9 @@ pub(super) struct Core {
     last_with_id: Sequence,
     /// The last one that is a row.
     last_row: Sequence,
-    /// The leader, and the features that it lacks. It would store duplicates, or rows that don't count.
-    leader: (NodeId, u64),
+    leader: NodeId,
+    /// The features that the leader lacks. It would store duplicates, or rows that don't count.
+    missing_features: u64,
     /// The only event is stored only if its key has this version.
     pub(super) condition: Option<Offset>,
     /// Why the leader has refused an event for now, until one is acknowledged.
@@ -97,7 +98,8 @@ impl Core {
             event_bytes_max: usize::MAX,
             last_with_id: Sequence::ZERO,
             last_row: Sequence::ZERO,
-            leader: (NodeId(0), 0),
+            leader: NodeId(0),
+            missing_features: 0,
             condition: None,
             refusal: None,
             was_refused: false,
@@ -122,12 +124,12 @@ impl Core {
     }
 
     fn check_leader(&self, has_id: bool, has_row: bool) -> Result<(), Error> {
-        let (node, lacking) = self.leader;
+        let (node, missing) = (self.leader, self.missing_features);
         let text = match () {
-            () if has_id && lacking & FEATURE_CLUSTER_VERSION_5 != 0 => {
+            () if has_id && missing & FEATURE_CLUSTER_VERSION_5 != 0 => {
                 explain_old_node("event ids", IDS_SINCE, node)
             }
-            () if has_row && lacking & FEATURE_CLUSTER_VERSION_7 != 0 => {
+            () if has_row && missing & FEATURE_CLUSTER_VERSION_7 != 0 => {
                 explain_old_node("tables", TABLES_SINCE, node)
             }
             () => return Ok(()),
@@ -248,7 +250,8 @@ impl Requests for Core {
     }
 
     fn send(&mut self, links: &mut Links, link: LinkRef) {
-        self.leader = (links.node_of(link).unwrap_or(NodeId(0)), !links.credit_of(link).features);
+        self.leader = links.node_of(link).unwrap_or(NodeId(0));
+        self.missing_features = !links.credit_of(link).features;
         match self.identity {
             Some(_) if self.check_leader_for_outbox().is_err() => {}
             Some(identity) => self.send_events(links, link, identity),
