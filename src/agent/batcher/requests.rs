@@ -74,78 +74,61 @@ impl<C: Clock> Batcher<C> {
         message: ClientMessage<'_>,
     ) {
         let Self { publishing, cx, .. } = self;
-        let reply_to = |request_id| ReplyTo { connection, request_id };
+        let to = ReplyTo { connection, request_id: message.request_id() };
         match message {
-            ClientMessage::OpenProducer { request_id, name, is_anonymous } => {
+            ClientMessage::OpenProducer { name, is_anonymous, .. } => {
                 let open = OpenProducer { name, is_anonymous, consumer: None, filter: "", service: None };
-                publishing.open_producer(reply_to(request_id), open, cx);
+                publishing.open_producer(to, open, cx);
             }
             ClientMessage::UseProducer { name } => publishing.note_publisher(connection, name),
-            ClientMessage::DeleteProducer { request_id, name } => {
-                publishing.delete_producer(reply_to(request_id), name, cx);
+            ClientMessage::DeleteProducer { name, .. } => publishing.delete_producer(to, name, cx),
+            ClientMessage::ListProducers { after, .. } => publishing.list_producers(to, after, cx),
+            ClientMessage::CommitQuery { leader_required, .. } => {
+                publishing.answer_commit_query(to, leader_required, cx);
             }
-            ClientMessage::ListProducers { request_id, after } => {
-                publishing.list_producers(reply_to(request_id), after, cx);
+            ClientMessage::ListTerms { .. } => publishing.ask_quorum(to, Query::Terms, cx),
+            ClientMessage::StatusQuery { .. } => self.answer_status(to, limited),
+            ClientMessage::TransferLeadership { to: node, .. } => self.transfer(to, node),
+            ClientMessage::ListMembers { .. } => self.list_members(to),
+            ClientMessage::ChangeMember { change, .. } => self.change_member(to, change),
+            ClientMessage::AddMember { node, client, peer, .. } => self.add_member(to, node, (client, peer)),
+            ClientMessage::SetIdsMax { ids_max, .. } => self.set_ids_max(to, ids_max),
+            ClientMessage::OffsetAt { unix_ns, .. } => self.find_time(to, unix_ns),
+            ClientMessage::WindowEnd { unix_ns, .. } => self.find_window_end(to, unix_ns),
+            ClientMessage::Copy { what, from, .. } => self.copy(to, what, from),
+            ClientMessage::Query { name, offset, request, .. } => {
+                self.query_service(to, (name, offset, request))
             }
-            ClientMessage::CommitQuery { request_id, leader_required } => {
-                publishing.answer_commit_query(reply_to(request_id), leader_required, cx);
+            ClientMessage::ReadTable { is_current, offset, read, .. } => {
+                self.read_table(to, (!is_current).then_some(offset), read, limited);
             }
-            ClientMessage::ListTerms { request_id } => {
-                publishing.ask_quorum(reply_to(request_id), Query::Terms, cx)
-            }
-            ClientMessage::StatusQuery { request_id } => self.answer_status(reply_to(request_id), limited),
-            ClientMessage::TransferLeadership { request_id, to } => self.transfer(reply_to(request_id), to),
-            ClientMessage::ListMembers { request_id } => self.list_members(reply_to(request_id)),
-            ClientMessage::ChangeMember { request_id, change } => {
-                self.change_member(reply_to(request_id), change);
-            }
-            ClientMessage::AddMember { request_id, node, client, peer } => {
-                self.add_member(reply_to(request_id), node, (client, peer));
-            }
-            ClientMessage::SetIdsMax { request_id, ids_max } => {
-                self.set_ids_max(reply_to(request_id), ids_max)
-            }
-            ClientMessage::OffsetAt { request_id, unix_ns } => self.find_time(reply_to(request_id), unix_ns),
-            ClientMessage::WindowEnd { request_id, unix_ns } => {
-                self.find_window_end(reply_to(request_id), unix_ns);
-            }
-            ClientMessage::Copy { request_id, what, from } => self.copy(reply_to(request_id), what, from),
-            ClientMessage::Query { request_id, name, offset, request } => {
-                self.query_service(reply_to(request_id), (name, offset, request));
-            }
-            ClientMessage::ReadTable { request_id, is_current, offset, read } => {
-                self.read_table(reply_to(request_id), (!is_current).then_some(offset), read, limited);
-            }
-            message => self.answer_about_consumers(reply_to(message.request_id()), limited, message),
-        }
-    }
-
-    fn answer_about_consumers(
-        &mut self,
-        reply_to: ReplyTo,
-        limited: Option<&LimitedClient>,
-        message: ClientMessage<'_>,
-    ) {
-        match message {
             ClientMessage::OpenConsumer { name, reset_to, .. } => {
-                self.open_consumer(reply_to, name, reset_to, ("", ""))
+                self.open_consumer(to, name, reset_to, ("", ""))
             }
             ClientMessage::OpenWithFilter { name, filter, .. } => {
-                self.open_consumer(reply_to, name, Offset::ZERO, (filter, ""));
+                self.open_consumer(to, name, Offset::ZERO, (filter, ""));
             }
             ClientMessage::OpenWithState { name, filter, table, .. } => {
-                self.open_consumer(reply_to, name, Offset::ZERO, (filter, table));
+                self.open_consumer(to, name, Offset::ZERO, (filter, table));
             }
-            ClientMessage::FindWaiting { names, .. } => self.find_waiting(reply_to, names, limited),
-            ClientMessage::DeleteConsumer { name, .. } => self.delete_consumer(reply_to, name),
-            ClientMessage::ListConsumers { after, .. } => {
-                self.publishing.list_consumers(reply_to, after, limited, &mut self.cx);
-            }
+            ClientMessage::FindWaiting { names, .. } => self.find_waiting(to, names, limited),
+            ClientMessage::DeleteConsumer { name, .. } => self.delete_consumer(to, name),
+            ClientMessage::ListConsumers { after, .. } => publishing.list_consumers(to, after, limited, cx),
             ClientMessage::DescribeConsumers { is_single, name, .. } => {
-                self.describe_consumers(reply_to, name, is_single, limited);
+                self.describe_consumers(to, name, is_single, limited);
             }
-            // The others never arrive here: other agents answer them, and events come in requests of their own.
-            _ => {}
+            // Events come in requests of their own.
+            ClientMessage::Publish(_) | ClientMessage::PublishIf { .. } | ClientMessage::Advance(_) => {}
+            // Other agents answer these.
+            ClientMessage::Hello(_)
+            | ClientMessage::Ping { .. }
+            | ClientMessage::LatencyQuery { .. }
+            | ClientMessage::Work(_)
+            | ClientMessage::ListWorkers { .. }
+            | ClientMessage::Subscribe(_)
+            | ClientMessage::SubscribeCredit { .. }
+            | ClientMessage::Unsubscribe { .. }
+            | ClientMessage::Topics { .. } => {}
         }
     }
 
