@@ -2,7 +2,7 @@
 
 use super::Batcher;
 use super::divergence::is_from_leader;
-use super::service::Services;
+use super::service::{Services, kind_of};
 use crate::agent::commands::{
     CatchUpPurpose, CatchUpReply, ConductorRequest, LinkState, PeerMessage, PeerMessageBody,
 };
@@ -95,8 +95,8 @@ impl<C: Clock> Batcher<C> {
         match body {
             PeerMessageBody::RolledBack => self.members.note_rolled_back(&mut self.cx),
             PeerMessageBody::Report(Report::StatePart { part, bytes }, _) => {
-                // One queue serves both kinds.
-                self.services[0].receive_part(*part, bytes)
+                self.services[kind_of(&part, self.publishing.producers()) as usize]
+                    .receive_part(*part, bytes);
             }
             PeerMessageBody::Report(report, start) => {
                 self.peers.note_report(slot, (report, start), self.publishing.clock(), self.cx.now_ns);

@@ -19,7 +19,7 @@ impl<C: Clock> Batcher<C> {
         }
         for (own, service) in self.services.iter_mut().zip(services) {
             let Some((name, rings)) = service else { continue };
-            own.is_used(self.publishing.producers());
+            own.update_use(self.publishing.producers());
             own.set_local(name, rings, self.publishing.position(&self.cx.log).index);
         }
         self
@@ -44,7 +44,8 @@ impl<C: Clock> Batcher<C> {
         for kind in ServiceKind::ALL {
             let Self { services, publishing, peers, cx, .. } = self;
             let services = &mut services[kind as usize];
-            if !services.is_used(publishing.producers()) {
+            services.update_use(publishing.producers());
+            if !services.is_used() {
                 continue;
             }
             work += services.take_from_service(publishing, cx)

@@ -148,8 +148,7 @@ impl Running {
 /// The loop of a service. One thread makes all calls.
 pub struct ServiceRunner {
     plan: ServicePlan,
-    /// For messages.
-    place: (ServiceKind, NodeId),
+    node: NodeId,
     limits: ServiceLimits,
     rings: ServiceRings,
     feed: Feed,
@@ -180,8 +179,8 @@ impl ServiceRunner {
     ) -> Self {
         let deadly = marker.count_ends();
         let mut runner = Self {
-            place: (plan.kind, node),
             plan,
+            node,
             limits,
             feed: Feed::new(feed, limits.read_bytes),
             saver: Saver::new(run_save, save_marker, rings.wake_batcher.clone(), limits),
@@ -199,7 +198,7 @@ impl ServiceRunner {
         };
         if let Some(offset) = deadly {
             runner.rings.progress.set_offset(offset.prev());
-            runner.end(defect(runner.place, offset, "the process ended there three times"));
+            runner.end(defect(runner.plan.kind, node, offset, "the process ended there three times"));
         }
         runner
     }
@@ -277,7 +276,7 @@ impl ServiceRunner {
         let ServiceAssignment { id, saved, next_offset, .. } = assignment;
         self.rings.progress.set(Phase::Loading, saved.next_index, Offset::ZERO);
         self.marker.set(next_offset);
-        let defect = |text: String| defect(self.place, next_offset, &text);
+        let defect = |text: String| defect(self.plan.kind, self.node, next_offset, &text);
         let mut machine = guard(|| (self.plan.create)()).map_err(defect)?;
         let mut next_output = Sequence(1);
         if saved.first_part > LogIndex::ZERO {
@@ -344,7 +343,8 @@ impl ServiceRunner {
                 self.marker.set(offset);
                 let input = Input { entry: entry.header(), offset, producer: producer.name, event };
                 let applied = guard(|| running.machine.apply(&input, self.kept.next_output()));
-                let (count, bytes) = applied.map_err(|text| defect(self.place, offset, &text))?;
+                let (count, bytes) =
+                    applied.map_err(|text| defect(self.plan.kind, self.node, offset, &text))?;
                 if count > 0 {
                     self.kept.add(count, bytes);
                     self.kept.send(&mut self.rings.outputs);
@@ -470,7 +470,7 @@ fn answer(kind: ServiceKind, running: &Running, query: &Query) -> Vec<u8> {
     }
 }
 
-fn defect((kind, node): (ServiceKind, NodeId), offset: Offset, reason: &str) -> End {
+fn defect(kind: ServiceKind, node: NodeId, offset: Offset, reason: &str) -> End {
     let (noun, advice) =
         (kind.noun(), if kind == ServiceKind::Program { "correct the program and " } else { "" });
     End::Defect(format!(

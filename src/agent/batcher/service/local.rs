@@ -1,5 +1,7 @@
 //! This node's service: what it gets from the batcher, what it sends, and its condition.
 
+use std::collections::VecDeque;
+
 use super::queries::{Asker, WaitingQueries, answer_not_yet};
 use super::save::Save;
 use super::{Services, View, has_later_state};
@@ -17,7 +19,6 @@ use crate::protocol::client::PublishErrorCode;
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
 use crate::protocol::peer::{Report, ServiceReport};
 use crate::stream::Producers;
-use std::collections::VecDeque;
 
 /// A service that takes longer to apply a committed entry, or for a query, is behind.
 const LAG_NS_MAX: u64 = 3 * NS_PER_S;

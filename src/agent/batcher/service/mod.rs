@@ -128,6 +128,14 @@ pub fn service_start(kind: ServiceKind, producers: &Producers, retention: &Reten
     }
 }
 
+/// Whose state a part belongs to.
+pub fn kind_of(part: &StatePart, producers: &Producers) -> ServiceKind {
+    match producers.stored(ServiceKind::Tables) {
+        Some(tables) if tables.id == part.id => ServiceKind::Tables,
+        _ => ServiceKind::Program,
+    }
+}
+
 pub struct Services {
     kind: ServiceKind,
     /// False for tables before their first entry. Until then they cost nothing.
@@ -169,21 +177,24 @@ impl Services {
     }
 
     /// Whether the cluster has this kind of service, or could begin it at any time.
-    pub fn is_used(&mut self, producers: &Producers) -> bool {
-        self.is_used = self.is_used || producers.stored(self.kind).is_some();
+    pub const fn is_used(&self) -> bool {
         self.is_used
+    }
+
+    /// Notices when the tables begin, by an entry or a checkpoint.
+    pub fn update_use(&mut self, producers: &Producers) {
+        self.is_used = self.is_used || producers.stored(self.kind).is_some();
     }
 
     /// The entry was applied.
     pub fn note_applied(&mut self, entry: &Entry, producers: &Producers, now_ns: u64) {
-        if !self.is_used(producers) {
+        self.update_use(producers);
+        if !self.is_used {
             return;
         }
         let is_part = entry.header().kind == EntryKind::ServiceState;
         let part = is_part.then(|| entry.view().state_part().ok()).flatten().map(|(part, _)| part);
-        let is_of_tables =
-            |part: &StatePart| producers.stored(ServiceKind::Tables).is_some_and(|it| it.id == part.id);
-        let part = part.filter(|part| is_of_tables(part) == (self.kind == ServiceKind::Tables));
+        let part = part.filter(|part| kind_of(part, producers) == self.kind);
         self.saves.note_applied(entry, part.as_ref(), now_ns + self.limits.save_pause_ns);
         if part.is_some_and(|part| part.is_last()) {
             self.counters.states_saved.increment();
