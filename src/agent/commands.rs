@@ -9,8 +9,7 @@ use crate::base::ids::{
     ClusterId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, StartId,
     Term,
 };
-use crate::entry::{Configuration, Entry, LogBase, Member};
-use crate::entry::{EventView, RowChange, check_key};
+use crate::entry::{Configuration, Entry, EventView, LogBase, Member, RowChange, check_key};
 use crate::log::{CheckpointRequest, Corruption, DiskErrorKind, ReadError, SegmentStart, StoredHardState};
 use crate::net::SharedBytes;
 use crate::protocol::client::{

@@ -23,7 +23,7 @@ use super::workers::Workers;
 use crate::base::ids::{GroupId, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness};
-use crate::entry::{Durability, PARTITIONS, check_event, next_checked};
+use crate::entry::{Durability, ID_ATTRIBUTE, PARTITIONS, check_event, next_checked};
 use crate::metrics::{Counter, CounterKey, Counters};
 use crate::net::SharedBytes;
 use crate::protocol::client::{
@@ -632,13 +632,14 @@ impl<N: Net> Dispatcher<N> {
             if previous.is_some_and(|previous| event.sequence() != previous.next()) {
                 return Err("invalid publish frame: its sequences are not contiguous".to_owned());
             }
-            if event.has_attributes() {
-                if let Some((_, id)) = event.id(&publish.bytes[at..]) {
+            if event.has_attributes()
+                && let Some((event, _)) = next_checked(&publish.bytes[at..])
+            {
+                if let Some(id) = event.attributes.get(ID_ATTRIBUTE) {
                     let (least, most) = id_bytes.unwrap_or((id.len(), id.len()));
                     id_bytes = Some((id.len().min(least), id.len().max(most)));
                 }
-                rows =
-                    next_checked(&publish.bytes[at..]).map_or(rows, |(event, _)| rows.max(Rows::of(&event)));
+                rows = rows.max(Rows::of(&event));
             }
             previous = Some(event.sequence());
             at += event.event_bytes();

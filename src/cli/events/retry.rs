@@ -12,11 +12,10 @@ use serde_json::{Value, json};
 
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
-use crate::entry::{ID_ATTRIBUTE, consumer_of, validate_topic};
+use crate::entry::{DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, consumer_of, validate_topic};
 use crate::{Cluster, Error, ErrorKind, Event, Publisher, StartAt, StoredEvent};
 
 /// An event that was published again has this attribute: the offset of its dead letter, in decimal digits.
-const DEAD_LETTER: &str = crate::entry::DEAD_LETTER_ATTRIBUTE;
 /// The topic where the event of a dead letter was.
 const TOPIC: &str = "tercet.topic";
 /// Its offset.
@@ -180,7 +179,8 @@ impl Letters {
         let range = (StartAt::Offset(*first), cluster.last_offset()?.unwrap_or(0));
         read(cluster, range, topics, |event| {
             if event.producer == producer
-                && let Some(offset) = attribute(&event, DEAD_LETTER).and_then(|offset| offset.parse().ok())
+                && let Some(offset) =
+                    attribute(&event, DEAD_LETTER_ATTRIBUTE).and_then(|offset| offset.parse().ok())
                 && let Some(original) = self.events.get(&offset)
             {
                 missing.remove(original);
@@ -225,7 +225,7 @@ fn read(
 fn send(publisher: &mut Publisher, letter: &StoredEvent<'_>) -> Result<(), Failure> {
     let Some(topic) = original_topic(letter) else { return Ok(()) };
     let offset = letter.offset.to_string();
-    let mut attributes = vec![(DEAD_LETTER, offset.as_bytes())];
+    let mut attributes = vec![(DEAD_LETTER_ATTRIBUTE, offset.as_bytes())];
     attributes.extend(event_attributes(letter));
     let event = Event::new(topic, letter.body).with_priority(letter.priority).with_attributes(&attributes);
     publisher.send(event)?;
@@ -240,13 +240,13 @@ fn event_attributes<'a>(letter: &StoredEvent<'a>) -> impl Iterator<Item = (&'a s
         let left = added.len();
         added.retain(|own| own != name);
         // With its id, the event would be a duplicate of itself.
-        added.len() == left && ![POSITION, DEAD_LETTER, ID_ATTRIBUTE].contains(name)
+        added.len() == left && ![POSITION, DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE].contains(name)
     })
 }
 
 /// Whether this command has put the letter back into its topic, after a consumer of the letters had given it up.
 fn is_copy(letter: &StoredEvent<'_>) -> bool {
-    letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER)
+    letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE)
 }
 
 /// The first attribute with this name, if it is text. A dead letter has its own attributes before those of the event.
