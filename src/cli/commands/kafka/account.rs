@@ -1,5 +1,6 @@
 //! The way into the cluster for one login, or for all clients if there are no logins.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use parking_lot::Mutex;
 
 use super::allowed::AllowedTopics;
 use super::ends::Ends;
+use super::history::History;
 use super::log::warn;
 use crate::base::checksum::hash64;
 use crate::client::PositionStore;
@@ -34,13 +36,13 @@ pub struct Account {
 }
 
 impl Account {
-    pub fn new(cluster: Cluster) -> Self {
+    pub fn new(cluster: Cluster, history: Arc<History>) -> Self {
         static LAST_ID: AtomicU64 = AtomicU64::new(0);
         let (name, cluster) = (cluster.certificate_name.clone(), cluster.with_timeout(TIMEOUT));
         Self {
             id: LAST_ID.fetch_add(1, Ordering::Relaxed),
             prefix: name.as_ref().map_or_else(|| "kafka/".to_owned(), |name| format!("{name}/kafka/")),
-            ends: Ends::new(cluster.clone()),
+            ends: Ends::new(cluster.clone(), history),
             writable: AllowedTopics::new(&cluster),
             cluster,
             is_revoked: AtomicBool::new(false),

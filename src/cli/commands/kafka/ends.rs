@@ -1,15 +1,13 @@
 //! Where each topic ends. The nodes count only the events that are new since the last update.
 
 use std::collections::HashMap;
-use std::sync::OnceLock;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::allowed::AllowedTopics;
-use crate::base::ids::ClusterId;
-use crate::cli::terminal::exit::FAILED;
-use crate::cli::terminal::output::{flush_stderr, print_stderr};
+use super::history::History;
 use crate::client::{CountedPart, TopicCounter};
 use crate::kafka::is_valid_topic;
 use crate::{Cluster, Error, StartAt};
@@ -19,9 +17,6 @@ pub const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 const LOG_START_INTERVAL: Duration = Duration::from_secs(1);
 /// Beyond so many topics, the table gets only those that clients ask for.
 const TOPICS_MAX: usize = if cfg!(test) { 3 } else { 100_000 };
-
-/// The first one that has answered any login.
-static CLUSTER_ID: OnceLock<Option<ClusterId>> = OnceLock::new();
 
 #[derive(Default, Debug)]
 pub struct Table {
@@ -96,6 +91,7 @@ impl Table {
 /// The table of one login, and its connections.
 pub struct Ends {
     cluster: Cluster,
+    history: Arc<History>,
     table: RwLock<Table>,
     /// The table leaves out what the login may not read, so other topics can look quiet although they are not.
     readable: AllowedTopics,
@@ -112,10 +108,11 @@ struct Updater {
 }
 
 impl Ends {
-    pub fn new(cluster: Cluster) -> Self {
+    pub fn new(cluster: Cluster, history: Arc<History>) -> Self {
         Self {
             readable: AllowedTopics::new(&cluster),
             cluster,
+            history,
             table: RwLock::default(),
             updater: Mutex::default(),
         }
@@ -190,11 +187,7 @@ impl Ends {
 
     fn count(&self, counter: &mut TopicCounter, topics: &[&str]) -> Result<(), Error> {
         let end = counter.log_end()?;
-        if CLUSTER_ID.get_or_init(|| counter.cluster_id()) != &counter.cluster_id() {
-            end_gateway("the nodes belong to another cluster now, for example after a restore");
-        } else if end < self.table().log_end {
-            end_gateway("the cluster has lost events");
-        }
+        self.history.check(counter.cluster_id(), end, self.table().log_end)?;
         loop {
             let counted = self.table().log_end;
             if counted >= end || counter.has_reconnected {
@@ -227,13 +220,6 @@ impl Ends {
         let mut counter = updater.counter.take().map_or_else(|| TopicCounter::new(&self.cluster), Ok)?;
         work(&mut counter).inspect(|_| updater.counter = Some(counter))
     }
-}
-
-/// Offsets will be used again, so readers and groups would skip events. Nothing that the gateway remembers is valid.
-fn end_gateway(reason: &str) -> ! {
-    print_stderr(format_args!("tercet: {reason}; start the gateway again, and restart its clients"));
-    flush_stderr();
-    std::process::exit(FAILED.into())
 }
 
 #[cfg(test)]

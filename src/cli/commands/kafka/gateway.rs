@@ -12,6 +12,7 @@ use super::account::{Account, TIMEOUT};
 use super::brokers::Brokers;
 use super::budget::Budget;
 use super::coordinator::Coordinator;
+use super::history::History;
 use super::log::warn;
 use super::logins::Logins;
 use super::pool::Pool;
@@ -57,14 +58,14 @@ pub struct Gateway {
 
 impl Gateway {
     /// `open_max` limits the publishers, and the subscribers.
-    pub fn new(options: &KafkaOptions, open_max: usize) -> Result<Self, Failure> {
+    pub fn new(options: &KafkaOptions, open_max: usize, history: Arc<History>) -> Result<Self, Failure> {
         let brokers = Brokers::new(options)?;
         let cluster = connect::cluster(&options.servers, &options.tls, "tercet kafka", TIMEOUT)?;
         let read_cert = |file: &PathBuf| ListenCert::read(file).map(|cert| (file.clone(), Mutex::new(cert)));
         Ok(Self {
             access: match &options.logins {
-                Some(file) => Access::Logins(Box::new(Logins::read(file, cluster)?)),
-                None => Access::Anonymous(Arc::new(Account::new(cluster))),
+                Some(file) => Access::Logins(Box::new(Logins::read(file, cluster, history)?)),
+                None => Access::Anonymous(Arc::new(Account::new(cluster, history))),
             },
             allows_publish: options.allow_publish,
             brokers,

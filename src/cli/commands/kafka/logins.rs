@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use super::account::Account;
+use super::history::History;
 use super::log::{shown, warn};
 use crate::Cluster;
 use crate::base::files::read_regular_file;
@@ -27,12 +28,13 @@ pub struct Logins {
     file: PathBuf,
     /// Each login adds its certificate.
     cluster: Cluster,
+    history: Arc<History>,
     known: Mutex<BTreeMap<String, (Login, Arc<Account>)>>,
 }
 
 impl Logins {
-    pub fn read(file: &Path, cluster: Cluster) -> Result<Self, Failure> {
-        let logins = Self { file: file.to_owned(), cluster, known: Mutex::default() };
+    pub fn read(file: &Path, cluster: Cluster, history: Arc<History>) -> Result<Self, Failure> {
+        let logins = Self { file: file.to_owned(), cluster, history, known: Mutex::default() };
         logins.load().map(|()| logins)
     }
 
@@ -60,9 +62,8 @@ impl Logins {
                 _ => {
                     let [cert, key, ca] = &login.files;
                     let cluster = self.cluster.clone().with_tls_files(cert, key, ca);
-                    Arc::new(Account::new(
-                        cluster.map_err(|error| failure(format!("[{}]: {error}", shown(&name))))?,
-                    ))
+                    let cluster = cluster.map_err(|error| failure(format!("[{}]: {error}", shown(&name))))?;
+                    Arc::new(Account::new(cluster, Arc::clone(&self.history)))
                 }
             };
             new.insert(name, (login, account));

@@ -12,6 +12,7 @@ mod ends;
 mod fetch;
 mod gateway;
 mod group;
+mod history;
 mod inbox;
 mod log;
 mod logins;
@@ -32,10 +33,11 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use self::gateway::Gateway;
+use self::history::History;
 use self::log::warn;
 use crate::base::address::Address;
 use crate::cli::args::connect::TlsOptions;
-use crate::cli::terminal::exit::{Failure, Outcome};
+use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::heap::{limit_heaps, release_free_memory};
 use crate::cli::terminal::interrupt::{exit_at_second, node_signals};
 use crate::cli::terminal::output::print_stderr;
@@ -98,8 +100,9 @@ pub fn run(options: &KafkaOptions) -> Outcome {
     }
     limit_heaps();
     let (connections_max, open_max) = fit_limits(raise_file_limit());
-    let gateway = Arc::new(Gateway::new(options, open_max)?);
     let mut signals = node_signals()?;
+    let history = Arc::new(History::new(signals.handle()));
+    let gateway = Arc::new(Gateway::new(options, open_max, Arc::clone(&history))?);
     let listener = crate::kafka::listen(listen).map_err(Failure::usage)?;
     spawn("kafka", &gateway, move |gateway| accept_all(gateway, &listener, connections_max))?;
     spawn("kafka-tidy", &gateway, |gateway| repeat(TIDY_INTERVAL, || gateway.tidy()))?;
@@ -116,6 +119,9 @@ pub fn run(options: &KafkaOptions) -> Outcome {
     let mode = if options.allow_publish { "" } else { " (read-only; --allow-publish also accepts events)" };
     print_stderr(format_args!("kafka is ready: {listen}{mode}"));
     signals.forever().next();
+    if let Some(problem) = history.problem() {
+        return Err(Failure::new(FAILED, problem));
+    }
     exit_at_second(signals);
     gateway.stop();
     Ok(ExitCode::SUCCESS)

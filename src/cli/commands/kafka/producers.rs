@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn only_idle_producers_beyond_the_limit_go() {
         let (producers, account) =
-            (Producers::new(1), Arc::new(Account::new(Cluster::new("127.0.0.1:1").unwrap())));
+            (Producers::new(1), Arc::new(Account::new(Cluster::new("127.0.0.1:1").unwrap(), Arc::default())));
         (0..KEPT_MAX + 2).for_each(|number| producers.note_use(&account, &number.to_string(), 1));
         assert!(producers.take_surplus(Instant::now()).is_none());
         let later = Instant::now() + DELETE_AFTER;
