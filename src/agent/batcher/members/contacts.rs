@@ -23,8 +23,13 @@ impl Members {
         // A node that was formatted to join has no configuration yet. As a voter, it would replace one that this node has never
         // met.
         let is_new = index == LogIndex::ZERO && self.configurations.newest().is_voter(contact.peer);
-        let may_pin = contact.has_accepted && !self.is_ahead(contact.peer, index) && !is_new;
+        let is_ahead = self.has_later_configuration(contact.peer, index);
+        let may_pin = contact.has_accepted && !is_ahead && !is_new;
         match accepted {
+            // The pin of a learner can be outdated, and its new incarnation may lead by now.
+            Some(accepted) if accepted != incarnation && is_ahead => {
+                decide_contact(contact, ContactVerdict::Accepted, cx);
+            }
             Some(accepted) if accepted != incarnation => {
                 self.note_refused(contact.peer, incarnation, cx.now_ns);
                 decide_contact(contact, ContactVerdict::Refused, cx);

@@ -136,8 +136,9 @@ impl Members {
         peer.link.is_some_and(|link| Some(link.incarnation) == self.accepted(peer.id()))
     }
 
-    /// Whether only this node's later entries can say if the peer is accepted. `index` is that of the peer's configuration.
-    fn is_ahead(&self, node: NodeId, index: LogIndex) -> bool {
+    /// Whether the peer's configuration, at `index`, is later than this node's. Then this node can't judge its incarnation.
+    /// That of a new learner without a pin doesn't count: an earlier leader may have lost it.
+    fn has_later_configuration(&self, node: NodeId, index: LogIndex) -> bool {
         let is_learner = self.configurations.newest().learners.iter().any(|learner| learner.node_id == node);
         index > self.configurations.index() && !(is_learner && self.accepted(node).is_none())
     }
@@ -266,9 +267,9 @@ impl Members {
         for slot in 0..peers.len() {
             let peer = &peers[slot];
             // A peer that knows a later configuration may be a member by that one.
-            let outdated = peer
-                .link
-                .filter(|link| !self.is_ahead(peer.id(), link.configuration_index) && !peer.is_closing);
+            let outdated = peer.link.filter(|link| {
+                !self.has_later_configuration(peer.id(), link.configuration_index) && !peer.is_closing
+            });
             if let Some(link) = outdated
                 && !self.is_linked(peer)
                 && !self.may_lead(peer.id(), link.incarnation)

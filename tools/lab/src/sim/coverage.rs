@@ -67,6 +67,7 @@ pub mod rare {
     pub const LIMITED_BY_DISK: &str = "limited_by_disk";
     pub const DEPOSED_LEADER_REFUSED: &str = "deposed_leader_refused";
     pub const LEARNER_ADDED_AGAIN: &str = "learner_added_again";
+    pub const LED_WITH_SECOND_DISK: &str = "led_with_second_disk";
     pub const TERM_LOST: &str = "term_lost";
     pub const REPORT_LOST: &str = "report_lost";
 

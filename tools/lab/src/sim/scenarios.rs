@@ -84,6 +84,14 @@ pub(super) const SCENARIOS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "outdated-pin",
+        about: "while a follower is down, a learner is added again with a new disk, and becomes the leader",
+        adjust: |plan| plan.shape.nodes = 4,
+        script: Some(lead_with_second_disk),
+        reaches: &[rare::LED_WITH_SECOND_DISK],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "power-failures",
         about: "the power of a follower fails again and again, during its first writes after a start",
         adjust: |plan| plan.publishers.truncate(1),
@@ -232,6 +240,12 @@ fn commit_index(cluster: &Cluster, place: usize) -> LogIndex {
     raft(cluster, place).map_or(LogIndex::ZERO, Raft::commit_index)
 }
 
+/// The committed voters and learners.
+fn count_members(cluster: &Cluster, place: usize) -> Option<(usize, usize)> {
+    let committed = cluster.nodes[place].serving()?.batcher.configurations().committed();
+    Some((committed.voters.len(), committed.learners.len()))
+}
+
 fn leads(cluster: &Cluster, place: usize) -> bool {
     raft(cluster, place).is_some_and(Raft::is_leader)
 }
@@ -266,18 +280,33 @@ impl Cluster {
     }
 
     fn transfer_to(&mut self, place: usize) -> Result<(), Violation> {
+        let job = Job::Transfer(self.nodes[place].id);
+        self.repeat_job("a leadership transfer", job, |_, leader| leader == place)
+    }
+
+    /// Afterwards the leader has committed so many voters and learners.
+    fn change_members(&mut self, job: Job, members: (usize, usize)) -> Result<(), Violation> {
+        self.repeat_job("a change of members", job, |cluster, leader| {
+            count_members(cluster, leader) == Some(members)
+        })
+    }
+
+    /// `is_done` gets the place of the leader.
+    fn repeat_job(
+        &mut self,
+        state: &str,
+        job: Job,
+        is_done: impl Fn(&Self, usize) -> bool,
+    ) -> Result<(), Violation> {
         for _ in 0..ROUNDS_MAX {
             match self.leading_place() {
-                Some(leader) if leader == place => return Ok(()),
-                Some(leader) => {
-                    let job = Job::Transfer(self.nodes[place].id);
-                    self.operator.request(self.now_ns(), self.nodes[leader].id, job);
-                }
+                Some(leader) if is_done(self, leader) => return Ok(()),
+                Some(leader) => self.operator.request(self.now_ns(), self.nodes[leader].id, job),
                 None => {}
             }
             self.run_for(50 * NS_PER_MS)?;
         }
-        Err(Violation::new(REACHES_ITS_STATE, "a leadership transfer"))
+        Err(Violation::new(REACHES_ITS_STATE, state))
     }
 
     /// Damages a flushed entry above the watermark of this node, and restarts it. Returns whether there was one.
@@ -346,11 +375,6 @@ fn acknowledge_and_tear(cluster: &mut Cluster) -> Result<(), Violation> {
 
 /// Node 2 leads, so the first configuration, which is all that the learner knows, does not name it.
 fn tear_beside_empty_learner(cluster: &mut Cluster) -> Result<(), Violation> {
-    let count_members = |cluster: &Cluster, place: usize| {
-        let committed =
-            cluster.nodes[place].serving().map(|serving| serving.batcher.configurations().committed());
-        committed.map(|committed| (committed.voters.len(), committed.learners.len()))
-    };
     cluster.nodes[2].restart_at_ns = None;
     cluster.reach("two voters and a learner", |cluster| count_members(cluster, 1) == Some((2, 1)))?;
     for _ in 0..ROUNDS_MAX {
@@ -465,6 +489,31 @@ fn add_learner_twice(cluster: &mut Cluster) -> Result<(), Violation> {
     })?;
     cluster.coverage.count(rare::LEARNER_ADDED_AGAIN);
     cluster.publishers = publishers;
+    Ok(())
+}
+
+/// The follower knows the leader only as a learner, and has pinned its first disk.
+fn lead_with_second_disk(cluster: &mut Cluster) -> Result<(), Violation> {
+    // Until the end, the operator changes no members by itself.
+    let founders = std::mem::replace(&mut cluster.shape.founders, cluster.shape.nodes);
+    cluster.nodes[3].restart_at_ns = None;
+    let (follower, node) = ((cluster.reach_leader()? + 1) % 3, cluster.nodes[3].id);
+    let change = |kind| Job::Change(MemberChange { kind, node, incarnation: Incarnation(0) });
+    cluster.change_members(Job::Add(node), (3, 1))?;
+    cluster.nodes[3].restart_at_ns = Some(cluster.now_ns());
+    cluster.run_for(2 * NS_PER_S)?;
+    cluster.nodes[follower].crash(Crash::Killed);
+    cluster.nodes[follower].restart_at_ns = None;
+    cluster.change_members(change(ChangeKind::Remove), (3, 0))?;
+    cluster.shape.founders = founders;
+    cluster.adversary.replace_disk(cluster.now_ns(), &mut cluster.nodes, 3, &cluster.shape);
+    cluster.change_members(Job::Add(node), (3, 1))?;
+    cluster.change_members(change(ChangeKind::Promote), (4, 0))?;
+    cluster.shape.founders = cluster.shape.nodes;
+    cluster.transfer_to(3)?;
+    cluster.shape.founders = founders;
+    cluster.nodes[follower].restart_at_ns = Some(cluster.now_ns());
+    cluster.coverage.count(rare::LED_WITH_SECOND_DISK);
     Ok(())
 }
 
