@@ -105,7 +105,7 @@ settings! {
 
     [tables] TableSettings, "" {
         "bytes_max" bytes_max: u64 = 256 << 20, Size(1..=u64::MAX),
-            "all keys and values, and 100 bytes for each row; beyond it, the leader refuses puts";
+            example "1GiB", "all keys and values, and 100 bytes for each row; beyond it, the leader refuses puts; default: 256MiB";
     }
 
     [threads] ThreadSettings, "" {

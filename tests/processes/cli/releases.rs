@@ -138,6 +138,19 @@ fn json_fields_of_earlier_releases_are_kept() {
     }
 }
 
+/// Otherwise a file of this release would prevent a downgrade.
+#[test]
+fn new_settings_are_optional() {
+    let (_, page) = RELEASES.last().expect("a release");
+    let example = run(&["config", "example"]).expect_code(0).text();
+    for word in example.lines().filter_map(|line| line.split(' ').next()).filter(|word| *word != "#") {
+        assert!(
+            page.lines().any(|line| line.trim_start_matches("# ").split(' ').next() == Some(word)),
+            "{word}"
+        );
+    }
+}
+
 #[test]
 fn settings_of_earlier_releases_are_valid() {
     let dir = tempfile::tempdir().expect("a directory");
