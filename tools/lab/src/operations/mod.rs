@@ -15,8 +15,11 @@ use tercet::base::ids::LogIndex;
 use tercet::base::limits::SEGMENT_BYTES_MIN;
 use tercet::cli::local::comparison::Comparison;
 use tercet::config::Settings;
-use tercet::entry::{CLUSTER_VERSION_MAX, CONSUMERS_SINCE, ID_ATTRIBUTE};
+use tercet::entry::{
+    CLUSTER_VERSION_MAX, CONSUMERS_SINCE, ID_ATTRIBUTE, IDS_SINCE, SERVICES_SINCE, TABLES_SINCE,
+};
 use tercet::log::{self, LogOptions, RealDisk};
+use tercet::metrics::names;
 use tercet::node::GROUP;
 use tercet::{Cluster as Client, Error, Event, StartAt};
 
@@ -30,7 +33,7 @@ use crate::harness::namespaces::{self, CLIENT_PORT, Entered, Namespaces, host_na
 use crate::services::WITH_LEDGER;
 use crate::services::ledger::LEDGER;
 
-use self::previous::PreviousClients;
+use self::previous::{PreviousClients, check_rows};
 
 const FIRST_NODES: u16 = 3;
 const ALL_NODES: u16 = 5;
@@ -145,11 +148,10 @@ impl Operator<'_> {
     /// Upgrades, downgrades and upgrades again. Returns the clients of the previous release, which still run.
     fn upgrade(&mut self, previous: &Path) -> LabResult<PreviousClients> {
         let (older, newer) = (vec![previous.into()], self.plan.program.clone());
-        let had_consumers = self.run_consumer(false).is_ok();
+        let version = self.find_cluster_version()?;
+        let had_consumers = version >= CONSUMERS_SINCE;
         // A cluster that uses new formats can't be downgraded.
-        let delay = |settings: &mut Settings| {
-            settings.cluster_version_max = CONSUMERS_SINCE - u32::from(!had_consumers)
-        };
+        let delay = |settings: &mut Settings| settings.cluster_version_max = version;
         let undo = |settings: &mut Settings| settings.cluster_version_max = CLUSTER_VERSION_MAX;
         let clients = PreviousClients::start(previous, &self.cluster, had_consumers)?;
         self.step("upgrade", |all| all.restart_each(&newer, delay))?;
@@ -165,23 +167,37 @@ impl Operator<'_> {
         }
         self.step("downgrade", |all| all.restart_each(&older, undo))?;
         self.plan.program[1] = WITH_LEDGER.into();
-        self.step("upgrade again, with a service", Self::upgrade_with_service)?;
+        self.step("upgrade again, with a service", |all| all.upgrade_with_service(version))?;
+        self.step("old clients read rows", |all| check_rows(previous, &all.cluster, version >= IDS_SINCE))?;
         Ok(clients)
     }
 
-    /// The service and ids must work after the last node's upgrade, and not before.
-    fn upgrade_with_service(&mut self) -> LabResult<()> {
+    fn find_cluster_version(&self) -> LabResult<u32> {
+        let counters =
+            self.cluster.statuses(&self.cluster.ids())?.into_iter().flat_map(|status| status.counters);
+        let versions =
+            counters.filter(|(name, _)| name == names::CLUSTER_VERSION).map(|(_, value)| value as u32);
+        versions.max().ok_or_else(|| LabError::Failed("no node reports its cluster version".to_owned()))
+    }
+
+    /// Functions that need more than the cluster's `version` must work after the last node's upgrade, and not before.
+    fn upgrade_with_service(&mut self, version: u32) -> LabResult<()> {
         let (ids, program) = (self.cluster.ids(), self.plan.program.clone());
         for id in &ids {
             self.restart(*id, &program, |_| ())?;
             let client = self.cluster.client()?.with_timeout(Duration::from_secs(3));
-            let answer = client.service(LEDGER)?.query("1", None).map(drop);
             let event = Event::new("orders", "").with_attributes(&[(ID_ATTRIBUTE, b"1")]);
-            let published = client.anonymous_publisher()?.publish(event).map(drop);
-            for result in [answer, published] {
+            let calls: [(u32, &dyn Fn() -> _); 3] = [
+                (SERVICES_SINCE, &|| client.service(LEDGER)?.query("1", None).map(drop)),
+                (IDS_SINCE, &|| client.anonymous_publisher()?.publish(event).map(drop)),
+                (TABLES_SINCE, &|| client.table("upgraded")?.put("last", id.to_string()).map(drop)),
+            ];
+            let is_last = ids.last() == Some(id);
+            for (_, call) in calls.into_iter().filter(|(since, _)| is_last || *since > version) {
+                let result = call();
                 let is_refused =
                     result.as_ref().is_err_and(|error| error.to_string().contains("need cluster version"));
-                let is_right = if ids.last() == Some(id) { result.is_ok() } else { is_refused };
+                let is_right = if is_last { result.is_ok() } else { is_refused };
                 if !is_right {
                     return Err(LabError::Violation(format!("after the upgrade of node {id}: {result:?}")));
                 }

@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use tercet::StartAt;
+
 use crate::harness::cluster::{Cluster, TIMEOUT};
 use crate::harness::error::{LabError, LabResult};
 
@@ -99,4 +101,35 @@ impl PreviousClients {
         }
         Ok(lines.lines().count())
     }
+}
+
+/// For `program`, rows are ordinary events. If it `can_retry` dead letters, that changes no table.
+pub fn check_rows(program: &Path, cluster: &Cluster, can_retry: bool) -> LabResult<()> {
+    const NAME: &str = "prices";
+    let servers: Vec<String> = cluster.servers().iter().map(ToString::to_string).collect();
+    let run = |arguments: &[&str]| {
+        let mut command = Command::new(program);
+        command.args(arguments).args(["--servers", &servers.join(",")]).stderr(Stdio::inherit()).output()
+    };
+    let client = cluster.client()?;
+    let mut table = client.table(NAME)?;
+    table.put("key", "old")?;
+    let mut consumer = client.consumer(NAME, StartAt::Earliest, NAME)?.with_attempts(1);
+    consumer.begin(TIMEOUT)?;
+    consumer.fail("a test of dead letters").and_then(|()| consumer.flush())?;
+    drop(consumer);
+    let offset = table.put("key", "new")?;
+    if can_retry {
+        run(&["consumer", "retry", NAME])?;
+    }
+    let read =
+        String::from_utf8_lossy(&run(&["subscribe", "--topic", NAME, "--until-end"])?.stdout).into_owned();
+    let row = table.get("key")?;
+    let expected = if can_retry { "old\nnew\nold\n" } else { "old\nnew\n" };
+    if read != expected || row.as_ref().map(|row| row.offset) != Some(offset) {
+        return Err(LabError::Violation(format!(
+            "the previous release has read {read:?}, and the row is {row:?}"
+        )));
+    }
+    Ok(())
 }
