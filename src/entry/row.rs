@@ -6,7 +6,8 @@ use crate::base::limits::KEY_BYTES_MAX;
 
 /// Its value is `put` or `delete`, a space, and the topic. So a copy of the event in another topic is no row.
 pub const ROW_ATTRIBUTE: &str = "tercet.row";
-/// A dead letter that is published again has it. It would bring back an old value.
+/// An event from `consumer retry` has this attribute: the offset of its dead letter, in decimal digits. Such an event is no row,
+/// because it would bring back an old value.
 pub const DEAD_LETTER_ATTRIBUTE: &str = "tercet.dead_letter";
 
 /// A put or a delete.

@@ -15,7 +15,6 @@ use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
 use crate::entry::{DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, consumer_of, validate_topic};
 use crate::{Cluster, Error, ErrorKind, Event, Publisher, StartAt, StoredEvent};
 
-/// An event that was published again has this attribute: the offset of its dead letter, in decimal digits.
 /// The topic where the event of a dead letter was.
 const TOPIC: &str = "tercet.topic";
 /// Its offset.

@@ -137,7 +137,7 @@ impl Members {
     }
 
     /// Whether the peer's configuration, at `index`, is later than this node's. Then this node can't judge its incarnation.
-    /// That of a new learner without a pin doesn't count: an earlier leader may have lost it.
+    /// False for a learner without a pin, because its configuration may be one that an earlier leader has lost.
     fn has_later_configuration(&self, node: NodeId, index: LogIndex) -> bool {
         let is_learner = self.configurations.newest().learners.iter().any(|learner| learner.node_id == node);
         index > self.configurations.index() && !(is_learner && self.accepted(node).is_none())

@@ -7,10 +7,10 @@ use signal_hook::iterator::Handle;
 use crate::Error;
 use crate::base::ids::ClusterId;
 
-/// All logins share it.
+/// The cluster that this gateway has seen. All logins share it.
 #[derive(Default)]
 pub struct History {
-    /// The first one that has answered.
+    /// Of the first cluster that has answered.
     cluster_id: OnceLock<Option<ClusterId>>,
     problem: OnceLock<&'static str>,
     /// The main thread waits for these signals.
