@@ -7,6 +7,7 @@ macro_rules! apis {
     ($($name:ident = $key:literal, $versions:expr;)*) => {
         /// A kind of request. The names and numbers are Kafka's.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        #[allow(clippy::enum_variant_names, reason = "Kafka calls one request ApiVersions")]
         pub enum Api {
             $($name = $key,)*
         }
