@@ -1,6 +1,6 @@
 //! Data directories of released programs. Today's program must open, read and continue them.
 //!
-//! Each release adds its own: `TERCET_WRITE_RELEASE=1 cargo test --test clusters releases` writes two files into
+//! Each release adds its own: `TERCET_WRITE_RELEASE=1 cargo test --test clusters releases` writes three files into
 //! `tools/lab/tests/releases/`. Their name is the version, so raise that first. Files of earlier releases never change.
 
 #![allow(clippy::unwrap_used)]
@@ -220,6 +220,33 @@ fn start_ledger() -> Cluster {
     Cluster::start(&plan, &Interrupt::default()).unwrap()
 }
 
+fn start_released(release: &Path) -> Cluster {
+    println!("{}", release.display());
+    let mut cluster = start_ledger();
+    cluster.terminate(1).unwrap();
+    fs::remove_dir_all(&cluster.node(1).data_dir).unwrap();
+    unpack(&fs::read(release).unwrap(), &cluster.node(1).data_dir);
+    cluster.restart(1).unwrap();
+    cluster
+}
+
+fn pack_node(cluster: &mut Cluster) -> Vec<u8> {
+    assert_eq!(cluster.terminate(1).unwrap(), Some(0));
+    let mut packed = Vec::new();
+    pack_dir(&cluster.node(1).data_dir, ".", &mut packed);
+    packed
+}
+
+/// Publishes large events until the log starts after this offset.
+fn fill_until_trimmed(cluster: &Cluster, offset: u64) {
+    let mut publisher = cluster.client().unwrap().with_timeout(LIMIT).publisher("filler").unwrap();
+    let zeros = vec![0; 1_000_000];
+    wait_for("a trimmed log", || {
+        publisher.publish(Event::new("other", &zeros)).unwrap();
+        (cluster.statuses(&[1]).unwrap()[0].first_offset > Some(offset)).then_some(())
+    });
+}
+
 /// Moves 10 from account 0 to account 1. The order is also the id.
 fn transfer(publisher: &mut Publisher, order: &str) -> Ack {
     let (body, id) = (format!("{order} 0 1 10"), [("tercet.id", order.as_bytes())]);
@@ -231,17 +258,10 @@ fn pack_ledger() -> Vec<u8> {
     let mut cluster = start_ledger();
     let client = cluster.client().unwrap().with_timeout(LIMIT);
     let mut publisher = client.publisher("bank").unwrap();
-    let (first, zeros) = (transfer(&mut publisher, "1").offset, vec![0; 1_000_000]);
-    wait_for("a log without order 1", || {
-        publisher.publish(Event::new("other", &zeros)).unwrap();
-        (cluster.statuses(&[1]).unwrap()[0].first_offset > first.map(|first| first + 1)).then_some(())
-    });
+    fill_until_trimmed(&cluster, transfer(&mut publisher, "1").offset.unwrap() + 1);
     let offset = transfer(&mut publisher, "2").offset;
     assert_eq!(client.service(LEDGER).unwrap().query("2", offset).unwrap(), b"80 120");
-    assert_eq!(cluster.terminate(1).unwrap(), Some(0));
-    let mut packed = Vec::new();
-    pack_dir(&cluster.node(1).data_dir, ".", &mut packed);
-    packed
+    pack_node(&mut cluster)
 }
 
 #[test]
@@ -249,12 +269,7 @@ fn released_service_and_ids_are_continued() {
     let releases = list_releases("tests/releases/ledger", pack_ledger);
     assert!(!releases.is_empty());
     for release in releases {
-        println!("{}", release.display());
-        let mut cluster = start_ledger();
-        cluster.terminate(1).unwrap();
-        fs::remove_dir_all(&cluster.node(1).data_dir).unwrap();
-        unpack(&fs::read(&release).unwrap(), &cluster.node(1).data_dir);
-        cluster.restart(1).unwrap();
+        let cluster = start_released(&release);
         let client = cluster.client().unwrap().with_timeout(LIMIT);
         let mut publisher = client.publisher("another bank").unwrap();
         let acks = ["1", "2", "3"].map(|order| transfer(&mut publisher, order));
@@ -264,5 +279,32 @@ fn released_service_and_ids_are_continued() {
         for expected in ["2 80", "3 70"] {
             assert_eq!(receipts.next(LIMIT).unwrap().unwrap().body, expected.as_bytes());
         }
+    }
+}
+
+/// Packs a node with a table. Only the snapshot has the rows `kept` and `deleted`. Later changes are in the log.
+fn pack_tables() -> Vec<u8> {
+    let mut cluster = start_ledger();
+    let client = cluster.client().unwrap().with_timeout(LIMIT);
+    let mut prices = client.table("prices").unwrap();
+    assert_eq!(prices.put("kept", "1").unwrap(), 1);
+    let last = prices.put("deleted", "2").unwrap();
+    fill_until_trimmed(&cluster, last);
+    prices.delete("deleted").unwrap();
+    prices.put("new", "3").unwrap();
+    pack_node(&mut cluster)
+}
+
+#[test]
+fn released_tables_are_continued() {
+    let releases = list_releases("tests/releases/tables", pack_tables);
+    assert!(!releases.is_empty());
+    for release in releases {
+        let cluster = start_released(&release);
+        let mut prices = cluster.client().unwrap().with_timeout(LIMIT).table("prices").unwrap();
+        let values = ["kept", "deleted", "new"].map(|key| prices.get(key).unwrap().map(|row| row.value));
+        assert_eq!(values, [Some(b"1".to_vec()), None, Some(b"3".to_vec())]);
+        let offset = prices.put_if("kept", "4", Some(1)).unwrap();
+        assert_eq!(prices.get("kept").unwrap().unwrap().offset, offset);
     }
 }
