@@ -20,14 +20,8 @@ endif()
 find_program(TERCET_LD NAMES ${_CMAKE_TOOLCHAIN_PREFIX}ld.bfd ld REQUIRED)
 set(TERCET_CARGO_DIR ${CMAKE_CURRENT_BINARY_DIR}/cargo CACHE PATH "Where cargo puts its files")
 
-# Before 1.0, each minor version can change the interface. build.rs does the same.
-if(PROJECT_VERSION_MAJOR EQUAL 0)
-  set(soname libtercet.so.0.${PROJECT_VERSION_MINOR})
-  set(compatible SameMinorVersion)
-else()
-  set(soname libtercet.so.${PROJECT_VERSION_MAJOR})
-  set(compatible SameMajorVersion)
-endif()
+# Releases only add to the interface, so the name stays that of the first one. build.rs has it too.
+set(soname libtercet.so.0.3)
 set(so libtercet.so.${PROJECT_VERSION})
 set(out ${CMAKE_CURRENT_BINARY_DIR})
 
@@ -67,7 +61,7 @@ install(FILES ../../../LICENSE-APACHE ../../../LICENSE-MIT DESTINATION ${doc_dir
 set(config_dir ${CMAKE_INSTALL_LIBDIR}/cmake/tercet)
 configure_package_config_file(cmake/tercet-config.cmake.in tercet-config.cmake INSTALL_DESTINATION ${config_dir}
   PATH_VARS CMAKE_INSTALL_INCLUDEDIR CMAKE_INSTALL_LIBDIR)
-write_basic_package_version_file(tercet-config-version.cmake COMPATIBILITY ${compatible})
+write_basic_package_version_file(tercet-config-version.cmake COMPATIBILITY AnyNewerVersion)
 install(FILES ${out}/tercet-config.cmake ${out}/tercet-config-version.cmake DESTINATION ${config_dir})
 
 if(CMAKE_SOURCE_DIR STREQUAL CMAKE_CURRENT_SOURCE_DIR)
