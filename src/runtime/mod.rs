@@ -2,6 +2,7 @@
 
 mod clock;
 mod idle;
+mod placement;
 mod runner;
 mod service;
 mod shared;

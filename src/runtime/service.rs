@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::sync::{Parker, Unparker};
 use parking_lot::Mutex;
-use rustix::thread::{sched_getaffinity, sched_setaffinity};
+use rustix::thread::{CpuSet, sched_setaffinity};
 
 use super::clock::OsClock;
 use crate::agent::control::{CommitTail, Control, Fatal};
@@ -51,6 +51,7 @@ impl ServiceThread {
         [batcher, reader]: [WakeHandle; 2],
         commit_tail: CommitTail,
         control: Control,
+        cores: Option<CpuSet>,
     ) -> io::Result<((String, BatcherServiceRings), ReaderServiceRings)> {
         let parker = Parker::new();
         let (unparker, for_end) = (parker.unparker().clone(), parker.unparker().clone());
@@ -62,10 +63,10 @@ impl ServiceThread {
         });
         let (of_batcher, of_reader, rings) = service_rings([batcher, reader, wake.clone()], commit_tail);
         let (plan, path, earlier) = (self.plan.clone(), self.marker.clone(), self.thread.lock().take());
-        let (cores, first_wake, own_control) = (sched_getaffinity(None), wake.clone(), control.clone());
+        let (first_wake, own_control) = (wake.clone(), control.clone());
         let run = move || {
             // A pinned thread may have started this one.
-            let _ = cores.and_then(|cores| sched_setaffinity(None, &cores));
+            let _ = cores.map(|cores| sched_setaffinity(None, &cores));
             // Both state machines may share something with the program.
             if let Some((thread, unparker)) = earlier {
                 unparker.unpark();

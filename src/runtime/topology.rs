@@ -1,18 +1,15 @@
-//! Creates the rings and threads of a node, and assigns the agents to the threads.
-//!
-//! In `shared` mode, one thread runs all agents except the log writer and the reader, which wait for the disk, and except the
-//! conductor of a node with a certificate. In `dedicated` mode, each agent has its own thread.
+//! Creates the rings and threads of a node, and assigns the agents to the threads. [`super::placement`] says which threads there are.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use core_affinity::CoreId;
 use parking_lot::Mutex;
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use rustix::thread::{CpuSet, sched_setaffinity};
 
 use super::clock::OsClock;
+use super::placement::{NODE, NoSuchCore, ThreadPlan, check_cores, pin_to};
 use super::runner::Runner;
 use super::service::ServiceThread;
 use super::shared::{CommandSignal, share_writer};
@@ -34,14 +31,11 @@ use crate::agent::rings::{
     ReceiverRings, SenderRings, make_rings, peer_rings,
 };
 use crate::base::ids::{GroupId, NodeId};
-use crate::base::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
+use crate::base::settings::ThreadSettings;
 use crate::entry::Durability;
 use crate::log::{Disk, ListLimits, LogRepair, LogStore, SyncTask};
 use crate::metrics::Counters;
 use crate::net::MioStream;
-
-/// The thread that runs most agents in `shared` mode.
-const NODE: &str = "node";
 
 /// The node's bound listeners.
 pub struct Listeners {
@@ -75,11 +69,8 @@ pub struct RepairParts<D: Disk> {
 /// Why a node's threads could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error(
-        "threads.cores contains core {wanted}, which this process can't use: {source}. It runs on {own:?} now. Check that the machine \
-         has the core, and that the container or the service may use it"
-    )]
-    NoSuchCore { wanted: usize, own: Vec<usize>, source: io::Error },
+    #[error(transparent)]
+    NoSuchCore(#[from] NoSuchCore),
     /// The operating system refused a thread, a poll or a waker.
     #[error("cannot start a thread: {0}")]
     System(#[from] io::Error),
@@ -95,9 +86,11 @@ pub struct NodeThreads {
 #[derive(Clone)]
 struct Threads {
     control: Control,
-    idle: IdleStrategy,
-    /// The cores for threads without one of their own. `None`: no thread is pinned.
-    shared_cores: Option<CpuSet>,
+    settings: ThreadSettings,
+    /// The number of threads at the start. Threads of peers that join later take the cores after theirs.
+    count: usize,
+    /// The cores for threads without one of their own, which would inherit the core of a pinned one. `None`: no thread is pinned.
+    other_cores: Option<CpuSet>,
     wakes: Arc<Mutex<Vec<WakeHandle>>>,
     running: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
@@ -106,67 +99,27 @@ struct Threads {
 type Body = Box<dyn FnOnce() + Send>;
 
 struct Plan {
-    control: Control,
-    idle: IdleStrategy,
-    threads: Vec<(String, Runner)>,
+    threads: Vec<(ThreadPlan, Runner)>,
     /// Only in `shared` mode.
     commands: Option<CommandSignal>,
     /// The thread `node`, once it shares the log writer. It has left `threads` then.
-    node: Option<Body>,
+    node: Option<(ThreadPlan, Body)>,
     place: BTreeMap<AgentRole, usize>,
     wakes: Vec<WakeHandle>,
 }
 
 impl Plan {
-    fn empty(Threads { control, idle, .. }: &Threads) -> Self {
-        let (place, wakes) = (BTreeMap::new(), Vec::new());
-        Self {
-            control: control.clone(),
-            idle: *idle,
-            threads: Vec::new(),
-            commands: None,
-            node: None,
-            place,
-            wakes,
-        }
-    }
-
-    /// `is_secure`: the conductor has its own thread, because a handshake with TLS takes too long for one that sends heartbeats.
-    fn new(threads: &Threads, mode: ThreadingMode, peers: &[NodeId], is_secure: bool) -> io::Result<Self> {
-        let mut plan = Self::empty(threads);
-        let mut socket_roles = vec![AgentRole::Batcher, AgentRole::Dispatcher];
-        for peer in peers {
-            socket_roles.push(AgentRole::PeerSender(*peer));
-            socket_roles.push(AgentRole::AckReceiver(*peer));
-        }
-        socket_roles.extend([AgentRole::Delivery, AgentRole::Conductor]);
-        if mode == ThreadingMode::Dedicated {
-            plan.add_thread("batcher", false, &[AgentRole::Batcher])?;
-            plan.add_thread("log-writer", true, &[AgentRole::LogWriter])?;
-            for role in &socket_roles[1..] {
-                plan.add_thread(&thread_name(*role), *role == AgentRole::Conductor, &[*role])?;
-            }
-            plan.add_thread("reader", true, &[AgentRole::Reader])?;
-        } else {
-            plan.add_thread(NODE, false, &socket_roles)?;
-            plan.add_thread("log-writer", true, &[AgentRole::LogWriter])?;
-            plan.commands = Some(CommandSignal::new());
-            plan.add_thread("reader", true, &[AgentRole::Reader])?;
-            if is_secure {
-                plan.add_thread("conductor", true, &[AgentRole::Conductor])?;
-            }
+    fn new(threads: Vec<ThreadPlan>, control: &Control) -> io::Result<Self> {
+        let commands = (threads[0].name == NODE).then(CommandSignal::new);
+        let mut plan =
+            Self { threads: Vec::new(), commands, node: None, place: BTreeMap::new(), wakes: Vec::new() };
+        for thread in threads {
+            let runner = Runner::new(thread.idle, control.clone())?;
+            plan.place.extend(thread.roles.iter().map(|role| (*role, plan.threads.len())));
+            plan.wakes.push(runner.wake().clone());
+            plan.threads.push((thread, runner));
         }
         Ok(plan)
-    }
-
-    fn add_thread(&mut self, name: &str, parks: bool, roles: &[AgentRole]) -> io::Result<()> {
-        let runner = Runner::new(if parks { IdleStrategy::Park } else { self.idle }, self.control.clone())?;
-        for role in roles {
-            self.place.insert(*role, self.threads.len());
-        }
-        self.wakes.push(runner.wake().clone());
-        self.threads.push((name.to_owned(), runner));
-        Ok(())
     }
 
     fn wake_handle(&self, role: AgentRole) -> WakeHandle {
@@ -189,40 +142,11 @@ impl Plan {
         let Some(commands) = self.commands.take() else {
             return self.add_agent(AgentRole::LogWriter, writer);
         };
-        let ((_, node), (_, log_writer)) = (self.threads.remove(0), &mut self.threads[0]);
+        let ((thread, node), (_, log_writer)) = (self.threads.remove(0), &mut self.threads[0]);
         let [wake_node, wake] = [&node, log_writer].map(|runner| runner.wake().clone());
         let (node, agent) = share_writer((node, wake_node), (writer, wake), commands, counters);
         log_writer.add_agent(Box::new(agent));
-        self.node = Some(Box::new(node));
-    }
-}
-
-fn thread_name(role: AgentRole) -> String {
-    match role {
-        AgentRole::Conductor => "conductor".to_owned(),
-        AgentRole::Dispatcher => "dispatcher".to_owned(),
-        AgentRole::Batcher => "batcher".to_owned(),
-        AgentRole::LogWriter => "log-writer".to_owned(),
-        AgentRole::Reader => "reader".to_owned(),
-        AgentRole::Delivery => "delivery".to_owned(),
-        AgentRole::PeerSender(peer) => format!("sender-{peer}"),
-        AgentRole::AckReceiver(peer) => format!("receiver-{peer}"),
-    }
-}
-
-const fn dedicated_threads(peers: usize) -> usize {
-    6 + 2 * peers
-}
-
-impl ThreadingMode {
-    /// Replaces `Auto` by the mode for this machine.
-    pub fn resolve(self, peers: usize) -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        match self {
-            Self::Auto if cores > dedicated_threads(peers) => Self::Dedicated,
-            Self::Auto => Self::Shared,
-            other => other,
-        }
+        self.node = Some((thread, Box::new(node)));
     }
 }
 
@@ -258,19 +182,21 @@ impl NodeThreads {
         control: Control,
         place: impl FnOnce(&mut Plan, NodeRings<MioStream, D::File>, &Threads, &Counters) -> io::Result<()>,
     ) -> Result<Self, StartError> {
-        let (cores, shared_cores) = choose_cores(&threading.cores)?;
-        let mode = threading.mode.resolve(peers.len());
+        let allowed =
+            (!threading.cores.is_empty()).then(|| check_cores(&threading.cores)).transpose()?.transpose()?;
+        let planned = threading.plan_threads(peers, is_secure);
         let counters = Counters::new();
         let threads = Threads {
             control,
-            idle: threading.idle,
-            shared_cores,
+            settings: threading.clone(),
+            count: planned.len(),
+            other_cores: allowed.map(|allowed| threading.find_other_cores(&planned, allowed)),
             wakes: Arc::default(),
             running: Arc::default(),
         };
-        let mut plan = Plan::new(&threads, mode, peers, is_secure)?;
+        let mut plan = Plan::new(planned, &threads.control)?;
         let rings = make_rings::<MioStream, D::File>(peers, |role| plan.wake_handle(role), &counters);
-        let started = place(&mut plan, rings, &threads, &counters).and_then(|()| threads.start(plan, &cores));
+        let started = place(&mut plan, rings, &threads, &counters).and_then(|()| threads.start(plan));
         let manager = Self { threads, counters };
         if let Err(error) = started {
             manager.stop();
@@ -315,33 +241,33 @@ impl Threads {
         }
     }
 
-    /// Starts the threads of the plan, pinned to these cores in turn.
-    fn start(&self, plan: Plan, cores: &[CoreId]) -> io::Result<()> {
+    fn start(&self, plan: Plan) -> io::Result<()> {
         self.wakes.lock().extend(plan.wakes);
-        let others = plan.threads.into_iter().map(|(name, mut runner)| {
+        let others = plan.threads.into_iter().map(|(thread, mut runner)| {
             let body: Body = Box::new(move || {
                 runner.run_until(&mut |_| false);
             });
-            (name, body)
+            (thread, body)
         });
-        let node = plan.node.map(|body| (NODE.to_owned(), body));
-        for (place, (name, body)) in node.into_iter().chain(others).enumerate() {
-            self.spawn(name, body, cores.get(place).copied())?;
-        }
-        Ok(())
+        plan.node.into_iter().chain(others).try_for_each(|(thread, body)| self.spawn(thread, body))
     }
 
-    fn spawn(&self, name: String, body: Body, core: Option<CoreId>) -> io::Result<()> {
+    /// Moves the calling thread to its cores.
+    fn place(&self, ThreadPlan { name, core, .. }: &ThreadPlan) {
+        let placed = match (core, &self.other_cores) {
+            (Some(core), _) => pin_to(*core),
+            (None, Some(cores)) => sched_setaffinity(None, cores).map_err(io::Error::from),
+            (None, None) => Ok(()),
+        };
+        if let Err(error) = placed {
+            tracing::warn!("cannot choose the cores of thread {name}: {error}");
+        }
+    }
+
+    fn spawn(&self, plan: ThreadPlan, body: Body) -> io::Result<()> {
         let threads = self.clone();
-        let thread = std::thread::Builder::new().name(name.clone()).spawn(move || {
-            let is_placed = match (core, &threads.shared_cores) {
-                (Some(core), _) => core_affinity::set_for_current(core),
-                (None, Some(cores)) => sched_setaffinity(None, cores).is_ok(),
-                (None, None) => true,
-            };
-            if !is_placed {
-                tracing::warn!("cannot choose the cores of thread {name}: {}", io::Error::last_os_error());
-            }
+        let thread = std::thread::Builder::new().name(plan.name.clone()).spawn(move || {
+            threads.place(&plan);
             body();
             // When one thread ends, all must end. Wakes the sleeping ones.
             threads.control.stop();
@@ -373,12 +299,10 @@ impl Threads {
         counters: Counters,
     ) -> AddPeer<MioStream> {
         let (threads, [batcher, conductor]) = (self.clone(), wakes);
-        let mut left = PEERS_MAX;
+        let mut places = self.count..self.count + PEERS_MAX;
         Box::new(move |peer| {
-            left = left.checked_sub(1).ok_or_else(|| io::Error::other("too many nodes have joined"))?;
-            let mut plan = Plan::empty(&threads);
-            let roles = [AgentRole::AckReceiver(peer), AgentRole::PeerSender(peer)];
-            plan.add_thread(&format!("peer-{peer}"), false, &roles)?;
+            let place = places.next().ok_or_else(|| io::Error::other("too many nodes have joined"))?;
+            let mut plan = Plan::new(vec![threads.settings.plan_late_peer(peer, place)], &threads.control)?;
             let wake = |role| match role {
                 AgentRole::Batcher => batcher.clone(),
                 AgentRole::Conductor => conductor.clone(),
@@ -387,7 +311,7 @@ impl Threads {
             let rings = peer_rings::<MioStream>(peer, &wake, &counters);
             place_receiver(&mut plan, group, rings.receiver, &counters)?;
             place_sender(&mut plan, group, rings.sender, &counters)?;
-            threads.start(plan, &[])?;
+            threads.start(plan)?;
             // The ring has space for `PEERS_MAX` peers.
             let _ = new_peers.push(rings.batcher);
             Ok(rings.conductor)
@@ -488,7 +412,13 @@ fn place_agents<D: Disk + Clone + 'static>(
     let (mut services, mut reads) = ([None, None], [None, None]);
     for (place, service) in parts.services.iter().enumerate() {
         let start = |it: &ServiceThread| {
-            it.start(batcher.node_id, wakes.clone(), commit_tail.clone(), control.clone())
+            it.start(
+                batcher.node_id,
+                wakes.clone(),
+                commit_tail.clone(),
+                control.clone(),
+                threads.other_cores,
+            )
         };
         (services[place], reads[place]) = service.as_ref().map(start).transpose()?.unzip();
     }
@@ -524,59 +454,4 @@ fn place_repair_agents<D: Disk + 'static>(
         plan.add_agent(AgentRole::Batcher, repair);
     };
     place_common_agents::<D>(plan, common, rings, (threads, counters), place).map(|_| ())
-}
-
-/// The cores for pinned threads, and those for all others: threads that start later would inherit the core of a pinned one.
-fn choose_cores(wanted: &[usize]) -> Result<(Vec<CoreId>, Option<CpuSet>), StartError> {
-    if wanted.is_empty() {
-        return Ok((Vec::new(), None));
-    }
-    let own = sched_getaffinity(None).map_err(io::Error::from)?;
-    // Pins this thread to each of them for a moment. Only that shows whether the process may use a core: isolated ones are
-    // not in `own`.
-    let chosen: Result<Vec<_>, _> =
-        wanted.iter().map(|core| pin_to(*core).map_err(|error| (*core, error))).collect();
-    sched_setaffinity(None, &own).map_err(io::Error::from)?;
-    let chosen = chosen.map_err(|(wanted, source)| {
-        let own = (0..CpuSet::MAX_CPU).filter(|core| own.is_set(*core)).collect();
-        StartError::NoSuchCore { wanted, own, source }
-    })?;
-    Ok((chosen, Some(own)))
-}
-
-fn pin_to(wanted: usize) -> io::Result<CoreId> {
-    let core = CoreId { id: wanted };
-    if wanted >= CpuSet::MAX_CPU {
-        return Err(io::ErrorKind::InvalidInput.into());
-    }
-    if core_affinity::set_for_current(core) {
-        return Ok(core);
-    }
-    Err(io::Error::last_os_error())
-}
-
-#[cfg(test)]
-mod tests {
-    use rustix::thread::sched_getaffinity;
-
-    use super::{StartError, ThreadingMode, choose_cores};
-
-    #[test]
-    fn missing_core_is_an_error() {
-        let own = sched_getaffinity(None);
-        for missing in [1_000, 99_999] {
-            let chosen = choose_cores(&[missing]);
-            assert!(matches!(chosen, Err(StartError::NoSuchCore { wanted, .. }) if wanted == missing));
-        }
-        assert!(choose_cores(&[]).expect("no cores").0.is_empty());
-        assert_eq!(sched_getaffinity(None), own, "this thread keeps its cores");
-    }
-
-    #[test]
-    fn auto_mode_counts_cores() {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let expected = if cores > 10 { ThreadingMode::Dedicated } else { ThreadingMode::Shared };
-        assert_eq!(ThreadingMode::Auto.resolve(2), expected);
-        assert_eq!(ThreadingMode::Dedicated.resolve(2), ThreadingMode::Dedicated);
-    }
 }

@@ -120,7 +120,7 @@ settings! {
         // delivery, conductor, reader. `shared`: shared thread, log writer, reader, and with a certificate the conductor. Threads
         // without a core are not pinned.
         "cores" cores: Vec<usize> = Vec::new(), Cores, "pin the threads to these CPU cores";
-        // The threads of the log writer, the reader and the conductor always park.
+        // The threads of the reader and the conductor always park. So does the log writer's, unless it has its own core.
         "idle" idle: IdleStrategy = IdleStrategy::Park,
             OneOf(&[
                 ("park", IdleStrategy::Park),

@@ -1,0 +1,229 @@
+//! Which threads a node has, which of them spin, and on which cores they run.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use core_affinity::CoreId;
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+
+use crate::agent::rings::AgentRole;
+use crate::base::ids::NodeId;
+use crate::base::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
+
+/// The thread that runs most agents in `shared` mode.
+pub(super) const NODE: &str = "node";
+
+/// One thread of a node.
+#[derive(Debug)]
+pub(super) struct ThreadPlan {
+    pub name: String,
+    pub roles: Vec<AgentRole>,
+    pub idle: IdleStrategy,
+    pub core: Option<usize>,
+}
+
+/// A core in `threads.cores` that the process can't use.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "threads.cores contains core {wanted}, which this process can't use: {source}. It runs on {own:?} now. Check that the machine \
+     has the core, and that the container or the service may use it"
+)]
+pub struct NoSuchCore {
+    wanted: usize,
+    own: Vec<usize>,
+    source: io::Error,
+}
+
+fn thread_name(role: AgentRole) -> String {
+    match role {
+        AgentRole::Conductor => "conductor".to_owned(),
+        AgentRole::Dispatcher => "dispatcher".to_owned(),
+        AgentRole::Batcher => "batcher".to_owned(),
+        AgentRole::LogWriter => "log-writer".to_owned(),
+        AgentRole::Reader => "reader".to_owned(),
+        AgentRole::Delivery => "delivery".to_owned(),
+        AgentRole::PeerSender(peer) => format!("sender-{peer}"),
+        AgentRole::AckReceiver(peer) => format!("receiver-{peer}"),
+    }
+}
+
+impl ThreadSettings {
+    /// The mode of a node with this number of peers. It is never `Auto`.
+    ///
+    /// In `dedicated` mode, an event passes many threads. That is slower than one thread unless each has its own core.
+    #[must_use]
+    pub fn resolved_mode(&self, peers: usize) -> ThreadingMode {
+        let threads = 6 + 2 * peers;
+        let cores: BTreeSet<&usize> = self.cores.iter().take(threads).collect();
+        match self.mode {
+            ThreadingMode::Auto if cores.len() == threads => ThreadingMode::Dedicated,
+            ThreadingMode::Auto => ThreadingMode::Shared,
+            mode => mode,
+        }
+    }
+
+    /// The number of threads that don't park when they are idle.
+    #[must_use]
+    pub fn count_spinning(&self, peers: usize) -> usize {
+        let peers: Vec<NodeId> = (1..=peers as u16).map(NodeId).collect();
+        self.plan_threads(&peers, false).iter().filter(|thread| thread.idle != IdleStrategy::Park).count()
+    }
+
+    /// The threads in the order of `threads.cores`.
+    ///
+    /// `is_secure`: the conductor has its own thread, because a handshake with TLS takes too long for one that sends heartbeats.
+    pub(super) fn plan_threads(&self, peers: &[NodeId], is_secure: bool) -> Vec<ThreadPlan> {
+        use AgentRole::{
+            AckReceiver, Batcher, Conductor, Delivery, Dispatcher, LogWriter, PeerSender, Reader,
+        };
+        let of_peers = peers.iter().flat_map(|peer| [PeerSender(*peer), AckReceiver(*peer)]);
+        let roles =
+            [Batcher, LogWriter, Dispatcher].into_iter().chain(of_peers).chain([Delivery, Conductor, Reader]);
+        let alone = |role| (thread_name(role), vec![role]);
+        let threads: Vec<_> = if self.resolved_mode(peers.len()) == ThreadingMode::Dedicated {
+            roles.map(alone).collect()
+        } else {
+            let apart = &[LogWriter, Reader, Conductor][..2 + usize::from(is_secure)];
+            let node = (NODE.to_owned(), roles.filter(|role| !apart.contains(role)).collect());
+            [node].into_iter().chain(apart.iter().copied().map(alone)).collect()
+        };
+        let plan = |(place, (name, roles)): (usize, (String, Vec<AgentRole>))| {
+            let idle = match roles[..] {
+                [Conductor | Reader] => IdleStrategy::Park,
+                [LogWriter] => self.idle_on_own_core(place),
+                _ => self.idle,
+            };
+            ThreadPlan { name, roles, idle, core: self.cores.get(place).copied() }
+        };
+        threads.into_iter().enumerate().map(plan).collect()
+    }
+
+    /// The thread for a peer that joins while the node runs. `place` is the number of threads before it.
+    pub(super) fn plan_late_peer(&self, peer: NodeId, place: usize) -> ThreadPlan {
+        ThreadPlan {
+            name: format!("peer-{peer}"),
+            roles: vec![AgentRole::AckReceiver(peer), AgentRole::PeerSender(peer)],
+            idle: self.idle_on_own_core(place),
+            core: self.cores.get(place).copied(),
+        }
+    }
+
+    /// A thread that shares its core would take half of it from the others if it spun.
+    fn idle_on_own_core(&self, place: usize) -> IdleStrategy {
+        let users = self.cores.iter().filter(|core| Some(*core) == self.cores.get(place)).count();
+        if users == 1 { self.idle } else { IdleStrategy::Park }
+    }
+
+    /// The cores for all threads without a core of their own: those of `allowed` on which no pinned thread spins, if there are any.
+    pub(super) fn find_other_cores(&self, threads: &[ThreadPlan], allowed: CpuSet) -> CpuSet {
+        let late =
+            (threads.len()..self.cores.len()).map(|place| (self.idle_on_own_core(place), self.cores[place]));
+        let pinned = threads.iter().filter_map(|thread| Some((thread.idle, thread.core?))).chain(late);
+        let mut others = allowed;
+        pinned.filter(|(idle, _)| *idle != IdleStrategy::Park).for_each(|(_, core)| others.unset(core));
+        if others.count() > 0 { others } else { allowed }
+    }
+}
+
+/// Checks that the process may use each of these cores. Returns the cores of the calling thread.
+pub(super) fn check_cores(wanted: &[usize]) -> io::Result<Result<CpuSet, NoSuchCore>> {
+    let own = sched_getaffinity(None)?;
+    // Pins this thread to each of them for a moment. Only that shows whether the process may use a core: isolated ones are
+    // not in `own`.
+    let checked = wanted.iter().try_for_each(|core| pin_to(*core).map_err(|error| (*core, error)));
+    sched_setaffinity(None, &own)?;
+    Ok(checked.map(|()| own).map_err(|(wanted, source)| {
+        let own = (0..CpuSet::MAX_CPU).filter(|core| own.is_set(*core)).collect();
+        NoSuchCore { wanted, own, source }
+    }))
+}
+
+/// Pins the calling thread.
+pub(super) fn pin_to(core: usize) -> io::Result<()> {
+    if core >= CpuSet::MAX_CPU {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    if core_affinity::set_for_current(CoreId { id: core }) { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::thread::{CpuSet, sched_getaffinity};
+
+    use super::{IdleStrategy, NodeId, ThreadSettings, ThreadingMode, check_cores};
+
+    const PEERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
+
+    fn spinning(mode: ThreadingMode, cores: impl IntoIterator<Item = usize>) -> ThreadSettings {
+        ThreadSettings { mode, cores: cores.into_iter().collect(), idle: IdleStrategy::Spin }
+    }
+
+    fn cpu_set(cores: &[usize]) -> CpuSet {
+        let mut set = CpuSet::new();
+        cores.iter().for_each(|core| set.set(*core));
+        set
+    }
+
+    #[test]
+    fn missing_core_is_an_error() {
+        let own = sched_getaffinity(None);
+        for missing in [1_000, 99_999] {
+            assert_eq!(check_cores(&[missing]).unwrap().unwrap_err().wanted, missing);
+        }
+        assert_eq!(sched_getaffinity(None), own, "this thread keeps its cores");
+    }
+
+    #[test]
+    fn auto_needs_a_core_for_each_thread() {
+        let mode = |cores: Vec<usize>| spinning(ThreadingMode::Auto, cores).resolved_mode(2);
+        assert_eq!(mode((2..12).collect()), ThreadingMode::Dedicated);
+        for too_few in [Vec::new(), (2..11).collect(), (2..11).chain([10]).collect()] {
+            assert_eq!(mode(too_few), ThreadingMode::Shared);
+        }
+        assert_eq!(spinning(ThreadingMode::Dedicated, []).resolved_mode(2), ThreadingMode::Dedicated);
+    }
+
+    #[test]
+    fn threads_take_cores_in_the_released_order() {
+        let names = |mode, is_secure| {
+            let threads = spinning(mode, []).plan_threads(&PEERS, is_secure);
+            threads.into_iter().map(|thread| thread.name).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(
+            names(ThreadingMode::Dedicated, false),
+            "batcher log-writer dispatcher sender-2 receiver-2 sender-3 receiver-3 delivery conductor reader"
+        );
+        assert_eq!(names(ThreadingMode::Shared, false), "node log-writer reader");
+        assert_eq!(names(ThreadingMode::Shared, true), "node log-writer reader conductor");
+    }
+
+    #[test]
+    fn log_writer_spins_only_on_its_own_core() {
+        let count = |mode, cores: &[usize]| spinning(mode, cores.to_vec()).count_spinning(2);
+        let shared =
+            [&[][..], &[2], &[2, 2], &[2, 3, 3], &[2, 3]].map(|cores| count(ThreadingMode::Shared, cores));
+        assert_eq!(shared, [1, 1, 1, 1, 2]);
+        assert_eq!([count(ThreadingMode::Dedicated, &[]), count(ThreadingMode::Dedicated, &[2, 3])], [7, 8]);
+    }
+
+    #[test]
+    fn late_peer_parks_without_a_core() {
+        let settings = spinning(ThreadingMode::Shared, 2..6);
+        let plans = [3, 4].map(|place| settings.plan_late_peer(NodeId(4), place));
+        assert_eq!(
+            plans.map(|plan| (plan.idle, plan.core)),
+            [(IdleStrategy::Spin, Some(5)), (IdleStrategy::Park, None)]
+        );
+    }
+
+    #[test]
+    fn other_threads_avoid_spinning_cores() {
+        let others = |cores: &[usize], allowed: &[usize]| {
+            let settings = spinning(ThreadingMode::Shared, cores.to_vec());
+            settings.find_other_cores(&settings.plan_threads(&PEERS, false), cpu_set(allowed))
+        };
+        assert_eq!(others(&[1], &[0, 1]), cpu_set(&[0]));
+        assert_eq!(others(&[1, 2, 3, 4], &[0, 1, 2, 3, 4]), cpu_set(&[0, 3]), "the reader parks");
+        assert_eq!(others(&[1], &[1]), cpu_set(&[1]), "no core is left");
+    }
+}
