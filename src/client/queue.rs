@@ -156,6 +156,19 @@ impl<R: Requests> Queue<R> {
         result
     }
 
+    /// The short path of a turn with a timeout of zero. False: it did nothing, because a whole turn is due.
+    pub(super) fn turn_directly(&mut self, has_unsent: bool) -> Result<bool, Error> {
+        let Some(link) = self.open_link().filter(|_| self.links.can_read_directly()) else {
+            return Ok(false);
+        };
+        if has_unsent {
+            self.step();
+        }
+        let result = self.links.read_directly(link, &mut (&mut self.requests, &mut self.state));
+        self.step();
+        result.map(|()| true)
+    }
+
     pub(super) const fn turned_ns(&self) -> u64 {
         self.turned_ns
     }

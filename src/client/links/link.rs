@@ -6,7 +6,7 @@ use crate::base::ids::NodeId;
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::client::error::Error;
 use crate::client::system::Stream;
-use crate::net::{InBuffer, OutQueue, Resolver};
+use crate::net::{InBuffer, OutQueue, ReadUntil, Resolver};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
@@ -57,6 +57,8 @@ pub(super) struct Link {
     pub(super) readable: bool,
     /// The socket accepts data. While connecting: the attempt may have ended.
     pub(super) writable: bool,
+    /// The poll has reported the end of the stream, and reports nothing more.
+    pub(super) is_closing: bool,
     /// The handler has left a complete frame in the inbox.
     pub(super) kept: bool,
     pub(super) node: Option<NodeId>,
@@ -117,6 +119,7 @@ impl Link {
             out: OutQueue::new(),
             readable: false,
             writable: false,
+            is_closing: false,
             kept: false,
             node: None,
             credit: Credit::default(),
@@ -146,6 +149,10 @@ impl Link {
 
     pub(super) const fn is_ready(&self) -> bool {
         matches!(self.stage, Stage::Ready { .. })
+    }
+
+    pub(super) const fn read_until(&self) -> ReadUntil {
+        if self.is_ready() && !self.is_closing { ReadUntil::ShortRead } else { ReadUntil::WouldBlock }
     }
 
     /// A connection is closed only after an unanswered ping. So a caller that didn't poll for a while loses no connection.

@@ -9,6 +9,7 @@
 //! A connection that failed isn't read any more, so an old answer can't be taken for a new one. A [`LinkRef`] belongs to one
 //! connection and is invalid after it.
 
+mod direct;
 mod explain;
 mod handshake;
 mod leader;
@@ -38,10 +39,11 @@ use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::Token;
 use crate::base::prng::Prng;
 use crate::base::tls::TlsError;
-use crate::net::{InBuffer, LookUp, ReadUntil, Resolver};
+use crate::net::{InBuffer, LookUp, Resolver};
 use crate::protocol::client::{ClientHelloAccept, ClientMessage, Purpose, ServerMessage};
 use crate::protocol::frame::{FrameHeader, HELLO_FRAME_BYTES_MAX, ProtocolError, split_frame_within};
 
+pub(super) use self::direct::DIRECT_READS_NS;
 pub(super) use self::link::Credit;
 pub(super) use self::publish::PUBLISHES_MAX;
 pub use self::waker::Waker;
@@ -144,6 +146,8 @@ pub(super) struct Links {
     is_other_ready: bool,
     /// The handler would keep its messages again, so they don't end a wait.
     is_busy: bool,
+    /// The end of [direct reads](direct). `None`: the next call needs a whole turn.
+    direct_until_ns: Option<u64>,
     links: Vec<Link>,
     addresses: KnownAddresses,
     prng: Prng,
@@ -180,6 +184,7 @@ impl Links {
             signalled: false,
             is_other_ready: false,
             is_busy: false,
+            direct_until_ns: None,
             links: Vec::new(),
             addresses: cluster.addresses.clone(),
             prng: Prng::new(cluster.system.random()),
@@ -386,13 +391,15 @@ impl Links {
 
     /// While answers are expected, limits how long the node can be silent.
     pub(super) fn set_silence_limit(&mut self, link: LinkRef, limit_ns: Option<u64>) {
-        let since_ns = self.now_ns();
-        let Some(found) = self.get_mut(link) else { return };
+        if !self.is_live(link) {
+            return;
+        }
+        let found = &mut self.links[link.slot];
         match (limit_ns, &mut found.watch) {
             (None, _) => found.watch = None,
             (Some(limit_ns), Some(watch)) => watch.limit_ns = limit_ns,
             (Some(limit_ns), None) => {
-                found.watch = Some(Watch { since_ns, limit_ns });
+                found.watch = Some(Watch { since_ns: self.started.elapsed_ns(), limit_ns });
                 (found.pinged_ns, found.is_last_read) = (None, false);
             }
         }
@@ -413,6 +420,8 @@ impl Links {
             // The next call returns the error.
             return Duration::ZERO;
         }
+        // The call after a wait must take the events of the poll, or its descriptor stays readable.
+        self.direct_until_ns = None;
         let now_ns = self.now_ns();
         self.idle.total_ns += pause_ns(self.idle.since_ns.take(), now_ns);
         self.connect_due(now_ns);
@@ -425,7 +434,8 @@ impl Links {
     /// Connects and writes, waits for at most `timeout`, reads, and passes all complete messages to `handler`.
     pub(super) fn run_once(&mut self, handler: &mut impl Handler, timeout: Duration) -> Result<(), Error> {
         self.check_process()?;
-        let timeout = if timeout.is_zero() { timeout } else { timeout.min(self.run_check()?) };
+        let is_polling = timeout.is_zero();
+        let timeout = if is_polling { timeout } else { timeout.min(self.run_check()?) };
         let timeout =
             if self.is_busy { self.prepare_wait_for_more() } else { self.prepare_wait() }.min(timeout);
         let result = self.wait(timeout).and_then(|()| {
@@ -434,6 +444,9 @@ impl Links {
             Ok(())
         });
         self.finish_wait();
+        if is_polling && result.is_ok() {
+            self.direct_until_ns = self.idle.since_ns.map(|now_ns| now_ns + DIRECT_READS_NS);
+        }
         result
     }
 
@@ -468,6 +481,7 @@ impl Links {
                     if let Some(link) = self.links.get_mut(readiness.token.0 as usize) {
                         link.readable |= readiness.readable;
                         link.writable |= readiness.writable;
+                        link.is_closing |= readiness.closed;
                     }
                 }
                 Wakeup::Waker => self.woken = true,
@@ -514,6 +528,9 @@ impl Links {
 
     fn write(&mut self, slot: usize) {
         let link = &mut self.links[slot];
+        if link.out.is_empty() {
+            return;
+        }
         let connected = matches!(link.stage, Stage::Handshaking { .. } | Stage::Ready { .. });
         let Some(stream) = link.stream.as_mut().filter(|_| connected && link.writable) else { return };
         match link.out.flush(stream) {
@@ -534,11 +551,11 @@ impl Links {
         let mut budget = READ_BUDGET;
         loop {
             let link = &mut self.links[slot];
-            let generation = link.generation;
+            let (generation, until) = (link.generation, link.read_until());
             let Some(stream) = link.stream.as_mut() else { return Ok(()) };
             let mut over = None;
             if link.readable && budget > 0 && !link.kept {
-                match link.inbox.read_from(stream, budget, ReadUntil::WouldBlock) {
+                match link.inbox.read_from(stream, budget, until) {
                     Ok(outcome) => {
                         budget -= outcome.bytes.min(budget);
                         link.readable = !outcome.drained;
@@ -575,6 +592,9 @@ impl Links {
         let link = &mut self.links[slot];
         let generation = link.generation;
         link.kept = false;
+        if link.inbox.is_empty() {
+            return Ok(());
+        }
         let mut inbox = std::mem::replace(&mut link.inbox, InBuffer::new(1, 1));
         let outcome = self.process_inbox(slot, &mut inbox, handler);
         let link = &mut self.links[slot];
@@ -710,7 +730,7 @@ impl Links {
         link.stage = Stage::Waiting { due_ns };
         link.inbox = InBuffer::new(self.policy.inbox_bytes, FRAME_BYTES_MAX);
         link.out.clear();
-        (link.readable, link.writable, link.kept) = (false, false, false);
+        (link.readable, link.writable, link.kept, link.is_closing) = (false, false, false, false);
         (link.pinged_ns, link.is_last_read, link.watch, link.leaderless_since_ns) = (None, false, None, None);
     }
 }

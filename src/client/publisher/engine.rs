@@ -145,6 +145,11 @@ impl Engine {
         result
     }
 
+    /// See [`Queue::turn_directly`]. The whole turn before it has noted the call.
+    pub(super) fn turn_directly(&mut self) -> Result<bool, Error> {
+        self.queue.turn_directly(self.outbox().unsent().0 > 0)
+    }
+
     /// See [`Queue::wait`].
     pub(super) fn wait(&mut self, limit: Duration) -> Result<(), Error> {
         let result = self.queue.wait(limit);

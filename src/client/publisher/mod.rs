@@ -185,8 +185,10 @@ impl Publisher {
     /// Events are in flight, and nothing was acknowledged for the cluster's timeout. Or an error that ends this publisher.
     pub fn poll(&mut self, timeout: Duration) -> Result<impl Iterator<Item = Ack> + '_, Error> {
         let mut engine = self.handle.lock()?;
-        let started_ns = engine.queue.links.now_ns();
-        let waited = |engine: &Engine| Duration::from_nanos(engine.queue.links.now_ns() - started_ns);
+        let started_ns = (!timeout.is_zero()).then(|| engine.queue.links.now_ns());
+        let waited = |engine: &Engine| {
+            Duration::from_nanos(started_ns.map_or(0, |started_ns| engine.queue.links.now_ns() - started_ns))
+        };
         engine.is_polled = true;
         // Otherwise a program that only waits for the end, and takes nothing, would never wait.
         let first = self.acks.front().map(|run| run.first_sequence);
@@ -198,6 +200,7 @@ impl Publisher {
             let has_old = !self.acks.is_empty() && !are_ignored;
             let has_acks = has_old || !engine.queue.requests.acks.is_empty();
             let turned = engine.queue.check().and_then(|()| match has_acks {
+                _ if timeout.is_zero() && engine.turn_directly()? => Ok(()),
                 false => engine.wait(left),
                 true => engine.turn(Duration::ZERO),
             });

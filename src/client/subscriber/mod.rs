@@ -17,7 +17,7 @@ pub(super) use self::passed::Passed;
 use super::cluster::Cluster;
 use super::error::Error;
 use super::filter::Filter;
-use super::links::{Links, Waker};
+use super::links::{LinkRef, Links, Waker};
 use super::notice::Notice;
 use super::position::Position;
 use super::standby::OutputWatch;
@@ -210,30 +210,49 @@ impl Subscriber {
     /// ([`Trimmed`](Error::Trimmed)), or the cluster has lost some that were read ([`EventsLost`](Error::EventsLost)).
     pub fn next(&mut self, timeout: Duration) -> Result<Option<StoredEvent<'_>>, Error> {
         self.links.check_process()?;
-        if !self.has_event_before_end()? {
-            let started_ns = self.links.now_ns();
-            let waited = |links: &Links| Duration::from_nanos(links.now_ns() - started_ns);
-            loop {
-                self.find_end()?;
-                if self.has_ended() {
-                    self.close_outputs();
-                    return Ok(None);
-                }
-                // An earlier call may have noticed a wake.
-                let limit = if self.links.is_woken() { Duration::ZERO } else { timeout };
-                self.turn(limit.saturating_sub(waited(&self.links)).min(self.until_end_time()))?;
-                if self.has_event_before_end()? {
-                    break;
-                }
-                if self.links.take_woken() || waited(&self.links) >= timeout {
-                    return Ok(None);
-                }
-            }
+        if !self.has_event_before_end()? && !self.wait_for_event(timeout)? {
+            return Ok(None);
         }
         Ok(self
             .feed
             .take_event()
             .inspect(|event| self.outputs.note_event(self.links.cluster_id(), event.producer)))
+    }
+
+    /// False: no event has arrived.
+    fn wait_for_event(&mut self, timeout: Duration) -> Result<bool, Error> {
+        if timeout.is_zero()
+            && let Some(link) = self.direct_link()
+        {
+            self.links.read_directly(link, &mut self.feed)?;
+            return self.has_event_before_end();
+        }
+        let started_ns = self.links.now_ns();
+        let waited = |links: &Links| Duration::from_nanos(links.now_ns() - started_ns);
+        loop {
+            self.find_end()?;
+            if self.has_ended() {
+                self.close_outputs();
+                return Ok(false);
+            }
+            // An earlier call may have noticed a wake.
+            let limit = if self.links.is_woken() { Duration::ZERO } else { timeout };
+            self.turn(limit.saturating_sub(waited(&self.links)).min(self.until_end_time()))?;
+            if self.has_event_before_end()? {
+                return Ok(true);
+            }
+            if self.links.take_woken() || waited(&self.links) >= timeout {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// The connection, if a direct read of it can replace a turn.
+    fn direct_link(&self) -> Option<LinkRef> {
+        let is_reading = self.feed.is_subscribed && self.end_time.is_none() && !self.has_ended();
+        self.feed
+            .link
+            .filter(|link| is_reading && self.links.is_live(*link) && self.links.can_read_directly())
     }
 
     fn close_outputs(&mut self) {

@@ -7,6 +7,7 @@ mod ending;
 mod fake;
 mod members;
 mod moves;
+mod polling;
 mod process;
 mod publisher;
 mod publisher_failover;
