@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
+use super::cores::{confine, join_cores};
 use super::node_process::{NodeProcess, append_to};
 use super::ports::free_addresses;
 use crate::Cluster;
 use crate::base::ids::NodeId;
+use crate::base::settings::ThreadSettings;
 use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
 use crate::cli::terminal::output::print_stderr;
 use crate::config::{LogFormat, NodeAddresses, Settings, Sources, VARIABLE_PREFIX};
@@ -32,6 +34,15 @@ pub struct Plan {
     pub certs: Option<PathBuf>,
 }
 
+/// Where a node runs. The default leaves that to the kernel and to the node's settings.
+#[derive(Clone, Default)]
+pub struct NodeCores {
+    /// No thread of the node leaves these cores.
+    pub all: Vec<usize>,
+    /// Its `threads.cores`.
+    pub pinned: Vec<usize>,
+}
+
 pub struct LocalNode {
     pub id: NodeId,
     pub client: SocketAddr,
@@ -39,6 +50,7 @@ pub struct LocalNode {
     pub process: NodeProcess,
     config: PathBuf,
     log: Option<PathBuf>,
+    cores: Vec<usize>,
 }
 
 /// A running cluster. Dropping it kills the nodes.
@@ -56,6 +68,10 @@ fn local(port: u16) -> SocketAddr {
 impl NodeProcesses {
     /// Writes the configuration files, formats new data directories, and starts every node.
     pub fn start(plan: &Plan) -> Result<Self, Failure> {
+        Self::start_on(plan, &vec![NodeCores::default(); plan.ports.len()])
+    }
+
+    fn start_on(plan: &Plan, cores: &[NodeCores]) -> Result<Self, Failure> {
         fs::create_dir_all(&plan.dir)
             .map_err(|error| Failure::usage(format!("cannot create {}: {error}", plan.dir.display())))?;
         let addresses: Vec<NodeAddresses> = plan
@@ -69,8 +85,8 @@ impl NodeProcesses {
             })
             .collect();
         let mut nodes = Vec::new();
-        for own in &addresses {
-            nodes.push(prepare_node(plan, &addresses, own)?);
+        for (own, cores) in addresses.iter().zip(cores) {
+            nodes.push(prepare_node(plan, &addresses, own, cores)?);
         }
         let mut cluster = Self { nodes };
         for node in &mut cluster.nodes {
@@ -81,9 +97,20 @@ impl NodeProcesses {
 
     /// Starts three nodes on free ports, which log to files in `dir`, and waits for their leader.
     pub fn start_quiet(name: &'static str, dir: &Path, sources: Sources) -> Result<Self, Failure> {
-        let ports = free_addresses(6)?.chunks(2).map(|pair| (pair[0].port(), pair[1].port())).collect();
+        Self::start_quiet_on(name, dir, sources, &vec![NodeCores::default(); 3])
+    }
+
+    /// Like [`start_quiet`](Self::start_quiet), with one node for each element of `cores`.
+    pub fn start_quiet_on(
+        name: &'static str,
+        dir: &Path,
+        sources: Sources,
+        cores: &[NodeCores],
+    ) -> Result<Self, Failure> {
+        let addresses = free_addresses(2 * cores.len())?;
+        let ports = addresses.chunks(2).map(|pair| (pair[0].port(), pair[1].port())).collect();
         let plan = Plan { name, dir: dir.to_owned(), ports, sources, quiet: true, certs: None };
-        let mut cluster = Self::start(&plan)?;
+        let mut cluster = Self::start_on(&plan, cores)?;
         cluster.wait_ready(START_TIMEOUT)?;
         wait_leader(&Cluster::at(&cluster.addresses())?, START_TIMEOUT)?;
         Ok(cluster)
@@ -149,13 +176,32 @@ pub fn wait_leader(cluster: &Cluster, limit: Duration) -> Result<(), Failure> {
     Err(Failure::new(UNAVAILABLE, format!("no leader was elected within {limit:?}")))
 }
 
-fn prepare_node(plan: &Plan, addresses: &[NodeAddresses], own: &NodeAddresses) -> Result<LocalNode, Failure> {
-    let data_dir = plan.dir.join(format!("node-{}", own.id));
-    let defaults = Settings::with_defaults(plan.name, own.id, data_dir.clone(), addresses).render();
+/// The `[threads]` that local nodes get from these sources.
+pub fn read_thread_settings(sources: &Sources) -> Result<ThreadSettings, Failure> {
+    // The other settings only have to be valid.
+    let nodes = [NodeAddresses { id: NodeId(1), client: local(9001).into(), peer: local(9101).into() }];
+    let defaults = Settings::with_defaults("local", NodeId(1), PathBuf::from("data"), &nodes);
+    Ok(overwrite(&defaults, sources.clone())?.threads)
+}
+
+fn overwrite(defaults: &Settings, sources: Sources) -> Result<Settings, Failure> {
     // These flags win over environment variables that would apply to all nodes.
-    let sources = plan.sources.clone().with_flag("--node-id", "node_id", Some(own.id));
-    let sources = sources.with_flag("--data-dir", "data_dir", Some(data_dir.display()));
-    let mut settings = Settings::parse(Some(("defaults", &defaults)), &sources.environment, &sources.flags)?;
+    let sources = sources.with_flag("--node-id", "node_id", Some(defaults.node_id));
+    let sources = sources.with_flag("--data-dir", "data_dir", Some(defaults.data_dir.display()));
+    Ok(Settings::parse(Some(("defaults", &defaults.render())), &sources.environment, &sources.flags)?)
+}
+
+fn prepare_node(
+    plan: &Plan,
+    addresses: &[NodeAddresses],
+    own: &NodeAddresses,
+    cores: &NodeCores,
+) -> Result<LocalNode, Failure> {
+    let data_dir = plan.dir.join(format!("node-{}", own.id));
+    let defaults = Settings::with_defaults(plan.name, own.id, data_dir.clone(), addresses);
+    let pinned = (!cores.all.is_empty()).then(|| join_cores(&cores.pinned));
+    let sources = plan.sources.clone().with_flag("--node-cores", "threads.cores", pinned);
+    let mut settings = overwrite(&defaults, sources)?;
     // This process reads the lines, and the nodes cannot share a port.
     (settings.log_format, settings.http.listen) = (LogFormat::Text, None);
     if let Some(certs) = &plan.certs {
@@ -175,6 +221,7 @@ fn prepare_node(plan: &Plan, addresses: &[NodeAddresses], own: &NodeAddresses) -
         process: NodeProcess::default(),
         config,
         log,
+        cores: cores.all.clone(),
     })
 }
 
@@ -195,6 +242,7 @@ impl LocalNode {
                 command.env_remove(name);
             }
         }
+        confine(&mut command, &self.cores);
         let id = self.id;
         let on_line: Box<dyn FnMut(&str) + Send> = match &self.log {
             Some(log) => Box::new(append_to(log)),

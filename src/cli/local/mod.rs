@@ -4,6 +4,7 @@ pub(crate) mod ack_gaps;
 pub(crate) mod certs;
 pub(crate) mod cluster;
 pub mod comparison;
+pub mod cores;
 pub(crate) mod machine;
 pub mod node_process;
 pub mod pace;

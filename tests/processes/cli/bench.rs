@@ -2,8 +2,13 @@
 
 use std::fs;
 
-use crate::cluster::{run, run_with_own_nodes};
+use crate::cluster::{DISK_STALL_LIMIT_S, Running, run, run_with_own_nodes, spawn_program, tercet, wait_for};
+use crate::needs::{Skip, skip};
+use rustix::process::Signal;
 use serde_json::{Value, json};
+use tercet::base::settings::{IdleStrategy, Settings};
+use tercet::cli::local::cores::{join_cores, parse_cores};
+use tercet::cli::local::processes::{listener, own_cores};
 
 fn bench(arguments: &[&str], dir: &std::path::Path) -> Value {
     let output = dir.to_str().expect("a UTF-8 path");
@@ -58,4 +63,128 @@ fn ladder_has_a_step_for_each_tenth_of_the_maximum() {
     let names: Vec<&str> = steps.iter().map(|step| step["step"].as_str().unwrap()).collect();
     assert_eq!(names, ["max", "10%", "20%", "30%", "40%", "50%", "60%", "70%", "80%", "90%"]);
     assert!(steps[1..].is_sorted_by_key(|step| step["offered_per_s"].as_f64().unwrap()));
+}
+
+/// The arguments for a single node and a polling load.
+const SPIN: &str = "bench --spin --nodes 1 --durability memory --json";
+
+fn start(arguments: &str, variables: &[(&str, &str)]) -> Running {
+    let mut command = tercet();
+    command.args(arguments.split(' ')).env_remove("TERCET_THREADS_MODE").env_remove("TERCET_THREADS_IDLE");
+    command.env("TERCET_ELECTION_DISK_STALL_LIMIT", format!("{DISK_STALL_LIMIT_S}s"));
+    spawn_program(command.envs(variables.iter().copied()))
+}
+
+/// A core for the node, if another one remains for the load.
+fn find_node_core() -> Option<usize> {
+    let cores = own_cores();
+    if cores.len() < 2 {
+        skip(Skip::OneCore, "the node and the load need a core each");
+        return None;
+    }
+    cores.last().copied()
+}
+
+/// The name of each thread of a process, and the cores that it may use.
+fn list_threads(pid: u32) -> Vec<(String, Vec<usize>)> {
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).expect("a process").flatten();
+    let threads = tasks.flat_map(|task| fs::read_to_string(task.path().join("status"))).map(|status| {
+        let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).expect("a field").trim();
+        (field("Name:").to_owned(), parse_cores(field("Cpus_allowed_list:")).expect("cores").0)
+    });
+    threads.collect()
+}
+
+#[test]
+fn spinning_bench_records_its_options() {
+    let Some(core) = find_node_core() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let output = dir.path().display();
+    let load = "--rate 1000 --duration 300ms --warmup 100ms --connections 2 --end-to-end";
+    let result = start(&format!("{SPIN} --node-cores {core} {load} --output {output}"), &[]).wait().json();
+    assert_eq!([&result["events"], &result["end_to_end"]["events"], &result["errors"]], [300, 300, 0]);
+    let options = json!({
+        "spin": true,
+        "window": null,
+        "nodes": 1,
+        "durability": "memory",
+        "node_cores": [core],
+        "node_threads": { "mode": "shared", "idle": "spin", "pinned_cores": [core] },
+    });
+    let flags = format!("--spin --nodes 1 --durability memory --node-cores {core} (threads: shared, spin)");
+    assert!(fs::read_to_string(dir.path().join("report.html")).unwrap().contains(&flags));
+
+    let mut old = result;
+    for field in ["spin", "window", "node_cores", "node_threads"] {
+        old.as_object_mut().unwrap().remove(field).unwrap();
+    }
+    fs::write(dir.path().join("old.json"), old.to_string()).unwrap();
+    let compare = format!("bench compare {output}/old.json {output}");
+    let compared = start(&compare, &[]).wait().expect_code(0);
+    assert!(compared.stderr.contains("the results differ in spin: false and true"), "{compared:?}");
+    let shown = format!("before: --nodes 1 --durability memory\nafter:  {flags}\n");
+    assert!(compared.text().ends_with(&shown), "{}", compared.text());
+    assert_eq!(start(&format!("{compare} --json"), &[]).wait().json()["options"]["after"], options);
+}
+
+#[test]
+fn window_of_one_sends_events_in_turn() {
+    if find_node_core().is_none() {
+        return;
+    }
+    // The variables win over --spin, and sleeping threads need no cores of their own.
+    let variables = [("TERCET_THREADS_MODE", "dedicated"), ("TERCET_THREADS_IDLE", "park")];
+    let load = "--rate max --window 1 --duration 500ms --warmup 0s";
+    let result = start(&format!("{SPIN} {load}"), &variables).wait().expect_code(0).json();
+    assert_eq!(result["window"], 1);
+    assert_eq!(result["node_threads"], json!({ "mode": "dedicated", "idle": "park", "pinned_cores": [] }));
+    let [events, p50_us, max_us] =
+        ["events", "p50_us", "max_us"].map(|field| result[field].as_f64().unwrap());
+    // Half of the events take at least the median, and their times don't overlap.
+    assert!(events / 2.0 * p50_us <= 1.01 * (500_000.0 + max_us), "{result}");
+}
+
+#[test]
+fn node_and_load_stay_on_their_cores() {
+    let Some(core) = find_node_core() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let arguments = format!("{SPIN} --node-cores {core} --rate 100 --warmup 1h");
+    let bench = start(&arguments, &[("TMPDIR", dir.path().to_str().unwrap())]);
+    let settings = wait_for("the node's settings", || {
+        let own = fs::read_dir(dir.path()).ok()?.next()?.ok()?.path();
+        own.join("node-1.log").exists().then(|| Settings::from_file(own.join("node-1.toml")).unwrap())
+    });
+    assert_eq!((&settings.threads.cores[..], settings.threads.idle), (&[core][..], IdleStrategy::Spin));
+    let server = settings.nodes[0].client.to_listen();
+    wait_for("the node", || listener(server));
+    run(&["subscribe", "--servers", &server.to_string(), "--count", "2"]).expect_code(0);
+
+    let node = list_threads(listener(server).unwrap());
+    assert!(node.len() > 1 && node.iter().all(|(_, cores)| *cores == [core]), "{node:?}");
+    let load = list_threads(bench.pid());
+    assert!(load.iter().all(|(name, cores)| !cores.contains(&core) && name != "publisher"), "{load:?}");
+    bench.signal(Signal::INT);
+    let ended = bench.wait().expect_code(5);
+    assert!(ended.stderr.contains("before the end of the measurement"), "{ended:?}");
+}
+
+#[test]
+fn spinning_without_enough_cores_is_refused() {
+    let cores = own_cores();
+    let (one, all) = (cores[0], join_cores(&cores));
+    for (arguments, mode, expected) in [
+        (
+            format!("bench --spin --node-cores {one}"),
+            "auto",
+            "to spin: the nodes need 3, but --node-cores has 1",
+        ),
+        (
+            format!("{SPIN} --node-cores {one}"),
+            "dedicated",
+            "to spin: the nodes need 4, but --node-cores has 1",
+        ),
+        (format!("{SPIN} --node-cores {all}"), "shared", "leaves no core for the load"),
+    ] {
+        start(&arguments, &[("TERCET_THREADS_MODE", mode)]).wait().expect_code(2).expect_line(expected);
+    }
 }

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 
 use crate::cli::args::connect::TlsOptions;
 use crate::cli::args::{parse_duration, parse_rate, parse_size};
+use crate::cli::local::cores::{CoreList, parse_cores};
 
 /// How fast `bench` publishes.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -23,6 +24,7 @@ pub enum Rate {
 #[command(
     args_conflicts_with_subcommands = true,
     after_help = "Latency counts from the scheduled send time of an event to its acknowledgement. It includes the wait for the next send.\n\
+With --rate max, it counts from the actual send, so --rate max --window 1 measures single round trips.\n\
 The exit code is 1 if the result is not valid:\n\
 - a connection failed,\n\
 - more than 1 % of the events were not acknowledged in time, or\n\
@@ -46,11 +48,29 @@ pub struct BenchOptions {
     #[arg(long)]
     pub output: Option<PathBuf>,
     /// Client addresses, comma-separated. The events stay in the log of this cluster, with the topic `bench`. Default: start
-    /// three nodes on this machine, in a temporary directory
+    /// nodes on this machine, in a temporary directory
     #[arg(long)]
     pub servers: Option<String>,
     #[command(flatten)]
     pub tls: TlsOptions,
+    /// Number of nodes to start. Default: 3. Only without --servers
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=7))]
+    pub nodes: Option<u16>,
+    /// When the started nodes acknowledge an event: after a flush (disk, the default) or after a write (memory). Only without
+    /// --servers
+    #[arg(long, value_parser = ["disk", "memory"])]
+    pub durability: Option<String>,
+    /// Cores for the started nodes, for example 0,2-5. The nodes divide them in order, and the load uses the other cores. Default
+    /// with --spin: all but one. Only without --servers
+    #[arg(long, value_name = "LIST", value_parser = parse_cores)]
+    pub node_cores: Option<CoreList>,
+    /// Poll on one thread instead of sleeping, and send each event at its scheduled time. The started nodes spin too, unless
+    /// TERCET_THREADS_IDLE is set. Each spinning thread needs its own core
+    #[arg(long)]
+    pub spin: bool,
+    /// Maximum number of events in flight on each connection. Default: 16384
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=16_384))]
+    pub window: Option<u16>,
     /// Also measure the time until a subscriber has the event. It reads from a follower
     #[arg(long)]
     pub end_to_end: bool,
@@ -63,8 +83,8 @@ pub struct BenchOptions {
     /// Duration of the load before the measurement
     #[arg(long, default_value = "2s", value_parser = parse_duration)]
     pub warmup: Duration,
-    /// Fixed time between two sends of a connection, for example 200us; at most 1/200 of --duration. Default: after a send, wait
-    /// for an acknowledgement, but at most 1 ms
+    /// Fixed time between two sends of a connection, for example 200us; at most 1/200 of --duration. Default without --spin: after a send,
+    /// wait for an acknowledgement, but at most 1 ms
     #[arg(long, value_parser = parse_duration)]
     pub send_interval: Option<Duration>,
     /// Print one JSON object

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::args::CompareOptions;
 use super::run::QUANTILES;
+use super::setup::{describe_options, read_options};
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::{output, show};
 
@@ -28,12 +29,14 @@ pub fn run(options: &CompareOptions) -> Outcome {
     }
     if options.json {
         let rows: Vec<Value> = differences.iter().map(Difference::to_json).collect();
-        output::print_json(&json!({ "differences": rows }))?;
+        let options = json!({ "before": read_options(&before), "after": read_options(&after) });
+        output::print_json(&json!({ "differences": rows, "options": options }))?;
         return Ok(ExitCode::SUCCESS);
     }
     let mut rows = vec![["STEP", "FIGURE", "BEFORE", "AFTER", "DIFFERENCE", ""].map(str::to_owned).to_vec()];
     rows.extend(differences.iter().map(Difference::to_row));
-    output::print_stdout(output::table(&rows))?;
+    let [before, after] = [&before, &after].map(describe_options);
+    output::print_stdout(format_args!("{}\nbefore: {before}\nafter:  {after}\n", output::table(&rows)))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -45,6 +48,12 @@ fn warnings(before: &Value, after: &Value) -> Vec<String> {
     let settings = ["size", "connections", "send_interval_us", "duration_s", "durability", "environment"];
     for setting in rate.into_iter().chain(settings) {
         describe_changes(setting, &before[setting], &after[setting], &mut warnings);
+    }
+    let (old, new) = (read_options(before), read_options(after));
+    // Results with --servers and those of older releases don't know the threads of the nodes.
+    let threads = [&old, &new].iter().all(|it| it["node_threads"].is_object()).then_some("node_threads");
+    for option in ["spin", "window", "node_cores"].into_iter().chain(threads) {
+        describe_changes(option, &old[option], &new[option], &mut warnings);
     }
     if before["leader_kill"].is_null() != after["leader_kill"].is_null() {
         warnings.push("the leader was killed in only one of the measurements".to_owned());
@@ -232,6 +241,15 @@ mod tests {
         let found = warnings(&ladder(1.0), &ladder(2.0));
         assert_eq!(found[0], "the first result is not valid at step 90%: too busy");
         assert_eq!(found.len(), 2);
+    }
+
+    #[test]
+    fn old_results_have_the_default_options() {
+        let new = |spin, idle| json!({ "spin": spin, "window": null, "node_threads": { "idle": idle } });
+        assert!(warnings(&json!({}), &new(false, "park")).is_empty());
+        assert_eq!(warnings(&json!({}), &new(true, "spin")), ["the results differ in spin: false and true"]);
+        let found = warnings(&new(true, "park"), &new(true, "spin"));
+        assert_eq!(found, ["the results differ in idle: 'park' and 'spin'"]);
     }
 
     #[test]

@@ -12,6 +12,8 @@ use crate::{Cluster, Error, StartAt, Subscriber};
 
 /// The longest wait for an event. Then the subscriber checks whether it has all.
 const WAIT: Duration = Duration::from_millis(20);
+/// A spinning load sends again after it has read this many events.
+const POLL_EVENTS_MAX: usize = 1024;
 
 pub struct Delivery {
     pub node_id: u16,
@@ -19,8 +21,8 @@ pub struct Delivery {
 }
 
 pub struct Reader {
-    node_id: u16,
     subscriber: Subscriber,
+    delivery: Delivery,
 }
 
 impl Reader {
@@ -29,6 +31,7 @@ impl Reader {
         target: &Target,
         nodes: &[Node],
         leader: Option<u16>,
+        duration: Duration,
         interrupt: &Interrupt,
     ) -> Result<Self, Failure> {
         let node = nodes.iter().find(|node| Some(node.id) != leader).or(nodes.first());
@@ -38,26 +41,42 @@ impl Reader {
         };
         let subscriber = cluster.subscribe(StartAt::Latest, TOPIC)?;
         interrupt.add_waker(subscriber.waker());
-        Ok(Self { node_id: node.map_or(0, |node| node.id), subscriber })
+        let delivery = Delivery { node_id: node.map_or(0, |node| node.id), latency: Timeline::new(duration) };
+        Ok(Self { subscriber, delivery })
     }
 
     /// Reads until `last_offset`, which is set when all events are acknowledged.
     pub fn run(
         mut self,
         plan: Plan,
+        spin: bool,
         last_offset: &AtomicU64,
         interrupt: &Interrupt,
     ) -> Result<Delivery, Error> {
-        let mut latency = Timeline::new(plan.duration);
         while self.subscriber.position().offset <= last_offset.load(Ordering::Relaxed)
             && plan.start.elapsed() < plan.end() + plan.drain
             && !interrupt.is_set()
         {
-            if let Some(event) = self.subscriber.next(WAIT)? {
-                let intended_ns = event.timestamp_unix_ns.saturating_sub(plan.start_unix_ns);
-                plan.record(&mut latency, Duration::from_nanos(intended_ns), plan.start.elapsed());
+            self.read(&plan, if spin { Duration::ZERO } else { WAIT })?;
+        }
+        Ok(self.delivery)
+    }
+
+    /// Reads the events that have arrived, without waiting.
+    pub fn poll(&mut self, plan: &Plan) -> Result<(), Error> {
+        for _ in 0..POLL_EVENTS_MAX {
+            if !self.read(plan, Duration::ZERO)? {
+                break;
             }
         }
-        Ok(Delivery { node_id: self.node_id, latency })
+        Ok(())
+    }
+
+    /// False: no event arrived in time.
+    fn read(&mut self, plan: &Plan, wait: Duration) -> Result<bool, Error> {
+        let Some(event) = self.subscriber.next(wait)? else { return Ok(false) };
+        let intended_ns = event.timestamp_unix_ns.saturating_sub(plan.start_unix_ns);
+        plan.record(&mut self.delivery.latency, Duration::from_nanos(intended_ns), plan.start.elapsed());
+        Ok(true)
     }
 }

@@ -88,7 +88,8 @@ pub struct Generator<'a> {
     send_times: SendTimes,
     /// Events wait for a full window. Until they are sent, the generator did not cause the delay.
     is_window_full: bool,
-    /// Closed loop: the end (exclusive) and the send time of each burst of events.
+    has_ended: bool,
+    /// Closed loop: the end (exclusive) and the start time of each burst of events.
     bursts: VecDeque<(u64, Duration)>,
     measured: Measured,
 }
@@ -118,15 +119,30 @@ impl<'a> Generator<'a> {
             sent_count: 0,
             send_times,
             is_window_full: false,
+            has_ended: false,
             bursts,
             measured,
         }
     }
 
+    /// Runs the whole load, and sleeps whenever it can.
     pub fn run(mut self) -> Measured {
-        if let Err(error) = self.load() {
-            self.measured.failure = Some(error);
+        std::thread::sleep(self.plan.start.saturating_duration_since(Instant::now()));
+        while self.turn(WAIT) {}
+        self.finish()
+    }
+
+    /// Sends the events that are due, and waits at most `wait_max` for acknowledgements. False: the load has ended.
+    pub fn turn(&mut self, wait_max: Duration) -> bool {
+        if !self.has_ended {
+            let continues = self.try_turn(wait_max);
+            self.has_ended = !matches!(continues, Ok(true));
+            self.measured.failure = continues.err();
         }
+        !self.has_ended
+    }
+
+    pub fn finish(mut self) -> Measured {
         if let Some(pace) = self.plan.pace {
             let due = |at| self.plan.due_before(pace, at);
             self.measured.scheduled = due(self.plan.end()) - due(self.plan.warmup);
@@ -138,25 +154,23 @@ impl<'a> Generator<'a> {
         self.measured
     }
 
-    fn load(&mut self) -> Result<(), Error> {
-        std::thread::sleep(self.plan.start.saturating_duration_since(Instant::now()));
-        loop {
-            let elapsed = self.plan.start.elapsed();
-            let over = elapsed >= self.plan.end();
-            let deadline = self.plan.end() + self.plan.drain;
-            if self.interrupt.is_set() || elapsed >= deadline {
-                return Ok(());
-            }
-            let wait = if over && self.is_all_sent() {
-                if self.publisher.in_flight() == 0 {
-                    return Ok(());
-                }
-                WAIT.min(deadline - elapsed)
-            } else {
-                self.send(elapsed.min(self.plan.end()))?
-            };
-            self.poll(wait)?;
+    fn try_turn(&mut self, wait_max: Duration) -> Result<bool, Error> {
+        let elapsed = self.plan.start.elapsed();
+        let over = elapsed >= self.plan.end();
+        let deadline = self.plan.end() + self.plan.drain;
+        if self.interrupt.is_set() || elapsed >= deadline {
+            return Ok(false);
         }
+        let wait = if over && self.is_all_sent() {
+            if self.publisher.in_flight() == 0 {
+                return Ok(false);
+            }
+            WAIT.min(deadline - elapsed)
+        } else {
+            self.send(elapsed.min(self.plan.end()))?
+        };
+        self.poll(wait.min(wait_max))?;
+        Ok(true)
     }
 
     /// True if no more events will be sent. Events that still wait for the window at the end count as missed.
@@ -185,14 +199,16 @@ impl<'a> Generator<'a> {
             let intended = self.plan.pace.map_or(elapsed, |pace| self.plan.due(pace, self.sent_count));
             let timestamp_unix_ns = Some(self.plan.start_unix_ns + intended.as_nanos() as u64);
             let event = Event { timestamp_unix_ns, ..Event::new(TOPIC, &self.body) };
+            // `try_send` can write to the socket. That time is latency, not lateness.
+            let now = self.plan.start.elapsed();
             if self.publisher.try_send(event)?.is_none() {
                 (is_full, self.is_window_full) = (true, true);
                 break;
             }
-            self.record_send();
+            self.record_send(now);
         }
         if self.plan.pace.is_none() && self.sent_count > sent_before {
-            self.bursts.push_back((self.sent_count, self.plan.start.elapsed()));
+            self.bursts.push_back((self.sent_count, elapsed));
         }
         if is_full {
             return Ok(WAIT.min(until_end));
@@ -205,8 +221,7 @@ impl<'a> Generator<'a> {
         Ok(next.saturating_sub(self.plan.start.elapsed()).min(WAIT).min(until_end))
     }
 
-    fn record_send(&mut self) {
-        let now = self.plan.start.elapsed();
+    fn record_send(&mut self, now: Duration) {
         if let Some(pace) = self.plan.pace {
             let due = self.plan.due(pace, self.sent_count);
             if self.plan.is_measured(due) {

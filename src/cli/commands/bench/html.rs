@@ -5,6 +5,8 @@ use std::time::Duration;
 use super::chart::{Axis, Chart, Line, nines};
 use super::report::{Report, latencies};
 use super::run::Run;
+use super::setup::describe_options;
+use super::target::describe_nodes;
 use super::timeline::Timeline;
 use crate::cli::terminal::show;
 use crate::metrics::{LatencyRecorder, LatencySummary};
@@ -175,13 +177,16 @@ fn limits(report: &Report) -> String {
         row("TCP round trip on this machine", &limits.round_trip),
         row("Flush of 32 KiB to the disk", &limits.flush),
     ];
-    let parts = if report.durability == "disk" { "one flush and two round trips" } else { "two round trips" };
+    let flush = if report.durability == "disk" { "one flush and " } else { "" };
+    let parts = format!("{flush}{}", if report.nodes == 1 { "one round trip" } else { "two round trips" });
     let mut text = Vec::new();
     if let Some((ratio, necessary_ns)) = report.latency_ratio(run).zip(report.necessary_ns()) {
         let (ratio_text, necessary) = (show::number(ratio), time(necessary_ns));
         text.push(format!("An event needs at least {parts}. Before the load, these took {necessary}."));
         text.push(format!("The median latency is {ratio_text} times that."));
-        if ratio < 1.0 {
+        if report.setup.spin {
+            text.push("These round trips include wake-ups, which spinning threads avoid.".to_owned());
+        } else if ratio < 1.0 {
             text.push("So this machine was busier before the load than during it.".to_owned());
         }
     }
@@ -204,7 +209,8 @@ fn environment(report: &Report) -> String {
         report.local_nodes.map(|local| format!(", of which {local} on this machine")).unwrap_or_default();
     let mut rows = vec![
         ("Load".to_owned(), format!("{load}, {size} bytes each, {seconds} s, connections: {connections}")),
-        ("Cluster".to_owned(), format!("{} nodes{local}", report.nodes)),
+        ("Cluster".to_owned(), format!("{}{local}", describe_nodes(report.nodes))),
+        ("Options".to_owned(), describe_options(&report.to_json())),
         ("Acknowledged when".to_owned(), format!("a majority has the event {place}")),
         ("Version".to_owned(), format!("Tercet {}", report.version)),
         ("Processor".to_owned(), format!("{}, {} cores", machine.cpu, machine.cores)),

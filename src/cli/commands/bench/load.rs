@@ -1,10 +1,12 @@
 //! One measurement: the load, the subscriber, and what happens to the nodes meanwhile.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::Thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use super::args::BenchOptions;
-use super::delivery::Reader;
+use super::delivery::{Delivery, Reader};
 use super::generator::{Generator, Measured, Plan};
 use super::run::{Costs, LeaderKill, NodeCost, Run};
 use super::target::{NO_PROGRESS_TIMEOUT, Node, Target};
@@ -33,8 +35,11 @@ pub fn measure(
 ) -> Result<Run, Failure> {
     let (nodes, status) = target.nodes()?;
     let leader = status.and_then(|status| status.leader_id);
-    let reader = options.end_to_end.then(|| Reader::open(target, &nodes, leader, interrupt)).transpose()?;
-    let publishers = open_all(&target.cluster, options.connections, interrupt)?;
+    let reader = options
+        .end_to_end
+        .then(|| Reader::open(target, &nodes, leader, options.duration, interrupt))
+        .transpose()?;
+    let publishers = open_all(&target.cluster, options, interrupt)?;
     let plan = Plan {
         start: Instant::now() + START_DELAY,
         start_unix_ns: (SystemTime::now() + START_DELAY)
@@ -45,31 +50,27 @@ pub fn measure(
         duration: options.duration,
         drain: NO_PROGRESS_TIMEOUT,
         pace: rate.map(|rate| Pace::new(rate / f64::from(options.connections))),
-        send_interval: options.send_interval,
+        send_interval: options.send_interval.or(options.spin.then_some(Duration::ZERO)),
     };
-    let last_offset = AtomicU64::new(u64::MAX);
-    let (measured, delivery, watched) = std::thread::scope(|scope| {
-        let reader = reader.map(|reader| scope.spawn(|| reader.run(plan, &last_offset, interrupt)));
-        let generators: Vec<_> = generators(publishers, options.size, plan, interrupt)
-            .map(|generator| scope.spawn(move || generator.run()))
-            .collect();
+    let generators = generators(publishers, options.size, plan, interrupt).collect();
+    let sleeper =
+        Sleeper { interrupt, thread: std::thread::current(), is_load_spinning: options.spin.into() };
+    let (loaded, watched) = std::thread::scope(|scope| {
+        let load = scope.spawn(|| {
+            let run = if options.spin { run_spinning } else { run_sleeping };
+            let loaded = run(generators, reader, plan, interrupt);
+            sleeper.note_end_of_load();
+            loaded
+        });
         // The main thread must restart a node, because a node is killed when the thread that started it ends.
-        let watched = watch(target, &nodes, &plan, options.kill_leader, interrupt);
-        let measured: Vec<Measured> =
-            generators.into_iter().filter_map(|thread| thread.join().ok()).collect();
-        let end = measured.iter().map(|measured| measured.last_offset).max();
-        last_offset.store(end.unwrap_or(0), Ordering::Relaxed);
-        (measured, reader.map(|reader| reader.join()), watched)
+        let watched = watch(target, &nodes, &plan, options, &sleeper);
+        (load.join(), watched)
     });
     if interrupt.is_set() {
         return Err(Failure::new(INTERRUPTED, "interrupted before the end of the measurement"));
     }
-    let panicked = |_| Failure::new(FAILED, "the subscriber's thread panicked");
-    let end_to_end = delivery.map(|joined| joined.map_err(panicked)).transpose()?.transpose()?;
+    let (measured, end_to_end) = loaded.map_err(panicked)??;
     let (costs, kill, stages) = watched?;
-    if measured.len() < usize::from(options.connections) {
-        return Err(Failure::new(FAILED, "a generator thread panicked"));
-    }
     for error in measured.iter().filter_map(|measured| measured.failure.as_ref()) {
         output::print_stderr(format_args!("tercet: a connection failed: {error}"));
     }
@@ -82,11 +83,79 @@ pub fn measure(
     Ok(Run { started, end_to_end, kill, stages, ..Run::new(options, rate, &measured, costs) })
 }
 
-fn open_all(cluster: &Cluster, connections: u16, interrupt: &Interrupt) -> Result<Vec<Publisher>, Failure> {
+/// The results of the connections, and that of the subscriber.
+type Loaded = Result<(Vec<Measured>, Option<Delivery>), Failure>;
+
+/// Gives each connection and the subscriber a thread.
+fn run_sleeping(
+    generators: Vec<Generator<'_>>,
+    reader: Option<Reader>,
+    plan: Plan,
+    interrupt: &Interrupt,
+) -> Loaded {
+    let last_offset = AtomicU64::new(u64::MAX);
+    std::thread::scope(|scope| {
+        let reader = reader.map(|reader| scope.spawn(|| reader.run(plan, false, &last_offset, interrupt)));
+        let threads: Vec<_> =
+            generators.into_iter().map(|generator| scope.spawn(|| generator.run())).collect();
+        let measured: Result<Vec<_>, _> = threads.into_iter().map(|thread| thread.join()).collect();
+        last_offset.store(find_last_offset(measured.as_deref().unwrap_or_default()), Ordering::Relaxed);
+        let delivery = reader.map(|reader| reader.join().map_err(panicked)).transpose()?.transpose()?;
+        Ok((measured.map_err(panicked)?, delivery))
+    })
+}
+
+/// Polls all connections and the subscriber on this thread.
+fn run_spinning(
+    mut generators: Vec<Generator<'_>>,
+    mut reader: Option<Reader>,
+    plan: Plan,
+    interrupt: &Interrupt,
+) -> Loaded {
+    while Instant::now() < plan.start {
+        std::hint::spin_loop();
+    }
+    let (mut is_running, mut polled) = (true, Ok(()));
+    while is_running {
+        is_running = false;
+        for generator in &mut generators {
+            is_running |= generator.turn(Duration::ZERO);
+        }
+        if let (Some(reader), Ok(())) = (&mut reader, &polled) {
+            polled = reader.poll(&plan);
+        }
+    }
+    let measured: Vec<Measured> = generators.into_iter().map(Generator::finish).collect();
+    polled?;
+    let last_offset = AtomicU64::new(find_last_offset(&measured));
+    let delivery = reader.map(|reader| reader.run(plan, true, &last_offset, interrupt)).transpose()?;
+    Ok((measured, delivery))
+}
+
+fn find_last_offset(measured: &[Measured]) -> u64 {
+    measured.iter().map(|measured| measured.last_offset).max().unwrap_or(0)
+}
+
+fn panicked<T>(_: T) -> Failure {
+    Failure::new(FAILED, "a thread of the load panicked")
+}
+
+fn open_all(
+    cluster: &Cluster,
+    options: &BenchOptions,
+    interrupt: &Interrupt,
+) -> Result<Vec<Publisher>, Failure> {
     let mut publishers = Vec::new();
-    for _ in 0..connections {
+    for _ in 0..options.connections {
         interrupt.check()?;
-        let publisher = cluster.anonymous_publisher()?;
+        let mut publisher = cluster.anonymous_publisher()?;
+        if let Some(events) = options.window {
+            publisher = publisher.with_window(usize::from(events));
+        }
+        if options.spin {
+            // A publisher whose descriptor was taken starts no thread, which would compete for the core.
+            let _ = publisher.as_fd();
+        }
         interrupt.add_waker(publisher.waker());
         publishers.push(publisher);
     }
@@ -116,22 +185,24 @@ fn watch(
     target: &mut Target,
     nodes: &[Node],
     plan: &Plan,
-    kill_leader: bool,
-    interrupt: &Interrupt,
+    options: &BenchOptions,
+    sleeper: &Sleeper<'_>,
 ) -> Result<(Costs, Option<LeaderKill>, Option<Stages>), Failure> {
     let cluster = target.cluster.clone().with_timeout(ANSWER_TIMEOUT);
-    sleep_until(plan.start + plan.warmup, interrupt);
+    // These readings can take the core of a spinning load, so they start before the measurement.
+    let lead = if options.spin { plan.warmup.min(plan.duration / 100) } else { Duration::ZERO };
+    sleeper.sleep_until(plan.start + (plan.warmup - lead));
     let latency_before = cluster.latency().ok();
     let (before, own_before, machine_before) = (usages(nodes), own_cpu_s(), MachineTicks::now());
     let (throttled_before, interrupts_before) = (processes::throttled_time(), Interrupts::now());
     let (mut kill, mut restart) = (None, None);
-    if kill_leader && !interrupt.is_set() {
+    if options.kill_leader && !sleeper.interrupt.is_set() {
         let half = plan.duration / 2;
-        sleep_until(plan.start + plan.warmup + half, interrupt);
+        sleeper.sleep_until(plan.start + plan.warmup + half);
         let measured = |at: Instant| at.saturating_duration_since(plan.start + plan.warmup);
         let (node_id, at, ended_usage) = target.kill_leader()?;
         let ended = Instant::now();
-        sleep_until(plan.start + plan.warmup + half + plan.duration.mul_f64(RESTART_AFTER), interrupt);
+        sleeper.sleep_until(plan.start + plan.warmup + half + plan.duration.mul_f64(RESTART_AFTER));
         let restarted = Instant::now();
         restart = Some(Restart { node_id, ended_usage, pid: target.restart(node_id)? });
         kill = Some(LeaderKill {
@@ -142,7 +213,7 @@ fn watch(
             outage: Duration::ZERO,
         });
     }
-    sleep_until(plan.start + plan.end(), interrupt);
+    sleeper.sleep_until(plan.start + plan.end());
     let costs = nodes.iter().zip(before).filter_map(|(node, before)| cost(node, before?, restart.as_ref()));
     let nodes = costs.collect();
     let (own_after, machine_after) = (own_cpu_s(), MachineTicks::now());
@@ -186,13 +257,29 @@ fn own_cpu_s() -> f64 {
     processes::usage(std::process::id()).map_or(0.0, |usage| usage.cpu_s)
 }
 
-fn sleep_until(then: Instant, interrupt: &Interrupt) {
-    while !interrupt.is_set() {
-        let left = then.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            return;
+/// Lets the main thread sleep until a time, or until a signal.
+struct Sleeper<'a> {
+    interrupt: &'a Interrupt,
+    thread: Thread,
+    /// A spinning load notices signals, so the main thread doesn't take its core to check for them.
+    is_load_spinning: AtomicBool,
+}
+
+impl Sleeper<'_> {
+    fn sleep_until(&self, then: Instant) {
+        while !self.interrupt.is_set() {
+            let left = then.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return;
+            }
+            let is_spinning = self.is_load_spinning.load(Ordering::Relaxed);
+            std::thread::park_timeout(if is_spinning { left } else { left.min(Duration::from_millis(100)) });
         }
-        std::thread::sleep(left.min(Duration::from_millis(100)));
+    }
+
+    fn note_end_of_load(&self) {
+        self.is_load_spinning.store(false, Ordering::Relaxed);
+        self.thread.unpark();
     }
 }
 

@@ -14,7 +14,7 @@ const NS_PER_MS: f64 = 1e6;
 /// Lines for each halving of the distance to 100 %, as in the Java implementation.
 const TICKS_PER_HALF_DISTANCE: u32 = 5;
 
-/// The percentile distribution (`.hgrm`).
+/// The percentile distribution (`.hgrm`). Six decimals resolve nanoseconds.
 pub fn percentiles(latency: &Histogram<u64>) -> String {
     let mut out =
         format!("{:>12} {:>14} {:>10} {:>14}\n\n", "Value", "Percentile", "TotalCount", "1/(1-Percentile)");
@@ -23,14 +23,14 @@ pub fn percentiles(latency: &Histogram<u64>) -> String {
         count += step.count_since_last_iteration();
         let (value, quantile) = (step.value_iterated_to() as f64 / NS_PER_MS, step.quantile_iterated_to());
         // Writing to a String cannot fail.
-        let _ = write!(out, "{value:>12.3} {quantile:>2.12} {count:>10}");
+        let _ = write!(out, "{value:>12.6} {quantile:>2.12} {count:>10}");
         let _ =
             if quantile < 1.0 { writeln!(out, " {:>14.2}", 1.0 / (1.0 - quantile)) } else { writeln!(out) };
     }
     let ms = |ns: f64| ns / NS_PER_MS;
     let (mean, deviation, max) = (ms(latency.mean()), ms(latency.stdev()), ms(latency.max() as f64));
-    let _ = writeln!(out, "#[Mean    = {mean:>12.3}, StdDeviation   = {deviation:>12.3}]");
-    let _ = writeln!(out, "#[Max     = {max:>12.3}, Total count    = {:>12}]", latency.len());
+    let _ = writeln!(out, "#[Mean    = {mean:>12.6}, StdDeviation   = {deviation:>12.6}]");
+    let _ = writeln!(out, "#[Max     = {max:>12.6}, Total count    = {:>12}]", latency.len());
     let sub_buckets = 2 * 10_u32.pow(latency.sigfig().into());
     let (buckets, sub_buckets) = (latency.buckets(), sub_buckets.next_power_of_two());
     let _ = writeln!(out, "#[Buckets = {buckets:>12}, SubBuckets     = {sub_buckets:>12}]");
@@ -91,13 +91,20 @@ mod tests {
         assert_eq!(rows.last().unwrap()[1..], [1.0, 1_000.0], "the last line has no fourth column");
         let footer: Vec<&str> = text.lines().filter(|line| line.starts_with("#[")).collect();
         assert!(
-            footer[0].starts_with("#[Mean    =      500.") && footer[0].contains(", StdDeviation   ="),
+            footer[0].starts_with("#[Mean    =   500.") && footer[0].contains(", StdDeviation   ="),
             "{text}"
         );
         assert!(
             footer[1].contains("Total count    =         1000]")
                 && footer[2].contains("SubBuckets     =         2048]")
         );
+    }
+
+    #[test]
+    fn percentile_file_resolves_nanoseconds() {
+        let mut latency = Histogram::<u64>::new(3).unwrap();
+        latency.record(1_234).unwrap();
+        assert!(percentiles(&latency).contains("\n    0.001234 "));
     }
 
     #[test]

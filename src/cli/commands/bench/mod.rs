@@ -10,6 +10,7 @@ mod load;
 mod logs;
 mod report;
 mod run;
+mod setup;
 mod target;
 mod timeline;
 
@@ -20,8 +21,10 @@ use std::process::ExitCode;
 use self::args::{BenchCommand, BenchOptions, Rate};
 use self::report::Report;
 use self::run::Run;
+use self::setup::{NODES_DEFAULT, Setup};
 use self::target::Target;
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
+use crate::cli::local::machine::Environment;
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output;
@@ -36,9 +39,12 @@ pub fn run(options: &BenchOptions) -> Outcome {
         fs::create_dir_all(dir)
             .map_err(|error| Failure::usage(format!("cannot create {}: {error}", dir.display())))?;
     }
+    // The environment has the number of cores before the nodes take theirs.
+    let environment = Environment::read();
+    let setup = Setup::choose(options)?;
     let interrupt = Interrupt::install(GRACE)?;
-    let mut target = Target::open(options)?;
-    let mut report = Report::begin(&target)?;
+    let mut target = Target::open(options, setup.cluster.as_ref())?;
+    let mut report = Report::begin(&target, environment, setup)?;
     measure(&mut target, options, &mut report, &interrupt)?;
     if let Some(dir) = &options.output {
         write_files(dir, &report)
@@ -81,6 +87,21 @@ fn check_options(options: &BenchOptions) -> Result<(), Failure> {
     }
     if options.kill_leader && options.rate == Rate::Ladder {
         return Err(Failure::usage("--kill-leader needs a single --rate, not ladder"));
+    }
+    if options.kill_leader && options.nodes.unwrap_or(NODES_DEFAULT) < 3 {
+        return Err(Failure::usage(
+            "--kill-leader needs a majority without the leader; use --nodes 3 or more",
+        ));
+    }
+    let for_own_nodes = [
+        ("--nodes", options.nodes.is_some()),
+        ("--durability", options.durability.is_some()),
+        ("--node-cores", options.node_cores.is_some()),
+    ];
+    if let Some((flag, _)) = for_own_nodes.iter().find(|(_, is_set)| *is_set && options.servers.is_some()) {
+        return Err(Failure::usage(format!(
+            "{flag} applies only to nodes that this command starts; omit {flag} or --servers"
+        )));
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use super::run::{QUANTILES, Run};
+use super::setup::{Setup, describe_options};
 use super::target::Target;
 use crate::cli::local::machine::{self, Environment, Limits};
 use crate::cli::terminal::exit::Failure;
@@ -20,6 +21,7 @@ pub struct Report {
     pub local_nodes: Option<usize>,
     pub version: String,
     pub environment: Environment,
+    pub setup: Setup,
     /// The file system of the nodes' data, if they are on this machine.
     pub file_system: Option<String>,
     pub limits: Option<Limits>,
@@ -28,7 +30,7 @@ pub struct Report {
 
 impl Report {
     /// Describes the machine and measures its limits. The runs follow.
-    pub fn begin(target: &Target) -> Result<Self, Failure> {
+    pub fn begin(target: &Target, environment: Environment, setup: Setup) -> Result<Self, Failure> {
         let (nodes, status) = target.nodes()?;
         let data_dir = target.data_dir(&nodes);
         let members = status.as_ref().map_or(nodes.len(), |status| status.peers.len() + 1);
@@ -46,7 +48,8 @@ impl Report {
             nodes: members,
             local_nodes: is_complete.then(|| nodes.iter().filter(|node| node.pid.is_some()).count()),
             version: status.map_or_else(String::new, |status| status.version),
-            environment: Environment::read(),
+            environment,
+            setup,
             file_system: data_dir.as_deref().and_then(machine::file_system),
             // Without them, the result only lacks the comparison.
             limits: data_dir.and_then(|dir| Limits::measure(&dir).ok()),
@@ -65,11 +68,13 @@ impl Report {
         valid.or(self.runs.get(1)).unwrap_or(&self.runs[0])
     }
 
-    /// The time for the necessary steps: the event goes to the leader and from there to a follower, which flushes it.
+    /// The time for the necessary steps: the event goes to the leader and from there to a follower, if there is one, which
+    /// flushes it.
     pub fn necessary_ns(&self) -> Option<u64> {
         let limits = self.limits.as_ref()?;
         let flush_ns = if self.durability == "disk" { limits.flush.p50_ns } else { 0 };
-        Some(flush_ns + 2 * limits.round_trip.p50_ns)
+        let round_trips = if self.nodes == 1 { 1 } else { 2 };
+        Some(flush_ns + round_trips * limits.round_trip.p50_ns)
     }
 
     /// The median latency, divided by the time for the necessary steps.
@@ -102,6 +107,7 @@ impl Report {
         object.insert("version".to_owned(), self.version.clone().into());
         object.insert("started_unix_s".to_owned(), self.started_unix_s.into());
         object.insert("limits".to_owned(), limits.into());
+        self.setup.record(&mut object);
         let environment = json!({
             "cpu": self.environment.cpu,
             "cores": self.environment.cores,
@@ -157,6 +163,7 @@ impl Report {
         )?;
         out.push_str(&output::table(&latencies(run)));
         writeln!(out, "generator: {:.2} s of CPU{}", run.costs.own_cpu_s, run.describe_lateness())?;
+        writeln!(out, "options: {}", describe_options(&self.to_json()))?;
         if let Some(stolen_pct) = run.costs.stolen_pct {
             writeln!(out, "machine: {stolen_pct:.1} % of CPU time taken by other virtual machines (steal)")?;
         }
@@ -213,6 +220,8 @@ impl Report {
         }
         let latency = run.latency.total.summary();
         let place = match self.durability {
+            "disk" if self.nodes == 1 => "on the disk of the node",
+            _ if self.nodes == 1 => "in the memory of the node",
             "disk" => "on the disks of a majority of the nodes",
             _ => "in the memory of a majority of the nodes",
         };
@@ -264,7 +273,7 @@ pub fn latencies(run: &Run) -> Vec<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::super::run::tests::run;
-    use super::{Environment, Report, Run};
+    use super::{Environment, Report, Run, Setup};
 
     fn ladder(valid: [bool; 3]) -> Report {
         let steps = valid.into_iter().zip(["10%", "20%", "30%"]).map(|(is_valid, label)| Run {
@@ -279,6 +288,7 @@ mod tests {
             local_nodes: Some(3),
             version: String::new(),
             environment: Environment::read(),
+            setup: Setup::default(),
             file_system: None,
             limits: None,
             started_unix_s: 0,

@@ -96,8 +96,10 @@ pub struct Run {
     pub size: u64,
     pub duration: Duration,
     pub connections: u16,
-    /// `None`: after a send, a connection waits for an acknowledgement.
+    /// `None`: after a send, a connection waits for an acknowledgement, unless it spins.
     pub send_interval: Option<Duration>,
+    /// The load must not share a core with the nodes.
+    pub needs_own_core: bool,
     pub latency: Timeline,
     pub late_p99_ns: u64,
     pub scheduled: u64,
@@ -128,6 +130,7 @@ impl Run {
             duration: options.duration,
             connections: options.connections,
             send_interval: options.send_interval,
+            needs_own_core: options.spin || options.node_cores.is_some(),
             latency,
             late_p99_ns: lateness.quantile_ns(0.99),
             scheduled: sum(|one| one.scheduled),
@@ -181,7 +184,7 @@ impl Run {
             let stolen_pct = stolen_pct.filter(|pct| *pct >= PAUSED_PCT_MIN)?;
             (format!("the host took {stolen_pct:.1} % of the CPU time (steal)"), interrupt_core.or(own_core))
         };
-        let advice = match core.filter(|core| *own_cores != [*core]) {
+        let advice = match core.filter(|core| *own_cores != [*core] && !self.needs_own_core) {
             Some(core) if Some(core) == *interrupt_core => {
                 format!("on the core that handles the disk, with `taskset -c {core}`, or ")
             }
@@ -304,6 +307,7 @@ pub mod tests {
             duration: DURATION,
             connections: 1,
             send_interval: None,
+            needs_own_core: false,
             latency,
             late_p99_ns: 100_000,
             scheduled: 10_000,

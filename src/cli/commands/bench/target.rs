@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use super::args::BenchOptions;
+use super::setup::OwnCluster;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::local::cluster::NodeProcesses;
 use crate::cli::local::processes::{self, Usage};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output;
-use crate::config::Sources;
 use crate::{Cluster, NodeStatus};
 
 /// The longest time without an acknowledgement, and the longest wait for the last ones.
@@ -35,14 +35,14 @@ pub struct Target {
 }
 
 impl Target {
-    pub fn open(options: &BenchOptions) -> Result<Self, Failure> {
-        let (own, dir) = match &options.servers {
-            Some(_) => (None, None),
-            None => {
-                output::print_stderr("no --servers: starting three nodes on this machine");
+    pub fn open(options: &BenchOptions, own: Option<&OwnCluster>) -> Result<Self, Failure> {
+        let (own, dir) = match own {
+            None => (None, None),
+            Some(OwnCluster { sources, nodes, .. }) => {
+                let count = describe_nodes(nodes.len());
+                output::print_stderr(format_args!("no --servers: starting {count} on this machine"));
                 let dir = tempfile::Builder::new().prefix("tercet-bench-").tempdir()?;
-                let sources = Sources::from_environment(None)?;
-                (Some(NodeProcesses::start_quiet("bench", dir.path(), sources)?), Some(dir))
+                (Some(NodeProcesses::start_quiet_on("bench", dir.path(), sources.clone(), nodes)?), Some(dir))
             }
         };
         let servers = own.as_ref().map(NodeProcesses::servers).or_else(|| options.servers.clone());
@@ -89,6 +89,10 @@ impl Target {
         node.wait_ready(Instant::now() + NO_PROGRESS_TIMEOUT)?;
         Ok(node.process.pid())
     }
+}
+
+pub fn describe_nodes(count: usize) -> String {
+    if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") }
 }
 
 /// The directory in which a node has its log files open.

@@ -1,0 +1,146 @@
+//! How the load and the started nodes use threads and cores.
+
+use serde_json::{Map, Value, json};
+
+use super::args::BenchOptions;
+use crate::base::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
+use crate::cli::local::cluster::{NodeCores, read_thread_settings};
+use crate::cli::local::cores::{Division, join_cores};
+use crate::cli::terminal::exit::Failure;
+use crate::config::Sources;
+
+pub const NODES_DEFAULT: u16 = 3;
+
+#[derive(Default)]
+pub struct Setup {
+    pub spin: bool,
+    window: Option<u16>,
+    /// `None` with `--servers`.
+    pub cluster: Option<OwnCluster>,
+}
+
+/// The nodes that `bench` starts.
+pub struct OwnCluster {
+    pub sources: Sources,
+    pub nodes: Vec<NodeCores>,
+    /// The settings of the first node, with the mode that `auto` chooses.
+    threads: ThreadSettings,
+}
+
+impl Setup {
+    /// Also moves this thread off the cores of the nodes, so call it before other threads start.
+    pub fn choose(options: &BenchOptions) -> Result<Self, Failure> {
+        let cluster = options.servers.is_none().then(|| OwnCluster::choose(options)).transpose()?;
+        Ok(Self { spin: options.spin, window: options.window, cluster })
+    }
+
+    /// Adds the options to a result.
+    pub fn record(&self, result: &mut Map<String, Value>) {
+        let nodes = self.cluster.iter().flat_map(|cluster| &cluster.nodes);
+        let mut cores: Vec<usize> = nodes.flat_map(|node| node.all.iter().copied()).collect();
+        cores.dedup();
+        let threads = self.cluster.as_ref().map(|OwnCluster { threads, .. }| {
+            let idle = match threads.idle {
+                IdleStrategy::Park => "park",
+                IdleStrategy::Backoff => "backoff",
+                IdleStrategy::Spin => "spin",
+            };
+            let mode = if threads.mode == ThreadingMode::Dedicated { "dedicated" } else { "shared" };
+            json!({ "mode": mode, "idle": idle, "pinned_cores": threads.cores })
+        });
+        result.insert("spin".to_owned(), self.spin.into());
+        result.insert("window".to_owned(), self.window.into());
+        result.insert("node_cores".to_owned(), Some(cores).filter(|cores| !cores.is_empty()).into());
+        result.insert("node_threads".to_owned(), threads.into());
+    }
+}
+
+impl OwnCluster {
+    fn choose(options: &BenchOptions) -> Result<Self, Failure> {
+        let durability = options.durability.as_ref();
+        let mut sources =
+            Sources::from_environment(None)?.with_flag("--durability", "log.durability", durability);
+        if options.spin {
+            // The user's own variable comes later in the list, so it wins.
+            sources.environment.insert(0, ("TERCET_THREADS_IDLE".to_owned(), "spin".to_owned()));
+        }
+        let mut threads = read_thread_settings(&sources)?;
+        let count = usize::from(options.nodes.unwrap_or(NODES_DEFAULT));
+        let peers = count - 1;
+        let mut nodes = vec![NodeCores::default(); count];
+        if options.spin || options.node_cores.is_some() {
+            // Counts the threads that spin on the smallest share. Any core numbers do for that.
+            threads.cores = (0..count_pinned(&threads, peers, 0)).collect();
+            let division = Division::claim(options.node_cores.as_ref(), count, threads.count_spinning(peers))
+                .map_err(|error| Failure::usage(error.to_string()))?;
+            // All nodes get the same threads, also if the last ones have a core more.
+            let cores = division.nodes.iter().map(Vec::len).min().unwrap_or_default();
+            let pinned = count_pinned(&threads, peers, cores);
+            for (node, all) in nodes.iter_mut().zip(division.nodes) {
+                *node = NodeCores { pinned: all.iter().copied().take(pinned).collect(), all };
+            }
+            threads.cores.clone_from(&nodes[0].pinned);
+        }
+        threads.mode = threads.resolved_mode(peers);
+        Ok(Self { sources, nodes, threads })
+    }
+}
+
+/// The length of `threads.cores` for a node that has this many cores.
+const fn count_pinned(threads: &ThreadSettings, peers: usize, cores: usize) -> usize {
+    match (threads.idle, threads.mode) {
+        (IdleStrategy::Park, _) => 0,
+        // The list ends before the conductor and the reader, which always sleep.
+        (_, ThreadingMode::Dedicated) => 4 + 2 * peers,
+        // The log writer gets a core only if another one remains for the sleeping threads.
+        _ if cores > 2 => 2,
+        _ => 1,
+    }
+}
+
+/// The options that a result has recorded. Results of releases before 0.4.0 get the defaults.
+pub fn read_options(result: &Value) -> Value {
+    json!({
+        "spin": result["spin"].as_bool().unwrap_or(false),
+        "window": result["window"],
+        "nodes": result["environment"]["nodes"],
+        "durability": result["durability"],
+        "node_cores": result["node_cores"],
+        "node_threads": result["node_threads"],
+    })
+}
+
+/// The options of a result as flags, for example `--spin --nodes 1 --durability memory (threads: shared, spin)`.
+pub fn describe_options(result: &Value) -> String {
+    let options = read_options(result);
+    let name = |value: &Value| value.as_str().map(|text| text.escape_debug().to_string());
+    let cores = serde_json::from_value::<Vec<usize>>(options["node_cores"].clone()).ok();
+    let threads = name(&options["node_threads"]["mode"]).zip(name(&options["node_threads"]["idle"]));
+    let words = [
+        (options["spin"] == true).then(|| "--spin".to_owned()),
+        options["window"].as_u64().map(|events| format!("--window {events}")),
+        options["nodes"].as_u64().map(|nodes| format!("--nodes {nodes}")),
+        name(&options["durability"]).map(|durability| format!("--durability {durability}")),
+        cores.map(|cores| format!("--node-cores {}", join_cores(&cores))),
+        threads.map(|(mode, idle)| format!("(threads: {mode}, {idle})")),
+    ];
+    words.into_iter().flatten().collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{IdleStrategy, ThreadSettings, ThreadingMode, count_pinned};
+
+    #[test]
+    fn exactly_the_spinning_threads_are_pinned() {
+        for mode in [ThreadingMode::Auto, ThreadingMode::Shared, ThreadingMode::Dedicated] {
+            for idle in [IdleStrategy::Park, IdleStrategy::Backoff, IdleStrategy::Spin] {
+                for (peers, cores) in [(0, 1), (0, 2), (0, 3), (2, 1), (2, 20)] {
+                    let mut threads = ThreadSettings { mode, idle, cores: Vec::new() };
+                    threads.cores = (0..count_pinned(&threads, peers, cores)).collect();
+                    assert_eq!(threads.count_spinning(peers), threads.cores.len(), "{threads:?}");
+                }
+            }
+        }
+    }
+}
