@@ -10,18 +10,20 @@ use tercet::cli::local::pace::{Pace, SendTimes};
 use tercet::metrics::LatencyRecorder;
 
 /// As in `tercet bench`: the most events in flight.
-const WINDOW: u64 = 16_384;
+pub const WINDOW: u64 = 16_384;
 /// The most bytes in one write.
-const CHUNK_BYTES: usize = 128 << 10;
+pub const CHUNK_BYTES: usize = 128 << 10;
 const WAIT: Duration = Duration::from_millis(100);
 /// The longest wait for the last reports.
-const DRAIN: Duration = Duration::from_secs(10);
+pub const DRAIN: Duration = Duration::from_secs(10);
 
 pub struct Load {
     /// Events per second. `None`: as many as the window allows.
     pub rate: Option<f64>,
     /// `None`: natural batches.
     pub send_interval: Option<Duration>,
+    /// The most events in flight.
+    pub window: u64,
     pub size: u64,
     pub warmup: Duration,
     pub duration: Duration,
@@ -30,8 +32,10 @@ pub struct Load {
 pub struct Measured {
     /// Events acknowledged during the measurement.
     pub acknowledged: u64,
-    /// Empty without a rate.
+    /// Three nodes measure it only with a rate.
     pub latency: LatencyRecorder,
+    /// The latency to a subscriber.
+    pub end_to_end: Option<LatencyRecorder>,
 }
 
 /// Sends events and reads reports. Calls `mark` at the start and at the end of the measurement.
@@ -46,7 +50,7 @@ pub fn run(load: &Load, leader: SocketAddr, mut mark: impl FnMut()) -> io::Resul
     // Random bytes do not compress.
     Prng::new(1).fill(&mut bytes);
     let (pace, end) = (load.rate.map(Pace::new), load.warmup + load.duration);
-    let mut measured = Measured { acknowledged: 0, latency: LatencyRecorder::new() };
+    let mut measured = Measured { acknowledged: 0, latency: LatencyRecorder::new(), end_to_end: None };
     let mut reports = Reports::default();
     let (start, mut sent_bytes, mut acknowledged) = (Instant::now(), 0, 0);
     let (mut send_times, mut due) = (SendTimes::new(load.send_interval), 0);
@@ -65,7 +69,7 @@ pub fn run(load: &Load, leader: SocketAddr, mut mark: impl FnMut()) -> io::Resul
         if elapsed >= end && (pace.is_none() || acknowledged >= due || elapsed >= end + DRAIN) {
             return Ok(measured);
         }
-        let due_bytes = due.min(acknowledged + WINDOW) * load.size;
+        let due_bytes = due.min(acknowledged + load.window) * load.size;
         if due_bytes > sent_bytes {
             let length = (due_bytes - sent_bytes).min(bytes.len() as u64) as usize;
             sent_bytes += unless_blocked(stream.write(&bytes[..length]))? as u64;
@@ -102,7 +106,7 @@ fn wait(stream: &TcpStream, has_more: bool, time: Duration) -> io::Result<()> {
     Ok(())
 }
 
-fn unless_blocked(moved: io::Result<usize>) -> io::Result<usize> {
+pub fn unless_blocked(moved: io::Result<usize>) -> io::Result<usize> {
     match moved {
         Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(0),
         moved => moved,
@@ -111,14 +115,14 @@ fn unless_blocked(moved: io::Result<usize>) -> io::Result<usize> {
 
 /// The reports of the leader: each is the number of stored bytes, in 8 bytes.
 #[derive(Default)]
-struct Reports {
+pub struct Reports {
     last: u64,
     unread: Vec<u8>,
 }
 
 impl Reports {
     /// Reads what has arrived, and returns the last report.
-    fn read(&mut self, stream: &mut TcpStream) -> io::Result<u64> {
+    pub fn read(&mut self, stream: &mut TcpStream) -> io::Result<u64> {
         let mut buffer = [0; 4096];
         let length = unless_blocked(stream.read(&mut buffer))?;
         self.unread.extend_from_slice(&buffer[..length]);

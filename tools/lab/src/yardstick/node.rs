@@ -21,9 +21,6 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// # Errors
 /// The file cannot be written, or a follower has stopped.
 pub fn run(followers: &[SocketAddr]) -> io::Result<()> {
-    // Also ends a node whose parent has died before it connected.
-    let signal = Some(rustix::process::Signal::KILL);
-    rustix::process::set_parent_process_death_signal(signal)?;
     let file = create_file()?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     println!("{}", listener.local_addr()?);
@@ -44,7 +41,7 @@ pub fn run(followers: &[SocketAddr]) -> io::Result<()> {
     store(input, &followers, file, progress)
 }
 
-fn connect(address: &SocketAddr) -> io::Result<TcpStream> {
+pub fn connect(address: &SocketAddr) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
     Ok(stream)

@@ -19,3 +19,4 @@ mod scenarios;
 mod services;
 mod storage_faults;
 mod syscalls;
+mod yardstick;
