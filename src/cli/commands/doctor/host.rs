@@ -23,7 +23,7 @@ impl Default for Host {
 }
 
 impl Host {
-    fn read(&self, path: &str) -> Option<String> {
+    pub fn read(&self, path: &str) -> Option<String> {
         let text = fs::read_to_string(self.root.join(path)).ok()?;
         Some(text.trim().to_owned()).filter(|text| !text.is_empty())
     }
@@ -110,12 +110,12 @@ fn check_open_files(limit: Option<u64>) -> Check {
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use std::fs;
 
     use super::{Host, Mount, check_file_system, check_open_files};
 
-    fn host(files: &[(&str, &str)]) -> (tempfile::TempDir, Host) {
+    pub fn host(files: &[(&str, &str)]) -> (tempfile::TempDir, Host) {
         let dir = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = dir.path().join(path);

@@ -3,6 +3,7 @@
 mod check;
 mod host;
 mod measure;
+mod wakeups;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -73,6 +74,7 @@ pub fn run(options: &DoctorOptions) -> Outcome {
     checks.extend(peers.iter().map(RoundTrips::check));
     checks.push(check_gaps(&measure::scheduler_gaps(SPIN_TIME)));
     checks.extend(host.checks(&dir));
+    checks.extend(wakeups::checks(&host, settings.as_ref().map(|settings| &settings.threads)));
     checks.extend(settings.as_ref().map(check_certificate));
     let expected = Expected::new(&limits, &peers);
     if options.json {
