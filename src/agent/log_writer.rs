@@ -1,6 +1,6 @@
 //! The log writer: the only agent that writes files. It has its own thread in every mode, because it waits for
 //! `fdatasync`. Entries that arrive during a flush are written together by the next one (rule 7).
-//! In `shared` mode, the thread `node` may write single entries with it.
+//! In `shared` mode, the thread `node` may write entries with it (decision 0024).
 //!
 //! In a `memory` cluster, a short-lived thread waits instead, and this one continues writing.
 
@@ -60,8 +60,8 @@ counter_set!(LogWriterCounters {
     // 1 while entries wait because of it.
     is_waiting = names::LOG_IS_WAITING,
     checkpoints = "log_writer_checkpoints",
-    // Entries that the thread `node` has written itself.
-    single_entries = "log_writer_single_entries",
+    // Writes of the thread `node`. With `disk`, each has a single entry.
+    inline_writes = "log_writer_single_entries",
 });
 
 /// How far the log is written and flushed.
@@ -98,6 +98,8 @@ pub struct LogWriter<D: Disk, C> {
     next_flush_ns: u64,
     /// The number of finished disk operations, and since when it is the same during a sync of the reader.
     sync_progress: (u64, u64),
+    /// A write of the thread `node` has left the background work to the next turn.
+    is_background_due: bool,
     /// A bit for each of the last writes.
     slow_writes: u32,
     failed: bool,
@@ -179,6 +181,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             next_idle_ns: Some(0),
             next_flush_ns: 0,
             sync_progress: (0, 0),
+            is_background_due: false,
             slow_writes: 0,
             failed: false,
         }
@@ -190,31 +193,59 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         &self.store
     }
 
-    /// Whether the batcher's thread should call [`Self::write_single_entry`]: one entry waits, and one quick write stores it.
-    ///
-    /// A leader usually must not wait for its disk, because its followers can commit the entry without it.
-    pub fn has_single_entry(&self) -> bool {
-        let Some(LogCommand::Append(entry)) = self.rings.from_batcher.peek_single() else { return false };
-        self.rings.commit_tail.is_disk_awaited()
+    #[must_use]
+    pub const fn durability(&self) -> Durability {
+        self.durability
+    }
+
+    /// Whether the batcher's thread should call [`Self::write_inline`]: an entry waits, and one quick write stores it.
+    /// `bytes_max` limits writes without a flush.
+    pub fn can_write_inline(&self, bytes_max: usize, now_ns: u64) -> bool {
+        let Some(LogCommand::Append(entry)) = self.rings.from_batcher.peek() else { return false };
+        let count = self.rings.from_batcher.len();
+        let is_quick = match self.durability {
+            // A leader usually must not wait for a flush, because its followers can commit the entry without it.
+            Durability::Disk => {
+                count == 1 && self.rings.commit_tail.is_disk_awaited() && !self.store.has_background_work()
+            }
+            Durability::Memory => count * entry.len_bytes() <= bytes_max && !self.is_sync_late(now_ns),
+        };
+        is_quick
             && !self.failed
             && self.retry_at_ns.is_none()
             && self.are_writes_quick()
             && !self.store.needs_roll(entry)
-            && !self.store.has_background_work()
     }
 
     const fn are_writes_quick(&self) -> bool {
         self.slow_writes.count_ones() < SLOW_WRITES_LIMIT
     }
 
-    /// Makes that entry stable and reports it. Other work would delay the acknowledgement, so it waits for the next turn.
-    pub fn write_single_entry(&mut self, now_ns: u64) {
-        self.counters.single_entries.increment();
+    /// Makes the next entries stable and reports them. Other work would delay the acknowledgement, so it waits for the next
+    /// turn. Returns whether that turn is due now.
+    pub fn write_inline(&mut self, bytes_max: usize, now_ns: u64) -> bool {
+        self.counters.inline_writes.increment();
         self.plan_idle_work(now_ns, IDLE_AFTER_NS);
-        let written = self.take_commands(1, now_ns).and_then(|_| self.write());
-        if let Err(error) = written.and_then(|()| self.begin_writeback()) {
+        if let Err(error) = self.take_entries(bytes_max, now_ns).and_then(|()| self.write()) {
             self.handle_error(&error, now_ns);
+            return true;
         }
+        self.is_background_due = self.durability == Durability::Memory;
+        !self.rings.from_batcher.is_empty() || self.is_stalled() || self.store.has_next_step()
+    }
+
+    /// Takes entries until another command or a new segment would follow.
+    fn take_entries(&mut self, bytes_max: usize, now_ns: u64) -> Result<(), LogError> {
+        let mut bytes = 0;
+        while bytes < bytes_max
+            && matches!(self.rings.from_batcher.peek(), Some(LogCommand::Append(next)) if !self.store.needs_roll(next))
+            && let Some(LogCommand::Append(entry)) = self.rings.from_batcher.pop()
+        {
+            bytes += entry.len_bytes();
+            self.store.append(entry)?;
+        }
+        self.count_bytes(bytes, now_ns);
+        Ok(())
     }
 
     fn handle_error(&mut self, error: &LogError, now_ns: u64) {
@@ -242,8 +273,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             self.count_flush(took.as_nanos() as u64);
         }
         let waits = self.waits_for_sync(now_ns);
-        let (commands, hard_state) =
-            if waits { (0, None) } else { self.take_commands(COMMANDS_LIMIT, now_ns)? };
+        let (commands, hard_state) = if waits { (0, None) } else { self.take_commands(now_ns)? };
         work += commands;
         let is_memory = self.durability == Durability::Memory;
         let mut idle_after_ns = IDLE_AFTER_NS;
@@ -259,8 +289,10 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         }
         if commands > 0 {
             self.write()?;
-            self.do_background_work()?;
             self.plan_idle_work(now_ns, idle_after_ns);
+        }
+        if std::mem::take(&mut self.is_background_due) || commands > 0 {
+            self.do_background_work()?;
         }
         if self.held.is_some() {
             // Idle work deletes files, which may free the space that is missing.
@@ -311,18 +343,14 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
     }
 
     /// Takes commands for one write. Returns how many, and the newest hard state. Stops when the system refuses a file.
-    fn take_commands(
-        &mut self,
-        limit: usize,
-        now_ns: u64,
-    ) -> Result<(usize, Option<(u64, StoredHardState)>), LogError> {
+    fn take_commands(&mut self, now_ns: u64) -> Result<(usize, Option<(u64, StoredHardState)>), LogError> {
         let mut hard_state = None;
         let (mut commands, mut bytes) = (0, 0);
         if let Some(held) = self.held.take() {
             bytes += self.carry_out(held, now_ns)?;
             commands += 1;
         }
-        while commands < limit && bytes < BYTES_LIMIT && self.held.is_none() {
+        while commands < COMMANDS_LIMIT && bytes < BYTES_LIMIT && self.held.is_none() {
             // The hard state must be durable before later entries: a restart must know the term of every entry in the
             // log.
             if hard_state.is_some()
@@ -344,11 +372,15 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
                 command => bytes += self.carry_out(command, now_ns)?,
             }
         }
+        self.count_bytes(bytes, now_ns);
+        Ok((commands, hard_state))
+    }
+
+    fn count_bytes(&mut self, bytes: usize, now_ns: u64) {
         self.counters.bytes_written.add(bytes as u64);
         // In a `memory` cluster, the time of a write says nothing about the disk.
         let is_disk_quick = self.durability == Durability::Disk && self.are_writes_quick();
         self.store.note_growth(bytes as u64, is_disk_quick, now_ns);
-        Ok((commands, hard_state))
     }
 
     /// Returns the appended bytes. Holds the command when the system refuses a file.
@@ -452,7 +484,11 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         if !self.store.is_syncing() || steps != self.sync_progress.0 {
             self.sync_progress = (steps, now_ns);
         }
-        now_ns.saturating_sub(self.sync_progress.1) >= SYNC_LIMIT_NS
+        self.is_sync_late(now_ns)
+    }
+
+    const fn is_sync_late(&self, now_ns: u64) -> bool {
+        self.store.is_syncing() && now_ns.saturating_sub(self.sync_progress.1) >= SYNC_LIMIT_NS
     }
 
     /// Does one step of a requested checkpoint, if there is one.

@@ -66,9 +66,9 @@ impl<T> RingReceiver<T> {
         self.ring.peek().ok()
     }
 
-    /// The next item, if no other one follows it.
-    pub fn peek_single(&self) -> Option<&T> {
-        self.peek().filter(|_| self.ring.slots() == 1)
+    /// The number of items in the ring.
+    pub fn len(&self) -> usize {
+        self.ring.slots()
     }
 
     /// True if the ring holds nothing now.

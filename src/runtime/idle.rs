@@ -1,60 +1,79 @@
 //! Idle strategies: what a thread does when its agents have no work.
 
-use crossbeam::utils::Backoff;
-
+use crate::base::clock::NS_PER_MS;
 use crate::base::settings::IdleStrategy;
+
+/// With `backoff`, a thread lets others have its core after this time without work.
+const YIELD_AFTER_NS: u64 = 200_000;
+/// It sleeps after this time. So it stays awake at 1,000 events/s, but not between heartbeats.
+const SLEEP_AFTER_NS: u64 = 2 * NS_PER_MS;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Step {
     Again,
+    Yield,
     Sleep,
 }
 
 pub(super) struct IdleState {
     idle: IdleStrategy,
-    backoff: Backoff,
+    /// The time of the first turn without work, until a turn has work.
+    since_ns: Option<u64>,
 }
 
 impl IdleState {
-    pub(super) fn new(idle: IdleStrategy) -> Self {
-        Self { idle, backoff: Backoff::new() }
+    pub(super) const fn new(idle: IdleStrategy) -> Self {
+        Self { idle, since_ns: None }
+    }
+
+    /// How long the thread has had no work.
+    pub(super) fn idle_ns(&self, now_ns: u64) -> u64 {
+        self.since_ns.map_or(0, |since_ns| now_ns.saturating_sub(since_ns))
+    }
+
+    pub(super) fn note_turn(&mut self, has_worked: bool, now_ns: u64) {
+        self.since_ns = self.since_ns.or(Some(now_ns)).filter(|_| !has_worked);
     }
 
     /// What to do after a turn of the agents.
-    pub(super) fn next_step(&self, has_worked: bool) -> Step {
-        match self.idle {
-            // Also after work, because a thread looks once more before it sleeps.
-            IdleStrategy::Park => Step::Sleep,
-            _ if has_worked => {
-                self.backoff.reset();
-                Step::Again
-            }
-            IdleStrategy::Spin => {
-                std::hint::spin_loop();
-                Step::Again
-            }
-            IdleStrategy::Backoff if self.backoff.is_completed() => Step::Sleep,
-            IdleStrategy::Backoff => {
-                self.backoff.snooze();
-                Step::Again
-            }
+    pub(super) fn next_step(&self, now_ns: u64) -> Step {
+        match (self.idle, self.idle_ns(now_ns)) {
+            // `park` also chooses this after work, because a thread looks once more before it sleeps.
+            (IdleStrategy::Park, _) | (IdleStrategy::Backoff, SLEEP_AFTER_NS..) => Step::Sleep,
+            (IdleStrategy::Backoff, YIELD_AFTER_NS..) => Step::Yield,
+            (IdleStrategy::Backoff | IdleStrategy::Spin, _) => Step::Again,
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{IdleState, IdleStrategy, Step};
+    use super::{IdleState, IdleStrategy, SLEEP_AFTER_NS, Step, YIELD_AFTER_NS};
+
+    /// The step after each turn. A turn has its time, and whether it had work.
+    fn steps<const N: usize>(idle: IdleStrategy, turns: [(u64, bool); N]) -> [Step; N] {
+        let mut state = IdleState::new(idle);
+        turns.map(|(now_ns, has_worked)| {
+            state.note_turn(has_worked, now_ns);
+            state.next_step(now_ns)
+        })
+    }
 
     #[test]
-    fn backoff_sleeps_until_work_resets_it() {
-        let state = IdleState::new(IdleStrategy::Backoff);
-        let steps = (0..100).take_while(|_| state.next_step(false) == Step::Again).count();
-        assert!((1..100).contains(&steps));
-        assert_eq!(state.next_step(false), Step::Sleep);
-        assert_eq!(state.next_step(true), Step::Again);
-        assert_eq!(state.next_step(false), Step::Again, "work resets it");
-        assert_eq!(IdleState::new(IdleStrategy::Park).next_step(true), Step::Sleep);
-        assert_eq!(IdleState::new(IdleStrategy::Spin).next_step(false), Step::Again);
+    fn backoff_spins_for_a_time() {
+        assert_eq!(steps(IdleStrategy::Backoff, [(0, false); 1000]), [Step::Again; 1000]);
+        let end_ns = SLEEP_AFTER_NS;
+        let turns = [(0, false), (YIELD_AFTER_NS, false), (end_ns, false), (end_ns, true), (end_ns, false)];
+        assert_eq!(
+            steps(IdleStrategy::Backoff, turns),
+            [Step::Again, Step::Yield, Step::Sleep, Step::Again, Step::Again]
+        );
+    }
+
+    #[test]
+    fn park_always_sleeps_and_spin_never() {
+        let turns = [(0, true), (0, false), (u64::MAX, false)];
+        assert_eq!(steps(IdleStrategy::Park, turns), [Step::Sleep; 3]);
+        assert_eq!(steps(IdleStrategy::Spin, turns), [Step::Again; 3]);
     }
 }

@@ -17,8 +17,8 @@ use crate::net::MioNet;
 
 /// The longest sleep, in case a wake-up is lost.
 const SLEEP_MAX_NS: u64 = 500 * NS_PER_MS;
-/// A shorter wait was no sleep: something had arrived already.
-const SLEEP_MIN_NS: u64 = 10_000;
+/// After a shorter wait, the thread counts as busy: something had arrived already.
+const WAIT_MIN_NS: u64 = 10_000;
 /// The longest sleep while an agent waits for space in a full ring. Nobody wakes the thread when the ring has space.
 const STALLED_SLEEP_NS: u64 = NS_PER_MS;
 const EVENTS_MAX: usize = 256;
@@ -39,11 +39,13 @@ pub(super) struct Runner {
     has_sockets: bool,
     events: Events,
     control: Control,
-    /// No turn has followed the last sleep yet.
-    has_slept: bool,
+    /// When the last turn began.
+    now_ns: u64,
+    /// The last run ended without a poll after its last turn.
+    has_skipped_poll: bool,
 }
 
-/// Asked after each turn whether to end the run. It gets whether the thread had slept before this turn.
+/// Asked after each turn whether to end the run. It gets whether the thread had waited for work before this turn.
 type EndCheck<'a> = &'a mut dyn FnMut(bool) -> bool;
 
 impl Runner {
@@ -59,7 +61,8 @@ impl Runner {
             has_sockets: false,
             events: Events::with_capacity(EVENTS_MAX),
             control,
-            has_slept: false,
+            now_ns: 0,
+            has_skipped_poll: false,
         })
     }
 
@@ -101,10 +104,9 @@ impl Runner {
 
     /// Runs every agent once and returns the work count.
     fn run_agents(&mut self) -> usize {
-        let now_ns = OsClock.now_ns();
         let mut work = 0;
         for AgentSlot { agent, readiness } in &mut self.agents {
-            work += agent.do_work(now_ns, readiness);
+            work += agent.do_work(self.now_ns, readiness);
             readiness.clear();
         }
         work
@@ -151,20 +153,28 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn step(&mut self) -> io::Result<()> {
-        let has_worked = self.turn();
+        self.turn();
+        // The caller's write should not wait for a poll. But if each turn ends the run, the other sockets must get their turn too.
+        self.runner.has_skipped_poll = self.has_ended && !self.runner.has_skipped_poll;
         if self.has_ended {
-            return Ok(());
+            return if self.runner.has_skipped_poll { Ok(()) } else { self.runner.poll_sockets() };
         }
-        match self.runner.idle.next_step(has_worked) {
-            Step::Again => self.runner.poll_sockets(),
-            Step::Sleep => sleep(self).unwrap_or_else(|| self.runner.poll_sockets()),
+        match self.runner.idle.next_step(self.runner.now_ns) {
+            Step::Again => std::hint::spin_loop(),
+            Step::Yield => std::thread::yield_now(),
+            Step::Sleep => return sleep(self).unwrap_or_else(|| self.runner.poll_sockets()),
         }
+        self.runner.poll_sockets()
     }
 
     /// Returns whether an agent had work.
     fn turn(&mut self) -> bool {
-        let has_worked = self.runner.run_agents() > 0;
-        self.has_ended |= (self.should_end)(std::mem::take(&mut self.runner.has_slept));
+        let runner = &mut *self.runner;
+        runner.now_ns = OsClock.now_ns();
+        let has_waited = runner.idle.idle_ns(runner.now_ns) >= WAIT_MIN_NS;
+        let has_worked = runner.run_agents() > 0;
+        runner.idle.note_turn(has_worked, runner.now_ns);
+        self.has_ended |= (self.should_end)(has_waited);
         has_worked
     }
 }
@@ -182,9 +192,8 @@ impl Sleeper for Run<'_> {
     }
 
     fn wait(&mut self) -> io::Result<()> {
-        let begun_ns = OsClock.now_ns();
-        self.runner.poll(Some(self.runner.sleep_duration(begun_ns)))?;
-        self.runner.has_slept = OsClock.now_ns() - begun_ns >= SLEEP_MIN_NS;
-        Ok(())
+        let now_ns = OsClock.now_ns();
+        self.runner.idle.note_turn(false, now_ns);
+        self.runner.poll(Some(self.runner.sleep_duration(now_ns)))
     }
 }

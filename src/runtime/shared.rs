@@ -1,5 +1,5 @@
-//! The threads `node` and `log-writer` in `shared` mode. If `node` has nothing else to do, it writes a single entry itself.
-//! That saves a wake-up of each thread. [`Takeover`] keeps the node alive if the disk hangs.
+//! The threads `node` and `log-writer` in `shared` mode. `node` writes entries itself where that is faster than a hand-over
+//! (decision 0024). [`Takeover`] keeps the node alive if the disk hangs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,8 +12,15 @@ use crate::agent::log_writer::LogWriter;
 use crate::agent::wake::WakeHandle;
 use crate::base::clock::Clock;
 use crate::base::net::Readiness;
+use crate::base::settings::IdleStrategy;
+use crate::entry::Durability;
 use crate::log::Disk;
 use crate::metrics::{Counter, Counters};
+
+/// Writing more than this to the page cache takes longer than a hand-over.
+const INLINE_BYTES_MAX: usize = 64 << 10;
+/// The limit for a thread that spins while `log-writer` sleeps. The two may share a core, where a hand-over gains nothing.
+const SPINNING_INLINE_BYTES_MAX: usize = 1 << 20;
 
 type Shared<D> = Arc<Takeover<Runner, LogWriter<D, OsClock>>>;
 
@@ -47,31 +54,57 @@ impl CommandSignal {
     }
 }
 
-/// Returns the body of `node`, and the agent of `log-writer`.
+/// When `node` may write.
+#[derive(Clone, Copy)]
+struct InlinePolicy {
+    when_busy: bool,
+    when_idle: bool,
+    bytes_max: usize,
+}
+
+impl InlinePolicy {
+    fn new(durability: Durability, [node, writer]: [IdleStrategy; 2]) -> Self {
+        let (is_memory, writer_parks) = (durability == Durability::Memory, writer == IdleStrategy::Park);
+        let spins_alone = node != IdleStrategy::Park && writer_parks;
+        Self {
+            // During a flush, a busy thread gains more from its other work.
+            when_busy: is_memory,
+            when_idle: is_memory || writer_parks,
+            bytes_max: if spins_alone { SPINNING_INLINE_BYTES_MAX } else { INLINE_BYTES_MAX },
+        }
+    }
+}
+
+/// Returns the body of `node`, and the agent of `log-writer`. `idle` are the strategies of the two threads.
 pub(super) fn share_writer<D: Disk + 'static>(
     node: (Runner, WakeHandle),
     writer: (LogWriter<D, OsClock>, WakeHandle),
-    commands: CommandSignal,
+    (commands, idle): (CommandSignal, [IdleStrategy; 2]),
     counters: &Counters,
 ) -> (impl FnOnce() + Send + use<D>, impl Agent + Send + use<D>) {
-    let shared = Arc::new(Takeover::new(node, writer));
+    let policy = InlinePolicy::new(writer.0.durability(), idle);
+    let shared = Arc::new(Takeover::new(node, writer, idle[0] == IdleStrategy::Spin));
     let takeovers = counters.register("log_writer_takeovers");
     let agent = WriterThread { shared: Arc::clone(&shared), takeovers, deadline_ns: None, is_stalled: false };
-    (move || run_node(&shared, &commands), agent)
+    (move || run_node(&shared, &commands, policy), agent)
 }
 
-fn run_node<D: Disk>(shared: &Shared<D>, commands: &CommandSignal) {
-    let mut wants_to_write = |has_slept: bool| {
-        let has_commands = commands.take();
-        // A busy thread gains more if the other one writes meanwhile.
-        if has_commands && !has_slept {
+fn run_node<D: Disk>(shared: &Shared<D>, commands: &CommandSignal, policy: InlinePolicy) {
+    let mut wants_to_write = |has_waited: bool| {
+        let (has_commands, may_write) =
+            (commands.take(), if has_waited { policy.when_idle } else { policy.when_busy });
+        if has_commands && !may_write {
             shared.wake_writer();
         }
-        has_commands && has_slept
+        has_commands && may_write
     };
     while shared.with_agents(|runner| runner.run_until(&mut wants_to_write)) == Some(true) {
         let now_ns = OsClock.now_ns();
-        shared.write_or_wake(now_ns, LogWriter::has_single_entry, |writer| writer.write_single_entry(now_ns));
+        shared.write_or_wake(
+            now_ns,
+            |writer| writer.can_write_inline(policy.bytes_max, now_ns),
+            |writer| writer.write_inline(policy.bytes_max, now_ns),
+        );
     }
 }
 

@@ -31,12 +31,16 @@ pub(super) struct Takeover<A, W> {
     /// Wakes the thread that has the agents.
     wake_agents: WakeHandle,
     wake_writer: WakeHandle,
+    /// How long `log-writer` watches after a write of `node`.
+    watch_ns: u64,
 }
 
 impl<A, W> Takeover<A, W> {
+    /// `is_spinning`: `log-writer` never stops watching, because the next entry would have to wait for its wake-up.
     pub(super) fn new(
         (agents, wake_agents): (A, WakeHandle),
         (writer, wake_writer): (W, WakeHandle),
+        is_spinning: bool,
     ) -> Self {
         Self {
             agents: Mutex::new(agents),
@@ -44,6 +48,7 @@ impl<A, W> Takeover<A, W> {
             writing_since_ns: AtomicU64::new(NOT_WRITING),
             wake_agents,
             wake_writer,
+            watch_ns: if is_spinning { u64::MAX } else { WATCH_EVERY_NS },
         }
     }
 
@@ -57,24 +62,27 @@ impl<A, W> Takeover<A, W> {
         self.wake_writer.notify();
     }
 
-    /// For `node`, outside of [`Self::with_agents`]: writes if it can, and otherwise wakes `log-writer`.
+    /// For `node`, outside of [`Self::with_agents`]: writes if it can, and otherwise wakes `log-writer`. `write` returns
+    /// whether it has left work for `log-writer`.
     pub(super) fn write_or_wake(
         &self,
         now_ns: u64,
         can_write: impl FnOnce(&W) -> bool,
-        write: impl FnOnce(&mut W),
+        write: impl FnOnce(&mut W) -> bool,
     ) {
         if let Ok(mut watched) = self.writer.try_lock()
             && can_write(&watched.writer)
         {
-            watched.wanted_until_ns = now_ns + WATCH_EVERY_NS;
+            watched.wanted_until_ns = now_ns.saturating_add(self.watch_ns);
             if watched.is_watched {
                 self.writing_since_ns.store(now_ns, Ordering::Relaxed);
-                write(&mut watched.writer);
+                let has_left_work = write(&mut watched.writer);
                 drop(watched);
                 self.writing_since_ns.store(NOT_WRITING, Ordering::Relaxed);
                 self.wake_agents.notify();
-                return;
+                if !has_left_work {
+                    return;
+                }
             }
         }
         self.wake_writer();

@@ -142,9 +142,10 @@ impl Plan {
         let Some(commands) = self.commands.take() else {
             return self.add_agent(AgentRole::LogWriter, writer);
         };
-        let ((thread, node), (_, log_writer)) = (self.threads.remove(0), &mut self.threads[0]);
+        let ((thread, node), (writer_thread, log_writer)) = (self.threads.remove(0), &mut self.threads[0]);
         let [wake_node, wake] = [&node, log_writer].map(|runner| runner.wake().clone());
-        let (node, agent) = share_writer((node, wake_node), (writer, wake), commands, counters);
+        let idle = [thread.idle, writer_thread.idle];
+        let (node, agent) = share_writer((node, wake_node), (writer, wake), (commands, idle), counters);
         log_writer.add_agent(Box::new(agent));
         self.node = Some((thread, Box::new(node)));
     }

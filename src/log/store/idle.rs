@@ -70,11 +70,16 @@ impl<D: Disk> LogStore<D> {
 
     /// Whether a seal, a checkpoint, the next segment or a sync of the reader needs a step, also while entries arrive.
     pub fn has_background_work(&self) -> bool {
-        self.is_syncing()
+        self.is_syncing() || self.has_removed_files() || self.has_next_step()
+    }
+
+    /// Whether a step for a segment or a checkpoint is due, and need not wait for a sync.
+    pub fn has_next_step(&self) -> bool {
+        (self.syncs.has_unnamed()
             || !self.segments.is_sealed()
             || self.has_checkpoint_work()
-            || self.has_removed_files()
-            || self.is_preparation_due()
+            || self.is_preparation_due())
+            && !self.syncs.is_running()
     }
 
     /// Prepares one slice of the next segment. Returns `true` if more remains.

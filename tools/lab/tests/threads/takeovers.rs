@@ -92,22 +92,25 @@ impl Node {
         self.agents_poll.sleep_until(|| self.takeover.is_node_back());
     }
 
-    fn write(&self, writer: &mut Writer) {
+    /// Returns whether commands are left.
+    fn write(&self, writer: &mut Writer) -> bool {
         if writer.commands.peek() == Some(&HANGS) {
             self.disk.wait();
         }
         assert!(writer.write());
+        !writer.commands.is_empty()
     }
 }
 
-/// `node` sends the commands while the timer of `log-writer` ends. Each one must get its report.
-fn run(script: &[u32]) {
+/// `node` sends the commands of each turn while the timer of `log-writer` ends. Each one must get its report.
+fn run(script: &[&[u32]]) {
     let [agents_poll, writer_poll] = [Poll::new(), Poll::new()];
     let (to_writer, commands) = ring(8, WakeHandle::none(), Counter::default());
     let (to_agents, mut reports) = ring(8, agents_poll.wake.clone(), Counter::default());
     let takeover = Takeover::new(
         (Agents { commands: to_writer, sent: 0 }, agents_poll.wake.clone()),
         (Writer { commands, reports: to_agents }, writer_poll.wake.clone()),
+        false,
     );
     takeover.write_or_wake(0, |_| true, |_| panic!("nobody watches this write"));
     let look_ns = takeover.watch(0, |_| (), |_| panic!("nothing hangs")).expect("it watches now");
@@ -115,10 +118,9 @@ fn run(script: &[u32]) {
         Arc::new(Node { takeover, agents_poll, writer_poll, disk: EventFd::new(), control: Control::new() });
     let other = Arc::clone(&node);
     let log_writer = thread::spawn(move || other.run_log_writer(look_ns));
-    for command in script {
-        node.takeover.with_agents(|agents| agents.send(*command));
-        let can_write =
-            |writer: &Writer| writer.commands.peek_single().is_some_and(|command| *command != VOTE);
+    for turn in script {
+        node.takeover.with_agents(|agents| turn.iter().for_each(|command| agents.send(*command)));
+        let can_write = |writer: &Writer| writer.commands.peek().is_some_and(|command| *command != VOTE);
         node.takeover.write_or_wake(0, can_write, |writer| node.write(writer));
     }
     node.takeover.with_agents(|agents| {
@@ -131,7 +133,7 @@ fn run(script: &[u32]) {
     log_writer.join().unwrap();
 }
 
-pub const HANGING: Model = Model { name: "a write hangs", preemptions: Some(3), run: || run(&[HANGS]) };
+pub const HANGING: Model = Model { name: "a write hangs", preemptions: Some(3), run: || run(&[&[HANGS]]) };
 
 #[test]
 fn hanging_write_does_not_stop_the_agents() {
@@ -140,6 +142,7 @@ fn hanging_write_does_not_stop_the_agents() {
 
 #[test]
 fn one_of_the_threads_takes_each_command() {
-    check(Model { name: "two entries", preemptions: Some(2), run: || run(&[QUICK, QUICK]) });
-    check(Model { name: "a vote and an entry", preemptions: Some(2), run: || run(&[VOTE, HANGS]) });
+    check(Model { name: "two entries", preemptions: Some(2), run: || run(&[&[QUICK], &[QUICK]]) });
+    check(Model { name: "a vote and an entry", preemptions: Some(2), run: || run(&[&[VOTE], &[HANGS]]) });
+    check(Model { name: "a vote after an entry", preemptions: Some(2), run: || run(&[&[QUICK, VOTE]]) });
 }

@@ -40,6 +40,9 @@ use tercet::log::{self, Identity, LogError, LogRepair, LogStore, StoredHardState
 use tercet::node::{NewNode, NodeFailure, Restored, restore_to};
 use tercet::raft::is_unknown_tail;
 
+/// Small, so that some writes of the thread `node` leave entries for the log writer.
+const INLINE_BYTES_MAX: usize = 16 << 10;
+
 /// Rare states, with the agents' counters that count them.
 const COUNTED: [(&str, &str); 31] = [
     ("trim", "batcher_trims"),
@@ -642,12 +645,13 @@ impl SimNode {
             serving.forward_commands(&mut self.archive);
             let syncs = self.disk.syncs();
             // As the thread `node` does, unless it is busy.
-            let work = if serving.writer.has_single_entry() && self.prng.chance(750_000) {
-                serving.writer.write_single_entry(own_ns);
-                1
-            } else {
-                serving.writer.do_work(own_ns, &[])
-            };
+            let work =
+                if serving.writer.can_write_inline(INLINE_BYTES_MAX, own_ns) && self.prng.chance(750_000) {
+                    serving.writer.write_inline(INLINE_BYTES_MAX, own_ns);
+                    1
+                } else {
+                    serving.writer.do_work(own_ns, &[])
+                };
             let flushes_ns = (self.disk.syncs() - syncs) * self.flush_ns;
             self.stalled_until_ns = self.stalled_until_ns.max(now_ns + flushes_ns);
             self.writer_due_ns = (work > 0).then_some(now_ns + delay_ns);

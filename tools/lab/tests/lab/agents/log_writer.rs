@@ -19,6 +19,8 @@ use tercet_lab::sim::disk::{Fault, SimDisk, SimFile};
 
 use super::bench::{TestClock, batch_after, data_dir, first_entry, formatted, options};
 
+const INLINE_BYTES_MAX: usize = 1_000;
+
 struct Harness {
     disk: SimDisk,
     clock: TestClock,
@@ -65,13 +67,17 @@ impl Harness {
         assert!(self.batcher.to_writer.push(command).is_ok());
     }
 
+    fn can_write_inline(&self) -> bool {
+        self.writer.can_write_inline(INLINE_BYTES_MAX, self.now_ns)
+    }
+
     /// Writes as the two threads of `shared` mode do. Returns whether `node` has written.
     fn write(&mut self, entry: Entry) -> bool {
         let report = progress(0, entry.index().0);
         self.hand(LogCommand::Append(entry));
-        let is_single = self.writer.has_single_entry();
+        let is_single = self.can_write_inline();
         if is_single {
-            self.writer.write_single_entry(self.now_ns);
+            self.writer.write_inline(INLINE_BYTES_MAX, self.now_ns);
             assert_eq!(self.batcher.from_writer.pop(), Some(report));
         } else {
             assert!(self.turn().contains(&report));
@@ -136,15 +142,51 @@ fn node_writes_only_single_awaited_entries() {
     let mut harness = Harness::new();
     let mut entries = run_after_first(4, 1).into_iter();
     let mut next = || entries.next().unwrap();
-    assert!(!harness.writer.has_single_entry());
+    assert!(!harness.can_write_inline());
     assert!(harness.write(next()));
     harness.hand(LogCommand::Append(next()));
     assert!(!harness.write(next()), "two entries");
     harness.hand(LogCommand::LimitSegmentAge(None));
-    assert!(!harness.writer.has_single_entry());
+    assert!(!harness.can_write_inline());
     harness.turn();
     harness.batcher.commit_tail.await_disk(false);
     assert!(!harness.write(next()), "a leader");
+}
+
+#[test]
+fn node_writes_several_entries_without_a_flush() {
+    let mut harness = Harness::of(Durability::Memory);
+    // A leader writes itself too.
+    harness.batcher.commit_tail.await_disk(false);
+    let mut entries = run_after_first(20, 1).into_iter().map(LogCommand::Append);
+    let vote = LogCommand::HardState { write_id: 1, state: StoredHardState::default() };
+    entries.by_ref().take(2).chain([vote]).for_each(|command| harness.hand(command));
+    assert!(harness.can_write_inline());
+    assert!(harness.writer.write_inline(INLINE_BYTES_MAX, harness.now_ns), "the vote is left for log-writer");
+    let written = LogEvent::Progress { generation: 0, written: LogIndex(3), flushed: LogIndex(1) };
+    assert_eq!(harness.batcher.from_writer.pop(), Some(written));
+    assert!(harness.turn().contains(&LogEvent::HardStateFlushed { write_id: 1 }));
+    entries.for_each(|command| harness.hand(command));
+    assert!(!harness.can_write_inline(), "too many bytes");
+}
+
+#[test]
+fn node_writes_during_a_sync_until_it_hangs() {
+    let mut harness = Harness::of(Durability::Memory);
+    harness.disk_hangs = true;
+    let mut by_node = Vec::new();
+    for entry in run_after_first(200, 1) {
+        harness.hand(LogCommand::Append(entry));
+        let can_write = harness.can_write_inline();
+        by_node.extend(harness.writer.store().is_syncing().then_some(can_write));
+        if can_write {
+            harness.writer.write_inline(INLINE_BYTES_MAX, harness.now_ns);
+        }
+        harness.turn();
+    }
+    by_node.dedup();
+    assert_eq!(by_node, [true, false]);
+    assert!(harness.writer.store().last().index < LogIndex(150), "log-writer waits too");
 }
 
 #[test]
@@ -176,10 +218,10 @@ fn pitfall_55_failed_write_of_node_is_final() {
     let entries = run_after_first(2, 1);
     harness.disk.plan(2, Fault::Io);
     harness.hand(LogCommand::Append(entries[0].clone()));
-    harness.writer.write_single_entry(harness.now_ns);
+    harness.writer.write_inline(INLINE_BYTES_MAX, harness.now_ns);
     assert!(matches!(harness.control.fatal(), Some(Fatal::Disk(_))));
     harness.hand(LogCommand::Append(entries[1].clone()));
-    assert!(!harness.writer.has_single_entry());
+    assert!(!harness.can_write_inline());
     assert_eq!(harness.turn(), []);
 }
 
