@@ -41,6 +41,28 @@ impl WakeHandle {
         })))
     }
 
+    /// A handle for one of the consumers on this thread. The thread announces a sleep of that consumer before it runs it. So
+    /// [`Self::is_notified`] shows which consumers have new input.
+    #[must_use]
+    pub fn for_one_consumer(&self) -> Self {
+        let thread = self.clone();
+        Self::new(move || thread.notify())
+    }
+
+    /// Whether a producer has notified the consumer since [`Self::announce_sleep`].
+    pub fn is_notified(&self) -> bool {
+        self.0.as_ref().is_none_or(|state| !state.sleeping.load(Ordering::Relaxed))
+    }
+
+    /// The same. If so, the consumer must look at its rings now, and the next item notifies it again.
+    pub fn take_notification(&self) -> bool {
+        let is_notified = self.is_notified();
+        if is_notified {
+            self.announce_sleep();
+        }
+        is_notified
+    }
+
     /// Called by the producer after the item is visible.
     pub fn notify(&self) {
         if let Some(state) = &self.0 {

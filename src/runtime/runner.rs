@@ -1,4 +1,7 @@
 //! Runs the agents of one thread. The runner owns the thread's only poll and passes socket readiness to the agents.
+//!
+//! A turn runs only the agents that have input, or that had work in the last turn. If one of them sends to an earlier one, the
+//! turn has another pass. So an acknowledgement leaves in the turn of its commit.
 
 use std::io;
 use std::time::Duration;
@@ -21,6 +24,10 @@ const SLEEP_MAX_NS: u64 = 500 * NS_PER_MS;
 const WAIT_MIN_NS: u64 = 10_000;
 /// The longest sleep while an agent waits for space in a full ring. Nobody wakes the thread when the ring has space.
 const STALLED_SLEEP_NS: u64 = NS_PER_MS;
+/// A thread that doesn't sleep runs all agents this often. Changes of shared values, such as the control flags, notify no agent.
+const ALL_AGENTS_EVERY_NS: u64 = NS_PER_MS;
+/// The maximum number of passes in a turn. Under load, the agents could otherwise notify each other for ever, without a poll.
+const PASSES_MAX: usize = 3;
 const EVENTS_MAX: usize = 256;
 const WAKER: mio::Token = mio::Token(usize::MAX);
 
@@ -28,6 +35,18 @@ struct AgentSlot {
     agent: Box<dyn Agent + Send>,
     /// Its socket events since its last turn.
     readiness: Vec<Readiness>,
+    /// Its rings notify this.
+    wake: WakeHandle,
+    /// An agent that had work may have more, without new input.
+    has_worked: bool,
+}
+
+/// Which agents run in a pass, besides those that have input.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    All,
+    Busy,
+    OnlyInput,
 }
 
 pub(super) struct Runner {
@@ -39,13 +58,15 @@ pub(super) struct Runner {
     has_sockets: bool,
     events: Events,
     control: Control,
-    /// When the last turn began.
+    /// When the last pass began.
     now_ns: u64,
+    /// When all agents must run next. No agent has an earlier deadline, except those that are busy.
+    all_due_ns: u64,
     /// The last run ended without a poll after its last turn.
     has_skipped_poll: bool,
 }
 
-/// Asked after each turn whether to end the run. It gets whether the thread had waited for work before this turn.
+/// Asked after each pass whether to end the run. It gets whether the thread had waited for work before this turn.
 type EndCheck<'a> = &'a mut dyn FnMut(bool) -> bool;
 
 impl Runner {
@@ -62,6 +83,7 @@ impl Runner {
             events: Events::with_capacity(EVENTS_MAX),
             control,
             now_ns: 0,
+            all_due_ns: 0,
             has_skipped_poll: false,
         })
     }
@@ -76,8 +98,9 @@ impl Runner {
         Ok(MioNet::new(self.poll.registry().try_clone()?, self.agents.len() as u32))
     }
 
-    pub(super) fn add_agent(&mut self, agent: Box<dyn Agent + Send>) {
-        self.agents.push(AgentSlot { agent, readiness: Vec::new() });
+    /// `wake` must come from [`WakeHandle::for_one_consumer`] of this runner.
+    pub(super) fn add_agent(&mut self, agent: Box<dyn Agent + Send>, wake: WakeHandle) {
+        self.agents.push(AgentSlot { agent, readiness: Vec::new(), wake, has_worked: false });
     }
 
     /// Runs the agents until `should_end`. If the node stops first, closes them and returns false.
@@ -102,24 +125,36 @@ impl Runner {
         self.agents.clear();
     }
 
-    /// Runs every agent once and returns the work count.
-    fn run_agents(&mut self) -> usize {
-        let mut work = 0;
-        for AgentSlot { agent, readiness } in &mut self.agents {
-            work += agent.do_work(self.now_ns, readiness);
-            readiness.clear();
+    /// Returns whether an agent had work.
+    fn run_agents(&mut self, pass: Pass) -> bool {
+        if pass == Pass::All {
+            self.all_due_ns = self.now_ns + ALL_AGENTS_EVERY_NS;
         }
-        work
+        let mut has_any_worked = false;
+        for AgentSlot { agent, readiness, wake, has_worked } in &mut self.agents {
+            let has_input = wake.take_notification() || !readiness.is_empty();
+            if has_input || pass == Pass::All || (pass == Pass::Busy && *has_worked) {
+                *has_worked = agent.do_work(self.now_ns, readiness) > 0;
+                readiness.clear();
+                has_any_worked |= *has_worked;
+                if !*has_worked {
+                    let due_ns = if agent.is_stalled() { Some(0) } else { agent.next_deadline_ns() };
+                    self.all_due_ns = self.all_due_ns.min(due_ns.unwrap_or(u64::MAX));
+                }
+            }
+        }
+        has_any_worked
     }
 
-    fn sleep_duration(&self, now_ns: u64) -> Duration {
+    fn has_notified_agent(&self) -> bool {
+        self.agents.iter().any(|slot| slot.wake.is_notified())
+    }
+
+    fn sleep_ns(&self, now_ns: u64) -> u64 {
         let agents = || self.agents.iter().map(|slot| &slot.agent);
         let deadline = agents().filter_map(|agent| agent.next_deadline_ns()).min();
-        let mut sleep_ns = deadline.map_or(SLEEP_MAX_NS, |at| at.saturating_sub(now_ns)).min(SLEEP_MAX_NS);
-        if agents().any(|agent| agent.is_stalled()) {
-            sleep_ns = sleep_ns.min(STALLED_SLEEP_NS);
-        }
-        Duration::from_nanos(sleep_ns)
+        let sleep_ns = deadline.map_or(SLEEP_MAX_NS, |at| at.saturating_sub(now_ns)).min(SLEEP_MAX_NS);
+        if agents().any(|agent| agent.is_stalled()) { sleep_ns.min(STALLED_SLEEP_NS) } else { sleep_ns }
     }
 
     /// Reads socket events without waiting.
@@ -153,7 +188,7 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn step(&mut self) -> io::Result<()> {
-        self.turn();
+        self.turn(Pass::Busy);
         // The caller's write should not wait for a poll. But if each turn ends the run, the other sockets must get their turn too.
         self.runner.has_skipped_poll = self.has_ended && !self.runner.has_skipped_poll;
         if self.has_ended {
@@ -168,13 +203,22 @@ impl Run<'_> {
     }
 
     /// Returns whether an agent had work.
-    fn turn(&mut self) -> bool {
+    fn turn(&mut self, first: Pass) -> bool {
         let runner = &mut *self.runner;
         runner.now_ns = OsClock.now_ns();
         let has_waited = runner.idle.idle_ns(runner.now_ns) >= WAIT_MIN_NS;
-        let has_worked = runner.run_agents() > 0;
-        runner.idle.note_turn(has_worked, runner.now_ns);
+        let mut has_worked =
+            runner.run_agents(if runner.now_ns >= runner.all_due_ns { Pass::All } else { first });
         self.has_ended |= (self.should_end)(has_waited);
+        for _ in 1..PASSES_MAX {
+            if self.has_ended || !runner.has_notified_agent() || runner.control.is_stopped() {
+                break;
+            }
+            runner.now_ns = OsClock.now_ns();
+            has_worked |= runner.run_agents(Pass::OnlyInput);
+            self.has_ended = (self.should_end)(has_waited);
+        }
+        runner.idle.note_turn(has_worked, runner.now_ns);
         has_worked
     }
 }
@@ -187,13 +231,88 @@ impl Sleeper for Run<'_> {
     }
 
     fn look(&mut self) -> bool {
-        // Work of one agent is often followed by work of another. A second turn then saves a poll.
-        (self.turn() && self.turn()) || self.has_ended || self.runner.control.is_stopped()
+        // An agent that had work must run again. A second turn then saves a poll.
+        (self.turn(Pass::All) && (self.has_ended || self.turn(Pass::All)))
+            || self.has_ended
+            || self.runner.control.is_stopped()
     }
 
     fn wait(&mut self) -> io::Result<()> {
         let now_ns = OsClock.now_ns();
         self.runner.idle.note_turn(false, now_ns);
-        self.runner.poll(Some(self.runner.sleep_duration(now_ns)))
+        let sleep_ns = self.runner.sleep_ns(now_ns);
+        self.runner.all_due_ns = now_ns + sleep_ns;
+        self.runner.poll(Some(Duration::from_nanos(sleep_ns)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
+
+    use super::{Agent, Control, IdleStrategy, Pass, Readiness, Run, Runner, WakeHandle};
+
+    type Calls = Arc<Mutex<Vec<&'static str>>>;
+
+    /// Has work as long as it has agents to notify, one in each turn.
+    struct Relay {
+        name: &'static str,
+        calls: Calls,
+        to_notify: Vec<WakeHandle>,
+        deadline_ns: Option<u64>,
+    }
+
+    impl Agent for Relay {
+        fn name(&self) -> &'static str {
+            self.name
+        }
+
+        fn do_work(&mut self, _: u64, _: &[Readiness]) -> usize {
+            self.calls.lock().push(self.name);
+            self.to_notify.pop().map(|wake| wake.notify()).into_iter().count()
+        }
+
+        fn next_deadline_ns(&self) -> Option<u64> {
+            self.deadline_ns
+        }
+    }
+
+    /// Notifies the batcher, and returns the agents of each of the next turns.
+    fn run_turns<const N: usize>(batcher_deadline_ns: Option<u64>) -> [String; N] {
+        let (mut runner, calls) =
+            (Runner::new(IdleStrategy::Spin, Control::new()).unwrap(), Calls::default());
+        let wakes = [(); 3].map(|()| runner.wake().for_one_consumer());
+        let agents = [
+            ("dispatcher", None, None),
+            ("batcher", Some(&wakes[0]), batcher_deadline_ns),
+            ("conductor", None, None),
+        ];
+        for ((name, next, deadline_ns), wake) in agents.into_iter().zip(&wakes) {
+            let to_notify = next.into_iter().cloned().collect();
+            runner.add_agent(
+                Box::new(Relay { name, calls: Arc::clone(&calls), to_notify, deadline_ns }),
+                wake.clone(),
+            );
+            wake.announce_sleep();
+        }
+        runner.all_due_ns = u64::MAX;
+        wakes[1].notify();
+        let mut run = Run { runner: &mut runner, should_end: &mut |_| false, has_ended: false };
+        [(); N].map(|()| {
+            run.turn(Pass::Busy);
+            std::mem::take(&mut *calls.lock()).join(" ")
+        })
+    }
+
+    #[test]
+    fn reply_leaves_in_the_same_turn_and_idle_agents_rest() {
+        assert_eq!(run_turns(None), ["batcher dispatcher", "batcher", ""]);
+    }
+
+    #[test]
+    fn agents_run_at_a_deadline() {
+        assert_eq!(run_turns(Some(1)), ["batcher dispatcher", "batcher", "dispatcher batcher conductor"]);
     }
 }

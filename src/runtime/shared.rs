@@ -2,7 +2,6 @@
 //! (decision 0024). [`Takeover`] keeps the node alive if the disk hangs.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::clock::OsClock;
 use super::runner::Runner;
@@ -23,36 +22,6 @@ const INLINE_BYTES_MAX: usize = 64 << 10;
 const SPINNING_INLINE_BYTES_MAX: usize = 1 << 20;
 
 type Shared<D> = Arc<Takeover<Runner, LogWriter<D, OsClock>>>;
-
-/// Notes that the batcher has sent commands to the log writer, and wakes nobody. `node` decides which thread takes them.
-pub(super) struct CommandSignal {
-    wake: WakeHandle,
-    is_set: Arc<AtomicBool>,
-}
-
-impl CommandSignal {
-    pub(super) fn new() -> Self {
-        let is_set = Arc::new(AtomicBool::new(false));
-        let flag = Arc::clone(&is_set);
-        // Only the thread that has the agents uses the flag.
-        let wake = WakeHandle::new(move || flag.store(true, Ordering::Relaxed));
-        wake.announce_sleep();
-        Self { wake, is_set }
-    }
-
-    /// For the ring of the commands.
-    pub(super) const fn wake(&self) -> &WakeHandle {
-        &self.wake
-    }
-
-    fn take(&self) -> bool {
-        let was_set = self.is_set.swap(false, Ordering::Relaxed);
-        if was_set {
-            self.wake.announce_sleep();
-        }
-        was_set
-    }
-}
 
 /// When `node` may write.
 #[derive(Clone, Copy)]
@@ -75,11 +44,12 @@ impl InlinePolicy {
     }
 }
 
-/// Returns the body of `node`, and the agent of `log-writer`. `idle` are the strategies of the two threads.
+/// Returns the body of `node`, and the agent of `log-writer`. `commands` is notified of the batcher's commands, and wakes
+/// nobody. `idle` are the strategies of the two threads.
 pub(super) fn share_writer<D: Disk + 'static>(
     node: (Runner, WakeHandle),
     writer: (LogWriter<D, OsClock>, WakeHandle),
-    (commands, idle): (CommandSignal, [IdleStrategy; 2]),
+    (commands, idle): (WakeHandle, [IdleStrategy; 2]),
     counters: &Counters,
 ) -> (impl FnOnce() + Send + use<D>, impl Agent + Send + use<D>) {
     let policy = InlinePolicy::new(writer.0.durability(), idle);
@@ -89,10 +59,10 @@ pub(super) fn share_writer<D: Disk + 'static>(
     (move || run_node(&shared, &commands, policy), agent)
 }
 
-fn run_node<D: Disk>(shared: &Shared<D>, commands: &CommandSignal, policy: InlinePolicy) {
+fn run_node<D: Disk>(shared: &Shared<D>, commands: &WakeHandle, policy: InlinePolicy) {
     let mut wants_to_write = |has_waited: bool| {
         let (has_commands, may_write) =
-            (commands.take(), if has_waited { policy.when_idle } else { policy.when_busy });
+            (commands.take_notification(), if has_waited { policy.when_idle } else { policy.when_busy });
         if has_commands && !may_write {
             shared.wake_writer();
         }

@@ -12,7 +12,7 @@ use super::clock::OsClock;
 use super::placement::{NODE, NoSuchCore, ThreadPlan, check_cores, pin_to};
 use super::runner::Runner;
 use super::service::ServiceThread;
-use super::shared::{CommandSignal, share_writer};
+use super::shared::share_writer;
 use crate::agent::Agent;
 use crate::agent::ack_receiver::AckReceiver;
 use crate::agent::batcher::{Batcher, BatcherSettings, BatcherStart, Pins};
@@ -100,22 +100,24 @@ type Body = Box<dyn FnOnce() + Send>;
 
 struct Plan {
     threads: Vec<(ThreadPlan, Runner)>,
-    /// Only in `shared` mode.
-    commands: Option<CommandSignal>,
+    /// Only in `shared` mode, where `node` decides which thread takes the commands for the log writer.
+    commands: Option<WakeHandle>,
     /// The thread `node`, once it shares the log writer. It has left `threads` then.
     node: Option<(ThreadPlan, Body)>,
-    place: BTreeMap<AgentRole, usize>,
+    /// The thread of each agent, and the handle that notifies the agent.
+    place: BTreeMap<AgentRole, (usize, WakeHandle)>,
     wakes: Vec<WakeHandle>,
 }
 
 impl Plan {
     fn new(threads: Vec<ThreadPlan>, control: &Control) -> io::Result<Self> {
-        let commands = (threads[0].name == NODE).then(CommandSignal::new);
+        let commands = (threads[0].name == NODE).then(|| WakeHandle::new(|| ()));
         let mut plan =
             Self { threads: Vec::new(), commands, node: None, place: BTreeMap::new(), wakes: Vec::new() };
         for thread in threads {
             let runner = Runner::new(thread.idle, control.clone())?;
-            plan.place.extend(thread.roles.iter().map(|role| (*role, plan.threads.len())));
+            let place = |role: &AgentRole| (*role, (plan.threads.len(), runner.wake().for_one_consumer()));
+            plan.place.extend(thread.roles.iter().map(place));
             plan.wakes.push(runner.wake().clone());
             plan.threads.push((thread, runner));
         }
@@ -124,17 +126,18 @@ impl Plan {
 
     fn wake_handle(&self, role: AgentRole) -> WakeHandle {
         match &self.commands {
-            Some(commands) if role == AgentRole::LogWriter => commands.wake().clone(),
-            _ => self.wakes[self.place[&role]].clone(),
+            Some(commands) if role == AgentRole::LogWriter => commands.clone(),
+            _ => self.place[&role].1.clone(),
         }
     }
 
     fn runner(&mut self, role: AgentRole) -> &mut Runner {
-        &mut self.threads[self.place[&role]].1
+        &mut self.threads[self.place[&role].0].1
     }
 
     fn add_agent(&mut self, role: AgentRole, agent: impl Agent + Send + 'static) {
-        self.runner(role).add_agent(Box::new(agent));
+        let wake = self.place[&role].1.clone();
+        self.runner(role).add_agent(Box::new(agent), wake);
     }
 
     /// Must be the last agent that is added.
@@ -143,10 +146,11 @@ impl Plan {
             return self.add_agent(AgentRole::LogWriter, writer);
         };
         let ((thread, node), (writer_thread, log_writer)) = (self.threads.remove(0), &mut self.threads[0]);
-        let [wake_node, wake] = [&node, log_writer].map(|runner| runner.wake().clone());
+        let (wake_node, wake) = (node.wake().clone(), self.place[&AgentRole::LogWriter].1.clone());
         let idle = [thread.idle, writer_thread.idle];
-        let (node, agent) = share_writer((node, wake_node), (writer, wake), (commands, idle), counters);
-        log_writer.add_agent(Box::new(agent));
+        let (node, agent) =
+            share_writer((node, wake_node), (writer, wake.clone()), (commands, idle), counters);
+        log_writer.add_agent(Box::new(agent), wake);
         self.node = Some((thread, Box::new(node)));
     }
 }

@@ -226,6 +226,31 @@ fn report_that_can_wait() {
     log_writer.join().unwrap();
 }
 
+/// The thread reads a ring only if the handle of its agent was notified, like a turn of `runtime/runner.rs`.
+fn only_notified_agents_run() {
+    let Consumer { wake: of_thread, event, .. } = Consumer::new();
+    let of_agent = of_thread.for_one_consumer();
+    let (mut sender, mut receiver) = ring(2, of_agent.clone(), Counter::default());
+    let producer = thread::spawn(move || push(&mut sender, 0..2));
+    let mut taken = Vec::new();
+    while taken.len() < 2 {
+        of_thread.announce_sleep();
+        if of_agent.take_notification() {
+            taken.extend(std::iter::from_fn(|| receiver.pop()));
+        } else {
+            event.wait();
+        }
+        of_thread.announce_awake();
+    }
+    producer.join().unwrap();
+    assert_eq!(taken, [0, 1]);
+}
+
+#[test]
+fn skipped_agent_misses_no_item() {
+    check(Model { name: "only notified agents run", preemptions: Some(3), run: only_notified_agents_run });
+}
+
 /// A ring with one slot, which is filled twice.
 fn ring_goes_round() {
     let mut consumer = Consumer::new();
