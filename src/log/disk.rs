@@ -236,6 +236,11 @@ pub trait DiskFile: Send + Sync {
     /// Maps the whole file read-only; `None` on simulated disks.
     fn map(&self) -> Result<Option<Mapping>, DiskError>;
 
+    /// Maps the whole file for writing. Only for a [file in memory](Disk::open_in_memory), where a store can't fail or wait.
+    fn map_for_writing(&self) -> Option<MmapRaw> {
+        None
+    }
+
     fn path(&self) -> &Path;
 
     fn set_path(&mut self, path: &Path);

@@ -7,6 +7,9 @@
 //! It has three u64: the number of the hard state, and term and index of the last stable entry.
 
 use std::io::IoSlice;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use memmap2::MmapRaw;
 
 use super::disk::{Disk, DiskFile};
 use crate::base::document::Document;
@@ -17,12 +20,14 @@ pub(super) struct EndRecord<F> {
     name: String,
     /// `None` in a `disk` cluster, or if the machine has no place for the record.
     file: Option<F>,
+    /// Saves a system call for each entry.
+    mapping: Option<MmapRaw>,
     written: [u64; 3],
 }
 
 impl<F: DiskFile> EndRecord<F> {
     pub fn new(incarnation: Incarnation) -> Self {
-        Self { name: format!("tercet-{:032x}", incarnation.0), file: None, written: [0; 3] }
+        Self { name: format!("tercet-{:032x}", incarnation.0), file: None, mapping: None, written: [0; 3] }
     }
 
     /// Whether a log that ends at `end` has all stable entries of the last process. `None` if that process has left no record.
@@ -39,6 +44,8 @@ impl<F: DiskFile> EndRecord<F> {
     pub fn begin(&mut self, disk: &impl Disk<File = F>, last: EntryId, hard_state: u64) {
         self.file = disk.open_in_memory(&self.name, true);
         self.write(disk, last, hard_state);
+        let mapping = self.file.as_ref().and_then(DiskFile::map_for_writing);
+        self.mapping = mapping.filter(|mapping| mapping.len() >= size_of_val(&self.written));
         if self.file.is_none() {
             tracing::warn!(
                 "cannot write to /dev/shm, so an unmount after a killed process will count as a lost cache; see {}",
@@ -50,7 +57,13 @@ impl<F: DiskFile> EndRecord<F> {
     /// Call this before an entry counts as stable, and before a hard state with this number is written.
     pub fn write(&mut self, disk: &impl Disk, last: EntryId, hard_state: u64) {
         let record = [hard_state, last.term.0, last.index.0];
-        if let Some(file) = &self.file
+        // A kill could come between two stores, so only a single number is changed that way.
+        if let Some(mapping) = self.mapping.as_ref().filter(|_| self.written[..2] == record[..2]) {
+            // SAFETY: the mapping starts at a page and contains the record. No other thread uses it.
+            let index = unsafe { AtomicU64::from_ptr(mapping.as_mut_ptr().cast::<u64>().add(2)) };
+            index.store(last.index.0.to_le(), Ordering::Release);
+            self.written = record;
+        } else if let Some(file) = &self.file
             && self.written != record
         {
             let written = file.write_at(&[IoSlice::new(record.map(u64::to_le_bytes).as_flattened())], 0);
@@ -63,9 +76,34 @@ impl<F: DiskFile> EndRecord<F> {
 
     /// Without the record, the next start judges by the boot id and the mount.
     pub fn remove(&mut self, disk: &impl Disk) {
+        self.mapping = None;
         if let Some(file) = self.file.take() {
             // If this fails, the next hard state makes the record too old.
             let _ = disk.remove(file.path());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Disk, EndRecord, EntryId, Incarnation, LogIndex, Term};
+    use crate::log::RealDisk;
+
+    #[test]
+    fn next_process_reads_each_end() {
+        let incarnation = Incarnation(RealDisk.random().into());
+        let id = |(term, index)| EntryId::new(Term(term), LogIndex(index));
+        let mut record = EndRecord::new(incarnation);
+        record.begin(&RealDisk, id((1, 5)), 2);
+        assert_eq!(record.mapping.is_some(), record.file.is_some());
+        let has_file = record.file.is_some();
+        let found = [(1, 6), (1, 900), (2, 901), (2, 902), (1, 7)].map(|(term, index)| {
+            record.write(&RealDisk, id((term, index)), 2);
+            [index - 1, index]
+                .map(|end| EndRecord::new(incarnation).is_reached(&RealDisk, id((term, end)), 2))
+        });
+        record.remove(&RealDisk);
+        // Some containers have no file system in memory.
+        assert_eq!(found, [[false, true].map(|is_reached| has_file.then_some(is_reached)); 5]);
     }
 }

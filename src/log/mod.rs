@@ -70,6 +70,7 @@ pub use error::{Corruption, IdentityError, LogError, REPLACE_NODE};
 pub use hard_state::{Pin, StoredHardState};
 pub use hot_tail::HotTail;
 pub use identity::{FORMAT_VERSION, FormatError, Identity, format};
+pub use memmap2::MmapRaw;
 pub use published::{Point, Published};
 pub use reader::{LogReader, ReadError};
 pub use real_disk::{RealDisk, RealFile, give_to_owner};

@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use memmap2::MmapOptions;
+use memmap2::{MmapOptions, MmapRaw};
 use rustix::fs::{FallocateFlags, FlockOperation, OFlags, major, minor};
 use rustix::io::{Errno, retry_on_intr};
 
@@ -135,6 +135,10 @@ impl DiskFile for RealFile {
         let raw =
             MmapOptions::new().map_raw_read_only(&self.file).map_err(|error| self.error("map", error))?;
         Ok(Some(Mapping::new(raw)))
+    }
+
+    fn map_for_writing(&self) -> Option<MmapRaw> {
+        MmapOptions::new().populate().map_raw(&self.file).ok()
     }
 
     fn path(&self) -> &Path {

@@ -126,6 +126,10 @@ impl DiskFile for FaultyFile {
         self.file.map()
     }
 
+    fn map_for_writing(&self) -> Option<tercet::log::MmapRaw> {
+        self.file.map_for_writing()
+    }
+
     fn path(&self) -> &Path {
         self.file.path()
     }
