@@ -2,7 +2,7 @@
 //! `fdatasync`. Entries that arrive during a flush are written together by the next one (rule 7).
 //! In `shared` mode, the thread `node` may write entries with it (decision 0024).
 //!
-//! In a `memory` cluster, a short-lived thread waits instead, and this one continues writing.
+//! In a `memory` cluster, the thread `sync` waits instead, and this one continues writing.
 
 use super::Agent;
 use super::backlog::Backlog;
@@ -378,9 +378,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
 
     fn count_bytes(&mut self, bytes: usize, now_ns: u64) {
         self.counters.bytes_written.add(bytes as u64);
-        // In a `memory` cluster, the time of a write says nothing about the disk.
-        let is_disk_quick = self.durability == Durability::Disk && self.are_writes_quick();
-        self.store.note_growth(bytes as u64, is_disk_quick, now_ns);
+        self.store.note_growth(bytes as u64, self.are_writes_quick(), now_ns);
     }
 
     /// Returns the appended bytes. Holds the command when the system refuses a file.

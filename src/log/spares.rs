@@ -3,6 +3,8 @@
 //! The first write to a block is several times slower than an overwrite, and on ext4 it needs a journal write. So trimmed
 //! files are recycled. A new one is filled with zeros in advance, in small slices. That doubles the bytes for the disk, so it
 //! pauses while the log grows fast. A partly filled spare can be used too, because its space is allocated.
+//!
+//! A `memory` cluster writes no zeros. No entry waits for its flushes, but entries would wait for each slice.
 
 use std::path::{Path, PathBuf};
 
@@ -23,7 +25,7 @@ const REFUSAL_RETRY_NS: u64 = NS_PER_S;
 struct Spare<F> {
     file: F,
     filled_bytes: u64,
-    is_synced: bool,
+    is_complete: bool,
     /// The file held an older segment, so it needs no zeros.
     is_recycled: bool,
 }
@@ -58,7 +60,7 @@ impl<F: DiskFile> Spares<F> {
 
     /// While the preparation pauses for a log that grows fast: when it continues, if no more entries follow.
     pub fn paused_until_ns(&self) -> Option<u64> {
-        self.growth.fast_until_ns().filter(|_| self.spare.as_ref().is_some_and(|spare| !spare.is_synced))
+        self.growth.fast_until_ns().filter(|_| self.spare.as_ref().is_some_and(|spare| !spare.is_complete))
     }
 
     /// The spare file, and whether it held an older segment.
@@ -76,20 +78,21 @@ impl<F: DiskFile> Spares<F> {
         let (path, len) = (files.path(SPARE_NAME), files.options().segment_bytes());
         let Some(free) = self.free.last() else {
             let file = files.disk().create(&path, len)?;
-            return Ok(Spare { file, filled_bytes: 0, is_synced: false, is_recycled: false });
+            let filled_bytes = if files.is_memory() { len } else { 0 };
+            return Ok(Spare { file, filled_bytes, is_complete: files.is_memory(), is_recycled: false });
         };
         // A file that cannot be opened stays in the list.
         let mut file = files.disk().open(free, true)?;
         files.disk().rename(free, &path)?;
         file.set_path(&path);
         self.free.pop();
-        Ok(Spare { file, filled_bytes: len, is_synced: true, is_recycled: true })
+        Ok(Spare { file, filled_bytes: len, is_complete: true, is_recycled: true })
     }
 
     /// Whether the next file would be late, if so many bytes of the active segment are `used`.
     pub fn is_late(&self, used: u64, capacity: u64) -> bool {
         let ready = match &self.spare {
-            Some(spare) if spare.is_synced => return false,
+            Some(spare) if spare.is_complete => return false,
             Some(spare) => spare.filled_bytes,
             None => 0,
         };
@@ -108,8 +111,7 @@ impl<F: DiskFile> Spares<F> {
         let len = files.options().segment_bytes();
         let prepared = match &mut self.spare {
             Some(spare) if spare.filled_bytes == len => {
-                // The reader syncs the file when it becomes a segment.
-                if !std::mem::replace(&mut spare.is_synced, true) && !files.is_memory() {
+                if !std::mem::replace(&mut spare.is_complete, true) {
                     files.note_sync(spare.file.sync_data())?;
                 }
                 return Ok(false);
@@ -118,7 +120,7 @@ impl<F: DiskFile> Spares<F> {
                 let slice = PREPARE_SLICE_BYTES.min(len - *filled_bytes);
                 write_zeros(file, *filled_bytes, slice).inspect(|()| *filled_bytes += slice).map(|()| true)
             }
-            None => self.create(files).map(|spare| !self.spare.insert(spare).is_recycled),
+            None => self.create(files).map(|spare| !self.spare.insert(spare).is_complete),
         };
         match prepared {
             Ok(has_more) => {

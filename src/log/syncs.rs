@@ -1,19 +1,15 @@
 //! Syncs that entries need not wait for.
 //!
 //! In a `memory` cluster, an entry is stable once it is written. There the log writer passes its syncs to the reader, one at a
-//! time, and continues writing. The reader runs each on a thread of its own, so that reads don't wait for it. Where the log
+//! time, and continues writing. The reader passes each to the thread `sync`, so that reads don't wait for it. Where the log
 //! writer needs the result, for example before a truncation, it waits.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::disk::DiskError;
 use super::scanner::Tail;
-
-/// Enough for a system call.
-const STACK_BYTES: usize = 64 << 10;
 
 type SyncFunction = dyn Fn() -> Result<(), DiskError> + Send + Sync;
 
@@ -31,15 +27,6 @@ impl SyncTask {
             let begun = Instant::now();
             ((self.sync)(), begun.elapsed())
         })
-    }
-
-    /// Runs it on a new thread, which has the caller's processor cores. So the caller doesn't wait for the disk.
-    pub fn run_elsewhere(self: Arc<Self>) {
-        let task = Arc::clone(&self);
-        let thread = thread::Builder::new().name("sync".to_owned()).stack_size(STACK_BYTES);
-        if thread.spawn(move || drop(task.run().clone())).is_err() {
-            drop(self.run().clone());
-        }
     }
 }
 
@@ -99,26 +86,5 @@ impl Syncs {
 
     pub const fn take_unnamed(&mut self) -> Option<Unnamed> {
         self.unnamed.take()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::{Arc, OnceLock, mpsc};
-
-    use super::SyncTask;
-
-    #[test]
-    fn caller_does_not_wait_for_a_hanging_disk() {
-        let (end, hangs) = mpsc::sync_channel(0);
-        let hangs = std::sync::Mutex::new(hangs);
-        let sync = move || {
-            let _ = hangs.lock().map(|hangs| hangs.recv());
-            Ok(())
-        };
-        let task = Arc::new(SyncTask { sync: Box::new(sync), done: OnceLock::new() });
-        Arc::clone(&task).run_elsewhere();
-        end.send(()).expect("the sync runs");
-        assert!(task.run().0.is_ok());
     }
 }

@@ -6,6 +6,7 @@ mod placement;
 mod runner;
 mod service;
 mod shared;
+mod syncs;
 mod takeover;
 mod topology;
 

@@ -13,6 +13,9 @@ use crate::base::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
 /// The thread that runs most agents in `shared` mode.
 pub(super) const NODE: &str = "node";
 
+/// The shortest time slice that Linux allows.
+const TIME_SLICE_NS: u64 = 100_000;
+
 /// One thread of a node.
 #[derive(Debug)]
 pub(super) struct ThreadPlan {
@@ -20,6 +23,13 @@ pub(super) struct ThreadPlan {
     pub roles: Vec<AgentRole>,
     pub idle: IdleStrategy,
     pub core: Option<usize>,
+}
+
+impl ThreadPlan {
+    /// A thread that parks, and has no place in `threads.cores`.
+    pub fn unpinned(name: &str) -> Self {
+        Self { name: name.to_owned(), roles: Vec::new(), idle: IdleStrategy::Park, core: None }
+    }
 }
 
 /// A core in `threads.cores` that the process can't use.
@@ -144,6 +154,22 @@ pub(super) fn pin_to(core: usize) -> io::Result<()> {
         return Err(io::ErrorKind::InvalidInput.into());
     }
     if core_affinity::set_for_current(CoreId { id: core }) { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Lets the calling thread run for only a short time at once, in case it shares a core with a spinning one. It also gets that core
+/// sooner when it wakes up. Kernels before Linux 6.12 ignore this.
+pub(super) fn shorten_time_slice() {
+    // SAFETY: the structure has only numbers, so zeros are valid. Both calls use no more than its size, and only while they run.
+    unsafe {
+        let mut attributes: libc::sched_attr = std::mem::zeroed();
+        let is_known =
+            libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size_of_val(&attributes), 0) == 0;
+        // The operator may have chosen a real-time policy.
+        if is_known && attributes.sched_policy == libc::SCHED_OTHER as u32 {
+            attributes.sched_runtime = TIME_SLICE_NS;
+            libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0);
+        }
+    }
 }
 
 #[cfg(test)]

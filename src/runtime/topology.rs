@@ -9,10 +9,11 @@ use parking_lot::Mutex;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use super::clock::OsClock;
-use super::placement::{NODE, NoSuchCore, ThreadPlan, check_cores, pin_to};
+use super::placement::{NODE, NoSuchCore, ThreadPlan, check_cores, pin_to, shorten_time_slice};
 use super::runner::Runner;
 use super::service::ServiceThread;
 use super::shared::share_writer;
+use super::syncs::create_syncer;
 use crate::agent::Agent;
 use crate::agent::ack_receiver::AckReceiver;
 use crate::agent::batcher::{Batcher, BatcherSettings, BatcherStart, Pins};
@@ -31,9 +32,9 @@ use crate::agent::rings::{
     ReceiverRings, SenderRings, make_rings, peer_rings,
 };
 use crate::base::ids::{GroupId, NodeId};
-use crate::base::settings::ThreadSettings;
+use crate::base::settings::{IdleStrategy, ThreadSettings};
 use crate::entry::Durability;
-use crate::log::{Disk, ListLimits, LogRepair, LogStore, SyncTask};
+use crate::log::{Disk, ListLimits, LogRepair, LogStore};
 use crate::metrics::Counters;
 use crate::net::MioStream;
 
@@ -116,12 +117,16 @@ impl Plan {
             Self { threads: Vec::new(), commands, node: None, place: BTreeMap::new(), wakes: Vec::new() };
         for thread in threads {
             let runner = Runner::new(thread.idle, control.clone())?;
-            let place = |role: &AgentRole| (*role, (plan.threads.len(), runner.wake().for_one_consumer()));
-            plan.place.extend(thread.roles.iter().map(place));
-            plan.wakes.push(runner.wake().clone());
-            plan.threads.push((thread, runner));
+            plan.add_thread(thread, runner);
         }
         Ok(plan)
+    }
+
+    fn add_thread(&mut self, thread: ThreadPlan, runner: Runner) {
+        let place = |role: &AgentRole| (*role, (self.threads.len(), runner.wake().for_one_consumer()));
+        self.place.extend(thread.roles.iter().map(place));
+        self.wakes.push(runner.wake().clone());
+        self.threads.push((thread, runner));
     }
 
     fn wake_handle(&self, role: AgentRole) -> WakeHandle {
@@ -258,7 +263,10 @@ impl Threads {
     }
 
     /// Moves the calling thread to its cores.
-    fn place(&self, ThreadPlan { name, core, .. }: &ThreadPlan) {
+    fn place(&self, ThreadPlan { name, core, idle, .. }: &ThreadPlan) {
+        if *idle == IdleStrategy::Park && self.settings.idle != IdleStrategy::Park {
+            shorten_time_slice();
+        }
         let placed = match (core, &self.other_cores) {
             (Some(core), _) => pin_to(*core),
             (None, Some(cores)) => sched_setaffinity(None, cores).map_err(io::Error::from),
@@ -435,10 +443,16 @@ fn place_agents<D: Disk + Clone + 'static>(
     let (store, durability) = (parts.store, parts.durability);
     let lists = store.topic_lists(ListLimits::default());
     let writer = LogWriter::new(store, durability, OsClock, writer, control.clone(), counters);
+    let mut runner = Runner::new(IdleStrategy::Park, control.clone())?;
+    let wake = runner.wake().for_one_consumer();
+    let (run_sync, syncer) = create_syncer(wake.clone());
+    if durability == Durability::Memory {
+        runner.add_agent(Box::new(syncer), wake);
+        plan.add_thread(ThreadPlan::unpinned("sync"), runner);
+    }
     plan.add_agent(
         AgentRole::Reader,
-        Reader::new(lists, SyncTask::run_elsewhere, OsClock, reader, control.clone(), counters)
-            .with_services(reads),
+        Reader::new(lists, run_sync, OsClock, reader, control.clone(), counters).with_services(reads),
     );
     plan.add_log_writer(writer, counters);
     Ok(())

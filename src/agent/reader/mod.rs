@@ -51,7 +51,7 @@ pub struct Reader<D: Disk, C> {
     /// The last list could not be written, and the log says so.
     is_failing: bool,
     /// Runs the syncs that the log writer does not wait for.
-    run_sync: fn(Arc<SyncTask>),
+    run_sync: Box<dyn FnMut(Arc<SyncTask>) + Send>,
     clock: C,
     rings: ReaderRings<D::File>,
     services: [Option<ReaderServiceRings>; 2],
@@ -110,7 +110,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     #[must_use]
     pub fn new(
         lists: TopicLists<D>,
-        run_sync: fn(Arc<SyncTask>),
+        run_sync: impl FnMut(Arc<SyncTask>) + Send + 'static,
         clock: C,
         rings: ReaderRings<D::File>,
         control: Control,
@@ -123,7 +123,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             searched: Searched::default(),
             lists_due_ns: 0,
             is_failing: false,
-            run_sync,
+            run_sync: Box::new(run_sync),
             clock,
             rings,
             services: [None, None],

@@ -246,8 +246,8 @@ fn next_segment_gets_zeros_only_after_a_burst() {
 #[test]
 fn only_a_quick_disk_gets_zeros_under_load() {
     // Three times the limit, for a little over one segment.
-    let is_paused = |durability, step_ns| {
-        let mut harness = Harness::of(durability);
+    let is_paused = |step_ns| {
+        let mut harness = Harness::new();
         harness.clock.step_ns.set(step_ns);
         for entry in run_of(300, 1, 4_000) {
             harness.hand(LogCommand::Append(entry));
@@ -259,9 +259,15 @@ fn only_a_quick_disk_gets_zeros_under_load() {
         (0..200).for_each(|_| drop(harness.turn()));
         harness.disk.operations() - before >= options().segment_bytes() / PREPARE_SLICE_BYTES
     };
-    assert!(!is_paused(Durability::Disk, 0));
-    assert!(is_paused(Durability::Disk, NS_PER_S), "a slow disk");
-    assert!(is_paused(Durability::Memory, 0));
+    assert!(!is_paused(0));
+    assert!(is_paused(NS_PER_S), "a slow disk");
+}
+
+#[test]
+fn memory_cluster_writes_no_zeros() {
+    let slices = options().segment_bytes() / PREPARE_SLICE_BYTES;
+    let [disk, memory] = [Durability::Disk, Durability::Memory].map(|it| Harness::of(it).disk.operations());
+    assert!(memory + slices <= disk, "{memory} and {disk} operations until the next segment is prepared");
 }
 
 #[test]
