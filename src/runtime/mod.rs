@@ -1,6 +1,7 @@
 //! Layer 4: runs the agents of a node on threads.
 
 mod clock;
+mod heap;
 mod idle;
 mod placement;
 mod runner;

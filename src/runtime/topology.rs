@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use super::clock::OsClock;
+use super::heap::reserve_heap;
 use super::placement::{NODE, NoSuchCore, ThreadPlan, check_cores, pin_to, shorten_time_slice};
 use super::runner::Runner;
 use super::service::ServiceThread;
@@ -281,6 +282,7 @@ impl Threads {
         let threads = self.clone();
         let thread = std::thread::Builder::new().name(plan.name.clone()).spawn(move || {
             threads.place(&plan);
+            let _heap = (plan.idle != IdleStrategy::Park).then(|| reserve_heap(&plan.roles));
             body();
             // When one thread ends, all must end. Wakes the sleeping ones.
             threads.control.stop();

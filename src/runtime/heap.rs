@@ -1,0 +1,21 @@
+//! The heap of a spinning thread.
+
+use crate::agent::rings::AgentRole;
+
+/// Smaller than the blocks that the C library maps one by one, and returns to the system when they are freed.
+const BLOCK_BYTES: usize = 64 << 10;
+/// For the newest entries, which a node keeps in memory. Small ones need twice their size.
+const ENTRIES_BYTES: usize = 36 << 20;
+const BUFFERS_BYTES: usize = 4 << 20;
+
+/// Grows the heap of the calling thread and touches its pages, so that the first events don't wait for that.
+///
+/// Returns the last block. While it exists, the C library can't shrink the heap again.
+pub(super) fn reserve_heap(roles: &[AgentRole]) -> Option<Vec<u8>> {
+    let creates_entries =
+        roles.iter().any(|role| matches!(role, AgentRole::Batcher | AgentRole::AckReceiver(_)));
+    let bytes = BUFFERS_BYTES + if creates_entries { ENTRIES_BYTES } else { 0 };
+    // The system would provide zeros without a page.
+    let blocks: Vec<Vec<u8>> = (0..bytes / BLOCK_BYTES).map(|_| vec![1; BLOCK_BYTES]).collect();
+    std::hint::black_box(blocks).pop()
+}
