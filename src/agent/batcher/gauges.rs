@@ -112,7 +112,7 @@ impl<C: Clock> Batcher<C> {
             self.gauges.leader_commit = (term, commit);
         }
         if let Some(round_trip_ns) = self.gauges.round_trip_ns(message, self.cx.now_ns) {
-            self.peers[slot].gauges.round_trip.record_ns(round_trip_ns);
+            self.peers.note_round_trip(slot, round_trip_ns);
         }
     }
 

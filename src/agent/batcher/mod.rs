@@ -31,6 +31,7 @@ mod log_tail;
 mod member_changes;
 mod members;
 mod peers;
+mod pipeline;
 mod publishing;
 mod ready;
 mod receive;
@@ -239,7 +240,7 @@ impl<C: Clock> Batcher<C> {
             Durability::Memory => written,
         };
         self.cx.raft.log_stable(generation, stable);
-        self.publishing.note_report(self.cx.settings.node_id, u64::MAX);
+        self.publishing.note_report(self.cx.settings.node_id, u64::MAX, None);
         self.flush_clock.store(self.cx.raft.stable_index(), self.cx.raft.commit_index(), self.cx.now_ns);
         self.set_commit_hint();
     }

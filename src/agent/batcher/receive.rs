@@ -106,7 +106,11 @@ impl<C: Clock> Batcher<C> {
                 if self.cx.control.client_refusal().is_some() => {}
             PeerMessageBody::Raft { message, entries, .. } => {
                 self.note_received(slot, &message);
-                self.publishing.note_report(from, self.peers[slot].flush_ns);
+                self.publishing.note_report(
+                    from,
+                    self.peers[slot].flush_ns,
+                    self.peers[slot].round_trip_min_ns,
+                );
                 self.cx.raft.step(from, message);
                 if let Some(progress) = self.cx.raft.progress(from) {
                     self.peers.acknowledged(slot, progress.stable(), self.cx.now_ns);

@@ -81,6 +81,8 @@ counter_set!(BatcherCounters {
     // Batches sealed as leader, and the events in them.
     batches_sealed = "batcher_batches_sealed",
     events_sealed = "batcher_events_sealed",
+    // Those that were sealed while an entry was in flight, because only the network delayed the commits.
+    batches_sealed_early = "batcher_batches_sealed_early",
     entries_applied = "batcher_entries_applied",
     events_committed = "batcher_events_committed",
     bytes_committed = names::BYTES_COMMITTED,

@@ -44,6 +44,8 @@ pub struct Peer {
     pub last_message_ns: u64,
     /// How long its disk took for the entries that it has acknowledged last.
     pub flush_ns: u64,
+    /// The shortest round trip of a heartbeat on this stream.
+    pub round_trip_min_ns: Option<u64>,
     /// Whether it has subscribers, as it has reported.
     has_subscribers: bool,
     /// Whether this node has subscribers, as the peer knows on this stream.
@@ -76,6 +78,7 @@ impl Peer {
             dial_error: None,
             last_message_ns: 0,
             flush_ns: 0,
+            round_trip_min_ns: None,
             has_subscribers: false,
             reported_subscribers: None,
             retention: None,
@@ -167,6 +170,7 @@ impl Peers {
         let peer = &mut self.slots[slot];
         peer.link = state.connected;
         peer.is_closing = false;
+        peer.round_trip_min_ns = None;
         peer.catch_up.clear();
         peer.ack_clock.interrupt();
         peer.checkpoint.interrupt();
@@ -201,6 +205,12 @@ impl Peers {
         let message = self.slots[slot].rings.from_receiver.pop()?;
         self.slots[slot].last_message_ns = now_ns;
         Some(message)
+    }
+
+    pub fn note_round_trip(&mut self, slot: usize, round_trip_ns: u64) {
+        let peer = &mut self.slots[slot];
+        peer.gauges.round_trip.record_ns(round_trip_ns);
+        peer.round_trip_min_ns = Some(round_trip_ns.min(peer.round_trip_min_ns.unwrap_or(u64::MAX)));
     }
 
     /// What the peer has sent of itself.

@@ -105,6 +105,7 @@ impl<C> Publishing<C> {
         });
         self.opened.clear();
         for times in self.batch_clock.commit(commit, cx.now_ns) {
+            self.pipeline.note_commit(&times, self.round_trip_ns);
             cx.reply(BatcherReply::Measured { times, committed_ns: cx.now_ns });
         }
     }

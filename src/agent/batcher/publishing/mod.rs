@@ -24,6 +24,7 @@ use self::rows::{Conditions, has_put};
 use self::waiters::{Waiter, Waiters};
 use super::context::Context;
 use super::log_tail::LogPosition;
+use super::pipeline::Pipeline;
 use super::settings::BatcherSettings;
 use super::stages::BatchClock;
 use crate::agent::commands::{BatcherReply, ConnectionId, LogCommand, PublishFrame, ReplyTo, Rows};
@@ -91,6 +92,9 @@ pub struct Publishing<C> {
     clock: C,
     batch: OpenBatch,
     batch_clock: BatchClock,
+    pipeline: Pipeline,
+    /// The shortest round trip to the node that has reported last.
+    round_trip_ns: Option<u64>,
     /// As of the applied entry, or of `ahead`.
     producers: Producers,
     /// The end of an installed checkpoint, until the log has reached it.
@@ -125,6 +129,8 @@ impl<C: Clock> Publishing<C> {
             clock,
             batch: OpenBatch::new(settings.batch),
             batch_clock: BatchClock::new(settings.node_id),
+            pipeline: Pipeline::default(),
+            round_trip_ns: None,
             producers,
             ahead,
             opened: Vec::new(),
@@ -168,13 +174,19 @@ impl<C: Clock> Publishing<C> {
     }
 
     pub fn deadline_ns(&self) -> Option<u64> {
-        let deadlines = [self.batch.events.deadline_ns(), self.batch.positions.deadline_ns()];
+        let deadlines =
+            [self.batch.events.deadline_ns(), self.batch.positions.deadline_ns(), self.early_seal_ns()];
         deadlines.into_iter().flatten().min()
     }
 
+    fn early_seal_ns(&self) -> Option<u64> {
+        self.pipeline.next_seal_ns().filter(|_| !self.batch.events.is_empty())
+    }
+
     /// `node` reports that it has stored more of the log, and how long its disk took.
-    pub const fn note_report(&mut self, node: NodeId, flush_ns: u64) {
+    pub const fn note_report(&mut self, node: NodeId, flush_ns: u64, round_trip_ns: Option<u64>) {
         self.batch_clock.note_report(node, flush_ns);
+        self.round_trip_ns = round_trip_ns;
     }
 
     /// Whether publishers' requests are taken now. A node that accepts no events redirects publishers, which needs no
@@ -338,13 +350,16 @@ impl<C: Clock> Publishing<C> {
         Ok(bytes)
     }
 
-    /// A batch is sealed when it is full, when no other one is in flight, or after the configured delay (rule 8).
+    /// A batch is sealed when it is full, when no other one is in flight, after the configured delay, or if the [`Pipeline`] has
+    /// space (rule 8).
     pub fn seal_batch_if_due(&mut self, cx: &mut Context) -> usize {
         let in_flight = cx.log.applied().index < cx.log.last().index;
         let OpenBatch { events, positions, .. } = &self.batch;
         let is_due = events.is_due(cx.now_ns, in_flight) || positions.is_due(cx.now_ns, in_flight);
-        let is_due = is_due && cx.raft.is_leader();
+        let is_early = !is_due && self.early_seal_ns().is_some_and(|at_ns| at_ns <= cx.now_ns);
+        let is_due = (is_due || is_early) && cx.raft.is_leader();
         if is_due {
+            cx.counters.batches_sealed_early.add(is_early.into());
             self.seal_batch(cx);
         }
         usize::from(is_due)
@@ -374,6 +389,7 @@ impl<C: Clock> Publishing<C> {
             self.waiters.add(id.index, connection, WaitingRequest::Advance(request_id, first_offset));
         }
         self.batch_clock.seal(id.index, context.base_offset, cx.now_ns);
+        self.pipeline.note_seal(cx.now_ns);
         cx.counters.batches_sealed.increment();
         cx.counters.events_sealed.add(u64::from(entry.header().event_count));
         self.append(entry, cx);
@@ -439,6 +455,7 @@ impl<C: Clock> Publishing<C> {
         self.producers.drop_overlay();
         self.programs = Programs::default();
         self.batch_clock.clear();
+        self.pipeline = Pipeline::default();
         let mut connections = self.batch.clear();
         connections.extend(self.conditions.clear(cx));
         let mut changes = Vec::new();

@@ -24,6 +24,8 @@ pub mod rare {
     pub const TRANSFER_WON: &str = "transfer_won";
     /// A leader committed an entry before its own disk had flushed it.
     pub const COMMITTED_UNFLUSHED: &str = "committed_before_own_flush";
+    /// Commits waited for disks and in queues, and the leader sealed no batch early.
+    pub const COMMITS_QUEUED: &str = "commits_queued";
     /// A reformatted node joined again as a learner.
     pub const MEMBER_REPLACED: &str = "member_replaced";
     /// That learner became a voter.

@@ -23,6 +23,7 @@ pub mod profiles;
 pub mod program;
 pub mod report;
 mod restore;
+mod round_trips;
 mod run;
 pub mod scenarios;
 mod services;

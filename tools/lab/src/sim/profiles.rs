@@ -6,6 +6,7 @@ use super::coverage::rare;
 use super::faults::{Focus, fault};
 use super::plan::{Feature, Plan, generator};
 use super::report::Violation;
+use super::round_trips::ROUND_TRIPS;
 use super::scenarios::SCENARIOS;
 use tercet::agent::batcher::RetentionSettings;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
@@ -52,7 +53,7 @@ impl Profile {
 
     /// All profiles and scenarios.
     pub fn all() -> impl Iterator<Item = &'static Self> {
-        [GENERAL, CONSENSUS, STORAGE, CLIENTS, SCENARIOS].into_iter().flatten()
+        [GENERAL, CONSENSUS, STORAGE, CLIENTS, SCENARIOS, ROUND_TRIPS].into_iter().flatten()
     }
 
     #[must_use]

@@ -258,7 +258,7 @@ impl Cluster {
     }
 
     /// Waits until a leader has acknowledged more events and all nodes know it. Returns its place.
-    fn reach_leader(&mut self) -> Result<usize, Violation> {
+    pub(super) fn reach_leader(&mut self) -> Result<usize, Violation> {
         let before = self.acknowledgements;
         self.reach("a leader that acknowledges events", |cluster| {
             let follows = |place| {

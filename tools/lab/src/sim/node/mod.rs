@@ -44,7 +44,8 @@ use tercet::raft::is_unknown_tail;
 const INLINE_BYTES_MAX: usize = 16 << 10;
 
 /// Rare states, with the agents' counters that count them.
-const COUNTED: [(&str, &str); 31] = [
+const COUNTED: [(&str, &str); 32] = [
+    ("sealed_early", "batcher_batches_sealed_early"),
     ("trim", "batcher_trims"),
     ("single_entry", "log_writer_single_entries"),
     ("checkpoint", "log_writer_checkpoints"),

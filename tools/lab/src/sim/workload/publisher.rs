@@ -162,6 +162,17 @@ impl Publisher {
         self.first_with_id.get_or_insert(self.sent_below);
     }
 
+    /// Sets the longest pause between two frames.
+    pub const fn set_pause(&mut self, pause_ns: u64) {
+        self.plan.pause_ns = pause_ns;
+    }
+
+    /// The sequences that are sent and not acknowledged.
+    #[must_use]
+    pub const fn in_flight(&self) -> std::ops::Range<u64> {
+        self.first_unacknowledged..self.sent_below
+    }
+
     pub fn publish_more(&mut self, count: u64) {
         self.last_to_send += count;
     }
