@@ -3,9 +3,9 @@
 use crate::base::clock::NS_PER_MS;
 use crate::base::settings::IdleStrategy;
 
-/// With `backoff`, a thread lets others have its core after this time without work.
+/// A thread without its own core lets others run after this time without work.
 const YIELD_AFTER_NS: u64 = 200_000;
-/// It sleeps after this time. So it stays awake at 1,000 events/s, but not between heartbeats.
+/// With `backoff`, a thread sleeps after this time. So it stays awake at 1,000 events/s, but not between heartbeats.
 const SLEEP_AFTER_NS: u64 = 2 * NS_PER_MS;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,13 +17,14 @@ pub(super) enum Step {
 
 pub(super) struct IdleState {
     idle: IdleStrategy,
+    has_own_core: bool,
     /// The time of the first turn without work, until a turn has work.
     since_ns: Option<u64>,
 }
 
 impl IdleState {
-    pub(super) const fn new(idle: IdleStrategy) -> Self {
-        Self { idle, since_ns: None }
+    pub(super) const fn new(idle: IdleStrategy, has_own_core: bool) -> Self {
+        Self { idle, has_own_core, since_ns: None }
     }
 
     /// How long the thread has had no work.
@@ -40,7 +41,7 @@ impl IdleState {
         match (self.idle, self.idle_ns(now_ns)) {
             // `park` also chooses this after work, because a thread looks once more before it sleeps.
             (IdleStrategy::Park, _) | (IdleStrategy::Backoff, SLEEP_AFTER_NS..) => Step::Sleep,
-            (IdleStrategy::Backoff, YIELD_AFTER_NS..) => Step::Yield,
+            (_, YIELD_AFTER_NS..) if !self.has_own_core => Step::Yield,
             (IdleStrategy::Backoff | IdleStrategy::Spin, _) => Step::Again,
         }
     }
@@ -52,7 +53,7 @@ mod tests {
 
     /// The step after each turn. A turn has its time, and whether it had work.
     fn steps<const N: usize>(idle: IdleStrategy, turns: [(u64, bool); N]) -> [Step; N] {
-        let mut state = IdleState::new(idle);
+        let mut state = IdleState::new(idle, false);
         turns.map(|(now_ns, has_worked)| {
             state.note_turn(has_worked, now_ns);
             state.next_step(now_ns)
@@ -74,6 +75,13 @@ mod tests {
     fn park_always_sleeps_and_spin_never() {
         let turns = [(0, true), (0, false), (u64::MAX, false)];
         assert_eq!(steps(IdleStrategy::Park, turns), [Step::Sleep; 3]);
-        assert_eq!(steps(IdleStrategy::Spin, turns), [Step::Again; 3]);
+        assert_eq!(steps(IdleStrategy::Spin, turns), [Step::Again, Step::Again, Step::Yield]);
+    }
+
+    #[test]
+    fn thread_on_its_own_core_never_yields() {
+        let mut state = IdleState::new(IdleStrategy::Spin, true);
+        state.note_turn(false, 0);
+        assert_eq!(state.next_step(u64::MAX), Step::Again);
     }
 }

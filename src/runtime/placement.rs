@@ -23,12 +23,20 @@ pub(super) struct ThreadPlan {
     pub roles: Vec<AgentRole>,
     pub idle: IdleStrategy,
     pub core: Option<usize>,
+    /// `threads.cores` names its core only once.
+    pub has_own_core: bool,
 }
 
 impl ThreadPlan {
     /// A thread that parks, and has no place in `threads.cores`.
     pub fn unpinned(name: &str) -> Self {
-        Self { name: name.to_owned(), roles: Vec::new(), idle: IdleStrategy::Park, core: None }
+        Self {
+            name: name.to_owned(),
+            roles: Vec::new(),
+            idle: IdleStrategy::Park,
+            core: None,
+            has_own_core: false,
+        }
     }
 }
 
@@ -103,7 +111,13 @@ impl ThreadSettings {
                 [LogWriter] => self.idle_on_own_core(place),
                 _ => self.idle,
             };
-            ThreadPlan { name, roles, idle, core: self.cores.get(place).copied() }
+            ThreadPlan {
+                name,
+                roles,
+                idle,
+                core: self.cores.get(place).copied(),
+                has_own_core: self.has_own_core(place),
+            }
         };
         threads.into_iter().enumerate().map(plan).collect()
     }
@@ -115,13 +129,17 @@ impl ThreadSettings {
             roles: vec![AgentRole::AckReceiver(peer), AgentRole::PeerSender(peer)],
             idle: self.idle_on_own_core(place),
             core: self.cores.get(place).copied(),
+            has_own_core: self.has_own_core(place),
         }
     }
 
     /// A thread that shares its core would take half of it from the others if it spun.
     fn idle_on_own_core(&self, place: usize) -> IdleStrategy {
-        let users = self.cores.iter().filter(|core| Some(*core) == self.cores.get(place)).count();
-        if users == 1 { self.idle } else { IdleStrategy::Park }
+        if self.has_own_core(place) { self.idle } else { IdleStrategy::Park }
+    }
+
+    fn has_own_core(&self, place: usize) -> bool {
+        self.cores.iter().filter(|core| Some(*core) == self.cores.get(place)).count() == 1
     }
 
     /// The cores for all threads without a core of their own: those of `allowed` on which no pinned thread spins, if there are any.

@@ -117,7 +117,7 @@ impl Plan {
         let mut plan =
             Self { threads: Vec::new(), commands, node: None, place: BTreeMap::new(), wakes: Vec::new() };
         for thread in threads {
-            let runner = Runner::new(thread.idle, control.clone())?;
+            let runner = Runner::new(&thread, control.clone())?;
             plan.add_thread(thread, runner);
         }
         Ok(plan)
@@ -445,12 +445,13 @@ fn place_agents<D: Disk + Clone + 'static>(
     let (store, durability) = (parts.store, parts.durability);
     let lists = store.topic_lists(ListLimits::default());
     let writer = LogWriter::new(store, durability, OsClock, writer, control.clone(), counters);
-    let mut runner = Runner::new(IdleStrategy::Park, control.clone())?;
+    let thread = ThreadPlan::unpinned("sync");
+    let mut runner = Runner::new(&thread, control.clone())?;
     let wake = runner.wake().for_one_consumer();
     let (run_sync, syncer) = create_syncer(wake.clone());
     if durability == Durability::Memory {
         runner.add_agent(Box::new(syncer), wake);
-        plan.add_thread(ThreadPlan::unpinned("sync"), runner);
+        plan.add_thread(thread, runner);
     }
     plan.add_agent(
         AgentRole::Reader,
