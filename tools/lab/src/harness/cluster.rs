@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use tercet::NodeError;
 use tercet::base::address::Address;
 use tercet::base::ids::NodeId;
+use tercet::base::settings::{IdleStrategy, ThreadSettings};
 use tercet::cli::local::node_process::{NodeProcess, append_to};
 use tercet::cli::local::ports::free_addresses;
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
@@ -22,7 +23,7 @@ use tercet::log::{LogError, RealDisk};
 use tercet::{NodeRole, NodeStatus};
 
 use super::error::{LabError, LabResult};
-use super::faulty_disk::{self, FLUSH_STALL};
+use super::faulty_disk::{self, FLUSH_STALL, WRITE_STALL};
 use super::interrupt::Interrupt;
 use super::namespaces::{Namespaces, host_name};
 use super::network::Network;
@@ -31,6 +32,8 @@ use crate::bugs::BUG_VARIABLE;
 
 /// Timeout for steps that normally take much less time.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
+/// The spinning threads of several nodes take the cores from each other.
+const SPINNING_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
 const LOOK: Duration = Duration::from_millis(5);
 const STATUS_LIMIT: Duration = Duration::from_secs(1);
 
@@ -42,6 +45,9 @@ pub struct Plan {
     pub nodes: u16,
     pub durability: Durability,
     pub threads: ThreadingMode,
+    pub idle: IdleStrategy,
+    /// `threads.cores` of each node.
+    pub cores: Vec<usize>,
     /// Size of segments; `None` for the default.
     pub segment_bytes: Option<u64>,
     pub retention_bytes: Option<u64>,
@@ -64,19 +70,32 @@ pub struct Plan {
     pub has_tls: bool,
 }
 
+/// `.ci/deep` runs some tests again with `TEST_IDLE_STRATEGY=spin` and `backoff`.
+fn idle_strategy() -> IdleStrategy {
+    match std::env::var("TEST_IDLE_STRATEGY").as_deref() {
+        Err(_) | Ok("park") => IdleStrategy::Park,
+        Ok("backoff") => IdleStrategy::Backoff,
+        Ok("spin") => IdleStrategy::Spin,
+        Ok(other) => panic!("TEST_IDLE_STRATEGY is '{other}'; use 'park', 'backoff' or 'spin'"),
+    }
+}
+
 impl Plan {
     /// Three nodes with default settings and without faults. `lab` is the program `tercet-lab`, which contains `tercet`.
     #[must_use]
     pub fn new(lab: PathBuf) -> Self {
+        let idle = idle_strategy();
         Self {
             program: vec![lab.into_os_string(), "tercet".into()],
             nodes: 3,
             durability: Durability::Disk,
             threads: ThreadingMode::Auto,
+            idle,
+            cores: Vec::new(),
             segment_bytes: None,
             retention_bytes: None,
             retention_age_ns: None,
-            heartbeat_interval: None,
+            heartbeat_interval: (idle != IdleStrategy::Park).then_some(SPINNING_HEARTBEAT_INTERVAL),
             proxied: false,
             has_faulty_disks: false,
             parent_dir: std::env::temp_dir(),
@@ -543,7 +562,7 @@ fn prepare(
     settings.log.durability = plan.durability;
     settings.log.retention_bytes = plan.retention_bytes;
     settings.log.retention_age_ns = plan.retention_age_ns;
-    settings.threads.mode = plan.threads;
+    settings.threads = ThreadSettings { mode: plan.threads, cores: plan.cores.clone(), idle: plan.idle };
     if let Some(bytes) = plan.segment_bytes {
         settings.log.segment_bytes = bytes;
     }
@@ -586,6 +605,14 @@ impl Node {
     /// The control directory cannot be written.
     pub fn delay_syncs(&self, delay: Duration) -> LabResult<()> {
         Ok(fs::write(self.faults_dir().join(FLUSH_STALL), delay.as_millis().to_string())?)
+    }
+
+    /// The same for each write.
+    ///
+    /// # Errors
+    /// The control directory cannot be written.
+    pub fn delay_writes(&self, delay: Duration) -> LabResult<()> {
+        Ok(fs::write(self.faults_dir().join(WRITE_STALL), delay.as_millis().to_string())?)
     }
 
     /// Reverts the node's unsynced writes. Its process must have ended.

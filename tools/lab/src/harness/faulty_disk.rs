@@ -1,10 +1,11 @@
-//! The system's disk with two faults: syncs can be slow, and unsynced writes can be lost.
+//! The system's disk with two faults: syncs and writes can be slow, and unsynced writes can be lost.
 //!
 //! The harness passes each node a control directory in the variable `LAB_FAULTS_DIR`:
 //!
 //! | file | effect |
 //! |---|---|
 //! | `flush_stall_ms` | each sync first sleeps for this many milliseconds |
+//! | `write_stall_ms` | the same for each write |
 //! | `undo-<inode>` | the bytes that unsynced writes to this file have overwritten |
 //!
 //! `kill -9` leaves written data in the page cache, so it does not test syncs. Here each write first records the
@@ -26,6 +27,7 @@ use tercet::log::{Directory, Disk, DiskError, DiskFile, Lock, Mapping, RealDisk,
 pub const DIRECTORY_VARIABLE: &str = "LAB_FAULTS_DIR";
 /// The file with the delay of syncs; see the module's documentation.
 pub const FLUSH_STALL: &str = "flush_stall_ms";
+pub const WRITE_STALL: &str = "write_stall_ms";
 /// Longest delay of a sync, so that a typing error doesn't block the machine.
 const STALL_MS_MAX: u64 = 60_000;
 
@@ -68,8 +70,8 @@ fn undo_path(control: &Path, inode: u64) -> PathBuf {
 }
 
 impl Faults {
-    fn stall(&self) {
-        let text = fs::read_to_string(self.control.join(FLUSH_STALL)).unwrap_or_default();
+    fn stall(&self, file: &str) {
+        let text = fs::read_to_string(self.control.join(file)).unwrap_or_default();
         let stall_ms: u64 = text.trim().parse().unwrap_or(0);
         std::thread::sleep(Duration::from_millis(stall_ms.min(STALL_MS_MAX)));
     }
@@ -98,6 +100,7 @@ impl Faults {
 impl DiskFile for FaultyFile {
     fn write_at(&self, parts: &[IoSlice<'_>], position: u64) -> Result<(), DiskError> {
         if let Some(faults) = &self.faults {
+            faults.stall(WRITE_STALL);
             faults.record(&self.file, parts, position)?;
         }
         self.file.write_at(parts, position)
@@ -109,7 +112,7 @@ impl DiskFile for FaultyFile {
 
     fn sync_data(&self) -> Result<(), DiskError> {
         let Some(faults) = &self.faults else { return self.file.sync_data() };
-        faults.stall();
+        faults.stall(FLUSH_STALL);
         self.file.sync_data()?;
         faults.forget()
     }

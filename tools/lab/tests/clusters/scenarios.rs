@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tercet::cli::local::comparison::{Comparison, Faults, make_body};
-use tercet::{Event, NodeRole, NodeStatus, Publisher};
+use tercet::{Durability, Event, NodeRole, NodeStatus, Publisher};
 use tercet_lab::harness::check;
 use tercet_lab::harness::cluster::{Cluster, Plan, TIMEOUT};
 use tercet_lab::harness::interrupt::Interrupt;
@@ -188,7 +188,16 @@ fn steady_state_has_no_duplicates() {
 
 #[test]
 fn killed_leader_is_replaced_and_rejoins() {
-    let mut cluster = start(false);
+    kill_and_restart_leader(start(false));
+}
+
+#[test]
+fn killed_leader_of_a_memory_cluster_rejoins() {
+    let plan = Plan { durability: Durability::Memory, ..plan(false) };
+    kill_and_restart_leader(Cluster::start(&plan, &Interrupt::default()).unwrap());
+}
+
+fn kill_and_restart_leader(mut cluster: Cluster) {
     let load = start_load(cluster.servers());
     wait_for_more(&cluster, &load, 100);
     let (old, old_term) = cluster.leader(TIMEOUT).unwrap();
@@ -405,7 +414,7 @@ fn leader_changes_are_logged_with_reason() {
 
 #[test]
 fn repeated_pauses_raise_the_detection_time() {
-    let mut cluster = start(false);
+    let mut cluster = start_with_interval(false, Duration::from_millis(50));
     let raised = |cluster: &Cluster| -> Vec<u64> {
         let rows = cluster.statuses(&cluster.ids()).unwrap();
         let counters = rows.iter().flat_map(|row| &row.counters);

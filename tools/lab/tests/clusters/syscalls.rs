@@ -7,8 +7,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use tercet::base::settings::IdleStrategy;
 use tercet::config::ThreadingMode;
-use tercet::{Event, NodeRole, Publisher};
+use tercet::{Durability, Event, NodeRole, Publisher};
 use tercet_lab::harness::cluster::{Cluster, Plan, TIMEOUT};
 use tercet_lab::harness::interrupt::Interrupt;
 
@@ -20,10 +21,21 @@ const EVENTS: u32 = 500;
 const LEADER: [f64; 2] = [12.5, 3.1];
 const FOLLOWER: [f64; 2] = [5.5, 1.1];
 
+const SPINNING_EVENTS: usize = 100_000;
+const CALLS: &str = "raw_syscalls:sys_enter";
+#[cfg(target_arch = "x86_64")]
+const POLL: libc::c_long = libc::SYS_epoll_wait;
+#[cfg(not(target_arch = "x86_64"))]
+const POLL: libc::c_long = libc::SYS_epoll_pwait;
+
 /// Counts the calls of a process until its input ends.
 fn start_counter(pid: u32) -> Result<Child, String> {
+    start_perf(&["-e", CALLS, "-p", &pid.to_string()])
+}
+
+fn start_perf(arguments: &[&str]) -> Result<Child, String> {
     let mut counter = Command::new("perf")
-        .args(["stat", "-x", ",", "-e", "raw_syscalls:sys_enter", "-p", &pid.to_string(), "--", "cat"])
+        .args([&["stat", "-x", ","], arguments, &["--", "cat"]].concat())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -139,4 +151,149 @@ fn follower_answers_while_its_own_write_hangs() {
     };
     cluster.until("another write of the thread `node`", TIMEOUT, writes_again).unwrap();
     assert_eq!(cluster.leader(TIMEOUT).unwrap(), leader);
+}
+
+/// One node that doesn't flush, pinned to the first cores of this machine. `None` if it has too few.
+fn start_spinning(
+    threads: ThreadingMode,
+    cores: usize,
+    change: impl FnOnce(&mut Plan),
+) -> Option<(Cluster, Publisher)> {
+    let allowed = core_affinity::get_core_ids().unwrap();
+    if allowed.len() < 2 {
+        skip(Skip::OneCore, "a spinning node would leave no core for its client");
+        return None;
+    }
+    let mut plan = Plan {
+        nodes: 1,
+        durability: Durability::Memory,
+        threads,
+        idle: IdleStrategy::Spin,
+        cores: allowed[..cores].iter().map(|core| core.id).collect(),
+        parent_dir: "/dev/shm".into(),
+        ..Plan::new(env!("CARGO_BIN_EXE_tercet-lab").into())
+    };
+    change(&mut plan);
+    let cluster = Cluster::start(&plan, &Interrupt::default()).unwrap();
+    let publisher = cluster.client().unwrap().with_timeout(TIMEOUT).publisher("p").unwrap();
+    Some((cluster, publisher))
+}
+
+fn read_node_counter(cluster: &Cluster, name: &str) -> u64 {
+    let status = cluster.until("a status", TIMEOUT, |_| Ok(cluster.statuses(&[1])?.pop())).unwrap();
+    status.counters.iter().find(|counter| counter.0 == name).unwrap().1
+}
+
+/// What a spinning node has done for 100,000 events.
+#[derive(Debug)]
+struct Counts {
+    entries: f64,
+    /// Writes to an eventfd, and calls of futex.
+    wake_ups: f64,
+    /// New threads, and changes of the address space.
+    threads_and_mappings: f64,
+    /// These two are of the first pinned thread.
+    calls_without_polls: f64,
+    page_faults: f64,
+}
+
+/// Publishes `burst` events at a time. They all fit into the first segment.
+fn count_spinning(threads: ThreadingMode, cores: usize, burst: usize) -> Option<Counts> {
+    const WARM_UP: usize = 10_000;
+    require(&["perf"]);
+    let (cluster, mut publisher) = start_spinning(threads, cores, |_| ())?;
+    let mut publish = |events: usize| {
+        for _ in 0..events / burst {
+            for _ in 0..burst {
+                publisher.send(Event::new("topic", &[b'x'; 256])).unwrap();
+            }
+            publisher.flush().unwrap();
+        }
+    };
+    publish(WARM_UP);
+    let (pid, entries) =
+        (cluster.node(1).pid().unwrap(), read_node_counter(&cluster, "batcher_batches_sealed"));
+    let first =
+        std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(|task| task.unwrap().path()).find(
+            |task| ["node\n", "batcher\n"].contains(&&*std::fs::read_to_string(task.join("comm")).unwrap()),
+        );
+    let first = first.expect("the first thread");
+    let count_page_faults = || -> f64 {
+        std::fs::read_to_string(first.join("stat")).unwrap().split(' ').nth(9).unwrap().parse().unwrap()
+    };
+    let any_of = |calls: &[libc::c_long]| {
+        calls.iter().map(|call| format!("id == {call}")).collect::<Vec<_>>().join(" || ")
+    };
+    let (pid, thread) = (pid.to_string(), first.file_name().unwrap().to_str().unwrap());
+    let filters = [
+        (any_of(&[libc::SYS_write, libc::SYS_futex]), ["-p", &pid]),
+        (any_of(&[libc::SYS_clone, libc::SYS_clone3, libc::SYS_mmap, libc::SYS_mprotect]), ["-p", &pid]),
+        (format!("id != {POLL}"), ["-t", thread]),
+    ];
+    let counters =
+        filters.iter().map(|(filter, [flag, id])| start_perf(&["-e", CALLS, "--filter", filter, flag, id]));
+    let counters = counters.collect::<Result<Vec<Child>, String>>();
+    let counters = counters
+        .map_err(|reason| skip(Skip::NotPermitted, format!("system calls cannot be counted: {reason}")))
+        .ok()?;
+    let page_faults = count_page_faults();
+    publish(SPINNING_EVENTS);
+    let page_faults = count_page_faults() - page_faults;
+    let counted: Vec<f64> = counters.into_iter().map(read_counter).collect();
+    let entries = (read_node_counter(&cluster, "batcher_batches_sealed") - entries) as f64;
+    let counts = Counts {
+        entries,
+        wake_ups: counted[0],
+        threads_and_mappings: counted[1],
+        calls_without_polls: counted[2],
+        page_faults,
+    };
+    println!("{counts:?}");
+    assert!(counts.wake_ups < counts.entries / 10.0, "{counts:?}");
+    assert_eq!(counts.threads_and_mappings, 0.0, "{counts:?}");
+    Some(counts)
+}
+
+#[test]
+fn spinning_node_needs_three_system_calls() {
+    let Some(counts) = count_spinning(ThreadingMode::Shared, 1, 1) else { return };
+    assert_eq!(counts.entries, SPINNING_EVENTS as f64);
+    // It wakes `log-writer` if the machine has delayed some of its writes.
+    assert!(counts.calls_without_polls <= 3.0 * counts.entries + counts.wake_ups, "{counts:?}");
+    assert!(counts.page_faults < 100.0, "{counts:?}");
+}
+
+#[test]
+fn spinning_threads_wake_nobody() {
+    // On a small machine, the threads that aren't pinned wait for a core. Single events would take too long.
+    count_spinning(ThreadingMode::Dedicated, 2, 50);
+    count_spinning(ThreadingMode::Shared, 2, 50);
+}
+
+#[test]
+fn spinning_node_answers_while_its_write_hangs() {
+    for idle in [IdleStrategy::Spin, IdleStrategy::Backoff] {
+        let change = |plan: &mut Plan| (plan.idle, plan.has_faulty_disks) = (idle, true);
+        let Some((cluster, mut publisher)) = start_spinning(ThreadingMode::Shared, 1, change) else { return };
+        let count_writes = || read_node_counter(&cluster, "log_writer_single_entries");
+        // Sometimes the delay hits a write of `log-writer`.
+        let answers_during_own_write = |_: &Cluster| {
+            publish(&mut publisher, 50);
+            let before = count_writes();
+            publish(&mut publisher, 1);
+            cluster.node(1).delay_writes(Duration::from_millis(1_500))?;
+            publisher.send(Event::new("topic", b"late")).unwrap();
+            publisher.poll(Duration::from_millis(100)).unwrap().for_each(drop);
+            let has_begun = count_writes() == before + 2;
+            publisher.poll(Duration::ZERO).unwrap().for_each(drop);
+            let is_hanging = has_begun && publisher.in_flight() == 1;
+            cluster.node(1).delay_writes(Duration::ZERO)?;
+            publisher.flush().unwrap();
+            Ok(is_hanging.then_some(()))
+        };
+        cluster
+            .until("a status during a write of the thread `node`", TIMEOUT, answers_during_own_write)
+            .unwrap();
+        assert!(read_node_counter(&cluster, "log_writer_takeovers") > 0);
+    }
 }
