@@ -15,9 +15,9 @@ const INTERRUPTS_SHOWN_MAX: usize = 4;
 /// `threads` is `None` without a configuration file.
 pub fn checks(host: &Host, threads: Option<&ThreadSettings>) -> Vec<Check> {
     let pinned = threads.map_or(&[][..], |threads| &threads.cores);
-    let spins = threads.is_some_and(|threads| threads.idle != IdleStrategy::Park);
+    let may_help = threads.is_some_and(|threads| !pinned.is_empty() && threads.idle != IdleStrategy::Spin);
     let checks =
-        [check_sleep_states(host, pinned), check_busy_poll(host, spins), check_interrupts(host, pinned)];
+        [check_sleep_states(host, pinned), check_busy_poll(host, may_help), check_interrupts(host, pinned)];
     checks.into_iter().flatten().collect()
 }
 
@@ -53,12 +53,12 @@ fn check_sleep_states(host: &Host, pinned: &[usize]) -> Option<Check> {
     Some(Check::new(name, format!("{} enabled", states.join(", ")), Some(&advice)))
 }
 
-/// Busy polling costs CPU time, so only a node that spins anyway gets the advice.
-fn check_busy_poll(host: &Host, spins: bool) -> Option<Check> {
+/// Busy polling costs CPU time, so only pinned threads get the advice. Since Linux 5.11, it applies only to a poll that may sleep.
+fn check_busy_poll(host: &Host, may_help: bool) -> Option<Check> {
     let time_us: u64 = host.read("proc/sys/net/core/busy_poll")?.parse().ok()?;
     let value = if time_us == 0 { "off".to_owned() } else { format!("{time_us} µs") };
-    let advice = "spinning threads still wait for the network card's interrupts: run `sysctl -w net.core.busy_poll=50`";
-    Some(Check::new("net.core.busy_poll", value, (spins && time_us == 0).then_some(advice)))
+    let advice = "pinned threads sleep until the network card interrupts them: set `threads.idle = \"spin\"`, or run `sysctl -w net.core.busy_poll=50`";
+    Some(Check::new("net.core.busy_poll", value, (may_help && time_us == 0).then_some(advice)))
 }
 
 /// Finds the interrupts of devices that have occurred, and that the kernel now sends to a pinned core.
@@ -118,10 +118,10 @@ mod tests {
     }
 
     #[test]
-    fn only_spinning_nodes_need_busy_polling() {
-        let has_advice = |text, spins| {
+    fn busy_polling_is_advised_only_where_it_helps() {
+        let has_advice = |text, may_help| {
             let (_dir, host) = host(&[("proc/sys/net/core/busy_poll", text)]);
-            check_busy_poll(&host, spins).unwrap().advice.is_some()
+            check_busy_poll(&host, may_help).unwrap().advice.is_some()
         };
         assert_eq!(
             [has_advice("0\n", true), has_advice("0\n", false), has_advice("50\n", true)],
