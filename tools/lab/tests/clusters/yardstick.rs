@@ -12,7 +12,7 @@ fn yardstick(arguments: &str) -> Output {
         .arg("yardstick")
         .args(arguments.split(' '))
         .output()
-        .unwrap()
+        .expect("the lab starts")
 }
 
 #[test]
