@@ -14,11 +14,11 @@ use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
 use tercet::{
-    Ack, Client, Cluster, ClusterId, Consumer, ConsumerStatus, Durability, Error, ErrorKind, Event,
-    Incarnation, Member, MemberStep, Members, Node, NodeBuilder, NodeError, NodeRole, NodeStatus, Outputs,
-    PeerStatus, Position, Producer, Publisher, Readable, Reject, Service, ServiceClient, Settings,
-    SettingsBuilder, SharedPublisher, StartAt, StoredEvent, Subscriber, TopicStatus, Waker, WorkerStatus,
-    WriteState, arm, wait,
+    Ack, Batch, Change, Client, Cluster, ClusterId, Consumer, ConsumerStatus, Durability, Error, ErrorKind,
+    Event, Incarnation, Member, MemberStep, Members, Node, NodeBuilder, NodeError, NodeRole, NodeStatus,
+    Outputs, PeerStatus, Position, Producer, Publisher, Readable, Reject, Row, Service, ServiceClient,
+    Settings, SettingsBuilder, SharedPublisher, StartAt, StoredEvent, Subscriber, Table, TableStatus,
+    TopicStatus, Waker, Watcher, WorkerStatus, WriteState, arm, wait,
 };
 
 type AnyError = Box<dyn std::error::Error>;
@@ -406,6 +406,84 @@ fn read_errors_of_release_0_3(error: Error) {
         }
         Error::NotFlushed { waiting: 1_usize, reason, .. } => drop::<Box<Error>>(reason),
         Error::NotBegun | Error::Interrupted | Error::Forked => drop(error),
+        _ => {}
+    }
+}
+
+#[test]
+fn items_of_release_0_3_1_have_their_types() {
+    fn is_sent<T: Debug + Send>() {}
+    type Open<T> = fn(&T, &str, StartAt, &[&str]) -> Result<Consumer, Error>;
+    type BeginBatch = fn(&mut Consumer, usize, Duration, Duration) -> Result<Option<Batch>, Error>;
+    type End = fn(&mut Consumer) -> Result<(), Error>;
+    is_plain::<(Change, Row, TableStatus)>();
+    is_sent::<(Batch, Table)>();
+    is_client::<Watcher>();
+
+    let _: [Open<Cluster>; 2] = [Cluster::consumer_of, Cluster::shared_consumer_of];
+    let _: fn(&Cluster, StartAt, &[&str]) -> Result<Subscriber, Error> = Cluster::subscribe_to;
+    let _: fn(&Cluster, SystemTime) -> Result<u64, Error> = Cluster::offset_at_strict;
+    let _: fn(&Cluster, u32) -> Result<(), Error> = Cluster::set_ids_max;
+    let _: fn(&Cluster, &str) -> Result<Table, Error> = Cluster::table;
+    let _: fn(&Cluster) -> Result<Vec<TableStatus>, Error> = Cluster::tables;
+
+    let _: fn(&mut Subscriber, u64) = Subscriber::end_before;
+    let _: fn(&mut Subscriber, SystemTime) = Subscriber::end_before_time;
+    let _: fn(&Subscriber) -> bool = Subscriber::has_ended;
+
+    let _: BeginBatch = Consumer::begin_batch;
+    let _: fn(&mut Consumer, Batch) -> Result<(), Error> = Consumer::commit_batch;
+    let _: [End; 2] = [Consumer::give_back, Consumer::release];
+    let _: fn(&Batch) -> usize = Batch::len;
+    let _: fn(&Batch) -> bool = Batch::is_takeover;
+    let _: fn(&mut Batch, usize) -> Option<&mut Outputs> = Batch::outputs;
+
+    let _: [Open<Table>; 2] = [Table::consumer, Table::shared_consumer];
+    let _: fn(&Table) -> &str = Table::name;
+    let _: fn(&mut Watcher, Duration) -> Result<Option<Change>, Error> = Watcher::next;
+    let _: fn(&Watcher) -> Waker = Watcher::waker;
+}
+
+#[expect(dead_code, reason = "it is only compiled")]
+fn use_items_of_release_0_3_1(cluster: &Cluster, consumer: &mut Consumer) -> Result<(), AnyError> {
+    consumer.run_batch(2, Duration::ZERO, |batch: &mut Batch| {
+        let _: Vec<StoredEvent<'_>> = batch.events().collect();
+        for (event, outputs) in batch.iter_mut() {
+            let _: Option<Vec<u8>> = outputs.get("t", event.body)?;
+            let _: [(); 2] = [outputs.put("t", "k", b"v")?, outputs.delete("t", "k")?];
+        }
+        Ok(())
+    })?;
+    let _: Option<Duration> = cluster.consumer_status("name")?.time_waiting;
+
+    let mut publisher = cluster.publisher("name")?;
+    let _: [u64; 2] = [publisher.put("t", "k", b"v")?, publisher.delete("t", "k")?];
+    let shared = publisher.into_shared();
+    let _: [u64; 2] = [shared.put("t", "k", b"v")?, shared.delete("t", "k")?];
+
+    let mut table = cluster.table("t")?;
+    let _: [Option<Row>; 2] = [table.get("k")?, table.get_at(b"k", 1_u64)?];
+    let _: [u64; 2] = [table.put("k", b"v")?, table.put_if("k", b"v", Some(1_u64))?];
+    let _: [u64; 2] = [table.delete("k")?, table.delete_if("k", 1_u64)?];
+    let _: Vec<Row> = table.list("k")?;
+    // It gets no new variants or fields.
+    let _: (Vec<u8>, Vec<u8>, u64) = match table.watch("k")?.next(Duration::ZERO)? {
+        Some(Change::Put(Row { key, value, offset, .. })) => (key, value, offset),
+        Some(Change::Delete { key, offset }) => (key, Vec::new(), offset),
+        Some(Change::CaughtUp { offset }) => (Vec::new(), Vec::new(), offset),
+        None => return Ok(()),
+    };
+    let TableStatus { name, rows, bytes, .. } = cluster.tables()?.remove(0);
+    let _: (String, [u64; 2]) = (name, [rows, bytes]);
+    Ok(())
+}
+
+#[expect(dead_code, reason = "it is only compiled")]
+fn read_errors_of_release_0_3_1(error: Error) {
+    match error {
+        Error::Conflict { text, .. } | Error::TablesFull { text, .. } => drop::<String>(text),
+        Error::UnknownResult { reason, .. } => drop::<Box<Error>>(reason),
+        Error::EventsLost { offset, .. } => _ = u64::count_ones(offset),
         _ => {}
     }
 }

@@ -1,7 +1,7 @@
 //! `tercet.h` describes the Rust functions, and so do the headers of earlier releases: a program that was built with them runs with
 //! this library. The test writes the Rust functions as C prototypes, and the compiler finds each difference.
 //!
-//! `tools/clients/c/releases/` has the header of each compatible release, such as `0.3.0.h`. Add it with the release, and never
+//! `tools/clients/c/releases/` has the header of each release, such as `0.3.0.h`. Add it with the release, and never
 //! change it.
 
 use std::collections::BTreeSet;
@@ -227,13 +227,10 @@ fn header_describes_the_functions() {
 
 #[test]
 fn programs_of_earlier_releases_run() {
-    let version: Vec<&str> = env!("CARGO_PKG_VERSION").split('.').collect();
-    // Before 1.0, each minor version can change the interface.
-    let compatible = if version[0] == "0" { version[..2].join(".") } else { version[0].to_owned() } + ".";
-    for release in files(&root().join("tools/clients/c/releases"), "h") {
-        if release.path.rsplit('/').next().is_some_and(|name| name.starts_with(&compatible)) {
-            compare(&release.text).unwrap_or_else(|difference| panic!("{}: {difference}", release.path));
-        }
+    let releases = files(&root().join("tools/clients/c/releases"), "h");
+    assert!(!releases.is_empty());
+    for release in releases {
+        compare(&release.text).unwrap_or_else(|difference| panic!("{}: {difference}", release.path));
     }
 }
 

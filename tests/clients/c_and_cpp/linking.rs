@@ -71,3 +71,17 @@ fn directories_can_be_absolute() {
     );
     assert_eq!(flags.trim(), "-I/opt/t/include -L/opt/libraries -ltercet");
 }
+
+#[test]
+fn library_keeps_its_first_soname() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let project = "cmake_minimum_required(VERSION 3.18)\nproject(old C)\nfind_package(tercet 0.3 REQUIRED)\n";
+    fs::write(dir.path().join("CMakeLists.txt"), project).expect("a writable directory");
+    let headers = run_script(
+        dir.path(),
+        "cmake -S . -B build -DCMAKE_PREFIX_PATH=$(pkg-config --variable=prefix tercet) >&2
+         objdump -p $(pkg-config --variable=libdir tercet)/libtercet.so.0.3",
+    );
+    let soname = headers.lines().find_map(|line| line.trim().strip_prefix("SONAME"));
+    assert_eq!(soname.map(str::trim), Some("libtercet.so.0.3"));
+}
