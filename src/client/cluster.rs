@@ -77,6 +77,8 @@ pub struct Cluster {
     /// The client to which the certificate belongs. A node's certificate has none.
     pub(crate) certificate_name: Option<String>,
     pub(crate) timeout: Duration,
+    /// How long a wait for the network spins before it sleeps.
+    pub(crate) spin: Duration,
     /// Limit for connecting to a node, and again for its handshake.
     pub(crate) connect_timeout: Duration,
     /// After this silence a publisher leaves the leader, unless another node is connected that would report a new one. It pings
@@ -140,6 +142,7 @@ impl Cluster {
             credentials: None,
             certificate_name: None,
             timeout: Duration::from_secs(30),
+            spin: Duration::ZERO,
             connect_timeout: Duration::from_secs(2),
             leader_silence_limit: Duration::from_millis(100),
             cluster_id: None,
@@ -219,6 +222,17 @@ impl Cluster {
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
+        self
+    }
+
+    /// Calls that wait for the network spin for this long before they sleep: not at all by default. That saves the time in which the
+    /// system wakes the thread, but needs a free core. [`wait`](crate::wait) spins too, and the library's own threads never do.
+    ///
+    /// A long call spins again after each message or timer of the client, which can be ten times a second. Timeouts, wakers and the
+    /// [check](Self::with_check) end a call as usual. A signal alone doesn't end a call while it spins.
+    #[must_use]
+    pub fn with_spin(mut self, spin: Duration) -> Self {
+        self.spin = spin;
         self
     }
 

@@ -7,6 +7,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 use super::error::Error;
+use super::system::spin_until;
 
 /// After this time the timer of [`arm`] expires in any case.
 const TIMER_MAX: Duration = Duration::from_secs(3600);
@@ -65,6 +66,10 @@ impl<T: AsFd> sealed::Wait for Readable<T> {
 
     fn finish_wait(&mut self) {}
 
+    fn spin(&self) -> Duration {
+        Duration::ZERO
+    }
+
     fn set_timer(&mut self, _after: Duration) -> Result<(), Error> {
         Ok(())
     }
@@ -80,6 +85,9 @@ pub(super) mod sealed {
         fn prepare_wait(&mut self) -> Duration;
 
         fn finish_wait(&mut self);
+
+        /// How long a wait for this client spins before it sleeps.
+        fn spin(&self) -> Duration;
 
         /// Makes the descriptor readable after this time.
         fn set_timer(&mut self, after: Duration) -> Result<(), Error>;
@@ -106,7 +114,8 @@ pub fn arm(client: &mut dyn Client) -> Result<bool, Error> {
 
 /// Waits until one of the clients has something to do, for at most `timeout`. Then call [`Publisher::poll`](crate::Publisher::poll),
 /// [`Subscriber::next`](crate::Subscriber::next) or [`Consumer::begin`](crate::Consumer::begin) of each with a timeout of zero; a client that is left out can make the next `wait`
-/// return at once. From now on a publisher sends and receives only during calls.
+/// return at once. From now on a publisher sends and receives only during calls. It first spins for the longest
+/// [spin time](crate::Cluster::with_spin) of the clients.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -135,9 +144,8 @@ pub fn wait(clients: &mut [&mut dyn Client], timeout: Duration) -> Result<(), Er
     let timeout = limits.fold(timeout, Duration::min);
     let mut fds: Vec<PollFd<'_>> =
         clients.iter().map(|client| PollFd::from_borrowed_fd(client.as_fd(), PollFlags::IN)).collect();
-    // A timeout beyond the system's range means 'for ever'.
-    let timeout = Timespec::try_from(timeout).ok();
-    let polled = poll(&mut fds, timeout.as_ref());
+    let spin = clients.iter().map(|client| client.spin()).max().unwrap_or_default();
+    let polled = wait_until_readable(&mut fds, spin, timeout);
     for client in clients {
         client.finish_wait();
     }
@@ -146,4 +154,20 @@ pub fn wait(clients: &mut [&mut dyn Client], timeout: Duration) -> Result<(), Er
         Ok(_) | Err(Errno::INTR) => Ok(()),
         Err(error) => Err(Error::system("wait for the network")(error.into())),
     }
+}
+
+/// Spins, and then sleeps. Returns the number of descriptors that are ready.
+pub(super) fn wait_until_readable(
+    fds: &mut [PollFd<'_>],
+    spin: Duration,
+    timeout: Duration,
+) -> Result<usize, Errno> {
+    // A timeout beyond the system's range means 'for ever'.
+    let mut poll_for = |timeout| poll(fds, Timespec::try_from(timeout).ok().as_ref());
+    let mut polled = Ok(0);
+    let left = spin_until(spin, timeout, || {
+        polled = poll_for(Duration::ZERO);
+        polled != Ok(0)
+    });
+    left.map_or(polled, poll_for)
 }

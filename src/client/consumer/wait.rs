@@ -36,6 +36,10 @@ impl Wait for Consumer {
         }
     }
 
+    fn spin(&self) -> Duration {
+        self.readers.front().spin()
+    }
+
     fn set_timer(&mut self, after: Duration) -> Result<(), Error> {
         self.readers.front_mut().set_timer(after)
     }

@@ -174,8 +174,9 @@ impl Links {
         inbox_bytes: usize,
         follow_members: bool,
     ) -> Result<Self, Error> {
-        let poll =
+        let mut poll =
             cluster.system.open_poll(cluster.credentials.clone()).map_err(Error::system("open a poll"))?;
+        poll.set_spin(cluster.spin);
         let mut links = Self {
             waker: Waker::new(poll.waker()),
             poll,

@@ -11,6 +11,8 @@
 //!
 //! Calls send and receive by themselves. While they do, the thread stays away from their lock (*pausing*). Once they have been
 //! quiet for a moment, it waits for the network instead (*polling*).
+//!
+//! If the thread of a shared publisher sleeps, a caller that waits polls in its place. So only that caller must wake up.
 
 use std::fmt;
 use std::mem::ManuallyDrop;
@@ -18,7 +20,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::{PollFd, PollFlags};
 
 use super::engine::Engine;
 use super::worker::{LINGER, LastWork, Left, State, Worker};
@@ -27,6 +29,7 @@ use crate::client::error::Error;
 use crate::client::links::Waker;
 use crate::client::process::Process;
 use crate::client::system::ns;
+use crate::client::wait::wait_until_readable;
 use crate::client::warn::warn;
 
 /// The longest pause while calls do the work.
@@ -53,11 +56,9 @@ impl Shared {
         self.engine.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wait_for_network(&self, limit: Duration) {
-        // A timeout beyond the system's range means 'for ever'.
-        let limit = Timespec::try_from(limit).ok();
+    fn wait_for_network(&self, spin: Duration, limit: Duration) {
         // If this fails, the thread only looks too early.
-        let _ = poll(&mut [PollFd::new(self, PollFlags::IN)], limit.as_ref());
+        let _ = wait_until_readable(&mut [PollFd::new(self, PollFlags::IN)], spin, limit);
     }
 }
 
@@ -153,11 +154,22 @@ impl Handle {
         }
     }
 
+    /// Waits for the network in place of the sleeping thread. Other calls can use the engine meanwhile.
+    pub(super) fn poll_for_thread<'a>(&'a self, mut engine: Guard<'a>, limit: Duration) -> Guard<'a> {
+        let spin = engine.queue.cluster().spin;
+        (engine.worker.state, engine.worker.is_replaced) = (State::Polling(Left::Nothing), true);
+        drop(engine);
+        self.shared.wait_for_network(spin, limit);
+        let mut engine = self.shared.lock();
+        (engine.worker.state, engine.worker.is_replaced) = (State::Sleeping, false);
+        engine
+    }
+
     fn start(&self, engine: &mut Engine) {
         let shared = Arc::clone(&self.shared);
         match spawn_without_signals("publisher", move || run(&shared)) {
             Ok(thread) => {
-                engine.worker = Worker { state: State::Pausing, thread: Some(thread), has_warned: false };
+                engine.worker = Worker { state: State::Pausing, thread: Some(thread), ..Worker::default() };
             }
             Err(error) => {
                 if !std::mem::replace(&mut engine.worker.has_warned, true) {
@@ -232,6 +244,16 @@ fn run(shared: &Shared) {
         if engine.worker.state == State::Unwanted {
             return;
         }
+        // A turn would take the answer for which the caller waits.
+        if engine.worker.is_replaced {
+            drop(engine);
+            std::thread::park_timeout(IDLE_INTERVAL);
+            continue;
+        }
+        #[cfg(test)]
+        {
+            engine.worker.turns += 1;
+        }
         // A call may have had the lock for long.
         let is_busy = shared.last_work.is_recent();
         if is_busy && engine.queue.since_turn_ns() < ns(RECEIVE_AFTER) {
@@ -247,7 +269,7 @@ fn run(shared: &Shared) {
             Ok(limit) => {
                 engine.worker.state = State::Polling(Left::Nothing);
                 drop(engine);
-                shared.wait_for_network(limit);
+                shared.wait_for_network(Duration::ZERO, limit);
                 shared.lock().worker.end_polling();
             }
             Err(error) => {

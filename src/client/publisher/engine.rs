@@ -29,6 +29,8 @@ const IDLE_WAIT_MAX: Duration = Duration::from_millis(50);
 pub(super) struct Engine {
     pub(super) queue: Queue<Core>,
     pub(super) window: usize,
+    /// No event waits for others.
+    pub(super) has_no_delay: bool,
     pub(super) worker: Worker,
     pub(super) last_work: LastWork,
     /// Events that the thread has seen acknowledged since the last call. A program that polls until nothing is in flight must
@@ -49,6 +51,7 @@ impl Engine {
         let mut engine = Self {
             queue: Queue::new(cluster, links, Core::new(cluster, name, is_anonymous)),
             window: WINDOW_EVENTS,
+            has_no_delay: false,
             worker: Worker { state, ..Worker::default() },
             last_work: LastWork::new(),
             unnoticed: 0,
@@ -102,11 +105,11 @@ impl Engine {
         Ok(Some(sequence))
     }
 
-    /// Sends a single event or a full frame at once. Other events wait for the next turn. True: a full frame was sent.
+    /// Sends a single event or a full frame at once. By default, other events wait for the next turn. True: a full frame was sent.
     fn send_if_worthwhile(&mut self) -> bool {
         let (events, bytes) = self.outbox().unsent();
         let is_full = events >= FRAME_EVENTS || bytes >= FRAME_BYTES;
-        if is_full || self.outbox().awaiting_ack() == 0 {
+        if is_full || self.has_no_delay || self.outbox().awaiting_ack() == 0 {
             self.queue.step();
         }
         is_full && self.outbox().unsent().0 < events

@@ -46,7 +46,7 @@ pub(super) fn check_name(name: &str) -> Result<(), Error> {
 ///
 /// * [`publish`](Self::publish) waits until the event is durable. Only then tell others that you have accepted it.
 /// * [`send`](Self::send) returns at once, and the event is only in the memory of your process. It leaves within a few milliseconds,
-///   whatever your program does next. Many events share a packet, which is much faster.
+///   whatever your program does next. Many events share a packet, which is much faster, unless you set [no delay](Self::set_no_delay).
 /// * [`flush`](Self::flush) waits for everything that was sent, [`close`](Self::close) does so at the end, and
 ///   [`poll`](Self::poll) returns the acknowledgements.
 ///
@@ -365,6 +365,17 @@ impl Publisher {
         self
     }
 
+    /// True: each event leaves during the call that sends it, like with `TCP_NODELAY`. That needs a system call and a packet for each
+    /// event, so the highest rate is several times lower. Events still wait while the leader can't take them.
+    ///
+    /// By default, an event waits for others for up to a few milliseconds if an earlier one has no acknowledgement yet.
+    /// [`into_shared`](Self::into_shared) keeps this option.
+    pub fn set_no_delay(&mut self, no_delay: bool) {
+        if let Ok(mut engine) = self.handle.lock() {
+            engine.has_no_delay = no_delay;
+        }
+    }
+
     #[cfg(test)]
     pub(super) fn has_thread(&self) -> bool {
         self.handle.has_thread()
@@ -424,6 +435,10 @@ impl Wait for Publisher {
         if let Ok(mut engine) = self.handle.lock() {
             engine.queue.links.finish_wait();
         }
+    }
+
+    fn spin(&self) -> Duration {
+        self.handle.lock().map_or(Duration::ZERO, |engine| engine.queue.cluster().spin)
     }
 
     fn set_timer(&mut self, after: Duration) -> Result<(), Error> {

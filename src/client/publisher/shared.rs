@@ -3,14 +3,17 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use super::background::{Guard, Handle};
 use super::event::{Ack, Event};
 use super::waiters::Waiters;
+use super::worker::State;
 use crate::base::ids::Sequence;
 use crate::client::check::{CHECK_INTERVAL, Check};
 use crate::client::error::Error;
+use crate::client::system::spin_until;
 
 /// A [`Publisher`](super::Publisher) for several threads: clone it, or share a reference.
 ///
@@ -133,15 +136,25 @@ impl SharedPublisher {
         }
     }
 
-    /// The publisher's thread does the work. An error if nothing was acknowledged for too long.
+    /// An error if nothing was acknowledged for too long.
     fn wait_for_acks_before<'a>(
         &'a self,
         mut engine: Guard<'a>,
         end: Sequence,
     ) -> (Guard<'a>, Result<(), Error>) {
         let started_ns = engine.queue.links.active_ns();
-        let check = engine.queue.links.check().cloned();
+        let (check, spin) = (engine.queue.links.check().cloned(), engine.queue.cluster().spin);
         let mut result = Ok(());
+        if engine.outbox().first() < end && engine.worker.state == State::Sleeping {
+            engine.waiters.add(end, None);
+            engine = self.receive_acks_before(engine, end);
+            if let Some(check) = check.as_ref().filter(|_| engine.outbox().first() < end) {
+                drop(engine);
+                result = check.run();
+                engine = self.0.relock();
+            }
+            engine.waiters.remove_current();
+        }
         while engine.outbox().first() < end && result.is_ok() {
             let left = engine.queue.until_no_progress(started_ns);
             result = engine.queue.check();
@@ -154,26 +167,58 @@ impl SharedPublisher {
                 engine = self.0.relock();
             }
             if result.is_ok() {
-                engine.waiters.add(end);
+                let is_woken = (!spin.is_zero()).then(Arc::default);
+                engine.waiters.add(end, is_woken.clone());
                 self.0.hand_over(&mut engine);
                 drop(engine);
-                result = park(left, check.as_ref());
+                result = park(left, (spin, is_woken.as_deref()), check.as_ref());
                 engine = self.0.relock();
                 engine.waiters.remove_current();
             }
         }
         (engine, result)
     }
+
+    /// Does the work of the sleeping thread, at most until the program's check is due. The thread gets the work that is left.
+    fn receive_acks_before<'a>(&'a self, mut engine: Guard<'a>, end: Sequence) -> Guard<'a> {
+        let (started, limit) = (Instant::now(), CHECK_INTERVAL.min(engine.queue.cluster().timeout));
+        while let Ok(until_due) = engine.turn_in_background() {
+            let left = limit.saturating_sub(started.elapsed());
+            if engine.outbox().first() >= end || engine.queue.fatal().is_some() || left.is_zero() {
+                break;
+            }
+            engine = self.0.poll_for_thread(engine, until_due.min(left));
+        }
+        if !engine.is_idle() {
+            self.0.hand_over(&mut engine);
+        }
+        engine
+    }
+
+    /// How often the thread has worked, and whether it sleeps now.
+    #[cfg(test)]
+    pub(in super::super) fn thread_activity(&self) -> (usize, bool) {
+        let engine = self.0.relock();
+        (engine.worker.turns, engine.worker.state == State::Sleeping)
+    }
 }
 
 /// Waits until another thread wakes this one.
-fn park(limit: Duration, check: Option<&Check>) -> Result<(), Error> {
+fn park(
+    limit: Duration,
+    (spin, is_woken): (Duration, Option<&AtomicBool>),
+    check: Option<&Check>,
+) -> Result<(), Error> {
+    let wait = |limit| {
+        let is_woken = || is_woken.is_some_and(|is_woken| is_woken.load(Ordering::Relaxed));
+        spin_until(spin, limit, is_woken).into_iter().for_each(std::thread::park_timeout);
+    };
     let Some(check) = check else {
-        std::thread::park_timeout(limit);
+        wait(limit);
         return Ok(());
     };
-    let started = std::time::Instant::now();
-    std::thread::park_timeout(limit.min(CHECK_INTERVAL));
+    let started = Instant::now();
+    wait(limit.min(CHECK_INTERVAL));
     if started.elapsed() >= CHECK_INTERVAL { check.run() } else { Ok(()) }
 }
 

@@ -1,5 +1,7 @@
 //! The threads that share a publisher and wait.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::Thread;
 
 use super::core::Core;
@@ -15,6 +17,8 @@ struct Waiter {
     /// It waits for all events before this one.
     end: Sequence,
     thread: Thread,
+    /// Ends the spinning of the thread. This is only a hint: the thread reads the result under the lock.
+    is_woken: Option<Arc<AtomicBool>>,
 }
 
 impl Waiters {
@@ -35,6 +39,7 @@ impl Waiters {
         let Some(waiters) = &self.0 else { return };
         let (has_ended, core) = (queue.fatal().is_some(), &mut queue.requests);
         for waiter in waiters.iter().filter(|waiter| waiter.end <= core.outbox.first() || has_ended) {
+            waiter.is_woken.iter().for_each(|is_woken| is_woken.store(true, Ordering::Relaxed));
             waiter.thread.unpark();
         }
         let oldest = waiters.iter().map(|waiter| waiter.end).min();
@@ -42,14 +47,17 @@ impl Waiters {
         while core.acks.pop_front_if(|run| !is_needed(run)).is_some() {}
     }
 
-    pub(super) fn add(&mut self, end: Sequence) {
-        self.0.get_or_insert_default().push(Waiter { end, thread: std::thread::current() });
+    pub(super) fn add(&mut self, end: Sequence, is_woken: Option<Arc<AtomicBool>>) {
+        self.0.get_or_insert_default().push(Waiter { end, thread: std::thread::current(), is_woken });
     }
 
     pub(super) fn remove_current(&mut self) {
         let current = std::thread::current().id();
-        if let Some(waiters) = &mut self.0 {
-            waiters.retain(|waiter| waiter.thread.id() != current);
+        // A thread waits twice if its check uses this publisher.
+        if let Some(waiters) = &mut self.0
+            && let Some(place) = waiters.iter().rposition(|waiter| waiter.thread.id() == current)
+        {
+            waiters.remove(place);
         }
     }
 }

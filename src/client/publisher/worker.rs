@@ -17,6 +17,10 @@ pub(super) struct Worker {
     pub(super) thread: Option<JoinHandle<()>>,
     /// The program knows that the system has refused a thread.
     pub(super) has_warned: bool,
+    /// A caller waits for the network in place of the thread, which sleeps. `state` describes that caller.
+    pub(super) is_replaced: bool,
+    #[cfg(test)]
+    pub(super) turns: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -432,6 +432,10 @@ impl Wait for Subscriber {
         self.links.finish_wait();
     }
 
+    fn spin(&self) -> Duration {
+        self.cluster.spin
+    }
+
     fn set_timer(&mut self, after: Duration) -> Result<(), Error> {
         self.links.set_timer(after).map_err(Error::system("set a timer"))
     }

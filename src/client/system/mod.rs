@@ -2,6 +2,7 @@
 //! too, so it can run the real client (decision 0025).
 
 mod os;
+mod spin;
 mod timer;
 
 use std::fmt::Debug;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) use self::os::Os;
+pub(super) use self::spin::spin_until;
 use crate::base::clock::Clock;
 use crate::base::net::{NetStream, Readiness, Token};
 use crate::net::CredentialFiles;
@@ -49,6 +51,9 @@ pub trait Poll: Send + Sync {
 
     /// Waits for at most `timeout`, and adds what has happened to `wakeups`.
     fn wait(&mut self, timeout: Duration, wakeups: &mut Vec<Wakeup>) -> io::Result<()>;
+
+    /// From now on, each wait spins for this long before it sleeps. A simulated system doesn't need that.
+    fn set_spin(&mut self, _: Duration) {}
 
     /// Makes the descriptor readable after this time, which isn't zero.
     fn set_timer(&mut self, after: Duration) -> io::Result<()>;

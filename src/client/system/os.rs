@@ -11,7 +11,7 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest};
 
 use super::timer::{TIMER_BELOW, Timer};
-use super::{Poll, Stream, System, Wakeup, ns, unix_ns};
+use super::{Poll, Stream, System, Wakeup, ns, spin_until, unix_ns};
 use crate::base::clock::Clock;
 use crate::base::net::{Net, Token};
 use crate::base::tls::ANY_NODE;
@@ -51,7 +51,8 @@ impl System for Os {
         let registry = poll.registry().try_clone()?;
         let waker = Arc::new(mio::Waker::new(&registry, MioNet::poll_token(WAKER_SLOT, Token(0)))?);
         let (events, net) = (Events::with_capacity(64), MioNet::new(registry, SOCKET_SLOT));
-        Ok(Box::new(OsPoll { poll, events, waker, timer: None, net, certificate, credentials: None }))
+        let (timer, spin) = (None, Duration::ZERO);
+        Ok(Box::new(OsPoll { poll, events, waker, timer, spin, net, certificate, credentials: None }))
     }
 }
 
@@ -61,6 +62,7 @@ struct OsPoll {
     waker: Arc<mio::Waker>,
     /// Created for the first short wait.
     timer: Option<Timer>,
+    spin: Duration,
     net: MioNet,
     certificate: Option<CredentialFiles>,
     /// Those of the latest connection attempt.
@@ -99,10 +101,18 @@ impl Poll for OsPoll {
     }
 
     fn wait(&mut self, timeout: Duration, wakeups: &mut Vec<Wakeup>) -> io::Result<()> {
-        if !timeout.is_zero() && timeout < TIMER_BELOW {
-            self.set_timer(timeout)?;
+        let mut polled = Ok(());
+        let left = spin_until(self.spin, timeout, || {
+            polled = self.poll.poll(&mut self.events, Some(Duration::ZERO));
+            polled.is_err() || !self.events.is_empty()
+        });
+        if let Some(left) = left {
+            if !left.is_zero() && left < TIMER_BELOW {
+                self.set_timer(left)?;
+            }
+            polled = self.poll.poll(&mut self.events, Some(left));
         }
-        match self.poll.poll(&mut self.events, Some(timeout)) {
+        match polled {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => wakeups.push(Wakeup::Signal),
             polled => polled?,
         }
@@ -113,6 +123,10 @@ impl Poll for OsPoll {
             (_, readiness) => Some(Wakeup::Socket(readiness)),
         }));
         Ok(())
+    }
+
+    fn set_spin(&mut self, spin: Duration) {
+        self.spin = spin;
     }
 
     fn set_timer(&mut self, after: Duration) -> io::Result<()> {

@@ -201,6 +201,10 @@ impl Wait for Watcher {
         self.log.finish_wait();
     }
 
+    fn spin(&self) -> Duration {
+        self.log.spin()
+    }
+
     fn set_timer(&mut self, after: Duration) -> Result<(), Error> {
         self.log.set_timer(after)
     }

@@ -221,3 +221,17 @@ fn end_behind_an_answer_is_noticed() {
         }
     });
 }
+
+#[test]
+fn no_delay_writes_each_event() {
+    for (no_delay, writes) in [(false, 1), (true, 10)] {
+        let (_nodes, client, system) = start_counted();
+        let mut publisher = client.publisher("p").unwrap();
+        publisher.set_no_delay(no_delay);
+        system.take_counts();
+        for _ in 0..10 {
+            publisher.send(Event::new("t", "")).unwrap();
+        }
+        assert_eq!(system.take_counts().writes, writes);
+    }
+}

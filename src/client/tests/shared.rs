@@ -189,3 +189,74 @@ fn check_can_use_the_publisher() {
     let error = publisher.publish(Event::new("t", "")).unwrap_err();
     assert!(error.is_temporary(), "{error}");
 }
+
+fn wait_until_thread_sleeps(cluster: &FakeCluster, publisher: &SharedPublisher) {
+    cluster.wait("the thread sleeps", |_| publisher.thread_activity().1);
+}
+
+#[test]
+fn lone_caller_needs_no_thread() {
+    let cluster = FakeCluster::start(1);
+    let publisher = cluster.client().publisher("web").unwrap().into_shared();
+    wait_until_thread_sleeps(&cluster, &publisher);
+    // Now and then the thread looks after the connections, or takes over a slow call.
+    let is_alone = |_: &u8| {
+        let (turns, _) = publisher.thread_activity();
+        publisher.publish(Event::new("t", "")).unwrap();
+        publisher.thread_activity() == (turns, true)
+    };
+    let alone = (0..EVENTS).filter(is_alone).count();
+    assert!(alone > usize::from(EVENTS / 2), "{alone} calls");
+}
+
+#[test]
+fn lone_caller_leaves_later_events_to_the_thread() {
+    let cluster = FakeCluster::start(1);
+    let publisher = cluster.client().publisher("web").unwrap().into_shared();
+    for round in 0..20 {
+        wait_until_thread_sleeps(&cluster, &publisher);
+        cluster.state().ack_limit = 0;
+        std::thread::scope(|scope| {
+            let first = scope.spawn(|| publisher.publish(Event::new("t", "1")));
+            cluster.wait("the first event", |state| state.log.len() == 2 * round + 1);
+            let second = scope.spawn(|| publisher.publish(Event::new("t", "2")));
+            cluster.wait("the second event", |state| state.log.len() == 2 * round + 2);
+            cluster.release();
+            let offsets = [first, second].map(|call| call.join().unwrap().unwrap().offset);
+            assert_eq!(offsets, [1, 2].map(|place| Some(2 * round as u64 + place)));
+        });
+    }
+}
+
+#[test]
+fn check_ends_a_lone_caller_that_spins() {
+    let cluster = FakeCluster::start(1);
+    let stops = Arc::new(OnceLock::new());
+    let in_check = Arc::clone(&stops);
+    let client = cluster.client().with_spin(Duration::MAX).with_check(move || in_check.get().is_none());
+    let publisher = client.publisher("web").unwrap().into_shared();
+    wait_until_thread_sleeps(&cluster, &publisher);
+    cluster.state().ack_limit = 0;
+    stops.set(()).unwrap();
+    // The second call waits for the thread.
+    for sequence in [1, 2] {
+        let reason = Box::new(Error::Interrupted);
+        assert_eq!(publisher.publish(Event::new("t", "")), Err(Error::NotAcknowledged { sequence, reason }));
+    }
+    cluster.release();
+    wait_until_thread_sleeps(&cluster, &publisher);
+    assert_eq!(publisher.flush(), Ok(()));
+}
+
+#[test]
+fn spinning_threads_get_their_acknowledgements() {
+    let cluster = FakeCluster::start(1);
+    let publisher =
+        cluster.client().with_spin(Duration::from_micros(200)).publisher("web").unwrap().into_shared();
+    in_threads(&publisher, |thread, publisher| {
+        for n in 0..EVENTS {
+            publisher.publish(Event::new("t", &[thread, n])).unwrap();
+        }
+    });
+    assert_complete(&cluster);
+}
