@@ -1,9 +1,15 @@
 //! What all clients do. Each case runs with the driver of every language.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use rustix::process::Signal;
 use tercet::config::Settings;
+use tercet::protocol::client::ClientMessage;
+use tercet::protocol::frame::split_frame;
 use tercet::{Cluster, StartAt};
 
 use crate::certificates::Authority;
@@ -570,4 +576,111 @@ pub fn unanswered_get_stores_nothing(start: Start) {
     cluster.nodes[0].start();
     assert_eq!(driver.event("begin").text(), "1");
     assert_eq!(list_rows(&mut open_table(start_rust, &cluster, "sums")), NO_FIELDS);
+}
+
+/// Passes one connection on to a node, except for its events. Returns the number of events in each of their frames.
+fn count_events_of_frames(listener: &TcpListener, node: &str) -> Vec<u16> {
+    let (client, node) = (listener.accept().expect("a client").0, TcpStream::connect(node).expect("a node"));
+    let (mut unread, mut part, mut counts) = (Vec::new(), [0; 4096], Vec::new());
+    std::thread::scope(|scope| {
+        scope.spawn(|| std::io::copy(&mut &node, &mut &client));
+        while let Ok(bytes @ 1..) = (&client).read(&mut part) {
+            unread.extend_from_slice(&part[..bytes]);
+            while let Some((frame, bytes)) = split_frame(&unread).expect("a frame") {
+                match ClientMessage::decode(frame).expect("a message") {
+                    ClientMessage::Publish(publish) => counts.push(publish.event_count),
+                    _ => (&node).write_all(&unread[..bytes]).expect("the node runs"),
+                }
+                unread.drain(..bytes);
+            }
+        }
+        node.shutdown(Shutdown::Both).expect("an open connection");
+    });
+    counts
+}
+
+pub fn no_delay_sends_each_event_alone(start: Start) {
+    let cluster = TestCluster::start(1);
+    cluster.leader();
+    let (proxy, node) = (TcpListener::bind("127.0.0.1:0").expect("a port"), cluster.servers());
+    let mut driver = Driver::connect(start, &proxy.local_addr().expect("an address").to_string());
+    let counts = std::thread::spawn(move || {
+        // On a busy machine, the client can leave a connection before it has opened the producer.
+        std::iter::repeat_with(|| count_events_of_frames(&proxy, &node)).find(|counts| !counts.is_empty())
+    });
+    driver.ok("no_delay_publisher", NO_FIELDS);
+    for _ in 0..200 {
+        driver.ok("send", event("t", ""));
+    }
+    drop(driver);
+    let counts = counts.join().expect("no panic").expect("events");
+    assert!(counts.iter().all(|count| *count == 1), "{counts:?}");
+}
+
+pub fn short_timeouts_end_calls(start: Start) {
+    let cluster = TestCluster::start(1);
+    let mut driver = Driver::connect(start, &cluster.servers());
+    driver.ok("publisher", [""]);
+    driver.ok("subscriber", ["earliest", "t"]);
+    driver.ok("consumer", ["c", "earliest", "t", "1"]);
+    driver.ok("table", ["rows"]);
+    driver.ok("watch", [""]);
+    assert_eq!(driver.ok("change", ["0.2"])[0], "caught_up");
+    let commands = ["next", "begin", "change"];
+    assert_eq!(commands.map(|command| driver.call(command, ["0.2"])), [const { Answer::None }; 3]);
+    driver.ok("publish", event("t", "1"));
+    driver.ok("put", ["key", "1", ""]);
+    for command in commands {
+        let found =
+            wait_for(command, || Some(driver.call(command, ["0.2"])).filter(|it| *it != Answer::None));
+        assert!(!matches!(found, Answer::Error(..)), "{found:?}");
+    }
+}
+
+/// Waits until the same thread of a process, and no other, is awake in many samples in a row.
+fn wait_until_one_thread_spins(pid: u32) {
+    let awake = || {
+        let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("a process").flatten();
+        let is_awake = |path: &PathBuf| std::fs::read_to_string(path).is_ok_and(|stat| stat.contains(") R "));
+        threads.map(|thread| thread.path().join("stat")).filter(is_awake).collect::<Vec<_>>()
+    };
+    wait_for("one thread spins", || {
+        let first = awake();
+        let stays = |_| {
+            std::thread::sleep(Duration::from_millis(1));
+            awake() == first
+        };
+        (first.len() == 1 && (0..20).all(stays)).then_some(())
+    });
+}
+
+pub fn spinning_calls_do_not_sleep(start: Start) {
+    let cluster = TestCluster::start(1);
+    let (mut driver, limit) = (Driver::connect(start, &cluster.servers()), LIMIT.as_millis().to_string());
+    driver.ok("spin", ["3600000"]);
+    driver.ok("publisher", [""]);
+    driver.ok("subscriber", ["earliest", "next"]);
+    driver.ok("consumer", ["c", "earliest", "begin", "1"]);
+    driver.ok("table", ["rows"]);
+    assert_eq!(["next", "begin"].map(|command| driver.call(command, ["5"])), [const { Answer::None }; 2]);
+    let (pid, node) = (driver.pid(), &cluster.nodes[0]);
+    let mut other = Driver::connect(start_rust, &cluster.servers());
+    other.ok("publisher", [""]);
+    let calls: [(&str, &[&str]); 4] = [
+        ("next", &[&limit]),
+        ("begin", &[&limit]),
+        ("publish", &["other", "", "0", "0"]),
+        ("get", &["key", "0"]),
+    ];
+    for (command, fields) in calls {
+        node.signal(Signal::STOP);
+        let answer = std::thread::scope(|scope| {
+            let call = scope.spawn(|| driver.call(command, fields));
+            wait_until_one_thread_spins(pid);
+            node.signal(Signal::CONT);
+            other.ok("publish", event(command, ""));
+            call.join().expect("no panic")
+        });
+        assert!(!matches!(answer, Answer::Error(..)), "{command}: {answer:?}");
+    }
 }

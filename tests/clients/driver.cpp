@@ -55,6 +55,12 @@ static std::chrono::milliseconds timeout(const std::string &ms) {
   return std::chrono::milliseconds(std::stoll(ms));
 }
 
+/// Calls `wait` with milliseconds, or with microseconds if the timeout has a fraction.
+template <class Wait> static auto with_timeout(const std::string &ms, Wait wait) {
+  if (ms.find('.') == std::string::npos) return wait(timeout(ms));
+  return wait(std::chrono::microseconds(static_cast<long>(std::stod(ms) * 1000)));
+}
+
 /// The event of a command. Its fields begin behind the name of the command.
 static tercet::event event(const fields &f) {
   tercet::event event(f.at(1), f.at(2));
@@ -128,6 +134,11 @@ static const std::map<std::string, command> commands{
        if (!f.at(3).empty()) opened.tls_cert(f[3]);
        cluster = std::move(opened);
      })},
+    {"spin", plain([](auto &f) { cluster->spin(timeout(f.at(1))); })},
+    {"no_delay_publisher", plain([](auto &) {
+       publisher = cluster->anonymous_publisher();
+       publisher->set_no_delay(true);
+     })},
     {"last_offset", [](auto &) { return "ok " + std::to_string(cluster->last_offset().value_or(0)); }},
     {"query",
      [](auto &f) {
@@ -160,7 +171,7 @@ static const std::map<std::string, command> commands{
      })},
     {"next",
      [](auto &f) {
-       auto event = subscriber->next(timeout(f.at(1)));
+       auto event = with_timeout(f.at(1), [](auto time) { return subscriber->next(time); });
        return event ? show(*event) : "none"s;
      }},
     {"position", [](auto &) { return "ok " + subscriber->position(); }},
@@ -176,7 +187,7 @@ static const std::map<std::string, command> commands{
     {"is_takeover", [](auto &) { return "ok "s + (consumer->outputs().is_takeover() ? "1" : "0"); }},
     {"begin",
      [](auto &f) {
-       auto event = consumer->begin(timeout(f.at(1)));
+       auto event = with_timeout(f.at(1), [](auto time) { return consumer->begin(time); });
        return event ? show(*event) : "none"s;
      }},
     {"output", plain([](auto &f) { consumer->outputs().send(event(f)); })},
@@ -214,7 +225,7 @@ static const std::map<std::string, command> commands{
     {"watch", plain([](auto &f) { watcher = table->watch(f.at(1)); })},
     {"change",
      [](auto &f) {
-       auto change = watcher->next(timeout(f.at(1)));
+       auto change = with_timeout(f.at(1), [](auto time) { return watcher->next(time); });
        return change ? show(*change) : "none"s;
      }},
     {"send_put", [](auto &f) { return "ok " + std::to_string(publisher->put(f.at(1), f.at(2), f.at(3))); }},

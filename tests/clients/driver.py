@@ -4,6 +4,7 @@ import math
 import os
 import sys
 from collections.abc import Callable
+from functools import partial
 from typing import TypeVar
 from urllib.parse import quote, unquote_to_bytes
 
@@ -49,6 +50,7 @@ def show_row(row: tercet.Row | tercet.Change) -> str:
 class Driver:
     """Has a method for each command. It returns the answer, if that isn't `ok`."""
 
+    new_cluster: Callable[..., tercet.Cluster]
     cluster: tercet.Cluster
     name: str | None
     publisher: tercet.Publisher
@@ -86,9 +88,16 @@ class Driver:
         self.__dict__.pop(client, None)
 
     def do_cluster(self, servers: bytes, timeout: bytes, certificate: bytes) -> None:
-        self.cluster = tercet.Cluster(
-            servers.decode(), tls_cert=certificate.decode() or None, timeout=int(timeout) / 1000
+        self.new_cluster = partial(
+            tercet.Cluster, servers.decode(), tls_cert=certificate.decode() or None, timeout=int(timeout) / 1000
         )
+        self.cluster = self.new_cluster()
+
+    def do_spin(self, time: bytes) -> None:
+        self.cluster = self.new_cluster(spin=int(time) / 1000)
+
+    def do_no_delay_publisher(self) -> None:
+        self.publisher = self.cluster.publisher(no_delay=True)
 
     def do_last_offset(self) -> str:
         return f"ok {self.cluster.last_offset() or 0}"
@@ -125,7 +134,7 @@ class Driver:
         self.subscriber = self.cluster.subscribe(filter.decode(), start=start.decode())
 
     def do_next(self, timeout: bytes) -> str:
-        return show(self.subscriber.next(int(timeout) / 1000))
+        return show(self.subscriber.next(float(timeout) / 1000))
 
     def do_position(self) -> str:
         return f"ok {self.subscriber.position}"
@@ -145,7 +154,7 @@ class Driver:
         return f"ok {self.outputs.is_takeover:d}"
 
     def do_begin(self, timeout: bytes) -> str:
-        begun = self.consumer.begin(int(timeout) / 1000)
+        begun = self.consumer.begin(float(timeout) / 1000)
         if begun is None:
             return "none"
         event, self.outputs = begun
@@ -200,7 +209,7 @@ class Driver:
         self.watcher = self.table.watch(prefix=prefix)
 
     def do_change(self, timeout: bytes) -> str:
-        change = self.watcher.next(int(timeout) / 1000)
+        change = self.watcher.next(float(timeout) / 1000)
         return f"ok {change.kind}{show_row(change)}" if change else "none"
 
     def do_send_put(self, table: bytes, key: bytes, value: bytes) -> str:

@@ -120,6 +120,15 @@ class CtrlC(unittest.TestCase):
         with silent_node():
             self.check(*calls)
 
+    def test_spinning(self) -> None:
+        """The timer's thread needs the global lock."""
+        cluster = pickle.loads(pickle.dumps(tercet.Cluster(spin=3600)))
+        publisher, subscriber = cluster.publisher(), cluster.subscribe("none")
+        with silent_node():
+            self.check(lambda: publisher.publish("spinning", ""), publisher.flush, subscriber.next, cluster.last_offset)
+        publisher.close()
+        self.assertRaisesRegex(tercet.BadInput, "bad spin", tercet.Cluster, spin=-1)
+
     def test_tables(self) -> None:
         nowhere, table = NOBODY.table("t"), CLUSTER.table("interrupted-rows")
         table.put("a", "1")

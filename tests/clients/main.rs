@@ -10,7 +10,7 @@
 //!
 //! A line has fields, with one space between them. An empty field has no characters, so there are two spaces in a row, or one at the end
 //! of the line. In texts and bytes, `%` and two hexadecimal digits stand for one byte: for `%`, for the space, and for all bytes that
-//! aren't printable ASCII. Numbers are decimal.
+//! aren't printable ASCII. Numbers are decimal. The timeouts of `next`, `begin` and `change` can have a fraction.
 //!
 //! A driver has at most one cluster, publisher, subscriber, consumer, table and watcher. A command that opens another one drops the old one
 //! first.
@@ -18,10 +18,12 @@
 //! | command | answer | |
 //! |---|---|---|
 //! | `cluster SERVERS TIMEOUT_MS CERTIFICATE` | `ok` | an empty certificate: without TLS |
+//! | `spin TIME_MS` | `ok` | for the later clients of the cluster |
 //! | `last_offset` | `ok OFFSET` | 0: there is no event |
 //! | `query SERVICE REQUEST OFFSET` | `ok ANSWER` | the offset 0: none |
 //! | `publisher NAME` | `ok NEXT_SEQUENCE` | an empty name: anonymous |
 //! | `set_next_sequence SEQUENCE` | `ok` | |
+//! | `no_delay_publisher` | `ok` | an anonymous one |
 //! | `send EVENT…` | `ok SEQUENCE` | |
 //! | `publish EVENT…` | `ok SEQUENCE OFFSET IS_DUPLICATE` | the offset is 0 if it isn't known; the last field is 0 or 1 |
 //! | `flush` | `ok` | of the publisher |
@@ -134,8 +136,11 @@ cases! {
             forked_child_needs_clients_of_its_own,
             full_tables_refuse_puts,
             known_id_is_a_duplicate,
+            no_delay_sends_each_event_alone,
             repeated_events_are_written_once,
             rows_keep_any_key,
+            short_timeouts_end_calls,
+            spinning_calls_do_not_sleep,
             state_has_no_puts_of_failed_attempts,
             unanswered_get_stores_nothing,
             watcher_gets_rows_mark_and_changes,

@@ -50,7 +50,7 @@ fn part<T>(found: Option<T>) -> T {
 }
 
 fn timeout(field: &[u8]) -> Duration {
-    Duration::from_millis(number(field))
+    Duration::from_secs_f64(part(text(field).parse::<f64>().ok()) / 1000.0)
 }
 
 fn number(field: &[u8]) -> u64 {
@@ -120,6 +120,10 @@ impl Clients {
                 } else {
                     cluster.with_tls_cert(text(certificate))?
                 });
+            }
+            ("spin", [time]) => self.cluster = Some(part(self.cluster.take()).with_spin(timeout(time))),
+            ("no_delay_publisher", []) => {
+                self.publisher.insert(part(self.cluster.as_ref()).anonymous_publisher()?).set_no_delay(true);
             }
             ("last_offset", []) => {
                 return Ok(format!("ok {}", part(self.cluster.as_ref()).last_offset()?.unwrap_or(0)));

@@ -143,6 +143,30 @@ static void check_past_deadlines(const tercet::cluster &cluster) {
   expect(subscriber.next(tercet::no_timeout)->attributes.begin()->value == "a", "the iterator has an arrow");
 }
 
+static void check_units(const char *servers) {
+  tercet::cluster cluster(servers);
+  cluster.spin(tercet::forever).spin(100us);
+  auto subscriber = cluster.subscribe(tercet::latest, "units");
+  auto consumer = cluster.consumer("units", tercet::latest, "units");
+  auto publisher = cluster.anonymous_publisher();
+  auto ignore = [](const tercet::stored_event &, tercet::outputs &) {};
+  expect(!subscriber.next({}) && !subscriber.next(0s) && !consumer.next({}) && !consumer.run_once({}, ignore) &&
+             !consumer.begin_batch(2, {}, {}) && publisher.poll({}).empty(),
+         "nothing has arrived");
+  for (auto time : {1ns, 200'000ns, -1ns, std::chrono::nanoseconds::min()})
+    expect(!subscriber.next(time) && !consumer.next(time) && !consumer.run_once(time, ignore) &&
+               !consumer.begin_batch(2, tercet::forever, time) && publisher.poll(time).empty(),
+           "nothing has arrived");
+  publisher.send("units", "");
+  expect(publisher.poll(std::chrono::microseconds::max()).size() == 1, "the longest time doesn't overflow");
+  expect(subscriber.next(std::chrono::duration<double>(60)).has_value(), "seconds can have a fraction");
+  expect(consumer.begin_batch(2, 200us, tercet::no_timeout)->size() == 1, "units can differ");
+  consumer.give_back();
+  consumer.run_batch(2, 200us, [&](const tercet::batch &) { consumer.wake(); });
+  expect(tercet::detail::to_timeout_ns(200us) == 200'000 && tercet::detail::to_timeout_ns(tercet::forever) < 0,
+         "the unit is wrong");
+}
+
 // The threads of a consumer and of a publisher leave signals to the program.
 static void check_signals(const tercet::cluster &cluster) {
   auto consumer = cluster.consumer("signals", tercet::latest, "signals");
@@ -268,6 +292,7 @@ int main(int, char **arguments) {
   expect(fcntl(0, F_GETFD) >= 0 && fcntl(1, F_GETFD) >= 0, "a connection can get these numbers");
   check_signals(cluster);
   check_past_deadlines(cluster);
+  check_units(arguments[1]);
   check_arguments(cluster);
   check_options(arguments[1]);
   check_broken_stderr(arguments[2]);

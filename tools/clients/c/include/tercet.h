@@ -8,7 +8,8 @@
  * - Threads: any number of threads can use a tercet_cluster and a tercet_shared_publisher. The other handles are for
  *   one thread at a time; only their `wake` is for any thread, and for signal handlers. The library never calls your
  *   program from a thread of its own.
- * - Time: timeouts are milliseconds. 0 doesn't wait, and a negative one waits for ever.
+ * - Time: timeouts are milliseconds, or nanoseconds in the functions that end in _ns. 0 doesn't wait, and a negative
+ *   one waits for ever.
  */
 #ifndef TERCET_H
 #define TERCET_H
@@ -121,6 +122,9 @@ int tercet_cluster_set_tls_cert(tercet_cluster *cluster, const char *path);
 int tercet_cluster_set_tls_files(tercet_cluster *cluster, const char *cert, const char *key, const char *ca);
 /* How long a call waits without any progress before it returns TERCET_UNAVAILABLE. Default: 30,000. */
 int tercet_cluster_set_timeout(tercet_cluster *cluster, int64_t timeout_ms);
+/* Calls that wait spin for this long before they sleep. That needs a free core. Default: 0. Negative: they never
+ * sleep. A signal alone doesn't end a call while it spins; `wake` and `check` do. */
+int tercet_cluster_set_spin_ns(tercet_cluster *cluster, int64_t spin_ns);
 /* The name of this client in the logs of the nodes. */
 int tercet_cluster_set_client_name(tercet_cluster *cluster, const char *name);
 /* Calls that wait run `check` on their own thread, at least every 100 ms. 0 ends the call with TERCET_INTERRUPTED.
@@ -162,6 +166,7 @@ int tercet_publisher_delete(tercet_publisher *publisher, tercet_bytes table, ter
 /* Waits for acknowledgements, and returns their number. Others remain for the next call. With `acks` NULL, all are
  * dropped. */
 int tercet_publisher_poll(tercet_publisher *publisher, int64_t timeout_ms, tercet_ack *acks, size_t acks_max);
+int tercet_publisher_poll_ns(tercet_publisher *publisher, int64_t timeout_ns, tercet_ack *acks, size_t acks_max);
 /* Returns when all events are durable. After TERCET_UNAVAILABLE, call it again. */
 int tercet_publisher_flush(tercet_publisher *publisher);
 /* Flushes, and frees the publisher, also after an error. */
@@ -172,6 +177,9 @@ int tercet_publisher_in_flight(tercet_publisher *publisher);
 int tercet_publisher_next_sequence(tercet_publisher *publisher, uint64_t *sequence);
 /* Events with a lower sequence than the cluster expects are acknowledged as duplicates, and not written. */
 int tercet_publisher_set_next_sequence(tercet_publisher *publisher, uint64_t sequence);
+/* 1: each event leaves during the call that sends it, which lowers the highest rate. 0, the default: while an earlier
+ * event has no acknowledgement, an event waits a few milliseconds for others. A shared publisher keeps this option. */
+int tercet_publisher_set_no_delay(tercet_publisher *publisher, int no_delay);
 /* For an event loop. From now on, the publisher works only during calls, and has no thread. */
 int tercet_publisher_fd(tercet_publisher *publisher);
 /* 1: poll now. 0: first wait until the descriptor is readable. Call it before each wait. */
@@ -210,6 +218,8 @@ int tercet_subscriber_has_ended(tercet_subscriber *subscriber);
 /* 1: `event` is the next one. 0: none has arrived yet, `wake` has ended the call, or the subscriber has ended. */
 int tercet_subscriber_next(tercet_subscriber *subscriber, int64_t timeout_ms,
                            const tercet_stored_event **event);
+int tercet_subscriber_next_ns(tercet_subscriber *subscriber, int64_t timeout_ns,
+                              const tercet_stored_event **event);
 /* The offset of the next event. */
 int tercet_subscriber_offset(tercet_subscriber *subscriber, uint64_t *offset);
 /* The place of the next event, as a text that also names the cluster. Store it to continue there later. */
@@ -242,6 +252,7 @@ int tercet_consumer_set_attempts(tercet_consumer *consumer, uint32_t attempts);
  * or `reject`. Without any of them, the attempt has failed, and `begin` returns the same event again. 1: `event` is
  * valid until the end of the attempt. 0: no attempt could begin yet, or `wake` has ended the call. */
 int tercet_consumer_begin(tercet_consumer *consumer, int64_t timeout_ms, const tercet_stored_event **event);
+int tercet_consumer_begin_ns(tercet_consumer *consumer, int64_t timeout_ns, const tercet_stored_event **event);
 int tercet_consumer_send(tercet_consumer *consumer, tercet_bytes topic, tercet_bytes body,
                          const tercet_options *options);
 /* During an attempt. 1: other programs may have handled events since the last one that this program has finished,
@@ -263,6 +274,7 @@ int tercet_consumer_end_run(tercet_consumer *consumer);
  * `commit` ends the whole batch. The outputs of each event are written with its own position, so after a crash only
  * a part of the batch may come again. After `fail` or `reject`, its events come again one by one. */
 int tercet_consumer_begin_batch(tercet_consumer *consumer, size_t events_max, int64_t wait_ms, int64_t timeout_ms);
+int tercet_consumer_begin_batch_ns(tercet_consumer *consumer, size_t events_max, int64_t wait_ns, int64_t timeout_ns);
 /* The event at this place, from 0. It is valid until the end of the batch. */
 int tercet_consumer_batch_event(tercet_consumer *consumer, size_t place, const tercet_stored_event **event);
 /* Like `send`, for the event at this place. */
@@ -276,6 +288,7 @@ int tercet_consumer_release(tercet_consumer *consumer);
 
 /* At least once, without outputs. Each call marks the event before it as done, so don't collect events with it. */
 int tercet_consumer_next(tercet_consumer *consumer, int64_t timeout_ms, const tercet_stored_event **event);
+int tercet_consumer_next_ns(tercet_consumer *consumer, int64_t timeout_ns, const tercet_stored_event **event);
 /* Marks the last event as done, and returns when the position is stored. */
 int tercet_consumer_flush(tercet_consumer *consumer);
 
@@ -317,6 +330,7 @@ enum {
 /* Returns one of these. 0: no change has arrived yet, or `wake` has ended the call. After TERCET_NOT_FOUND, retention
  * has deleted changes: forget all rows, and watch again. */
 int tercet_watcher_next(tercet_watcher *watcher, int64_t timeout_ms, const tercet_row **row);
+int tercet_watcher_next_ns(tercet_watcher *watcher, int64_t timeout_ns, const tercet_row **row);
 /* As for a subscriber. */
 int tercet_watcher_fd(tercet_watcher *watcher);
 int tercet_watcher_arm(tercet_watcher *watcher);

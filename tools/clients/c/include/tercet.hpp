@@ -2,7 +2,7 @@
 // also has the rules for memory, threads and texts. docs/C_AND_CPP.md has examples.
 //
 // Functions throw tercet::error, unless they are noexcept. A timeout of 0 or less doesn't wait;
-// tercet::forever does so for ever.
+// tercet::forever does so for ever. Calls that wait for events also take finer units than milliseconds.
 #ifndef TERCET_HPP
 #define TERCET_HPP
 
@@ -115,11 +115,12 @@ public:
   }
 
   /// Returns the acknowledgements that have arrived. If there are none, it waits for the first one.
-  std::vector<ack> poll(std::chrono::milliseconds timeout) {
+  std::vector<ack> poll(std::chrono::milliseconds timeout) { return poll(detail::any_duration(timeout)); }
+  template <class Time, class = detail::if_finer<Time>> std::vector<ack> poll(Time timeout) {
     std::vector<ack> acks;
     tercet_ack chunk[64];
     int count = detail::check(
-        tercet_publisher_poll(handle_.get(), detail::to_timeout(timeout), chunk, std::size(chunk)));
+        tercet_publisher_poll_ns(handle_.get(), detail::to_timeout_ns(timeout), chunk, std::size(chunk)));
     // After the first call, an error comes again in the next `poll`.
     while (count > 0) {
       for (int at = 0; at < count; at++)
@@ -147,6 +148,9 @@ public:
   void set_next_sequence(std::uint64_t sequence) {
     detail::check(tercet_publisher_set_next_sequence(handle_.get(), sequence));
   }
+  /// True: each event leaves during the call that sends it, which lowers the highest rate. By default, while an
+  /// earlier event has no acknowledgement, an event waits a few milliseconds for others. `into_shared` keeps this.
+  void set_no_delay(bool no_delay) { detail::check(tercet_publisher_set_no_delay(handle_.get(), no_delay)); }
 
   /// For an event loop. From now on, the publisher works only during calls, and has no thread.
   int fd() { return detail::check(tercet_publisher_fd(handle_.get())); }
@@ -184,6 +188,12 @@ public:
   std::optional<stored_event> next(std::chrono::milliseconds timeout) {
     const tercet_stored_event *event = nullptr;
     if (detail::check(tercet_subscriber_next(handle_.get(), detail::to_timeout(timeout), &event)) == 0)
+      return std::nullopt;
+    return stored_event(*event);
+  }
+  template <class Time, class = detail::if_finer<Time>> std::optional<stored_event> next(Time timeout) {
+    const tercet_stored_event *event = nullptr;
+    if (detail::check(tercet_subscriber_next_ns(handle_.get(), detail::to_timeout_ns(timeout), &event)) == 0)
       return std::nullopt;
     return stored_event(*event);
   }
@@ -307,6 +317,10 @@ public:
   /// bad one becomes a dead letter.
   template <class Handler>
   void run_batch(std::size_t events_max, std::chrono::milliseconds wait, Handler &&handler) {
+    run_batch(events_max, detail::any_duration(wait), handler);
+  }
+  template <class Time, class Handler, class = detail::if_finer<Time>>
+  void run_batch(std::size_t events_max, Time wait, Handler &&handler) {
     repeat([&] {
       auto batch = begin_batch(events_max, wait, no_timeout);
       if (batch) attempt([&] { handler(*batch); });
@@ -317,6 +331,10 @@ public:
   /// Like `run` for at most one event, for programs with a loop of their own. False: no attempt could begin in
   /// time. An event can still be there, for example if it has failed and comes again later.
   template <class Handler> bool run_once(std::chrono::milliseconds timeout, Handler &&handler) {
+    return run_once(detail::any_duration(timeout), handler);
+  }
+  template <class Time, class Handler, class = detail::if_finer<Time>>
+  bool run_once(Time timeout, Handler &&handler) {
     const auto event = begin(timeout);
     tercet::outputs outputs = this->outputs();
     if (event) attempt([&] { handler(*event, outputs); });
@@ -331,11 +349,24 @@ public:
       return std::nullopt;
     return stored_event(*event);
   }
+  template <class Time, class = detail::if_finer<Time>> std::optional<stored_event> begin(Time timeout) {
+    const tercet_stored_event *event = nullptr;
+    if (detail::check(tercet_consumer_begin_ns(handle_.get(), detail::to_timeout_ns(timeout), &event)) == 0)
+      return std::nullopt;
+    return stored_event(*event);
+  }
   /// The same for a batch. If `timeout` ends before `wait`, the next call continues to collect.
   std::optional<tercet::batch> begin_batch(std::size_t events_max, std::chrono::milliseconds wait,
                                            std::chrono::milliseconds timeout) {
     const int size = detail::check(tercet_consumer_begin_batch(
         handle_.get(), events_max, detail::to_timeout(wait), detail::to_timeout(timeout)));
+    if (size == 0) return std::nullopt;
+    return tercet::batch(handle_.get(), static_cast<std::size_t>(size));
+  }
+  template <class Wait, class Time, class = detail::if_finer<Wait, Time>>
+  std::optional<tercet::batch> begin_batch(std::size_t events_max, Wait wait, Time timeout) {
+    const int size = detail::check(tercet_consumer_begin_batch_ns(
+        handle_.get(), events_max, detail::to_timeout_ns(wait), detail::to_timeout_ns(timeout)));
     if (size == 0) return std::nullopt;
     return tercet::batch(handle_.get(), static_cast<std::size_t>(size));
   }
@@ -364,6 +395,12 @@ public:
   std::optional<stored_event> next(std::chrono::milliseconds timeout) {
     const tercet_stored_event *event = nullptr;
     if (detail::check(tercet_consumer_next(handle_.get(), detail::to_timeout(timeout), &event)) == 0)
+      return std::nullopt;
+    return stored_event(*event);
+  }
+  template <class Time, class = detail::if_finer<Time>> std::optional<stored_event> next(Time timeout) {
+    const tercet_stored_event *event = nullptr;
+    if (detail::check(tercet_consumer_next_ns(handle_.get(), detail::to_timeout_ns(timeout), &event)) == 0)
       return std::nullopt;
     return stored_event(*event);
   }
@@ -459,6 +496,13 @@ public:
   std::optional<change> next(std::chrono::milliseconds timeout) {
     const tercet_row *found = nullptr;
     const int kind = detail::check(tercet_watcher_next(handle_.get(), detail::to_timeout(timeout), &found));
+    if (kind == 0) return std::nullopt;
+    return change{detail::row_of(*found), static_cast<change_kind>(kind)};
+  }
+  template <class Time, class = detail::if_finer<Time>> std::optional<change> next(Time timeout) {
+    const tercet_row *found = nullptr;
+    const int kind =
+        detail::check(tercet_watcher_next_ns(handle_.get(), detail::to_timeout_ns(timeout), &found));
     if (kind == 0) return std::nullopt;
     return change{detail::row_of(*found), static_cast<change_kind>(kind)};
   }
@@ -568,6 +612,12 @@ public:
   /// How long a call waits without any progress before it throws. Default: 30 seconds.
   cluster &timeout(std::chrono::milliseconds timeout) {
     detail::check(tercet_cluster_set_timeout(handle_.get(), detail::to_timeout(timeout)));
+    return *this;
+  }
+  /// Calls that wait spin for this long before they sleep. That needs a free core. Default: 0. A signal alone
+  /// doesn't end a call while it spins; `wake` and `check` do.
+  cluster &spin(std::chrono::duration<double, std::nano> time) {
+    detail::check(tercet_cluster_set_spin_ns(handle_.get(), detail::to_timeout_ns(time)));
     return *this;
   }
   /// The name of this client in the logs of the nodes.

@@ -71,6 +71,18 @@ inline std::int64_t to_timeout(std::chrono::milliseconds time) {
   return time == no_timeout ? -1 : time.count() < 0 ? 0 : time.count();
 }
 
+/// Every duration converts to this type without an overflow, also `no_timeout`.
+using any_duration = std::chrono::duration<double, std::nano>;
+
+inline std::int64_t to_timeout_ns(any_duration time) {
+  return time.count() >= 9e18 ? -1 : time.count() > 0 ? static_cast<std::int64_t>(time.count()) : 0;
+}
+
+/// Enables an overload only for durations that the overload with milliseconds can't take.
+template <class... Times>
+using if_finer = std::enable_if_t<(std::is_convertible_v<Times, any_duration> && ...) &&
+                                  !(std::is_convertible_v<Times, std::chrono::milliseconds> && ...)>;
+
 inline tercet_bytes bytes(std::string_view view) { return {view.data(), view.size()}; }
 inline std::string_view view(tercet_bytes bytes) {
   return {static_cast<const char *>(bytes.data), bytes.size};

@@ -83,8 +83,13 @@ pub fn free<T>(handle: Option<Box<T>>) {
 }
 
 /// Negative: for ever.
-pub fn timeout(ms: i64) -> Duration {
-    u64::try_from(ms).map_or(Duration::MAX, Duration::from_millis)
+pub fn timeout(ns: i64) -> Duration {
+    u64::try_from(ns).map_or(Duration::MAX, Duration::from_nanos)
+}
+
+/// A timeout that is too long for nanoseconds is for ever.
+pub fn to_ns(timeout_ms: i64) -> i64 {
+    timeout_ms.checked_mul(1_000_000).unwrap_or(-1)
 }
 
 #[unsafe(no_mangle)]
@@ -110,7 +115,12 @@ extern "C" fn tercet_cluster_set_tls_files(
 
 #[unsafe(no_mangle)]
 extern "C" fn tercet_cluster_set_timeout(cluster: Option<&Cluster>, timeout_ms: i64) -> c_int {
-    Cluster::change(cluster, |cluster| Ok(cluster.with_timeout(timeout(timeout_ms))))
+    Cluster::change(cluster, |cluster| Ok(cluster.with_timeout(timeout(to_ns(timeout_ms)))))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_cluster_set_spin_ns(cluster: Option<&Cluster>, spin_ns: i64) -> c_int {
+    Cluster::change(cluster, |cluster| Ok(cluster.with_spin(timeout(spin_ns))))
 }
 
 #[unsafe(no_mangle)]

@@ -6,7 +6,7 @@ use std::ptr;
 
 use client::{Batch, Error, Outputs, Reject};
 
-use crate::cluster::{Cluster, free, open, put, text, timeout};
+use crate::cluster::{Cluster, free, open, put, text, timeout, to_ns};
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::{Handle, none};
 use crate::publisher::with_event;
@@ -132,11 +132,20 @@ extern "C" fn tercet_consumer_next(
     timeout_ms: i64,
     event: Out<*const StoredEvent>,
 ) -> c_int {
+    tercet_consumer_next_ns(consumer, to_ns(timeout_ms), event)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_next_ns(
+    consumer: Option<&Consumer>,
+    timeout_ns: i64,
+    event: Out<*const StoredEvent>,
+) -> c_int {
     guard(|| {
         let mut worker = Handle::lock(consumer)?;
         let Worker { consumer, shown, attempt, .. } = &mut *worker;
         *attempt = None;
-        let found = consumer.as_mut().ok_or_else(none)?.next(timeout(timeout_ms))?;
+        let found = consumer.as_mut().ok_or_else(none)?.next(timeout(timeout_ns))?;
         let result = c_int::from(found.is_some());
         put(event, found.map_or(ptr::null(), |found| shown.show(&found)));
         Ok(result)
@@ -154,11 +163,20 @@ extern "C" fn tercet_consumer_begin(
     timeout_ms: i64,
     event: Out<*const StoredEvent>,
 ) -> c_int {
+    tercet_consumer_begin_ns(consumer, to_ns(timeout_ms), event)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_begin_ns(
+    consumer: Option<&Consumer>,
+    timeout_ns: i64,
+    event: Out<*const StoredEvent>,
+) -> c_int {
     guard(|| {
         let mut worker = Handle::lock(consumer)?;
         let Worker { consumer, shown, attempt, .. } = &mut *worker;
         *attempt = None;
-        let (found, empty) = consumer.as_mut().ok_or_else(none)?.begin(timeout(timeout_ms))?.unzip();
+        let (found, empty) = consumer.as_mut().ok_or_else(none)?.begin(timeout(timeout_ns))?.unzip();
         *attempt = empty.map(Attempt::Event);
         let result = c_int::from(found.is_some());
         put(event, found.map_or(ptr::null(), |found| shown.show(&found)));
@@ -173,10 +191,20 @@ extern "C" fn tercet_consumer_begin_batch(
     wait_ms: i64,
     timeout_ms: i64,
 ) -> c_int {
+    tercet_consumer_begin_batch_ns(consumer, events_max, to_ns(wait_ms), to_ns(timeout_ms))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_begin_batch_ns(
+    consumer: Option<&Consumer>,
+    events_max: usize,
+    wait_ns: i64,
+    timeout_ns: i64,
+) -> c_int {
     guard(|| {
         let mut worker = Handle::lock(consumer)?;
         let events_max = events_max.min(c_int::MAX as usize);
-        let begun = worker.end_attempt()?.begin_batch(events_max, timeout(wait_ms), timeout(timeout_ms))?;
+        let begun = worker.end_attempt()?.begin_batch(events_max, timeout(wait_ns), timeout(timeout_ns))?;
         let Some(batch) = begun else { return Ok(0) };
         let mut all: Vec<_> = batch.events().map(|_| Shown::nothing()).collect();
         for (shown, event) in all.iter_mut().zip(batch.events()) {

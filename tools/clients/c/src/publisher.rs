@@ -7,7 +7,7 @@ use std::slice;
 
 use client::{Error, Event, SharedPublisher as Shared};
 
-use crate::cluster::{Cluster, free, open, put, text, timeout};
+use crate::cluster::{Cluster, free, open, put, text, timeout, to_ns};
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::{Handle, none};
 use crate::table::with_row;
@@ -137,9 +137,19 @@ extern "C" fn tercet_publisher_poll(
     acks: *mut Ack,
     acks_max: usize,
 ) -> c_int {
+    tercet_publisher_poll_ns(publisher, to_ns(timeout_ms), acks, acks_max)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_publisher_poll_ns(
+    publisher: Option<&Publisher>,
+    timeout_ns: i64,
+    acks: *mut Ack,
+    acks_max: usize,
+) -> c_int {
     guard(|| {
         let mut publisher = Handle::lock(publisher)?;
-        let arrived = publisher.poll(timeout(timeout_ms))?;
+        let arrived = publisher.poll(timeout(timeout_ns))?;
         let count = if acks.is_null() {
             arrived.count()
         } else {
@@ -183,6 +193,14 @@ extern "C" fn tercet_publisher_set_next_sequence(publisher: Option<&Publisher>, 
             return Err(bad_input("events are in flight; flush before you set the next sequence"));
         }
         publisher.set_next_sequence(sequence);
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_publisher_set_no_delay(publisher: Option<&Publisher>, no_delay: c_int) -> c_int {
+    guard(|| {
+        Handle::lock(publisher)?.set_no_delay(no_delay != 0);
         Ok(0)
     })
 }

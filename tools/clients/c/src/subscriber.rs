@@ -7,7 +7,7 @@ use std::{ptr, slice};
 
 use client::StartAt;
 
-use crate::cluster::{Cluster, free, open, put, text, timeout};
+use crate::cluster::{Cluster, free, open, put, text, timeout, to_ns};
 use crate::error::{bad_input, guard};
 use crate::handle::Handle;
 use crate::types::{Attribute, Bytes, Out, StoredEvent, Text};
@@ -140,10 +140,19 @@ extern "C" fn tercet_subscriber_next(
     timeout_ms: i64,
     event: Out<*const StoredEvent>,
 ) -> c_int {
+    tercet_subscriber_next_ns(subscriber, to_ns(timeout_ms), event)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_subscriber_next_ns(
+    subscriber: Option<&Subscriber>,
+    timeout_ns: i64,
+    event: Out<*const StoredEvent>,
+) -> c_int {
     guard(|| {
         let mut reader = Handle::lock(subscriber)?;
         let Reader { subscriber, shown, .. } = &mut *reader;
-        let found = subscriber.next(timeout(timeout_ms))?;
+        let found = subscriber.next(timeout(timeout_ns))?;
         let result = c_int::from(found.is_some());
         put(event, found.map_or(ptr::null(), |found| shown.show(&found)));
         Ok(result)

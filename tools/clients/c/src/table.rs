@@ -6,7 +6,7 @@ use std::ptr;
 
 use client::{Change, Error, Event};
 
-use crate::cluster::{Cluster, free, open, put, text, timeout};
+use crate::cluster::{Cluster, free, open, put, text, timeout, to_ns};
 use crate::consumer::{Consumer, Worker};
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::Handle;
@@ -223,10 +223,19 @@ extern "C" fn tercet_table_free(table: Option<Box<Table>>) {
 
 #[unsafe(no_mangle)]
 extern "C" fn tercet_watcher_next(watcher: Option<&Watcher>, timeout_ms: i64, row: Out<*const Row>) -> c_int {
+    tercet_watcher_next_ns(watcher, to_ns(timeout_ms), row)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_watcher_next_ns(
+    watcher: Option<&Watcher>,
+    timeout_ns: i64,
+    row: Out<*const Row>,
+) -> c_int {
     guard(|| {
         let mut follower = Handle::lock(watcher)?;
         let Follower { watcher, change, shown } = &mut *follower;
-        *change = watcher.next(timeout(timeout_ms))?;
+        *change = watcher.next(timeout(timeout_ns))?;
         let kind;
         (kind, *shown) = match change {
             Some(Change::Put(row)) => (PUT, show_row(&row.key, &row.value, row.offset)),

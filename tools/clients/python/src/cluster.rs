@@ -21,6 +21,7 @@ use crate::table::{Table, TableStatus};
 /// `servers` is a text such as "10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001". Without `servers` and `tls_cert`,
 /// the environment variables TERCET_SERVERS and TERCET_TLS_CERT count, as for the command `tercet`. After
 /// `timeout` seconds without any progress, a call raises `Unavailable`. The nodes log `client_name`.
+/// Calls that wait spin for `spin` seconds before they sleep, without the global lock. That needs a free core.
 ///
 /// A cluster can be pickled, so `multiprocessing` can pass it to other processes. Its clients can't.
 #[pyclass(frozen, module = "tercet")]
@@ -37,6 +38,7 @@ struct Settings {
     tls_cert: Option<PathBuf>,
     timeout: f64,
     client_name: String,
+    spin: f64,
 }
 
 /// A variable of the environment, unless it is empty.
@@ -47,25 +49,29 @@ fn variable(name: &str) -> Option<String> {
 #[pymethods]
 impl Cluster {
     #[new]
-    #[pyo3(signature = (servers=None, *, tls_cert=None, timeout=30.0, client_name="tercet-python".to_owned()),
-        text_signature = "(servers=None, *, tls_cert=None, timeout=30.0, client_name='tercet-python')")]
+    #[pyo3(signature = (servers=None, *, tls_cert=None, timeout=30.0, client_name="tercet-python".to_owned(), spin=0.0),
+        text_signature = "(servers=None, *, tls_cert=None, timeout=30.0, client_name='tercet-python', spin=0.0)")]
     fn new(
         py: Python<'_>,
         servers: Option<String>,
         tls_cert: Option<PathBuf>,
         timeout: f64,
         client_name: String,
+        spin: f64,
     ) -> PyResult<Self> {
         let servers = servers.or_else(|| variable("TERCET_SERVERS")).ok_or_else(|| {
             bad_input("no servers: give their addresses, or set the environment variable TERCET_SERVERS")
         })?;
         let tls_cert = tls_cert.or_else(|| variable("TERCET_TLS_CERT").map(PathBuf::from));
         let limit = Timeout::new(timeout)?;
+        let spin_time =
+            Timeout::new(spin).map_err(|_| bad_input(format!("bad spin {spin}: use seconds from 0 on")))?;
         // Python ignores Ctrl-C at some places of an import, so calls that wait and log shouldn't import this.
         py.import("logging")?;
         let cluster = call(py, || {
             let cluster = client::Cluster::new(&servers)?
                 .with_timeout(limit.get())
+                .with_spin(spin_time.get())
                 .with_client_name(&client_name)
                 .with_check(check_signals);
             match &tls_cert {
@@ -73,7 +79,7 @@ impl Cluster {
                 None => Ok(cluster),
             }
         })?;
-        let settings = Settings { servers, tls_cert, timeout, client_name };
+        let settings = Settings { servers, tls_cert, timeout, client_name, spin };
         Ok(Self { cluster, settings, services: Services::default() })
     }
 
@@ -82,12 +88,15 @@ impl Cluster {
     /// Only one at a time can use a name, so give each process its own. The cluster remembers the name and
     /// its next sequence, and writes events that are sent again only once. `first_sequence` repeats events
     /// from there on. Without a name, the publisher gets a random one.
-    #[pyo3(signature = (name=None, *, first_sequence=None))]
+    ///
+    /// With `no_delay`, each event leaves during the call that sends it. That lowers the highest rate.
+    #[pyo3(signature = (name=None, *, first_sequence=None, no_delay=false))]
     fn publisher(
         &self,
         py: Python<'_>,
         name: Option<&str>,
         first_sequence: Option<u64>,
+        no_delay: bool,
     ) -> PyResult<Publisher> {
         let publisher = call(py, || {
             let mut publisher = match name {
@@ -97,6 +106,7 @@ impl Cluster {
             if let Some(sequence) = first_sequence {
                 publisher.set_next_sequence(sequence);
             }
+            publisher.set_no_delay(no_delay);
             Ok(publisher.into_shared())
         })?;
         Ok(Publisher::new(publisher))

@@ -145,6 +145,7 @@ class Cluster:
     `servers` is a text such as "10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001". Without `servers` and `tls_cert`,
     the environment variables TERCET_SERVERS and TERCET_TLS_CERT count, as for the command `tercet`. After
     `timeout` seconds without any progress, a call raises `Unavailable`. The nodes log `client_name`.
+    Calls that wait spin for `spin` seconds before they sleep, without the global lock. That needs a free core.
 
     A cluster can be pickled, so `multiprocessing` can pass it to other processes. Its clients can't.
     """
@@ -155,13 +156,18 @@ class Cluster:
         tls_cert: str | PathLike[str] | None = None,
         timeout: float = 30.0,
         client_name: str = "tercet-python",
+        spin: float = 0.0,
     ) -> Self: ...
-    def publisher(self, name: str | None = None, *, first_sequence: int | None = None) -> Publisher:
+    def publisher(
+        self, name: str | None = None, *, first_sequence: int | None = None, no_delay: bool = False
+    ) -> Publisher:
         """Opens a publisher. Open it once, and keep it: any number of threads can use it.
 
         Only one at a time can use a name, so give each process its own. The cluster remembers the name and
         its next sequence, and writes events that are sent again only once. `first_sequence` repeats events
         from there on. Without a name, the publisher gets a random one.
+
+        With `no_delay`, each event leaves during the call that sends it. That lowers the highest rate.
         """
     def subscribe(
         self,
