@@ -80,6 +80,7 @@ mod install;
 mod ledger;
 #[path = "../needs/mod.rs"]
 mod needs;
+mod polling;
 mod python;
 mod python_programs;
 mod rust;

@@ -12,6 +12,7 @@ use crate::cluster::{LIMIT, TestCluster, spawn_program, unused_address};
 use crate::files::{code_block, root};
 use crate::install::{build, cargo_settings, installed};
 use crate::ledger::LedgerNode;
+use crate::polling::{PAGE, check_fills};
 
 fn block(name: &str) -> String {
     code_block("docs/C_AND_CPP.md", name)
@@ -140,6 +141,14 @@ fn one_thread_serves_all_clients() {
     wait_event(&client, "receipts", "999");
     let threads = fs::read_dir(format!("/proc/{}/task", running.pid())).expect("a process").count();
     assert_eq!(threads, 1);
+}
+
+#[test]
+fn polling_client_works_without_threads() {
+    let installed = installed();
+    let (nodes, dir) = (TestCluster::start(1), tempfile::tempdir().expect("a temporary directory"));
+    let program = compile_text(installed, dir.path(), "polling.cpp", &code_block(PAGE, "polling.cpp"));
+    assert_eq!(check_fills(command(installed, &program, &nodes), &nodes), 1);
 }
 
 #[test]
