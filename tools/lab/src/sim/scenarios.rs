@@ -108,6 +108,18 @@ pub(super) const SCENARIOS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "hanging-sync",
+        about: "the leader of a `memory` cluster can still write, but its syncs hang",
+        features: &[Feature::Memory],
+        adjust: |plan| {
+            plan.calm();
+            plan.shape.segment_bytes = 8 << 20;
+        },
+        script: Some(stall_syncs_of_leader),
+        reaches: &["disk_stall_noticed"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "catching-up",
         about: "a node restarts while its log catches up with an installed checkpoint",
         adjust: |plan| {
@@ -603,6 +615,19 @@ fn hold_save(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.watch(3 * pause_ns, |_| saves() > 1)?;
     let what = "no other node has begun to save";
     if saves() > 1 { Ok(()) } else { Err(Violation::new("a dead node is no saver", what)) }
+}
+
+/// In the simulator, the reader runs the syncs.
+fn stall_syncs_of_leader(cluster: &mut Cluster) -> Result<(), Violation> {
+    const STALL_NS: u64 = 3 * NS_PER_S;
+    let leader = cluster.reach_leader()?;
+    let end_ns = cluster.now_ns() + STALL_NS;
+    cluster.nodes[leader].stall_reader(end_ns);
+    cluster.watch(STALL_NS - NS_PER_MS, |cluster| !leads(cluster, leader))?;
+    if leads(cluster, leader) {
+        return Err(Violation::new("a leader whose syncs hang steps down", "it still leads"));
+    }
+    Ok(())
 }
 
 fn stall_reads_of_leader(cluster: &mut Cluster) -> Result<(), Violation> {
