@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn seals_early_only_if_the_network_is_the_wait() {
+    fn pitfall_72_seals_early_only_for_the_network() {
         let next_seal_ns = |stages_ns, round_trip_ns| {
             let mut pipeline = Pipeline::default();
             commit(&mut pipeline, 16, stages_ns, round_trip_ns);
