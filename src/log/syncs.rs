@@ -50,6 +50,8 @@ pub(super) struct Syncs {
     /// The sync in progress, and the end of the entries that are durable afterwards.
     current: Option<(Arc<SyncTask>, Option<Tail>)>,
     unnamed: Option<Unnamed>,
+    /// Writeback starts in short steps, with pauses.
+    pub is_sliced: bool,
 }
 
 impl Syncs {

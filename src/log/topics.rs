@@ -10,6 +10,7 @@ use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::layout::{BLOCK_BYTES, SegmentHeader};
 use super::reader::{LogReader, ReadError};
 use crate::base::checksum::crc32;
+use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::layout::layout;
 use crate::entry::{EntryHeader, TopicCounts, TopicRow};
@@ -27,11 +28,20 @@ pub struct ListLimits {
     pub deleted_bytes: u64,
     /// Bytes of the log that one step reads.
     pub step_bytes: u64,
+    /// The pause after a step.
+    pub pause_ns: u64,
 }
 
 impl Default for ListLimits {
     fn default() -> Self {
-        Self { list_bytes: 1 << 20, deleted_bytes: 64 << 20, step_bytes: 1 << 20 }
+        Self { list_bytes: 1 << 20, deleted_bytes: 64 << 20, step_bytes: 1 << 20, pause_ns: 10 * NS_PER_MS }
+    }
+}
+
+impl ListLimits {
+    /// About the same rate, in steps of under 100 µs. The reader may share its core with a spinning thread.
+    pub fn with_short_steps(self) -> Self {
+        Self { step_bytes: 96 << 10, pause_ns: 900_000, ..self }
     }
 }
 
@@ -190,6 +200,10 @@ impl<D: Disk> TopicLists<D> {
             draft: None,
             has_work: false,
         }
+    }
+
+    pub const fn limits(&self) -> ListLimits {
+        self.limits
     }
 
     pub const fn has_work(&self) -> bool {

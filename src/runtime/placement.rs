@@ -174,8 +174,8 @@ pub(super) fn pin_to(core: usize) -> io::Result<()> {
     if core_affinity::set_for_current(CoreId { id: core }) { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Lets the calling thread run for only a short time at once, in case it shares a core with a spinning one. It also gets that core
-/// sooner when it wakes up. Kernels before Linux 6.12 ignore this.
+/// In case the calling thread shares a core with a spinning one: it gets that core at once when it wakes up, and loses it at the
+/// next tick. Kernels before Linux 6.12 ignore this.
 pub(super) fn shorten_time_slice() {
     // SAFETY: the structure has only numbers, so zeros are valid. Both calls use no more than its size, and only while they run.
     unsafe {

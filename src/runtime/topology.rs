@@ -442,8 +442,12 @@ fn place_agents<D: Disk + Clone + 'static>(
             let batcher = Batcher::new(batcher, start, OsClock, rings, control.clone(), counters);
             plan.add_agent(AgentRole::Batcher, batcher.with_services(services));
         })?;
-    let (store, durability) = (parts.store, parts.durability);
-    let lists = store.topic_lists(ListLimits::default());
+    let (mut store, durability, mut limits) = (parts.store, parts.durability, ListLimits::default());
+    if threads.settings.idle != IdleStrategy::Park {
+        limits = limits.with_short_steps();
+        store.slice_writeback();
+    }
+    let lists = store.topic_lists(limits);
     let writer = LogWriter::new(store, durability, OsClock, writer, control.clone(), counters);
     let thread = ThreadPlan::unpinned("sync");
     let mut runner = Runner::new(&thread, control.clone())?;

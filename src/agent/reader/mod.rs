@@ -201,9 +201,9 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             Ok(ListStep::Wrote) => {
                 self.is_failing = false;
                 self.counters.lists_written.increment();
-                SCRUB_EVERY_NS
+                self.lists.limits().pause_ns
             }
-            Ok(ListStep::Worked) | Err(_) => SCRUB_EVERY_NS,
+            Ok(ListStep::Worked) | Err(_) => self.lists.limits().pause_ns,
         };
         self.lists_due_ns = self.clock.now_ns().max(now_ns) + pause_ns;
         1

@@ -9,7 +9,16 @@ use crate::log::error::LogError;
 use crate::log::layout::Slot;
 use crate::log::scanner::Tail;
 
+/// Starting the writeback of this size needs under 100 µs of CPU time.
+const SLICE_BYTES: u64 = 256 << 10;
+const SLICE_PAUSE: Duration = Duration::from_micros(200);
+
 impl<D: Disk> LogStore<D> {
+    /// From now on, writeback starts in short steps. The thread `sync` may share its core with a spinning one.
+    pub const fn slice_writeback(&mut self) {
+        self.syncs.is_sliced = true;
+    }
+
     /// From now on, the reader gets the syncs. For `memory` clusters.
     pub fn leave_syncs_to_reader(&mut self) {
         self.files.set_memory();
@@ -60,8 +69,14 @@ impl<D: Disk> LogStore<D> {
     pub fn begin_writeback(&mut self) -> Result<(), LogError> {
         let Some((at, len)) = self.ends.take_writeback() else { return Ok(()) };
         let segment = Arc::clone(&self.segments.active().segment);
+        let slice = if self.syncs.is_sliced { SLICE_BYTES } else { len };
         self.sync_later(None, move || {
-            segment.file().start_writeback(at, len);
+            for done in (0..len).step_by(slice as usize) {
+                if done > 0 {
+                    std::thread::sleep(SLICE_PAUSE);
+                }
+                segment.file().start_writeback(at + done, slice.min(len - done));
+            }
             Ok(())
         })
     }

@@ -247,6 +247,7 @@ fn draw_shape(prng: &mut Prng) -> Shape {
             list_bytes: [180, 1 << 20][prng.below(2) as usize],
             deleted_bytes: prng.between(4 << 10, 256 << 10),
             step_bytes: prng.between(8 << 10, 256 << 10),
+            ..ListLimits::default()
         },
         dispatcher: DispatcherLimits::default(),
         service: None,
