@@ -117,7 +117,12 @@ impl Ends {
         }
         let mut position = self.written.end_position;
         for chunk in self.staged.chunks(PARTS_MAX) {
-            let mut parts = [IoSlice::new(&[]); PARTS_MAX + 1];
+            // Filling the long array would take a noticeable part of a small write.
+            let parts: &mut [IoSlice<'_>] = if chunk.len() == 1 {
+                &mut [IoSlice::new(&[]); 2]
+            } else {
+                &mut [IoSlice::new(&[]); PARTS_MAX + 1]
+            };
             parts.iter_mut().zip(chunk).for_each(|(part, entry)| *part = IoSlice::new(entry.bytes()));
             let end = position + chunk.iter().map(|entry| entry.len_bytes() as u64).sum::<u64>();
             let block_end = end.next_multiple_of(BLOCK_BYTES).min(active.header().segment_bytes);

@@ -80,7 +80,16 @@ impl HotTail {
     /// Drops the oldest entries while the bytes exceed the limit. Keeps all entries from `keep_from` on, for example
     /// those not yet written.
     pub fn trim(&mut self, keep_from: LogIndex) {
-        while self.bytes > self.bytes_limit && self.first < keep_from {
+        self.trim_to(self.bytes_limit, keep_from);
+    }
+
+    /// Also makes space for the next entries. An old entry is in no CPU cache, so dropping it would delay them.
+    pub fn trim_ahead(&mut self, keep_from: LogIndex) {
+        self.trim_to(self.bytes_limit - self.bytes_limit / 1024, keep_from);
+    }
+
+    fn trim_to(&mut self, bytes: u64, keep_from: LogIndex) {
+        while self.bytes > bytes && self.first < keep_from {
             let Some(entry) = self.entries.pop_front() else { return };
             self.bytes -= entry.len_bytes() as u64;
             self.first = self.first.next();

@@ -181,8 +181,9 @@ impl LogTail {
     }
 
     /// Frees memory, but keeps what is not applied, and what the reader cannot read from the files yet.
-    pub fn trim_memory(&mut self) {
-        self.entries.trim(self.applied.index.min(self.written).next());
+    pub fn trim_memory(&mut self, is_idle: bool) {
+        let keep_from = self.applied.index.min(self.written).next();
+        if is_idle { self.entries.trim_ahead(keep_from) } else { self.entries.trim(keep_from) }
     }
 
     fn check(&self) {
@@ -312,10 +313,10 @@ mod tests {
     #[test]
     fn memory_is_freed_only_behind_applied_and_written() {
         let mut log = five();
-        log.trim_memory();
+        log.trim_memory(false);
         assert_eq!(log.entries().first_index(), LogIndex(3));
         apply(&mut log, 5);
-        log.trim_memory();
+        log.trim_memory(false);
         assert_eq!(log.entries().first_index(), LogIndex(4));
         assert_eq!(log.readable().0, LogIndex(3));
         assert!(log.chain_at(LogIndex(1)).is_some(), "chain values are kept longer");

@@ -164,7 +164,7 @@ impl<C: Clock> Agent for Batcher<C> {
         self.answer_window_ends();
         let is_awaited = self.cx.raft.awaits_own_disk() || !self.cx.is_writer_fast_enough();
         self.cx.rings.commit_tail.await_disk(is_awaited);
-        self.cx.log.trim_memory();
+        self.cx.log.trim_memory(work == 0);
         work += self.encode_checkpoints();
         self.finish_drain();
         self.update_gauges();

@@ -122,6 +122,7 @@ impl<N: Net> Agent for Delivery<N> {
         let timer = self.deadline_ns.is_some_and(|at| at <= now_ns);
         let again = std::mem::take(&mut self.again);
         if work + cold + readiness.len() == 0 && commit == self.seen_commit && !timer && !again {
+            self.window.trim_ahead();
             return 0;
         }
         self.seen_commit = commit;

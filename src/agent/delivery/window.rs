@@ -25,7 +25,16 @@ impl Window {
         }
         self.bytes += entry.len_bytes();
         self.entries.push_back(entry);
-        while self.bytes > self.bytes_limit && self.entries.len() > 1 {
+        self.trim_to(self.bytes_limit);
+    }
+
+    /// Makes space for the next entries. An old entry is in no CPU cache, so dropping it would delay them.
+    pub(super) fn trim_ahead(&mut self) {
+        self.trim_to(self.bytes_limit - self.bytes_limit / 1024);
+    }
+
+    fn trim_to(&mut self, bytes: usize) {
+        while self.bytes > bytes && self.entries.len() > 1 {
             if let Some(old) = self.entries.pop_front() {
                 self.bytes -= old.len_bytes();
             }
