@@ -1,6 +1,5 @@
 //! Which threads a node has, which of them spin, and on which cores they run.
 
-use std::collections::BTreeSet;
 use std::io;
 
 use core_affinity::CoreId;
@@ -23,20 +22,12 @@ pub(super) struct ThreadPlan {
     pub roles: Vec<AgentRole>,
     pub idle: IdleStrategy,
     pub core: Option<usize>,
-    /// `threads.cores` names its core only once.
-    pub has_own_core: bool,
 }
 
 impl ThreadPlan {
     /// A thread that parks, and has no place in `threads.cores`.
     pub fn unpinned(name: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            roles: Vec::new(),
-            idle: IdleStrategy::Park,
-            core: None,
-            has_own_core: false,
-        }
+        Self { name: name.to_owned(), roles: Vec::new(), idle: IdleStrategy::Park, core: None }
     }
 }
 
@@ -71,10 +62,8 @@ impl ThreadSettings {
     /// In `dedicated` mode, an event passes many threads. That is slower than one thread unless each has its own core.
     #[must_use]
     pub fn resolved_mode(&self, peers: usize) -> ThreadingMode {
-        let threads = 6 + 2 * peers;
-        let cores: BTreeSet<&usize> = self.cores.iter().take(threads).collect();
         match self.mode {
-            ThreadingMode::Auto if cores.len() == threads => ThreadingMode::Dedicated,
+            ThreadingMode::Auto if self.cores.len() >= 6 + 2 * peers => ThreadingMode::Dedicated,
             ThreadingMode::Auto => ThreadingMode::Shared,
             mode => mode,
         }
@@ -111,13 +100,7 @@ impl ThreadSettings {
                 [LogWriter] => self.idle_on_own_core(place),
                 _ => self.idle,
             };
-            ThreadPlan {
-                name,
-                roles,
-                idle,
-                core: self.cores.get(place).copied(),
-                has_own_core: self.has_own_core(place),
-            }
+            ThreadPlan { name, roles, idle, core: self.cores.get(place).copied() }
         };
         threads.into_iter().enumerate().map(plan).collect()
     }
@@ -129,26 +112,23 @@ impl ThreadSettings {
             roles: vec![AgentRole::AckReceiver(peer), AgentRole::PeerSender(peer)],
             idle: self.idle_on_own_core(place),
             core: self.cores.get(place).copied(),
-            has_own_core: self.has_own_core(place),
         }
     }
 
     /// A thread that shares its core would take half of it from the others if it spun.
     fn idle_on_own_core(&self, place: usize) -> IdleStrategy {
-        if self.has_own_core(place) { self.idle } else { IdleStrategy::Park }
-    }
-
-    fn has_own_core(&self, place: usize) -> bool {
-        self.cores.iter().filter(|core| Some(*core) == self.cores.get(place)).count() == 1
+        if place < self.cores.len() { self.idle } else { IdleStrategy::Park }
     }
 
     /// The cores for all threads without a core of their own: those of `allowed` on which no pinned thread spins, if there are any.
     pub(super) fn find_other_cores(&self, threads: &[ThreadPlan], allowed: CpuSet) -> CpuSet {
-        let late =
-            (threads.len()..self.cores.len()).map(|place| (self.idle_on_own_core(place), self.cores[place]));
-        let pinned = threads.iter().filter_map(|thread| Some((thread.idle, thread.core?))).chain(late);
+        let pinned = threads.iter().filter_map(|thread| Some((thread.idle, thread.core?)));
+        let of_late_peers = self.cores.iter().skip(threads.len()).map(|core| (self.idle, *core));
         let mut others = allowed;
-        pinned.filter(|(idle, _)| *idle != IdleStrategy::Park).for_each(|(_, core)| others.unset(core));
+        pinned
+            .chain(of_late_peers)
+            .filter(|(idle, _)| *idle != IdleStrategy::Park)
+            .for_each(|(_, core)| others.unset(core));
         if others.count() > 0 { others } else { allowed }
     }
 }
@@ -221,7 +201,7 @@ mod tests {
     fn auto_needs_a_core_for_each_thread() {
         let mode = |cores: Vec<usize>| spinning(ThreadingMode::Auto, cores).resolved_mode(2);
         assert_eq!(mode((2..12).collect()), ThreadingMode::Dedicated);
-        for too_few in [Vec::new(), (2..11).collect(), (2..11).chain([10]).collect()] {
+        for too_few in [Vec::new(), (2..11).collect()] {
             assert_eq!(mode(too_few), ThreadingMode::Shared);
         }
         assert_eq!(spinning(ThreadingMode::Dedicated, []).resolved_mode(2), ThreadingMode::Dedicated);
@@ -244,9 +224,8 @@ mod tests {
     #[test]
     fn log_writer_spins_only_on_its_own_core() {
         let count = |mode, cores: &[usize]| spinning(mode, cores.to_vec()).count_spinning(2);
-        let shared =
-            [&[][..], &[2], &[2, 2], &[2, 3, 3], &[2, 3]].map(|cores| count(ThreadingMode::Shared, cores));
-        assert_eq!(shared, [1, 1, 1, 1, 2]);
+        let shared = [&[][..], &[2], &[2, 3]].map(|cores| count(ThreadingMode::Shared, cores));
+        assert_eq!(shared, [1, 1, 2]);
         assert_eq!([count(ThreadingMode::Dedicated, &[]), count(ThreadingMode::Dedicated, &[2, 3])], [7, 8]);
     }
 

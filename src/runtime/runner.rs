@@ -78,7 +78,7 @@ impl Runner {
             poll,
             // If this fails, the thread wakes up at the end of its sleep.
             wake: WakeHandle::new(move || drop(waker.wake())),
-            idle: IdleState::new(thread.idle, thread.has_own_core),
+            idle: IdleState::new(thread.idle, thread.core.is_some()),
             has_sockets: false,
             events: Events::with_capacity(EVENTS_MAX),
             control,
@@ -231,10 +231,12 @@ impl Sleeper for Run<'_> {
     }
 
     fn look(&mut self) -> bool {
+        let mut has_worked = self.turn(Pass::All);
         // An agent that had work must run again. A second turn then saves a poll.
-        (self.turn(Pass::All) && (self.has_ended || self.turn(Pass::All)))
-            || self.has_ended
-            || self.runner.control.is_stopped()
+        if has_worked && !self.has_ended {
+            has_worked = self.turn(Pass::All);
+        }
+        has_worked || self.has_ended || self.runner.control.is_stopped()
     }
 
     fn wait(&mut self) -> io::Result<()> {
