@@ -9,7 +9,7 @@ use super::parse_timeout;
 use crate::Cluster;
 use crate::cli::terminal::exit::Failure;
 
-#[derive(Args, Default)]
+#[derive(Args, Clone, Default)]
 pub struct TlsOptions {
     /// This client's certificate, for clusters with certificates. `tercet certs` creates it
     #[arg(long, env = "TERCET_TLS_CERT", value_name = "FILE")]

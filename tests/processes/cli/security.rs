@@ -105,6 +105,16 @@ fn each_command_needs_a_certificate() {
 }
 
 #[test]
+fn subscriber_of_bench_has_the_certificate() {
+    let files = Files::new();
+    let cluster = files.start(1);
+    let load = ["--rate", "100", "--warmup", "0s", "--duration", "300ms", "--end-to-end", "--json"];
+    // The exit code is 1 on a machine that is too busy.
+    let result = run(&[&["bench", "--servers", &cluster.servers()], &load[..]].concat()).json();
+    assert!(result["end_to_end"]["events"].as_u64() > Some(0), "{result}");
+}
+
+#[test]
 fn refused_certificates_are_explained() {
     let files = Files::new();
     let cluster = files.start(1);

@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::generator::{Plan, TOPIC};
-use super::target::{NO_PROGRESS_TIMEOUT, Node, Target};
+use super::target::{Node, Target};
 use super::timeline::Timeline;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::interrupt::Interrupt;
-use crate::{Cluster, Error, StartAt, Subscriber};
+use crate::{Error, StartAt, Subscriber};
 
 /// The longest wait for an event. Then the subscriber checks whether it has all.
 const WAIT: Duration = Duration::from_millis(20);
@@ -36,7 +36,7 @@ impl Reader {
     ) -> Result<Self, Failure> {
         let node = nodes.iter().find(|node| Some(node.id) != leader).or(nodes.first());
         let cluster = match node {
-            Some(node) => Cluster::at(&[node.server])?.with_timeout(NO_PROGRESS_TIMEOUT),
+            Some(node) => target.cluster_at(node)?,
             None => target.cluster.clone(),
         };
         let subscriber = cluster.subscribe(StartAt::Latest, TOPIC)?;

@@ -19,6 +19,8 @@ use crate::{Cluster, NodeStatus};
 /// The longest time without an acknowledgement, and the longest wait for the last ones.
 pub const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
+const CLIENT_NAME: &str = "tercet bench";
+
 /// A node that answered.
 pub struct Node {
     pub id: u16,
@@ -29,6 +31,7 @@ pub struct Node {
 
 pub struct Target {
     pub cluster: Cluster,
+    tls: TlsOptions,
     /// The started nodes. They are killed before their directory is deleted.
     own: Option<NodeProcesses>,
     dir: Option<TempDir>,
@@ -48,9 +51,14 @@ impl Target {
         let servers = own.as_ref().map(NodeProcesses::servers).or_else(|| options.servers.clone());
         let servers = servers.unwrap_or_default();
         // Its own nodes have no certificates.
-        let tls = if own.is_some() { &TlsOptions::default() } else { &options.tls };
-        let cluster = connect::cluster(&servers, tls, "tercet bench", NO_PROGRESS_TIMEOUT)?;
-        Ok(Self { cluster, own, dir })
+        let tls = if own.is_some() { TlsOptions::default() } else { options.tls.clone() };
+        let cluster = connect::cluster(&servers, &tls, CLIENT_NAME, NO_PROGRESS_TIMEOUT)?;
+        Ok(Self { cluster, tls, own, dir })
+    }
+
+    /// For clients that must use this node.
+    pub fn cluster_at(&self, node: &Node) -> Result<Cluster, Failure> {
+        connect::cluster(&node.server.to_string(), &self.tls, CLIENT_NAME, NO_PROGRESS_TIMEOUT)
     }
 
     /// The nodes that answer, and one of their answers.
