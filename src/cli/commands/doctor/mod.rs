@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use self::check::Check;
 use self::host::Host;
 use self::measure::RoundTrips;
+use crate::Durability;
 use crate::base::document::Document;
 use crate::cli::args::node;
 use crate::cli::local::machine::Limits;
@@ -76,7 +77,11 @@ pub fn run(options: &DoctorOptions) -> Outcome {
     checks.extend(host.checks(&dir));
     checks.extend(wakeups::checks(&host, settings.as_ref().map(|settings| &settings.threads)));
     checks.extend(settings.as_ref().map(check_certificate));
-    let expected = Expected::new(&limits, &peers);
+    checks.extend(
+        settings.as_ref().and_then(|settings| wakeups::check_cores(&host, &settings.threads, peers.len())),
+    );
+    let durability = settings.as_ref().map_or(Durability::Disk, |settings| settings.log.durability);
+    let expected = Expected::new(&limits, &peers, durability);
     if options.json {
         let checks: Vec<Value> = checks.iter().map(Check::to_json).collect();
         output::print_json(&json!({
@@ -135,12 +140,12 @@ fn check_gaps(gaps: &measure::Gaps) -> Check {
         show::time(gaps.longest_ns as f64),
         show::number(gaps.lost_pct)
     );
-    let page = Document("DEPLOYMENT_GUIDE.md");
+    let page = Document("LOW_LATENCY.md");
     let advice = format!("other processes or virtual machines take the processor: see {page}");
     Check::new("pauses of a thread", value, (gaps.longest_ns > GAP_NS_MAX).then_some(&advice))
 }
 
-/// The latency of an event in an idle cluster: a flush, and a round trip each from client to leader and from leader to
+/// The latency of an event in an idle cluster: with `disk` a flush, and a round trip each from client to leader and from leader to
 /// follower.
 struct Expected {
     p50_ns: u64,
@@ -149,7 +154,8 @@ struct Expected {
 }
 
 impl Expected {
-    fn new(limits: &Limits, peers: &[RoundTrips]) -> Self {
+    fn new(limits: &Limits, peers: &[RoundTrips], durability: Durability) -> Self {
+        let flush = if durability == Durability::Disk { limits.flush } else { LatencySummary::default() };
         // A majority is enough, so the slower half of the peers doesn't count.
         let mut reachable: Vec<&LatencySummary> =
             peers.iter().filter_map(|peer| peer.latency.as_ref().ok()).collect();
@@ -158,9 +164,9 @@ impl Expected {
         let network = reachable.get(needed).or(reachable.last()).copied().unwrap_or(&limits.round_trip);
         let add = |flush_ns: u64, network_ns: u64| flush_ns + 2 * network_ns;
         Self {
-            p50_ns: add(limits.flush.p50_ns, network.p50_ns),
-            p99_ns: add(limits.flush.p99_ns, network.p99_ns),
-            limited_by: if limits.flush.p50_ns > 2 * network.p50_ns { "disk" } else { "network" },
+            p50_ns: add(flush.p50_ns, network.p50_ns),
+            p99_ns: add(flush.p99_ns, network.p99_ns),
+            limited_by: if flush.p50_ns > 2 * network.p50_ns { "disk" } else { "network" },
         }
     }
 }
@@ -181,7 +187,7 @@ fn print_text(checks: &[Check], expected: &Expected) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Expected, RoundTrips, check_flushes, existing_parent};
+    use super::{Durability, Expected, RoundTrips, check_flushes, existing_parent};
     use crate::cli::local::machine::Limits;
     use crate::metrics::LatencySummary;
 
@@ -203,10 +209,13 @@ mod tests {
             Limits { round_trip: latency(1, 1), flush: latency(1_000, 5_000), disk_bytes_per_s: 1.0 };
         let peer =
             |p50_ns| RoundTrips { peer: 2, latency: Ok(latency(p50_ns, 2 * p50_ns)), is_refused: false };
-        let expected = Expected::new(&limits, &[peer(9_000), peer(100)]);
+        let expected = Expected::new(&limits, &[peer(9_000), peer(100)], Durability::Disk);
         assert_eq!((expected.p50_ns, expected.p99_ns, expected.limited_by), (1_200, 5_400, "disk"));
-        let expected = Expected::new(&limits, &[peer(700), peer(9_000), peer(600), peer(9_000)]);
+        let expected =
+            Expected::new(&limits, &[peer(700), peer(9_000), peer(600), peer(9_000)], Durability::Disk);
         assert_eq!((expected.p50_ns, expected.limited_by), (2_400, "network"));
+        let expected = Expected::new(&limits, &[peer(100)], Durability::Memory);
+        assert_eq!((expected.p50_ns, expected.limited_by), (200, "network"));
     }
 
     #[test]

@@ -21,10 +21,27 @@ pub fn checks(host: &Host, threads: Option<&ThreadSettings>) -> Vec<Check> {
     checks.into_iter().flatten().collect()
 }
 
+/// Checks that the machine has the pinned cores, and a core for each spinning thread.
+pub fn check_cores(host: &Host, threads: &ThreadSettings, peers: usize) -> Option<Check> {
+    let (online, spinning) = (read_online_cores(host)?, threads.count_spinning(peers));
+    let advice = match threads.cores.iter().find(|core| !online.contains(core)) {
+        Some(core) => Some(format!("this machine has no core {core}, so the node won't start: change `threads.cores`")),
+        None if spinning >= online.len() => {
+            Some("spinning threads leave no core for other work: use `threads.mode = \"shared\"`, or `threads.idle = \"park\"`".to_owned())
+        }
+        None => None,
+    };
+    let value = format!("{} online, {} pinned, {spinning} threads spin", online.len(), threads.cores.len());
+    (spinning + threads.cores.len() > 0).then(|| Check::new("cores", value, advice.as_deref()))
+}
+
+fn read_online_cores(host: &Host) -> Option<Vec<usize>> {
+    Some(parse_cores(&host.read("sys/devices/system/cpu/online")?).ok()?.0)
+}
+
 /// Checks the pinned cores, or else all cores. Most virtual machines have no sleep states.
 fn check_sleep_states(host: &Host, pinned: &[usize]) -> Option<Check> {
-    let online = || parse_cores(&host.read("sys/devices/system/cpu/online")?).ok();
-    let cores = if pinned.is_empty() { online()?.0 } else { pinned.to_vec() };
+    let cores = if pinned.is_empty() { read_online_cores(host)? } else { pinned.to_vec() };
     let (mut has_states, mut deep) = (false, BTreeSet::new());
     for core in cores {
         let read = |state: u32, file: &str| {
@@ -96,7 +113,8 @@ fn check_interrupts(host: &Host, pinned: &[usize]) -> Option<Check> {
 #[cfg(test)]
 mod tests {
     use super::super::host::tests::host;
-    use super::{check_busy_poll, check_interrupts, check_sleep_states, checks};
+    use super::{check_busy_poll, check_cores, check_interrupts, check_sleep_states, checks};
+    use crate::base::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
 
     #[test]
     fn only_enabled_deep_states_get_advice() {
@@ -150,6 +168,18 @@ mod tests {
         assert!(found.advice.is_some());
         assert_eq!(check_interrupts(&host, &[2]).unwrap().advice, None);
         assert_eq!(check_interrupts(&host, &[]), None);
+    }
+
+    #[test]
+    fn missing_and_too_few_cores_get_advice() {
+        let (_dir, host) = host(&[("sys/devices/system/cpu/online", "0-3")]);
+        let advice = |mode, cores: &[usize]| {
+            let threads = ThreadSettings { mode, cores: cores.to_vec(), idle: IdleStrategy::Spin };
+            check_cores(&host, &threads, 2).unwrap().advice
+        };
+        assert_eq!(advice(ThreadingMode::Shared, &[1, 2, 3]), None);
+        assert!(advice(ThreadingMode::Shared, &[7]).unwrap().contains("no core 7"));
+        assert!(advice(ThreadingMode::Dedicated, &[]).unwrap().contains("leave no core"));
     }
 
     #[test]
