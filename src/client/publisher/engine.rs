@@ -6,7 +6,8 @@ use super::core::Core;
 use super::event::Event;
 use super::outbox::{FRAME_BYTES, FRAME_EVENTS, Outbox, forget_offsets};
 use super::waiters::Waiters;
-use super::worker::{LastWork, State, Worker};
+use super::worker::{LINGER, LastWork, State, Worker};
+use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Sequence;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
@@ -22,6 +23,8 @@ const WINDOW_EVENTS: usize = 16_384;
 const WINDOW_BYTES: usize = 8 << 20;
 /// Runs of acknowledgements that can wait for [`Publisher::poll`](super::Publisher::poll).
 const ACKS_HELD_MAX: usize = if cfg!(test) { 100 } else { 1 << 18 };
+/// Without a thread, `send` receives answers if no other call has done that for this long.
+const RECEIVE_IN_SEND_AFTER_NS: u64 = 10 * NS_PER_MS;
 const INBOX_BYTES: usize = 64 << 10;
 /// How long an idle publisher waits for a connection before it looks again.
 const IDLE_WAIT_MAX: Duration = Duration::from_millis(50);
@@ -81,6 +84,7 @@ impl Engine {
     /// Takes an event, and sends it if that is worthwhile. `None`: the window is full. `held`: runs of acknowledgements that the
     /// caller already has.
     pub(super) fn try_send(&mut self, event: &Event<'_>, held: usize) -> Result<Option<Sequence>, Error> {
+        self.receive_if_overdue()?;
         self.queue.check()?;
         let core = self.queue.for_adding();
         if core.outbox.len() >= self.window || core.outbox.len_bytes() >= WINDOW_BYTES {
@@ -103,6 +107,20 @@ impl Engine {
             self.last_work.note();
         }
         Ok(Some(sequence))
+    }
+
+    /// A program without a thread that only sends would otherwise never learn of a new leader.
+    fn receive_if_overdue(&mut self) -> Result<(), Error> {
+        if self.worker.state != State::Unwanted
+            || self.outbox().is_empty()
+            || self.queue.since_turn_ns() < RECEIVE_IN_SEND_AFTER_NS
+        {
+            return Ok(());
+        }
+        self.turn_in_background()?;
+        // An event loop may wait for the answers that this turn has taken. If this fails, it gets them at its next timer.
+        let _ = self.queue.links.set_timer(LINGER);
+        Ok(())
     }
 
     /// Sends a single event or a full frame at once. By default, other events wait for the next turn. True: a full frame was sent.
