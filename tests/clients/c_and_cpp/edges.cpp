@@ -160,6 +160,8 @@ static void check_units(const char *servers) {
   publisher.send("units", "");
   expect(publisher.poll(std::chrono::microseconds::max()).size() == 1, "the longest time doesn't overflow");
   expect(subscriber.next(std::chrono::duration<double>(60)).has_value(), "seconds can have a fraction");
+  publisher.send("units-in-hours", "");
+  expect(publisher.poll(std::chrono::hours::max()).size() == 1, "neither does that of a larger unit");
   expect(consumer.begin_batch(2, 200us, tercet::no_timeout)->size() == 1, "units can differ");
   consumer.give_back();
   consumer.run_batch(2, 200us, [&](const tercet::batch &) { consumer.wake(); });

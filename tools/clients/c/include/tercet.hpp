@@ -116,7 +116,7 @@ public:
 
   /// Returns the acknowledgements that have arrived. If there are none, it waits for the first one.
   std::vector<ack> poll(std::chrono::milliseconds timeout) { return poll(detail::any_duration(timeout)); }
-  template <class Time, class = detail::if_finer<Time>> std::vector<ack> poll(Time timeout) {
+  template <class Time, class = detail::if_other_unit<Time>> std::vector<ack> poll(Time timeout) {
     std::vector<ack> acks;
     tercet_ack chunk[64];
     int count = detail::check(
@@ -191,7 +191,7 @@ public:
       return std::nullopt;
     return stored_event(*event);
   }
-  template <class Time, class = detail::if_finer<Time>> std::optional<stored_event> next(Time timeout) {
+  template <class Time, class = detail::if_other_unit<Time>> std::optional<stored_event> next(Time timeout) {
     const tercet_stored_event *event = nullptr;
     if (detail::check(tercet_subscriber_next_ns(handle_.get(), detail::to_timeout_ns(timeout), &event)) == 0)
       return std::nullopt;
@@ -319,7 +319,7 @@ public:
   void run_batch(std::size_t events_max, std::chrono::milliseconds wait, Handler &&handler) {
     run_batch(events_max, detail::any_duration(wait), handler);
   }
-  template <class Time, class Handler, class = detail::if_finer<Time>>
+  template <class Time, class Handler, class = detail::if_other_unit<Time>>
   void run_batch(std::size_t events_max, Time wait, Handler &&handler) {
     repeat([&] {
       auto batch = begin_batch(events_max, wait, no_timeout);
@@ -333,7 +333,7 @@ public:
   template <class Handler> bool run_once(std::chrono::milliseconds timeout, Handler &&handler) {
     return run_once(detail::any_duration(timeout), handler);
   }
-  template <class Time, class Handler, class = detail::if_finer<Time>>
+  template <class Time, class Handler, class = detail::if_other_unit<Time>>
   bool run_once(Time timeout, Handler &&handler) {
     const auto event = begin(timeout);
     tercet::outputs outputs = this->outputs();
@@ -349,7 +349,7 @@ public:
       return std::nullopt;
     return stored_event(*event);
   }
-  template <class Time, class = detail::if_finer<Time>> std::optional<stored_event> begin(Time timeout) {
+  template <class Time, class = detail::if_other_unit<Time>> std::optional<stored_event> begin(Time timeout) {
     const tercet_stored_event *event = nullptr;
     if (detail::check(tercet_consumer_begin_ns(handle_.get(), detail::to_timeout_ns(timeout), &event)) == 0)
       return std::nullopt;
@@ -363,7 +363,7 @@ public:
     if (size == 0) return std::nullopt;
     return tercet::batch(handle_.get(), static_cast<std::size_t>(size));
   }
-  template <class Wait, class Time, class = detail::if_finer<Wait, Time>>
+  template <class Wait, class Time, class = detail::if_other_unit<Wait, Time>>
   std::optional<tercet::batch> begin_batch(std::size_t events_max, Wait wait, Time timeout) {
     const int size = detail::check(tercet_consumer_begin_batch_ns(
         handle_.get(), events_max, detail::to_timeout_ns(wait), detail::to_timeout_ns(timeout)));
@@ -398,7 +398,7 @@ public:
       return std::nullopt;
     return stored_event(*event);
   }
-  template <class Time, class = detail::if_finer<Time>> std::optional<stored_event> next(Time timeout) {
+  template <class Time, class = detail::if_other_unit<Time>> std::optional<stored_event> next(Time timeout) {
     const tercet_stored_event *event = nullptr;
     if (detail::check(tercet_consumer_next_ns(handle_.get(), detail::to_timeout_ns(timeout), &event)) == 0)
       return std::nullopt;
@@ -499,7 +499,7 @@ public:
     if (kind == 0) return std::nullopt;
     return change{detail::row_of(*found), static_cast<change_kind>(kind)};
   }
-  template <class Time, class = detail::if_finer<Time>> std::optional<change> next(Time timeout) {
+  template <class Time, class = detail::if_other_unit<Time>> std::optional<change> next(Time timeout) {
     const tercet_row *found = nullptr;
     const int kind =
         detail::check(tercet_watcher_next_ns(handle_.get(), detail::to_timeout_ns(timeout), &found));
@@ -613,6 +613,10 @@ public:
   cluster &timeout(std::chrono::milliseconds timeout) {
     detail::check(tercet_cluster_set_timeout(handle_.get(), detail::to_timeout(timeout)));
     return *this;
+  }
+  template <class Time, class = detail::if_other_unit<Time>> cluster &timeout(Time time) {
+    const std::chrono::nanoseconds ns(detail::to_timeout_ns(time));
+    return timeout(ns.count() < 0 ? no_timeout : std::chrono::ceil<std::chrono::milliseconds>(ns));
   }
   /// Calls that wait spin for this long before they sleep. That needs a free core. Default: 0. A signal alone
   /// doesn't end a call while it spins; `wake` and `check` do.

@@ -78,10 +78,10 @@ inline std::int64_t to_timeout_ns(any_duration time) {
   return time.count() >= 9e18 ? -1 : time.count() > 0 ? static_cast<std::int64_t>(time.count()) : 0;
 }
 
-/// Enables an overload only for durations that the overload with milliseconds can't take.
+/// Enables an overload for durations in other units. As milliseconds, finer ones would be cut, and long ones overflow.
 template <class... Times>
-using if_finer = std::enable_if_t<(std::is_convertible_v<Times, any_duration> && ...) &&
-                                  !(std::is_convertible_v<Times, std::chrono::milliseconds> && ...)>;
+using if_other_unit = std::enable_if_t<(std::is_convertible_v<Times, any_duration> && ...) &&
+                                       !(std::is_same_v<Times, std::chrono::milliseconds> && ...)>;
 
 inline tercet_bytes bytes(std::string_view view) { return {view.data(), view.size()}; }
 inline std::string_view view(tercet_bytes bytes) {
