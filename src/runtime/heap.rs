@@ -15,6 +15,16 @@ pub(super) fn reserve_heap(roles: &[AgentRole]) -> Option<Vec<u8>> {
     let creates_entries =
         roles.iter().any(|role| matches!(role, AgentRole::Batcher | AgentRole::AckReceiver(_)));
     let bytes = BUFFERS_BYTES + if creates_entries { ENTRIES_BYTES } else { 0 };
+    // Under a tight limit, the reserve would take the memory that the other threads need.
+    let mut probe = Vec::<u8>::new();
+    if probe.try_reserve_exact(2 * bytes).is_err() {
+        tracing::warn!(
+            "cannot reserve {} MiB for a spinning thread, so its first events are slower; raise the limit of memory",
+            bytes >> 20
+        );
+        return None;
+    }
+    drop(std::hint::black_box(probe));
     // The system would provide zeros without a page.
     let blocks: Vec<Vec<u8>> = (0..bytes / BLOCK_BYTES).map(|_| vec![1; BLOCK_BYTES]).collect();
     std::hint::black_box(blocks).pop()

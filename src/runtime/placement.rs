@@ -25,6 +25,11 @@ pub(super) struct ThreadPlan {
 }
 
 impl ThreadPlan {
+    /// `others` are the cores of the threads that are not pinned.
+    pub fn has_own_core(&self, others: &CpuSet) -> bool {
+        self.core.is_some_and(|core| !others.is_set(core))
+    }
+
     /// A thread that parks, and has no place in `threads.cores`.
     pub fn unpinned(name: &str) -> Self {
         Self { name: name.to_owned(), roles: Vec::new(), idle: IdleStrategy::Park, core: None }
@@ -130,6 +135,21 @@ impl ThreadSettings {
             .filter(|(idle, _)| *idle != IdleStrategy::Park)
             .for_each(|(_, core)| others.unset(core));
         if others.count() > 0 { others } else { allowed }
+    }
+}
+
+/// Logs the threads that are pinned or spin, if there are any.
+pub(super) fn log_threads(threads: &[ThreadPlan]) {
+    let describe =
+        |ThreadPlan { name, idle, core, .. }: &ThreadPlan| match (*idle == IdleStrategy::Park, core) {
+            (true, None) => None,
+            (true, Some(core)) => Some(format!("{name} sleeps on core {core}")),
+            (false, None) => Some(format!("{name} spins on any core")),
+            (false, Some(core)) => Some(format!("{name} spins on core {core}")),
+        };
+    let described: Vec<String> = threads.iter().filter_map(describe).collect();
+    if !described.is_empty() {
+        tracing::info!("threads: {}", described.join(", "));
     }
 }
 
@@ -248,5 +268,7 @@ mod tests {
         assert_eq!(others(&[1], &[0, 1]), cpu_set(&[0]));
         assert_eq!(others(&[1, 2, 3, 4], &[0, 1, 2, 3, 4]), cpu_set(&[0, 3]), "the reader parks");
         assert_eq!(others(&[1], &[1]), cpu_set(&[1]), "no core is left");
+        let node = &spinning(ThreadingMode::Shared, [1]).plan_threads(&PEERS, false)[0];
+        assert!(node.has_own_core(&cpu_set(&[0])) && !node.has_own_core(&cpu_set(&[1])));
     }
 }

@@ -10,12 +10,12 @@ use mio::{Events, Poll, Waker};
 
 use super::clock::OsClock;
 use super::idle::{IdleState, Step};
-use super::placement::ThreadPlan;
 use crate::agent::Agent;
 use crate::agent::control::{Control, Fatal};
 use crate::agent::wake::{Sleeper, WakeHandle, sleep};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::net::Readiness;
+use crate::base::settings::IdleStrategy;
 use crate::net::MioNet;
 
 /// The longest sleep, in case a wake-up is lost.
@@ -70,7 +70,8 @@ pub(super) struct Runner {
 type EndCheck<'a> = &'a mut dyn FnMut(bool) -> bool;
 
 impl Runner {
-    pub(super) fn new(thread: &ThreadPlan, control: Control) -> io::Result<Self> {
+    /// `has_own_core`: no other thread of the node needs the core of this one.
+    pub(super) fn new(idle: IdleStrategy, has_own_core: bool, control: Control) -> io::Result<Self> {
         let poll = Poll::new()?;
         let waker = Waker::new(poll.registry(), WAKER)?;
         Ok(Self {
@@ -78,7 +79,7 @@ impl Runner {
             poll,
             // If this fails, the thread wakes up at the end of its sleep.
             wake: WakeHandle::new(move || drop(waker.wake())),
-            idle: IdleState::new(thread.idle, thread.core.is_some()),
+            idle: IdleState::new(idle, has_own_core),
             has_sockets: false,
             events: Events::with_capacity(EVENTS_MAX),
             control,
@@ -254,7 +255,7 @@ mod tests {
 
     use parking_lot::Mutex;
 
-    use super::{Agent, Control, Pass, Readiness, Run, Runner, ThreadPlan, WakeHandle};
+    use super::{Agent, Control, IdleStrategy, Pass, Readiness, Run, Runner, WakeHandle};
 
     type Calls = Arc<Mutex<Vec<&'static str>>>;
 
@@ -284,7 +285,7 @@ mod tests {
     /// Notifies the batcher, and returns the agents of each of the next turns.
     fn run_turns<const N: usize>(batcher_deadline_ns: Option<u64>) -> [String; N] {
         let (mut runner, calls) =
-            (Runner::new(&ThreadPlan::unpinned("test"), Control::new()).unwrap(), Calls::default());
+            (Runner::new(IdleStrategy::Spin, true, Control::new()).unwrap(), Calls::default());
         let wakes = [(); 3].map(|()| runner.wake().for_one_consumer());
         let agents = [
             ("dispatcher", None, None),

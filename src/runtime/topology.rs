@@ -10,7 +10,7 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 
 use super::clock::OsClock;
 use super::heap::reserve_heap;
-use super::placement::{NODE, NoSuchCore, ThreadPlan, check_cores, pin_to, shorten_time_slice};
+use super::placement::{NODE, NoSuchCore, ThreadPlan, check_cores, log_threads, pin_to, shorten_time_slice};
 use super::runner::Runner;
 use super::service::ServiceThread;
 use super::shared::share_writer;
@@ -112,12 +112,16 @@ struct Plan {
 }
 
 impl Plan {
-    fn new(threads: Vec<ThreadPlan>, control: &Control) -> io::Result<Self> {
+    fn new(threads: Vec<ThreadPlan>, Threads { control, other_cores, .. }: &Threads) -> io::Result<Self> {
         let commands = (threads[0].name == NODE).then(|| WakeHandle::new(|| ()));
         let mut plan =
             Self { threads: Vec::new(), commands, node: None, place: BTreeMap::new(), wakes: Vec::new() };
         for thread in threads {
-            let runner = Runner::new(&thread, control.clone())?;
+            let runner = Runner::new(
+                thread.idle,
+                other_cores.is_some_and(|others| thread.has_own_core(&others)),
+                control.clone(),
+            )?;
             plan.add_thread(thread, runner);
         }
         Ok(plan)
@@ -196,6 +200,7 @@ impl NodeThreads {
         let allowed =
             (!threading.cores.is_empty()).then(|| check_cores(&threading.cores)).transpose()?.transpose()?;
         let planned = threading.plan_threads(peers, is_secure);
+        log_threads(&planned);
         let counters = Counters::new();
         let threads = Threads {
             control,
@@ -205,7 +210,7 @@ impl NodeThreads {
             wakes: Arc::default(),
             running: Arc::default(),
         };
-        let mut plan = Plan::new(planned, &threads.control)?;
+        let mut plan = Plan::new(planned, &threads)?;
         let rings = make_rings::<MioStream, D::File>(peers, |role| plan.wake_handle(role), &counters);
         let started = place(&mut plan, rings, &threads, &counters).and_then(|()| threads.start(plan));
         let manager = Self { threads, counters };
@@ -317,7 +322,7 @@ impl Threads {
         let mut places = self.count..self.count + PEERS_MAX;
         Box::new(move |peer| {
             let place = places.next().ok_or_else(|| io::Error::other("too many nodes have joined"))?;
-            let mut plan = Plan::new(vec![threads.settings.plan_late_peer(peer, place)], &threads.control)?;
+            let mut plan = Plan::new(vec![threads.settings.plan_late_peer(peer, place)], &threads)?;
             let wake = |role| match role {
                 AgentRole::Batcher => batcher.clone(),
                 AgentRole::Conductor => conductor.clone(),
@@ -449,13 +454,12 @@ fn place_agents<D: Disk + Clone + 'static>(
     }
     let lists = store.topic_lists(limits);
     let writer = LogWriter::new(store, durability, OsClock, writer, control.clone(), counters);
-    let thread = ThreadPlan::unpinned("sync");
-    let mut runner = Runner::new(&thread, control.clone())?;
+    let mut runner = Runner::new(IdleStrategy::Park, false, control.clone())?;
     let wake = runner.wake().for_one_consumer();
     let (run_sync, syncer) = create_syncer(wake.clone());
     if durability == Durability::Memory {
         runner.add_agent(Box::new(syncer), wake);
-        plan.add_thread(thread, runner);
+        plan.add_thread(ThreadPlan::unpinned("sync"), runner);
     }
     plan.add_agent(
         AgentRole::Reader,
