@@ -9,6 +9,7 @@ pub mod checksum;
 pub mod clock;
 pub mod document;
 pub mod files;
+pub mod heap;
 pub mod ids;
 pub mod layout;
 pub mod limits;

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::collections::vec_deque::Iter;
 use std::iter::{Skip, Take};
 
+use crate::base::heap::push_in_own_heap;
 use crate::base::ids::LogIndex;
 use crate::entry::Entry;
 
@@ -49,7 +50,7 @@ impl HotTail {
             );
         }
         self.bytes += entry.len_bytes() as u64;
-        self.entries.push_back(entry);
+        push_in_own_heap(&mut self.entries, entry);
     }
 
     pub fn get(&self, index: LogIndex) -> Option<&Entry> {

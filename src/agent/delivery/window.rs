@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use crate::base::heap::push_in_own_heap;
 use crate::base::ids::Offset;
 use crate::entry::Entry;
 
@@ -24,7 +25,7 @@ impl Window {
             self.bytes = 0;
         }
         self.bytes += entry.len_bytes();
-        self.entries.push_back(entry);
+        push_in_own_heap(&mut self.entries, entry);
         self.trim_to(self.bytes_limit);
     }
 

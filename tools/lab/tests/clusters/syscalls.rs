@@ -227,7 +227,10 @@ fn count_spinning(threads: ThreadingMode, cores: usize, burst: usize) -> Option<
     let (pid, thread) = (pid.to_string(), first.file_name().unwrap().to_str().unwrap());
     let filters = [
         (any_of(&[libc::SYS_write, libc::SYS_futex]), ["-p", &pid]),
-        (any_of(&[libc::SYS_clone, libc::SYS_clone3, libc::SYS_mmap, libc::SYS_mprotect]), ["-p", &pid]),
+        (
+            any_of(&[libc::SYS_clone, libc::SYS_clone3, libc::SYS_mmap, libc::SYS_mprotect, libc::SYS_brk]),
+            ["-p", &pid],
+        ),
         (format!("id != {POLL}"), ["-t", thread]),
     ];
     let counters =
