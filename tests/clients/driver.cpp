@@ -55,10 +55,11 @@ static std::chrono::milliseconds timeout(const std::string &ms) {
   return std::chrono::milliseconds(std::stoll(ms));
 }
 
-/// Calls `wait` with milliseconds, or with microseconds if the timeout has a fraction.
-template <class Wait> static auto with_timeout(const std::string &ms, Wait wait) {
-  if (ms.find('.') == std::string::npos) return wait(timeout(ms));
-  return wait(std::chrono::microseconds(static_cast<long>(std::stod(ms) * 1000)));
+/// Calls `wait` with milliseconds, or `wait_for` with microseconds if the timeout has a fraction.
+template <class Client, class Wait, class WaitFor>
+static auto with_timeout(const std::string &ms, Client &client, Wait wait, WaitFor wait_for) {
+  if (ms.find('.') == std::string::npos) return (client.*wait)(timeout(ms));
+  return (client.*wait_for)(std::chrono::microseconds(static_cast<long>(std::stod(ms) * 1000)));
 }
 
 /// The event of a command. Its fields begin behind the name of the command.
@@ -171,7 +172,7 @@ static const std::map<std::string, command> commands{
      })},
     {"next",
      [](auto &f) {
-       auto event = with_timeout(f.at(1), [](auto time) { return subscriber->next(time); });
+       auto event = with_timeout(f.at(1), *subscriber, &tercet::subscriber::next, &tercet::subscriber::next_for);
        return event ? show(*event) : "none"s;
      }},
     {"position", [](auto &) { return "ok " + subscriber->position(); }},
@@ -187,7 +188,7 @@ static const std::map<std::string, command> commands{
     {"is_takeover", [](auto &) { return "ok "s + (consumer->outputs().is_takeover() ? "1" : "0"); }},
     {"begin",
      [](auto &f) {
-       auto event = with_timeout(f.at(1), [](auto time) { return consumer->begin(time); });
+       auto event = with_timeout(f.at(1), *consumer, &tercet::consumer::begin, &tercet::consumer::begin_for);
        return event ? show(*event) : "none"s;
      }},
     {"output", plain([](auto &f) { consumer->outputs().send(event(f)); })},
@@ -225,7 +226,7 @@ static const std::map<std::string, command> commands{
     {"watch", plain([](auto &f) { watcher = table->watch(f.at(1)); })},
     {"change",
      [](auto &f) {
-       auto change = with_timeout(f.at(1), [](auto time) { return watcher->next(time); });
+       auto change = with_timeout(f.at(1), *watcher, &tercet::watcher::next, &tercet::watcher::next_for);
        return change ? show(*change) : "none"s;
      }},
     {"send_put", [](auto &f) { return "ok " + std::to_string(publisher->put(f.at(1), f.at(2), f.at(3))); }},

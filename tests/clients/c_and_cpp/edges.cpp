@@ -8,6 +8,7 @@
 #include <iostream>
 #include <poll.h>
 #include <thread>
+#include <tuple>
 #include <unistd.h>
 
 // As in Qt.
@@ -143,6 +144,11 @@ static void check_past_deadlines(const tercet::cluster &cluster) {
   expect(subscriber.next(tercet::no_timeout)->attributes.begin()->value == "a", "the iterator has an arrow");
 }
 
+// A program can take the address of a released function without a cast, so none gets an overload.
+[[maybe_unused]] static const auto released = std::make_tuple(
+    &tercet::subscriber::next, &tercet::publisher::poll, &tercet::consumer::next, &tercet::consumer::begin,
+    &tercet::consumer::begin_batch, &tercet::watcher::next, &tercet::cluster::timeout);
+
 static void check_units(const char *servers) {
   tercet::cluster cluster(servers);
   cluster.spin(tercet::forever).spin(100us);
@@ -154,17 +160,17 @@ static void check_units(const char *servers) {
              !consumer.begin_batch(2, {}, {}) && publisher.poll({}).empty(),
          "nothing has arrived");
   for (auto time : {1ns, 200'000ns, -1ns, std::chrono::nanoseconds::min()})
-    expect(!subscriber.next(time) && !consumer.next(time) && !consumer.run_once(time, ignore) &&
-               !consumer.begin_batch(2, tercet::forever, time) && publisher.poll(time).empty(),
+    expect(!subscriber.next_for(time) && !consumer.next_for(time) && !consumer.run_once_for(time, ignore) &&
+               !consumer.begin_batch_for(2, tercet::forever, time) && publisher.poll_for(time).empty(),
            "nothing has arrived");
   publisher.send("units", "");
-  expect(publisher.poll(std::chrono::microseconds::max()).size() == 1, "the longest time doesn't overflow");
-  expect(subscriber.next(std::chrono::duration<double>(60)).has_value(), "seconds can have a fraction");
+  expect(publisher.poll_for(std::chrono::microseconds::max()).size() == 1, "the longest time doesn't overflow");
+  expect(subscriber.next_for(std::chrono::duration<double>(60)).has_value(), "seconds can have a fraction");
   publisher.send("units-in-hours", "");
-  expect(publisher.poll(std::chrono::hours::max()).size() == 1, "neither does that of a larger unit");
-  expect(consumer.begin_batch(2, 200us, tercet::no_timeout)->size() == 1, "units can differ");
+  expect(publisher.poll_for(std::chrono::hours::max()).size() == 1, "neither does that of a larger unit");
+  expect(consumer.begin_batch_for(2, 200us, tercet::no_timeout)->size() == 1, "units can differ");
   consumer.give_back();
-  consumer.run_batch(2, 200us, [&](const tercet::batch &) { consumer.wake(); });
+  consumer.run_batch_for(2, 200us, [&](const tercet::batch &) { consumer.wake(); });
   expect(tercet::detail::to_timeout_ns(200us) == 200'000 && tercet::detail::to_timeout_ns(tercet::forever) < 0,
          "the unit is wrong");
 }

@@ -2,7 +2,7 @@
 // also has the rules for memory, threads and texts. docs/C_AND_CPP.md has examples.
 //
 // Functions throw tercet::error, unless they are noexcept. A timeout of 0 or less doesn't wait;
-// tercet::forever does so for ever. Calls that wait for events also take finer units than milliseconds.
+// tercet::forever does so for ever. The calls that end in `_for` also take finer units than milliseconds.
 #ifndef TERCET_HPP
 #define TERCET_HPP
 
@@ -115,8 +115,8 @@ public:
   }
 
   /// Returns the acknowledgements that have arrived. If there are none, it waits for the first one.
-  std::vector<ack> poll(std::chrono::milliseconds timeout) { return poll(detail::any_duration(timeout)); }
-  template <class Time, class = detail::if_other_unit<Time>> std::vector<ack> poll(Time timeout) {
+  std::vector<ack> poll(std::chrono::milliseconds timeout) { return poll_for(timeout); }
+  std::vector<ack> poll_for(duration timeout) {
     std::vector<ack> acks;
     tercet_ack chunk[64];
     int count = detail::check(
@@ -191,7 +191,7 @@ public:
       return std::nullopt;
     return stored_event(*event);
   }
-  template <class Time, class = detail::if_other_unit<Time>> std::optional<stored_event> next(Time timeout) {
+  std::optional<stored_event> next_for(duration timeout) {
     const tercet_stored_event *event = nullptr;
     if (detail::check(tercet_subscriber_next_ns(handle_.get(), detail::to_timeout_ns(timeout), &event)) == 0)
       return std::nullopt;
@@ -317,12 +317,11 @@ public:
   /// bad one becomes a dead letter.
   template <class Handler>
   void run_batch(std::size_t events_max, std::chrono::milliseconds wait, Handler &&handler) {
-    run_batch(events_max, detail::any_duration(wait), handler);
+    run_batch_for(events_max, wait, handler);
   }
-  template <class Time, class Handler, class = detail::if_other_unit<Time>>
-  void run_batch(std::size_t events_max, Time wait, Handler &&handler) {
+  template <class Handler> void run_batch_for(std::size_t events_max, duration wait, Handler &&handler) {
     repeat([&] {
-      auto batch = begin_batch(events_max, wait, no_timeout);
+      auto batch = begin_batch_for(events_max, wait, no_timeout);
       if (batch) attempt([&] { handler(*batch); });
       return batch.has_value();
     });
@@ -331,11 +330,10 @@ public:
   /// Like `run` for at most one event, for programs with a loop of their own. False: no attempt could begin in
   /// time. An event can still be there, for example if it has failed and comes again later.
   template <class Handler> bool run_once(std::chrono::milliseconds timeout, Handler &&handler) {
-    return run_once(detail::any_duration(timeout), handler);
+    return run_once_for(timeout, handler);
   }
-  template <class Time, class Handler, class = detail::if_other_unit<Time>>
-  bool run_once(Time timeout, Handler &&handler) {
-    const auto event = begin(timeout);
+  template <class Handler> bool run_once_for(duration timeout, Handler &&handler) {
+    const auto event = begin_for(timeout);
     tercet::outputs outputs = this->outputs();
     if (event) attempt([&] { handler(*event, outputs); });
     return event.has_value();
@@ -349,7 +347,7 @@ public:
       return std::nullopt;
     return stored_event(*event);
   }
-  template <class Time, class = detail::if_other_unit<Time>> std::optional<stored_event> begin(Time timeout) {
+  std::optional<stored_event> begin_for(duration timeout) {
     const tercet_stored_event *event = nullptr;
     if (detail::check(tercet_consumer_begin_ns(handle_.get(), detail::to_timeout_ns(timeout), &event)) == 0)
       return std::nullopt;
@@ -363,8 +361,7 @@ public:
     if (size == 0) return std::nullopt;
     return tercet::batch(handle_.get(), static_cast<std::size_t>(size));
   }
-  template <class Wait, class Time, class = detail::if_other_unit<Wait, Time>>
-  std::optional<tercet::batch> begin_batch(std::size_t events_max, Wait wait, Time timeout) {
+  std::optional<tercet::batch> begin_batch_for(std::size_t events_max, duration wait, duration timeout) {
     const int size = detail::check(tercet_consumer_begin_batch_ns(
         handle_.get(), events_max, detail::to_timeout_ns(wait), detail::to_timeout_ns(timeout)));
     if (size == 0) return std::nullopt;
@@ -398,7 +395,7 @@ public:
       return std::nullopt;
     return stored_event(*event);
   }
-  template <class Time, class = detail::if_other_unit<Time>> std::optional<stored_event> next(Time timeout) {
+  std::optional<stored_event> next_for(duration timeout) {
     const tercet_stored_event *event = nullptr;
     if (detail::check(tercet_consumer_next_ns(handle_.get(), detail::to_timeout_ns(timeout), &event)) == 0)
       return std::nullopt;
@@ -499,7 +496,7 @@ public:
     if (kind == 0) return std::nullopt;
     return change{detail::row_of(*found), static_cast<change_kind>(kind)};
   }
-  template <class Time, class = detail::if_other_unit<Time>> std::optional<change> next(Time timeout) {
+  std::optional<change> next_for(duration timeout) {
     const tercet_row *found = nullptr;
     const int kind =
         detail::check(tercet_watcher_next_ns(handle_.get(), detail::to_timeout_ns(timeout), &found));
@@ -614,13 +611,9 @@ public:
     detail::check(tercet_cluster_set_timeout(handle_.get(), detail::to_timeout(timeout)));
     return *this;
   }
-  template <class Time, class = detail::if_other_unit<Time>> cluster &timeout(Time time) {
-    const std::chrono::nanoseconds ns(detail::to_timeout_ns(time));
-    return timeout(ns.count() < 0 ? no_timeout : std::chrono::ceil<std::chrono::milliseconds>(ns));
-  }
   /// Calls that wait spin for this long before they sleep. That needs a free core. Default: 0. A signal alone
   /// doesn't end a call while it spins; `wake` and `check` do.
-  cluster &spin(std::chrono::duration<double, std::nano> time) {
+  cluster &spin(duration time) {
     detail::check(tercet_cluster_set_spin_ns(handle_.get(), detail::to_timeout_ns(time)));
     return *this;
   }

@@ -59,6 +59,9 @@ inline constexpr std::chrono::milliseconds no_timeout = (std::chrono::millisecon
 inline constexpr std::chrono::milliseconds forever = no_timeout;
 #pragma pop_macro("forever")
 
+/// Every duration converts to this type without an overflow, also `no_timeout`.
+using duration = std::chrono::duration<double, std::nano>;
+
 namespace detail {
 
 inline int check(int result) {
@@ -71,17 +74,9 @@ inline std::int64_t to_timeout(std::chrono::milliseconds time) {
   return time == no_timeout ? -1 : time.count() < 0 ? 0 : time.count();
 }
 
-/// Every duration converts to this type without an overflow, also `no_timeout`.
-using any_duration = std::chrono::duration<double, std::nano>;
-
-inline std::int64_t to_timeout_ns(any_duration time) {
+inline std::int64_t to_timeout_ns(duration time) {
   return time.count() >= 9e18 ? -1 : time.count() > 0 ? static_cast<std::int64_t>(time.count()) : 0;
 }
-
-/// Enables an overload for durations in other units. As milliseconds, finer ones would be cut, and long ones overflow.
-template <class... Times>
-using if_other_unit = std::enable_if_t<(std::is_convertible_v<Times, any_duration> && ...) &&
-                                       !(std::is_same_v<Times, std::chrono::milliseconds> && ...)>;
 
 inline tercet_bytes bytes(std::string_view view) { return {view.data(), view.size()}; }
 inline std::string_view view(tercet_bytes bytes) {
