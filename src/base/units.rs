@@ -1,7 +1,7 @@
 //! Parses and prints durations and sizes: `250ms`, `10s`, `24h`, `64MiB`.
 
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::clock::{NS_PER_MS, NS_PER_S};
 
@@ -115,6 +115,23 @@ pub fn age_text(age: Duration) -> String {
     }
 }
 
+/// A time in RFC 3339, to the second. The client is built without a library for dates.
+pub fn utc_text(time: SystemTime) -> String {
+    let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    // The calendar repeats after 400 years.
+    let (mut year, mut day) = (1970 + seconds / 86_400 / 146_097 * 400, seconds / 86_400 % 146_097);
+    let mut month = 1;
+    loop {
+        let is_leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
+        let days = [31, 28 + u64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31][month - 1];
+        if day < days {
+            let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+            return format!("{year}-{month:02}-{:02}T{hour:02}:{minute:02}:{second:02}Z", day + 1);
+        }
+        (year, month, day) = (year + u64::from(month == 12), month % 12 + 1, day - days);
+    }
+}
+
 /// A number with the words that fit it: `1 event is`, `2 events are`.
 #[must_use]
 pub fn counted(count: u64, one: &str, several: &str) -> String {
@@ -150,6 +167,13 @@ mod tests {
     use std::time::Duration;
 
     use super::{age_text, parse_duration_ns, parse_size_bytes, show_ns};
+
+    #[test]
+    fn times_are_shown_in_utc() {
+        let text = |seconds| super::utc_text(std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds));
+        let expected = ["1970-01-01T00:00:00Z", "2000-02-29T23:59:59Z", "2100-03-01T00:00:00Z"];
+        assert_eq!([0, 951_868_799, 4_107_542_400].map(text), expected);
+    }
 
     #[test]
     fn ages_have_at_most_two_units() {

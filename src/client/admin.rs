@@ -222,6 +222,27 @@ where
     }
 }
 
+/// `None`: it isn't an error of consumers.
+pub(super) fn judge_consumer_error<T>(name: &str, answer: &ServerMessage<'_>) -> Option<Verdict<T>> {
+    let ServerMessage::RequestError { code, text, .. } = answer else { return None };
+    let (name, text) = (name.to_owned(), (*text).to_owned());
+    let bad_name = || Error::BadName(format!("bad consumer name '{name}': {text}"));
+    Some(match code {
+        RequestErrorCode::NotReady => Verdict::Retry(Some(Error::NotReady { text })),
+        RequestErrorCode::NeedsUpgrade => Verdict::Failed(Error::NeedsUpgrade { text }),
+        RequestErrorCode::UnknownConsumer => {
+            Verdict::Failed(Error::UnknownConsumer { name, is_deleted: false })
+        }
+        RequestErrorCode::TooManyProducers => Verdict::Failed(Error::TooManyProducers { text }),
+        RequestErrorCode::BadProducerName | RequestErrorCode::OtherKindOfName => Verdict::Failed(bad_name()),
+        RequestErrorCode::WrongPurpose
+        | RequestErrorCode::NotAllowed
+        | RequestErrorCode::StorageFailed
+        | RequestErrorCode::BadFilter
+        | RequestErrorCode::StorageFull => return None,
+    })
+}
+
 /// The error if no node has got the request.
 fn explain_no_answer(links: &Links, cluster: &Cluster, waited: Duration) -> Error {
     let error = match links.ready().next() {

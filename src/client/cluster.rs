@@ -77,6 +77,8 @@ pub struct Cluster {
     /// The client to which the certificate belongs. A node's certificate has none.
     pub(crate) certificate_name: Option<String>,
     pub(crate) timeout: Duration,
+    /// Publishers and consumers only warn at the timeout.
+    pub(super) retries_forever: bool,
     /// How long a wait for the network spins before it sleeps.
     pub(crate) spin: Duration,
     /// Limit for connecting to a node, and again for its handshake.
@@ -142,6 +144,7 @@ impl Cluster {
             credentials: None,
             certificate_name: None,
             timeout: Duration::from_secs(30),
+            retries_forever: false,
             spin: Duration::ZERO,
             connect_timeout: Duration::from_secs(2),
             leader_silence_limit: Duration::from_millis(100),
@@ -222,6 +225,17 @@ impl Cluster {
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
+        self
+    }
+
+    /// True: publishers and consumers wait through an outage of any length, also while they are opened. In place of each
+    /// [temporary](Error::is_temporary) error, they log a warning and continue to wait. Calls with a timeout of their own still
+    /// return after it. Subscribers, tables and other calls fail as usual.
+    ///
+    /// A [`Waker`](crate::Waker) still ends `run`. To end other calls, such as `publish` or `flush`, use a [check](Self::with_check).
+    #[must_use]
+    pub fn with_retry_forever(mut self, retries_forever: bool) -> Self {
+        self.retries_forever = retries_forever;
         self
     }
 

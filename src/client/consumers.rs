@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::admin::{Admin, Verdict};
+use super::admin::{Admin, Verdict, judge_consumer_error};
 use super::cluster::Cluster;
 use super::consumer::check_name;
 use super::error::Error;
@@ -296,7 +296,7 @@ impl Admin {
                     let consumers = consumers.iter().map(ConsumerStatus::from).collect();
                     Some(Verdict::Done((consumers, next.to_string())))
                 }
-                answer => judge_error(name, answer),
+                answer => judge_consumer_error(name, answer),
             },
         )
     }
@@ -311,7 +311,7 @@ impl Admin {
                     |request_id, _| ClientMessage::FindWaiting { request_id, names: &names },
                     |answer| match answer {
                         ServerMessage::Waiting { results, .. } => Some(Verdict::Done(results.clone())),
-                        answer => judge_error("", answer),
+                        answer => judge_consumer_error("", answer),
                     },
                 );
                 match found {
@@ -347,6 +347,11 @@ impl Admin {
         };
         page.retain(|row| row.is_shared && consumer_of(&row.name) == name);
         Ok(page)
+    }
+
+    /// The positions that the partitions of a shared consumer have stored.
+    pub(super) fn positions_of(&mut self, name: &str) -> Result<Vec<u64>, Error> {
+        Ok(self.partitions_of(name)?.iter().filter_map(|partition| partition.position).collect())
     }
 
     /// The names of a shared consumer's partitions. For others, only this name.
@@ -393,7 +398,7 @@ impl Admin {
             |request_id, _| ClientMessage::OpenConsumer { request_id, name, reset_to },
             |answer| match answer {
                 ServerMessage::ConsumerOpened(opened) => Some(Verdict::Done(*opened)),
-                answer => judge_error(name, answer),
+                answer => judge_consumer_error(name, answer),
             },
         )
     }
@@ -404,29 +409,8 @@ fn judge_rows(name: &str, answer: &ServerMessage<'_>) -> Option<Verdict<Vec<Cons
         ServerMessage::Consumers { consumers, .. } => {
             Some(Verdict::Done(consumers.iter().map(ConsumerStatus::from).collect()))
         }
-        answer => judge_error(name, answer),
+        answer => judge_consumer_error(name, answer),
     }
-}
-
-/// `None`: it isn't an error of consumers.
-pub(super) fn judge_error<T>(name: &str, answer: &ServerMessage<'_>) -> Option<Verdict<T>> {
-    let ServerMessage::RequestError { code, text, .. } = answer else { return None };
-    let (name, text) = (name.to_owned(), (*text).to_owned());
-    let bad_name = || Error::BadName(format!("bad consumer name '{name}': {text}"));
-    Some(match code {
-        RequestErrorCode::NotReady => Verdict::Retry(Some(Error::NotReady { text })),
-        RequestErrorCode::NeedsUpgrade => Verdict::Failed(Error::NeedsUpgrade { text }),
-        RequestErrorCode::UnknownConsumer => {
-            Verdict::Failed(Error::UnknownConsumer { name, is_deleted: false })
-        }
-        RequestErrorCode::TooManyProducers => Verdict::Failed(Error::TooManyProducers { text }),
-        RequestErrorCode::BadProducerName | RequestErrorCode::OtherKindOfName => Verdict::Failed(bad_name()),
-        RequestErrorCode::WrongPurpose
-        | RequestErrorCode::NotAllowed
-        | RequestErrorCode::StorageFailed
-        | RequestErrorCode::BadFilter
-        | RequestErrorCode::StorageFull => return None,
-    })
 }
 
 impl From<&ConsumerDetails<'_>> for ConsumerStatus {

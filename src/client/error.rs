@@ -1,12 +1,12 @@
 //! Errors of the client library. Each is one line that says what to do.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::position::Position;
 use crate::base::document::Document;
 use crate::base::ids::Incarnation;
-use crate::base::units::counted;
+use crate::base::units::{counted, utc_text};
 use crate::entry::EntryError;
 
 /// Why a client's call failed.
@@ -380,6 +380,18 @@ pub enum Error {
         /// The oldest offset that is kept.
         first_offset: u64,
     },
+    /// Retention has deleted events that were written at the start time or later.
+    #[error(
+        "events since {} are no longer kept; start at a later time, or at the earliest event, which has offset {first_offset}",
+        utc_text(*time)
+    )]
+    #[non_exhaustive]
+    TimeTrimmed {
+        /// The requested time.
+        time: SystemTime,
+        /// The oldest offset that is kept.
+        first_offset: u64,
+    },
     /// A node can't read its log.
     #[error(
         "{server} cannot read its log at offset {offset} ({text}); subscribe at another node and check this one's disk"
@@ -641,6 +653,7 @@ impl Error {
             | Self::QueryFailed { .. }
             | Self::AcksNotTaken { .. }
             | Self::Trimmed { .. }
+            | Self::TimeTrimmed { .. }
             | Self::ReadFailed { .. }
             | Self::NotAVoter { .. }
             | Self::TransferTimedOut { .. }

@@ -88,6 +88,7 @@ impl Error {
             | Self::UnknownConsumer { .. }
             | Self::UnknownMember { .. }
             | Self::DeletedUnread { .. }
+            | Self::TimeTrimmed { .. }
             | Self::Trimmed { .. } => ErrorKind::NotFound,
             Self::Corrupt { .. }
             | Self::OffsetGap { .. }

@@ -1,7 +1,7 @@
 //! Which topics a reader wants.
 
 use super::error::Error;
-use super::warn::{take_filter_warning, warn};
+use super::warn::{take_filter_warning, take_once, warn};
 use crate::base::limits::FILTERS_MAX;
 use crate::entry::validate_topic;
 
@@ -28,6 +28,14 @@ impl Filter {
                 return Err(Self::error(text));
             }
             take_filter_warning(text).into_iter().for_each(warn);
+        }
+        if let Some(other) =
+            list.iter().find(|text| !matches!(**text, "" | "*")).filter(|_| list.contains(&""))
+        {
+            let mistake = format!(
+                "an empty filter stands beside '{other}', so all topics are read; remove it, or use '*'"
+            );
+            take_once(mistake).into_iter().for_each(warn);
         }
         let mut parts: Vec<String> = list.iter().map(|text| (*text).to_owned()).collect();
         parts.sort_unstable();

@@ -38,6 +38,7 @@ mod leader_link;
 mod links;
 mod members;
 mod notice;
+mod owners;
 mod parse;
 mod position;
 #[cfg(feature = "cli")]

@@ -52,6 +52,30 @@ impl Notice {
 }
 
 impl Cluster {
+    /// Returns the error, unless the publisher or consumer with this name must continue to wait.
+    pub(super) fn tolerate(&self, kind: &str, name: &str, error: Error) -> Result<(), Error> {
+        if !self.retries_forever || !error.is_temporary() {
+            return Err(error);
+        }
+        warn(format_args!("{kind} '{name}' still waits, and retries: {error}"));
+        Ok(())
+    }
+
+    /// Repeats `open` while [`tolerate`](Self::tolerate) says so.
+    pub(super) fn retry<T>(
+        &self,
+        kind: &str,
+        name: &str,
+        open: impl Fn() -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        loop {
+            match open() {
+                Err(error) => self.tolerate(kind, name, error)?,
+                opened => return opened,
+            }
+        }
+    }
+
     /// Adds why the nodes have no leader, as far as they know it. Waits for their answers for at most `limit`.
     pub(super) fn explain(&self, mut error: Error, limit: Duration) -> Error {
         if let Error::NoLeader { last: reason, .. } | Error::NotAccepted { text: reason, .. } = &mut error

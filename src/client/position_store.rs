@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::admin::{Admin, Verdict};
+use super::admin::{Admin, Verdict, judge_consumer_error};
 use super::cluster::Cluster;
-use super::consumers::{ConsumerStatus, judge_error};
+use super::consumers::ConsumerStatus;
 use super::error::Error;
 use super::links::{LinkRef, Links};
 use super::queue::{Answer, Queue, Requests};
@@ -182,7 +182,7 @@ impl Requests for Changes {
             }
             (ServerMessage::RequestError { text, .. }, _) => {
                 let name = if let PositionChange::Open { name, .. } = change { name } else { "" };
-                return match judge_error::<()>(name, message) {
+                return match judge_consumer_error::<()>(name, message) {
                     Some(Verdict::Failed(error)) => Err(error),
                     _ => Ok(Answer::NotReady(text)),
                 };

@@ -9,6 +9,7 @@ use super::cluster::Cluster;
 use super::error::Error;
 use super::system::unix_ns;
 use super::warn::warn;
+use crate::base::units::utc_text;
 use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
 
 /// With an older leader, an event can get a time that is so long ago.
@@ -32,7 +33,7 @@ impl Cluster {
     /// cluster's [timeout](Self::with_timeout): then it returns the offset of the next event at once.
     ///
     /// If retention has deleted events of that time, this logs a warning, and returns the oldest event that is kept. For a start,
-    /// prefer [`offset_at_strict`](Self::offset_at_strict).
+    /// prefer [`offset_since`](Self::offset_since).
     ///
     /// # Errors
     /// A node is too old for this, or there is no leader in time.
@@ -45,17 +46,30 @@ impl Cluster {
     /// ```no_run
     /// # use std::time::{Duration, SystemTime};
     /// # let cluster = tercet::Cluster::new("127.0.0.1:9001")?;
-    /// let offset = cluster.offset_at_strict(SystemTime::now() - Duration::from_secs(3600))?;
+    /// let offset = cluster.offset_since(SystemTime::now() - Duration::from_secs(3600))?;
     /// let last_hour = cluster.subscribe(tercet::StartAt::Offset(offset), "orders.*")?;
     /// # Ok::<(), tercet::Error>(())
     /// ```
     ///
     /// # Errors
-    /// Also [`Trimmed`](Error::Trimmed): retention has deleted events of any topic from this time on, or the node can't rule that
+    /// Also [`TimeTrimmed`](Error::TimeTrimmed): retention has deleted events of any topic from this time on, or the node can't rule that
     /// out.
-    pub fn offset_at_strict(&self, time: SystemTime) -> Result<u64, Error> {
+    pub fn offset_since(&self, time: SystemTime) -> Result<u64, Error> {
         let offset = self.wait_for_time(time)?;
         self.check_kept(time, offset).map(|()| offset)
+    }
+
+    /// The same with another error, which doesn't name the time.
+    ///
+    /// # Errors
+    /// [`Trimmed`](Error::Trimmed) in place of [`TimeTrimmed`](Error::TimeTrimmed).
+    pub fn offset_at_strict(&self, time: SystemTime) -> Result<u64, Error> {
+        self.offset_since(time).map_err(|error| match error {
+            Error::TimeTrimmed { first_offset, .. } => {
+                Error::Trimmed { asked: first_offset - 1, first_offset }
+            }
+            error => error,
+        })
     }
 
     /// An error if the events from `time` on began before `offset`, which is the first one of them that the log has.
@@ -68,16 +82,17 @@ impl Cluster {
         {
             return Ok(());
         }
-        Err(Error::Trimmed { asked: first_offset - 1, first_offset })
+        Err(Error::TimeTrimmed { time, first_offset })
     }
 
     pub(crate) fn warn_if_deleted(&self, time: SystemTime, offset: u64) {
         // This time asks for the oldest event.
         if time != UNIX_EPOCH
-            && let Err(Error::Trimmed { first_offset, .. }) = self.check_kept(time, offset)
+            && let Err(Error::TimeTrimmed { first_offset, .. }) = self.check_kept(time, offset)
         {
             warn(format_args!(
-                "warning: the log doesn't reach back to this time: retention has deleted the events before offset {first_offset}"
+                "warning: the log doesn't reach back to {}: retention has deleted the events before offset {first_offset}",
+                utc_text(time)
             ));
         }
     }

@@ -22,10 +22,16 @@ pub(super) fn warn(text: impl Display) {
 
 /// The warning about a filter in the syntax of another system, once. It is valid, but probably matches nothing.
 pub(crate) fn take_filter_warning(filter: &str) -> Option<String> {
+    take_once(find_foreign_wildcard(filter)?)
+}
+
+/// The warning about this mistake in a filter, unless this process has given it.
+pub(super) fn take_once(mistake: String) -> Option<String> {
     static WARNED: Mutex<Vec<String>> = Mutex::new(Vec::new());
-    let (mistake, mut warned) = (find_foreign_wildcard(filter)?, lock_unless_forked(&WARNED)?);
+    let mut warned = lock_unless_forked(&WARNED)?;
     (warned.len() < FILTER_WARNINGS_MAX && !warned.contains(&mistake)).then(|| {
-        warned.push(mistake.clone());
-        format!("warning: {mistake}")
+        let warning = format!("warning: {mistake}");
+        warned.push(mistake);
+        warning
     })
 }

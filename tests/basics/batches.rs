@@ -56,7 +56,7 @@ fn batch_waits_only_for_its_time() {
 fn only_the_bad_event_of_a_batch_is_given_up() {
     let cluster = TestCluster::start(1);
     let client = client(&cluster);
-    publish(&client, "p", "jobs", &["1", "x", "3", "4", "5", "6"]);
+    publish(&client, "p", "jobs", &["1", "x", "3", "4", "5"]);
     let (mut consumer, mut calls) = (open(&client), Vec::new());
     let waker = consumer.waker();
     let ended = consumer.run_batch(3, LIMIT, |batch| {
@@ -64,12 +64,34 @@ fn only_the_bad_event_of_a_batch_is_given_up() {
         copy_to_results(batch)?;
         match bodies(batch) {
             all if all.contains('x') => Err(Reject::new("no number").into()),
-            all if all.contains('6') => Ok(waker.wake()?),
+            all if all.contains('5') => Ok(waker.wake()?),
             _ => Ok(()),
         }
     });
-    assert_eq!((ended, calls.join(" ")), (Ok(()), "1x3 1 x 3 456".to_owned()));
-    assert_eq!(read(&client, "results"), ["1", "3", "4", "5", "6"]);
+    assert_eq!((ended, calls.join(" ")), (Ok(()), "1x3 1 x 345".to_owned()));
+    assert_eq!(read(&client, "results"), ["1", "3", "4", "5"]);
+    assert_eq!(read(&client, "worker.dead-letter"), ["x"]);
+}
+
+#[test]
+fn halves_find_the_bad_event_of_a_large_batch() {
+    let cluster = TestCluster::start(1);
+    let client = client(&cluster);
+    let mut jobs = ["1"; 15_000];
+    jobs[3456] = "x";
+    publish(&client, "p", "jobs", &jobs);
+    let (mut consumer, mut sizes, mut done) = (open(&client).with_attempts(2), Vec::new(), 0);
+    let waker = consumer.waker();
+    let ended = consumer.run_batch(5000, LIMIT, |batch| {
+        sizes.push(batch.len());
+        if bodies(batch).contains('x') {
+            return Err("no number".into());
+        }
+        done += batch.len();
+        if done > 10_000 { Ok(waker.wake()?) } else { Ok(()) }
+    });
+    assert_eq!((ended, done, &sizes[..3]), (Ok(()), 13_456, &[5000, 5000, 2500][..]), "{sizes:?}");
+    assert!(sizes.len() <= 20 && sizes.ends_with(&[1, 1, 5000, 5000]), "{sizes:?}");
     assert_eq!(read(&client, "worker.dead-letter"), ["x"]);
 }
 

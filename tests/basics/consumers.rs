@@ -67,9 +67,13 @@ fn replaced_programs_give_up_no_event() {
     let client = client(&cluster);
     publish(&client, "p", "jobs", &["1", "2"]);
     for _ in 0..PROGRAMS_MAX {
+        let mut is_first = true;
+        // The program can get the second event before it learns that it was replaced.
         let ended = open(&client).run(|job, _| {
-            assert_eq!(job.body, b"1");
-            replace(&cluster);
+            if std::mem::take(&mut is_first) {
+                assert_eq!(job.body, b"1");
+                replace(&cluster);
+            }
             Ok(())
         });
         assert!(matches!(ended, Err(Error::ConsumerFenced { .. })), "{ended:?}");

@@ -100,7 +100,7 @@ fn find_paths(text: &str) -> Vec<Vec<&str>> {
     paths
 }
 
-/// The other files that each file imports, as modules. Tests don't count, and neither do a module and its own children.
+/// The other files that each file imports, as modules. Tests don't count, and neither does a file's own parent module.
 fn find_imports(sources: &[Source]) -> BTreeMap<String, BTreeSet<String>> {
     let sources = sources.iter().filter(|source| !source.path.contains("/tests"));
     let modules: BTreeSet<String> = sources.clone().map(|source| module_of(&source.path)).collect();
@@ -122,8 +122,7 @@ fn find_imports(sources: &[Source]) -> BTreeMap<String, BTreeSet<String>> {
             (1..=names.len()).rev().map(|end| names[..end].join("::")).find(|name| modules.contains(name))
         };
         let imports = find_paths(&code).into_iter().filter_map(resolve);
-        let imports =
-            imports.filter(|other| !is_within(other, &module) && !is_within(&module, other)).collect();
+        let imports = imports.filter(|other| !is_within(&module, other)).collect();
         (module, imports)
     };
     sources.map(imports_of).collect()
@@ -155,8 +154,11 @@ fn find_command_imports(sources: &[Source]) -> Vec<String> {
         |module: &str| Some(module.strip_prefix("cli::commands::")?.split("::").next()?.to_owned());
     let mut found = Vec::new();
     for (module, imports) in find_imports(sources) {
-        let is_foreign =
-            |other: &&String| is_within(other, "cli::commands") && command_of(other) != command_of(&module);
+        let is_foreign = |other: &&String| {
+            is_within(other, "cli::commands")
+                && !is_within(other, &module)
+                && command_of(other) != command_of(&module)
+        };
         found.extend(imports.iter().filter(is_foreign).map(|other| format!("{module} -> {other}")));
     }
     found
@@ -187,6 +189,14 @@ fn circles_and_imported_commands_are_found() {
     ];
     let sources = sources.map(|(path, text)| Source { path: path.to_owned(), text: text.to_owned() });
     assert_eq!(find_circles(&sources), ["a::x -> a::y -> a::x", "a::y -> a::x -> a::y"]);
+    let through_parent = [
+        ("src/b.rs", "use crate::c::C;"),
+        ("src/c/mod.rs", "use self::d::C;"),
+        ("src/c/d.rs", "use crate::b::B;"),
+    ];
+    let through_parent =
+        through_parent.map(|(path, text)| Source { path: path.to_owned(), text: text.to_owned() });
+    assert_eq!(find_circles(&through_parent)[0], "b -> c -> c::d -> b");
     let imported = ["cli::commands::web -> cli::commands::top", "cli::events -> cli::commands::top"];
     assert_eq!(find_command_imports(&sources), imported);
 }

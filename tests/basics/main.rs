@@ -14,6 +14,7 @@ mod layers;
 mod losses;
 mod released_api;
 mod selections;
+mod states;
 mod takeovers;
 mod tidy;
 mod waiting;

@@ -56,7 +56,7 @@ impl<C: Clock> Batcher<C> {
                 if let Some((reply_to, query)) =
                     self.publishing.finish_query(token, outcome.is_ok(), &mut self.cx)
                 {
-                    self.query_tables(reply_to, self.cx.log.applied().last_offset(), &query);
+                    self.read_current_table(reply_to, &query);
                 }
             }
         }

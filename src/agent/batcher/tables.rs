@@ -69,7 +69,16 @@ impl<C: Clock> Batcher<C> {
             return self.cx.refuse(reply_to, code, &text);
         }
         let query = match read.kind {
-            ReadKind::Owners => return self.list_owners(reply_to, &read, limited),
+            // Only a confirmed leader knows all writes.
+            ReadKind::Owners
+                if offset.is_none()
+                    && !read.table.is_empty()
+                    && !read.key.is_empty()
+                    && limited.is_none_or(|client| client.may_read(read.table)) =>
+            {
+                read.to_query()
+            }
+            ReadKind::Owners => return self.list_owners(reply_to, &read, limited, false),
             ReadKind::Tables => {
                 let filters = limited.map_or_else(|| "*".to_owned(), LimitedClient::readable_topics);
                 TableRead { table: &filters, ..read }.to_query()
@@ -82,7 +91,15 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    pub(super) fn query_tables(&mut self, reply_to: ReplyTo, offset: Offset, query: &[u8]) {
+    /// A quorum has confirmed this leader.
+    pub(super) fn read_current_table(&mut self, reply_to: ReplyTo, query: &[u8]) {
+        match TableRead::from_query(query).filter(|read| read.kind == ReadKind::Owners) {
+            Some(read) => self.list_owners(reply_to, &read, None, true),
+            None => self.query_tables(reply_to, self.cx.log.applied().last_offset(), query),
+        }
+    }
+
+    fn query_tables(&mut self, reply_to: ReplyTo, offset: Offset, query: &[u8]) {
         let (producers, applied) = (self.publishing.producers(), self.cx.log.applied().last_offset());
         if let Some(stored) = producers.stored(Tables) {
             return self.services[Tables as usize].query(
@@ -104,9 +121,17 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// The consumers with this state, or with this name. An empty table or key stands for any.
-    fn list_owners(&mut self, reply_to: ReplyTo, read: &TableRead<'_>, limited: Option<&LimitedClient>) {
-        let producers = self.publishing.producers();
-        let consumers = producers.consumers_after("");
+    fn list_owners(
+        &mut self,
+        reply_to: ReplyTo,
+        read: &TableRead<'_>,
+        limited: Option<&LimitedClient>,
+        has_writes: bool,
+    ) {
+        let (producers, name) = (self.publishing.producers(), str::from_utf8(read.key).unwrap_or_default());
+        // The name and those of its partitions follow this prefix.
+        let prefix = &name[..name.floor_char_boundary(name.len().saturating_sub(1))];
+        let consumers = producers.consumers_after(prefix).take_while(|known| known.name.starts_with(prefix));
         let mut owners: Vec<_> = consumers
             .filter_map(|known| Some((consumer_of(known.name), producers.state_of(known.id)?)))
             .collect();
@@ -116,8 +141,10 @@ impl<C: Clock> Batcher<C> {
                 && (read.key.is_empty() || read.key == name.as_bytes())
                 && limited.is_none_or(|client| client.may_read(table))
         });
+        let owners: Vec<_> =
+            owners.into_iter().map(|(name, table)| (name.to_owned(), table.to_owned())).collect();
         let rows = owners.iter().map(|(name, table)| RowRef {
-            offset: 0,
+            offset: if has_writes { self.publishing.find_other_write(table, name, &self.cx).0 } else { 0 },
             key: name.as_bytes(),
             value: table.as_bytes(),
         });

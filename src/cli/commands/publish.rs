@@ -19,7 +19,6 @@ use crate::cli::events::duplicates::Duplicates;
 use crate::cli::events::engine::{Engine, Job};
 use crate::cli::events::event::{Fields, id_prefix};
 use crate::cli::events::input::{Input, Rules};
-use crate::cli::events::rows::warn_of_consumers;
 use crate::cli::health::{ANSWER_TIMEOUT, counter};
 use crate::cli::local::pace::Pace;
 use crate::cli::terminal::exit::{Failure, Outcome, USAGE};
@@ -188,9 +187,6 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let (tally, outcome) = engine.with_reports(&bar, ack_log, notes_format).run();
     bar.finish_and_clear();
     publisher.abandon();
-    if options.rows && !topic.is_empty() && outcome.is_ok() {
-        warn_of_consumers(&cluster.clone().with_timeout(ANSWER_TIMEOUT), topic);
-    }
     if options.id.is_some() && producer.is_none() && outcome.is_ok() && tally.published >= IMPORT_LINES_MIN {
         warn_of_forgotten_ids(cluster);
     }

@@ -11,6 +11,7 @@ use crate::cli::health::consumers::ConsumerSummary;
 use crate::cli::health::problems::{Problem, find_problems, storage, write_problem};
 use crate::cli::health::report::status_json;
 use crate::cli::health::service::{describe_services, require_service};
+use crate::cli::health::tables::require_tables;
 use crate::cli::health::{ANSWER_TIMEOUT, Row, checksum_text, counter, no_answer, slowest};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::output;
@@ -30,6 +31,9 @@ pub struct StatusOptions {
     /// Exit with code 1 unless the service works on all these nodes. For upgrades, not for readiness probes
     #[arg(long)]
     pub check_service: bool,
+    /// Exit with code 1 until all these nodes have loaded their tables, if the cluster has any. For upgrades
+    #[arg(long)]
+    pub check_tables: bool,
     /// Print one JSON object
     #[arg(long)]
     pub json: bool,
@@ -73,6 +77,9 @@ pub fn run(options: &StatusOptions) -> Outcome {
     check_can_commit(cluster, &rows)?;
     if options.check_service {
         require_service(&rows)?;
+    }
+    if options.check_tables {
+        require_tables(&rows)?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::events::rows::{CHANGES_DELETED, warn_of_consumers};
+use crate::cli::events::rows::CHANGES_DELETED;
 use crate::cli::events::rows::{RowJson, tables_json, write_change, write_row};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
@@ -157,7 +157,6 @@ fn write(
         true => output::print_json(&json!({ "offset": offset }))?,
         false => output::print_stdout(format_args!("{offset}\n"))?,
     }
-    warn_of_consumers(&cluster, &row.table);
     Ok(())
 }
 

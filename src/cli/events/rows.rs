@@ -5,22 +5,11 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::cli::terminal::json::write_json_line;
-use crate::cli::terminal::output::print_stderr;
-use crate::{Change, Cluster, Row, TableStatus};
+use crate::{Change, Row, TableStatus};
 
 /// For a watcher. The advice for subscribers would leave it with wrong rows.
 pub const CHANGES_DELETED: &str =
     "retention has deleted changes before they were read; forget all rows, and watch again";
-
-/// After a write. The rows are stored, so a failure here is none of the command.
-pub fn warn_of_consumers(cluster: &Cluster, table: &str) {
-    for (consumer, table) in cluster.find_states("", table).unwrap_or_default() {
-        print_stderr(format_args!(
-            "warning: the table '{table}' is the state of the consumer '{}'; if that runs, it won't notice this change",
-            consumer.escape_debug()
-        ));
-    }
-}
 
 /// Bytes that are not UTF-8 are in the field with `_base64`.
 #[derive(Serialize, Default)]

@@ -9,7 +9,7 @@ pub mod security;
 pub mod service;
 pub mod slowest;
 pub mod stages;
-mod tables;
+pub mod tables;
 
 use std::time::Duration;
 

@@ -3,9 +3,11 @@
 use serde_json::{Value, json};
 
 use super::service::FREE_STATES_MIN;
-use super::{Finding, counter, finding};
+use super::{Finding, Row, counter, finding};
+use crate::base::document::Document;
 use crate::base::service::ServiceCondition;
 use crate::base::units::counted;
+use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::metrics::{join_text, names};
 use crate::{NodeRole, NodeStatus};
 
@@ -68,6 +70,26 @@ fn check_work(status: &NodeStatus) -> Option<Finding> {
         _ => ("the tables can't be saved".to_owned(), reason?),
     };
     Some(finding(note, advice, PAGE))
+}
+
+/// Fails unless each node could take puts as the leader.
+pub fn require_tables(rows: &[Row]) -> Result<(), Failure> {
+    let has_begun = |status: &NodeStatus| {
+        !matches!(condition_of(status), ServiceCondition::None | ServiceCondition::Waiting)
+    };
+    let has_tables = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).any(has_begun);
+    let explain = |(server, row): &Row| {
+        let Ok(status) = row else { return Some(format!("{server}: no answer")) };
+        let is_loading =
+            counter(status, names::TABLES_IS_STARTING) != 0 || (has_tables && !has_begun(status));
+        let note = check_work(status).map(|(note, ..)| note);
+        let note = note.or_else(|| is_loading.then(|| "the tables are loading".to_owned()))?;
+        Some(format!("node {}: {note}", status.node_id))
+    };
+    let notes: Vec<String> = rows.iter().filter_map(explain).collect();
+    let page = Document("playbooks/tables-are-full.md");
+    let line = format!("the tables are not ready on all nodes ({}); wait, or see {page}", notes.join("; "));
+    if notes.is_empty() { Ok(()) } else { Err(Failure::new(FAILED, line)) }
 }
 
 pub(super) fn tables_to_json(status: &NodeStatus) -> Value {

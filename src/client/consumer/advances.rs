@@ -3,6 +3,7 @@
 //! 1. A repeated request changes nothing that is stored already: outputs have sequences, and a position is an absolute value.
 //! 2. Positions and sequences only grow, so an answer also covers all earlier requests.
 //! 3. While a request is in flight, the outputs of the next events share one. A request never changes once it was sent.
+//! 4. After a refusal for now, only the refused request is repeated. The leader would take none of those behind it.
 
 use std::collections::VecDeque;
 
@@ -76,6 +77,8 @@ pub(super) struct Advances {
     sent: usize,
     /// The first one that was never sent.
     first_new_number: u64,
+    /// The leader has refused this one for now, on the current connection.
+    refused: Option<u64>,
 }
 
 /// The partition and the number in the id of a request.
@@ -122,15 +125,31 @@ impl Advances {
 
     /// The connection is lost.
     pub const fn rewind(&mut self) {
-        self.sent = 0;
+        (self.sent, self.refused) = (0, None);
     }
 
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
 
-    pub fn unsent(&self) -> usize {
-        self.list.len() - self.sent
+    pub fn has_unsent(&self) -> bool {
+        self.refused.is_none() && self.list.len() > self.sent
+    }
+
+    /// Whether a request waits that can take no more outputs.
+    pub fn is_full(&self) -> bool {
+        self.refused.is_none()
+            && self.list.range(self.sent..).filter(|request| request.output_count > 0).nth(1).is_some()
+    }
+
+    pub const fn is_refused(&self) -> bool {
+        self.refused.is_some()
+    }
+
+    /// The last request, if it was never sent.
+    fn last_new(&mut self) -> Option<&mut Request> {
+        let is_new = self.first_number + self.list.len() as u64 > self.first_new_number;
+        self.list.back_mut().filter(|_| is_new)
     }
 
     /// A later answer has covered it, or it was sent after a refused one.
@@ -151,17 +170,24 @@ impl Advances {
         let next_sequence = self.next_sequence;
         self.next_sequence = next_sequence.plus(u64::from(output_count));
         (load.done, load.bytes) = (load.done + done, load.bytes + outputs.len());
-        let request = Request { position, attempts, done, next_sequence, output_count, outputs, before };
-        let is_new = self.first_number + self.list.len() as u64 > self.first_new_number;
-        let added = match self.list.back_mut().filter(|_| is_new) {
+        let mut request = Request { position, attempts, done, next_sequence, output_count, outputs, before };
+        // A position that was never sent is outdated now.
+        if self.last_new().is_some_and(|last| last.output_count == 0) {
+            request.done += self.list.pop_back().map_or(0, |last| last.done);
+        }
+        let added = match self.last_new() {
             Some(last) => last.extend(request),
             None => Some(request),
         };
         self.list.extend(added);
     }
 
-    pub fn send(&mut self, partition: usize, links: &mut Links, link: LinkRef) {
-        for (number, request) in (self.first_number..).zip(&self.list).skip(self.sent) {
+    /// `may_retry`: the pause after a refusal is over.
+    pub fn send(&mut self, partition: usize, may_retry: bool, links: &mut Links, link: LinkRef) {
+        let end = self
+            .refused
+            .map_or(self.list.len(), |it| (it - self.first_number) as usize + usize::from(may_retry));
+        for (number, request) in (self.first_number..).zip(&self.list).take(end).skip(self.sent) {
             let advance = Advance {
                 request_id: number * PARTITIONS as u64 + partition as u64,
                 producer_id: self.producer_id,
@@ -174,16 +200,22 @@ impl Advances {
             };
             links.send(link, &ClientMessage::Advance(advance));
         }
-        self.sent = self.list.len();
-        self.first_new_number = self.first_number + self.sent as u64;
+        self.sent = self.sent.max(end);
+        self.first_new_number = self.first_new_number.max(self.first_number + self.sent as u64);
+    }
+
+    /// The request is sent again later. The answers to those behind it mean nothing.
+    pub fn on_refusal(&mut self, number: u64) {
+        if !self.is_settled(number) && number < self.first_number + self.sent as u64 {
+            (self.sent, self.refused) = ((number - self.first_number) as usize, Some(number));
+        }
     }
 
     pub fn on_done(&mut self, number: u64, load: &mut Load) -> Answer<'static> {
-        let last = (number - self.first_number) as usize;
-        if last >= self.sent {
+        if number >= self.first_new_number {
             return Answer::Unexpected;
         }
-        self.remove(last + 1, load);
+        self.remove((number - self.first_number) as usize + 1, load);
         Answer::Progress
     }
 
@@ -197,6 +229,7 @@ impl Advances {
             (load.done, load.bytes) = (load.done - request.done, load.bytes - request.outputs.len());
         }
         (self.sent, self.first_number) = (self.sent.saturating_sub(count), self.first_number + count as u64);
+        self.refused = self.refused.filter(|number| *number >= self.first_number);
     }
 
     pub fn clear(&mut self, load: &mut Load) {

@@ -4,6 +4,9 @@
 //! whether the event has ended its program again and again, or has failed while a database was down. In an outage, the number
 //! passes over 5 and 6. So 5 means that the event is given up at once, and more that its attempts go on. It can be one lower
 //! than it was, because the leader takes back the attempt of a program that was replaced.
+//!
+//! To store each attempt before it begins is slow. So during its first events, a program only stores a *mark* with its positions: one
+//! more than it has found. A program that finds the highest mark knows that two have died there, and goes one by one.
 
 use std::time::Duration;
 
@@ -17,8 +20,46 @@ const OUTAGE_MIN: u32 = USUAL_MAX + 2;
 /// The pauses between so many attempts take 10 minutes. Two numbers were left out.
 const OUTAGE_MAX: u32 = 64 + 2;
 
+/// The number of programs that can die at the same events before the next one goes one by one.
+pub(super) const MARKS_MAX: u32 = 2;
+
+/// How a program makes sure that an event which kills it is counted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Care {
+    None,
+    /// Positions are stored with at least this number of attempts.
+    Mark(u32),
+    /// Each attempt is stored before it begins.
+    OneByOne,
+}
+
+/// After a batch has failed, smaller ones search for the bad event.
+#[derive(Default)]
+pub(super) struct Search {
+    /// The bad event is among this number of next events. Zero: there is no search.
+    suspects: usize,
+    events_max: usize,
+}
+
+impl Search {
+    pub fn limit(&self, events_max: usize) -> usize {
+        if self.suspects == 0 { events_max } else { events_max.min(self.events_max) }
+    }
+
+    /// The first failure may have another reason, so the same batch comes once more.
+    pub const fn note_failure(&mut self, events: usize, is_rejected: bool) {
+        self.events_max = if self.suspects == 0 && !is_rejected { events } else { events / 2 };
+        self.suspects = if events > 1 { events } else { 0 };
+    }
+
+    pub const fn note_success(&mut self, events: usize) {
+        self.suspects = self.suspects.saturating_sub(events);
+        self.events_max = self.suspects.div_ceil(2);
+    }
+}
+
 /// The attempts of the event that isn't done.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Attempts {
     /// The number that the cluster stores.
     count: u32,
@@ -29,10 +70,6 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    pub const fn new(count: u32) -> Self {
-        Self { count, max: None, is_outage: false }
-    }
-
     /// The same rules for another event.
     pub const fn with_count(self, count: u32) -> Self {
         Self { count, ..self }
@@ -50,8 +87,14 @@ impl Attempts {
         self.is_outage = is_outage;
     }
 
-    pub const fn are_endless(&self) -> bool {
-        matches!(self.max, Some(0))
+    /// For a program that has found this count. A mark isn't the fault of one event, so it stays below the limit. A batch needs at
+    /// least one mark.
+    pub fn care(&self, has_batches: bool) -> Care {
+        match self.max.unwrap_or(USUAL_MAX) {
+            0 => Care::None,
+            max if self.count < (max - 1).clamp(has_batches.into(), MARKS_MAX) => Care::Mark(self.count + 1),
+            _ => Care::OneByOne,
+        }
     }
 
     const fn has_long_trouble(&self) -> bool {
@@ -121,7 +164,7 @@ mod tests {
         /// A program that is killed at this time, at the latest when the outage is over.
         fn run_until(&mut self, end_ms: u64, taken_back: u32) {
             let started_ms = self.now_ms;
-            let mut attempts = Attempts::new(self.stored.saturating_sub(taken_back));
+            let mut attempts = Attempts::default().with_count(self.stored.saturating_sub(taken_back));
             let mut needs_pause = attempts.resume();
             while self.now_ms < self.outage_until_ms {
                 if attempts.are_exhausted() {
@@ -197,7 +240,7 @@ mod tests {
         let mut found = Vec::new();
         loop {
             found.push(stored);
-            let mut attempts = Attempts { max, ..Attempts::new(stored) };
+            let mut attempts = Attempts { max, ..Attempts::default().with_count(stored) };
             attempts.resume();
             if attempts.are_exhausted() {
                 return found;
@@ -226,7 +269,7 @@ mod tests {
         for stored in (0..USUAL_MAX).chain(OUTAGE_MIN..OUTAGE_MAX) {
             let mut found = stored;
             for _ in 0..1000 {
-                let mut attempts = Attempts::new(found);
+                let mut attempts = Attempts::default().with_count(found);
                 attempts.resume();
                 assert!(!attempts.are_exhausted(), "{stored}");
                 // The program has started the event, and the leader takes that back.
@@ -235,7 +278,7 @@ mod tests {
             // The program ends properly during a pause, after the leader has taken back an attempt.
             let mut found = stored;
             for _ in 0..1000 {
-                let mut attempts = Attempts::new(found);
+                let mut attempts = Attempts::default().with_count(found);
                 attempts.resume();
                 assert!(!attempts.are_exhausted(), "{stored}");
                 found = attempts.count.saturating_sub(1);
@@ -245,7 +288,7 @@ mod tests {
 
     #[test]
     fn zero_attempts_mean_for_ever() {
-        let attempts = Attempts { max: Some(0), ..Attempts::new(u32::MAX) };
+        let attempts = Attempts { max: Some(0), ..Attempts::default().with_count(u32::MAX) };
         assert!(!attempts.are_exhausted() && attempts.next() == u32::MAX);
     }
 }

@@ -26,17 +26,6 @@ impl Shared {
         // Only the program's own functions panic under the lock, and they change nothing.
         self.engine.lock().unwrap_or_else(PoisonError::into_inner)
     }
-
-    fn turn(&self) {
-        let mut engine = self.lock();
-        // If an error has ended the consumer, the next call returns it.
-        if !engine.is_armed()
-            && !engine.is_released()
-            && let Err(error) = engine.update()
-        {
-            tracing::debug!("consumer '{}': {error}", engine.worker().name());
-        }
-    }
 }
 
 /// Owns an engine and its thread.
@@ -53,7 +42,7 @@ impl Handle {
     }
 
     pub fn start_thread(&mut self) {
-        if !self.shared.lock().leader().cluster().system.has_threads() {
+        if !self.shared.lock().cluster().system.has_threads() {
             return;
         }
         self.shared.is_thread_wanted.store(true, Ordering::Relaxed);
@@ -69,7 +58,7 @@ impl Handle {
     /// One turn of the thread. Returns the pause before the next one.
     #[cfg(feature = "internals")]
     pub fn turn_as_thread(&self) -> Duration {
-        self.shared.turn();
+        self.shared.lock().turn_in_background();
         INTERVAL
     }
 
@@ -81,7 +70,7 @@ impl Handle {
     pub fn lock(&self) -> Result<MutexGuard<'_, Engine>, Error> {
         self.process.check()?;
         let mut engine = self.shared.lock();
-        engine.set_armed(false);
+        engine.disarm();
         Ok(engine)
     }
 
@@ -104,6 +93,6 @@ fn run(shared: &Weak<Shared>) {
         else {
             return;
         };
-        shared.turn();
+        shared.lock().turn_in_background();
     }
 }

@@ -1,25 +1,18 @@
 //! Several events in one attempt.
-//!
-//! While a batch is collected and handled, its partitions count as running, so their positions stay before its events. If it fails,
-//! the readers go back, and the events get attempts of their own.
 
 use std::error::Error as StdError;
 use std::fmt;
 use std::time::Duration;
 
-use super::leader_queue::Deadline;
-use super::readers::Found;
-use super::{Consumer, LockedConsumer, Outputs};
-use crate::base::ids::Offset;
+use super::engine::Size;
+use super::{Consumer, Outputs};
 use crate::client::error::Error;
 use crate::client::subscriber::{KeptEvent, StoredEvent};
 
-/// A batch takes no more events once it has so many bytes.
-const BYTES_MAX: usize = 64 << 20;
-
 /// The events of one call of [`Consumer::run_batch`], in order, each with its own [`Outputs`]. There is at least one.
 pub struct Batch {
-    members: Vec<(KeptEvent, Outputs)>,
+    events: Vec<KeptEvent>,
+    outputs: Vec<Outputs>,
 }
 
 impl Batch {
@@ -27,28 +20,28 @@ impl Batch {
     #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "it is never empty")]
     pub const fn len(&self) -> usize {
-        self.members.len()
+        self.events.len()
     }
 
     /// The events.
     pub fn events(&self) -> impl Iterator<Item = StoredEvent<'_>> {
-        self.members.iter().filter_map(|(event, _)| event.event())
+        self.events.iter().filter_map(KeptEvent::event)
     }
 
     /// The events with their outputs.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (StoredEvent<'_>, &mut Outputs)> {
-        self.members.iter_mut().filter_map(|(event, outputs)| Some((event.event()?, outputs)))
+        self.events.iter().filter_map(KeptEvent::event).zip(&mut self.outputs)
     }
 
     /// The outputs of the event at this place, from 0.
     pub fn outputs(&mut self, place: usize) -> Option<&mut Outputs> {
-        self.members.get_mut(place).map(|(_, outputs)| outputs)
+        self.outputs.get_mut(place)
     }
 
     /// See [`Outputs::is_takeover`].
     #[must_use]
     pub fn is_takeover(&self) -> bool {
-        self.members.first().is_some_and(|(_, outputs)| outputs.is_takeover())
+        self.outputs.first().is_some_and(Outputs::is_takeover)
     }
 }
 
@@ -56,37 +49,6 @@ impl fmt::Debug for Batch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.events().map(|event| event.offset)).finish()
     }
-}
-
-/// The batch that is collected, or that the program has.
-#[derive(Default)]
-pub(super) struct Collection {
-    /// The partition and offset of each event.
-    places: Vec<(usize, Offset)>,
-    /// Their copies, until the program gets them.
-    events: Vec<KeptEvent>,
-    bytes: usize,
-    /// When it ends at the latest. `None`: it takes no more events.
-    due: Option<Deadline>,
-}
-
-impl Collection {
-    /// The program has it.
-    pub const fn is_given(&self) -> bool {
-        self.events.len() < self.places.len()
-    }
-
-    /// When the events that wait here must be given to the program.
-    pub fn due(&self) -> Option<Deadline> {
-        (!self.events.is_empty()).then(|| self.due.unwrap_or(Deadline::PAST))
-    }
-}
-
-enum Collected {
-    Nothing,
-    /// The next event needs an attempt of its own.
-    Single,
-    Batch,
 }
 
 impl Consumer {
@@ -112,9 +74,11 @@ impl Consumer {
     ///
     /// * **The outputs of each event are written with its own position.** So no output is doubled. But after a crash, only a part of
     ///   a batch may come again, and together with other events. Don't use a batch's first offset or its size as its id.
-    /// * **After an error or a [`Reject`](crate::Reject), the events come again one by one,** with the attempts of `run`. So only the
-    ///   bad one becomes a dead letter. The same holds after a crash in the program's first minute. After a later one, the
-    ///   events first come as a batch again.
+    /// * **After an error, the batch comes once more, and then in halves,** until one event fails alone. That one gets the attempts of
+    ///   `run`, and later batches are full again. After a [`Reject`](crate::Reject), the halves come at once. After several crashes, the
+    ///   events come one by one. So only the bad one becomes a dead letter.
+    /// * **With a [state](crate::Table::consumer), use the outputs in the order of the events.** Each event sees the puts of those
+    ///   before it. If an event uses the state after a later one has, the attempt fails.
     /// * A batch also ends at 64 MiB. Partitions of a shared consumer move only between batches, so keep `wait` short.
     ///
     /// # Errors
@@ -148,29 +112,11 @@ impl Consumer {
         if events_max == 0 {
             return Err(Error::BadName("bad size of a batch: use 1 or more events".to_owned()));
         }
-        if self.state.is_some() {
-            return Err(Error::BadName("a consumer with a state has no batches; use `run`".to_owned()));
-        }
-        self.end_last_event()?;
-        let mut call = LockedConsumer {
-            engine: self.engine.lock()?,
-            readers: &mut self.readers,
-            reports: &mut self.reports,
-        };
-        let deadline = call.engine.leader().deadline_after(timeout);
-        match call.collect(&mut self.collection, (events_max, wait), deadline)? {
-            Collected::Nothing => call.receive().map(|()| None),
-            Collected::Single => {
-                let timeout = call.engine.leader().until(deadline);
-                drop(call);
-                let Some((found, outputs)) = self.begin_attempt(timeout, true)? else { return Ok(None) };
-                Ok(self.readers.copy_event(found).map(|event| Batch { members: vec![(event, outputs)] }))
-            }
-            Collected::Batch => {
-                let outputs = call.engine.begin_batch(&self.collection.places);
-                Ok(Some(Batch { members: self.collection.events.drain(..).zip(outputs).collect() }))
-            }
-        }
+        self.watch_event_time();
+        let (mut engine, size) = (self.engine.lock()?, Size { events_max, wait: Some(wait) });
+        let first =
+            engine.call(timeout, |engine, deadline| engine.begin(&mut self.readers, size, deadline))?;
+        Ok(first.map(|_| engine.take_batch()).map(|(events, outputs)| Batch { events, outputs }))
     }
 
     /// [`commit`](Self::commit) for all events of a batch.
@@ -178,91 +124,6 @@ impl Consumer {
     /// # Errors
     /// Those of [`commit`](Self::commit).
     pub fn commit_batch(&mut self, batch: Batch) -> Result<(), Error> {
-        let mut all: Vec<Outputs> = batch.members.into_iter().map(|(_, outputs)| outputs).collect();
-        if !self.collection.is_given() {
-            return self.commit(all.pop().ok_or(Error::NotBegun)?);
-        }
-        if !all.iter().map(|outputs| outputs.before().0).eq(self
-            .collection
-            .places
-            .iter()
-            .map(|place| place.1))
-        {
-            return Err(Error::NotBegun);
-        }
-        if let Err(error) = all.iter().try_for_each(Outputs::check) {
-            return self.fail(error);
-        }
-        self.watch_event_time();
-        self.check_state(&all)?;
-        let (places, mut engine) = (std::mem::take(&mut self.collection).places, self.engine.lock()?);
-        engine.finish_batch(places.iter().map(|place| place.0).zip(all))
-    }
-
-    /// The batch has failed, so its events come again one by one.
-    pub(super) fn fail_batch(&mut self, error: &str) -> Result<(), Error> {
-        let (places, mut engine) = (std::mem::take(&mut self.collection).places, self.engine.lock()?);
-        self.reports.on_failed_batch(engine.leader().now_ns(), &self.name, &places, error);
-        engine.repeat_batch(&places);
-        Ok(())
-    }
-
-    /// The events of the batch come again, and no attempt counts.
-    pub(super) fn drop_batch(&mut self) -> Result<(), Error> {
-        if !self.collection.places.is_empty() {
-            self.collection = Collection::default();
-            self.engine.lock()?.repeat_batch(&[]);
-        }
-        Ok(())
-    }
-}
-
-impl LockedConsumer<'_> {
-    fn collect(
-        &mut self,
-        batch: &mut Collection,
-        (events_max, wait): (usize, Duration),
-        deadline: Deadline,
-    ) -> Result<Collected, Error> {
-        loop {
-            if batch.places.is_empty() || batch.due.is_some() {
-                let found = self.find_event(batch.due.map_or(deadline, |due| due.min(deadline)), false)?;
-                let leader = self.engine.leader();
-                match found {
-                    Some(found) if !self.engine.needs_own_attempt(found, events_max) => {
-                        batch.due = batch.due.or_else(|| Some(leader.deadline_after(wait)));
-                        self.add_to_batch(batch, found, events_max);
-                    }
-                    Some(_) if batch.places.is_empty() => return Ok(Collected::Single),
-                    None if leader.was_woken()
-                        || batch.due.is_none_or(|due| !leader.until(due).is_zero()) =>
-                    {
-                        return Ok(Collected::Nothing);
-                    }
-                    _ => batch.due = None,
-                }
-                continue;
-            }
-            self.engine.update()?;
-            if self.engine.leader_mut().take_woken() || !self.engine.wait_for_needed_answers(deadline)? {
-                return Ok(Collected::Nothing);
-            }
-            if !self.engine.has_running_partitions() {
-                *batch = Collection::default();
-                self.engine.repeat_batch(&[]);
-            } else if !self.engine.is_draining() && self.engine.is_batch_stored()? {
-                return Ok(Collected::Batch);
-            }
-        }
-    }
-
-    fn add_to_batch(&mut self, batch: &mut Collection, found: Found, events_max: usize) {
-        let Some(event) = self.readers.copy_event(found) else { return };
-        self.engine.hold_event(found.partition, found.offset);
-        self.readers.take_event(found, self.engine.partitions_mut());
-        batch.bytes += event.bytes();
-        batch.places.push((found.partition, found.offset));
-        batch.events.push(event);
-        batch.due = batch.due.filter(|_| batch.places.len() < events_max && batch.bytes < BYTES_MAX);
+        self.commit_all(batch.outputs)
     }
 }

@@ -13,6 +13,7 @@ use crate::client::error::Error;
 use crate::client::links::{Links, Waker};
 use crate::client::queue::{Queue, Requests};
 use crate::client::system::ns;
+use crate::entry::partitions_in;
 use crate::protocol::client::Purpose;
 
 /// Most bytes of unanswered outputs, before those of one more event.
@@ -117,12 +118,6 @@ impl LeaderQueue {
         Outputs::new(event, attempts, self.queue.requests.advances()[partition].next_sequence())
     }
 
-    /// Whether these are the outputs of this attempt, and no others were stored since it began.
-    pub(super) fn can_store(&self, partition: usize, outputs: &Outputs, attempt: (Offset, u32)) -> bool {
-        outputs.before() == attempt
-            && outputs.first_sequence() == self.queue.requests.advances()[partition].next_sequence()
-    }
-
     /// Adds requests that open these partitions.
     pub(super) fn open(&mut self, partitions: u64) {
         self.queue.for_adding().open(partitions);
@@ -135,12 +130,14 @@ impl LeaderQueue {
     /// Sends the new requests of these partitions now, unless later outputs can join them.
     pub(super) fn send_soon(&mut self, partitions: u64) -> Result<(), Error> {
         let requests = &self.queue.requests;
-        let is_full = requests.most_unsent(partitions) > 1;
+        let is_full = partitions_in(partitions).any(|partition| requests.advances()[partition].is_full());
         if is_full || !requests.expects_answer() { self.turn(Duration::ZERO) } else { self.turn_if_due() }
     }
 
     pub(super) fn turn_if_due(&mut self) -> Result<(), Error> {
-        if self.queue.since_turn_ns() >= TURN_INTERVAL_NS { self.turn(Duration::ZERO) } else { Ok(()) }
+        // A handler that uses the waker gets no further event.
+        let is_due = self.queue.since_turn_ns() >= TURN_INTERVAL_NS || self.queue.links.has_pending_wake();
+        if is_due { self.turn(Duration::ZERO) } else { Ok(()) }
     }
 
     /// Sends requests, and receives answers for at most `timeout`.
@@ -152,7 +149,10 @@ impl LeaderQueue {
 
     fn until_worker_is_due(&self) -> Duration {
         let (worker, now_ns) = (self.queue.requests.worker(), self.now_ns());
-        worker.until_silent(now_ns).min(worker.until_retry(now_ns))
+        worker
+            .until_silent(now_ns)
+            .min(worker.until_retry(now_ns))
+            .min(self.queue.requests.until_retry(now_ns))
     }
 
     fn end_turn(&mut self) -> Result<(), Error> {
@@ -175,7 +175,8 @@ impl LeaderQueue {
     /// The caller then waits for the descriptor, for at most the returned time.
     pub(super) fn prepare_wait(&mut self) -> Result<Duration, Error> {
         let requests = &self.queue.requests;
-        let has_unsent = requests.most_unsent(requests.storing()) > 0;
+        let has_unsent =
+            partitions_in(requests.storing()).any(|partition| requests.advances()[partition].has_unsent());
         if has_unsent || self.queue.links.prepare_wait().min(self.until_worker_is_due()).is_zero() {
             // Otherwise a timer has expired, for example.
             self.turn(Duration::ZERO)?;

@@ -1,11 +1,12 @@
 //! Programs whose position in the log the cluster stores.
 //!
 //! ```text
-//!   Consumer ─▶ find ─▶ readers: one or two Subscribers receive the events
-//!                   ─▶ engine ◀─ background (the thread)
-//!                        ├─ partitions: how far each one is
-//!                        └─ leader_queue ─▶ requests ─▶ worker, lease: which partitions this program has
-//!                                               ─▶ advances: positions and outputs
+//!   Consumer ─▶ readers: one or two Subscribers receive the events
+//!            ─▶ engine ◀─ background (the thread)
+//!                 ├─ attempt: the events that the program holds
+//!                 ├─ partitions: how far each one is
+//!                 └─ leader_queue ─▶ requests ─▶ worker, lease: which partitions this program has
+//!                                        ─▶ advances: positions and outputs
 //! ```
 
 mod advances;
@@ -14,7 +15,6 @@ mod background;
 mod batch;
 mod begin;
 mod engine;
-mod find;
 mod leader_queue;
 mod lease;
 mod open;
@@ -24,36 +24,25 @@ mod readers;
 mod reports;
 mod requests;
 mod run;
-mod state;
 mod takeover;
 mod wait;
 mod worker;
 
 use std::fmt;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use self::background::Handle;
 pub use self::batch::Batch;
-use self::batch::Collection;
-use self::begin::Attempt;
-use self::engine::Engine;
-use self::leader_queue::LeaderQueue;
 pub(super) use self::open::check_name;
 pub use self::outputs::Outputs;
-use self::readers::{Found, Readers};
-use self::reports::Reports;
+use self::readers::Readers;
 pub use self::run::Reject;
-use self::state::State;
 use super::error::Error;
 use super::links::Waker;
 use super::standby::Standby;
 use super::subscriber::StoredEvent;
 use super::warn::warn;
-use crate::base::clock::NS_PER_S;
-
-/// With a pause of this length, a program can be silent for 3 s: its last request can be a second older.
-const SLOW_EVENT_NS: u64 = 2 * NS_PER_S;
 
 /// Reads events like a [`Subscriber`](crate::Subscriber), and continues where it stopped, on whatever machine: the cluster stores its position.
 ///
@@ -133,44 +122,17 @@ pub struct Consumer {
     engine: Handle,
     readers: Readers,
     waker: Waker,
-    /// The event that `begin` has returned, until its attempt ends.
-    attempt: Option<Attempt>,
-    /// The event that `next` has returned last, until it is done.
-    returned_last: Option<Found>,
-    collection: Collection,
     /// It began by standing by, and has written nothing yet.
     standby: Option<Arc<Standby>>,
     /// `wait` and `arm` don't end the thread, because events can be slow.
     keeps_thread: bool,
-    reports: Reports,
-    /// The table that it alone writes.
-    state: Option<State>,
-}
-
-/// A consumer during a call of the program. Meanwhile its thread does nothing.
-struct LockedConsumer<'a> {
-    engine: MutexGuard<'a, Engine>,
-    readers: &'a mut Readers,
-    reports: &'a mut Reports,
 }
 
 impl Consumer {
-    fn call(&mut self) -> Result<LockedConsumer<'_>, Error> {
-        Ok(LockedConsumer {
-            engine: self.engine.lock()?,
-            readers: &mut self.readers,
-            reports: &mut self.reports,
-        })
-    }
-
     /// Without a thread, each program would lose a slow event to the next one, for ever. So the first such event starts it again.
     fn watch_event_time(&mut self) {
-        let has_event = self.attempt.is_some() || self.returned_last.is_some() || self.collection.is_given();
-        if self.engine.has_thread() || self.keeps_thread || !has_event {
-            return;
-        }
-        let is_slow = |leader: &LeaderQueue| leader.now_ns() >= leader.last_turn_ns() + SLOW_EVENT_NS;
-        if self.engine.lock().is_ok_and(|engine| is_slow(engine.leader())) {
+        let is_watched = !self.engine.has_thread() && !self.keeps_thread;
+        if is_watched && self.engine.lock().is_ok_and(|engine| engine.has_slow_event()) {
             warn(format_args!(
                 "consumer '{}' had no call for over 2s during an event, so another program may repeat it; from now on, a thread \
                  reports that this one is alive",
@@ -187,7 +149,8 @@ impl Consumer {
     /// # Errors
     /// * The consumer was reset or deleted, or a program of an older release has opened it: this one has ended.
     /// * Events were deleted before they were read.
-    /// * No node can be read, or the position can't be stored, for the cluster's timeout. Call it again.
+    /// * No node can be read, or the position can't be stored, for the cluster's timeout. Call it again, or let it
+    ///   [retry forever](crate::Cluster::with_retry_forever).
     pub fn next(&mut self, timeout: Duration) -> Result<Option<StoredEvent<'_>>, Error> {
         self.take_next(timeout, true)
     }
@@ -199,41 +162,24 @@ impl Consumer {
 
     fn take_next(&mut self, timeout: Duration, is_last_done: bool) -> Result<Option<StoredEvent<'_>>, Error> {
         self.watch_event_time();
-        self.drop_batch()?;
-        let mut call = LockedConsumer {
-            engine: self.engine.lock()?,
-            readers: &mut self.readers,
-            reports: &mut self.reports,
-        };
-        if self.attempt.take().is_some() {
-            // Its event is still the next one.
-            call.engine.end_events();
+        let mut engine = self.engine.lock()?;
+        if is_last_done {
+            engine.finish_returned(u64::MAX);
         }
-        if self.returned_last.take_if(|_| is_last_done).is_some() {
-            call.engine.finish_returned(None);
-        }
-        let deadline = call.engine.leader().deadline_after(timeout);
-        let Some(found) = call.find_event(deadline, true)? else {
-            call.receive()?;
-            return Ok(None);
-        };
-        let LockedConsumer { mut engine, readers, .. } = call;
-        engine.start_event(found.partition, found.offset);
-        engine.partitions_mut().count_event(found.partition);
-        self.returned_last = Some(found);
-        Ok(readers.take_event(found, engine.partitions_mut()))
+        let found = engine.call(timeout, |engine, deadline| engine.next(&mut self.readers, deadline))?;
+        Ok(found.and_then(|found| self.readers.take_event(found)))
     }
 
     /// The returned events are done. The last one is only if it is before this offset; otherwise it comes again.
     pub(crate) fn finish_before(&mut self, offset: u64) {
-        if let (Some(last), Ok(mut engine)) = (self.returned_last.take(), self.engine.lock()) {
-            engine.finish_returned((last.offset.0 >= offset).then_some((last.partition, last.offset)));
+        if let Ok(mut engine) = self.engine.lock() {
+            engine.finish_returned(offset);
         }
     }
 
     /// The offset of the next event that this program reads. `None`: it has no partitions.
     pub(crate) fn position(&self) -> Option<u64> {
-        self.engine.lock().ok()?.partitions().next_read().map(|position| position.0)
+        self.engine.lock().ok()?.next_read().map(|position| position.0)
     }
 
     /// The last committed event, as the node that it reads has reported it.
@@ -246,12 +192,7 @@ impl Consumer {
     /// # Errors
     /// The consumer has ended, as for [`next`](Self::next), or there is no leader in time.
     pub fn flush(&mut self) -> Result<(), Error> {
-        self.finish_before(u64::MAX);
-        let mut engine = self.engine.lock()?;
-        engine.leader().check()?;
-        engine.follow()?;
-        engine.store_all(0);
-        engine.leader_mut().wait_until_stored()
+        self.engine.lock()?.call(Duration::MAX, |engine, _| engine.flush().map(Some)).map(drop)
     }
 
     /// Ends [`run`](Self::run), [`begin`](Self::begin) or [`next`](Self::next) from another thread.
@@ -263,24 +204,23 @@ impl Consumer {
     /// As if the program had run for long.
     #[cfg(test)]
     pub(super) fn end_counting(&mut self) {
-        self.engine.lock().unwrap().partitions_mut().end_counting();
+        self.engine.lock().unwrap().end_counting();
     }
 }
 
 impl Drop for Consumer {
     fn drop(&mut self) {
         self.engine.end_thread();
-        let Ok(mut engine) = self.engine.lock() else { return };
-        // A panic counts as a failed attempt. But if the program ends later than soon after its start, the leader takes one back.
-        let is_late = engine.is_past_start();
-        engine.store_last(u32::from(std::thread::panicking() && is_late));
+        if let Ok(mut engine) = self.engine.lock() {
+            engine.close(std::thread::panicking());
+        }
     }
 }
 
 impl fmt::Debug for Consumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.engine.lock().ok().and_then(|engine| engine.partitions().lowest()) {
-            Some((position, _)) => write!(f, "Consumer('{}' at {position})", self.name),
+        match self.position() {
+            Some(position) => write!(f, "Consumer('{}' at {position})", self.name),
             None => write!(f, "Consumer('{}')", self.name),
         }
     }

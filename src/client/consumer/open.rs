@@ -1,32 +1,22 @@
-//! Opens a consumer: checks the name and the start, and waits for the leader's first assignment.
+//! Opens a consumer: checks the name and the start.
 
-use std::time::Duration;
-
+use super::Consumer;
 use super::background::Handle;
-use super::batch::Collection;
 use super::engine::Engine;
 use super::leader_queue::LeaderQueue;
 use super::outputs::dead_letter_topic;
-use super::partitions::State;
 use super::readers::Readers;
-use super::reports::Reports;
-use super::state::State as ConsumerState;
 use super::worker::Worker;
-use super::{Consumer, LockedConsumer};
 use crate::base::ids::Offset;
 use crate::client::admin::Admin;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::filter::Filter;
-use crate::client::queue::TURN_MAX;
 use crate::client::standby::Standby;
 use crate::client::subscriber::{StartAt, Subscriber};
-use crate::client::table::Table;
+use crate::client::table::{State, Table};
 use crate::client::warn::warn;
 use crate::entry::{PARTITIONS, validate_topic};
-
-/// So often a worker asks whether another one has stored the start of a new consumer.
-const CREATION_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Cluster {
     /// Opens a consumer: a reader whose position the cluster stores. A new one starts at `start`, a known one continues where it
@@ -155,9 +145,28 @@ fn open(
             "consumer '{name}' doesn't receive its own dead letters; use another name to read them"
         ));
     }
-    let state = (!table.is_empty()).then(|| ConsumerState::open(cluster, name, table)).transpose()?;
+    cluster.retry("consumer", name, || open_once(cluster, (name, is_shared), start, &filter, table))
+}
+
+fn open_once(
+    cluster: &Cluster,
+    (name, is_shared): (&str, bool),
+    wanted: StartAt,
+    filter: &Filter,
+    table: &str,
+) -> Result<Consumer, Error> {
+    let state = (!table.is_empty()).then(|| State::open(cluster, (name, is_shared), table)).transpose()?;
     let mut admin = Admin::new(cluster)?;
-    let start = find_start(&mut admin, name, is_shared, start)?;
+    let start = find_start(&mut admin, name, is_shared, wanted)?;
+    if start == Some(wanted)
+        && wanted != StartAt::Latest
+        && state.as_ref().is_some_and(|(_, has_rows)| *has_rows)
+    {
+        warn(format_args!(
+            "warning: the consumer '{name}' is new and reads old events, but its state '{table}' has rows already; if these include \
+             those events, they count twice. Then use a new table, or start at the latest event"
+        ));
+    }
     // Before the name is opened. So if the start or the filter is refused, the name stays as it is.
     if let Some(StartAt::Offset(offset)) = start {
         cluster.check_offset(offset)?;
@@ -167,6 +176,9 @@ fn open(
         list[0].forget_passed();
     }
     let position = list[0].position();
+    if start == Some(StartAt::Earliest) && position.offset > 1 {
+        cluster.warn_of_deleted_rows(name, |other| other != table && filter.matches(other));
+    }
     let expected = Cluster { cluster_id: Some(position.cluster_id), ..cluster.clone() };
     if is_shared {
         list.push(Subscriber::paused(&expected, filter.clone())?);
@@ -177,32 +189,21 @@ fn open(
         Worker::new(name, filter.text(), is_shared, start.is_some(), &*cluster.system).with_table(table);
     let leader = LeaderQueue::new(cluster, &expected, worker)?;
     list[0].links().watch_other(leader.links())?;
+    let (waker, mut readers) = (leader.waker(), Readers::new(list));
+    let mut engine =
+        Engine::new(leader, start.map(|_| Offset(position.offset)), state.map(|(state, _)| state));
+    let standby =
+        engine.wait_until_open(&mut readers, &mut admin, || Standby::add(position.cluster_id, name));
+    // After an error, dropping the consumer stores what was opened.
     let mut consumer = Consumer {
         name: name.to_owned(),
-        waker: leader.waker(),
-        engine: Handle::new(Engine::new(leader, start.map(|_| Offset(position.offset)))),
-        readers: Readers::new(list),
-        attempt: None,
-        returned_last: None,
-        collection: Collection::default(),
+        waker,
+        engine: Handle::new(engine),
+        readers,
         standby: None,
         keeps_thread: false,
-        reports: Reports::default(),
-        state,
     };
-    let mut call = consumer.call()?;
-    call.wait_for_assignment()?;
-    if is_shared && start.is_some() {
-        call.wait_for_creation(&mut admin)?;
-    }
-    call.wait_for_subscription()?;
-    call.engine.finish_opening();
-    let stands_by = !is_shared && call.engine.partitions().all_in(State::Open) == 0;
-    // A table is never an old state.
-    let standby = (stands_by && table.is_empty()).then(|| Standby::add(position.cluster_id, name));
-    standby.iter().for_each(|standby| call.engine.report_takeover_to(standby));
-    drop(call);
-    consumer.standby = standby;
+    consumer.standby = standby?;
     consumer.engine.start_thread();
     Ok(consumer)
 }
@@ -223,63 +224,8 @@ fn find_start(
             "'{name}' is not a shared consumer; choose another name, and start it at offset {position}"
         )));
     }
-    let positions = stored_positions(admin, name)?;
+    let positions = admin.positions_of(name)?;
     // An earlier worker has stored only some.
     let start = positions.iter().min().map_or(start, |first| StartAt::Offset(*first));
     Ok((positions.len() < PARTITIONS).then_some(start))
-}
-
-fn stored_positions(admin: &mut Admin, name: &str) -> Result<Vec<u64>, Error> {
-    Ok(admin.partitions_of(name)?.iter().filter_map(|partition| partition.position).collect())
-}
-
-impl LockedConsumer<'_> {
-    /// Waits until the assigned partitions are open, or another program is known to have some.
-    fn wait_for_assignment(&mut self) -> Result<(), Error> {
-        let deadline = self.engine.leader().deadline_after(self.engine.leader().cluster().timeout);
-        loop {
-            self.engine.follow()?;
-            let left = self.engine.leader().until(deadline);
-            // A new leader knows only after a while that there is no other program.
-            let is_decided = self.engine.partitions().all_in(State::Open) != 0
-                || self.engine.worker().other().is_some()
-                || left.is_zero();
-            let leader = self.engine.leader_mut();
-            if !leader.is_allowed() {
-                leader.check_allowed(Duration::MAX)?;
-            } else if is_decided && leader.is_idle() {
-                return Ok(());
-            }
-            let until_decided = Some(left).filter(|left| !left.is_zero()).unwrap_or(TURN_MAX);
-            leader.wait_for_answers(until_decided.min(leader.until_not_allowed()))?;
-        }
-    }
-
-    /// Waits until all partitions have a position, whoever has them. If some began later, they would lack events.
-    fn wait_for_creation(&mut self, admin: &mut Admin) -> Result<(), Error> {
-        let deadline = self.engine.leader().deadline_after(self.engine.leader().cluster().timeout);
-        let name = self.engine.worker().name().to_owned();
-        while stored_positions(admin, &name)?.len() < PARTITIONS {
-            if self.engine.leader().until(deadline).is_zero() {
-                let text = format!("another worker has not stored where consumer '{name}' starts; try again");
-                return Err(Error::NotReady { text });
-            }
-            self.engine.leader_mut().turn(CREATION_INTERVAL)?;
-            self.engine.follow()?;
-        }
-        self.engine.forget_start();
-        Ok(())
-    }
-
-    /// So deleted events are an error of this call already.
-    fn wait_for_subscription(&mut self) -> Result<(), Error> {
-        self.arrange();
-        while self.readers.front().is_subscribing() {
-            if let Err(error) = self.readers.front_mut().receive(TURN_MAX) {
-                self.explain_gap(error, Duration::MAX)?;
-                self.readers.pause(self.engine.partitions_mut());
-            }
-        }
-        Ok(())
-    }
 }

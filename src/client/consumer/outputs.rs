@@ -2,13 +2,12 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::state::StateOfEvent;
 use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
 use crate::client::error::Error;
 use crate::client::publisher::Event;
 use crate::client::subscriber::StoredEvent;
-use crate::client::table::{check_key, send_change};
+use crate::client::table::{StateOfEvent, check_key, send_change};
 use crate::entry::{EventParts, EventView, RowChange, checked_events, encode_event, next_checked};
 
 /// The last output of an event has this attribute: the position that is stored with it, in decimal digits.
@@ -26,6 +25,8 @@ pub struct Outputs {
     event: Offset,
     /// How often the event was tried before.
     attempts: u32,
+    /// The number of the attempt within its program.
+    number: u64,
     first_sequence: Sequence,
     /// `None` in a service.
     position: Option<String>,
@@ -48,12 +49,8 @@ impl Outputs {
         Self { attempts, position: Some(event.next().to_string()), ..Self::empty(event, first_sequence) }
     }
 
-    pub(super) fn with_takeover(self, is_takeover: bool) -> Self {
-        Self { is_takeover, ..self }
-    }
-
-    pub(super) fn with_state(self, state: Option<StateOfEvent>) -> Self {
-        Self { state, ..self }
+    pub(super) fn of_attempt(self, number: u64, is_takeover: bool, state: Option<StateOfEvent>) -> Self {
+        Self { number, is_takeover, state, ..self }
     }
 
     pub(super) fn with_time(self, unix_ns: u64) -> Self {
@@ -72,6 +69,7 @@ impl Outputs {
         Self {
             event,
             attempts: 0,
+            number: 0,
             first_sequence,
             position: None,
             written_unix_ns: None,
@@ -137,7 +135,7 @@ impl Outputs {
     }
 
     /// The value of a key in the consumer's [state](crate::Table::consumer). It includes all earlier puts, also those that aren't
-    /// written yet, but not those of failed attempts. Only the first use of a key asks the cluster.
+    /// written yet, but not those of failed attempts. Only the first use of a key reads it from the cluster.
     ///
     /// # Errors
     /// * The table is not the consumer's state, or the key is not valid. The attempt has then failed.
@@ -148,7 +146,7 @@ impl Outputs {
     }
 
     fn find_value(&self, table: &str, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        let Some(own) = self.state.as_ref().filter(|own| own.state.table() == table) else {
+        let Some(own) = self.state.as_ref().filter(|own| own.table() == table) else {
             let advice = match self.position {
                 Some(_) => "open the consumer with this table as its state",
                 None => "a service keeps its state itself",
@@ -158,23 +156,18 @@ impl Outputs {
                 table.escape_debug()
             )));
         };
-        check_key(key).and_then(|()| own.check_key(key))?;
+        check_key(key)?;
         let rows = checked_events(&self.bytes).filter_map(|event| event.row());
         match rows.filter(|row| (row.table, row.key) == (table, key)).last() {
             Some(row) => Ok(row.value.map(<[u8]>::to_vec)),
-            None => own.state.get(own.partition, key),
+            None => own.get(key),
         }
     }
 
-    pub(super) const fn has_rows(&self) -> bool {
-        self.has_rows
-    }
-
-    /// They will be written, so later events must see their rows.
-    pub(super) fn update_state(&self) {
-        if let Some(own) = self.state.as_ref().filter(|_| self.has_rows) {
-            own.state.note_outputs(own.partition, &self.bytes);
-        }
+    /// The tables that they change.
+    pub(super) fn tables(&self) -> impl Iterator<Item = &str> {
+        let bytes = if self.has_rows { &self.bytes[..] } else { &[] };
+        checked_events(bytes).filter_map(|event| event.row()).map(|row| row.table)
     }
 
     fn add(&mut self, event: Event<'_>) -> Result<(), Error> {
@@ -184,19 +177,14 @@ impl Outputs {
         }
         if let Some(row) = RowChange::find(event.topic, event.attributes.iter().copied(), event.body) {
             check_key(row.key)?;
-            self.state
-                .iter()
-                .filter(|own| own.state.table() == row.table)
-                .try_for_each(|own| own.check_key(row.key))?;
+            self.state.iter().filter(|own| own.table() == row.table).try_for_each(|own| own.put(row))?;
             self.has_rows = true;
         }
         if self.position.is_some() {
             self.unmark_last();
         }
-        let time = event
-            .timestamp_unix_ns
-            .or(self.written_unix_ns)
-            .or_else(|| Some(self.state.as_ref()?.state.unix_ns()));
+        let time =
+            event.timestamp_unix_ns.or(self.written_unix_ns).or_else(|| Some(self.state.as_ref()?.unix_ns()));
         let event = Event { timestamp_unix_ns: time, ..event };
         let position = self.position.as_ref().map(|position| (POSITION, position.as_bytes()));
         let given = event.attributes.iter().copied().filter(|(name, _)| *name != POSITION);
@@ -226,14 +214,15 @@ impl Outputs {
         encode_event(&mut self.bytes, &parts).expect("it was valid before");
     }
 
-    /// In a batch, the sequences depend on the outputs of the events before.
-    pub(super) fn renumber(&mut self, first: Sequence) {
+    /// They will be written, so later events must see their rows. In a batch, the sequences depend on the events before.
+    pub(super) fn prepare_sending(&mut self, first: Sequence) {
         if std::mem::replace(&mut self.first_sequence, first) != first {
             let bytes = std::mem::take(&mut self.bytes);
             (0..)
                 .zip(checked_events(&bytes))
                 .for_each(|(number, event)| self.add_again(&event, first.plus(number), 0));
         }
+        self.state.iter().filter(|_| self.has_rows).for_each(|own| own.note_outputs(&self.bytes));
     }
 
     /// Publishes the event itself, because its handler has failed. If its attributes don't fit, they are left out.
@@ -273,8 +262,8 @@ impl Outputs {
         (self.event, self.attempts)
     }
 
-    pub(super) const fn first_sequence(&self) -> Sequence {
-        self.first_sequence
+    pub(super) const fn attempt(&self) -> (u64, Offset) {
+        (self.number, self.event)
     }
 
     /// Their number, and the encoded events.

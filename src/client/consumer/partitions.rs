@@ -7,6 +7,7 @@
 //! A consumer that isn't shared has one partition. A reader passes no event of its partitions that the program hasn't had. So the
 //! reader's place is also the position of those that are waiting for their next event.
 
+use super::attempts::MARKS_MAX;
 use crate::base::ids::Offset;
 use crate::entry::partitions_in;
 use crate::protocol::client::ConsumerOpened;
@@ -47,9 +48,9 @@ struct Partition {
     /// This program knows why the next event has these attempts.
     is_resumed: bool,
     failure: Option<Failure>,
-    /// Its last event in a batch that has failed.
-    failed_batch_end: Offset,
-    /// Attempts are stored before their event starts until this time, and up to this event.
+    /// The attempts when it was opened. They decide how its events are counted,
+    inherited: u32,
+    /// until this time, and up to this event.
     counted_until: (u64, Offset),
 }
 
@@ -62,6 +63,8 @@ pub(super) struct Partitions {
     running: u64,
     /// Those with a failure. No reader serves them.
     failed: u64,
+    /// Those whose first mark is requested.
+    marked: u64,
     /// The partitions of each reader,
     read_by: [u64; 2],
     /// and the next event that it reads.
@@ -79,6 +82,7 @@ impl Partitions {
             states: [u64::MAX, 0, 0, 0],
             running: 0,
             failed: 0,
+            marked: 0,
             read_by: [0; 2],
             read_at: [Offset::ZERO; 2],
             needs_plan: true,
@@ -134,10 +138,26 @@ impl Partitions {
         self.list[partition].failure
     }
 
-    /// Whether the attempts of this event must be stored before it starts.
-    pub fn is_counted(&self, partition: usize, offset: Offset, now_ns: u64) -> bool {
-        let (until_ns, last) = self.list[partition].counted_until;
-        now_ns < until_ns && offset <= last
+    /// The attempts of earlier programs, if this event may have killed them.
+    pub fn inherited(&self, partition: usize, offset: Offset, now_ns: u64) -> Option<u32> {
+        let Partition { inherited, counted_until: (until_ns, last), .. } = self.list[partition];
+        (now_ns < until_ns && offset <= last).then_some(inherited)
+    }
+
+    /// Returns the attempts. Those of earlier programs don't count for an event that was written later.
+    pub fn forget_old_attempts(&mut self, partition: usize) -> u32 {
+        let is_waiting = (self.running | self.failed) & 1 << partition == 0;
+        if is_waiting && self.position(partition) > self.list[partition].counted_until.1 {
+            self.list[partition].attempts = 0;
+        }
+        self.list[partition].attempts
+    }
+
+    /// Returns whether one of them had no mark since it was opened.
+    pub const fn note_marked(&mut self, set: u64) -> bool {
+        let is_new = set & !self.marked != 0;
+        self.marked |= set;
+        is_new
     }
 
     #[cfg(test)]
@@ -169,9 +189,15 @@ impl Partitions {
         assert_ne!(self.all_in(State::Opening) & 1 << partition, 0, "only requested partitions are opened");
         self.change(1 << partition, State::Opening, State::Open);
         let (attempts, requested) = (opened.attempts, (opened.position, opened.attempts));
-        self.list[partition] =
-            Partition { position, attempts, requested, counted_until, ..Partition::default() };
-        self.needs_plan = true;
+        self.list[partition] = Partition {
+            position,
+            attempts,
+            requested,
+            inherited: attempts,
+            counted_until,
+            ..Partition::default()
+        };
+        (self.needs_plan, self.marked) = (true, self.marked & !(1 << partition));
     }
 
     /// The position and attempts of the last request.
@@ -210,16 +236,6 @@ impl Partitions {
         self.list[partition].attempts = attempts;
     }
 
-    pub fn note_failed_batch(&mut self, partition: usize, offset: Offset) {
-        self.list[partition].failed_batch_end = offset;
-    }
-
-    /// Whether this is the partition's next event and has had an attempt, or was in a batch that has failed.
-    pub fn has_failed_before(&self, partition: usize, offset: Offset) -> bool {
-        let Partition { attempts, failure, failed_batch_end, .. } = self.list[partition];
-        attempts > 0 || failure.is_some() || offset <= failed_batch_end
-    }
-
     /// Returns true only once for stored attempts: they may come from a program that has crashed.
     pub fn resume(&mut self, partition: usize) -> bool {
         !std::mem::replace(&mut self.list[partition].is_resumed, true)
@@ -236,6 +252,8 @@ impl Partitions {
         self.set_failure(partition, None);
         let state = &mut self.list[partition];
         (state.position, state.attempts, state.is_resumed) = (offset.next(), 0, true);
+        // More than the marks were stored for this event alone.
+        state.inherited = if state.inherited > MARKS_MAX { 0 } else { state.inherited };
     }
 
     /// All events that the program has are done, except `repeated`.
@@ -252,6 +270,12 @@ impl Partitions {
     /// The reader's next event.
     pub const fn note_read(&mut self, reader: usize, at: Offset) {
         self.read_at[reader] = at;
+    }
+
+    /// The reader moves behind this event. False: it has done so already, or the event is a copy.
+    pub fn note_passed(&mut self, reader: Option<usize>, offset: Offset) -> bool {
+        let reader = reader.filter(|reader| self.read_at[*reader] <= offset);
+        reader.inspect(|reader| self.read_at[*reader] = offset.next()).is_some()
     }
 
     /// Whether this event is for the program, if this reader finds it.

@@ -16,7 +16,7 @@ pub(super) struct Found {
     pub partition: usize,
     pub offset: Offset,
     /// `None`: it is a copy.
-    reader: Option<usize>,
+    pub reader: Option<usize>,
 }
 
 impl Found {
@@ -135,19 +135,22 @@ impl Readers {
     }
 
     /// Returns the same event, and moves behind it.
-    pub fn take_event(&mut self, found: Found, partitions: &mut Partitions) -> Option<StoredEvent<'_>> {
+    pub fn take_event(&mut self, found: Found) -> Option<StoredEvent<'_>> {
         let Some(reader) = found.reader else { return self.event(found) };
-        partitions.note_read(reader, found.offset.next());
         self.first = 1 - reader;
         self.list[reader].take_event()
     }
 
-    /// Copies an event that comes again later.
-    pub fn keep(&mut self, found: Found, partitions: &mut Partitions) {
-        if let Some(kept) = found.reader.and_then(|reader| self.list[reader].copy_event()) {
-            self.kept.insert(found.partition, kept);
-            self.take_event(found, partitions);
+    /// Moves behind the event, unless its reader has done that.
+    pub fn pass(&mut self, found: Found, partitions: &mut Partitions) {
+        if partitions.note_passed(found.reader, found.offset) {
+            self.take_event(found);
         }
+    }
+
+    /// This event comes again later.
+    pub fn keep(&mut self, partition: usize, event: KeptEvent) {
+        self.kept.insert(partition, event);
     }
 
     /// The time until a reader needs a call. `are_wanted`: an event that has arrived counts.

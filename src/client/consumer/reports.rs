@@ -1,5 +1,7 @@
-//! Warnings about events that fail. A long outage doesn't flood the log.
+//! Warnings about events that fail, and about other programs. A long outage doesn't flood the log.
 
+use super::readers::Found;
+use super::worker::Worker;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
 use crate::client::warn::warn;
@@ -13,46 +15,65 @@ pub(super) struct Reports {
     next_batch_ns: u64,
     /// The partitions for which a failure was reported, and its end was not.
     troubled: u64,
+    /// The program knows that it waits for another one.
+    is_standing_by: bool,
 }
 
 impl Reports {
-    pub fn on_failure(&mut self, now_ns: u64, consumer: &str, partition: usize, offset: u64, error: &str) {
+    pub fn on_failure(
+        &mut self,
+        now_ns: u64,
+        consumer: &str,
+        Found { partition, offset, .. }: Found,
+        error: &str,
+    ) {
         if now_ns >= self.next_ns {
             (self.next_ns, self.troubled) = (now_ns + INTERVAL_NS, self.troubled | 1 << partition);
             warn(format_args!("consumer '{consumer}' failed at offset {offset}, and will retry: {error}"));
         }
     }
 
-    pub fn on_failed_batch(&mut self, now_ns: u64, consumer: &str, places: &[(usize, Offset)], error: &str) {
-        if let Some((_, first)) = places.first().filter(|_| now_ns >= self.next_batch_ns) {
+    pub fn on_failed_batch(&mut self, now_ns: u64, consumer: &str, Found { offset, .. }: Found, error: &str) {
+        if now_ns >= self.next_batch_ns {
             self.next_batch_ns = now_ns + INTERVAL_NS;
             warn(format_args!(
-                "consumer '{consumer}' failed at the batch from offset {first}, and will retry its events one by one: {error}"
+                "consumer '{consumer}' failed at the batch from offset {offset}, and will retry it, then in halves: {error}"
             ));
         }
     }
 
     /// A rejected event is no trouble.
-    pub fn on_dead_letter(
-        &mut self,
-        consumer: &str,
-        partition: usize,
-        offset: u64,
-        error: &str,
-        is_rejected: bool,
-    ) {
-        self.troubled |= u64::from(!is_rejected) << partition;
+    pub fn on_dead_letter(&mut self, consumer: &str, found: Found, error: &str, is_rejected: bool) {
+        self.troubled |= u64::from(!is_rejected) << found.partition;
         warn(format_args!(
-            "consumer '{consumer}' gave up the event at offset {offset}; it is in '{consumer}.dead-letter': {error}"
+            "consumer '{consumer}' gave up the event at offset {}; it is in '{consumer}.dead-letter': {error}",
+            found.offset
         ));
     }
 
-    pub fn on_success(&mut self, consumer: &str, partition: usize, offset: u64) {
+    pub fn on_success(&mut self, consumer: &str, Found { partition, offset, .. }: Found) {
         if self.troubled & 1 << partition != 0 {
             self.troubled &= !(1 << partition);
             warn(format_args!(
                 "consumer '{consumer}' works again: it has processed the event at offset {offset}"
             ));
+        }
+    }
+
+    pub fn on_standby(&mut self, worker: &Worker) {
+        let Some((address, started_unix_ns)) = worker.other().filter(|_| !worker.is_shared()) else { return };
+        if !std::mem::replace(&mut self.is_standing_by, true) {
+            let minutes = started_unix_ns / NS_PER_S / 60;
+            let (name, hour, minute) = (worker.name(), minutes / 60 % 24, minutes % 60);
+            warn(format_args!(
+                "another program uses consumer '{name}' since {hour:02}:{minute:02} UTC ({address}); waiting until it ends"
+            ));
+        }
+    }
+
+    pub fn on_takeover(&mut self, consumer: &str, position: Offset) {
+        if std::mem::take(&mut self.is_standing_by) {
+            warn(format_args!("this program continues consumer '{consumer}' at offset {position}"));
         }
     }
 }

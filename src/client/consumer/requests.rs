@@ -1,15 +1,19 @@
 //! All requests of a consumer to the leader, without the connections: `work`, opening partitions, and their positions.
 
+use std::time::Duration;
+
 use super::advances::{Advances, Load, split_id};
 use super::outputs::Outputs;
 use super::worker::{WORK_ID, Worker};
+use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{NodeId, Offset, Term};
-use crate::client::admin::{Verdict, explain_old_node};
-use crate::client::consumers::judge_error;
+use crate::client::admin::{Verdict, explain_old_node, judge_consumer_error};
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
+use crate::client::owners::OwnerCheck;
 use crate::client::queue::{Answer, Requests};
 use crate::client::subscriber::Passed;
+use crate::client::warn::warn;
 use crate::entry::{PARTITIONS, TABLES_SINCE, partition_name, partitions_in};
 use crate::protocol::client::{
     AdvanceOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
@@ -18,6 +22,15 @@ use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_6, FEATURE_CLUSTER_VERSION_
 
 /// Marks the ids of requests that open a partition.
 const OPEN_ID: u64 = 1 << 62;
+/// The shortest and the longest pause before a refused request is repeated.
+const PAUSE_NS: [u64; 2] = [10 * NS_PER_MS, 500 * NS_PER_MS];
+
+/// The leader refuses requests for now. The connection stays open, because its end would be that of the worker.
+struct Hold {
+    since_ns: u64,
+    retry_ns: u64,
+    has_warned: bool,
+}
 
 /// Each set has a bit for each partition.
 pub(super) struct ConsumerRequests {
@@ -37,6 +50,7 @@ pub(super) struct ConsumerRequests {
     lost: u64,
     /// Why the leader has not opened a partition yet, or not taken outputs.
     obstacle: Option<Error>,
+    hold: Option<Hold>,
     /// The cluster has refused outputs. This ends the consumer, after a last request.
     refusal: Option<Error>,
     /// The positions are valid only in a log with this entry.
@@ -47,6 +61,7 @@ pub(super) struct ConsumerRequests {
     is_checking: bool,
     /// An output was a row.
     has_rows: bool,
+    owners: OwnerCheck,
 }
 
 impl Requests for ConsumerRequests {
@@ -66,16 +81,18 @@ impl Requests for ConsumerRequests {
 
     fn rewind(&mut self) {
         partitions_in(self.storing).for_each(|partition| self.advances[partition].rewind());
-        (self.opening_sent, self.is_checking) = (0, false);
+        (self.opening_sent, self.is_checking, self.hold) = (0, false, None);
         self.worker.interrupt();
         self.cancel_unwanted_opens();
     }
 
     fn send(&mut self, links: &mut Links, link: LinkRef) {
-        self.worker.send(links, link);
+        let may_retry = self.take_retry(links);
+        self.worker.send(self.hold.is_some(), links, link);
+        self.owners.send(links, link);
         // Opening a name takes it from the program that has it.
         let unsent = self.opening & !self.opening_sent & self.worker.lease().assigned();
-        if unsent != 0 && self.worker.is_allowed(links.now_ns()) {
+        if unsent != 0 && may_retry && self.worker.is_allowed(links.now_ns()) {
             for partition in partitions_in(unsent) {
                 let (request_id, name) = (OPEN_ID | partition as u64, &self.name_of(partition));
                 let (filter, table) = (self.worker.filter(), self.worker.table());
@@ -96,7 +113,7 @@ impl Requests for ConsumerRequests {
             self.obstacle = Some(Error::NeedsUpgrade { text });
         } else if self.storing != 0 && self.has_checked_log(links, link) {
             partitions_in(self.storing)
-                .for_each(|partition| self.advances[partition].send(partition, links, link));
+                .for_each(|partition| self.advances[partition].send(partition, may_retry, links, link));
         }
         links.flush(link);
     }
@@ -131,18 +148,21 @@ impl Requests for ConsumerRequests {
             {
                 self.worker.on_refusal(text, links.now_ns());
             }
-            ServerMessage::RequestError { code: RequestErrorCode::StorageFull, text, .. } => {
-                self.obstacle = Some(Error::TablesFull { text: text.to_owned() });
-                return Ok(Answer::NotReady(text));
-            }
-            ServerMessage::RequestError { text, .. } => {
-                match judge_error::<()>(self.worker.name(), message) {
+            ServerMessage::RequestError { request_id, code, text } => {
+                let obstacle = match judge_consumer_error::<()>(self.worker.name(), message) {
                     Some(Verdict::Failed(error)) => return Err(error),
-                    Some(Verdict::Retry(obstacle)) => self.obstacle = obstacle,
-                    _ => {}
+                    Some(Verdict::Retry(obstacle)) => obstacle,
+                    _ => (code == RequestErrorCode::StorageFull)
+                        .then(|| Error::TablesFull { text: text.to_owned() }),
+                };
+                let is_for_now = obstacle.is_some() && request_id & WORK_ID == 0;
+                self.obstacle = obstacle.or(self.obstacle.take());
+                if !is_for_now {
+                    return Ok(Answer::NotReady(text));
                 }
-                return Ok(Answer::NotReady(text));
+                self.hold(request_id, text, links.now_ns());
             }
+            ServerMessage::QueryReply { outcome, .. } => self.owners.on_reply(outcome, self.worker.name()),
             _ => return Ok(Answer::Unexpected),
         }
         Ok(Answer::Nothing)
@@ -162,11 +182,13 @@ impl ConsumerRequests {
             opened: Vec::new(),
             lost: 0,
             obstacle: None,
+            hold: None,
             refusal: None,
             passed: Passed::default(),
             checked_term: Term::ZERO,
             is_checking: false,
             has_rows: false,
+            owners: OwnerCheck::default(),
         }
     }
 
@@ -210,9 +232,45 @@ impl ConsumerRequests {
         self.load
     }
 
-    /// The most requests that one of these partitions hasn't sent.
-    pub fn most_unsent(&self, partitions: u64) -> usize {
-        partitions_in(partitions).map(|partition| self.advances[partition].unsent()).max().unwrap_or(0)
+    /// The leader has refused this request for now.
+    fn hold(&mut self, request_id: u64, reason: &str, now_ns: u64) {
+        let (partition, number) = split_id(request_id);
+        match self.advances.get_mut(partition).filter(|_| request_id & OPEN_ID == 0) {
+            Some(advances) => advances.on_refusal(number),
+            None => self.opening_sent &= !(1 << partition),
+        }
+        self.cancel_unwanted_opens();
+        let hold = self.hold.get_or_insert(Hold {
+            since_ns: now_ns,
+            retry_ns: now_ns + PAUSE_NS[0],
+            has_warned: false,
+        });
+        if now_ns >= hold.since_ns + NS_PER_S && !std::mem::replace(&mut hold.has_warned, true) {
+            warn(format_args!("consumer '{}' waits, and retries: {reason}", self.worker.name()));
+        }
+    }
+
+    /// Whether refused requests may be sent now.
+    fn take_retry(&mut self, links: &Links) -> bool {
+        let Some(hold) = &mut self.hold else { return true };
+        let now_ns = links.now_ns();
+        if self.opening == 0 && !self.advances.iter().any(Advances::is_refused) {
+            if hold.has_warned {
+                warn(format_args!("consumer '{}' continues", self.worker.name()));
+            }
+            self.hold = None;
+        } else if now_ns >= hold.retry_ns {
+            hold.retry_ns = now_ns + ((now_ns - hold.since_ns) / 4).clamp(PAUSE_NS[0], PAUSE_NS[1]);
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// The time until that. If it is over, the requests wait for a connection.
+    pub fn until_retry(&self, now_ns: u64) -> Duration {
+        let left_ns = self.hold.as_ref().and_then(|hold| hold.retry_ns.checked_sub(now_ns + 1));
+        left_ns.map_or(Duration::MAX, |left_ns| Duration::from_nanos(left_ns + 1))
     }
 
     pub const fn open(&mut self, partitions: u64) {
@@ -232,7 +290,10 @@ impl ConsumerRequests {
 
     /// Adds a request for a position and its attempts, with which `done` more events are done. The outputs are written with it.
     pub fn add(&mut self, partition: usize, to: (Offset, u32), done: usize, outputs: Option<Outputs>) {
-        self.has_rows |= outputs.as_ref().is_some_and(Outputs::has_rows);
+        for table in outputs.iter().flat_map(Outputs::tables) {
+            self.has_rows = true;
+            self.owners.note_row(table);
+        }
         self.advances[partition].add(to, done, outputs, &mut self.load);
         self.storing |= 1 << partition;
     }
@@ -301,6 +362,7 @@ impl ConsumerRequests {
         let answer = match outcome {
             _ if advances.is_settled(number) => Answer::Nothing,
             AdvanceOutcome::Done { .. } => advances.on_done(number, &mut self.load),
+            AdvanceOutcome::SequenceGap { .. } if advances.is_refused() => Answer::Nothing,
             AdvanceOutcome::SequenceGap { expected } => advances.on_gap(expected),
             AdvanceOutcome::Fenced { is_reset: true, .. } => {
                 return Err(Error::ConsumerReset { name: name() });

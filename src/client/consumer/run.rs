@@ -54,9 +54,12 @@ impl Consumer {
     /// before it becomes a dead letter. An outage of an hour costs at most six events, and one more for each restart of the program.
     /// [`with_attempts`](Self::with_attempts) replaces all these limits.
     ///
-    /// An attempt also fails if the handler panics, or if the program ends within a minute of its start: the event may have killed
-    /// it. For this, the attempt is stored before each event in the first minute, up to 1,000 times. This takes a round trip to the
-    /// leader each time. If another copy has taken over, or if the cluster refuses the outputs, the attempt doesn't count.
+    /// An error that no attempt can avoid counts as a `Reject`: an event that is too large, too many outputs, or a key that the
+    /// state can't have.
+    ///
+    /// An attempt also fails if the handler panics, or if the program dies at the same events again and again. After two such
+    /// deaths, the next program stores each attempt before it begins, for up to 1,000 events. That takes a round trip to the leader
+    /// each time. If another copy has taken over, or if the cluster delays or refuses the outputs, the attempt doesn't count.
     ///
     /// In a shared consumer, an event that fails holds up only its partition. Each partition has its own 10 minutes, so an outage can
     /// cost 64 times as many events.
@@ -64,7 +67,7 @@ impl Consumer {
     /// # The end of the program
     ///
     /// End `run` with a [`Waker`](crate::Waker). It then returns once the handler has finished, and nothing counts as failed. A program that
-    /// a signal kills in its first minute looks like a crash.
+    /// a signal kills looks like a crash.
     ///
     /// ```no_run
     /// use signal_hook::consts::SIGTERM;
@@ -107,10 +110,7 @@ impl Consumer {
     /// The cluster refuses the last outputs, or the consumer has ended.
     #[doc(hidden)]
     pub fn end_run(&mut self) -> Result<(), Error> {
-        self.drop_batch()?;
-        let mut engine = self.engine.lock()?;
-        engine.store_last(0);
-        engine.leader().check()
+        self.engine.lock()?.end_run()
     }
 
     /// The thread continues after [`wait`](crate::wait) and [`arm`](crate::arm). For clients in other languages, which use these for
@@ -133,11 +133,12 @@ impl Consumer {
     #[cfg(feature = "internals")]
     #[doc(hidden)]
     pub fn limit_state(&self, bytes: usize) {
-        self.state.iter().for_each(|state| state.lock().bytes_max = bytes);
+        self.engine.lock().iter().for_each(|engine| engine.limit_state(bytes));
     }
 
     /// After so many failed attempts, [`run`](Self::run) gives up an event, in an outage too. 0: never, so one event can stop all
-    /// others for ever, and attempts that kill the program aren't counted.
+    /// others for ever, and attempts that kill the program aren't counted. With 1, even the first crash must be blamed on the right
+    /// event. So after each start, up to 1,000 waiting events take a round trip each, unless they come in batches.
     #[must_use]
     pub fn with_attempts(self, attempts: u32) -> Self {
         if let Ok(mut engine) = self.engine.lock() {
@@ -152,8 +153,16 @@ fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (
     std::iter::successors(Some(error), |error| (*error).source())
 }
 
-pub(super) fn has_rejected(error: &(dyn StdError + 'static)) -> bool {
-    causes(error).any(|error| error.is::<Reject>())
+/// Parts of the library's errors that the event itself causes. Handlers in other languages return only an error's text.
+const PERMANENT: [&str; 4] = [
+    "can't use the state of a shared consumer",
+    "bad key: it has",
+    "; split the event",
+    "publish fewer or smaller events",
+];
+
+pub(super) fn has_rejected(error: &(dyn StdError + 'static), text: &str) -> bool {
+    causes(error).any(|error| error.is::<Reject>()) || PERMANENT.iter().any(|part| text.contains(part))
 }
 
 /// The texts of all causes. Some errors contain those behind them.

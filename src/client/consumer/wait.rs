@@ -14,25 +14,15 @@ impl Wait for Consumer {
         if !self.keeps_thread {
             self.engine.end_thread();
         }
-        // An event that the program has comes again only if the program gives it up, so it is no reason to wake it.
-        let (can_start, due) = (self.attempt.is_none() && !self.collection.is_given(), self.collection.due());
-        let limit = self.call().and_then(|mut call| {
-            call.engine.set_armed(true);
-            if call.engine.is_released() {
-                return Ok(Duration::ZERO);
-            }
-            let limit = call.prepare_wait(can_start)?;
-            let due = due.filter(|_| !call.engine.needs_answers());
-            Ok(due.map_or(limit, |due| limit.min(call.engine.leader().until(due))))
-        });
+        let limit = self.engine.lock().and_then(|mut engine| engine.arm(&mut self.readers));
         // The next call returns the error.
         limit.unwrap_or(Duration::ZERO)
     }
 
     fn finish_wait(&mut self) {
-        if let Ok(mut call) = self.call() {
-            call.engine.leader_mut().finish_wait();
-            call.readers.finish_wait();
+        if let Ok(mut engine) = self.engine.lock() {
+            engine.finish_wait();
+            self.readers.finish_wait();
         }
     }
 

@@ -179,8 +179,8 @@ impl Worker {
         (self.lease.renewals(), self.resets)
     }
 
-    /// Sends a request if one is due.
-    pub fn send(&mut self, links: &mut Links, link: LinkRef) {
+    /// Sends a request if one is due. A worker that `is_held` by the cluster isn't slow, so it needs no help.
+    pub fn send(&mut self, is_held: bool, links: &mut Links, link: LinkRef) {
         let now_ns = links.now_ns();
         if self.refusal.as_ref().is_some_and(|(_, retry_ns)| now_ns < *retry_ns) {
             return;
@@ -197,7 +197,8 @@ impl Worker {
         let (assigned, held) = (self.lease.assigned(), self.held | self.lease.assigned());
         let Some((id, can_wait)) = self.lease.next_request(held, now_ns) else { return };
         let Self { is_shared, is_new, id: worker, started_unix_ns, running, .. } = *self;
-        let offset = if is_shared && self.takeover.excuses(now_ns) { Offset::ZERO } else { self.offset };
+        let offset =
+            if is_shared && (is_held || self.takeover.excuses(now_ns)) { Offset::ZERO } else { self.offset };
         let (request_id, name, is_free) = (WORK_ID | id, &*self.name, now_ns < self.free_until_ns);
         let work = Work {
             request_id,

@@ -485,7 +485,10 @@ impl Links {
                         link.is_closing |= readiness.closed;
                     }
                 }
-                Wakeup::Waker => self.woken = true,
+                Wakeup::Waker => {
+                    self.waker.note_seen();
+                    self.woken = true;
+                }
                 Wakeup::OtherPoll => self.is_other_ready = true,
                 // The caller may have to react to it.
                 Wakeup::Signal => (self.signalled, self.check_due_ns) = (true, 0),

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::Links;
 use crate::client::error::Error;
@@ -10,15 +11,24 @@ use crate::client::process::Process;
 /// Interrupts a [`Publisher`](crate::Publisher) or [`Subscriber`](crate::Subscriber) that waits, from any thread. Cheap to
 /// clone.
 #[derive(Clone, Debug)]
-pub struct Waker(Option<Arc<mio::Waker>>, Process);
+pub struct Waker {
+    waker: Option<Arc<mio::Waker>>,
+    process: Process,
+    /// It was used, and no wait has seen that yet.
+    is_pending: Arc<AtomicBool>,
+}
 
 impl Waker {
     pub(super) fn new(waker: Option<Arc<mio::Waker>>) -> Self {
-        Self(waker, Process::current())
+        Self { waker, process: Process::current(), is_pending: Arc::default() }
+    }
+
+    pub(super) fn note_seen(&self) {
+        self.is_pending.store(false, Ordering::Relaxed);
     }
 
     pub(super) fn check_process(&self) -> Result<(), Error> {
-        self.1.check()
+        self.process.check()
     }
 
     /// Ends the current call of `poll`, `next` or [`wait`](crate::wait). If there is none, it ends the next one that waits. Calls
@@ -27,8 +37,10 @@ impl Waker {
     /// # Errors
     /// The system refuses it, or the client belongs to the parent process. Then the call returns at its timeout.
     pub fn wake(&self) -> io::Result<()> {
-        self.1.check().map_err(io::Error::other)?;
-        self.0.as_ref().map_or(Ok(()), |waker| waker.wake())
+        self.process.check().map_err(io::Error::other)?;
+        let Some(waker) = &self.waker else { return Ok(()) };
+        self.is_pending.store(true, Ordering::Relaxed);
+        waker.wake()
     }
 }
 
@@ -41,6 +53,11 @@ impl Links {
     /// Whether they had something since the last call.
     pub(in super::super) const fn take_other_ready(&mut self) -> bool {
         std::mem::replace(&mut self.is_other_ready, false)
+    }
+
+    /// Whether the next wait ends because of a waker. This needs no system call.
+    pub(in super::super) fn has_pending_wake(&self) -> bool {
+        self.waker.is_pending.load(Ordering::Relaxed)
     }
 
     /// Whether a waker or a signal has interrupted a wait since the last call.

@@ -15,6 +15,7 @@ use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links, PUBLISHES_MAX};
 use crate::client::notice::Notice;
+use crate::client::owners::OwnerCheck;
 use crate::client::queue::{Answer, Requests};
 use crate::client::warn::warn;
 use crate::entry::{ID_ATTRIBUTE, IDS_SINCE, RowChange, TABLES_SINCE, check_key};
@@ -78,6 +79,7 @@ pub(super) struct Core {
     pub(super) was_interrupted: bool,
     /// Says once that events wait.
     pub(super) notice: Notice,
+    pub(super) owners: OwnerCheck,
 }
 
 impl Core {
@@ -105,6 +107,7 @@ impl Core {
             was_refused: false,
             was_interrupted: false,
             notice: Notice::new(cluster, cluster.timeout),
+            owners: OwnerCheck::default(),
         }
     }
 
@@ -119,7 +122,10 @@ impl Core {
         self.check_leader(id.is_some(), row.is_some())?;
         let sequence = self.outbox.push(&event.to_parts(Sequence(1)), self.event_bytes_max)?;
         self.last_with_id = id.map_or(self.last_with_id, |_| sequence);
-        self.last_row = row.map_or(self.last_row, |_| sequence);
+        if let Some(row) = row {
+            self.last_row = sequence;
+            self.owners.note_row(row.table);
+        }
         Ok(sequence)
     }
 
@@ -174,6 +180,7 @@ impl Core {
     /// Sends as much as the credit and the socket allow.
     fn send_events(&mut self, links: &mut Links, link: LinkRef, Identity { producer_id, epoch }: Identity) {
         let credit = links.credit_of(link);
+        self.owners.send(links, link);
         links.flush(link);
         while links.is_live(link) && links.unsent_bytes(link) == 0 {
             self.frames.clear();
@@ -294,6 +301,10 @@ impl Requests for Core {
                 Ok(Answer::Nothing)
             }
             ServerMessage::RequestError { code, text, .. } => self.on_open_error(links, link, *code, text),
+            ServerMessage::QueryReply { outcome, .. } => {
+                self.owners.on_reply(*outcome, "");
+                Ok(Answer::Nothing)
+            }
             ServerMessage::PublishAck(ack) => Ok(self.on_ack(links, link, ack)),
             ServerMessage::PublishError(error) => self.on_publish_error(links, link, error),
             _ => Ok(Answer::Unexpected),

@@ -175,7 +175,7 @@ impl Engine {
     pub(super) fn wait(&mut self, limit: Duration) -> Result<(), Error> {
         let result = self.queue.wait(limit);
         self.note_call();
-        result
+        result.or_else(|error| self.queue.cluster().tolerate("publisher", &self.queue.requests.name, error))
     }
 
     /// A call has done the thread's work.

@@ -91,7 +91,7 @@ pub(super) fn check_name(name: &str) -> Result<(), Error> {
 /// [`NotAcknowledged`](Error::NotAcknowledged) from `publish`: don't publish that event again, but call `flush`.
 ///
 /// * If the error [is temporary](Error::is_temporary), continue with this publisher, and keep the process running. It still delivers
-///   the events that it has taken; `flush` waits for them.
+///   the events that it has taken; `flush` waits for them. With [`Cluster::with_retry_forever`], there are no such errors.
 /// * After [`EventTooLarge`](Error::EventTooLarge) or [`BadName`](Error::BadName), continue with the next event; after
 ///   [`AcksNotTaken`](Error::AcksNotTaken), call `poll`. [`Interrupted`](Error::Interrupted) is your own decision.
 /// * All others end the publisher. `poll` still returns the acknowledgements that have arrived; then each call returns the
@@ -123,7 +123,7 @@ pub struct Publisher {
 impl Publisher {
     pub(super) fn open(cluster: &Cluster, name: &str, is_anonymous: bool) -> Result<Self, Error> {
         check_name(name)?;
-        let engine = Engine::open(cluster, name, is_anonymous)?;
+        let engine = cluster.retry("publisher", name, || Engine::open(cluster, name, is_anonymous))?;
         Ok(Self { handle: Handle::new(engine), acks: VecDeque::new(), offered: None })
     }
 
@@ -274,6 +274,12 @@ impl Publisher {
     pub(crate) fn has_written_nothing(&self) -> bool {
         let Ok(engine) = self.handle.lock() else { return false };
         engine.queue.requests.may_reopen && matches!(engine.queue.fatal(), Some(Error::Refused { .. }))
+    }
+
+    /// The warning if the table of the last row is the state of a consumer.
+    #[cfg(feature = "cli")]
+    pub(super) fn owner_warning(&self) -> Option<String> {
+        self.handle.lock().ok()?.queue.requests.owners.warning()
     }
 
     /// The first sequence since the last call that counts as a duplicate, although the node knows that its event is not stored.

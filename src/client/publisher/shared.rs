@@ -142,7 +142,7 @@ impl SharedPublisher {
         mut engine: Guard<'a>,
         end: Sequence,
     ) -> (Guard<'a>, Result<(), Error>) {
-        let started_ns = engine.queue.links.active_ns();
+        let mut started_ns = engine.queue.links.active_ns();
         let (check, spin) = (engine.queue.links.check().cloned(), engine.queue.cluster().spin);
         let mut result = Ok(());
         if engine.outbox().first() < end && engine.worker.state == State::Sleeping {
@@ -159,14 +159,14 @@ impl SharedPublisher {
             let left = engine.queue.until_no_progress(started_ns);
             result = engine.queue.check();
             if result.is_ok() && left.is_zero() {
-                let cluster = engine.queue.cluster().clone();
+                let (cluster, name) = (engine.queue.cluster().clone(), engine.queue.requests.name.clone());
                 let error = engine.queue.explain_timeout(cluster.timeout);
                 drop(engine);
                 // The program's check runs meanwhile, and can use this publisher.
-                result = Err(cluster.explain(error, cluster.timeout));
+                result = cluster.tolerate("publisher", &name, cluster.explain(error, cluster.timeout));
                 engine = self.0.relock();
-            }
-            if result.is_ok() {
+                started_ns = engine.queue.links.active_ns();
+            } else if result.is_ok() {
                 let is_woken = (!spin.is_zero()).then(Arc::default);
                 engine.waiters.add(end, is_woken.clone());
                 self.0.hand_over(&mut engine);

@@ -410,6 +410,18 @@ impl Cluster {
     pub fn subscribe_to(&self, from: StartAt, filters: &[&str]) -> Result<Subscriber, Error> {
         Subscriber::open(self, from, Filter::parse(filters)?)
     }
+
+    /// Whether the log has events of this producer for `filter`, at `position` or later.
+    pub(super) fn has_events_of(&self, producer: &str, position: u64, filter: Filter) -> Result<bool, Error> {
+        let mut later = Subscriber::open(self, StartAt::Offset(position), filter)?;
+        later.end_before(self.last_offset()?.unwrap_or(0) + 1);
+        while !later.has_ended() {
+            if later.next(Duration::MAX)?.is_some_and(|event| event.producer == producer) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
 }
 
 impl Drop for Subscriber {

@@ -1,18 +1,24 @@
 //! Tables: the last value of each key (decision 0028).
 
 mod read;
+mod state;
 mod watch;
 
 use std::fmt;
+use std::time::Duration;
 
-pub(super) use self::read::RowReader;
+use self::read::RowReader;
+pub(super) use self::state::{State, StateOfEvent};
 pub use self::watch::{Change, Watcher};
 use super::cluster::Cluster;
 use super::error::Error;
 use super::publisher::{Event, Publisher, SharedPublisher};
+use super::warn::warn;
 use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::entry::{KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, validate_topic};
 use crate::protocol::client::{ReadKind, TableRead};
+
+const HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A key and its last value.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -114,6 +120,18 @@ impl Cluster {
         Ok(pages.rows.into_iter().map(status).collect())
     }
 
+    /// A new consumer begins after deleted events, so it may never see some rows of the tables that it reads. This is only a hint,
+    /// so it doesn't wait for tables that are loading.
+    pub(super) fn warn_of_deleted_rows(&self, consumer: &str, is_read: impl Fn(&str) -> bool) {
+        let tables = self.clone().with_timeout(self.timeout.min(HINT_TIMEOUT)).tables().unwrap_or_default();
+        if let Some(TableStatus { name, .. }) = tables.iter().find(|table| is_read(&table.name)) {
+            warn(format_args!(
+                "warning: the new consumer '{consumer}' reads the table '{name}', but gets no rows whose events retention has \
+                 deleted; to get all rows, `watch` the table"
+            ));
+        }
+    }
+
     /// The names of consumers and the tables with their states. An empty argument stands for any.
     pub(crate) fn find_states(&self, consumer: &str, table: &str) -> Result<Vec<(String, String)>, Error> {
         let read = TableRead::new(ReadKind::Owners, table, consumer.as_bytes());
@@ -193,7 +211,8 @@ impl Table {
         let time = self.cluster.system.unix_ns();
         loop {
             let was_open = self.publisher.is_some();
-            let publisher = self.publisher.take().map_or_else(|| self.cluster.anonymous_publisher(), Ok)?;
+            let open = || self.cluster.clone().with_retry_forever(false).anonymous_publisher();
+            let publisher = self.publisher.take().map_or_else(open, Ok)?;
             let write =
                 |event: Event<'_>| publisher.publish_alone(event.with_timestamp_unix_ns(time), if_offset);
             let stored = match send_change(RowChange { table: &self.name, key, value }, write) {
@@ -204,6 +223,12 @@ impl Table {
             self.publisher = Some(publisher);
             return stored.ok_or_else(|| Error::Conflict { text: self.explain_conflict(key, if_offset) });
         }
+    }
+
+    /// After a write: the warning if this table is the state of a consumer.
+    #[cfg(feature = "cli")]
+    pub(crate) fn owner_warning(&self) -> Option<String> {
+        self.publisher.as_ref()?.owner_warning()
     }
 
     fn explain_conflict(&self, key: &[u8], if_offset: Option<Offset>) -> String {

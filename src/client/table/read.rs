@@ -9,7 +9,7 @@ use crate::protocol::client::{
     ClientMessage, QueryOutcome, ReadKind, RequestErrorCode, RowRef, ServerMessage, TableRead, decode_page,
 };
 
-pub(in super::super) struct RowReader {
+pub(super) struct RowReader {
     admin: Admin,
     pub(super) page_bytes: u32,
 }
@@ -37,6 +37,18 @@ impl RowReader {
         check_key(key)?;
         let mut page = self.read(TableRead::new(ReadKind::Row, table, key), offset)?;
         Ok((page.rows.pop(), page.offsets.0))
+    }
+
+    pub fn has_rows(&mut self, table: &str) -> Result<bool, Error> {
+        let read = TableRead { bytes_max: 1, ..TableRead::new(ReadKind::Page, table, &[]) };
+        Ok(!self.read(read, None)?.rows.is_empty())
+    }
+
+    /// An event after which only this consumer has written the table, and the last committed event. A leader of release 0.3.1 always
+    /// returns zero as the first one.
+    pub fn find_other_write(&mut self, table: &str, consumer: &str) -> Result<(Offset, Offset), Error> {
+        let page = self.read(TableRead::new(ReadKind::Owners, table, consumer.as_bytes()), None)?;
+        Ok((Offset(page.rows.first().map_or(0, |row| row.offset)), page.offsets.0))
     }
 
     /// The first page is current, and each further one is at least as new as the one before.

@@ -14,7 +14,7 @@ use crate::client::filter::Filter;
 use crate::client::links::Waker;
 use crate::client::subscriber::{StartAt, StoredEvent, Subscriber};
 use crate::client::wait::{Client, sealed::Wait};
-use crate::entry::{RowChange, check_key};
+use crate::entry::{KEY_ATTRIBUTE, RowChange, check_key};
 use crate::protocol::client::{ReadKind, TableRead};
 
 /// A [`Watcher`] returns all rows as `Put`, then `CaughtUp` once, and then each change.
@@ -45,14 +45,49 @@ pub struct Watcher {
     log: Subscriber,
 }
 
+impl StoredEvent<'_> {
+    /// The put or the delete that this event is, in the table that has its topic as its name. `None`: it is no row.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// use tercet::{Change, Cluster, StartAt};
+    ///
+    /// let mut prices = Cluster::new("127.0.0.1:9001")?.consumer("audit", StartAt::Latest, "prices")?;
+    /// while let Some(event) = prices.next(Duration::MAX)? {
+    ///     match event.change() {
+    ///         Some(Change::Put(row)) => println!("{:?} is now {:?}", row.key, row.value),
+    ///         Some(Change::Delete { key, .. }) => println!("{key:?} is deleted"),
+    ///         _ => {}
+    ///     }
+    /// }
+    /// # Ok::<(), tercet::Error>(())
+    /// ```
+    #[must_use]
+    pub fn change(&self) -> Option<Change> {
+        Change::from_parts((self.topic, self.offset), self.attributes(), self.body)
+    }
+}
+
+impl Change {
+    /// The same from the parts of an event. For clients in other languages.
+    #[doc(hidden)]
+    pub fn from_parts<'a>(
+        (topic, offset): (&'a str, u64),
+        attributes: impl IntoIterator<Item = (&'a str, &'a [u8])>,
+        body: &'a [u8],
+    ) -> Option<Self> {
+        let RowChange { key, value, .. } = RowChange::find(topic, attributes, body)?;
+        let key = check_key(key).is_ok().then(|| key.to_vec())?;
+        Some(match value {
+            Some(value) => Self::Put(Row { key, value: value.to_vec(), offset }),
+            None => Self::Delete { key, offset },
+        })
+    }
+}
+
 fn change_of(event: &StoredEvent<'_>, prefix: &[u8]) -> Option<Change> {
-    let RowChange { key, value, .. } = RowChange::find(event.topic, event.attributes(), event.body)?;
-    let (key, offset) =
-        ((key.starts_with(prefix) && check_key(key).is_ok()).then(|| key.to_vec())?, event.offset);
-    Some(match value {
-        Some(value) => Change::Put(Row { key, value: value.to_vec(), offset }),
-        None => Change::Delete { key, offset },
-    })
+    let key = event.attributes.get(KEY_ATTRIBUTE)?;
+    key.starts_with(prefix).then(|| event.change())?
 }
 
 #[cfg(feature = "cli")]

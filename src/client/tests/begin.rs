@@ -80,6 +80,7 @@ fn attempt_without_an_end_has_failed() {
     assert_eq!(consumer.commit(old), Err(Error::NotBegun), "an earlier attempt has ended");
     assert!(consumer.begin(Duration::ZERO).unwrap().is_none(), "the next one begins after a pause");
     assert_eq!((begin(&mut consumer).0, begin(&mut consumer).0), (1, 2));
+    consumer.flush().unwrap();
     assert_eq!(topics(&cluster), ["mailer.dead-letter"]);
     let attributes =
         cluster.state().consumer.steps.iter().flat_map(|step| &step.outputs).next().unwrap().2.clone();
@@ -267,9 +268,10 @@ fn armed_consumer_needs_only_its_descriptor() {
     }
     assert!(handled.into_iter().eq(1..=70));
     // The position is stored without any other call, and a waker ends the wait.
-    while stored(&cluster).last() != Some(&(71, 0)) {
+    repeat(|| {
         arm(&mut consumer).unwrap();
-    }
+        stored(&cluster).pop().filter(|(position, _)| *position == 71)
+    });
     while arm(&mut consumer).unwrap() {
         assert!(consumer.begin(Duration::ZERO).unwrap().is_none());
     }

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use super::fake::FakeCluster;
+use super::fake::{FakeCluster, Step};
 use super::subscriber::fill;
 use crate::client::{Cluster, Consumer, Error, Event, Reject, StartAt};
 use crate::protocol::client::RequestErrorCode;
@@ -191,12 +191,12 @@ fn failing_event_becomes_a_dead_letter() {
     assert_eq!(calls.get(), 6);
     drop(consumer);
     let state = cluster.state();
-    // An attempt is stored before each event.
-    let stored: Vec<_> = state.consumer.steps.iter().map(|step| (step.position, step.attempts)).collect();
-    let expected =
-        [(1, 0), (1, 1), (2, 0), (2, 1), (2, 2), (3, 0), (3, 1), (4, 0), (4, 1), (5, 0), (5, 1), (6, 0)];
-    assert_eq!(stored, expected);
-    let (topic, body, attributes) = &state.consumer.steps[5].outputs[0];
+    let outputs: Vec<_> = state.consumer.steps.iter().flat_map(|step| &step.outputs).collect();
+    assert_eq!(
+        (outputs.len(), state.consumer.steps.last().map(|it| (it.position, it.attempts))),
+        (5, Some((6, 0)))
+    );
+    let (topic, body, attributes) = outputs[1];
     assert_eq!((&**topic, body.as_bytes()), ("mailer.dead-letter", &2_u64.to_le_bytes()[..]));
     let attributes: Vec<_> = attributes.iter().map(|(name, value)| (&**name, &**value)).collect();
     let expected = [
@@ -232,6 +232,28 @@ fn event_that_kills_its_reader_becomes_a_dead_letter() {
         .unwrap();
     assert_eq!(stored(&cluster).last(), Some(&(2, 0)), "a clean end takes its attempt back");
     assert_eq!(cluster.state().consumer.steps[6].outputs[0].0, "mailer.dead-letter");
+}
+
+#[test]
+fn events_go_one_by_one_only_after_two_deaths() {
+    // The attempts that a program finds, its limit, and whether each event waits for its own attempt.
+    for (found, max, is_slow) in
+        [(0, 5, false), (1, 5, false), (2, 5, true), (3, 5, false), (1, 2, true), (0, 1, true)]
+    {
+        let cluster = start(1);
+        cluster.state().consumer.steps.push(Step { position: 1, attempts: found, outputs: Vec::new() });
+        let mut consumer = open(&cluster).unwrap().with_attempts(max);
+        let (waker, mut waits) = (consumer.waker(), 0);
+        let ended = consumer.run(|event, _| {
+            let (position, attempts) = *stored(&cluster).last().unwrap();
+            assert!(event.offset > 1 || attempts == found + 1, "a death here is counted");
+            waits += u32::from(position == event.offset && attempts > 0);
+            if event.offset == 70 { Ok(waker.wake()?) } else { Ok(()) }
+        });
+        // A slow machine also stores a position once a second.
+        assert!(ended.is_ok() && if is_slow { waits == 70 } else { waits < 10 }, "{found}, {max}: {waits}");
+        assert_eq!(stored(&cluster).last(), Some(&(71, 0)), "a clean end leaves no mark");
+    }
 }
 
 #[test]
@@ -284,7 +306,8 @@ fn rejected_event_becomes_a_dead_letter_at_once() {
 fn no_event_is_handled_twice_after_temporary_errors() {
     let cluster = start(1);
     let client = cluster.client().with_timeout(Duration::from_millis(100));
-    let mut consumer = client.consumer("mailer", StartAt::Earliest, "").unwrap();
+    // With this limit, each attempt is stored before it begins.
+    let mut consumer = client.consumer("mailer", StartAt::Earliest, "").unwrap().with_attempts(1);
     let (waker, mut handled, mut errors) = (consumer.waker(), Vec::new(), 0);
     // At each event, another step remains without an answer: its start, its outputs, or its position.
     while handled.len() < 70 {

@@ -557,7 +557,8 @@ impl<'a> ClientMessage<'a> {
             Self::PublishIf { publish, .. } => (&[Publisher], Permission::PublishIf(*publish)),
             Self::ReadTable { read, .. } => match read.kind {
                 // Other tables are left out.
-                ReadKind::Tables | ReadKind::Owners => (&[Control], Permission::None),
+                ReadKind::Tables => (&[Control], Permission::None),
+                ReadKind::Owners => (&[Control, Publisher], Permission::None),
                 _ => (&[Control], Permission::ReadTable(read.table)),
             },
             Self::OpenWithFilter { name, .. } | Self::OpenWithState { name, .. } => {

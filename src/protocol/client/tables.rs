@@ -15,7 +15,8 @@ wire_enum! {
         Page = 3,
         /// A row for each table: its name as the key, its number of rows as the offset, and its bytes as the value.
         Tables = 4,
-        /// A row for each consumer with a state: its name as the key, and its table as the value.
+        /// A row for each consumer with a state: its name as the key, and its table as the value. If the read names both,
+        /// the offset is that of an event after which no other producer has written the table.
         Owners = 5,
     }
 }

@@ -52,6 +52,8 @@ pub const FEATURE_UNSUBSCRIBE: u64 = 1 << 17;
 pub const FEATURE_NOT_STORED: u64 = 1 << 18;
 /// The node supports cluster version 7, which tables need, and its settings allow it. The client knows the refusals of rows.
 pub const FEATURE_CLUSTER_VERSION_7: u64 = 1 << 19;
+/// Publishers may ask the node for the consumers with a state, and it reports when others have written such a table.
+pub const FEATURE_STATE_WRITERS: u64 = 1 << 20;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {
@@ -85,7 +87,8 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_CLUSTER_VERSION_6
     | FEATURE_UNSUBSCRIBE
     | FEATURE_NOT_STORED
-    | FEATURE_CLUSTER_VERSION_7;
+    | FEATURE_CLUSTER_VERSION_7
+    | FEATURE_STATE_WRITERS;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.

@@ -119,6 +119,7 @@ impl<C: Clock> Publishing<C> {
         if !accepts_events(cx) {
             cx.reply(BatcherReply::NotLeader { connection });
         } else if let Some((code, text)) = obstacle {
+            self.programs.note_refusal(connection, cx.now_ns);
             cx.refuse(ReplyTo { connection, request_id }, code, &text);
         } else if let Some(outcome) = self.add_advance(&frame, cx) {
             cx.answer(connection, &ServerMessage::Advanced { request_id, outcome });
@@ -205,6 +206,7 @@ impl<C: Clock> Publishing<C> {
         if let Some((code, text)) =
             cx.refusal_of_puts.clone().filter(|_| rows == Rows::Valid && has_put(events))
         {
+            self.programs.note_refusal(reply_to.connection, cx.now_ns);
             let is_full = code == PublishErrorCode::TablesFull;
             cx.refuse(
                 reply_to,
@@ -243,7 +245,6 @@ impl<C: Clock> Publishing<C> {
     ) -> Result<(), EntryError> {
         if outputs.has_rows {
             self.begin_tables(cx);
-            self.conditions.note_taken(outputs.events);
         }
         let mut added = self.push_outputs(outputs, cx);
         if added == Err(EntryError::BatchFull) && !self.batch.events.is_empty() {
@@ -251,6 +252,9 @@ impl<C: Clock> Publishing<C> {
             added = self.push_outputs(outputs, cx);
         }
         let first_offset = added?;
+        if outputs.has_rows {
+            self.note_rows(outputs.id, outputs.events, cx);
+        }
         self.batch.outputs.extend(reply_to.map(|reply_to| (reply_to, first_offset)));
         if self.batch.events.is_full() {
             self.seal_batch(cx);

@@ -10,6 +10,7 @@ mod programs;
 mod queries;
 mod rows;
 mod service;
+mod states;
 mod waiters;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use self::positions::OpenPositions;
 use self::programs::Programs;
 use self::queries::Queries;
 use self::rows::{Conditions, has_put};
+use self::states::States;
 use self::waiters::{Waiter, Waiters};
 use super::context::Context;
 use super::log_tail::LogPosition;
@@ -105,6 +107,7 @@ pub struct Publishing<C> {
     programs: Programs,
     queries: Queries,
     conditions: Conditions,
+    states: States,
     /// When a no-op may next move the log's time on, to let producers expire.
     next_time_entry_ns: u64,
     /// The producer that each open connection uses.
@@ -138,6 +141,7 @@ impl<C: Clock> Publishing<C> {
             programs: Programs::default(),
             queries: Queries::default(),
             conditions: Conditions::default(),
+            states: States::default(),
             next_time_entry_ns: 0,
             connected: BTreeMap::new(),
             elected_ns: 0,
@@ -310,7 +314,7 @@ impl<C: Clock> Publishing<C> {
         };
         self.begin_tables(cx);
         let bytes = self.add_to_batch(frame, (event, key), following, cx)?;
-        self.conditions.note_taken(&frame.events[end - event.encoded.len()..end + bytes]);
+        self.note_rows(frame.producer_id, &frame.events[end - event.encoded.len()..end + bytes], cx);
         Ok(end + bytes)
     }
 
@@ -453,7 +457,7 @@ impl<C: Clock> Publishing<C> {
     /// After a loss of leadership: tells waiting clients to retry with the next leader.
     pub fn stop_leading(&mut self, cx: &mut Context) {
         self.producers.drop_overlay();
-        self.programs = Programs::default();
+        (self.programs, self.states) = Default::default();
         self.batch_clock.clear();
         self.pipeline = Pipeline::default();
         let mut connections = self.batch.clear();

@@ -1,7 +1,8 @@
 //! The programs of the consumers, as far as this leader knows them.
 //!
-//! A program stores that it starts an event, because the event may kill it. But if the program was replaced, or has run for a
-//! while, its end has another reason. Then the next program gets one attempt fewer.
+//! A program stores that it starts an event, because the event may kill it. But its end has another reason if it was replaced, has
+//! run for a while, or was waiting for the cluster. Then the next program gets one attempt fewer. So does it if this leader has
+//! not seen the end: a bad event then needs one more crash, but an outage of the cluster never makes a dead letter.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +12,8 @@ use crate::base::ids::{Epoch, ProducerId};
 
 /// An event that kills its program does so earlier: each start begins with the event that ended the last one.
 const START_NS: u64 = 60 * NS_PER_S;
+/// A program sends refused outputs again within this time.
+const REFUSED_NS: u64 = 2 * NS_PER_S;
 
 /// The program that was the last one to store a consumer's position.
 struct Program {
@@ -18,21 +21,27 @@ struct Program {
     connection: ConnectionId,
     /// The name was opened then, or this leader got its first request.
     opened_ns: u64,
-    closed_ns: Option<u64>,
+    /// Its connection has closed soon after its start, and not after a refusal.
+    has_died: bool,
     /// The event that it started last may have killed it.
     attempt_counts: bool,
 }
 
-/// At most one for each consumer. A new leader knows none.
+/// A new leader knows none.
 #[derive(Default)]
-pub struct Programs(BTreeMap<ProducerId, Program>);
+pub struct Programs {
+    /// At most one for each consumer.
+    all: BTreeMap<ProducerId, Program>,
+    /// When outputs on each connection were last refused for now.
+    refused_ns: BTreeMap<ConnectionId, u64>,
+}
 
 impl Programs {
     /// Another program opens the name. Returns whether the attempt that was stored last counts.
     pub fn open(&mut self, consumer: ProducerId, now_ns: u64) -> bool {
-        let Some(last) = self.0.get_mut(&consumer) else { return true };
+        let Some(last) = self.all.get_mut(&consumer) else { return false };
         // If the new program stores nothing, this is also the answer for the one after it.
-        last.attempt_counts &= last.closed_ns.is_some_and(|closed| closed < last.opened_ns + START_NS);
+        last.attempt_counts &= last.has_died;
         last.opened_ns = now_ns;
         last.attempt_counts
     }
@@ -45,24 +54,34 @@ impl Programs {
         connection: ConnectionId,
         now_ns: u64,
     ) {
-        let new = |opened_ns| Program { epoch, connection, opened_ns, closed_ns: None, attempt_counts: true };
-        let program = self.0.entry(consumer).or_insert_with(|| new(now_ns));
+        let new = |opened_ns| Program { epoch, connection, opened_ns, has_died: false, attempt_counts: true };
+        let program = self.all.entry(consumer).or_insert_with(|| new(now_ns));
         if program.epoch != epoch {
             *program = new(program.opened_ns);
         }
         // Late requests of an old connection don't matter.
         if connection.generation >= program.connection.generation {
-            (program.connection, program.closed_ns) = (connection, None);
+            (program.connection, program.has_died) = (connection, false);
+        }
+    }
+
+    /// The leader has refused outputs for now, so all partitions of this connection can be held up.
+    pub fn note_refusal(&mut self, connection: ConnectionId, now_ns: u64) {
+        if self.refused_ns.insert(connection, now_ns).is_none() {
+            self.refused_ns.retain(|_, at_ns| now_ns < *at_ns + REFUSED_NS);
         }
     }
 
     pub fn note_closed(&mut self, consumer: ProducerId, connection: ConnectionId, now_ns: u64) {
-        let program = self.0.get_mut(&consumer).filter(|program| program.connection == connection);
-        program.into_iter().for_each(|program| program.closed_ns = Some(now_ns));
+        let was_waiting = self.refused_ns.get(&connection).is_some_and(|at_ns| now_ns < at_ns + REFUSED_NS);
+        if let Some(program) = self.all.get_mut(&consumer).filter(|program| program.connection == connection)
+        {
+            program.has_died = now_ns < program.opened_ns + START_NS && !was_waiting;
+        }
     }
 
     pub fn remove(&mut self, consumer: ProducerId) {
-        self.0.remove(&consumer);
+        self.all.remove(&consumer);
     }
 }
 
@@ -92,7 +111,7 @@ mod tests {
         let end = |programs: &mut Programs, number, at_s| {
             programs.note_closed(CONSUMER, connection(number), at_s * NS_PER_S);
         };
-        assert!(start(programs, 1, 0), "a new leader knows no other program");
+        assert!(!start(programs, 1, 0), "a new leader has seen no program end");
         assert!(!start(programs, 2, 10), "the first one was replaced");
         end(programs, 1, 11);
         end(programs, 2, 69);
@@ -109,6 +128,17 @@ mod tests {
     }
 
     #[test]
+    fn end_after_a_refusal_is_no_attempt() {
+        let programs = &mut Programs::default();
+        start(programs, 1, 0);
+        for (epoch, end_s, counts) in [(1, 11, false), (2, 22, true)] {
+            programs.note_refusal(connection(epoch), u64::from(epoch) * 10 * NS_PER_S);
+            programs.note_closed(CONSUMER, connection(epoch), end_s * NS_PER_S);
+            assert_eq!(start(programs, epoch + 1, end_s), counts);
+        }
+    }
+
+    #[test]
     fn programs_that_store_nothing_change_nothing() {
         let programs = &mut Programs::default();
         start(programs, 1, 0);
@@ -121,6 +151,6 @@ mod tests {
             assert!(programs.open(CONSUMER, at_s * NS_PER_S), "the attempt of a program that has crashed");
         }
         programs.remove(CONSUMER);
-        assert!(programs.0.is_empty());
+        assert!(programs.all.is_empty());
     }
 }

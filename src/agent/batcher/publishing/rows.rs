@@ -5,8 +5,8 @@ use crate::agent::batcher::context::Context;
 use crate::agent::commands::{ConnectionId, PublishFrame};
 use crate::base::checksum::hash64;
 use crate::base::clock::{Clock, NS_PER_S};
-use crate::base::ids::Offset;
-use crate::entry::{RowChange, checked_events, encode_begin_tables};
+use crate::base::ids::{Offset, ProducerId};
+use crate::entry::{RowChange, checked_events, consumer_of, encode_begin_tables};
 use crate::protocol::client::{AckKind, PublishErrorCode, ReadKind, TableRead, decode_page};
 use crate::stream::Admit;
 
@@ -53,8 +53,7 @@ impl Conditions {
         self.waiting.is_empty()
     }
 
-    /// These events were added to the open batch.
-    pub(super) fn note_taken(&mut self, events: &[u8]) {
+    fn note_taken(&mut self, events: &[u8]) {
         if self.is_empty() {
             return;
         }
@@ -79,6 +78,26 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
+    /// These events were added to the open batch, and some of them are rows.
+    pub(super) fn note_rows(&mut self, producer: ProducerId, events: &[u8], cx: &Context) {
+        self.conditions.note_taken(events);
+        if !self.states.is_empty() {
+            let (writer, last) = (self.producers.name_of(producer).unwrap_or_default(), self.last_taken());
+            self.states.note_taken(events, consumer_of(writer), last, cx.now_ns);
+        }
+    }
+
+    /// An event after which only this consumer has written the table.
+    pub fn find_other_write(&mut self, table: &str, consumer: &str, cx: &Context) -> Offset {
+        let last = self.last_taken();
+        self.states.ask(table, consumer, last, cx.now_ns)
+    }
+
+    /// The offset of the last event in the log or in the open batch.
+    fn last_taken(&self) -> Offset {
+        self.producers.tail_next_offset().plus(self.batch.events.event_count() as u64).prev()
+    }
+
     /// Takes a frame with one row, which is stored only if its key has the version `if_offset`. Zero: if it has no row.
     pub fn take_condition(&mut self, frame: PublishFrame, if_offset: Offset, cx: &mut Context) {
         let hash = hash_of(&first_row(&frame));
@@ -101,15 +120,12 @@ impl<C: Clock> Publishing<C> {
     /// Passes new questions to `ask`: a number, the last event that the answer must include, and the query. That returns false if
     /// the tables can't take one now.
     pub fn ask_conditions(&mut self, mut ask: impl FnMut(u64, Offset, &[u8]) -> bool) {
+        let last = self.last_taken();
         let Conditions { waiting, last_number } = &mut self.conditions;
         for condition in waiting.iter_mut().filter(|waiting| waiting.stage == Stage::Unasked) {
-            let end = self.producers.tail_next_offset().plus(self.batch.events.event_count() as u64);
             let row = first_row(&condition.frame);
-            if !ask(
-                *last_number + 1,
-                end.prev(),
-                &TableRead::new(ReadKind::Version, row.table, row.key).to_query(),
-            ) {
+            if !ask(*last_number + 1, last, &TableRead::new(ReadKind::Version, row.table, row.key).to_query())
+            {
                 return;
             }
             *last_number += 1;

@@ -145,7 +145,7 @@ impl From<io::Error> for WebError {
 impl From<Error> for WebError {
     fn from(error: Error) -> Self {
         let status = match error {
-            Error::Trimmed { .. } => GONE,
+            Error::Trimmed { .. } | Error::TimeTrimmed { .. } => GONE,
             Error::EventTooLarge { .. } => TOO_LARGE,
             Error::Conflict { .. } => "412 Precondition Failed",
             Error::TablesFull { .. } => "507 Insufficient Storage",

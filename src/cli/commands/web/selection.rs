@@ -51,8 +51,8 @@ impl Selection {
         exchange: Option<&mut Exchange>,
     ) -> Result<StartAt, WebError> {
         let Place::Time(time) = from else { return Ok(from.find(cluster)?) };
-        Ok(StartAt::Offset(match cluster.offset_at_strict(time) {
-            Err(Error::Trimmed { first_offset, .. }) if !self.is_strict => {
+        Ok(StartAt::Offset(match cluster.offset_since(time) {
+            Err(Error::TimeTrimmed { first_offset, .. }) if !self.is_strict => {
                 exchange
                     .into_iter()
                     .for_each(|it| it.add_header("Tercet-Deleted-Before", &first_offset.to_string()));

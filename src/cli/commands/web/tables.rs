@@ -151,14 +151,19 @@ impl Tables {
         }
         let body = is_put.then(|| read_body(exchange, budget, "value", EVENT_BODY_BYTES_MAX)).transpose()?;
         let value = body.as_ref().map(|(value, _share)| value.as_slice());
-        let Written { offset, is_new } =
-            self.lend(name, is_put, |table| write(table, key, value, &conditions))?;
+        let (Written { offset, is_new }, warning) = self.lend(name, is_put, |table| {
+            Ok((write(table, key, value, &conditions)?, table.owner_warning()))
+        })?;
         drop(body);
         if let Some(offset) = offset.filter(|_| is_put) {
             add_tag(exchange, offset);
         }
         let status = if is_put && is_new { "201 Created" } else { "200 OK" };
-        Ok(exchange.answer(status, JSON, &to_json_line(&json!({ "offset": offset })))?)
+        let mut answer = json!({ "offset": offset });
+        if let Some(warning) = warning {
+            answer["warning"] = warning.into();
+        }
+        Ok(exchange.answer(status, JSON, &to_json_line(&answer))?)
     }
 }
 

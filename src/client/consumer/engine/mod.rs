@@ -1,21 +1,28 @@
 //! The part of a consumer that calls and its thread share: it opens and leaves partitions, and decides when positions are stored.
 
-mod batches;
-mod events;
+mod attempt;
+mod find;
+mod opening;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::attempts::Attempts;
+use self::attempt::Held;
+pub(super) use self::attempt::Size;
+use super::attempts::{Attempts, Care, Search};
 use super::leader_queue::{Deadline, LeaderQueue};
 use super::outputs::Outputs;
 use super::partitions::{Partitions, State};
+use super::readers::Readers;
+use super::reports::Reports;
 use super::worker::Worker;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
 use crate::client::admin::Admin;
+use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::standby::Standby;
+use crate::client::table::State as Rows;
 use crate::client::warn::warn;
 use crate::entry::partitions_in;
 use crate::protocol::client::ConsumerOpened;
@@ -30,63 +37,75 @@ const STORE_EVENTS: usize = 500;
 const REPEATED_EVENTS_MAX: usize = 1000;
 /// An event that has ended the program before ends it again within this time.
 const COUNTED_NS: u64 = 60 * NS_PER_S;
-/// For each partition that a worker gets, it stores the attempts of so many events. If a later event crashes the worker, the
-/// next worker starts nearer to that event.
-const COUNTED_PER_PARTITION: usize = 100;
+/// With a pause of this length, a program can be silent for 3 s: its last request can be a second older.
+const SLOW_EVENT_NS: u64 = 2 * NS_PER_S;
 /// How long a program that has ended tries to delete a name.
 const DELETE_LIMIT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Active,
+    /// The program waits for the descriptor.
+    Armed,
+    /// The program has given up its partitions, and asks for none.
+    Released,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Takeover {
+    None,
+    /// A partition was opened since the last attempt began.
+    Opened,
+    /// One was opened before that attempt, and no attempt has succeeded since.
+    Begun,
+}
 
 pub(super) struct Engine {
     leader: LeaderQueue,
     partitions: Partitions,
+    held: Held,
+    /// The table that this consumer alone writes.
+    state: Option<Arc<Rows>>,
     /// Where partitions without a position begin. `None`: all had one.
     start: Option<Offset>,
+    /// What the program has asked for last. `None`: it uses `next`, which counts no attempts.
+    size: Option<Size>,
     /// The limit of attempts, and whether there is an outage. Each partition has its own count.
     policy: Attempts,
-    /// The attempts of so many events are still stored before they start.
-    counted_events: usize,
+    search: Search,
+    /// The number of events that are done since a partition was last opened.
+    done_since_opening: usize,
     /// No event starts before all requests are answered.
     is_draining: bool,
-    /// The program waits for the descriptor, so the thread must not take what arrives.
-    is_armed: bool,
-    /// A partition was opened since the last attempt began.
-    has_opened: bool,
-    /// One was opened before that attempt, and no attempt has succeeded since.
-    is_takeover: bool,
-    /// These partitions had attempts when they were opened, perhaps of a batch,
-    crashed: u64,
-    /// and so many of their events are done since.
-    events_since_crash: usize,
-    /// The program has given up its partitions, and asks for none.
-    is_released: bool,
+    mode: Mode,
+    takeover: Takeover,
     stored_ns: u64,
     event_ns: u64,
     /// The value of [`Worker::changes`] when the positions were last confirmed.
     changes: (u32, u32),
-    /// The program knows that it waits for another one.
-    has_warned: bool,
+    reports: Reports,
     standby: Weak<Standby>,
 }
 
 impl Engine {
-    pub fn new(leader: LeaderQueue, start: Option<Offset>) -> Self {
+    pub fn new(leader: LeaderQueue, start: Option<Offset>, state: Option<Arc<Rows>>) -> Self {
         Self {
             partitions: Partitions::new(leader.requests().advances().len()),
             leader,
+            held: Held::default(),
+            state,
             start,
-            policy: Attempts::new(0),
-            counted_events: 0,
+            size: None,
+            policy: Attempts::default(),
+            search: Search::default(),
+            done_since_opening: 0,
             is_draining: false,
-            is_armed: false,
-            has_opened: false,
-            is_takeover: false,
-            crashed: 0,
-            events_since_crash: 0,
-            is_released: false,
+            mode: Mode::Active,
+            takeover: Takeover::None,
             stored_ns: 0,
             event_ns: 0,
             changes: (0, 0),
-            has_warned: false,
+            reports: Reports::default(),
             standby: Weak::new(),
         }
     }
@@ -105,23 +124,7 @@ impl Engine {
         assert_eq!(partitions.all_in(State::Opening), requests.opening());
     }
 
-    pub const fn leader(&self) -> &LeaderQueue {
-        &self.leader
-    }
-
-    pub const fn leader_mut(&mut self) -> &mut LeaderQueue {
-        &mut self.leader
-    }
-
-    pub const fn partitions(&self) -> &Partitions {
-        &self.partitions
-    }
-
-    pub const fn partitions_mut(&mut self) -> &mut Partitions {
-        &mut self.partitions
-    }
-
-    pub const fn worker(&self) -> &Worker {
+    const fn worker(&self) -> &Worker {
         self.leader.requests().worker()
     }
 
@@ -129,38 +132,81 @@ impl Engine {
         self.leader.requests_mut().worker_mut()
     }
 
-    pub const fn is_armed(&self) -> bool {
-        self.is_armed
+    pub const fn cluster(&self) -> &Cluster {
+        self.leader.cluster()
     }
 
-    pub const fn set_armed(&mut self, is_armed: bool) {
-        self.is_armed = is_armed;
+    /// The offset of the next event that this program reads. `None`: it has no partitions.
+    pub fn next_read(&self) -> Option<Offset> {
+        self.partitions.next_read()
     }
 
-    pub fn report_takeover_to(&mut self, standby: &Arc<Standby>) {
-        self.standby = Arc::downgrade(standby);
+    pub const fn limit_attempts(&mut self, max: u32) {
+        self.policy.set_max(max);
     }
 
-    /// All partitions have a position.
-    pub const fn forget_start(&mut self) {
-        self.start = None;
+    #[cfg(feature = "internals")]
+    pub fn limit_state(&self, bytes: usize) {
+        self.state.iter().for_each(|state| state.limit(bytes));
     }
 
-    /// The program has its consumer.
-    pub const fn finish_opening(&mut self) {
-        self.leader.tolerate_refusals();
-        self.worker_mut().end_creation();
+    #[cfg(test)]
+    pub fn end_counting(&mut self) {
+        self.partitions.end_counting();
+    }
+
+    /// Runs a call of the program. If the cluster retries forever, a temporary error doesn't end it before its timeout.
+    pub fn call<T>(
+        &mut self,
+        timeout: Duration,
+        mut work: impl FnMut(&mut Self, Deadline) -> Result<Option<T>, Error>,
+    ) -> Result<Option<T>, Error> {
+        let deadline = self.leader.deadline_after(timeout);
+        loop {
+            match work(self, deadline) {
+                Err(error) => self.tolerate(error)?,
+                done => return done,
+            }
+            if self.leader.until(deadline).is_zero() {
+                return Ok(None);
+            }
+        }
+    }
+
+    fn tolerate(&self, error: Error) -> Result<(), Error> {
+        self.cluster().tolerate("consumer", self.worker().name(), error)
+    }
+
+    /// The program makes a call, so it doesn't wait for the descriptor any more.
+    pub fn disarm(&mut self) {
+        if self.mode == Mode::Armed {
+            self.mode = Mode::Active;
+        }
+    }
+
+    /// The work of the thread. If an error has ended the consumer, the next call returns it.
+    pub fn turn_in_background(&mut self) {
+        if self.mode == Mode::Active
+            && let Err(error) = self.update()
+        {
+            tracing::debug!("consumer '{}': {error}", self.worker().name());
+        }
+    }
+
+    /// Whether the program has had its event for so long that it needs a thread.
+    pub fn has_slow_event(&self) -> bool {
+        self.has_given() && self.leader.now_ns() >= self.leader.last_turn_ns() + SLOW_EVENT_NS
     }
 
     /// Receives answers and stores positions, if that is due. Doesn't wait.
-    pub fn update(&mut self) -> Result<(), Error> {
+    fn update(&mut self) -> Result<(), Error> {
         self.leader.turn_if_due()?;
         self.follow()?;
         self.store_if_due()
     }
 
     /// Opens and leaves partitions, as the leader's answers say.
-    pub fn follow(&mut self) -> Result<(), Error> {
+    fn follow(&mut self) -> Result<(), Error> {
         while self.has_news() {
             self.take_answers()?;
             self.leader.requests_mut().cancel_unwanted_opens();
@@ -168,7 +214,7 @@ impl Engine {
             self.partitions.change(!requests.opening(), State::Opening, State::Closed);
             self.partitions.change(!requests.storing(), State::Leaving, State::Closed);
             let unassigned = self.partitions.all_in(State::Open) & !assigned & !self.partitions.running();
-            self.store_each(unassigned);
+            partitions_in(unassigned).for_each(|it| self.store(it, self.partitions.attempts(it)));
             self.partitions.change(unassigned, State::Open, State::Leaving);
             let new = assigned & !self.partitions.held();
             self.partitions.change(new, State::Closed, State::Opening);
@@ -180,12 +226,12 @@ impl Engine {
         if cfg!(debug_assertions) {
             self.check_invariants();
         }
-        self.warn_of_standby();
+        self.reports.on_standby(self.leader.requests().worker());
         Ok(())
     }
 
     /// Whether [`follow`](Self::follow) has something to do.
-    pub fn has_news(&self) -> bool {
+    fn has_news(&self) -> bool {
         let (partitions, requests, worker) = (&self.partitions, self.leader.requests(), self.worker());
         let (assigned, held) = (worker.lease().assigned(), partitions.held());
         let is_answered = requests.has_lost()
@@ -239,50 +285,24 @@ impl Engine {
     }
 
     fn on_opened(&mut self, partition: usize, opened: &ConsumerOpened) {
-        let (name, is_shared) = (self.worker().name(), self.worker().is_shared());
         let position = self.start.filter(|_| opened.position == Offset::ZERO).unwrap_or(opened.position);
-        if self.has_warned {
-            warn(format_args!("this program continues consumer '{name}' at offset {position}"));
-        }
-        // A later event can't have ended the worker before.
-        let (counted, last) = if is_shared {
-            (COUNTED_PER_PARTITION, self.worker().last_offset())
-        } else {
-            (REPEATED_EVENTS_MAX, Offset(u64::MAX))
-        };
-        self.counted_events = (self.counted_events + counted).min(REPEATED_EVENTS_MAX);
+        self.reports.on_takeover(self.leader.requests().worker().name(), position);
+        // A later event can't have ended the program before. A leader that divides no work doesn't report its last one.
+        let last = self.worker().refusal().map_or(self.worker().last_offset(), |_| Offset(u64::MAX));
         self.partitions.open(partition, opened, position, (self.leader.now_ns() + COUNTED_NS, last));
-        if opened.attempts > 0 {
-            (self.crashed, self.events_since_crash) = (self.crashed | 1 << partition, 0);
-        } else {
-            self.crashed &= !(1 << partition);
-        }
         // The program may read its own outputs at the next event.
-        (self.has_opened, self.is_draining) = (true, true);
-        (self.has_warned, self.stored_ns) = (false, self.leader.now_ns());
+        (self.takeover, self.is_draining) = (Takeover::Opened, true);
+        (self.done_since_opening, self.stored_ns) = (0, self.leader.now_ns());
         self.worker_mut().note_opened(position);
         self.standby.upgrade().iter().for_each(|standby| standby.note_takeover());
         // Otherwise a restart could begin elsewhere.
-        self.store(partition, opened.attempts);
-    }
-
-    fn warn_of_standby(&mut self) {
-        let worker = self.worker();
-        let Some((address, started_unix_ns)) = worker.other().filter(|_| !worker.is_shared()) else { return };
-        if !self.has_warned {
-            let minutes = started_unix_ns / NS_PER_S / 60;
-            let (name, hour, minute) = (worker.name(), minutes / 60 % 24, minutes % 60);
-            warn(format_args!(
-                "another program uses consumer '{name}' since {hour:02}:{minute:02} UTC ({address}); waiting until it ends"
-            ));
-            self.has_warned = true;
-        }
+        self.store_each(1 << partition);
     }
 
     /// Asks the leader whether the partitions still belong to this program, before the next event.
-    pub fn confirm_positions(&mut self) {
+    fn confirm_positions(&mut self) {
         for partition in partitions_in(self.partitions.all_in(State::Open)) {
-            self.request(partition, self.partitions.attempts(partition), None);
+            self.request(partition, self.marked_attempts(partition), None);
             self.is_draining = true;
         }
     }
@@ -297,12 +317,12 @@ impl Engine {
     }
 
     /// Whether the next event must wait for answers.
-    pub fn needs_answers(&self) -> bool {
+    fn needs_answers(&self) -> bool {
         !self.leader.has_stored(self.unstored_max())
     }
 
     /// Waits for those answers. False: the time is over, or a waker has ended the wait.
-    pub fn wait_for_needed_answers(&mut self, deadline: Deadline) -> Result<bool, Error> {
+    fn wait_for_needed_answers(&mut self, deadline: Deadline) -> Result<bool, Error> {
         if !self.leader.wait_unless_woken(self.unstored_max(), deadline)? {
             return Ok(false);
         }
@@ -310,13 +330,8 @@ impl Engine {
         self.follow().map(|()| true)
     }
 
-    /// Whether the answers have caused more requests, which the next event must wait for.
-    pub const fn is_draining(&self) -> bool {
-        self.is_draining
-    }
-
     /// The time until positions must be stored, if they have changed.
-    pub fn until_due(&self) -> Duration {
+    fn until_due(&self) -> Duration {
         if self.partitions.moved() & !self.leader.requests().storing() == 0 {
             return Duration::MAX;
         }
@@ -345,7 +360,18 @@ impl Engine {
     }
 
     fn store_each(&mut self, set: u64) {
-        partitions_in(set).for_each(|partition| self.store(partition, self.partitions.attempts(partition)));
+        for partition in partitions_in(set) {
+            self.partitions.forget_old_attempts(partition);
+            self.store(partition, self.marked_attempts(partition));
+        }
+    }
+
+    /// The attempts to store while the program works.
+    fn marked_attempts(&self, partition: usize) -> u32 {
+        match self.care(partition, self.partitions.position(partition)) {
+            Care::Mark(mark) => self.partitions.attempts(partition).max(mark),
+            Care::None | Care::OneByOne => self.partitions.attempts(partition),
+        }
     }
 
     /// Adds a request for the position, unless that was requested already.
@@ -363,42 +389,59 @@ impl Engine {
         self.leader.add(partition, self.partitions.requested(partition), done, outputs);
     }
 
-    /// Requests all positions, because the program may end now. `extra` attempts are added to the event that it has.
-    pub fn store_all(&mut self, extra: u32) {
+    /// Requests all positions without marks, because the program may end now. `extra` is added to the attempt that it has.
+    fn store_all(&mut self, extra: u32) {
         for partition in partitions_in(self.partitions.all_in(State::Open)) {
-            let attempts = self.partitions.attempts(partition);
+            let has_attempt = self.held.is_attempt() && self.partitions.running() & 1 << partition != 0;
             let attempts = match self.partitions.failure(partition) {
-                _ if self.partitions.running() & 1 << partition != 0 => attempts.saturating_add(extra),
+                _ if has_attempt => self.marked_attempts(partition).saturating_add(extra),
                 // A waker has ended the pause after the failure, so the end of the program may have caused that.
                 Some(failure) if self.leader.was_woken() => failure.before,
-                _ => attempts,
+                _ => self.partitions.forget_old_attempts(partition),
             };
             self.store(partition, attempts);
         }
     }
 
     /// The same, and waits a little. If this fails, events are repeated.
-    pub fn store_last(&mut self, extra: u32) {
+    fn store_last(&mut self, extra: u32) {
         if self.leader.check().is_ok() && self.follow().is_ok() {
             self.store_all(extra);
             self.leader.finish();
         }
     }
 
+    pub fn flush(&mut self) -> Result<(), Error> {
+        self.finish_returned(u64::MAX);
+        self.leader.check()?;
+        self.follow()?;
+        self.store_all(0);
+        self.leader.wait_until_stored()
+    }
+
+    /// The consumer is dropped. A panic counts as a failed attempt, but long after the start, the leader takes one back.
+    pub fn close(&mut self, is_panic: bool) {
+        let is_early = |it| self.partitions.inherited(it, Offset::ZERO, self.leader.now_ns()).is_some();
+        let is_late = !partitions_in(self.partitions.running()).any(is_early);
+        self.store_last(u32::from(is_panic && is_late));
+    }
+
     /// Leaves the partitions to other programs, as if this one had ended.
-    pub fn release(&mut self) {
+    pub fn release(&mut self, readers: &mut Readers) -> Result<(), Error> {
+        self.give_back()?;
+        self.put_back();
         self.store_last(0);
         self.leader.leave();
         self.partitions = Partitions::new(self.leader.requests().advances().len());
-        (self.changes, self.is_released) = (self.worker().changes(), true);
+        (self.changes, self.mode) = (self.worker().changes(), Mode::Released);
+        readers.pause(&mut self.partitions);
+        self.arrange(readers);
+        self.leader.check()
     }
 
-    pub const fn is_released(&self) -> bool {
-        self.is_released
-    }
-
-    /// The program asks for partitions again.
-    pub const fn end_release(&mut self) {
-        self.is_released = false;
+    /// Ends this consumer as if another program had replaced it.
+    pub fn fence(&mut self, readers: &mut Readers) -> Error {
+        let (name, epoch) = (self.worker().name().to_owned(), self.leader.requests().advances()[0].epoch().0);
+        self.release(readers).err().unwrap_or_else(|| self.leader.end(Error::ConsumerFenced { name, epoch }))
     }
 }

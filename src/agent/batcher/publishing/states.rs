@@ -1,0 +1,75 @@
+//! The tables that running consumers use as their state, and when another producer has last written them.
+//!
+//! A consumer remembers rows, and asks twice a second whether it must forget them (decision 0028).
+
+use std::collections::BTreeMap;
+
+use crate::base::clock::NS_PER_S;
+use crate::base::ids::Offset;
+use crate::entry::checked_events;
+
+/// A consumer that has not asked for this long can be dropped. It then forgets its rows at its next question.
+const IDLE_NS: u64 = 60 * NS_PER_S;
+/// The shortest time between two warnings about one consumer.
+const WARNING_INTERVAL_NS: u64 = 60 * NS_PER_S;
+
+struct Watch {
+    consumer: Box<str>,
+    /// No other producer has written a row after this event.
+    written: Offset,
+    asked_ns: u64,
+    next_warning_ns: u64,
+}
+
+/// The consumers of each table that have asked this leader.
+#[derive(Default)]
+pub(super) struct States(BTreeMap<Box<str>, Vec<Watch>>);
+
+impl States {
+    /// Returns an event after which only this consumer has written the table. `last` is the last event that the leader has taken.
+    pub fn ask(&mut self, table: &str, consumer: &str, last: Offset, now_ns: u64) -> Offset {
+        let mut known = self.0.get_mut(table).into_iter().flatten();
+        if let Some(watch) = known.find(|watch| &*watch.consumer == consumer) {
+            watch.asked_ns = now_ns;
+            return watch.written;
+        }
+        self.0.retain(|_, watches| {
+            watches.retain(|watch| now_ns < watch.asked_ns + IDLE_NS);
+            !watches.is_empty()
+        });
+        let watch = Watch { consumer: consumer.into(), written: last, asked_ns: now_ns, next_warning_ns: 0 };
+        self.0.entry(table.into()).or_default().push(watch);
+        last
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The leader has taken these events of `writer`, up to the offset `last`.
+    pub fn note_taken(&mut self, events: &[u8], writer: &str, last: Offset, now_ns: u64) {
+        // The remaining events of this topic change nothing.
+        let mut done = "";
+        for event in checked_events(events) {
+            if event.topic == done {
+                continue;
+            }
+            let watches = self.0.get_mut(event.topic).into_iter().flatten();
+            let mut others = watches.filter(|watch| &*watch.consumer != writer).peekable();
+            if others.peek().is_some() && event.row().is_none() {
+                continue;
+            }
+            done = event.topic;
+            for watch in others {
+                watch.written = last;
+                if now_ns >= watch.next_warning_ns && now_ns < watch.asked_ns + IDLE_NS {
+                    watch.next_warning_ns = now_ns + WARNING_INTERVAL_NS;
+                    tracing::warn!(
+                        "'{writer}' writes the table '{done}', which is the state of the consumer '{}'; stop the consumer first",
+                        watch.consumer
+                    );
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Waits for the next event that the program may have.
+
+use std::time::Duration;
+
+use super::{Engine, Mode};
+use crate::base::ids::Offset;
+use crate::client::consumer::leader_queue::Deadline;
+use crate::client::consumer::partitions::State;
+use crate::client::consumer::readers::{Found, Readers};
+use crate::client::error::Error;
+use crate::entry::partitions_in;
+
+impl Engine {
+    /// `None`: the time is over, or a waker has ended the wait. `is_hurried`: a failed event comes again without its pause.
+    pub(super) fn find_event(
+        &mut self,
+        readers: &mut Readers,
+        deadline: Deadline,
+        is_hurried: bool,
+    ) -> Result<Option<Found>, Error> {
+        self.leader.check()?;
+        self.mode = Mode::Active;
+        let mut wait = None;
+        loop {
+            let found = self.search(readers, wait.take(), is_hurried)?;
+            if readers.front_mut().take_other_ready() {
+                self.leader.turn(Duration::ZERO)?;
+            }
+            self.update()?;
+            if !self.wait_for_needed_answers(deadline)? {
+                return Ok(None);
+            }
+            if self.is_draining {
+                continue;
+            }
+            if let Some(error) = readers.take_gap() {
+                self.explain_gap(readers, error, self.leader.until(deadline))?;
+            }
+            let is_allowed = self.leader.is_allowed();
+            match found {
+                Some(found) if !found.is_current(&self.partitions) => continue,
+                Some(found) if is_allowed => return Ok(Some(found)),
+                None if self.is_plan_due() => continue,
+                _ => {}
+            }
+            // Without an event, a consumer needs no leader.
+            let needs_leader = !is_allowed && (found.is_some() || !self.leader.is_connected());
+            let left = self.leader.until(deadline);
+            if needs_leader {
+                self.leader.check_allowed(left)?;
+            }
+            if self.leader.take_woken() || left.is_zero() {
+                return Ok(None);
+            }
+            wait = Some(left.min(self.prepare_wait(readers)?));
+        }
+    }
+
+    fn is_plan_due(&self) -> bool {
+        // Partitions that were assigned together share one subscription.
+        self.partitions.is_plan_due() && self.leader.requests().opening() == 0
+    }
+
+    pub(super) fn arrange(&mut self, readers: &mut Readers) {
+        if self.is_plan_due() {
+            let requests = self.leader.requests();
+            if !requests.worker().is_shared() {
+                let (name, id) = (requests.worker().name(), requests.advances()[0].producer_id());
+                readers.front_mut().exclude_outputs(name, Some(id));
+            }
+            readers.arrange(&mut self.partitions);
+        }
+    }
+
+    /// Looks for an event, after a wait for the network.
+    fn search(
+        &mut self,
+        readers: &mut Readers,
+        wait: Option<Duration>,
+        is_hurried: bool,
+    ) -> Result<Option<Found>, Error> {
+        if let Some(wait) = wait {
+            let received = readers.receive(wait);
+            self.leader.finish_wait();
+            self.note_gap(readers, received)?;
+        }
+        if readers.has_gap() {
+            return Ok(None);
+        }
+        self.arrange(readers);
+        // Only the pause after a failure needs the clock. At `u64::MAX`, each pause is over.
+        let has_failure = self.partitions.failed() != 0;
+        let now_ns = if has_failure && !is_hurried { self.leader.now_ns() } else { u64::MAX };
+        let found = readers.search(&mut self.partitions, now_ns);
+        self.leader.requests_mut().set_passed(readers.passed());
+        let found = self.note_gap(readers, found)?;
+        // If the readers' node is behind, this worker isn't free: another one may have the events.
+        if found.is_none() && self.partitions.have_read(self.worker().last_offset()) {
+            let now_ns = self.leader.now_ns();
+            self.worker_mut().note_free(now_ns);
+        }
+        Ok(found)
+    }
+
+    /// Receives although no reader wants an event. Otherwise the descriptor would stay readable, and an event loop would never
+    /// sleep.
+    pub(super) fn receive(&mut self, readers: &mut Readers) -> Result<(), Error> {
+        if !self.leader.was_woken() {
+            let received = readers.receive(Duration::ZERO);
+            self.note_gap(readers, received)?;
+            if readers.front_mut().take_other_ready() {
+                self.leader.turn(Duration::ZERO)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends what waits, and returns how long to wait for the network at most.
+    fn prepare_wait(&mut self, readers: &mut Readers) -> Result<Duration, Error> {
+        self.leader.prepare_wait()?;
+        self.update()?;
+        let limit = self.leader.prepare_wait()?;
+        let leader = &self.leader;
+        let held = match () {
+            () if self.has_news() => Some(Duration::ZERO),
+            () if self.needs_answers() => Some(leader.until_no_progress()),
+            // An event that the program has comes again only if the program gives it up, so it is no reason to wake it.
+            () if self.held.is_attempt() => Some(Duration::MAX),
+            () if readers.has_gap() || self.is_plan_due() => Some(Duration::ZERO),
+            () if leader.is_allowed() => None,
+            // Once this time is over, only a waiting event makes the call fail.
+            () => {
+                Some(Some(leader.until_not_allowed()).filter(|left| !left.is_zero()).unwrap_or(Duration::MAX))
+            }
+        };
+        let retry = self.partitions.next_retry();
+        let retry = retry.map(|(at_ns, _)| Duration::from_nanos(at_ns.saturating_sub(leader.now_ns())));
+        let until_event = readers.prepare_wait(&self.partitions, held.is_none());
+        Ok(held.or(retry).unwrap_or(Duration::MAX).min(until_event).min(limit).min(self.until_due()))
+    }
+
+    /// The program waits for the descriptor, for at most the returned time. Meanwhile the thread must not take what arrives.
+    pub fn arm(&mut self, readers: &mut Readers) -> Result<Duration, Error> {
+        if self.mode == Mode::Released {
+            return Ok(Duration::ZERO);
+        }
+        self.mode = Mode::Armed;
+        let limit = self.prepare_wait(readers)?;
+        let due = self.held.due().filter(|_| !self.needs_answers());
+        Ok(due.map_or(limit, |due| limit.min(self.leader.until(due))))
+    }
+
+    pub fn finish_wait(&mut self) {
+        self.leader.finish_wait();
+    }
+
+    /// Only the leader knows whether the consumer was reset after its events were deleted.
+    fn note_gap<T: Default>(&mut self, readers: &mut Readers, result: Result<T, Error>) -> Result<T, Error> {
+        let error = match result {
+            Err(error @ Error::Trimmed { .. }) => error,
+            // Its positions must not be stored any more.
+            Err(error @ Error::EventsLost { .. }) => return Err(self.leader.end(error)),
+            result => return result,
+        };
+        readers.note_gap(error, &mut self.partitions);
+        self.confirm_positions();
+        Ok(T::default())
+    }
+
+    /// The leader has confirmed the positions. `Ok`: the deleted events belong to partitions that this program doesn't have any more.
+    pub(super) fn explain_gap(&self, readers: &Readers, error: Error, limit: Duration) -> Result<(), Error> {
+        let Error::Trimmed { first_offset, .. } = error else { return Err(error) };
+        let (partitions, requests) = (&self.partitions, self.leader.requests());
+        let Some((position, lowest)) = partitions.lowest().filter(|(lowest, _)| lowest.0 < first_offset)
+        else {
+            return Ok(());
+        };
+        // A reset of the whole consumer would repeat the events of the other partitions.
+        let open = partitions.all_in(State::Open);
+        let are_all = partitions_in(open).all(|partition| partitions.position(partition).0 < first_offset);
+        let name = if are_all && open.count_ones() > 1 {
+            requests.worker().name().to_owned()
+        } else {
+            requests.name_of(lowest)
+        };
+        let cluster = self.leader.cluster();
+        let cluster = (!limit.is_zero()).then(|| cluster.clone().with_timeout(limit.min(cluster.timeout)));
+        // The reader's node may be behind, and its answer comes only after the events that were sent before it.
+        let newest = cluster.as_ref().and_then(|cluster| cluster.first_offset().ok());
+        let (first_offset, filter) = (first_offset.max(newest.unwrap_or(0)), readers.front().filter());
+        let matching = cluster
+            .filter(|_| newest.is_some() && !filter.matches_all())
+            .and_then(|cluster| cluster.count_deleted(filter.text(), position, Offset(first_offset)))
+            .filter(|events| *events > 0);
+        let (position, filter) = (position.0, filter.text().to_owned());
+        Err(Error::DeletedUnread { name, position, first_offset, filter, matching })
+    }
+}

@@ -1,0 +1,85 @@
+//! Waits for the leader's first assignment, and for the first subscription.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Engine;
+use crate::client::admin::Admin;
+use crate::client::consumer::partitions::State;
+use crate::client::consumer::readers::Readers;
+use crate::client::error::Error;
+use crate::client::queue::TURN_MAX;
+use crate::client::standby::Standby;
+use crate::entry::PARTITIONS;
+
+/// So often a worker asks whether another one has stored the start of a new consumer.
+const CREATION_INTERVAL: Duration = Duration::from_millis(20);
+
+impl Engine {
+    /// Returns when the program has its consumer. `standby` is called, and its result returned, if another program works.
+    pub fn wait_until_open(
+        &mut self,
+        readers: &mut Readers,
+        admin: &mut Admin,
+        standby: impl FnOnce() -> Arc<Standby>,
+    ) -> Result<Option<Arc<Standby>>, Error> {
+        self.wait_for_assignment()?;
+        if self.worker().is_shared() && self.start.is_some() {
+            self.wait_for_creation(admin)?;
+        }
+        self.wait_for_subscription(readers)?;
+        self.leader.tolerate_refusals();
+        self.worker_mut().end_creation();
+        let stands_by = !self.worker().is_shared() && self.partitions.all_in(State::Open) == 0;
+        // A table is never an old state.
+        Ok((stands_by && self.state.is_none()).then(standby).inspect(|it| self.standby = Arc::downgrade(it)))
+    }
+
+    /// Waits until the assigned partitions are open, or another program is known to have some.
+    fn wait_for_assignment(&mut self) -> Result<(), Error> {
+        let deadline = self.leader.deadline_after(self.cluster().timeout);
+        loop {
+            self.follow()?;
+            let left = self.leader.until(deadline);
+            // A new leader knows only after a while that there is no other program.
+            let is_decided =
+                self.partitions.all_in(State::Open) != 0 || self.worker().other().is_some() || left.is_zero();
+            let leader = &mut self.leader;
+            if !leader.is_allowed() {
+                leader.check_allowed(Duration::MAX)?;
+            } else if is_decided && leader.is_idle() {
+                return Ok(());
+            }
+            let until_decided = Some(left).filter(|left| !left.is_zero()).unwrap_or(TURN_MAX);
+            leader.wait_for_answers(until_decided.min(leader.until_not_allowed()))?;
+        }
+    }
+
+    /// Waits until all partitions have a position, whoever has them. If some began later, they would lack events.
+    fn wait_for_creation(&mut self, admin: &mut Admin) -> Result<(), Error> {
+        let deadline = self.leader.deadline_after(self.cluster().timeout);
+        let name = self.worker().name().to_owned();
+        while admin.positions_of(&name)?.len() < PARTITIONS {
+            if self.leader.until(deadline).is_zero() {
+                let text = format!("another worker has not stored where consumer '{name}' starts; try again");
+                return Err(Error::NotReady { text });
+            }
+            self.leader.turn(CREATION_INTERVAL)?;
+            self.follow()?;
+        }
+        self.start = None;
+        Ok(())
+    }
+
+    /// So deleted events are an error of this call already.
+    fn wait_for_subscription(&mut self, readers: &mut Readers) -> Result<(), Error> {
+        self.arrange(readers);
+        while readers.front().is_subscribing() {
+            if let Err(error) = readers.front_mut().receive(TURN_MAX) {
+                self.explain_gap(readers, error, Duration::MAX)?;
+                readers.pause(&mut self.partitions);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,72 @@
+//! Warns a program that writes a table which is the state of a consumer.
+
+use std::collections::BTreeSet;
+
+use super::links::{LinkRef, Links};
+use super::warn::warn;
+use crate::base::clock::NS_PER_S;
+use crate::base::ids::Offset;
+use crate::protocol::client::{ClientMessage, QueryOutcome, ReadKind, TableRead, decode_page};
+use crate::protocol::frame::FEATURE_STATE_WRITERS;
+
+/// After this time, a program that still writes a table asks again.
+const INTERVAL_NS: u64 = 60 * NS_PER_S;
+/// The maximum number of tables that it asks about in that time.
+const TABLES_MAX: usize = 100;
+
+/// Asks the leader on the connection that carries the rows, so no write waits for the answer.
+#[derive(Default)]
+pub(super) struct OwnerCheck {
+    tables: BTreeSet<String>,
+    unasked: Vec<String>,
+    until_ns: u64,
+    warning: Option<String>,
+}
+
+impl OwnerCheck {
+    pub fn note_row(&mut self, table: &str) {
+        if self.tables.len() < TABLES_MAX && !self.tables.contains(table) {
+            self.tables.insert(table.to_owned());
+            self.unasked.push(table.to_owned());
+        }
+    }
+
+    /// Call this before the rows are sent. Then the answer arrives before their acknowledgement.
+    pub fn send(&mut self, links: &mut Links, link: LinkRef) {
+        if self.tables.is_empty() {
+            return;
+        }
+        if links.now_ns() >= self.until_ns {
+            (self.tables, self.until_ns) =
+                (self.unasked.iter().cloned().collect(), links.now_ns() + INTERVAL_NS);
+        }
+        for table in self.unasked.drain(..) {
+            if links.credit_of(link).features & FEATURE_STATE_WRITERS != 0 {
+                let (request_id, read) = (0, TableRead::new(ReadKind::Owners, &table, &[]));
+                let request =
+                    ClientMessage::ReadTable { request_id, is_current: false, offset: Offset::ZERO, read };
+                links.send(link, &request);
+            }
+        }
+    }
+
+    /// `own` is the name of the consumer that writes, or empty.
+    pub fn on_reply(&mut self, outcome: QueryOutcome<'_>, own: &str) {
+        let QueryOutcome::Answered { answer, .. } = outcome else { return };
+        let rows = decode_page(answer).unwrap_or_default().0;
+        self.warning = rows.iter().find(|row| row.key != own.as_bytes()).map(|row| {
+            let (consumer, table) = (String::from_utf8_lossy(row.key), String::from_utf8_lossy(row.value));
+            format!(
+                "the table '{table}' is the state of the consumer '{consumer}', which can overwrite this change; write it only \
+                 while that consumer is stopped"
+            )
+        });
+        self.warning.iter().for_each(|text| warn(format_args!("warning: {text}")));
+    }
+
+    /// The warning about the table that was checked last.
+    #[cfg(feature = "cli")]
+    pub fn warning(&self) -> Option<String> {
+        self.warning.clone()
+    }
+}
