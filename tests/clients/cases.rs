@@ -529,7 +529,6 @@ pub fn wrong_use_of_state_is_refused(start: Start) {
     let mut driver = open_table(start, &cluster, "positions");
     publish_orders(&mut driver, &["alice"; 2]);
     driver.ok("state_consumer", ["risk", "orders", "1"]);
-    expect_bad_input(&mut driver, "run_batch", &["positions"], "has no batches");
     driver.event("begin");
     driver.ok("output_put", ["positions", "alice", "failed"]);
     expect_bad_input(&mut driver, "output_get", &["prices", "alice"], "the table 'prices'");

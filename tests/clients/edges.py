@@ -335,8 +335,8 @@ class Consumers(unittest.TestCase):
         [status] = [found for found in CLUSTER.consumers() if found.name == "returned-worker"]
         self.assertTrue(status.time_waiting)
 
-    def test_failed_batch_comes_one_by_one(self) -> None:
-        publish("rows", "1", "x", "3", "4", "5", "6")
+    def test_rejected_batch_comes_in_halves(self) -> None:
+        publish("rows", "1", "x", "3", "4", "5")
         consumer, calls = CLUSTER.consumer("rows-worker", "rows"), []
 
         def insert(batch: list[tuple[tercet.Event, tercet.Outputs]]) -> None:
@@ -346,13 +346,52 @@ class Consumers(unittest.TestCase):
                 outputs.send("inserted", row.body)
             if b"x" in calls[-1]:
                 raise tercet.Reject("no number")
-            if b"6" in calls[-1]:
+            if b"5" in calls[-1]:
                 consumer.stop()
 
         consumer.run_batch(insert, size=3, wait=60)
-        self.assertEqual(calls, [b"1x3", b"1", b"x", b"3", b"456"])
-        self.assertEqual(read("inserted"), [b"1", b"3", b"4", b"5", b"6"])
+        self.assertEqual(calls, [b"1x3", b"1", b"x", b"345"])
+        self.assertEqual(read("inserted"), [b"1", b"3", b"4", b"5"])
         self.assertEqual(read("rows-worker.dead-letter"), [b"x"])
+
+    def test_batch_with_a_state_and_its_warnings(self) -> None:
+        publish("counted", "a", "b", "a")
+        cluster = tercet.Cluster(retry_forever=True)
+        consumer = cluster.consumer("counter", "counted", state="counts")
+
+        def count(batch: list[tuple[tercet.Event, tercet.Outputs]]) -> None:
+            for event, outputs in batch:
+                self.assertIsNone(event.change)
+                outputs.put("counts", event.body, (outputs.get("counts", event.body) or b"") + b"x")
+            consumer.stop()
+
+        consumer.run_batch(count, size=3, wait=60)
+        consumer.flush()
+        for write in (
+            lambda: CLUSTER.table("counts").delete("b"),
+            lambda: (publisher := CLUSTER.publisher(), publisher.delete("counts", "b"), publisher.flush()),
+        ):
+            with self.assertLogs("tercet") as logs:
+                write()
+                CLUSTER.last_offset()
+            self.assertIn("the state of the consumer 'counter'", logs.output[0])
+        changes = [event.change for event in CLUSTER.subscribe("counts", until_end=True)]
+        self.assertEqual(
+            [(change.kind, change.key, change.value) for change in changes if change][2:4],
+            [("put", b"a", b"xx"), ("delete", b"b", b"")],
+        )
+        with self.assertLogs("tercet") as logs:
+            CLUSTER.consumer("counter-2", ["counted", ""], state="counts").close()
+        self.assertIn("an empty filter stands beside 'counted'", logs.output[0])
+        self.assertRegex(logs.output[-1], "'counter-2' is new .* 'counts' has rows already")
+
+    def test_new_consumer_of_a_table_warns_after_retention(self) -> None:
+        TRIMMED.table("limits").put("alice", "5")
+        with self.assertLogs("tercet") as logs:
+            TRIMMED.consumer("checker", "limits").close()
+        self.assertRegex(logs.output[0], "the table 'limits'.*`watch`")
+        start = datetime.datetime(2020, 2, 29, 12, tzinfo=datetime.timezone.utc)
+        self.assertRaisesRegex(tercet.NotFound, "2020-02-29T12:00:00Z", TRIMMED.subscribe, start=start, strict=True)
 
     def test_failure_before_the_end_does_not_count(self) -> None:
         publish("last", "1")

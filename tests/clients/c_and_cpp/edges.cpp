@@ -144,6 +144,23 @@ static void check_past_deadlines(const tercet::cluster &cluster) {
   expect(subscriber.next(tercet::no_timeout)->attributes.begin()->value == "a", "the iterator has an arrow");
 }
 
+static void check_state_in_batches(const char *servers) {
+  tercet::cluster cluster(servers);
+  cluster.retry_forever();
+  auto consumer = cluster.table("counts").consumer("counter", tercet::latest, {"counted"});
+  auto changes = cluster.subscribe(tercet::latest, "count*");
+  auto publisher = cluster.anonymous_publisher();
+  for (int count = 0; count < 2; count++) publisher.publish("counted", "");
+  const auto batch = consumer.begin_batch(2, tercet::forever, tercet::forever);
+  batch->outputs(0).put("counts", "a", "1");
+  expect(batch->outputs(1).get("counts", "a") == "1", "an event sees the puts of those before it");
+  batch->outputs(1).erase("counts", "a");
+  consumer.commit();
+  using kind = std::optional<tercet::change_kind>;
+  for (kind expected : {kind(), kind(), kind(tercet::change_kind::put), kind(tercet::change_kind::erase)})
+    expect(changes.next(tercet::forever)->change() == expected, "an event says whether it is a row");
+}
+
 // A program can take the address of a released function without a cast, so none gets an overload.
 [[maybe_unused]] static const auto released = std::make_tuple(
     &tercet::subscriber::next, &tercet::publisher::poll, &tercet::consumer::next, &tercet::consumer::begin,
@@ -301,6 +318,7 @@ int main(int, char **arguments) {
   check_signals(cluster);
   check_past_deadlines(cluster);
   check_units(arguments[1]);
+  check_state_in_batches(arguments[1]);
   check_arguments(cluster);
   check_options(arguments[1]);
   check_broken_stderr(arguments[2]);

@@ -125,6 +125,9 @@ int tercet_cluster_set_timeout(tercet_cluster *cluster, int64_t timeout_ms);
 /* Calls that wait spin for this long before they sleep. That needs a free core. Default: 0. Negative: they never
  * sleep. A signal alone doesn't end a call while it spins; `wake` and `check` do. */
 int tercet_cluster_set_spin_ns(tercet_cluster *cluster, int64_t spin_ns);
+/* Not 0: publishers and consumers wait through an outage of any length. In place of each temporary error, they
+ * print a warning and continue to wait. Calls with a timeout of their own still return after it. */
+int tercet_cluster_set_retry_forever(tercet_cluster *cluster, int retry_forever);
 /* The name of this client in the logs of the nodes. */
 int tercet_cluster_set_client_name(tercet_cluster *cluster, const char *name);
 /* Calls that wait run `check` on their own thread, at least every 100 ms. 0 ends the call with TERCET_INTERRUPTED.
@@ -272,7 +275,8 @@ int tercet_consumer_end_run(tercet_consumer *consumer);
 /* Like `begin`, for a batch of up to `events_max` events. Returns their number. After the first one, it waits at
  * most `wait_ms` for more. If `timeout_ms` ends earlier, it returns 0, and the next call continues to collect.
  * `commit` ends the whole batch. The outputs of each event are written with its own position, so after a crash only
- * a part of the batch may come again. After `fail` or `reject`, its events come again one by one. */
+ * a part of the batch may come again. After `fail`, it comes once more, and then in halves until one event fails
+ * alone. After `reject`, the halves come at once. */
 int tercet_consumer_begin_batch(tercet_consumer *consumer, size_t events_max, int64_t wait_ms, int64_t timeout_ms);
 int tercet_consumer_begin_batch_ns(tercet_consumer *consumer, size_t events_max, int64_t wait_ns, int64_t timeout_ns);
 /* The event at this place, from 0. It is valid until the end of the batch. */
@@ -327,6 +331,9 @@ enum {
   TERCET_DELETE = 2,   /* the row has no value */
   TERCET_CAUGHT_UP = 3 /* the row has only an offset: the last event that the rows so far include */
 };
+/* Whether a stored event with this topic and these attributes is a TERCET_PUT or a TERCET_DELETE of its `key`, in
+ * the table that has the topic as its name. 0: it is no row. */
+int tercet_event_change(tercet_bytes topic, const tercet_attribute *attributes, size_t attribute_count);
 /* Returns one of these. 0: no change has arrived yet, or `wake` has ended the call. After TERCET_NOT_FOUND, retention
  * has deleted changes: forget all rows, and watch again. */
 int tercet_watcher_next(tercet_watcher *watcher, int64_t timeout_ms, const tercet_row **row);
@@ -349,6 +356,10 @@ int tercet_table_shared_consumer(tercet_table *table, const char *name, const ch
  * the next `get` or the end of the attempt. 0: the key has no row. If the cluster doesn't answer, the attempt stores
  * nothing and doesn't count: `commit` and `fail` then return the same error. */
 int tercet_consumer_get(tercet_consumer *consumer, tercet_bytes table, tercet_bytes key, tercet_bytes *value);
+/* The same for the event at this place of a batch. It sees the puts of the events up to there. Use the state for one
+ * event after the other: after a later event has used it, `get_for`, `put` and `delete` of an earlier one fail. */
+int tercet_consumer_get_for(tercet_consumer *consumer, size_t place, tercet_bytes table, tercet_bytes key,
+                            tercet_bytes *value);
 /* Like `send_for`, for an event that puts a row into any table, or deletes one. Without a batch, `place` is 0. */
 int tercet_consumer_put(tercet_consumer *consumer, size_t place, tercet_bytes table, tercet_bytes key,
                         tercet_bytes value);

@@ -243,11 +243,12 @@ public:
   }
 
   /// The value of a key in the consumer's state, with all earlier puts except those of failed attempts. If the
-  /// cluster doesn't answer, the attempt stores nothing and doesn't count, even if you catch the error.
+  /// cluster doesn't answer, the attempt stores nothing and doesn't count, even if you catch the error. In a batch,
+  /// use the state for one event after the other.
   std::optional<std::string> get(std::string_view table, std::string_view key) {
     tercet_bytes value{};
-    if (detail::check(tercet_consumer_get(consumer_, detail::bytes(table), detail::bytes(key), &value)) == 0)
-      return std::nullopt;
+    const int found = tercet_consumer_get_for(consumer_, place_, detail::bytes(table), detail::bytes(key), &value);
+    if (detail::check(found) == 0) return std::nullopt;
     return std::string(detail::view(value));
   }
   /// Adds an event that puts a row into a table.
@@ -313,8 +314,8 @@ public:
   /// at most `wait` for more. No event is done before the handler returns.
   ///
   /// The outputs of each event are written with its own position. So no output is doubled, but after a crash,
-  /// only a part of a batch may come again. After an exception, the events come again one by one, so only the
-  /// bad one becomes a dead letter.
+  /// only a part of a batch may come again. After an exception, it comes once more and then in halves, so only
+  /// the bad event becomes a dead letter.
   template <class Handler>
   void run_batch(std::size_t events_max, std::chrono::milliseconds wait, Handler &&handler) {
     run_batch_for(events_max, wait, handler);
@@ -615,6 +616,12 @@ public:
   /// doesn't end a call while it spins; `wake` and `check` do.
   cluster &spin(duration time) {
     detail::check(tercet_cluster_set_spin_ns(handle_.get(), detail::to_timeout_ns(time)));
+    return *this;
+  }
+  /// Publishers and consumers wait through an outage of any length. In place of each temporary error, they print a
+  /// warning and continue to wait. Calls with a timeout of their own still return after it.
+  cluster &retry_forever(bool retries = true) {
+    detail::check(tercet_cluster_set_retry_forever(handle_.get(), retries));
     return *this;
   }
   /// The name of this client in the logs of the nodes.

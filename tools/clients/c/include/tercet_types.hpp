@@ -153,8 +153,15 @@ public:
   bool empty() const noexcept { return size_ == 0; }
 
 private:
+  friend struct stored_event;
   const tercet_attribute *first_;
   std::size_t size_;
+};
+
+enum class change_kind {
+  put = TERCET_PUT,
+  erase = TERCET_DELETE,       ///< It has no value.
+  caught_up = TERCET_CAUGHT_UP ///< It has only an offset: the last event that the rows so far include.
 };
 
 /// An event in the log. It is borrowed: valid until the next call of its subscriber or consumer.
@@ -174,6 +181,13 @@ struct stored_event {
         producer(detail::view(event.producer)), body(detail::view(event.body)),
         attributes(event.attributes, event.attribute_count), priority(event.priority),
         key(detail::view(event.key)) {}
+
+  /// Whether it puts or erases the row with its `key`, in the table `topic`. Nothing: it is no row.
+  std::optional<change_kind> change() const {
+    const int kind = detail::check(tercet_event_change(detail::bytes(topic), attributes.first_, attributes.size_));
+    if (kind == 0) return std::nullopt;
+    return static_cast<change_kind>(kind);
+  }
 };
 
 /// An event to publish. It borrows its texts, so use it in the same expression:
@@ -224,12 +238,6 @@ struct ack {
 struct row {
   std::string key, value;
   std::uint64_t offset; ///< Of the event that has put it: the row's version.
-};
-
-enum class change_kind {
-  put = TERCET_PUT,
-  erase = TERCET_DELETE,       ///< It has no value.
-  caught_up = TERCET_CAUGHT_UP ///< It has only an offset: the last event that the rows so far include.
 };
 
 /// The result of a watcher.

@@ -124,6 +124,11 @@ extern "C" fn tercet_cluster_set_spin_ns(cluster: Option<&Cluster>, spin_ns: i64
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn tercet_cluster_set_retry_forever(cluster: Option<&Cluster>, retry_forever: c_int) -> c_int {
+    Cluster::change(cluster, |cluster| Ok(cluster.with_retry_forever(retry_forever != 0)))
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn tercet_cluster_set_client_name(cluster: Option<&Cluster>, name: Text) -> c_int {
     Cluster::change(cluster, |cluster| Ok(cluster.with_client_name(text(&name)?)))
 }
@@ -180,7 +185,7 @@ extern "C" fn tercet_cluster_offset_at_strict(
     offset: Out<u64>,
 ) -> c_int {
     guard(|| {
-        put(offset, Cluster::get(cluster)?.offset_at_strict(UNIX_EPOCH + Duration::from_nanos(unix_ns))?);
+        put(offset, Cluster::get(cluster)?.offset_since(UNIX_EPOCH + Duration::from_nanos(unix_ns))?);
         Ok(0)
     })
 }

@@ -269,9 +269,27 @@ extern "C" fn tercet_consumer_get(
     key: Bytes,
     value: Out<Bytes>,
 ) -> c_int {
+    let is_batch =
+        Handle::lock(consumer).is_ok_and(|worker| matches!(worker.attempt, Some(Attempt::Batch(..))));
+    if is_batch {
+        return guard(|| {
+            Err(bad_input("each event of a batch sees another state; use `tercet_consumer_get_for`"))
+        });
+    }
+    tercet_consumer_get_for(consumer, 0, table, key, value)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_get_for(
+    consumer: Option<&Consumer>,
+    place: usize,
+    table: Bytes,
+    key: Bytes,
+    value: Out<Bytes>,
+) -> c_int {
     guard(|| {
         let mut worker = Handle::lock(consumer)?;
-        let found = worker.outputs(0)?.get(table.text().ok_or_else(bad_text)?, data(&key)?)?;
+        let found = worker.outputs(place)?.get(table.text().ok_or_else(bad_text)?, data(&key)?)?;
         let result = c_int::from(found.is_some());
         worker.value = found.unwrap_or_default();
         put(value, Bytes::of(&worker.value));

@@ -11,7 +11,7 @@ use crate::consumer::{Consumer, Worker};
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::Handle;
 use crate::subscriber::{filter_list, start_at};
-use crate::types::{Bytes, Out, Row, TableStatus, Text};
+use crate::types::{Attribute, Bytes, Out, Row, TableStatus, Text};
 
 /// The results of `tercet_watcher_next`.
 const PUT: c_int = 1;
@@ -245,6 +245,20 @@ extern "C" fn tercet_watcher_next_ns(
         };
         put(row, if kind == 0 { ptr::null() } else { &raw const *shown });
         Ok(kind)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_event_change(topic: Bytes, attributes: *const Attribute, count: usize) -> c_int {
+    guard(|| {
+        if attributes.is_null() || count > usize::from(u8::MAX) {
+            return Ok(0);
+        }
+        // SAFETY: they are those of an event, which the caller keeps until the function returns.
+        let attributes = unsafe { std::slice::from_raw_parts(attributes, count) };
+        let pairs = attributes.iter().filter_map(|it| Some((it.name.text()?, it.value.get()?)));
+        let change = Change::from_parts((topic.text().ok_or_else(bad_text)?, 0), pairs, &[]);
+        Ok(change.map_or(0, |change| if matches!(change, Change::Put(_)) { PUT } else { DELETE }))
     })
 }
 

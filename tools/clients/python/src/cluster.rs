@@ -22,6 +22,7 @@ use crate::table::{Table, TableStatus};
 /// the environment variables TERCET_SERVERS and TERCET_TLS_CERT count, as for the command `tercet`. After
 /// `timeout` seconds without any progress, a call raises `Unavailable`. The nodes log `client_name`.
 /// Calls that wait spin for `spin` seconds before they sleep, without the global lock. That needs a free core.
+/// With `retry_forever`, publishers and consumers wait through an outage of any length, and log warnings.
 ///
 /// A cluster can be pickled, so `multiprocessing` can pass it to other processes. Its clients can't.
 #[pyclass(frozen, module = "tercet")]
@@ -39,6 +40,7 @@ struct Settings {
     timeout: f64,
     client_name: String,
     spin: f64,
+    retry_forever: bool,
 }
 
 /// A variable of the environment, unless it is empty.
@@ -49,8 +51,9 @@ fn variable(name: &str) -> Option<String> {
 #[pymethods]
 impl Cluster {
     #[new]
-    #[pyo3(signature = (servers=None, *, tls_cert=None, timeout=30.0, client_name="tercet-python".to_owned(), spin=0.0),
-        text_signature = "(servers=None, *, tls_cert=None, timeout=30.0, client_name='tercet-python', spin=0.0)")]
+    #[pyo3(signature = (servers=None, *, tls_cert=None, timeout=30.0, client_name="tercet-python".to_owned(), spin=0.0,
+        retry_forever=false),
+        text_signature = "(servers=None, *, tls_cert=None, timeout=30.0, client_name='tercet-python', spin=0.0, retry_forever=False)")]
     fn new(
         py: Python<'_>,
         servers: Option<String>,
@@ -58,6 +61,7 @@ impl Cluster {
         timeout: f64,
         client_name: String,
         spin: f64,
+        retry_forever: bool,
     ) -> PyResult<Self> {
         let servers = servers.or_else(|| variable("TERCET_SERVERS")).ok_or_else(|| {
             bad_input("no servers: give their addresses, or set the environment variable TERCET_SERVERS")
@@ -72,6 +76,7 @@ impl Cluster {
             let cluster = client::Cluster::new(&servers)?
                 .with_timeout(limit.get())
                 .with_spin(spin_time.get())
+                .with_retry_forever(retry_forever)
                 .with_client_name(&client_name)
                 .with_check(check_signals);
             match &tls_cert {
@@ -79,7 +84,7 @@ impl Cluster {
                 None => Ok(cluster),
             }
         })?;
-        let settings = Settings { servers, tls_cert, timeout, client_name, spin };
+        let settings = Settings { servers, tls_cert, timeout, client_name, spin, retry_forever };
         Ok(Self { cluster, settings, services: Services::default() })
     }
 
@@ -244,10 +249,7 @@ impl Cluster {
     /// If retention has deleted events of that time, this logs a warning. With `strict`, it raises `NotFound`.
     #[pyo3(signature = (time, *, strict=false))]
     fn offset_at(&self, py: Python<'_>, time: Time, strict: bool) -> PyResult<u64> {
-        call(
-            py,
-            || if strict { self.cluster.offset_at_strict(time.0) } else { self.cluster.offset_at(time.0) },
-        )
+        call(py, || if strict { self.cluster.offset_since(time.0) } else { self.cluster.offset_at(time.0) })
     }
 
     /// All consumers that the cluster knows, sorted by name.

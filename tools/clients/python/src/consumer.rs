@@ -285,9 +285,11 @@ impl Consumer {
             if self.take_stop(py, worker)? {
                 return Ok(Found::End);
             }
-            let begun =
-                worker.consumer.begin_batch(size, wait.get(), Duration::ZERO).map_err(to_exception)?;
-            let Some(batch) = begun else { return Ok(Found::Later) };
+            let consumer = &mut worker.consumer;
+            let mut begin = || consumer.begin_batch(size, wait.get(), Duration::ZERO);
+            // See `begin_now`.
+            let begun = if worker.has_state { py.detach(begin) } else { begin() };
+            let Some(batch) = begun.map_err(to_exception)? else { return Ok(Found::Later) };
             let events: Vec<_> =
                 batch.events().map(|event| worker.texts.copy(py, &event)).collect::<PyResult<_>>()?;
             Ok(Found::Some(events.into_iter().zip(Outputs::of_batch(batch)).collect()))

@@ -9,6 +9,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyMapping, PyMemoryView, PyString, PyTuple, PyType};
 
 use crate::pickle::{Reduced, reduce};
+use crate::watcher::Change;
 
 /// So many different topics and producers share their text.
 const TEXTS_MAX: usize = 1000;
@@ -94,6 +95,15 @@ impl Event {
             }
         }
         Ok(PyBytes::new(py, &[]))
+    }
+
+    /// The put or the delete that it is, in the table that has its topic as its name. `None`: it is no row.
+    #[getter]
+    fn change(&self, py: Python<'_>) -> PyResult<Option<Change>> {
+        let pairs: Vec<(String, Vec<u8>)> = self.attributes(py).extract()?;
+        let attributes = pairs.iter().map(|(name, value)| (&name[..], &value[..]));
+        let place = (self.topic.to_str(py)?, self.offset);
+        Ok(client::Change::from_parts(place, attributes, self.body.as_bytes(py)).map(Change::from))
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {

@@ -109,10 +109,14 @@ impl Start {
             Self::Time(Time(time)) => time,
         };
         let has_position = |name| cluster.consumer_status(name).is_ok_and(|known| known.position.is_some());
-        match cluster.offset_at_strict(time) {
-            Err(Error::Trimmed { .. }) if consumer.is_some_and(has_position) => Ok((StartAt::Earliest, true)),
+        match cluster.offset_since(time) {
+            Err(Error::TimeTrimmed { .. }) if consumer.is_some_and(has_position) => {
+                Ok((StartAt::Earliest, true))
+            }
             // This call logs the warning.
-            Err(Error::Trimmed { .. }) if !is_strict => Ok((StartAt::Offset(cluster.offset_at(time)?), true)),
+            Err(Error::TimeTrimmed { .. }) if !is_strict => {
+                Ok((StartAt::Offset(cluster.offset_at(time)?), true))
+            }
             found => Ok((StartAt::Offset(found?), false)),
         }
     }

@@ -124,6 +124,9 @@ class Event:
     @property
     def key(self) -> bytes:
         """The value of its first attribute "key". Empty: it has none."""
+    @property
+    def change(self) -> Change | None:
+        """The put or the delete that it is, in the table that has its topic as its name. `None`: it is no row."""
 
 @final
 class Ack:
@@ -146,6 +149,7 @@ class Cluster:
     the environment variables TERCET_SERVERS and TERCET_TLS_CERT count, as for the command `tercet`. After
     `timeout` seconds without any progress, a call raises `Unavailable`. The nodes log `client_name`.
     Calls that wait spin for `spin` seconds before they sleep, without the global lock. That needs a free core.
+    With `retry_forever`, publishers and consumers wait through an outage of any length, and log warnings.
 
     A cluster can be pickled, so `multiprocessing` can pass it to other processes. Its clients can't.
     """
@@ -157,6 +161,7 @@ class Cluster:
         timeout: float = 30.0,
         client_name: str = "tercet-python",
         spin: float = 0.0,
+        retry_forever: bool = False,
     ) -> Self: ...
     def publisher(
         self, name: str | None = None, *, first_sequence: int | None = None, no_delay: bool = False
@@ -411,8 +416,8 @@ class Consumer(Iterator[Event], AsyncIterator[Event]):
         the first event, it waits at most `wait` seconds for more. No event is done before the handler returns.
 
         The outputs of each event are written with its own position. So no output is doubled, but after a crash,
-        only a part of a batch may come again. After an `Exception`, the events come again one by one, so only
-        the bad one becomes a dead letter.
+        only a part of a batch may come again. After an `Exception`, it comes once more and then in halves, so
+        only the bad event becomes a dead letter. With a `state`, use the outputs in the order of the events.
         """
     def run_async(self, handler: Callable[[Event, Outputs], object]) -> Coroutine[Any, Any, None]:
         """Like `run`, in an event loop: the handler can be a coroutine function, and other tasks run while it

@@ -58,8 +58,8 @@ def run_batch(
     the first event, it waits at most `wait` seconds for more. No event is done before the handler returns.
 
     The outputs of each event are written with its own position. So no output is doubled, but after a crash,
-    only a part of a batch may come again. After an `Exception`, the events come again one by one, so only
-    the bad one becomes a dead letter.
+    only a part of a batch may come again. After an `Exception`, it comes once more and then in halves, so
+    only the bad event becomes a dead letter. With a `state`, use the outputs in the order of the events.
     """
     self._check_run(handler, True)
     try:
