@@ -43,7 +43,17 @@ const SUBSCRIBERS: Host = 200;
 const SHORT_SUBSCRIBERS: Host = 300;
 const COMMIT_READERS: Host = 400;
 const CONSUMERS: Host = 500;
+const READERS: Host = 550;
+/// In facts, the partitions of the consumer that uses `next` have the numbers from this one on.
+const FIRST_READER: u16 = 20;
 const TABLES: Host = 700;
+
+fn draw_consumers(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
+    let names = plan.generator("consumers").between(1, 2) as u16;
+    let reader = (Kind::Reader { is_shared: super::plan::is_reader_shared(plan.seed) }, FIRST_READER);
+    let old = (0..2 * names).map(|place| ((Kind::OldConsumer, place / 2), CONSUMERS + place));
+    old.chain([(reader, READERS), (reader, READERS + 1)]).filter(|_| plan.has(Feature::Consumers))
+}
 
 fn draw_table_programs(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
     let state = Kind::State { is_shared: plan.generator("state").chance(300_000) };
@@ -118,17 +128,15 @@ impl Cluster {
         let commit_readers = readers().map(|id| {
             CommitReader::new(id, net(COMMIT_READERS + id.0), prng(COMMIT_READERS + id.0), pause_ns)
         });
-        let names = if plan.has(Feature::Consumers) { plan.generator("consumers").between(1, 2) } else { 0 };
-        let consumers =
-            (0..2 * names as u16).map(|place| ((Kind::OldConsumer, place / 2), CONSUMERS + place));
         let library =
             plan.has(Feature::Library).then_some(((Kind::Publisher, LIBRARY), PUBLISHERS + LIBRARY));
         let history = Rc::<RefCell<History>>::default();
-        let programs = consumers.chain(library).chain(draw_table_programs(plan)).map(program);
+        let programs = draw_consumers(plan).chain(library).chain(draw_table_programs(plan)).map(program);
         let programs = programs.inspect(|program| program.record_mut().history = Rc::clone(&history));
         let workers =
             || Workers::new(Rc::clone(&world), shape.nodes, plan.workers, plan.generator("workers"));
         let adversary = Adversary::new(plan);
+        world.borrow_mut().causes = plan.causes(|name| adversary.is_enabled(name));
         let transfers_leadership = plan.faults.is_some() && adversary.is_enabled(fault::TRANSFER);
         let is_durable = shape.durability == Durability::Disk;
         let mut cluster = Self {

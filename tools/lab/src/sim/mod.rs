@@ -28,6 +28,7 @@ mod run;
 pub mod scenarios;
 mod services;
 mod totals;
+mod waiting;
 pub mod workers;
 pub mod workload;
 

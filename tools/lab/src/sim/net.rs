@@ -127,6 +127,14 @@ struct Listening {
     peer_port: bool,
 }
 
+/// What a run has that can end a program.
+#[derive(Clone, Copy, Default)]
+pub struct Causes {
+    pub has_old_nodes: bool,
+    pub has_many_names: bool,
+    pub has_bad_disks: bool,
+}
+
 /// The network and the time of the simulation.
 pub struct World {
     now_ns: u64,
@@ -140,6 +148,7 @@ pub struct World {
     pub peer_delay_ns: u64,
     /// See [`SimNet::client_timeout_ns`].
     pub client_timeout_ns: u64,
+    pub causes: Causes,
     pub counts: NetCounts,
     pairs: BTreeMap<u64, Pair>,
     next_pair: u64,
@@ -170,6 +179,7 @@ impl World {
             faults: NetFaults::default(),
             peer_delay_ns: 0,
             client_timeout_ns: 700 * NS_PER_MS,
+            causes: Causes::default(),
             counts: NetCounts::default(),
             pairs: BTreeMap::new(),
             next_pair: 1,

@@ -3,7 +3,8 @@
 //! Each part draws from its own generator, which is made from the seed and the name of the part. So a new draw changes no
 //! other part.
 
-use super::faults::{FaultPlan, Focus};
+use super::faults::{FaultPlan, Focus, fault};
+use super::net::Causes;
 use super::node::{CLUSTER, Shape};
 use super::services::add_service;
 use super::workers::WorkersPlan;
@@ -92,6 +93,11 @@ pub fn generator(seed: u64, part: &str) -> Prng {
     Prng::new(hash64(seed, part.as_bytes()))
 }
 
+/// Whether the consumer that uses `next` is a shared one.
+pub(super) fn is_reader_shared(seed: u64) -> bool {
+    generator(seed, "reader").chance(200_000)
+}
+
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
@@ -120,6 +126,8 @@ impl Plan {
             add_feature(&mut shape, *feature, &mut generator(seed, &format!("settings of {feature:?}")));
         }
         shape.names_max += if has(Feature::Workers) { PARTITIONS as u32 } else { 0 };
+        shape.names_max +=
+            if has(Feature::Consumers) && is_reader_shared(seed) { PARTITIONS as u32 } else { 0 };
         let publishers = draw_publishers(&mut generator(seed, "publishers"), &shape);
         let mut faults = FaultPlan::draw(&mut generator(seed, "rates of faults"));
         faults.stops_nodes = has(Feature::CleanStops);
@@ -159,6 +167,22 @@ impl Plan {
             nodes: self.shape.nodes,
         };
         self.publishers = vec![publisher; 2];
+    }
+
+    /// `is_enabled` says whether the run has a random fault.
+    pub(super) fn causes(&self, is_enabled: impl Fn(&'static str) -> bool) -> Causes {
+        use fault::{
+            BIT_ROT, DISK_ERROR, FILES_REFUSED, LOST_WRITE, MISDIRECTED_WRITE, READ_ERROR, TAIL_ROT,
+        };
+        let damage =
+            [BIT_ROT, DISK_ERROR, FILES_REFUSED, LOST_WRITE, MISDIRECTED_WRITE, READ_ERROR, TAIL_ROT];
+        let adds_names =
+            |publisher: &PublisherPlan| publisher.unused_names_per_million > 0 || publisher.is_anonymous;
+        Causes {
+            has_old_nodes: self.shape.has_upgrades,
+            has_many_names: self.publishers.iter().any(adds_names),
+            has_bad_disks: self.faults.is_some() && damage.into_iter().any(is_enabled),
+        }
     }
 
     #[must_use]

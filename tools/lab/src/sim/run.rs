@@ -8,8 +8,7 @@ use std::sync::atomic::Ordering;
 use super::cluster::Cluster;
 use super::coverage::rare;
 use super::faults::{DiskWork, fault};
-use super::invariants::End;
-use super::invariants::Request;
+use super::invariants::{End, Request, check_reader};
 use super::node::{DATA_DIR, SimNode};
 use super::plan::{Feature, Plan};
 use super::profiles::Profile;
@@ -92,6 +91,8 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
     let last = end.log().last();
     report.events_committed = last.map_or(0, |entry| entry.header().next_offset().prev().0);
     cluster.invariants.finish(&end)?;
+    check_reader(end.log(), &cluster.history.borrow().done)
+        .map_err(|what| Violation::new("positions pass only events that are done", what))?;
     cluster.history.borrow().check(end.log()).map_err(|what| Violation::new("tables are linearizable", what))
 }
 

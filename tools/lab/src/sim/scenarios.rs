@@ -175,7 +175,7 @@ pub(super) const SCENARIOS: &[Profile] = &[
         adjust: |plan| {
             publish_slowly(plan);
             plan.publishers.truncate(1);
-            plan.workers = WorkersPlan { is_shared: true, hosts: 3, takeover_ms: 3000 };
+            plan.workers = WorkersPlan { is_shared: true, hosts: 3, takeover_ms: 3000, has_poison: false };
         },
         script: Some(Cluster::disturb_slow_takeovers),
         reaches: &[rare::PARTITIONS_SETTLED],
@@ -193,6 +193,19 @@ pub(super) const SCENARIOS: &[Profile] = &[
         reaches: &[rare::OPEN_DELAYED],
         ..Profile::PLAIN
     },
+    Profile {
+        name: "poison",
+        about: "some events kill each program that gets them",
+        features: &[Feature::Workers],
+        adjust: |plan| {
+            publish_slowly(plan);
+            plan.workers.has_poison = true;
+        },
+        script: Some(Cluster::pass_poison),
+        reaches: &[rare::POISON_GIVEN_UP],
+        ..Profile::PLAIN
+    },
+    super::waiting::FULL_TABLES,
     Profile {
         name: "interrupted-save",
         about: "the leader is cut off while a service saves its state, and then all nodes load that",

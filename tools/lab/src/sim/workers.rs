@@ -6,7 +6,7 @@ use super::cluster::Cluster;
 use super::coverage::rare;
 use super::net::{Host, SharedWorld};
 use super::node::Crash;
-use super::program::{Kind, Program};
+use super::program::{Kind, POISON_END, Program};
 use super::report::Violation;
 use super::run::{LIVENESS_LIMIT_NS, advance_until};
 use super::workload::{Fact, Inputs, has_outputs};
@@ -34,11 +34,18 @@ pub struct WorkersPlan {
     pub hosts: usize,
     /// So long a program loads its state at a takeover. If it does, no other event is slow.
     pub takeover_ms: u64,
+    /// Some events kill the programs. No other event fails.
+    pub has_poison: bool,
 }
 
 impl WorkersPlan {
     pub fn draw(prng: &mut Prng) -> Self {
-        Self { is_shared: prng.chance(800_000), hosts: prng.between(2, 4) as usize, takeover_ms: 0 }
+        Self {
+            is_shared: prng.chance(800_000),
+            hosts: prng.between(2, 4) as usize,
+            takeover_ms: 0,
+            has_poison: false,
+        }
     }
 }
 
@@ -48,6 +55,7 @@ pub struct Workers {
     nodes: u16,
     is_shared: bool,
     takeover_ms: u64,
+    has_poison: bool,
     /// When a partition was last opened.
     opened_ns: u64,
     /// One for each host. `None`: no program runs there.
@@ -67,7 +75,7 @@ pub struct Workers {
 impl Workers {
     #[must_use]
     pub fn new(world: SharedWorld, nodes: u16, plan: WorkersPlan, prng: Prng) -> Self {
-        let WorkersPlan { is_shared, hosts, takeover_ms } = plan;
+        let WorkersPlan { is_shared, hosts, takeover_ms, has_poison } = plan;
         let (stored, waiting_since_ns) = ([Offset(1); PARTITIONS], [0; PARTITIONS]);
         let mut workers = Self {
             world,
@@ -75,6 +83,7 @@ impl Workers {
             nodes,
             is_shared,
             takeover_ms,
+            has_poison,
             opened_ns: 0,
             list: (0..hosts).map(|_| None).collect(),
             cut_until_ns: vec![0; hosts],
@@ -95,6 +104,7 @@ impl Workers {
         let (host, prng) = (HOSTS + place as Host, Prng::new(self.prng.next_u64()));
         let program = Program::new(role, self.nodes, (&self.world, host), prng);
         program.record_mut().takeover_ms = self.takeover_ms;
+        program.record_mut().is_reliable = self.has_poison;
         self.list[place] = Some(program);
     }
 
@@ -379,6 +389,30 @@ impl Cluster {
         self.run_for(9 * NS_PER_S)?;
         self.coverage.count(rare::OPEN_DELAYED);
         self.workers = None;
+        Ok(())
+    }
+
+    /// Waits until the workers have given up all events that kill them. Their connections check that they give up no other one.
+    pub(super) fn pass_poison(&mut self) -> Result<(), Violation> {
+        let has_passed = |cluster: &Self| {
+            cluster.workers.iter().all(|it| {
+                it.stored[..if it.is_shared { PARTITIONS } else { 1 }].iter().all(|at| *at >= POISON_END)
+            })
+        };
+        self.advance(self.now_ns() + 200 * NS_PER_S, has_passed)?;
+        if !has_passed(self) {
+            let what = format!("the positions are {:?}", self.workers.as_ref().map(|workers| workers.stored));
+            return Err(Violation::new("an event that kills its programs is given up", what));
+        }
+        if self
+            .workers
+            .take()
+            .iter()
+            .flat_map(|it| it.list.iter().flatten())
+            .any(|it| it.record().dead_letters > 0)
+        {
+            self.coverage.count(rare::POISON_GIVEN_UP);
+        }
         Ok(())
     }
 

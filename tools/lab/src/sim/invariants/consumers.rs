@@ -5,10 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{End, Invariant};
 use crate::sim::program::filter_of;
-use crate::sim::workload::is_input;
 use crate::sim::workload::{Output, has_outputs, partition_of_input};
+use crate::sim::workload::{is_consumer, is_input};
 use tercet::base::ids::{Epoch, Offset, ProducerId};
-use tercet::entry::{Entry, EntryKind, split_partition};
+use tercet::entry::{Entry, EntryKind, partition_of, split_partition};
+
+/// The consumer that uses `next`, and its filters.
+pub const READER: &str = "reader";
+pub const READER_TOPICS: [&str; 2] = ["quakes", "t/a"];
 
 /// A consumer, as of an entry of the log.
 #[derive(Clone, Copy, Default)]
@@ -81,8 +85,8 @@ impl<'a> Log<'a> {
         match entry.header().kind {
             EntryKind::OpenProducer => {
                 let open = entry.open_producer().map_err(|error| error.to_string())?;
-                // The invariant of the tables checks the consumer with a state.
-                if open.consumer.is_some() && !open.name.starts_with(super::STATE) {
+                // The consumer with a state and the one with `next` have checks of their own.
+                if open.consumer.is_some() && is_consumer(open.name) {
                     let partition = split_partition(open.name).map(|(_, partition)| partition);
                     let (id, filter) = (ProducerId(entry.index().0), filter_of(open.name));
                     let first = Known { id, partition, filter, ..Known::default() };
@@ -145,6 +149,34 @@ impl<'a> Log<'a> {
             None => Ok(()),
         }
     }
+}
+
+/// # Errors
+/// A position of the consumer with `next` has passed an event that isn't among those that are `done`.
+pub fn check_reader(log: &[Entry], done: &BTreeSet<Offset>) -> Result<(), String> {
+    let (mut partitions, mut positions) = (BTreeMap::new(), BTreeMap::new());
+    for entry in log {
+        if let Some(open) = entry.open_producer().ok().filter(|open| open.name.starts_with(READER)) {
+            let partition = split_partition(open.name).map(|(_, partition)| partition);
+            partitions.entry(partition).or_insert(ProducerId(entry.index().0));
+        }
+        for to in entry.view().positions().iter().flat_map(|all| all.iter()) {
+            let (_, last) = positions.entry(to.id).or_insert((to.position, to.position));
+            *last = to.position.max(*last);
+        }
+    }
+    let events = log.iter().filter_map(|entry| entry.events().ok()).flat_map(|events| events.iter());
+    for (offset, event) in
+        events.filter(|(offset, event)| READER_TOPICS.contains(&event.topic) && !done.contains(offset))
+    {
+        let id =
+            partitions.get(&None).or_else(|| partitions.get(&Some(partition_of(offset, event.attributes))));
+        if id.and_then(|id| positions.get(id)).is_some_and(|(first, last)| (*first..*last).contains(&offset))
+        {
+            return Err(format!("no program has finished event {offset}"));
+        }
+    }
+    Ok(())
 }
 
 fn check_epoch(known: &Known, epoch: Epoch) -> Result<(), String> {

@@ -28,7 +28,8 @@ mod tables;
 mod topics;
 mod votes;
 
-pub use self::tables::{History, Operation, ROWS, Request, STATE};
+pub use self::consumers::{READER, READER_TOPICS, check_reader};
+pub use self::tables::{FILLER, History, LIMIT_KEY, Operation, ROWS, Request, STATE};
 use super::report::Violation;
 use super::workload::{Ack, Delivered, Fact, SubscriptionStart, TopicsCounted};
 use tercet::agent::batcher::{BatcherLimits, Configurations, Holdings, RetentionSettings};

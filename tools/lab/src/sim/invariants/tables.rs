@@ -1,10 +1,11 @@
 //! Reads and conditions of tables are linearizable, each watcher has exactly the table, and the state of a consumer misses no
 //! change. The final log gives the order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use tercet::base::ids::LogIndex;
+use tercet::base::clock::NS_PER_S;
+use tercet::base::ids::{LogIndex, Offset};
 use tercet::entry::{Entry, EntryKind};
 use tercet::{Change, Error, Row};
 
@@ -12,6 +13,10 @@ use tercet::{Change, Error, Row};
 pub const ROWS: &str = "rows";
 /// A consumer of those rows, and its table. That has a count for each key.
 pub const STATE: &str = "state";
+/// Other programs write this row of the state.
+pub const LIMIT_KEY: &[u8] = b"k0|limit";
+/// A table that only takes space.
+pub const FILLER: &str = "filler";
 
 /// A call and its result.
 #[derive(Debug)]
@@ -40,7 +45,11 @@ pub struct Operation {
 pub struct History {
     known: u64,
     /// With the times of their ends.
-    done: Vec<(Operation, Request, u64)>,
+    calls: Vec<(Operation, Request, u64)>,
+    /// The acknowledged values of [`LIMIT_KEY`], with their offsets and times.
+    limits: BTreeMap<Vec<u8>, (u64, u64)>,
+    /// The events that programs with `next` have finished.
+    pub done: BTreeSet<Offset>,
 }
 
 /// The changes of one table, by their offsets.
@@ -135,7 +144,20 @@ impl History {
         {
             self.known = self.known.max(offset);
         }
-        self.done.push((operation, request, now_ns));
+        self.calls.push((operation, request, now_ns));
+    }
+
+    pub fn note_limit(&mut self, value: &[u8], offset: u64, now_ns: u64) {
+        self.limits.insert(value.to_vec(), (offset, now_ns));
+    }
+
+    /// # Errors
+    /// A consumer has read this value at `now_ns`, over a second after a later one was acknowledged.
+    pub fn check_limit(&self, value: Option<&[u8]>, now_ns: u64) -> Result<(), String> {
+        // A value without an acknowledgement can have any offset.
+        let read = value.map_or(0, |value| self.limits.get(value).map_or(u64::MAX, |(offset, _)| *offset));
+        let missed = self.limits.values().find(|(offset, at_ns)| *offset > read && now_ns > at_ns + NS_PER_S);
+        missed.map_or(Ok(()), |(offset, _)| Err(format!("it has the row of offset {read}, not {offset}")))
     }
 
     /// False if the cluster version has no tables, for example.
@@ -146,7 +168,7 @@ impl History {
 
     /// How many calls were like this.
     pub fn count(&self, is_wanted: impl Fn(&Request) -> bool) -> u64 {
-        self.done.iter().filter(|(_, request, _)| is_wanted(request)).count() as u64
+        self.calls.iter().filter(|(_, request, _)| is_wanted(request)).count() as u64
     }
 
     /// # Errors
@@ -162,11 +184,11 @@ impl History {
         };
         check_trims(&log[begin..])?;
         let changes = read_changes(&log[begin..])?;
-        let written = self.done.iter().filter_map(|(operation, request, _)| match request {
+        let written = self.calls.iter().filter_map(|(operation, request, _)| match request {
             Request::Write { result: Ok(offset), .. } => Some((operation.started_ns, *offset)),
             _ => None,
         });
-        for (operation, request, ended_ns) in &self.done {
+        for (operation, request, ended_ns) in &self.calls {
             let later =
                 written.clone().filter(|(started_ns, _)| started_ns > ended_ns).map(|(_, offset)| offset);
             let during = operation.known..=later.min().map_or(u64::MAX, |offset| offset - 1);
@@ -186,7 +208,9 @@ fn read_changes(log: &[Entry]) -> Result<Changes, String> {
     let (mut changes, mut counts) = (Changes::default(), BTreeMap::new());
     for (offset, event) in log.iter().filter_map(|entry| entry.events().ok()).flat_map(|events| events.iter())
     {
-        let Some(row) = event.row() else { continue };
+        let Some(row) = event.row().filter(|row| row.table != FILLER && row.key != LIMIT_KEY) else {
+            continue;
+        };
         if row.table == ROWS {
             changes.0.insert(offset.0, (row.key.to_vec(), row.value.map(<[u8]>::to_vec)));
             continue;

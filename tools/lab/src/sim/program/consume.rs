@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::machine::Machine;
-use super::{Kind, Running, run_until_stop};
+use super::{Kind, Running, release, run_until_stop};
 use crate::sim::workload::is_input;
 use crate::sim::workload::{Output, has_outputs};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
@@ -17,6 +17,14 @@ use tercet::{Cluster, Consumer, Error, Event, Outputs, Reject, StartAt, StoredEv
 const WAIT: Duration = Duration::from_millis(300);
 /// For at least so long after its start, the client stores an attempt before its event begins.
 const COUNTED_NS: u64 = 50 * NS_PER_S;
+
+/// No later event kills a program.
+pub const POISON_END: Offset = Offset(60);
+
+/// In some runs, such an event of a publisher kills each program that gets it.
+pub const fn is_poison(offset: Offset) -> bool {
+    offset.0 % 5 == 1 && offset.0 > 20 && offset.0 < POISON_END.0
+}
 
 /// The prefix of the topics that a consumer reads.
 #[must_use]
@@ -31,7 +39,8 @@ pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     let mut consumer =
         open(cluster, &name, StartAt::Earliest, &format!("{}*", filter_of(&name)))?.keep_thread();
     // Each counted attempt needs a commit, so a slow cluster would need hours.
-    let mut is_counted = !machine.is_slow() && machine.chance(400_000);
+    let mut is_counted =
+        machine.record.borrow().is_reliable || (!machine.is_slow() && machine.chance(400_000));
     if !is_counted {
         consumer = consumer.with_attempts(0);
     }
@@ -39,7 +48,8 @@ pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     let mut begin = |events: &[Begun], is_takeover: bool| {
         let is_first = std::mem::take(&mut is_counted) && machine.now_ns() < started_ns + COUNTED_NS;
         let (mut record, offset) = (machine.record.borrow_mut(), events[0].offset);
-        if is_first && kind != Kind::Shared && !(record.stored.0 == offset && record.stored.1 > 0) {
+        // Other programs know from the leader which events are too new to have killed one.
+        if is_first && kind == Kind::OldConsumer && !(record.stored.0 <= offset && record.stored.1 > 0) {
             let what = format!("{name} begins event {offset}, but the cluster has {:?}", record.stored);
             record.fail("an event that kills its program counts as an attempt", what);
         }
@@ -100,7 +110,9 @@ fn note_running(machine: &Machine, events: &[Begun], is_takeover: bool) {
     }
     let takeover_ns = is_takeover.then(|| machine.now_ns());
     let time_ms = match record.takeover_ms {
-        0 if events[0].is_input => draw_time_ms(machine, kind).max(record.is_always_busy.into()),
+        0 if events[0].is_input && !record.is_reliable => {
+            draw_time_ms(machine, kind).max(record.is_always_busy.into())
+        }
         ms => takeover_ns.map_or(0, |_| ms),
     };
     let (offset, until_ns) = (events[0].offset, machine.now_ns() + time_ms * NS_PER_MS);
@@ -120,7 +132,7 @@ fn draw_time_ms(machine: &Machine, kind: Kind) -> u64 {
 }
 
 /// Meanwhile the consumer's thread would run.
-fn work(machine: &Machine, consumer: &Consumer) {
+pub fn work(machine: &Machine, consumer: &Consumer) {
     let left_ns = || {
         let running = machine.record.borrow().running.filter(|_| machine.check().is_ok());
         running.map_or(0, |running| running.until_ns.saturating_sub(machine.now_ns()))
@@ -161,8 +173,13 @@ fn finish(
     commit: impl FnOnce(&mut Consumer) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let (kind, takeover_ms) = (machine.record.borrow().kind, machine.record.borrow().takeover_ms);
+    let is_reliable = machine.record.borrow().is_reliable;
     match machine.between(0, 999) {
-        _ if !events[0].is_input => commit(consumer),
+        _ if is_reliable && events.iter().any(|event| event.is_input && is_poison(event.offset)) => {
+            machine.crash();
+            Ok(())
+        }
+        _ if is_reliable || !events[0].is_input => commit(consumer),
         0..2 => consumer.fail(Reject::new("the event is malformed")),
         2..7 => consumer.fail("the database is down"),
         // Workers crash in their own phase.
@@ -171,7 +188,7 @@ fn finish(
             Ok(())
         }
         12..17 => consumer.give_back(),
-        17 if takeover_ms == 0 => consumer.release(),
+        17 if takeover_ms == 0 => release(machine, consumer),
         _ => commit(consumer),
     }
 }

@@ -15,7 +15,7 @@ use corosensei::{Coroutine, Yielder};
 
 use super::Record;
 use super::tap::Tap;
-use crate::sim::net::{Host, Owner, SharedWorld, SimNet};
+use crate::sim::net::{Causes, Host, Owner, SharedWorld, SimNet};
 use tercet::base::clock::Clock;
 use tercet::base::ids::NodeId;
 use tercet::base::net::{Net, Token};
@@ -64,6 +64,10 @@ impl Machine {
 
     pub fn is_slow(&self) -> bool {
         self.world.borrow().client_timeout_ns > tercet::base::clock::NS_PER_S
+    }
+
+    pub fn causes(&self) -> Causes {
+        self.world.borrow().causes
     }
 
     pub fn between(&self, low: u64, high: u64) -> u64 {

@@ -3,27 +3,28 @@
 mod consume;
 mod machine;
 mod publish;
+mod read;
 mod subscribe;
 mod table;
 mod tap;
 
 use std::cell::{Ref, RefCell, RefMut};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use self::machine::{Machine, Process};
 use super::invariants::History;
-use super::net::{Host, SharedWorld};
+use super::net::{Causes, Host, SharedWorld};
 use super::node::client_address;
 use super::report::Violation;
 use super::workload::Fact;
 use tercet::base::clock::NS_PER_MS;
-use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId};
+use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId, Term};
 use tercet::base::prng::Prng;
-use tercet::{Cluster, Error};
+use tercet::{Cluster, Consumer, Error};
 
-pub use self::consume::filter_of;
+pub use self::consume::{POISON_END, filter_of};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A program that has stopped looks so often whether it should start again.
@@ -40,6 +41,10 @@ pub enum Kind {
     /// It stands by while another program has the consumer.
     Standby,
     Shared,
+    /// A consumer that uses `next`.
+    Reader {
+        is_shared: bool,
+    },
     /// It writes and reads a table.
     Table,
     Watcher,
@@ -66,7 +71,7 @@ pub struct Running {
 /// What the simulation and a program know of each other.
 #[derive(Default)]
 pub struct Record {
-    kind: Kind,
+    pub kind: Kind,
     /// That of its producer or consumer in facts. The other partitions follow it.
     number: u16,
     /// It finishes what it has begun, and starts nothing new.
@@ -78,6 +83,24 @@ pub struct Record {
     pub last_read: Offset,
     /// So long it loads its state at a takeover.
     pub takeover_ms: u64,
+    /// Its handler never fails, and gives nothing back. A worker dies at some events.
+    pub is_reliable: bool,
+    /// It keeps a row that fills the tables.
+    pub fills_tables: bool,
+    /// The number of those that it has sent.
+    pub dead_letters: u64,
+    /// How often it was started.
+    starts: u64,
+    /// It has its client, and neither ends nor releases it.
+    is_working: bool,
+    /// When a node has last reported the leader.
+    news_ns: u64,
+    /// The highest term that a node has reported.
+    newest_term: Term,
+    /// The partition and offset of the event of `next` that it has not finished,
+    held: Option<(usize, Offset)>,
+    /// and those of all that a crash would repeat.
+    unstored: BTreeSet<(usize, Offset)>,
     /// Each event takes some time.
     pub is_always_busy: bool,
     /// When a node has last sent it entries that were not the newest ones.
@@ -114,7 +137,7 @@ impl Record {
         self.violation.get_or_insert(Violation::new(invariant, what));
     }
 
-    fn note_error(&mut self, error: &Error) {
+    fn note_error(&mut self, error: &Error, causes: Causes) {
         match *error {
             Error::DeletedUnread { position: asked, first_offset, .. }
             | Error::Trimmed { asked, first_offset } => {
@@ -123,10 +146,12 @@ impl Record {
             }
             Error::ConsumerFenced { .. } if self.kind == Kind::OldConsumer => {}
             // A late request of an earlier start can have opened the name again.
-            Error::Fenced { .. } => {}
+            Error::Fenced { .. } if self.kind == Kind::Publisher && self.starts > 1 => {}
             // The cluster forgets a name until it has an event.
             Error::IdentityExpired { .. } if self.acknowledged == 0 => {}
-            Error::NeedsUpgrade { .. } | Error::TooManyProducers { .. } | Error::ReadFailed { .. } => {}
+            Error::NeedsUpgrade { .. } if causes.has_old_nodes => {}
+            Error::TooManyProducers { .. } if causes.has_many_names => {}
+            Error::ReadFailed { .. } if causes.has_bad_disks => {}
             _ if error.is_temporary() => {}
             _ => self.fail("programs get only possible errors", format!("{:?}: {error:?}", self.kind)),
         }
@@ -170,6 +195,11 @@ impl Program {
         self.process.next_due_ns().max(self.frozen_until_ns)
     }
 
+    /// It starts again at once.
+    pub fn crash(&self) {
+        self.process.machine.crash();
+    }
+
     /// Why it has not stopped.
     #[must_use]
     pub fn find_unfinished(&self) -> Option<String> {
@@ -197,6 +227,7 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             machine.sleep(STOPPED_NS);
             continue;
         }
+        machine.record.borrow_mut().starts += 1;
         let mut servers: Vec<_> = (1..=nodes).map(|id| client_address(NodeId(id))).collect();
         servers.rotate_left(machine.between(0, u64::from(nodes) - 1) as usize);
         if kind == Kind::Subscriber {
@@ -208,15 +239,17 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             Kind::Publisher => (publish::run(machine, &cluster), 600),
             Kind::Subscriber => (subscribe::run(machine, &cluster), 50),
             Kind::Table => (table::write_and_read(machine, &cluster, nodes), 100),
+            Kind::Reader { is_shared } => (read::run(machine, &cluster, is_shared), 600),
             Kind::Watcher => (table::watch(machine, &cluster), 50),
             Kind::State { is_shared } => (table::count_changes(machine, &cluster, is_shared), 600),
             _ => (consume::run(machine, &cluster), 600),
         };
         let mut record = machine.record.borrow_mut();
-        (record.running, record.next) = (None, None);
+        (record.running, record.next, record.held) = (None, None, None);
+        record.unstored.clear();
         // After a crash, the errors of the client mean nothing.
         if let (Err(error), Ok(())) = (ended, machine.check()) {
-            record.note_error(&error);
+            record.note_error(&error, machine.causes());
         }
         let pause_ms = if record.is_stopping { 0 } else { machine.between(1, pause_ms_max) };
         drop(record);
@@ -232,13 +265,22 @@ fn run_until_stop<C>(
     mut step: impl FnMut(&mut C) -> Result<(), Error>,
     flush: impl Fn(&mut C) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    while machine.check().is_ok() {
+    let mut result = Ok(());
+    while machine.check().is_ok() && result.is_ok() {
+        machine.record.borrow_mut().is_working = true;
         let is_stopping = machine.record.borrow().is_stopping;
         match if is_stopping { flush(client) } else { step(client) } {
             Ok(()) if is_stopping => break,
-            Err(error) if !error.is_temporary() => return Err(error),
+            Err(error) if !error.is_temporary() => result = Err(error),
             _ => {}
         }
     }
-    Ok(())
+    machine.record.borrow_mut().is_working = false;
+    result
+}
+
+/// Lets other programs continue.
+fn release(machine: &Machine, consumer: &mut Consumer) -> Result<(), Error> {
+    machine.record.borrow_mut().is_working = false;
+    consumer.release()
 }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::machine::Machine;
-use super::run_until_stop;
-use crate::sim::invariants::{Operation, ROWS, Request, STATE};
+use super::{release, run_until_stop};
+use crate::sim::invariants::{FILLER, LIMIT_KEY, Operation, ROWS, Request, STATE};
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::NodeId;
-use tercet::{Change, Cluster, Consumer, Error, StartAt, Table};
+use tercet::{Change, Cluster, Consumer, Error, Outputs, StartAt, StoredEvent, Table};
 
 const KEYS: u64 = 10;
 const WAIT: Duration = Duration::from_millis(300);
@@ -20,7 +20,14 @@ fn draw_key(machine: &Machine) -> Vec<u8> {
 
 pub fn write_and_read(machine: &Machine, cluster: &Cluster, nodes: u16) -> Result<(), Error> {
     let mut table = cluster.table(ROWS)?.with_page_bytes(machine.between(1, 200) as u32);
+    let mut state = cluster.table(STATE)?;
     let step = |table: &mut Table| {
+        if machine.record.borrow().fills_tables {
+            return fill(machine, cluster);
+        }
+        if machine.chance(10_000) {
+            return write_limit(machine, &mut state);
+        }
         let key = draw_key(machine);
         match machine.between(0, 19) {
             0 | 1 => list(machine, table)?,
@@ -56,6 +63,28 @@ pub fn write_and_read(machine: &Machine, cluster: &Cluster, nodes: u16) -> Resul
             .try_for_each(|key| write(machine, table, (format!("k{key}").into_bytes(), false), None))
     };
     run_until_stop(machine, &mut table, step, delete_all)
+}
+
+fn fill(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
+    let mut filler = cluster.table(FILLER)?;
+    filler.put("k", [0; 16 << 10])?;
+    while machine.record.borrow().fills_tables && machine.check().is_ok() {
+        machine.sleep(100 * NS_PER_MS);
+    }
+    filler.delete("k").map(drop)
+}
+
+/// Writes a row of the consumer's state, which the consumer only reads.
+fn write_limit(machine: &Machine, state: &mut Table) -> Result<(), Error> {
+    let value = machine.between(0, u64::MAX >> 1).to_le_bytes();
+    match state.put(LIMIT_KEY, value) {
+        Ok(offset) => {
+            machine.record.borrow().history.borrow_mut().note_limit(&value, offset, machine.now_ns())
+        }
+        Err(Error::UnknownResult { .. }) => {}
+        Err(error) => return Err(error),
+    }
+    Ok(())
 }
 
 fn finish(machine: &Machine, operation: Operation, request: Request) {
@@ -115,30 +144,59 @@ pub fn watch(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
 /// Several programs take turns, or share the keys.
 pub fn count_changes(machine: &Machine, cluster: &Cluster, is_shared: bool) -> Result<(), Error> {
     let open = if is_shared { Table::shared_consumer } else { Table::consumer };
-    let mut consumer =
-        open(&cluster.table(STATE)?, STATE, StartAt::Earliest, &[ROWS])?.keep_thread().with_attempts(0);
+    let mut consumer = open(&cluster.table(STATE)?, STATE, StartAt::Earliest, &[ROWS])?.keep_thread();
     consumer.limit_state([0, 500, 1 << 20][machine.between(0, 2) as usize]);
+    let batch_max = machine.chance(400_000).then(|| machine.between(1, 30) as usize);
+    let wait = Duration::from_millis(machine.between(0, 40));
     let step = |consumer: &mut Consumer| {
-        let Some((event, mut outputs)) = consumer.begin(WAIT)? else { return Ok(()) };
-        let key = event.attributes().find(|(name, _)| *name == "key").expect("a row has a key").1.to_vec();
-        let mut add = || -> Result<(), Error> {
-            let count = outputs
-                .get(STATE, &key)?
-                .map_or(0, |count| u64::from_le_bytes(count.try_into().expect("a count")));
-            outputs.put(STATE, &key, (count + 1).to_le_bytes())
-        };
         // The consumer notices an error of the cluster itself.
-        let _ = add().and_then(|()| if machine.chance(100_000) { add() } else { Ok(()) });
-        match machine.between(0, 199) {
-            0 => consumer.fail("the database is down"),
-            1 => consumer.give_back(),
-            2..5 => {
-                consumer.release()?;
-                machine.sleep(machine.between(0, 1200) * NS_PER_MS);
-                Ok(())
-            }
-            _ => consumer.commit(outputs),
-        }
+        let Some(batch_max) = batch_max else {
+            let Some((event, mut outputs)) = consumer.begin(WAIT)? else { return Ok(()) };
+            let _ = count(machine, &event, &mut outputs);
+            return end_attempt(machine, consumer, |consumer| consumer.commit(outputs));
+        };
+        let Some(mut batch) = consumer.begin_batch(batch_max, wait, WAIT)? else { return Ok(()) };
+        let _ = batch.iter_mut().try_for_each(|(event, outputs)| count(machine, &event, outputs));
+        end_attempt(machine, consumer, |consumer| consumer.commit_batch(batch))
     };
     run_until_stop(machine, &mut consumer, step, Consumer::flush)
+}
+
+fn count(machine: &Machine, event: &StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Error> {
+    let Some(Change::Put(tercet::Row { key, .. }) | Change::Delete { key, .. }) = event.change() else {
+        panic!("event {} is no row", event.offset)
+    };
+    if LIMIT_KEY.starts_with(&key) {
+        let started_ns = machine.now_ns();
+        let limit = outputs.get(STATE, LIMIT_KEY)?;
+        let mut record = machine.record.borrow_mut();
+        let checked = record.history.borrow().check_limit(limit.as_deref(), started_ns);
+        checked.unwrap_or_else(|what| record.fail("a consumer notices other writers within a second", what));
+    }
+    for _ in 0..=u8::from(machine.chance(100_000)) {
+        let count = outputs
+            .get(STATE, &key)?
+            .map_or(0, |count| u64::from_le_bytes(count.try_into().expect("a count")));
+        outputs.put(STATE, &key, (count + 1).to_le_bytes())?;
+    }
+    Ok(())
+}
+
+fn end_attempt(
+    machine: &Machine,
+    consumer: &mut Consumer,
+    commit: impl FnOnce(&mut Consumer) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let is_reliable = machine.record.borrow().is_reliable;
+    match machine.between(0, 199) {
+        _ if is_reliable => commit(consumer),
+        0 => consumer.fail("the database is down"),
+        1 => consumer.give_back(),
+        2..5 => {
+            release(machine, consumer)?;
+            machine.sleep(machine.between(0, 1200) * NS_PER_MS);
+            Ok(())
+        }
+        _ => commit(consumer),
+    }
 }

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Read, Write};
 use std::rc::Rc;
 
-use super::Kind;
+use super::consume::is_poison;
 use super::machine::{Local, Machine};
+use super::{Kind, Record};
 use crate::sim::net::SimStream;
 use crate::sim::node::GROUP;
 use crate::sim::workload::Fact;
@@ -21,6 +22,8 @@ use tercet::protocol::frame::{FEATURE_WORKERS, FrameHeader, split_frame};
 
 /// After a lost request, the connection breaks. Otherwise the client would wait for the reply for ever.
 const BREAK_AFTER_NS: u64 = 200 * NS_PER_MS;
+/// A client may leave a node that has been silent for this long.
+const SILENCE_NS: u64 = 100 * NS_PER_MS;
 /// A reader that lacks more events is catching up.
 const BACKLOG_EVENTS: u64 = 200;
 
@@ -50,6 +53,11 @@ pub struct Tap {
     /// The leader knows this connection as a worker.
     is_working: bool,
     broken_ns: u64,
+    /// When the node has last sent a message, and an assignment.
+    received_ns: u64,
+    assigned_ns: Option<u64>,
+    /// The node has refused outputs for now, so those behind them have a gap.
+    has_refused: bool,
 }
 
 impl Tap {
@@ -68,6 +76,9 @@ impl Tap {
             stored: BTreeSet::new(),
             is_working: false,
             broken_ns: u64::MAX,
+            received_ns: 0,
+            assigned_ns: None,
+            has_refused: false,
         }
     }
 
@@ -106,10 +117,10 @@ impl Tap {
                 self.broken_ns = self.broken_ns.min(now_ns + BREAK_AFTER_NS);
                 return Some(Vec::new());
             }
-            ClientMessage::Advance(Advance {
-                request_id, producer_id, epoch, position, attempts, ..
-            }) => {
-                let owner = (producer_id, epoch);
+            ClientMessage::Advance(advance) => {
+                check_advance(&mut record, &advance);
+                let Advance { request_id, position, attempts, .. } = advance;
+                let owner = (advance.producer_id, advance.epoch);
                 record.opened.entry(owner).and_modify(|(_, most)| *most = attempts.max(*most));
                 self.sent.insert(request_id, Sent::Advance { owner, position, attempts });
             }
@@ -122,7 +133,35 @@ impl Tap {
         None
     }
 
+    /// Whether the program has a reason to close this connection, although that ends its work.
+    fn has_lost_leader(&self, record: &Record) -> bool {
+        let now_ns = self.machine.now_ns();
+        let is_overdue =
+            |sent: &Sent| matches!(sent, Sent::Work { at_ns } if now_ns >= at_ns + WORKER_SILENCE_NS);
+        self.assigned_ns.is_none_or(|assigned_ns| record.news_ns >= assigned_ns)
+            || record.newest_term > self.node.1
+            || now_ns >= self.received_ns + SILENCE_NS
+            || self.sent.values().any(is_overdue)
+    }
+
     fn note_reply(&mut self, message: &ServerMessage<'_>) {
+        self.received_ns = self.machine.now_ns();
+        match *message {
+            ServerMessage::HelloReply(_) | ServerMessage::LeaderUpdate(_)
+                if self.purpose == Purpose::Publisher =>
+            {
+                self.machine.record.borrow_mut().news_ns = self.received_ns;
+            }
+            ServerMessage::Assignment(_) => self.assigned_ns = Some(self.received_ns),
+            ServerMessage::RequestError { .. } => self.has_refused = true,
+            // An old leader lacks outputs.
+            ServerMessage::Advanced { outcome: AdvanceOutcome::SequenceGap { .. }, .. }
+                if !self.has_refused =>
+            {
+                self.assigned_ns = None;
+            }
+            _ => {}
+        }
         match *message {
             ServerMessage::HelloReply(ClientHelloReply::Accept(ref accept)) => {
                 (self.node, self.is_accepted) = ((accept.node_id, accept.term), true);
@@ -151,6 +190,10 @@ impl Tap {
             }
             _ => {}
         }
+        if self.purpose == Purpose::Publisher {
+            let mut record = self.machine.record.borrow_mut();
+            record.newest_term = record.newest_term.max(self.node.1);
+        }
     }
 
     fn note_opened(
@@ -160,6 +203,7 @@ impl Tap {
         let Some(Sent::Open { partition }) = self.sent.remove(&request_id) else { return };
         let mut record = self.machine.record.borrow_mut();
         let consumer = record.number + partition as u16;
+        record.unstored.retain(|(other, _)| *other != partition);
         record.opened.insert((producer_id, epoch), (consumer, attempts));
         record.facts.push(Fact::ConsumerOpened { consumer, epoch, position, attempts, leader: self.node });
     }
@@ -169,6 +213,12 @@ impl Tap {
         let mut record = self.machine.record.borrow_mut();
         let Some(&(consumer, most)) = record.opened.get(&owner) else { return };
         let (epoch, stored) = (owner.1, (owner.0, self.node.1));
+        let (partition, is_fenced) =
+            (usize::from(consumer - record.number), matches!(outcome, AdvanceOutcome::Fenced { .. }));
+        let is_done = matches!(outcome, AdvanceOutcome::Done { .. });
+        record
+            .unstored
+            .retain(|(other, offset)| *other != partition || !(is_fenced || (is_done && *offset < position)));
         match outcome {
             AdvanceOutcome::Done { .. } => {
                 self.stored.insert(stored);
@@ -192,6 +242,27 @@ impl Tap {
     fn note_result(&mut self, result: &io::Result<usize>) {
         self.is_working &=
             result.as_ref().map_or_else(|error| error.kind() == ErrorKind::WouldBlock, |count| *count > 0);
+    }
+}
+
+fn check_advance(record: &mut Record, advance: &Advance<'_>) {
+    let consumer = record.opened.get(&(advance.producer_id, advance.epoch)).map(|(consumer, _)| *consumer);
+    if let Some((partition, offset)) = record.held
+        && consumer == Some(record.number + partition as u16)
+        && advance.position > offset
+    {
+        let what = format!("position {} is stored while the program has event {offset}", advance.position);
+        record.fail("positions pass only events that are done", what);
+    }
+    for letter in advance.events().flatten().filter(|event| event.topic.ends_with(".dead-letter")) {
+        let offset = letter.consumer_position().unwrap_or(Offset(1)).prev();
+        let has_state = matches!(record.kind, Kind::State { .. });
+        record.dead_letters += 1;
+        // A program with a state fails so rarely that no event does five times.
+        if has_state || (record.is_reliable && !is_poison(offset)) {
+            record
+                .fail("only events that fail become dead letters", format!("event {offset} has become one"));
+        }
     }
 }
 
@@ -260,9 +331,16 @@ impl NetStream for Local<Tap> {
 
     fn shutdown(&mut self) {
         // The leader may take the closed connection for the end of the program.
-        if let Some(running) = &mut self.0.machine.record.borrow_mut().running {
-            running.is_excused |= self.0.is_working;
+        let (tap, mut record) = (&self.0, self.0.machine.record.borrow_mut());
+        if let Some(running) = &mut record.running {
+            running.is_excused |= tap.is_working;
         }
+        if tap.is_working && record.is_working && tap.machine.check().is_ok() && !tap.has_lost_leader(&record)
+        {
+            let what = format!("{:?} has closed its connection to node {}", record.kind, tap.node.0);
+            record.fail("a takeover needs a program that has ended, frozen or lost the leader", what);
+        }
+        drop(record);
         self.0.stream.shutdown();
     }
 }

@@ -25,7 +25,7 @@ pub use publisher::{Publisher, PublisherPlan};
 pub use service::{SERVICE, ServiceKind, ServiceRecord, plan_counter};
 pub use short_subscriber::ShortSubscriber;
 
-use super::invariants::{ROWS, STATE};
+use super::invariants::{FILLER, ROWS, STATE};
 use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
@@ -210,7 +210,7 @@ pub fn partition_of_input(input: Offset) -> usize {
 /// Consumers have outputs only for the events of publishers, not for other outputs or for rows.
 #[must_use]
 pub fn is_input(producer: &str, topic: &str) -> bool {
-    !is_consumer(producer) && ![ROWS, STATE].contains(&topic)
+    !is_consumer(producer) && ![ROWS, STATE, FILLER].contains(&topic)
 }
 
 #[must_use]
