@@ -232,7 +232,8 @@ impl Cluster {
     /// [temporary](Error::is_temporary) error, they log a warning and continue to wait. Calls with a timeout of their own still
     /// return after it. Subscribers, tables and other calls fail as usual.
     ///
-    /// A [`Waker`](crate::Waker) still ends `run`. To end other calls, such as `publish` or `flush`, use a [check](Self::with_check).
+    /// A [`Waker`](crate::Waker) still ends `run`, and after it a consumer's `flush` fails at the timeout. To end the calls of a
+    /// publisher, use a [check](Self::with_check). [`Outputs::get`](crate::Outputs::get) can fail too, but that attempt doesn't count.
     #[must_use]
     pub fn with_retry_forever(mut self, retries_forever: bool) -> Self {
         self.retries_forever = retries_forever;

@@ -10,42 +10,46 @@ use crate::protocol::client::{ClientMessage, QueryOutcome, ReadKind, TableRead, 
 use crate::protocol::frame::FEATURE_STATE_WRITERS;
 
 /// After this time, a program that still writes a table asks again.
-const INTERVAL_NS: u64 = 60 * NS_PER_S;
+const INTERVAL_NS: u64 = 2 * NS_PER_S;
 /// The maximum number of tables that it asks about in that time.
 const TABLES_MAX: usize = 100;
 
 /// Asks the leader on the connection that carries the rows, so no write waits for the answer.
 #[derive(Default)]
 pub(super) struct OwnerCheck {
-    tables: BTreeSet<String>,
-    unasked: Vec<String>,
+    /// The tables that it has asked about in this interval, and those of the unsent rows.
+    asked: BTreeSet<String>,
+    written: BTreeSet<String>,
     until_ns: u64,
     warning: Option<String>,
+    /// Each warning is logged once.
+    given: BTreeSet<String>,
 }
 
 impl OwnerCheck {
     pub fn note_row(&mut self, table: &str) {
-        if self.tables.len() < TABLES_MAX && !self.tables.contains(table) {
-            self.tables.insert(table.to_owned());
-            self.unasked.push(table.to_owned());
+        if self.written.len() < TABLES_MAX && !self.written.contains(table) {
+            self.written.insert(table.to_owned());
         }
     }
 
     /// Call this before the rows are sent. Then the answer arrives before their acknowledgement.
     pub fn send(&mut self, links: &mut Links, link: LinkRef) {
-        if self.tables.is_empty() {
+        if self.written.is_empty() {
             return;
         }
         if links.now_ns() >= self.until_ns {
-            (self.tables, self.until_ns) =
-                (self.unasked.iter().cloned().collect(), links.now_ns() + INTERVAL_NS);
+            (self.asked, self.until_ns) = (BTreeSet::new(), links.now_ns() + INTERVAL_NS);
         }
-        for table in self.unasked.drain(..) {
-            if links.credit_of(link).features & FEATURE_STATE_WRITERS != 0 {
+        let is_answered = links.credit_of(link).features & FEATURE_STATE_WRITERS != 0;
+        for table in std::mem::take(&mut self.written) {
+            if is_answered && self.asked.len() < TABLES_MAX && !self.asked.contains(&table) {
                 let (request_id, read) = (0, TableRead::new(ReadKind::Owners, &table, &[]));
-                let request =
-                    ClientMessage::ReadTable { request_id, is_current: false, offset: Offset::ZERO, read };
-                links.send(link, &request);
+                links.send(
+                    link,
+                    &ClientMessage::ReadTable { request_id, is_current: false, offset: Offset::ZERO, read },
+                );
+                self.asked.insert(table);
             }
         }
     }
@@ -61,7 +65,9 @@ impl OwnerCheck {
                  while that consumer is stopped"
             )
         });
-        self.warning.iter().for_each(|text| warn(format_args!("warning: {text}")));
+        if let Some(text) = self.warning.as_ref().filter(|text| self.given.insert((*text).clone())) {
+            warn(format_args!("warning: {text}"));
+        }
     }
 
     /// The warning about the table that was checked last.

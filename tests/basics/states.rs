@@ -180,3 +180,31 @@ fn clients_that_retry_forever_wait_through_an_outage() {
     });
     assert_eq!(total(&client.with_timeout(LIMIT), "a"), 3);
 }
+
+#[test]
+fn dead_letter_keeps_the_attributes_that_fit() {
+    let cluster = TestCluster::start(1);
+    let client = client(&cluster);
+    let attributes = [("large", &[0; 32_700][..]), ("key", b"alice"), ("small", b"1")];
+    let mut publisher = client.publisher("p").expect("a leader");
+    publisher.publish(Event::new("jobs", "1").with_attributes(&attributes)).expect("a leader");
+    let mut consumer = open(&client);
+    consumer.begin(LIMIT).expect("a leader").expect("a job");
+    consumer.fail(tercet::Reject::new("no")).and_then(|()| consumer.flush()).expect("a leader");
+    let mut letters = client.subscribe(StartAt::Earliest, "adder.dead-letter").expect("a node");
+    let letter = letters.next(LIMIT).expect("a node").expect("a letter");
+    let error = ("tercet.error", &b"[attributes that did not fit: 1] no"[..]);
+    assert!(letter.attributes().skip(3).eq([error, attributes[1], attributes[2]]));
+}
+
+#[test]
+fn flush_does_not_wait_for_ever_after_a_waker() {
+    let mut cluster = TestCluster::start(1);
+    publish(&client(&cluster), "p", "jobs", &["1"]);
+    let mut consumer =
+        open(&client(&cluster).with_timeout(Duration::from_millis(500)).with_retry_forever(true));
+    consumer.next(LIMIT).expect("a leader").expect("a job");
+    cluster.nodes[0].kill();
+    consumer.waker().wake().expect("a descriptor");
+    assert!(consumer.flush().is_err_and(|error| error.is_temporary()));
+}

@@ -79,6 +79,11 @@ impl LeaderQueue {
         self.was_woken
     }
 
+    /// Whether a waker has ended the last call, or was used since.
+    pub(super) const fn has_seen_waker(&self) -> bool {
+        self.was_woken || self.queue.links.is_woken_by_waker()
+    }
+
     pub(super) fn now_ns(&self) -> u64 {
         self.queue.links.now_ns()
     }

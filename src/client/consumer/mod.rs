@@ -192,7 +192,7 @@ impl Consumer {
     /// # Errors
     /// The consumer has ended, as for [`next`](Self::next), or there is no leader in time.
     pub fn flush(&mut self) -> Result<(), Error> {
-        self.engine.lock()?.call(Duration::MAX, |engine, _| engine.flush().map(Some)).map(drop)
+        self.engine.lock()?.flush()
     }
 
     /// Ends [`run`](Self::run), [`begin`](Self::begin) or [`next`](Self::next) from another thread.

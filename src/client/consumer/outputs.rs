@@ -8,7 +8,9 @@ use crate::client::error::Error;
 use crate::client::publisher::Event;
 use crate::client::subscriber::StoredEvent;
 use crate::client::table::{StateOfEvent, check_key, send_change};
-use crate::entry::{EventParts, EventView, RowChange, checked_events, encode_event, next_checked};
+use crate::entry::{
+    EventParts, EventView, KEY_ATTRIBUTE, RowChange, checked_events, encode_event, next_checked,
+};
 
 /// The last output of an event has this attribute: the position that is stored with it, in decimal digits.
 const POSITION: &str = "tercet.position";
@@ -156,7 +158,7 @@ impl Outputs {
                 table.escape_debug()
             )));
         };
-        check_key(key)?;
+        own.check_key(key)?;
         let rows = checked_events(&self.bytes).filter_map(|event| event.row());
         match rows.filter(|row| (row.table, row.key) == (table, key)).last() {
             Some(row) => Ok(row.value.map(<[u8]>::to_vec)),
@@ -225,27 +227,32 @@ impl Outputs {
         self.state.iter().filter(|_| self.has_rows).for_each(|own| own.note_outputs(&self.bytes));
     }
 
-    /// Publishes the event itself, because its handler has failed. If its attributes don't fit, they are left out.
+    /// Publishes the event itself, because its handler has failed. If its attributes don't fit, the largest ones are left out, and
+    /// the key last. Returns the text of the error, which then says so.
     pub(crate) fn send_dead_letter(
         &mut self,
         consumer: &str,
         event: &StoredEvent<'_>,
         error: &str,
-    ) -> Result<(), Error> {
+    ) -> Result<String, Error> {
         let (topic, offset) = (dead_letter_topic(consumer), event.offset.to_string());
-        let error = &error[..error.floor_char_boundary(ERROR_BYTES_MAX)];
-        let mut attributes = vec![
-            ("tercet.topic", event.topic.as_bytes()),
-            ("tercet.offset", offset.as_bytes()),
-            ("tercet.error", error.as_bytes()),
-        ];
-        let own = attributes.len();
-        attributes.extend(event.attributes());
-        let letter = Event::new(&topic, event.body).with_priority(event.priority);
-        self.add(letter.with_attributes(&attributes)).or_else(|_| {
+        let (letter, mut kept) = (Event::new(&topic, event.body), event.attributes().collect::<Vec<_>>());
+        let mut text = error.to_owned();
+        loop {
+            let own = [
+                ("tercet.topic", event.topic.as_bytes()),
+                ("tercet.offset", offset.as_bytes()),
+                ("tercet.error", &text.as_bytes()[..text.floor_char_boundary(ERROR_BYTES_MAX)]),
+            ];
+            let added =
+                self.add(letter.with_priority(event.priority).with_attributes(&[&own[..], &kept].concat()));
+            let largest = (0..kept.len()).max_by_key(|at| (kept[*at].0 != KEY_ATTRIBUTE, kept[*at].1.len()));
+            let (Err(_), Some(largest)) = (&added, largest) else { return added.map(|()| text) };
             (self.bytes, self.count, self.last_at) = (Vec::new(), 0, 0);
-            self.add(letter.with_attributes(&attributes[..own]))
-        })
+            kept.remove(largest);
+            text =
+                format!("[attributes that did not fit: {}] {error}", event.attributes().count() - kept.len());
+        }
     }
 
     pub(super) const fn is_empty(&self) -> bool {

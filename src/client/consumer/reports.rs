@@ -37,7 +37,7 @@ impl Reports {
         if now_ns >= self.next_batch_ns {
             self.next_batch_ns = now_ns + INTERVAL_NS;
             warn(format_args!(
-                "consumer '{consumer}' failed at the batch from offset {offset}, and will retry it, then in halves: {error}"
+                "consumer '{consumer}' failed at the batch from offset {offset}, and searches for its bad event: {error}"
             ));
         }
     }

@@ -73,6 +73,10 @@ impl Links {
         std::mem::replace(&mut self.signalled, false)
     }
 
+    pub(in super::super) const fn is_woken_by_waker(&self) -> bool {
+        self.woken
+    }
+
     pub(in super::super) const fn is_woken(&self) -> bool {
         self.woken || self.signalled
     }

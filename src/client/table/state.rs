@@ -158,6 +158,12 @@ impl Rows {
         let now_ns = state.system.now_ns();
         if now_ns >= self.checked.1 {
             let (written, committed) = self.reader.find_other_write(&state.table, &state.consumer)?;
+            if written == Offset::ZERO && self.checked.0 == Offset::ZERO {
+                warn(format_args!(
+                    "warning: the leader is too old to tell the consumer '{}' of other programs that write its state; upgrade the nodes",
+                    state.consumer
+                ));
+            }
             if written > self.checked.0 {
                 (self.other_writes, self.offset) = (self.other_writes + 1, None);
             }
@@ -260,10 +266,10 @@ impl StateOfEvent {
     }
 
     /// Otherwise two partitions could use one row.
-    fn check_key(&self, key: &[u8]) -> Result<(), Error> {
+    pub fn check_key(&self, key: &[u8]) -> Result<(), Error> {
         let owner = key.split(|byte| *byte == b'|').next().unwrap_or_default();
         let Some(own) = self.key.as_deref().filter(|own| own.is_empty() || *own != owner) else {
-            return Ok(());
+            return super::check_key(key);
         };
         let shown =
             |key: &[u8]| String::from_utf8_lossy(&key[..key.len().min(60)]).escape_debug().to_string();

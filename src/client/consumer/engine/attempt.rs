@@ -366,12 +366,10 @@ impl Engine {
             self.put_back();
             return Ok(());
         }
-        if !is_rejected {
-            self.reports.on_failure(now_ns, &self.leader.requests().name_of(found.partition), found, error);
-        }
         let ended = if is_rejected || self.attempts(found.partition).are_exhausted() {
             self.give_up(readers, found, error, is_rejected)
         } else {
+            self.reports.on_failure(now_ns, &self.leader.requests().name_of(found.partition), found, error);
             self.retry_later(readers, found, self.held.before);
             self.store_each(1 << found.partition);
             self.leader.send_soon(1 << found.partition)
@@ -421,8 +419,8 @@ impl Engine {
                 "consumer '{name}' skipped the dead letter at offset {offset}; it stays in '{topic}': {error}"
             ));
         } else {
-            outputs.send_dead_letter(name, &event, error)?;
-            self.reports.on_dead_letter(name, found, error, is_rejected);
+            let text = outputs.send_dead_letter(name, &event, error)?;
+            self.reports.on_dead_letter(name, found, &text, is_rejected);
         }
         if !is_rejected {
             self.policy.set_outage(true);

@@ -413,10 +413,17 @@ impl Engine {
 
     pub fn flush(&mut self) -> Result<(), Error> {
         self.finish_returned(u64::MAX);
-        self.leader.check()?;
-        self.follow()?;
-        self.store_all(0);
-        self.leader.wait_until_stored()
+        loop {
+            let stored = self.leader.check().and_then(|()| self.follow()).and_then(|()| {
+                self.store_all(0);
+                self.leader.wait_until_stored()
+            });
+            match stored {
+                // After a waker, the program wants to end.
+                Err(error) if !self.leader.has_seen_waker() => self.tolerate(error)?,
+                stored => return stored,
+            }
+        }
     }
 
     /// The consumer is dropped. A panic counts as a failed attempt, but long after the start, the leader takes one back.
