@@ -4,6 +4,8 @@
 //! Every module may import this one. It imports no other module of the crate.
 
 pub mod address;
+#[cfg(feature = "cli")]
+pub mod budget;
 pub mod bytes;
 pub mod checksum;
 pub mod clock;

@@ -277,11 +277,7 @@ impl Cluster {
         let mut admin = Admin::new(self)?;
         let mut all: Vec<Producer> = Vec::new();
         loop {
-            let after = all.last().map_or("", |last| &last.name);
-            let page = admin.ask(
-                |request_id, _| ClientMessage::ListProducers { request_id, after },
-                |answer| producers_in(answer).map(Verdict::Done),
-            )?;
+            let page = admin.list_producers(all.last().map_or("", |last| &last.name))?;
             if page.is_empty() {
                 return Ok(all);
             }
@@ -312,6 +308,13 @@ impl Cluster {
 }
 
 impl Admin {
+    pub(super) fn list_producers(&mut self, after: &str) -> Result<Vec<Producer>, Error> {
+        self.ask(
+            |request_id, _| ClientMessage::ListProducers { request_id, after },
+            |answer| producers_in(answer).map(Verdict::Done),
+        )
+    }
+
     pub(super) fn members(&mut self) -> Result<Members, Error> {
         self.ask(
             |request_id, _| ClientMessage::ListMembers { request_id },

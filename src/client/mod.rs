@@ -40,6 +40,8 @@ mod members;
 mod notice;
 mod owners;
 mod parse;
+#[cfg(feature = "cli")]
+mod pool;
 mod position;
 #[cfg(feature = "cli")]
 mod position_store;
@@ -72,6 +74,8 @@ pub use self::error_kind::ErrorKind;
 pub(crate) use self::latency::{Latency, STAGES, SlowEvent};
 pub use self::links::Waker;
 pub use self::members::{Member, MemberStep, Members, Producer};
+#[cfg(feature = "cli")]
+pub(crate) use self::pool::{Lease, Permit, Pool};
 pub use self::position::Position;
 #[cfg(feature = "cli")]
 pub(crate) use self::position_store::{OpenedConsumer, PositionChange, PositionStore};

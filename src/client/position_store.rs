@@ -7,6 +7,7 @@ use super::cluster::Cluster;
 use super::consumers::ConsumerStatus;
 use super::error::Error;
 use super::links::{LinkRef, Links};
+use super::members::Producer;
 use super::queue::{Answer, Queue, Requests};
 use crate::base::ids::Offset;
 use crate::protocol::client::{
@@ -67,6 +68,15 @@ impl PositionStore {
             after = next;
         }
         Ok(all)
+    }
+
+    /// Some of the producers with names after this one, sorted by name. Empty: there are no more. With `is_confirmed`, it includes
+    /// each producer that was opened before this call.
+    pub fn list_producers(&mut self, after: &str, is_confirmed: bool) -> Result<Vec<Producer>, Error> {
+        if is_confirmed {
+            self.control.committed()?;
+        }
+        self.control.list_producers(after)
     }
 
     pub fn delete(&mut self, name: &str) -> Result<(), Error> {

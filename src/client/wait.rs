@@ -4,10 +4,9 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::Errno;
 
 use super::error::Error;
-use super::system::spin_until;
+use super::system::wait_for_any;
 
 /// After this time the timer of [`arm`] expires in any case.
 const TIMER_MAX: Duration = Duration::from_secs(3600);
@@ -140,34 +139,45 @@ pub fn arm(client: &mut dyn Client) -> Result<bool, Error> {
 /// # Errors
 /// The system can't wait.
 pub fn wait(clients: &mut [&mut dyn Client], timeout: Duration) -> Result<(), Error> {
+    wait_with(clients, timeout, wait_for_any)
+}
+
+fn wait_with(
+    clients: &mut [&mut dyn Client],
+    timeout: Duration,
+    wait_for_any: impl FnOnce(&[BorrowedFd<'_>], Duration, Duration) -> std::io::Result<()>,
+) -> Result<(), Error> {
     let limits = clients.iter_mut().map(|client| client.prepare_wait());
     let timeout = limits.fold(timeout, Duration::min);
-    let mut fds: Vec<PollFd<'_>> =
-        clients.iter().map(|client| PollFd::from_borrowed_fd(client.as_fd(), PollFlags::IN)).collect();
+    let descriptors: Vec<_> = clients.iter().map(|client| client.as_fd()).collect();
     let spin = clients.iter().map(|client| client.spin()).max().unwrap_or_default();
-    let polled = wait_until_readable(&mut fds, spin, timeout);
+    let polled = wait_for_any(&descriptors, spin, timeout);
     for client in clients {
         client.finish_wait();
     }
-    match polled {
-        // A signal ends the wait early.
-        Ok(_) | Err(Errno::INTR) => Ok(()),
-        Err(error) => Err(Error::system("wait for the network")(error.into())),
-    }
+    polled.map_err(Error::system("wait for the network"))
 }
 
-/// Spins, and then sleeps. Returns the number of descriptors that are ready.
-pub(super) fn wait_until_readable(
-    fds: &mut [PollFd<'_>],
-    spin: Duration,
-    timeout: Duration,
-) -> Result<usize, Errno> {
-    // A timeout beyond the system's range means 'for ever'.
-    let mut poll_for = |timeout| poll(fds, Timespec::try_from(timeout).ok().as_ref());
-    let mut polled = Ok(0);
-    let left = spin_until(spin, timeout, || {
-        polled = poll_for(Duration::ZERO);
-        polled != Ok(0)
-    });
-    left.map_or(polled, poll_for)
+/// A gateway takes these from its cluster, so that the simulator can run it.
+#[cfg(feature = "cli")]
+impl super::cluster::Cluster {
+    /// The same as [`wait`].
+    pub(crate) fn wait(&self, clients: &mut [&mut dyn Client], timeout: Duration) -> Result<(), Error> {
+        wait_with(clients, timeout, |descriptors, spin, limit| {
+            self.system.wait_for_any(descriptors, spin, limit)
+        })
+    }
+
+    /// The time since some start. Clones have the same one.
+    pub(crate) fn now(&self) -> Duration {
+        Duration::from_nanos(self.system.now_ns())
+    }
+
+    pub(crate) fn random(&self) -> u64 {
+        self.system.random()
+    }
+
+    pub(crate) fn has_threads(&self) -> bool {
+        self.system.has_threads()
+    }
 }

@@ -1,33 +1,4 @@
-//! Kafka's protocol, as far as `tercet kafka` offers it: requests, responses, batches of records, and the socket of a client.
-//!
-//! Only versions without tagged fields are offered, except ApiVersions 3. Decoders check each length and count before they
-//! allocate. This module doesn't know the cluster.
+//! `tercet kafka`: Kafka's protocol, and a gateway that answers it as an ordinary client of the cluster.
 
-mod api;
-mod batch;
-mod compression;
-mod record;
-mod request;
-pub mod response;
-mod socket;
-#[cfg(test)]
-mod tests;
-mod wire;
-
-pub use self::api::{Api, Code, Refusal};
-pub use self::batch::{Batch, BatchWriter, ProducerStamp};
-pub use self::record::{Record, Records};
-pub use self::request::{
-    Caller, ConfigQuery, Fetch, FetchFrom, Header, Join, NewTopic, Partition, Produce, Request, RequestError,
-};
-pub use self::socket::{ListenCert, Socket, listen};
-pub use self::wire::{Malformed, Reader, Writer};
-
-/// Largest request, and largest batch after decompression.
-pub const REQUEST_BYTES_MAX: usize = 16 << 20;
-
-/// Whether Kafka allows this name.
-pub fn is_valid_topic(topic: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
-    (1..=249).contains(&topic.len()) && topic.bytes().all(is_allowed)
-}
+pub mod gateway;
+pub mod wire;

@@ -17,6 +17,8 @@ pub enum Skip {
     OneCore,
     /// Counts of instructions hold for one version of the compiler and one kind of processor.
     OtherCompiler,
+    /// No package has Apache's client, so a variable must name it.
+    NoKafkaForJava,
 }
 
 /// Whether this process has `CAP_SYS_ADMIN` on the machine, and not only in a user namespace.

@@ -82,7 +82,7 @@ impl<C: Clock> Batcher<C> {
             }
             ClientMessage::UseProducer { name } => publishing.note_publisher(connection, name),
             ClientMessage::DeleteProducer { name, .. } => publishing.delete_producer(to, name, cx),
-            ClientMessage::ListProducers { after, .. } => publishing.list_producers(to, after, cx),
+            ClientMessage::ListProducers { after, .. } => publishing.list_producers(to, after, limited, cx),
             ClientMessage::CommitQuery { leader_required, .. } => {
                 publishing.answer_commit_query(to, leader_required, cx);
             }

@@ -20,8 +20,6 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags};
-
 use super::engine::Engine;
 use super::worker::{LINGER, LastWork, Left, State, Worker};
 use crate::base::threads::spawn_without_signals;
@@ -29,7 +27,7 @@ use crate::client::error::Error;
 use crate::client::links::Waker;
 use crate::client::process::Process;
 use crate::client::system::ns;
-use crate::client::wait::wait_until_readable;
+use crate::client::system::wait_for_any;
 use crate::client::warn::warn;
 
 /// The longest pause while calls do the work.
@@ -58,7 +56,7 @@ impl Shared {
 
     fn wait_for_network(&self, spin: Duration, limit: Duration) {
         // If this fails, the thread only looks too early.
-        let _ = wait_until_readable(&mut [PollFd::new(self, PollFlags::IN)], spin, limit);
+        let _ = wait_for_any(&[self.as_fd()], spin, limit);
     }
 }
 

@@ -15,6 +15,11 @@ impl Cluster {
 }
 
 impl Publisher {
+    /// From now on, it sends and receives only during calls.
+    pub(crate) fn end_thread(&self) {
+        self.handle.leave_to_event_loop();
+    }
+
     /// Like [`send`](Self::send), but the first event waits for others, so that a small batch needs only one entry. The publisher
     /// gets no thread: call [`poll`](Self::poll) afterwards.
     pub(crate) fn add(&mut self, event: Event<'_>) -> Result<u64, Error> {

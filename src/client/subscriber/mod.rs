@@ -219,6 +219,19 @@ impl Subscriber {
             .inspect(|event| self.outputs.note_event(self.links.cluster_id(), event.producer)))
     }
 
+    /// The event that [`next`](Self::next) would return without waiting.
+    #[cfg(feature = "cli")]
+    pub(crate) fn peek(&mut self) -> Result<Option<StoredEvent<'_>>, Error> {
+        let has_event = self.has_event_before_end()? || self.wait_for_event(Duration::ZERO)?;
+        Ok(self.feed.event().filter(|_| has_event))
+    }
+
+    /// Moves behind the event of [`peek`](Self::peek).
+    #[cfg(feature = "cli")]
+    pub(crate) fn pass(&mut self) {
+        self.feed.take_event();
+    }
+
     /// False: no event has arrived.
     fn wait_for_event(&mut self, timeout: Duration) -> Result<bool, Error> {
         if timeout.is_zero()

@@ -8,13 +8,13 @@ mod timer;
 use std::fmt::Debug;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::RawFd;
+use std::os::fd::{BorrowedFd, RawFd};
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) use self::os::Os;
-pub(super) use self::spin::spin_until;
+pub(super) use self::spin::{spin_until, wait_for_any};
 use crate::base::clock::Clock;
 use crate::base::net::{NetStream, Readiness, Token};
 use crate::net::CredentialFiles;
@@ -29,6 +29,16 @@ pub trait System: Clock + Debug + Send + Sync + RefUnwindSafe {
 
     /// With a certificate, the connections of this poll use TLS.
     fn open_poll(&self, certificate: Option<CredentialFiles>) -> io::Result<Box<dyn Poll>>;
+
+    /// Waits until one of these descriptors is readable, for at most `timeout`. It first spins for the time `spin`.
+    fn wait_for_any(
+        &self,
+        descriptors: &[BorrowedFd<'_>],
+        spin: Duration,
+        timeout: Duration,
+    ) -> io::Result<()> {
+        wait_for_any(descriptors, spin, timeout)
+    }
 }
 
 /// What has ended a wait.

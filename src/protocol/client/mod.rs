@@ -572,6 +572,10 @@ impl<'a> ClientMessage<'a> {
             }
             Self::Query { name, .. } => (&[Control], Permission::Read(name)),
             Self::Copy { .. } => (&[Control], Permission::Read("")),
+            // The batcher leaves out producers of others.
+            Self::ListProducers { after, .. } if !after.is_empty() => {
+                (&[Control], Permission::UseProducer(after))
+            }
             Self::ListProducers { .. }
             | Self::TransferLeadership { .. }
             | Self::ChangeMember { .. }

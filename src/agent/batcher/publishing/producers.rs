@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use super::{Publishing, WaitingRequest, accepts_events};
+use crate::agent::access::LimitedClient;
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::{BatcherReply, ConnectionId, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_S};
@@ -197,11 +198,21 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    pub fn list_producers(&self, ReplyTo { connection, request_id }: ReplyTo, after: &str, cx: &mut Context) {
+    pub fn list_producers(
+        &self,
+        ReplyTo { connection, request_id }: ReplyTo,
+        after: &str,
+        limited: Option<&LimitedClient>,
+        cx: &mut Context,
+    ) {
         if !cx.raft.is_leader() {
             return cx.reply(BatcherReply::NotLeader { connection });
         }
         let publishers = self.producers.names_after(after).filter(|known| known.consumer.is_none());
+        let publishers = publishers.filter(|known| limited.is_none_or(|client| client.may_use(known.name)));
+        // The log's time continues while nothing is written.
+        let quiet_ns = cx.log.quiet_ns(cx.now_ns);
+        let row = |known: KnownProducer<'_>| ProducerRow { idle_ns: known.idle_ns + quiet_ns, ..row(known) };
         let producers = publishers.take(PRODUCERS_PAGE_MAX).map(row).collect();
         cx.answer(connection, &ServerMessage::Producers { request_id, producers });
     }

@@ -116,6 +116,10 @@ fn show(ConsumerOptions { name, cluster: options }: &ConsumerOptions) -> Outcome
     }
     if !workers.is_empty() {
         output::print_stdout(format_args!("\n{}", workers::to_table(&workers, found.is_shared)))?;
+    } else if name.starts_with("kafka/") || name.contains("/kafka/") {
+        output::print_stdout(format_args!(
+            "\nit is the offset of a Kafka group; Kafka's tools show the members\n"
+        ))?;
     }
     if let Some(table) = find_state(&cluster, name) {
         output::print_stdout(format_args!("\nits state is the table '{table}'\n"))?;

@@ -1,6 +1,5 @@
 //! `POST /v1/events`: publishes the body, or each of its lines.
 
-use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::Instant;
 
@@ -153,13 +152,13 @@ fn publish_lines(body: Body, options: &Options, publishers: &Publishers) -> Resu
     let Some(source) = &options.source else {
         let mut publisher = publishers.cluster.anonymous_publisher()?;
         // The engine polls all the time, so the publisher needs no thread.
-        publisher.as_fd();
+        publisher.end_thread();
         let outcome = run_engine(body, options, 1, &mut publisher, publishers);
         publisher.abandon();
         return outcome;
     };
-    let slot = publishers.slot(&source.name);
-    let mut slot = slot.lock(&source.name)?;
+    let mut lease = publishers.lease(&source.name)?;
+    let slot = &mut lease.client;
     // A new one knows what the cluster has. Lines can't be repeated here.
     slot.take().into_iter().for_each(Named::abandon);
     let mut named = Named::open(&publishers.cluster, &source.name)?;

@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::error::WebError;
 use super::source::Source;
-use super::upload::Budget;
+use super::upload::Budgets;
 use crate::base::limits::ABANDONED_AFTER_NS;
 use crate::cli::events::duplicates::Duplicates;
 use crate::cli::terminal::interrupt::Interrupt;
+use crate::client::{Lease, Pool};
 use crate::entry::ID_ATTRIBUTE;
 use crate::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher};
 
@@ -25,32 +26,19 @@ pub struct Publishers {
     pub cluster: Cluster,
     /// Ends requests with lines.
     pub interrupt: Interrupt,
-    pub budget: Arc<Budget>,
-    /// By producer. The last used ones are last.
-    named: Mutex<Vec<(String, Slot)>>,
+    pub budget: Arc<Budgets>,
+    /// By producer.
+    named: Pool<String, Named>,
     /// For single events without a producer, and how many there were before it.
     shared: Mutex<(u64, Option<SharedPublisher>)>,
     /// Topics to which this client has published, and whether with an id.
     accepted: Mutex<BTreeSet<(String, bool)>>,
 }
 
-/// A producer, for one request at a time.
-#[derive(Clone, Default)]
-pub struct Slot(Arc<Mutex<Option<Named>>>);
-
 pub struct Named {
     pub publisher: Publisher,
     /// The first sequence that the cluster lacks.
     pub next: u64,
-}
-
-impl Slot {
-    pub fn lock(&self, name: &str) -> Result<MutexGuard<'_, Option<Named>>, WebError> {
-        self.0.try_lock_for(BUSY_TIMEOUT).ok_or_else(|| {
-            let text = format!("another request of producer '{}' is not finished", name.escape_debug());
-            WebError::unavailable(text)
-        })
-    }
 }
 
 impl Named {
@@ -68,28 +56,21 @@ impl Named {
 impl Publishers {
     pub fn new(cluster: Cluster, interrupt: Interrupt) -> Self {
         Self {
+            named: Pool::new(&cluster, NAMED_MAX),
             cluster,
             interrupt,
             budget: Arc::default(),
-            named: Mutex::default(),
             shared: Mutex::default(),
             accepted: Mutex::default(),
         }
     }
 
-    pub fn slot(&self, name: &str) -> Slot {
-        let mut named = self.named.lock();
-        let known = named.iter().position(|(other, _)| other == name);
-        let slot = known.map_or_else(Slot::default, |at| named.remove(at).1);
-        named.push((name.to_owned(), slot.clone()));
-        // Two publishers of one producer would end each other, so one that is in use stays.
-        let is_unused = |(_, slot): &(String, Slot)| Arc::strong_count(&slot.0) == 1;
-        let oldest = named.iter().position(is_unused).filter(|_| named.len() > NAMED_MAX);
-        let removed = oldest.map(|at| named.remove(at));
-        drop(named);
-        // This can wait for the network.
-        drop(removed);
-        slot
+    /// Two publishers of one producer would end each other, so one request at a time has it.
+    pub fn lease(&self, name: &str) -> Result<Lease<'_, String, Named>, WebError> {
+        self.named.lease(name.to_owned(), BUSY_TIMEOUT).ok_or_else(|| {
+            let text = format!("another request of producer '{}' is not finished", name.escape_debug());
+            WebError::unavailable(text)
+        })
     }
 
     /// Publishes one event under the name of its producer. The cluster stores it once, however often the request comes. Also returns
@@ -99,8 +80,8 @@ impl Publishers {
         source: &Source,
         event: Event<'_>,
     ) -> Result<(Ack, Option<String>), WebError> {
-        let slot = self.slot(&source.name);
-        let mut slot = slot.lock(&source.name)?;
+        let mut lease = self.lease(&source.name)?;
+        let slot = &mut lease.client;
         loop {
             let is_new = slot.is_none();
             let mut named = match slot.take() {

@@ -9,7 +9,7 @@ use super::conditions::Conditions;
 use super::error::WebError;
 use super::parameters::Parameters;
 use super::read::{Count, Opened};
-use super::upload::{Budget, read_body};
+use super::upload::{Budgets, read_body};
 use super::{JSON, TIMEOUT};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::cli::terminal::json::to_json_line;
@@ -137,7 +137,7 @@ impl Tables {
         exchange: &mut Exchange,
         name: &str,
         key: &[u8],
-        budget: &Budget,
+        budget: &Budgets,
     ) -> Result<(), WebError> {
         Parameters::of(&exchange.request)?.finish()?;
         let (conditions, is_put) = (Conditions::of(&exchange.request)?, exchange.request.method == "PUT");

@@ -6,18 +6,18 @@
 use std::io::{self, Read, Seek, Write};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
 use tempfile::SpooledTempFile;
 
 use super::error::{TOO_LARGE, WebError};
+use crate::base::budget::{Budget, Share};
 use crate::base::text::BYTE_ORDER_MARK;
 use crate::cli::events::input::Rules;
 use crate::http::{Body, Exchange};
 
-/// The size of each pool. Copies and buffers need about twice as much again.
-const POOL_BYTES: usize = 24 << 20;
+/// The size of each budget. Copies and buffers need about twice as much again.
+const BUDGET_BYTES: usize = 24 << 20;
 /// Each request can have an incomplete part of this size without asking.
 const FREE_BYTES: usize = 16 << 10;
 /// What a line needs besides its bytes.
@@ -25,55 +25,15 @@ const LINE_BYTES: usize = 64;
 /// The longest wait for a share. Proxies often give up after twice this time.
 const SHARE_TIMEOUT: Duration = Duration::from_secs(30);
 
-#[derive(Default)]
-pub struct Budget {
-    incomplete: Arc<Pool>,
-    complete: Arc<Pool>,
+/// The memory of all uploads.
+pub struct Budgets {
+    incomplete: Budget,
+    complete: Budget,
 }
 
-#[derive(Default)]
-struct Pool {
-    used: Mutex<usize>,
-    has_fallen: Condvar,
-    /// Its holder is next, so that short lines don't keep a long one waiting for ever.
-    turn: Mutex<()>,
-}
-
-/// Bytes of a pool. Dropping this gives them back.
-pub struct Share {
-    pool: Arc<Pool>,
-    bytes: usize,
-}
-
-impl Share {
-    fn wait_for(pool: &Arc<Pool>, bytes: usize) -> Option<Self> {
-        let deadline = Instant::now() + SHARE_TIMEOUT;
-        let _turn = pool.turn.try_lock_until(deadline)?;
-        let is_full = |used: &mut usize| *used > 0 && *used + bytes > POOL_BYTES;
-        let mut used = pool.used.lock();
-        if pool.has_fallen.wait_while_until(&mut used, is_full, deadline).timed_out() {
-            return None;
-        }
-        *used += bytes;
-        Some(Self { pool: Arc::clone(pool), bytes })
-    }
-
-    /// False: it can't grow, and is as before.
-    fn resize(&mut self, bytes: usize) -> bool {
-        let mut used = self.pool.used.lock();
-        let new = *used - self.bytes + bytes;
-        if bytes > self.bytes && new > POOL_BYTES {
-            return false;
-        }
-        (*used, self.bytes) = (new, bytes);
-        true
-    }
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        self.resize(0);
-        self.pool.has_fallen.notify_one();
+impl Default for Budgets {
+    fn default() -> Self {
+        Self { incomplete: Budget::new(BUDGET_BYTES), complete: Budget::new(BUDGET_BYTES) }
     }
 }
 
@@ -85,8 +45,8 @@ struct Part {
 }
 
 impl Part {
-    fn new(budget: &Budget) -> Self {
-        let share = Share { pool: Arc::clone(&budget.incomplete), bytes: 0 };
+    fn new(budget: &Budgets) -> Self {
+        let share = budget.incomplete.empty_share();
         Self { bytes: SpooledTempFile::new(usize::MAX), len: 0, share }
     }
 
@@ -106,9 +66,9 @@ impl Part {
     }
 
     /// Waits for a share. Then the bytes can be read.
-    fn finish(&mut self, budget: &Budget, lines: usize) -> io::Result<Share> {
+    fn finish(&mut self, budget: &Budgets, lines: usize) -> io::Result<Share> {
         self.bytes.rewind()?;
-        Share::wait_for(&budget.complete, self.len + lines * LINE_BYTES).ok_or_else(|| {
+        budget.complete.wait_for(self.len + lines * LINE_BYTES, SHARE_TIMEOUT).ok_or_else(|| {
             let text = format!(
                 "other uploads have waited for the cluster for {SHARE_TIMEOUT:?}; check it, and try again"
             );
@@ -128,7 +88,7 @@ pub fn check_encoding(exchange: &mut Exchange) -> Result<(), WebError> {
 /// The whole body. Keep the share until the cluster has answered.
 pub fn read_body(
     exchange: &mut Exchange,
-    budget: &Budget,
+    budget: &Budgets,
     what: &str,
     bytes_max: usize,
 ) -> Result<(Vec<u8>, Share), WebError> {
@@ -162,7 +122,7 @@ pub fn read_body(
 /// A body whose lines can be read when they are complete, and have their share.
 pub struct Lines {
     body: Body,
-    budget: Arc<Budget>,
+    budget: Arc<Budgets>,
     /// A longer line is passed on without its end, because the reader refuses it anyway.
     line_bytes_max: usize,
     complete: Part,
@@ -178,7 +138,7 @@ pub struct Shares {
 }
 
 impl Lines {
-    pub fn new(body: Body, budget: &Arc<Budget>, rules: Rules) -> (Self, Shares) {
+    pub fn new(body: Body, budget: &Arc<Budgets>, rules: Rules) -> (Self, Shares) {
         let (shares, later) = channel();
         let (complete, incomplete) = (Part::new(budget), Part::new(budget));
         let line_bytes_max = rules.line_bytes_max() + BYTE_ORDER_MARK.len();

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use tercet::base::limits::EVENT_BODY_BYTES_MAX;
-use tercet::kafka::Api;
+use tercet::kafka::wire::Api;
 
 use super::raw::{batch, changed, request};
 use super::{Gateway, bodies};

@@ -16,12 +16,13 @@ fn consumer(cluster: &TestCluster, name: &str) -> Value {
 /// The number of topics of each member, if the group is stable.
 fn assigned(gateway: &Gateway, group: &str) -> Option<Vec<i32>> {
     let mut client = gateway.connect();
-    client.send(&super::raw::request(tercet::kafka::Api::DescribeGroups, 0, |w| w.i32(1).string(group)));
+    client
+        .send(&super::raw::request(tercet::kafka::wire::Api::DescribeGroups, 0, |w| w.i32(1).string(group)));
     client.receive(|r| {
         let (_, _, state, _, _) = (r.take(6)?, r.string()?, r.string()?, r.string()?, r.string()?);
         let assignments =
             r.array(|r| Ok((r.string()?, r.string()?, r.string()?, r.bytes()?, r.bytes()?).4))?;
-        let topics = |bytes: &&[u8]| tercet::kafka::Reader::new(&bytes[2..]).i32();
+        let topics = |bytes: &&[u8]| tercet::kafka::wire::Reader::new(&bytes[2..]).i32();
         (state == "Stable").then(|| assignments.iter().map(topics).collect()).transpose()
     })
 }
@@ -63,6 +64,49 @@ fn only_the_coordinator_answers() {
     first.kill();
     wait_for("an answer", || (client.committed(&group, "t") == Ok(-1)).then_some(()));
     second.wait_log(&format!("gateway {} is down", first.address));
+    assert_eq!(client.metadata(None, false).0.len(), 1);
+}
+
+#[test]
+fn first_join_only_gets_an_id() {
+    let cluster = TestCluster::start(1);
+    let gateway = Gateway::start(&cluster);
+    let join = |id: &str| {
+        let mut client = gateway.connect();
+        client.send(&super::raw::request(tercet::kafka::wire::Api::JoinGroup, 4, |w| {
+            w.string("g")
+                .i32(600_000)
+                .i32(600_000)
+                .string(id)
+                .string("consumer")
+                .i32(1)
+                .string("range")
+                .bytes(b"")
+        }));
+        client.receive(|r| {
+            Ok(((r.i32()?, r.i16()?, r.i32()?).1, (r.string()?, r.string()?, r.string()?).2.to_owned()))
+        })
+    };
+    // The group doesn't wait for the first one.
+    let [(lost, _), (code, id)] = [join(""), join("")];
+    assert_eq!((lost, code, join("unknown").0), (79, 79, 25));
+    assert_eq!(join(&id), (0, id));
+}
+
+#[test]
+fn first_commit_does_not_undo_that_of_another_gateway() {
+    let cluster = TestCluster::start(1);
+    cluster.publish("1\n2\n3\n");
+    let gateways = [Gateway::start(&cluster), Gateway::start(&cluster)];
+    let [mut one, mut other] = gateways.each_ref().map(Gateway::connect);
+    let members = [one.join("g"), other.join("g")];
+    assert_eq!([one.committed("g", "t"), other.committed("g", "t")], [Ok(-1); 2]);
+    assert_eq!(
+        [other.commit("g", &members[1], "t", 4), one.commit("g", &members[0], "t", 2)],
+        [Ok(()), Err(25)]
+    );
+    assert_eq!(one.committed("g", "t"), Ok(4));
+    gateways[0].wait_log("give all gateways the same --gateways");
 }
 
 #[test]
@@ -103,7 +147,13 @@ fn offsets_are_positions_of_consumers() {
 }
 
 mod deep {
-    use super::{Gateway, TestCluster, batch, consumer, run, wait_for};
+    use std::collections::BTreeSet;
+
+    use rustix::process::Signal;
+
+    use super::super::{delete_up_to, with_short_retention};
+    use super::{Gateway, QUICK, TestCluster, batch, consumer, run, wait_for};
+    use crate::cluster::signal_pid;
 
     #[test]
     fn idle_members_notice_a_reset() {
@@ -119,11 +169,71 @@ mod deep {
     }
 
     #[test]
+    fn stopped_group_continues_after_other_topics_are_deleted() {
+        let cluster = with_short_retention(1, 0);
+        let gateway = Gateway::start(&cluster);
+        let mut client = gateway.connect();
+        assert_eq!(client.produce("quiet", &batch(&["first"])), Ok(1));
+        assert_eq!(client.commit("g", &(-1, String::new()), "quiet", 2), Ok(()));
+        delete_up_to(&cluster, 2);
+        let reached = gateway.try_kcat("-C -t quiet -o 2 -e", "").expect_code(0).stderr;
+        assert!(reached.contains("Reached end") && !reached.contains("offset 2:"), "{reached}");
+        let new = client.produce("quiet", &batch(&["new"])).expect("an offset");
+        let earliest = client.list_offset("quiet", -2).expect("an offset");
+        assert!(client.committed("g", "quiet").is_ok_and(|offset| (earliest..=new).contains(&offset)));
+    }
+
+    #[test]
+    fn group_reads_everything_while_leaders_and_gateways_fail() {
+        let mut cluster = with_short_retention(3, 256 << 20);
+        let mut gateways = Gateway::start_two(&cluster);
+        let (group, servers) = (gateways[0].own_name(), cluster.servers());
+        let options = format!(
+            "-b {},{} -G {group} {QUICK} -E -X socket.timeout.ms=4000",
+            gateways[0].address, gateways[1].address
+        );
+        let reader = gateways[0].spawn_kcat(&format!("{options} orders"));
+        let mut sent = 0;
+        let mut publish_and_wait = |cluster: &TestCluster| {
+            let lines: String = (sent..sent + 100).map(|number| format!("{number}\n")).collect();
+            sent += 100;
+            let mut publisher =
+                crate::cluster::spawn(&["publish", "--servers", &servers, "--topic", "orders"]);
+            publisher.feed(lines.as_bytes());
+            publisher.wait().expect_code(0);
+            let (end, name) =
+                (super::super::offsets(cluster, "orders").pop(), format!("kafka/{group}/orders"));
+            wait_for("a commit", || {
+                let shown = run(&["consumer", "show", "--servers", &servers, &name, "--json"]);
+                (!shown.text().is_empty() && shown.json()["position"].as_u64() > end).then_some(())
+            });
+            end.expect("an offset")
+        };
+        let first = publish_and_wait(&cluster);
+        delete_up_to(&cluster, first);
+        for signal in [Signal::STOP, Signal::KILL] {
+            let leader = cluster.leader();
+            let pids = [gateways[0].child.id(), cluster.nodes[leader].pid()];
+            pids.into_iter().for_each(|pid| signal_pid(pid, signal));
+            publish_and_wait(&cluster);
+            if signal == Signal::STOP {
+                pids.into_iter().for_each(|pid| signal_pid(pid, Signal::CONT));
+            } else {
+                gateways[0].restart();
+                cluster.nodes[leader].kill();
+                cluster.nodes[leader].start();
+            }
+            publish_and_wait(&cluster);
+        }
+        reader.signal(Signal::KILL);
+        let read: BTreeSet<u32> =
+            reader.wait().text().lines().map(|line| line.parse().expect("a number")).collect();
+        assert!(read.into_iter().eq(0..500));
+    }
+
+    #[test]
     fn quiet_topic_holds_no_segment() {
-        let cluster = TestCluster::start_with(1, |settings| {
-            (settings.log.retention_bytes, settings.log.retention_slack_bytes) =
-                (Some(8 << 20), Some(64 << 20));
-        });
+        let cluster = with_short_retention(1, 64 << 20);
         let mut gateway = Gateway::start(&cluster);
         let (mut client, name) = (gateway.connect(), "kafka/g/quiet");
         let member = client.join("g");

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::raw::batch;
 use super::{Gateway, events, offsets};
 use crate::cluster::TestCluster;
 
@@ -42,7 +43,7 @@ fn readers_pass_gaps_and_reach_the_end() {
     let gateway = Gateway::start(&cluster);
     assert_eq!(gateway.kcat("-C -t a -e", ""), "");
     for (topic, lines) in [("a", "1\n2\n"), ("b", "3\n"), ("a", "4\n"), ("b", "5\n6\n")] {
-        gateway.kcat(&format!("-P -t {topic}"), lines);
+        gateway.connect().produce(topic, &batch(&lines.lines().collect::<Vec<_>>())).expect("an offset");
     }
     assert_eq!(offsets(&cluster, "a"), [1, 2, 4]);
     for (from, expected) in

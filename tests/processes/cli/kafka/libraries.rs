@@ -8,10 +8,11 @@ mod deep {
     use rustix::process::Signal;
     use serde_json::json;
     use tempfile::TempDir;
-    use tercet::kafka::Api;
+    use tercet::kafka::wire::Api;
 
-    use crate::cli::kafka::{Gateway, bodies, offsets};
+    use crate::cli::kafka::{Gateway, bodies, delete_up_to, offsets, with_short_retention};
     use crate::cluster::{Running, TestCluster, run, signal_pid, spawn_program, wait_for};
+    use crate::needs::{Skip, skip};
 
     const CONFLUENT: &str = "confluent-kafka>=2.16,<3";
     const KAFKA_PYTHON: &str = "kafka-python>=3,<4";
@@ -133,6 +134,57 @@ mod deep {
                 wait_for("a warning", || gateways.iter().any(has_noticed).then_some(()));
             });
         }
+    }
+
+    /// A program publishes to a new topic, and its group continues there after retention has deleted other topics' events.
+    fn check_defaults(program: impl Fn() -> Command) {
+        let cluster = with_short_retention(1, 0);
+        let gateway = Gateway::start(&cluster);
+        let run = |arguments: &[&str]| {
+            spawn_program(program().arg(&gateway.address).args(arguments)).wait().expect_code(0).text()
+        };
+        run(&["publish", "a", "b"]);
+        assert_eq!(run(&["earliest", "2"]), "a\nb\n");
+        delete_up_to(&cluster, offsets(&cluster, "new")[1] + 1);
+        run(&["publish", "c", "d"]);
+        assert_eq!(run(&["latest", "2"]), "c\nd\n");
+    }
+
+    #[test]
+    fn quix_streams_works() {
+        let library = Library::install("quixstreams>=3,<4");
+        check_defaults(|| {
+            let mut python = Command::new(library.dir.path().join("bin/python"));
+            python.arg(script("defaults.py")).current_dir(&library.dir);
+            python
+        });
+    }
+
+    #[test]
+    fn sarama_works() {
+        crate::needs::require(&["go"]);
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut go = Command::new("go");
+        go.arg("build").arg(script("defaults.go")).current_dir(&dir);
+        assert!(
+            go.env("GO111MODULE", "off").env("GOPATH", "/usr/share/gocode").status().expect("Go").success()
+        );
+        check_defaults(|| Command::new(dir.path().join("defaults")));
+    }
+
+    #[test]
+    fn java_works() {
+        let Some(class_path) = std::env::var_os("KAFKA_CLASS_PATH") else {
+            return skip(
+                Skip::NoKafkaForJava,
+                "set KAFKA_CLASS_PATH to the jars of kafka-clients and slf4j-api",
+            );
+        };
+        check_defaults(|| {
+            let mut java = Command::new("java");
+            java.arg("-cp").arg(&class_path).arg(script("Defaults.java"));
+            java
+        });
     }
 
     #[test]

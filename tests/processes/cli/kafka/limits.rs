@@ -1,6 +1,6 @@
 //! Many clients and topics.
 
-use tercet::kafka::REQUEST_BYTES_MAX;
+use tercet::kafka::wire::REQUEST_BYTES_MAX;
 
 use super::Gateway;
 use super::raw::{batch, fetch_request, produce_request, stamped};

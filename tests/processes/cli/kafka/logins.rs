@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use tercet::kafka::Api;
+use tercet::kafka::wire::Api;
 
 use super::raw::{batch, produce_request, request, stamped};
 use super::{Gateway, bodies};

@@ -8,8 +8,11 @@ mod limits;
 mod logins;
 mod producers;
 mod raw;
+mod topics;
 
 use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
@@ -144,6 +147,21 @@ fn bodies(cluster: &TestCluster, topic: &str) -> Vec<String> {
     events(cluster, topic).iter().map(|event| event["body"].as_str().expect("a text").to_owned()).collect()
 }
 
+fn with_short_retention(nodes: u16, slack_bytes: u64) -> TestCluster {
+    TestCluster::start_with(nodes, |settings| {
+        (settings.log.retention_bytes, settings.log.retention_slack_bytes) =
+            (Some(8 << 20), Some(slack_bytes));
+    })
+}
+
+/// Publishes to another topic until retention has deleted this offset.
+fn delete_up_to(cluster: &TestCluster, offset: u64) {
+    wait_for("retention", || {
+        cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat().repeat(4));
+        cluster.status().iter().all(|node| node["first_offset"].as_u64() > Some(offset)).then_some(())
+    });
+}
+
 #[test]
 fn unsafe_or_unusable_addresses_are_refused() {
     for (options, line) in [
@@ -193,14 +211,31 @@ fn gateway_is_read_only_and_needs_no_cluster() {
     let mut cluster = TestCluster::start(1);
     cluster.publish("one\n");
     cluster.nodes[0].kill();
-    let mut gateway = Gateway::start_at(&cluster, &unused_address(), &[]);
+    let http = unused_address();
+    let get = |path: &str| {
+        let (mut stream, mut answer) = (TcpStream::connect(&http).expect("a port"), String::new());
+        write!(stream, "GET {path} HTTP/1.0\r\n\r\n")
+            .and_then(|()| stream.read_to_string(&mut answer))
+            .expect("an answer");
+        answer
+    };
+    let mut gateway = Gateway::start_at(&cluster, &unused_address(), &["--http-listen", &http]);
     gateway.wait_log("(read-only; --allow-publish also accepts events)");
     let mut client = gateway.connect();
     assert_eq!(client.produce("t", &raw::batch(&["two"])), Err(29));
     assert_eq!(client.committed("group", "t"), Err(14), "never 'no offset'");
     assert_eq!(client.fetch("t", 1), Err(6));
+    assert!(get("/readyz").contains(" 503 "));
     cluster.nodes[0].start();
     assert_eq!(client.read("t", 1, 1), [(1, "one".to_owned())]);
+    assert!(get("/readyz").contains(" 200 "));
+    assert!(get("/metrics").contains("\ntercet_kafka_fetched_records_total 1\n"));
+    assert_eq!(client.commit("group", &(-1, String::new()), "t", 2), Ok(()));
+    client.send(&raw::request(tercet::kafka::wire::Api::DeleteGroups, 0, |w| w.i32(1).string("group")));
+    assert_eq!(client.receive(|r| Ok((r.take(8)?, r.string()?, r.i16()?).2)), 30);
+    assert_eq!((client.committed("group", "t"), client.create("new", "delete", false)), (Ok(2), Err(29)));
+    client.metadata(Some(&["new".to_owned()]), true);
+    assert_eq!(client.metadata(None, false).1.len(), 1);
     crate::cluster::signal_pid(gateway.child.id(), rustix::process::Signal::TERM);
     assert_eq!(wait_for("its end", || gateway.child.try_wait().expect("a child")).code(), Some(0));
 }

@@ -1,8 +1,10 @@
 //! Sequences of idempotent producers, and requests that don't wait for each other.
 
-use super::raw::{batch, produce_request, stamped};
+use rustix::process::Signal;
+
+use super::raw::{batch, produce_request, stamped, stamped_by};
 use super::{Gateway, bodies};
-use crate::cluster::{TestCluster, run, wait_for};
+use crate::cluster::{TestCluster, run, signal_pid, wait_for};
 
 #[test]
 fn repeated_batches_are_stored_once() {
@@ -36,10 +38,82 @@ fn deleted_producer_continues() {
     let mut client = gateway.connect();
     assert_eq!(client.produce("t", &stamped(1, &["b"])), Ok(2));
     gateway.wait_log("the cluster has forgotten producer 'kafka/7.0/t'");
-    // After the highest sequence it begins at 0, and repeated batches are recognized again.
-    assert_eq!(client.produce("t", &stamped(i32::MAX, &["c"])), Ok(3));
-    assert_eq!([0; 2].map(|_| client.produce("t", &stamped(0, &["d"]))), [Ok(4); 2]);
-    assert_eq!(bodies(&cluster, "t"), ["a", "b", "c", "d"]);
+    // It is idempotent from there, also at another gateway.
+    assert_eq!(Gateway::start(&cluster).connect().produce("t", &stamped(1, &["b"])), Ok(2));
+    assert_eq!(bodies(&cluster, "t"), ["a", "b"]);
+}
+
+#[test]
+fn other_records_with_old_sequences_are_refused() {
+    let cluster = TestCluster::start(1);
+    let mut gateway = Gateway::start(&cluster);
+    assert_eq!(gateway.connect().produce("t", &stamped(0, &["a", "b"])), Ok(1));
+    // First from its memory, and then from the log.
+    for _ in 0..2 {
+        for other in [&["x"][..], &["a", "x"], &["x", "y", "z"]] {
+            assert_eq!(gateway.connect().produce("t", &stamped(0, other)), Err(45));
+        }
+        gateway.restart();
+    }
+    assert_eq!(gateway.connect().produce("t", &stamped(0, &["a", "b", "c"])), Ok(1), "it was partly stored");
+    assert_eq!(bodies(&cluster, "t"), ["a", "b", "c"]);
+}
+
+#[test]
+fn new_epoch_starts_at_zero_and_fences_the_old_one() {
+    let cluster = TestCluster::start(1);
+    let [first, second] = Gateway::start_two(&cluster);
+    let (mut one, mut other) = (first.connect(), second.connect());
+    assert_eq!(one.produce("t", &stamped(0, &["a"])), Ok(1));
+    assert_eq!(other.produce("t", &stamped_by((7, 1), 1, &["c"])), Err(45));
+    assert_eq!(other.produce("t", &stamped_by((7, 1), 0, &["b"])), Ok(2));
+    one.send(&produce_request(-1, "t", &stamped(1, &["late"])));
+    assert!(one.is_closed());
+    assert_eq!(first.connect().produce("t", &stamped(1, &["late"])), Err(47));
+    assert_eq!(bodies(&cluster, "t"), ["a", "b"]);
+}
+
+#[test]
+fn requests_in_the_sockets_of_a_frozen_gateway_have_no_effect() {
+    let (cluster, tool) = (TestCluster::start(1), (-1, String::new()));
+    let gateway = Gateway::start(&cluster);
+    let mut open = gateway.connect();
+    assert_eq!((open.produce("t", &batch(&["v1"])), open.commit("g", &tool, "t", 2)), (Ok(1), Ok(())));
+    signal_pid(gateway.child.id(), Signal::STOP);
+    // The time is the condition under test.
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    let mut clients = [open, gateway.connect()];
+    clients.iter_mut().for_each(|client| client.send(&produce_request(-1, "t", &batch(&["late"]))));
+    std::thread::sleep(std::time::Duration::from_millis(1600));
+    signal_pid(gateway.child.id(), Signal::CONT);
+    assert!(clients[0].is_closed());
+    gateway.wait_log("this gateway has not run for");
+    assert!(clients[1].is_closed());
+    assert_eq!(bodies(&cluster, "t"), ["v1"]);
+}
+
+#[test]
+fn refusal_without_a_response_closes_the_connection() {
+    let cluster = TestCluster::start(1);
+    let gateway = Gateway::start(&cluster);
+    let mut client = gateway.connect();
+    client.send(&[produce_request(0, "t", &batch(&["good"])), produce_request(0, "t", b"damaged")].concat());
+    assert!(client.is_closed());
+    assert_eq!(bodies(&cluster, "t"), ["good"]);
+}
+
+#[test]
+fn idle_producers_make_room() {
+    let cluster = TestCluster::start_with(1, |settings| settings.producers.max = 20);
+    let gateway = Gateway::start(&cluster);
+    for id in 0..40 {
+        wait_for("room for a producer", || {
+            let mut client = gateway.connect();
+            client.send(&produce_request(-1, "t", &stamped_by((id, 0), 0, &[id.to_string()])));
+            (!client.is_closed()).then(|| client.produced().expect("an offset"))
+        });
+    }
+    assert_eq!(bodies(&cluster, "t"), (0..40).map(|id| id.to_string()).collect::<Vec<_>>());
 }
 
 #[test]

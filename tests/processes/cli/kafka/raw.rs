@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use tercet::kafka::{Api, BatchWriter, Header, Malformed, Reader, Record, Writer};
+use tercet::kafka::wire::{Api, BatchWriter, Header, Malformed, Reader, Record, Writer};
 
 use crate::cluster::{LIMIT, wait_for};
 
@@ -26,7 +26,15 @@ pub fn changed(mut batch: Vec<u8>, at: usize, bytes: &[u8]) -> Vec<u8> {
 
 /// A batch of the idempotent producer 7.
 pub fn stamped(sequence: i32, values: &[impl AsRef<[u8]>]) -> Vec<u8> {
-    changed(batch(values), 43, &[&7_i64.to_be_bytes()[..], &[0; 2], &sequence.to_be_bytes()].concat())
+    stamped_by((7, 0), sequence, values)
+}
+
+pub fn stamped_by((id, epoch): (i64, i16), sequence: i32, values: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    changed(
+        batch(values),
+        43,
+        &[&id.to_be_bytes()[..], &epoch.to_be_bytes(), &sequence.to_be_bytes()].concat(),
+    )
 }
 
 pub fn request(api: Api, version: i16, body: impl FnOnce(&mut Writer) -> &mut Writer) -> Vec<u8> {
@@ -54,6 +62,8 @@ pub fn fetch_request(topics: &[(impl AsRef<str>, u64)]) -> Vec<u8> {
 pub type Fetched = Result<(Vec<(u64, String)>, u64), i16>;
 /// Its generation and id.
 pub type Member = (i32, String);
+
+pub type Topic = (String, Result<u16, i16>);
 
 pub struct Client(pub TcpStream);
 
@@ -117,16 +127,31 @@ impl Client {
         self.ask(&request(Api::SaslAuthenticate, 0, |w| w.bytes(format!("\0{name}\0{password}").as_bytes())))
     }
 
-    /// The port of each topic's gateway.
-    pub fn leaders(&mut self, topics: &[String]) -> Vec<u16> {
-        self.send(&request(Api::Metadata, 0, |w| w.array(topics, |w, topic| w.string(topic))));
+    /// The ports of all gateways, and for each topic its name and the port of its gateway. `None` asks for all topics.
+    pub fn metadata(&mut self, topics: Option<&[String]>, creates: bool) -> (Vec<u16>, Vec<Topic>) {
+        self.send(&request(Api::Metadata, 4, |w| {
+            match topics {
+                Some(topics) => w.array(topics, |w, topic| w.string(topic)),
+                None => w.i32(-1),
+            }
+            .i8(creates.into())
+        }));
         self.receive(|r| {
-            let brokers = r.array(|r| Ok((r.i32()?, r.string()?, r.i32()? as u16)))?;
-            r.array(|r| {
-                let (_, _, _, leader, _) = (r.i16()?, r.string()?, r.take(10)?, r.i32()?, r.take(16)?);
-                Ok(brokers.iter().find(|broker| broker.0 == leader).expect("a listed gateway").2)
-            })
+            let (_, brokers) =
+                (r.i32()?, r.array(|r| Ok((r.i32()?, r.string()?, r.i32()? as u16, r.string()?)))?);
+            let port_of = |id| brokers.iter().find(|broker| broker.0 == id).expect("a listed gateway").2;
+            let _cluster = (r.string()?, r.i32()?);
+            let topics = r.array(|r| {
+                let (code, name, _) = (r.i16()?, r.string()?, r.i8()?);
+                let leaders = r.array(|r| Ok(port_of((r.take(6)?, r.i32()?, r.take(16)?).1)))?;
+                Ok((name.to_owned(), result(code, ()).map(|()| leaders[0])))
+            })?;
+            Ok((brokers.iter().map(|broker| broker.2).collect(), topics))
         })
+    }
+
+    pub fn leaders(&mut self, topics: &[String]) -> Vec<u16> {
+        self.metadata(Some(topics), false).1.into_iter().map(|(_, port)| port.expect("a leader")).collect()
     }
 
     pub fn produce(&mut self, topic: &str, batch: &[u8]) -> Result<i64, i16> {
@@ -170,6 +195,24 @@ impl Client {
             w.i32(-1).i32(1).string(topic).i32(1).i32(0).i64(time_ms)
         }));
         self.receive(|r| first_partition(r).and_then(|()| Ok(result(r.i16()?, (r.i64()?, r.i64()?).1))))
+    }
+
+    pub fn create(&mut self, topic: &str, policy: &str, only_validates: bool) -> Result<(), i16> {
+        self.send(&request(Api::CreateTopics, 2, |w| {
+            w.i32(1).string(topic).i32(1).i16(1).i32(0).i32(1).string("cleanup.policy").string(policy);
+            w.i32(0).i8(only_validates.into())
+        }));
+        self.receive(|r| Ok(result((r.take(8)?, r.string()?, r.i16()?).2, ())))
+    }
+
+    pub fn setting(&mut self, topic: &str, name: &str) -> String {
+        self.send(&request(Api::DescribeConfigs, 1, |w| {
+            w.i32(1).i8(2).string(topic).i32(1).string(name).i8(0)
+        }));
+        self.receive(|r| {
+            let _resource = (r.take(10)?, r.string()?, r.i8()?, r.string()?, r.i32()?);
+            Ok((r.string()?, r.string()?).1.to_owned())
+        })
     }
 
     /// Joins as the only member, for ten minutes.

@@ -83,6 +83,7 @@ def check(name, version, batch):
         **dict.fromkeys(["Index", "Partition", "PartitionIndex", "PartitionIndexes", "KeyType"], 0),
         **dict.fromkeys(["Metadata", "Assignment", "AuthBytes"], b"bytes"),
         **dict.fromkeys(["SessionTimeoutMs", "MaxWaitMs"], 50_000),
+        **dict.fromkeys(["AllowAutoTopicCreation", "ValidateOnly"], name == "CreateTopics"),
         "Records": batch,
         "Timestamp": -2,
         "CommittedOffset": 2,
@@ -94,6 +95,8 @@ def check(name, version, batch):
         values["MemberId"] = ask("JoinGroup", 0, values | {"Name": "range"})["MemberId"][0]
         ask("SyncGroup", 0, values)
         ask("OffsetCommit", 2, values)
+    elif version >= 4:
+        values["MemberId"] = ask(name, version, values)["MemberId"][0]
     if name == "DeleteGroups":
         ask("LeaveGroup", 0, values)
     found = ask(name, version, values)

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use tercet::kafka::{Api, Batch, BatchWriter, Header, Reader, Record, Request};
+use tercet::kafka::wire::{Api, Batch, BatchWriter, Header, Reader, Record, Request};
 
 use crate::alloc::with_memory_limit;
 

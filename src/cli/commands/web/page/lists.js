@@ -100,6 +100,9 @@ const addLags = consumers => {
 const isCounted = consumer => consumer.attempts >= FAILING_ATTEMPTS || consumer.deleted_unread > 0;
 const standsStill = consumer => consumer.time_waiting_ms > STUCK_MS && Date.now() - lags.get(consumer.name)?.since > STUCK_MS;
 
+// Only its gateway knows the members of such a group.
+const isKafkaGroup = ({ name, workers }) => workers.length === 0 && /^([^/]+\/)?kafka\/.+\/[\w.-]+$/.test(name);
+
 // Returns what is wrong and what to do, or nothing. The consumer has its workers.
 const explainStuck = consumer => {
   const { position, attempts, deleted_unread: deleted, time_waiting_ms: waiting, workers } = consumer;
@@ -117,6 +120,7 @@ const explainStuck = consumer => {
   }
   // A job that has not run for an hour may be a nightly one.
   if (!standsStill(consumer) || (workers.length === 0 && consumer.idle_ms > HOUR)) return null;
+  if (isKafkaGroup(consumer)) return [`its events have waited for ${duration(waiting)}`, "Check the members of this Kafka group"];
   const advice = workers.length ? "Its program takes no events. Check whether it hangs" : "No program has opened it. Start one";
   return [`its events have waited for ${duration(waiting)}`, advice];
 };
@@ -183,13 +187,15 @@ const showConsumer = async signal => {
     ["Waiting", waiting === null ? "unknown" : waiting ? duration(waiting) : "none"],
     ["Idle", duration(consumer.idle_ms)],
     ["Given up", deadLetterLink(name)],
+    ["Members", isKafkaGroup(consumer) && "those of a Kafka group; Kafka's tools show them"],
   ];
   if (signal.aborted) return;
   show($("consumer-name"), `${isService ? "Service" : isShared ? "Shared consumer" : "Consumer"} ${name}`);
   show($("consumer-facts"), ...facts.filter(([, value]) => value).flatMap(([name, value]) =>
     [make("dt", {}, name), make("dd", {}, ...[value].flat())]));
   showTable($("workers"), WORKER_COLUMNS, consumer.workers.map(worker => workerRow(worker, isShared)));
-  [$("workers").hidden, $("service-nodes").hidden, $("consumer-parts").hidden] = [isService, !isService, false];
+  [$("workers").hidden, $("service-nodes").hidden, $("consumer-parts").hidden] =
+    [isService || isKafkaGroup(consumer), !isService, false];
   const lag = lags.get(name);
   if (lag) lag.points = addPoint(lag.points, consumer.events_behind);
   drawLag();

@@ -1,0 +1,78 @@
+//! Memory that the connections of a gateway share.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+
+#[derive(Clone)]
+pub struct Budget(Arc<Shared>);
+
+struct Shared {
+    bytes_max: usize,
+    used: Mutex<usize>,
+    has_fallen: Condvar,
+    /// Its holder is next, so that small requests don't keep a large one waiting for ever.
+    turn: Mutex<()>,
+}
+
+/// Bytes of a budget. Dropping this gives them back.
+pub struct Share {
+    budget: Arc<Shared>,
+    bytes: usize,
+}
+
+impl Budget {
+    pub fn new(bytes_max: usize) -> Self {
+        let (used, has_fallen, turn) = Default::default();
+        Self(Arc::new(Shared { bytes_max, used, has_fallen, turn }))
+    }
+
+    pub fn empty_share(&self) -> Share {
+        Share { budget: Arc::clone(&self.0), bytes: 0 }
+    }
+
+    /// More than the whole budget is granted when nothing else is used. `None`: the time is over.
+    pub fn wait_for(&self, bytes: usize, timeout: Duration) -> Option<Share> {
+        let (deadline, budget) = (Instant::now() + timeout, &self.0);
+        let _turn = budget.turn.try_lock_until(deadline)?;
+        let is_full = |used: &mut usize| *used > 0 && *used + bytes > budget.bytes_max;
+        let mut used = budget.used.lock();
+        if budget.has_fallen.wait_while_until(&mut used, is_full, deadline).timed_out() {
+            return None;
+        }
+        *used += bytes;
+        Some(Share { budget: Arc::clone(budget), bytes })
+    }
+}
+
+impl Share {
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// False: it can't grow, and is as before.
+    pub fn resize(&mut self, bytes: usize) -> bool {
+        let mut used = self.budget.used.lock();
+        let new = *used - self.bytes + bytes;
+        if bytes > self.bytes && new > self.budget.bytes_max {
+            return false;
+        }
+        (*used, self.bytes) = (new, bytes);
+        true
+    }
+
+    /// Takes more, until it has `bytes` or nothing is free.
+    pub fn grow_to(&mut self, bytes: usize) {
+        let mut used = self.budget.used.lock();
+        let added = bytes.saturating_sub(self.bytes).min(self.budget.bytes_max.saturating_sub(*used));
+        (*used, self.bytes) = (*used + added, self.bytes + added);
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.resize(0);
+        self.budget.has_fallen.notify_one();
+    }
+}

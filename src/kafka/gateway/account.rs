@@ -1,0 +1,109 @@
+//! The way into the cluster for one login, or for all clients if there are no logins.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::allowed::AllowedTopics;
+use super::created::CreatedTopics;
+use super::ends::Ends;
+use super::facts::KnownFacts;
+use super::log::warn;
+use super::reset_guard::ResetGuard;
+use crate::base::checksum::hash64;
+use crate::client::{Cluster, Error, PositionStore};
+use crate::kafka::wire::Code;
+
+/// How long a batch can wait for its commit.
+pub const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long other requests wait for the cluster. Clients repeat them.
+pub const TIMEOUT: Duration = Duration::from_secs(3);
+/// This number of groups can store positions at the same time.
+const STORES: usize = 4;
+
+pub struct Account {
+    /// Differs from those of all other accounts.
+    pub id: u64,
+    /// The beginning of the names of its producers and consumers.
+    pub prefix: String,
+    pub cluster: Cluster,
+    pub ends: Ends,
+    pub created: CreatedTopics,
+    pub facts: KnownFacts,
+    pub writable: AllowedTopics,
+    /// A client has logged in with it.
+    pub is_used: AtomicBool,
+    /// Its login was changed or removed.
+    pub is_revoked: AtomicBool,
+    stores: [Mutex<Option<PositionStore>>; STORES],
+}
+
+impl Account {
+    pub fn new(cluster: Cluster, guard: Arc<ResetGuard>) -> Self {
+        static LAST_ID: AtomicU64 = AtomicU64::new(0);
+        let (name, cluster) = (cluster.certificate_name.clone(), cluster.with_timeout(TIMEOUT));
+        Self {
+            id: LAST_ID.fetch_add(1, Ordering::Relaxed),
+            prefix: name.as_ref().map_or_else(|| "kafka/".to_owned(), |name| format!("{name}/kafka/")),
+            ends: Ends::new(cluster.clone(), guard),
+            created: CreatedTopics::new(&cluster),
+            facts: KnownFacts::new(&cluster),
+            writable: AllowedTopics::new(&cluster),
+            cluster,
+            is_used: AtomicBool::new(false),
+            is_revoked: AtomicBool::new(false),
+            stores: Default::default(),
+        }
+    }
+
+    pub fn cluster_for_publishers(&self) -> Cluster {
+        self.cluster.clone().with_timeout(PUBLISH_TIMEOUT)
+    }
+
+    pub fn check_readable(&self, topic: &str) -> Result<(), Code> {
+        self.ends.check_readable(topic).map_err(|error| read_error(&error))
+    }
+
+    /// For the positions of a group.
+    pub fn with_positions<T>(
+        &self,
+        group: &str,
+        work: impl FnOnce(&mut PositionStore) -> Result<T, Error>,
+    ) -> Result<T, Code> {
+        self.with_store(group, work).map_err(|error| group_error(&error))
+    }
+
+    /// Calls with the same name take turns.
+    pub fn with_store<T>(
+        &self,
+        name: &str,
+        work: impl FnOnce(&mut PositionStore) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let slot = self.stores[hash64(0, name.as_bytes()) as usize % STORES].try_lock_for(TIMEOUT);
+        let mut slot = slot.ok_or(Error::NoProgress { waiting: 1, waited: TIMEOUT })?;
+        let mut store = slot.take().map_or_else(|| PositionStore::new(&self.cluster), Ok)?;
+        work(&mut store).inspect(|_| *slot = Some(store))
+    }
+}
+
+/// Logs the error, and returns the code for a reader. Clients give up only at a refused permission.
+pub fn read_error(error: &Error) -> Code {
+    warn(format_args!("cannot read for a client: {error}"));
+    match error {
+        Error::Refused { .. } => Code::TopicAuthorizationFailed,
+        Error::Trimmed { .. } => Code::OffsetOutOfRange,
+        _ => Code::NotLeader,
+    }
+}
+
+/// The same for a group.
+pub fn group_error(error: &Error) -> Code {
+    warn(format_args!("cannot read or store the offsets of a group: {error}"));
+    match error {
+        Error::Refused { .. } => Code::GroupAuthorizationFailed,
+        Error::BadName(_) => Code::InvalidGroupId,
+        _ => Code::CoordinatorLoadInProgress,
+    }
+}

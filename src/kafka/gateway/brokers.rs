@@ -1,0 +1,123 @@
+//! All gateways: which of them answer, and which one serves a topic or a group.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::{BadOptions, Options};
+use crate::base::address::Address;
+use crate::base::checksum::{crc32, hash64};
+use crate::kafka::wire::response::Broker;
+
+pub struct Brokers {
+    all: Vec<Broker>,
+    pub addresses: Vec<String>,
+    is_up: Vec<AtomicBool>,
+    own: usize,
+}
+
+impl Brokers {
+    pub fn new(options: &Options) -> Result<Self, BadOptions> {
+        let own = options.advertise.clone().unwrap_or_else(|| options.listen.clone());
+        if !own.can_be_reached() {
+            return Err(BadOptions(match own.port() {
+                0 => format!("clients can't connect to {own}; choose a port"),
+                _ if options.advertise.is_some() => {
+                    format!("clients can't connect to {own}; name this machine in --advertise")
+                }
+                port => format!("clients can't connect to {own}; add --advertise HOST:{port}"),
+            }));
+        }
+        if let Some(other) = options.gateways.iter().find(|other| !other.can_be_reached()) {
+            return Err(BadOptions(format!("clients can't connect to {other}; correct it in --gateways")));
+        }
+        if !options.gateways.is_empty() && !options.gateways.contains(&own) {
+            return Err(BadOptions(format!(
+                "--gateways lacks this gateway's address {own}; add it, or name the right one with --advertise"
+            )));
+        }
+        Ok(Self::of(&own, &options.gateways))
+    }
+
+    fn of(own: &Address, gateways: &[Address]) -> Self {
+        let mut addresses: Vec<&Address> = gateways.iter().chain([own]).collect();
+        addresses.sort_unstable();
+        addresses.dedup();
+        let broker = |address: &&Address| Broker {
+            id: (crc32(address.to_string().as_bytes()) & i32::MAX.cast_unsigned()).cast_signed(),
+            host: match address {
+                Address::Ip(address) => address.ip().to_string(),
+                Address::Name { host, .. } => host.clone(),
+            },
+            port: address.port(),
+        };
+        Self {
+            all: addresses.iter().map(broker).collect(),
+            is_up: addresses.iter().map(|_| AtomicBool::new(true)).collect(),
+            own: addresses.partition_point(|address| *address < own),
+            addresses: addresses.iter().map(ToString::to_string).collect(),
+        }
+    }
+
+    /// Those that answer, with this one.
+    pub fn up(&self) -> impl Iterator<Item = &Broker> {
+        self.all
+            .iter()
+            .zip(&self.is_up)
+            .filter_map(|(broker, is_up)| is_up.load(Ordering::Relaxed).then_some(broker))
+    }
+
+    /// Each gateway decides alone. When one fails or returns, only its own names move.
+    pub fn choose(&self, name: &str) -> &Broker {
+        let best = self.up().max_by_key(|broker| hash64(broker.id.unsigned_abs().into(), name.as_bytes()));
+        best.unwrap_or(&self.all[self.own])
+    }
+
+    pub fn is_own(&self, name: &str) -> bool {
+        self.choose(name).id == self.all[self.own].id
+    }
+
+    /// The places of the other gateways.
+    pub fn others(&self) -> impl Iterator<Item = usize> {
+        (0..self.all.len()).filter(|place| *place != self.own)
+    }
+
+    /// Returns whether it was up.
+    pub fn set_up(&self, place: usize, is_up: bool) -> bool {
+        self.is_up[place].swap(is_up, Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Address, Brokers};
+
+    fn three() -> [Brokers; 3] {
+        let mut list: [Address; 3] = ["b:9092", "10.0.0.1:9092", "a:9093"].map(|text| text.parse().unwrap());
+        [0; 3].map(|_| {
+            list.rotate_left(1);
+            Brokers::of(&list[0], &list)
+        })
+    }
+
+    #[test]
+    fn gateways_agree_and_share_the_names() {
+        let (all, mut counts) = (three(), [0; 3]);
+        for name in (0..3000).map(|number| format!("orders.{number}")) {
+            let owners: Vec<_> = (0..3).filter(|place| all[*place].is_own(&name)).collect();
+            assert_eq!(owners.len(), 1, "{name}");
+            counts[owners[0]] += 1;
+        }
+        assert!(counts.iter().all(|count| (850..1150).contains(count)), "{counts:?}");
+    }
+
+    #[test]
+    fn only_names_of_a_dead_gateway_move() {
+        let ([before, ..], [after, ..]) = (three(), three());
+        let dead = after.others().next().unwrap();
+        after.set_up(dead, false);
+        assert_eq!(after.up().count(), 2);
+        for name in (0..1000).map(|number| number.to_string()) {
+            let has_moved = before.choose(&name) != after.choose(&name);
+            assert_eq!(has_moved, before.choose(&name) == &before.all[dead], "{name}");
+        }
+    }
+}

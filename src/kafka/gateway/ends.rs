@@ -1,0 +1,312 @@
+//! Where each topic ends. The nodes count only the events that are new since the last update.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+
+use super::allowed::AllowedTopics;
+use super::reset_guard::ResetGuard;
+use crate::client::{Cluster, CountedPart, Error, StartAt, TopicCounter};
+use crate::kafka::wire::is_valid_topic;
+
+/// Fetches update the table at most this often.
+pub const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
+const LOG_START_INTERVAL: Duration = Duration::from_secs(1);
+/// Beyond this number of topics, the table gets only those that clients ask for.
+const TOPICS_MAX: usize = if cfg!(test) { 3 } else { 100_000 };
+
+#[derive(Default, Debug)]
+pub struct HighWatermarks {
+    /// Zero: the topic has no event.
+    last_offsets: HashMap<Box<str>, u64>,
+    /// Topics with events were left out.
+    is_partial: bool,
+    /// The table includes every event from this offset on,
+    first_counted: u64,
+    /// up to the one before this. Zero: nothing is counted.
+    pub log_end: u64,
+    pub log_start: u64,
+}
+
+impl HighWatermarks {
+    /// Zero: it has no event.
+    pub fn last_offset(&self, topic: &str) -> u64 {
+        self.last_offsets.get(topic).copied().unwrap_or(0)
+    }
+
+    /// The offset after the topic's last event, and at least the start of the log.
+    pub fn end(&self, topic: &str) -> u64 {
+        self.log_start.max(self.last_offset(topic) + 1)
+    }
+
+    /// The offset in the middle of the kept log.
+    pub const fn middle(&self) -> u64 {
+        self.log_start.midpoint(self.log_end)
+    }
+
+    pub fn has_events(&self, topic: &str) -> bool {
+        self.last_offset(topic) >= self.log_start.max(1)
+    }
+
+    pub fn topics(&self) -> impl Iterator<Item = &str> {
+        self.last_offsets.keys().map(|topic| &**topic).filter(|topic| self.has_events(topic))
+    }
+
+    /// Where a reader at `offset` can continue, if the topic has no event from there on. `None`: it has one, or may have had one.
+    fn skip_quiet(&self, topic: &str, offset: u64) -> Option<u64> {
+        let is_known = self.log_end > 0 && offset >= self.first_counted && self.knows(topic);
+        (is_known && self.last_offset(topic) < offset).then(|| offset.max(self.log_end))
+    }
+
+    fn knows(&self, topic: &str) -> bool {
+        !self.is_partial || self.last_offsets.contains_key(topic)
+    }
+
+    /// An empty table that will have these topics, and if there is space those of this one.
+    fn for_recount(&self, topics: &[&str]) -> Self {
+        let kept = self.last_offsets.keys().filter(|_| self.last_offsets.len() < 2 * TOPICS_MAX).cloned();
+        let topics = kept.chain(topics.iter().map(|topic| (*topic).into()));
+        Self {
+            last_offsets: topics.map(|topic| (topic, 0)).collect(),
+            log_start: self.log_start,
+            ..Self::default()
+        }
+    }
+
+    fn set_log_start(&mut self, log_start: u64) {
+        assert!((self.log_start..=self.log_end).contains(&log_start), "the start moves on within the log");
+        self.log_start = log_start;
+    }
+
+    fn add(&mut self, part: CountedPart) {
+        assert!(part.next_offset > self.log_end, "the count moves on");
+        if part.first_offset != self.log_end {
+            self.first_counted = part.first_offset;
+        }
+        self.log_end = part.next_offset;
+        for (topic, offset) in part.last_offsets.into_iter().filter(|(topic, _)| is_valid_topic(topic)) {
+            assert!(offset < self.log_end, "a topic ends within the counted log");
+            if let Some(last) = self.last_offsets.get_mut(&*topic) {
+                *last = offset.max(*last);
+            } else if self.is_partial || self.last_offsets.len() >= TOPICS_MAX {
+                self.is_partial = true;
+            } else {
+                self.last_offsets.insert(topic.into(), offset);
+            }
+        }
+    }
+}
+
+/// The table of one login, and its connections.
+pub struct Ends {
+    cluster: Cluster,
+    guard: Arc<ResetGuard>,
+    table: RwLock<HighWatermarks>,
+    /// The table leaves out what the login may not read, so other topics can look quiet although they are not.
+    readable: AllowedTopics,
+    /// One thread at a time updates. The others can read meanwhile.
+    updater: Mutex<Updater>,
+}
+
+#[derive(Default)]
+struct Updater {
+    counter: Option<TopicCounter>,
+    /// When the last update ended, and its result.
+    last: Option<(Duration, Result<(), Error>)>,
+    /// When the last update began that has read the start of the log.
+    log_start_read: Option<Duration>,
+}
+
+impl Ends {
+    pub fn new(cluster: Cluster, guard: Arc<ResetGuard>) -> Self {
+        Self {
+            readable: AllowedTopics::new(&cluster),
+            cluster,
+            guard,
+            table: RwLock::default(),
+            updater: Mutex::default(),
+        }
+    }
+
+    pub fn table(&self) -> RwLockReadGuard<'_, HighWatermarks> {
+        self.table.read()
+    }
+
+    pub fn check_readable(&self, topic: &str) -> Result<(), Error> {
+        if !self.readable.contains(topic) {
+            self.cluster.subscribe(StartAt::Latest, topic)?;
+            // The permission may be new.
+            self.update(&[])?;
+            self.readable.add(topic);
+        }
+        Ok(())
+    }
+
+    /// See [`HighWatermarks::skip_quiet`].
+    pub fn skip_quiet(&self, topic: &str, offset: u64) -> Option<u64> {
+        let table = self.table();
+        table.skip_quiet(topic, offset).filter(|_| self.readable.contains(topic))
+    }
+
+    /// Whether it is proven that the topic has no event at these offsets, and never had one.
+    pub fn is_gap(&self, topic: &str, offsets: Range<u64>) -> Result<bool, Error> {
+        if offsets.is_empty() || self.skip_quiet(topic, offsets.start).is_some_and(|end| end >= offsets.end) {
+            return Ok(true);
+        }
+        // A node refuses a subscription unless it has the events, or knows that no deleted one has matched.
+        let search = || {
+            let mut subscriber = self.cluster.subscribe(StartAt::Offset(offsets.start), topic)?;
+            subscriber.end_before(offsets.end);
+            match subscriber.next(self.cluster.timeout)?.is_some() {
+                false if !subscriber.has_ended() => {
+                    Err(Error::NoProgress { waiting: 1, waited: self.cluster.timeout })
+                }
+                has_event => Ok(!has_event),
+            }
+        };
+        match search() {
+            Err(Error::Trimmed { .. } | Error::Refused { .. }) => Ok(false),
+            found => found,
+        }
+    }
+
+    /// Afterwards the table has every event of these topics that was acknowledged before this call.
+    pub fn update(&self, topics: &[&str]) -> Result<(), Error> {
+        let (called, mut updater) = (self.cluster.now(), self.updater.lock());
+        match &updater.last {
+            Some((_, Ok(()))) if updater.log_start_read > Some(called) && self.knows(topics) => Ok(()),
+            // Otherwise each thread would wait for the timeouts of all before it.
+            Some((ended, Err(error))) if *ended > called => Err(error.clone()),
+            _ => self.run(&mut updater, topics, Duration::ZERO),
+        }
+    }
+
+    /// Updates the table unless that was just done, or another thread does it. After a failure, the table is only older.
+    pub fn update_if_due(&self, topics: &[&str]) {
+        let is_due = |updater: &Updater| {
+            updater.last.as_ref().is_none_or(|last| self.cluster.now() >= last.0 + UPDATE_INTERVAL)
+        };
+        if let Some(mut updater) =
+            self.updater.try_lock().filter(|updater| is_due(updater) || !self.knows(topics))
+        {
+            let _ = self.run(&mut updater, topics, LOG_START_INTERVAL);
+        }
+    }
+
+    /// The first event of any topic that was written at this time or later, or the next one.
+    pub fn offset_at(&self, unix_ns: u64) -> Result<u64, Error> {
+        self.with_counter(&mut self.updater.lock(), |counter| counter.offset_at(unix_ns))
+    }
+
+    fn knows(&self, topics: &[&str]) -> bool {
+        let table = self.table();
+        topics.iter().all(|topic| table.knows(topic))
+    }
+
+    fn run(&self, updater: &mut Updater, topics: &[&str], log_start_age_max: Duration) -> Result<(), Error> {
+        let began = self.cluster.now();
+        let reads_log_start = updater.log_start_read.is_none_or(|read| began >= read + log_start_age_max);
+        let result = self.with_counter(updater, |counter| {
+            if reads_log_start {
+                let log_start = counter.offset_at(0)?;
+                // A new leader may not have applied the last trim yet.
+                let log_start = log_start.max(self.table().log_start);
+                // The count comes first, so that the log never starts after its end.
+                return self.count(counter, topics).map(|()| self.table.write().set_log_start(log_start));
+            }
+            self.count(counter, topics)
+        });
+        if reads_log_start && result.is_ok() {
+            updater.log_start_read = Some(began);
+        }
+        updater.last = Some((self.cluster.now(), result.clone()));
+        result
+    }
+
+    fn count(&self, counter: &mut TopicCounter, topics: &[&str]) -> Result<(), Error> {
+        let end = counter.log_end()?;
+        self.guard.check(counter.cluster_id(), end, self.table().log_end)?;
+        loop {
+            let counted = self.table().log_end;
+            if counted >= end || counter.has_reconnected {
+                break;
+            }
+            let part = counter.count(counted)?;
+            if !counter.has_reconnected {
+                self.table.write().add(part);
+            }
+        }
+        if counter.has_reconnected || !self.knows(topics) {
+            counter.has_reconnected = false;
+            // Readers must not see the ends move back.
+            let mut table = self.table().for_recount(topics);
+            let end = end.max(self.table().log_end);
+            while table.log_end < end {
+                table.add(counter.count(table.log_end)?);
+            }
+            self.readable.forget();
+            *self.table.write() = table;
+        }
+        Ok(())
+    }
+
+    fn with_counter<T>(
+        &self,
+        updater: &mut Updater,
+        work: impl FnOnce(&mut TopicCounter) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut counter = updater.counter.take().map_or_else(|| TopicCounter::new(&self.cluster), Ok)?;
+        work(&mut counter).inspect(|_| updater.counter = Some(counter))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{CountedPart, HighWatermarks};
+
+    fn part(first_offset: u64, next_offset: u64, rows: &[(&str, u64)]) -> CountedPart {
+        let last_offsets = rows.iter().map(|(topic, last)| ((*topic).to_owned(), *last)).collect();
+        CountedPart { first_offset, next_offset, last_offsets }
+    }
+
+    #[test]
+    fn topic_ends_after_its_last_event() {
+        let mut table = HighWatermarks { log_start: 5, ..HighWatermarks::default() };
+        table.add(part(1, 10, &[("old", 2), ("a", 7), ("no/name", 9)]));
+        table.add(part(10, 20, &[("b", 19)]));
+        assert_eq!(["old", "a", "b", "new"].map(|topic| table.end(topic)), [5, 8, 20, 5]);
+        let mut topics: Vec<_> = table.topics().collect();
+        topics.sort_unstable();
+        assert_eq!(topics, ["a", "b"]);
+    }
+
+    #[test]
+    fn readers_skip_only_what_was_counted() {
+        let mut table = HighWatermarks::default();
+        assert_eq!(table.skip_quiet("a", 1), None);
+        table.add(part(5, 10, &[("a", 7)]));
+        assert_eq!(
+            [4, 7, 8, 12].map(|offset| table.skip_quiet("a", offset)),
+            [None, None, Some(10), Some(12)]
+        );
+        assert_eq!([4, 5].map(|offset| table.skip_quiet("b", offset)), [None, Some(10)]);
+        // Retention has deleted events that were never counted.
+        table.add(part(30, 40, &[]));
+        assert_eq!([10, 30].map(|offset| table.skip_quiet("a", offset)), [None, Some(40)]);
+    }
+
+    #[test]
+    fn full_table_counts_wanted_topics_again() {
+        let all = part(1, 6, &[("a", 1), ("b", 2), ("c", 3), ("d", 4), ("e", 5)]);
+        let mut table = HighWatermarks::default();
+        table.add(all.clone());
+        assert_eq!(table.skip_quiet("e", 1), None, "a topic that was left out is not quiet");
+        let mut table = table.for_recount(&["e", "f"]);
+        table.add(all);
+        assert_eq!(["a", "d", "e", "f"].map(|topic| table.knows(topic)), [true, false, true, true]);
+        assert_eq!((table.end("e"), table.skip_quiet("f", 1)), (6, Some(6)));
+    }
+}

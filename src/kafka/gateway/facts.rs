@@ -1,0 +1,93 @@
+//! What the status of the nodes says about the cluster.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::base::clock::NS_PER_MS;
+use crate::base::ids::ClusterId;
+use crate::client::{Cluster, NodeStatus};
+use crate::metrics::names;
+
+/// A status waits this long for a node that hangs.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// After a failure, requests don't wait for the nodes again within this time.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Settings change only when a node restarts.
+pub const SETTINGS_AGE_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy)]
+pub struct Facts {
+    pub cluster_id: ClusterId,
+    /// `None`: there is no such limit.
+    pub retention_ms: Option<u64>,
+    pub retention_bytes: Option<u64>,
+    /// With those that this gateway has added or deleted since the status.
+    pub producers: u64,
+    pub producers_max: u64,
+}
+
+impl Facts {
+    /// Of different settings, the lowest ones count: they apply when the other nodes are down.
+    fn of(all: &[NodeStatus]) -> Option<Self> {
+        let newest = all.iter().filter(|it| it.leader_id.is_some()).max_by_key(|it| it.commit_index)?;
+        let lowest = |name: &str| {
+            let values = all.iter().flat_map(|it| &it.counters).filter(|(known, _)| known == name);
+            values.map(|(_, value)| *value).min().filter(|value| *value != u64::MAX)
+        };
+        Some(Self {
+            cluster_id: newest.cluster_id,
+            retention_ms: lowest(names::RETENTION_AGE_NS).map(|ns| ns / NS_PER_MS),
+            retention_bytes: lowest(names::RETENTION_BYTES),
+            producers: newest.producers.into(),
+            producers_max: newest
+                .counters
+                .iter()
+                .find(|it| it.0 == names::PRODUCERS_MAX)
+                .map_or(0, |it| it.1),
+        })
+    }
+
+    pub const fn keeps_everything(&self) -> bool {
+        self.retention_ms.is_none() && self.retention_bytes.is_none()
+    }
+}
+
+pub struct KnownFacts {
+    cluster: Cluster,
+    state: Mutex<State>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct State {
+    /// With the time of the answer.
+    known: Option<(Facts, Duration)>,
+    retry_at: Duration,
+}
+
+impl KnownFacts {
+    pub fn new(cluster: &Cluster) -> Self {
+        Self { cluster: cluster.clone().with_timeout(TIMEOUT), state: Mutex::default() }
+    }
+
+    /// They are older if the nodes don't answer. `None`: they never have.
+    pub fn get(&self, age_max: Duration) -> Option<Facts> {
+        let (State { known, retry_at }, now) = (*self.state.lock(), self.cluster.now());
+        if now >= retry_at && known.is_none_or(|(_, read)| now.saturating_sub(read) >= age_max) {
+            let answers = self.cluster.status().unwrap_or_default().into_iter();
+            let facts = Facts::of(&answers.filter_map(|(_, status)| status.ok()).collect::<Vec<_>>());
+            let (mut state, now) = (self.state.lock(), self.cluster.now());
+            match facts {
+                Some(facts) => state.known = Some((facts, now)),
+                None => state.retry_at = now + RETRY_INTERVAL,
+            }
+        }
+        self.state.lock().known.map(|(facts, _)| facts)
+    }
+
+    pub fn add_producers(&self, added: i64) {
+        if let Some((facts, _)) = &mut self.state.lock().known {
+            facts.producers = facts.producers.saturating_add_signed(added);
+        }
+    }
+}

@@ -1,0 +1,298 @@
+//! The Fetch requests of one connection.
+//!
+//! A topic has a subscriber while its client continues where it was. If there are too many, quiet topics have none, and wait for
+//! the table of ends.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::account::{Account, read_error};
+use super::ends::UPDATE_INTERVAL;
+use super::{Gateway, count};
+use crate::base::budget::Share;
+use crate::client::{Change, Client, Error, Permit, StartAt, Subscriber};
+use crate::kafka::wire::response::Fetched;
+use crate::kafka::wire::{BatchWriter, Code, Fetch, FetchFrom, Partition, PartitionId, Record};
+
+/// Only a single record makes a response larger.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// A response can have this size whatever other connections use.
+const RESPONSE_BYTES_FREE: usize = 64 << 10;
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// A request for this few topics has subscribers also for the quiet ones, and gets their events at once.
+const FEW_TOPICS: usize = 16;
+const QUIET_AFTER: Duration = Duration::from_secs(1);
+/// A request opens this number of subscribers, and then reads.
+const OPENED_MAX: usize = 16;
+const CURSORS_MAX: usize = 100_000;
+
+/// Where the client is in a topic.
+#[derive(Clone, Copy)]
+struct Cursor {
+    /// The offset that it will ask for.
+    expected: u64,
+    /// The topic has no event from there up to this offset.
+    position: u64,
+    last_event: Duration,
+}
+
+type Answer<'r> = Partition<&'r str, Result<Fetched, Code>>;
+type SubscriberPermit<'a> = Permit<'a, (u64, PartitionId), Subscriber>;
+
+/// One partition of a request.
+struct Reading<'a, 'r> {
+    id: PartitionId,
+    topic: &'r str,
+    bytes_max: usize,
+    cursor: Result<Cursor, Code>,
+    subscriber: Option<(Subscriber, SubscriberPermit<'a>)>,
+    batches: BatchWriter,
+}
+
+pub struct Fetching<'a> {
+    gateway: &'a Gateway,
+    connection: u64,
+    cursors: BTreeMap<PartitionId, Cursor>,
+    /// Each request begins with another topic, so that a busy one can't hold up the others.
+    turn: usize,
+}
+
+impl<'a> Fetching<'a> {
+    pub fn new(gateway: &'a Gateway, connection: u64) -> Self {
+        Self { gateway, connection, cursors: BTreeMap::new(), turn: 0 }
+    }
+
+    /// Keep the share until the client has taken the response.
+    pub fn answer<'r>(&mut self, account: &Account, request: &Fetch<'r>) -> (Vec<Answer<'r>>, Share) {
+        let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0).min(RESPONSE_BYTES_MAX);
+        let wait = Duration::from_millis(request.wait_ms.max(0).unsigned_abs().into());
+        let (cluster, deadline) = (&account.cluster, account.cluster.now() + wait.min(WAIT_MAX));
+        let mut all = self.begin(account, request, size);
+        let topics: Vec<_> =
+            all.iter().filter(|reading| reading.cursor.is_ok()).map(|reading| reading.topic).collect();
+        let first = self.turn % all.len().max(1);
+        self.turn += 1;
+        all.rotate_left(first);
+        let mut response = Response {
+            share: self.gateway.responses.empty_share(),
+            records: 0,
+            bytes: 0,
+            bytes_max: size(request.bytes_max),
+        };
+        loop {
+            account.ends.update_if_due(&topics);
+            self.adjust_subscribers(account, &mut all);
+            let (mut is_complete, now) = (false, cluster.now());
+            for reading in &mut all {
+                is_complete |= reading.read(&mut response, now);
+            }
+            // With a minimum of zero, a reader still waits for records that exist.
+            let has_enough = response.bytes >= size(request.bytes_min)
+                && (response.bytes > 0 || !all.iter().any(|reading| reading.is_behind(account)));
+            let left = deadline.saturating_sub(cluster.now());
+            if is_complete || has_enough || left.is_zero() {
+                break;
+            }
+            let subscribers = all.iter_mut().filter_map(|reading| reading.subscriber.as_mut());
+            let mut clients: Vec<_> =
+                subscribers.map(|(subscriber, _)| subscriber as &mut dyn Client).collect();
+            if cluster.wait(&mut clients, left.min(UPDATE_INTERVAL)).is_err() {
+                break;
+            }
+        }
+        if response.has_overdrawn() {
+            all.iter_mut().for_each(|reading| reading.subscriber = None);
+        }
+        all.rotate_right(first);
+        count(&self.gateway.counts.fetched_records, response.records);
+        let finish = |(asked, reading): (&Partition<&'r str, FetchFrom>, _)| {
+            asked.with(self.finish(account, reading, asked.value.offset, request.takes_empty_batches))
+        };
+        (request.partitions.iter().zip(all).map(finish).collect(), response.share)
+    }
+
+    fn begin<'r>(
+        &mut self,
+        account: &Account,
+        request: &Fetch<'r>,
+        size: impl Fn(i32) -> usize,
+    ) -> Vec<Reading<'a, 'r>> {
+        let (mut all, mut new_places) = (Vec::with_capacity(request.partitions.len()), Vec::new());
+        for asked in &request.partitions {
+            let (topic, key) = (asked.topic, (self.connection, asked.id()));
+            let offset = asked.check().map_err(|refusal| refusal.code).and_then(|()| {
+                account.check_readable(topic)?;
+                u64::try_from(asked.value.offset)
+                    .map(|offset| offset.max(1))
+                    .map_err(|_| Code::OffsetOutOfRange)
+            });
+            let known = self.cursors.remove(&key.1).filter(|known| offset == Ok(known.expected));
+            let subscriber = self.gateway.subscribers.take(&key).filter(|_| known.is_some());
+            let cursor = known.map(Ok).unwrap_or_else(|| {
+                let offset = offset?;
+                new_places.push(all.len());
+                Ok(Cursor { expected: offset, position: offset, last_event: account.cluster.now() })
+            });
+            let (bytes_max, batches) = (size(asked.value.bytes_max), BatchWriter::default());
+            all.push(Reading { id: key.1, topic, bytes_max, cursor, subscriber, batches });
+        }
+        if !new_places.is_empty() {
+            let topics: Vec<_> = new_places.iter().map(|place| all[*place].topic).collect();
+            let log_end = account.ends.update(&topics).map(|()| account.ends.table().log_end);
+            let log_end = log_end.map_err(|error| read_error(&error));
+            for place in new_places {
+                let cursor = &mut all[place].cursor;
+                *cursor = cursor
+                    .and_then(|it| if it.expected > log_end? { Err(Code::OffsetOutOfRange) } else { Ok(it) });
+            }
+        }
+        all
+    }
+
+    /// Opens subscribers for topics with events, and closes those of quiet topics if there are too many.
+    fn adjust_subscribers(&self, account: &Account, mut all: &mut [Reading<'a, '_>]) {
+        let (pool, has_few, mut opened) = (&self.gateway.subscribers, all.len() <= FEW_TOPICS, 0);
+        while let Some(reading) = all.split_off_first_mut() {
+            let Ok(cursor) = &mut reading.cursor else { continue };
+            let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
+            if reading.subscriber.is_some() {
+                let is_needed =
+                    quiet_until.is_none() || account.cluster.now() < cursor.last_event + QUIET_AFTER;
+                reading
+                    .subscriber
+                    .take_if(|_| !(is_needed || (has_few && pool.open_count() <= pool.open_max * 3 / 4)));
+                continue;
+            }
+            cursor.position = quiet_until.unwrap_or(cursor.position);
+            let is_wanted = quiet_until.is_none() || (has_few && pool.open_count() < pool.open_max / 2);
+            if !is_wanted || opened >= OPENED_MAX {
+                continue;
+            }
+            // If all are in use, the topic whose turn is last gives up its own.
+            let of_last = || all.iter_mut().rev().find_map(|last| Some(last.subscriber.take()?.1));
+            let Some(permit) = pool.permit_new().or_else(of_last) else { continue };
+            opened += 1;
+            match account.cluster.subscribe(StartAt::Offset(cursor.position), reading.topic) {
+                Ok(subscriber) => reading.subscriber = Some((subscriber, permit)),
+                Err(error) => {
+                    reading.cursor = Err(read_error(&error));
+                    // Each further one could wait as long.
+                    opened = if error.is_temporary() { OPENED_MAX } else { opened };
+                }
+            }
+        }
+    }
+
+    fn finish(
+        &mut self,
+        account: &Account,
+        reading: Reading<'a, '_>,
+        asked: i64,
+        takes_empty_batches: bool,
+    ) -> Result<Fetched, Code> {
+        let (mut cursor, mut batches) = (reading.cursor?, reading.batches.finish());
+        assert!(cursor.expected <= cursor.position, "a subscriber is never behind its client");
+        let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
+        let table = account.ends.table();
+        let (end, log_start) = (table.end(reading.topic), table.log_start);
+        drop(table);
+        // Retention has moved the end, but has deleted nothing that this client has not read.
+        let is_in_gap = asked < end.cast_signed() && quiet_until.unwrap_or(cursor.position) >= end;
+        // A client is at the end only if its own offset equals the high watermark, and only batches move that on.
+        let high_watermark = match quiet_until {
+            _ if is_in_gap && batches.is_empty() && takes_empty_batches => {
+                (cursor.expected, cursor.position) = (end, cursor.position.max(end));
+                batches = BatchWriter::empty_until(end);
+                end
+            }
+            Some(_) if asked == 0 && cursor.expected == 1 => 0,
+            Some(_) if !takes_empty_batches => cursor.expected,
+            _ => end.max(cursor.expected),
+        };
+        if self.cursors.len() >= CURSORS_MAX {
+            self.cursors.clear();
+        }
+        self.cursors.insert(reading.id.clone(), cursor);
+        if let Some((subscriber, permit)) = reading.subscriber {
+            permit.give_back((self.connection, reading.id), subscriber);
+        }
+        Ok(Fetched { high_watermark, log_start: log_start.min(high_watermark), batches })
+    }
+}
+
+impl Drop for Fetching<'_> {
+    fn drop(&mut self) {
+        self.gateway.subscribers.close_idle(|(connection, _), _| *connection == self.connection);
+    }
+}
+
+/// The size of all records so far.
+struct Response {
+    share: Share,
+    records: u64,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl Response {
+    /// Whether a large event has exceeded the budget. Its subscriber then holds as much again.
+    fn has_overdrawn(&mut self) -> bool {
+        self.share.grow_to(self.bytes.saturating_sub(RESPONSE_BYTES_FREE));
+        self.bytes > self.share.bytes() + 4 * RESPONSE_BYTES_FREE
+    }
+
+    fn has_space(&mut self, added: usize) -> bool {
+        let bytes = self.bytes + added;
+        if bytes <= self.bytes_max && bytes > RESPONSE_BYTES_FREE + self.share.bytes() {
+            self.share.grow_to(bytes);
+        }
+        bytes <= self.bytes_max.min(RESPONSE_BYTES_FREE + self.share.bytes())
+    }
+}
+
+impl Reading<'_, '_> {
+    fn is_behind(&self, account: &Account) -> bool {
+        self.cursor.is_ok_and(|cursor| account.ends.table().last_offset(self.topic) >= cursor.position)
+    }
+
+    /// Takes the events that have arrived. True: the response should not wait for more.
+    fn read(&mut self, response: &mut Response, now: Duration) -> bool {
+        match self.read_events(response, now) {
+            Ok(is_full) => is_full || self.cursor.is_err(),
+            Err(error) => {
+                self.subscriber = None;
+                // After events, the next request gets the error.
+                if self.batches.len_bytes() == 0 {
+                    self.cursor = Err(read_error(&error));
+                }
+                true
+            }
+        }
+    }
+
+    fn read_events(&mut self, response: &mut Response, now: Duration) -> Result<bool, Error> {
+        let (Ok(cursor), Some((subscriber, _))) = (&mut self.cursor, &mut self.subscriber) else {
+            return Ok(false);
+        };
+        let is_full = loop {
+            let Some(event) = subscriber.peek()? else { break false };
+            assert!(event.offset >= cursor.position, "the topic has no event before the position");
+            let mut record = Record::of_event(event.timestamp_unix_ns, event.body, event.attributes());
+            if event.body.is_empty() && matches!(event.change(), Some(Change::Delete { .. })) {
+                record.value = None;
+            }
+            let (before, added) = (self.batches.len_bytes(), BatchWriter::bytes_for(&record));
+            // As in Kafka, the first record may exceed the limits. Otherwise its reader would never get it.
+            if response.bytes > 0 && (before + added > self.bytes_max || !response.has_space(added)) {
+                break true;
+            }
+            self.batches.push(event.offset, &record);
+            response.bytes += self.batches.len_bytes() - before;
+            response.records += 1;
+            *cursor = Cursor { expected: event.offset + 1, position: event.offset + 1, last_event: now };
+            subscriber.pass();
+        };
+        cursor.position = cursor.position.max(subscriber.position().offset);
+        Ok(is_full)
+    }
+}

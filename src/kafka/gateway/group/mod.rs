@@ -1,0 +1,319 @@
+//! The members of one group, with Kafka's classic protocol. It has no clock: times are durations since any start.
+//!
+//! ```text
+//! Stable ── a member joins, leaves or is silent ─▶ Joining ── all have joined ─▶ Syncing ── the leader assigns ─▶ Stable
+//! ```
+
+#[cfg(test)]
+mod tests;
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use crate::kafka::wire::response::{self, GroupDescription, Joined};
+use crate::kafka::wire::{Caller, Code, Join, Reader};
+
+const SESSION_TIMEOUTS_MS: RangeInclusive<i32> = 1000..=30 * 60 * 1000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Phase {
+    /// Also without members.
+    #[default]
+    Stable,
+    /// Members that have not joined at this time are removed.
+    Joining(Duration),
+    /// At this time, those that have not asked for their assignment are removed.
+    Syncing(Duration),
+}
+
+#[derive(Debug)]
+struct Member {
+    /// Without `metadata`.
+    shown: response::Member,
+    protocols: Vec<(String, Vec<u8>)>,
+    session_timeout: Duration,
+    rebalance_timeout: Duration,
+    last_seen: Duration,
+    /// Its request waits for the end of this phase, so it can't send heartbeats.
+    is_waiting: bool,
+    /// Its id before a restart that has caused no rebalance.
+    earlier_id: Option<String>,
+}
+
+impl Member {
+    /// The topics in its subscription. That also has its partitions and generation, which a restart changes.
+    fn topics(&self, protocol: &str) -> Option<Vec<&str>> {
+        let mut r = Reader::new(self.metadata(protocol)?);
+        let mut topics = r.i16().and_then(|_version| r.array(Reader::string)).ok()?;
+        topics.sort_unstable();
+        Some(topics)
+    }
+
+    fn metadata(&self, protocol: &str) -> Option<&Vec<u8>> {
+        self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, metadata)| metadata)
+    }
+
+    fn describe(&self, protocol: &str) -> response::Member {
+        response::Member {
+            metadata: self.metadata(protocol).cloned().unwrap_or_default(),
+            ..self.shown.clone()
+        }
+    }
+}
+
+#[derive(Default, Debug)]
+pub struct Group {
+    phase: Phase,
+    generation: i32,
+    pub protocol_type: String,
+    protocol: String,
+    /// The first one is the leader.
+    members: Vec<Member>,
+}
+
+impl Group {
+    pub const fn is_empty(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    /// The number of members, and the bytes that they have sent.
+    pub fn size(&self) -> (usize, usize) {
+        let bytes = |member: &Member| {
+            let protocols = member.protocols.iter().map(|(name, metadata)| name.len() + metadata.len());
+            protocols.sum::<usize>() + member.shown.assignment.len()
+        };
+        (self.members.len(), self.members.iter().map(bytes).sum())
+    }
+
+    /// Begins to join, and returns the member's id. A new member gets that of `newcomer`.
+    pub fn join(
+        &mut self,
+        join: &Join<'_>,
+        newcomer: response::Member,
+        now: Duration,
+    ) -> Result<String, Code> {
+        if !SESSION_TIMEOUTS_MS.contains(&join.session_timeout_ms) {
+            return Err(Code::InvalidSessionTimeout);
+        }
+        let caller = &join.caller;
+        let (place, id) = match caller.member_id {
+            "" => (caller.instance_id.and_then(|id| self.find_instance(id)), newcomer.id.clone()),
+            id => (Some(self.find(caller)?), id.to_owned()),
+        };
+        let others =
+            || self.members.iter().enumerate().filter(|(at, _)| Some(*at) != place).map(|(_, other)| other);
+        let is_common = |(name, _): &(&str, &[u8])| others().all(|other| other.metadata(name).is_some());
+        if !join.protocols.iter().any(is_common)
+            || (others().count() > 0 && join.protocol_type != self.protocol_type)
+        {
+            return Err(Code::InconsistentGroupProtocol);
+        }
+        let duration = |ms: i32| Duration::from_millis(ms.max(0).unsigned_abs().into());
+        let mut member = Member {
+            shown: response::Member {
+                id: id.clone(),
+                instance_id: caller.instance_id.map(str::to_owned),
+                ..newcomer
+            },
+            protocols: join
+                .protocols
+                .iter()
+                .map(|(name, metadata)| ((*name).to_owned(), metadata.to_vec()))
+                .collect(),
+            session_timeout: duration(join.session_timeout_ms),
+            rebalance_timeout: duration(join.rebalance_timeout_ms),
+            last_seen: now,
+            is_waiting: false,
+            earlier_id: None,
+        };
+        if let Some(place) = place.filter(|place| self.keeps_assignment(*place, &member, join.protocol_type))
+        {
+            let earlier = &mut self.members[place];
+            member.shown.assignment = std::mem::take(&mut earlier.shown.assignment);
+            member.earlier_id = Some(std::mem::take(&mut earlier.shown.id)).filter(|earlier| *earlier != id);
+            *earlier = member;
+            return Ok(id);
+        }
+        join.protocol_type.clone_into(&mut self.protocol_type);
+        let place = place.unwrap_or(self.members.len());
+        self.members.splice(place..self.members.len().min(place + 1), [member]);
+        self.rebalance(now);
+        self.members[place].is_waiting = true;
+        self.tick(now);
+        Ok(id)
+    }
+
+    /// Whether a member that joins again needs no rebalance. The leader joins again to cause one, unless it has restarted.
+    fn keeps_assignment(&self, place: usize, member: &Member, protocol_type: &str) -> bool {
+        let (earlier, protocol) = (&self.members[place], &self.protocol);
+        let is_same = earlier.protocols == member.protocols;
+        if self.phase != Phase::Stable || protocol_type != self.protocol_type {
+            return false;
+        }
+        if earlier.shown.id == member.shown.id {
+            return place > 0 && is_same;
+        }
+        let topics = member.topics(protocol).filter(|_| protocol_type == "consumer");
+        is_same || (topics.is_some() && topics == earlier.topics(protocol))
+    }
+
+    /// The response to a join. `None`: other members are missing.
+    pub fn poll_join(&mut self, caller: &Caller<'_>) -> Result<Option<Joined>, Code> {
+        let place = self.find(caller)?;
+        if let Phase::Joining(_) = self.phase {
+            // It may not have noticed that a generation has begun and ended. Its request still counts.
+            self.members[place].is_waiting = true;
+            return Ok(None);
+        }
+        // A leader that has restarted must not assign again, so it doesn't learn that it leads.
+        let earlier_id =
+            self.members[0].earlier_id.as_ref().filter(|_| place == 0 && self.phase == Phase::Stable);
+        let members = self
+            .members
+            .iter()
+            .filter(|_| place == 0 && earlier_id.is_none())
+            .map(|member| member.describe(&self.protocol));
+        Ok(Some(Joined {
+            generation: self.generation,
+            protocol: self.protocol.clone(),
+            leader_id: earlier_id.unwrap_or(&self.members[0].shown.id).clone(),
+            member_id: caller.member_id.to_owned(),
+            members: members.collect(),
+        }))
+    }
+
+    /// The member's assignment. `None`: the leader has not sent it yet, so call this again.
+    pub fn sync(
+        &mut self,
+        caller: &Caller<'_>,
+        assignments: &[(&str, &[u8])],
+        now: Duration,
+    ) -> Result<Option<Vec<u8>>, Code> {
+        let place = self.note_request(caller, now)?;
+        match self.phase {
+            Phase::Joining(_) => return Err(Code::RebalanceInProgress),
+            Phase::Syncing(_) if place > 0 => {
+                self.members[place].is_waiting = true;
+                return Ok(None);
+            }
+            Phase::Syncing(_) => {
+                for member in &mut self.members {
+                    let found = assignments.iter().find(|(id, _)| *id == member.shown.id);
+                    member.shown.assignment =
+                        found.map_or_else(Vec::new, |(_, assignment)| assignment.to_vec());
+                }
+                self.begin(Phase::Stable, now);
+            }
+            Phase::Stable => {}
+        }
+        Ok(Some(self.members[place].shown.assignment.clone()))
+    }
+
+    pub fn heartbeat(&mut self, caller: &Caller<'_>, now: Duration) -> Result<(), Code> {
+        self.note_request(caller, now)?;
+        if let Phase::Joining(_) = self.phase { Err(Code::RebalanceInProgress) } else { Ok(()) }
+    }
+
+    /// Whether the caller may commit offsets. Others than members may do that only while there are none.
+    pub fn check_commit(&mut self, caller: &Caller<'_>, now: Duration) -> Result<(), Code> {
+        if caller.generation < 0 && self.is_empty() {
+            return Ok(());
+        }
+        self.note_request(caller, now)?;
+        if let Phase::Syncing(_) = self.phase { Err(Code::RebalanceInProgress) } else { Ok(()) }
+    }
+
+    pub fn leave(&mut self, caller: &Caller<'_>, now: Duration) -> Result<(), Code> {
+        // Tools name only the instance.
+        let by_instance =
+            caller.instance_id.filter(|_| caller.member_id.is_empty()).and_then(|id| self.find_instance(id));
+        let place = by_instance.map_or_else(|| self.find(caller), Ok)?;
+        self.members.remove(place);
+        self.rebalance(now);
+        self.tick(now);
+        Ok(())
+    }
+
+    /// Removes silent members, and ends the joining if it is complete. True: something has changed.
+    pub fn tick(&mut self, now: Duration) -> bool {
+        let is_late =
+            matches!(self.phase, Phase::Joining(deadline) | Phase::Syncing(deadline) if now >= deadline);
+        let before = (self.members.len(), self.phase);
+        self.members.retain(|member| {
+            member.is_waiting || !(is_late || now >= member.last_seen + member.session_timeout)
+        });
+        if self.members.len() < before.0 {
+            self.rebalance(now);
+        }
+        if matches!(self.phase, Phase::Joining(_)) && self.members.iter().all(|member| member.is_waiting) {
+            self.begin_generation(now);
+        }
+        before != (self.members.len(), self.phase)
+    }
+
+    pub fn describe(&self) -> GroupDescription {
+        GroupDescription {
+            state: match self.phase {
+                _ if self.is_empty() => "Empty",
+                Phase::Stable => "Stable",
+                Phase::Joining(_) => "PreparingRebalance",
+                Phase::Syncing(_) => "CompletingRebalance",
+            },
+            protocol_type: self.protocol_type.clone(),
+            protocol: self.protocol.clone(),
+            members: self.members.iter().map(|member| member.describe(&self.protocol)).collect(),
+        }
+    }
+
+    fn find_instance(&self, id: &str) -> Option<usize> {
+        self.members.iter().position(|member| member.shown.instance_id.as_deref() == Some(id))
+    }
+
+    fn find(&self, caller: &Caller<'_>) -> Result<usize, Code> {
+        let place = self.members.iter().position(|member| member.shown.id == caller.member_id);
+        match caller.instance_id.and_then(|id| self.find_instance(id)) {
+            Some(instance) if Some(instance) != place => Err(Code::FencedInstanceId),
+            _ => place.ok_or(Code::UnknownMemberId),
+        }
+    }
+
+    fn note_request(&mut self, caller: &Caller<'_>, now: Duration) -> Result<usize, Code> {
+        let place = self.find(caller)?;
+        if caller.generation != self.generation {
+            return Err(Code::IllegalGeneration);
+        }
+        self.members[place].last_seen = now;
+        Ok(place)
+    }
+
+    fn deadline(&self, now: Duration) -> Duration {
+        now + self
+            .members
+            .iter()
+            .map(|member| member.rebalance_timeout.max(member.session_timeout))
+            .max()
+            .unwrap_or_default()
+    }
+
+    fn rebalance(&mut self, now: Duration) {
+        if !matches!(self.phase, Phase::Joining(_)) {
+            self.begin(Phase::Joining(self.deadline(now)), now);
+        }
+    }
+
+    fn begin_generation(&mut self, now: Duration) {
+        let Some(leader) = self.members.first() else { return self.begin(Phase::Stable, now) };
+        let is_common = |name: &&String| self.members.iter().all(|member| member.metadata(name).is_some());
+        self.protocol =
+            leader.protocols.iter().map(|(name, _)| name).find(is_common).cloned().unwrap_or_default();
+        self.generation = self.generation.checked_add(1).unwrap_or(1);
+        self.begin(Phase::Syncing(self.deadline(now)), now);
+    }
+
+    fn begin(&mut self, phase: Phase, now: Duration) {
+        self.phase = phase;
+        for member in self.members.iter_mut().filter(|member| member.is_waiting) {
+            (member.is_waiting, member.last_seen) = (false, now);
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! The gateway for the clients of Kafka (decision 0029). It is an ordinary client of the cluster.
+//!
+//! Only `server` has sockets and threads. All else answers decoded requests, and takes its time and its waits from the
+//! [`Cluster`], so the simulator runs it.
+
+mod account;
+mod allowed;
+mod brokers;
+mod coordinator;
+mod created;
+mod ends;
+mod facts;
+mod fetch;
+mod group;
+mod log;
+mod logins;
+mod offsets;
+mod pauses;
+mod positions;
+mod produce;
+mod producers;
+mod repeats;
+mod reset_guard;
+mod server;
+#[cfg(feature = "internals")]
+mod session;
+mod topics;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use self::account::Account;
+pub use self::account::TIMEOUT;
+use self::brokers::Brokers;
+use self::coordinator::Coordinator;
+use self::logins::Logins;
+use self::pauses::Pauses;
+use self::producers::Producers;
+use self::reset_guard::ResetGuard;
+pub use self::server::{Ports, serve};
+#[cfg(feature = "internals")]
+pub use self::session::Session;
+use super::wire::PartitionId;
+use crate::base::address::Address;
+use crate::base::budget::Budget;
+use crate::client::{Cluster, Pool, Subscriber};
+
+const REQUESTS_BYTES: usize = 64 << 20;
+const RESPONSES_BYTES: usize = 32 << 20;
+/// A subscriber closes if its client fetches nothing for this time.
+const SUBSCRIBER_IDLE_MAX: Duration = Duration::from_secs(30);
+/// Batches that are not committed this long after a signal are given up.
+const STOP_TIMEOUT: Duration = Duration::from_secs(4);
+const STOP_CHECK: Duration = Duration::from_millis(5);
+
+/// Why a gateway can't start with its options. The text says what to do.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct BadOptions(String);
+
+pub struct Options {
+    pub listen: Address,
+    pub advertise: Option<Address>,
+    pub gateways: Vec<Address>,
+    pub allows_publish: bool,
+    pub logins: Option<PathBuf>,
+    /// The maximum number of publishers, and that of subscribers.
+    pub open_max: usize,
+}
+
+enum Access {
+    /// All clients have this account.
+    Anonymous(Arc<Account>),
+    Logins(Box<Logins>),
+}
+
+/// What has happened since the start.
+#[derive(Default)]
+struct Counts {
+    requests: AtomicU64,
+    published_records: AtomicU64,
+    fetched_records: AtomicU64,
+    refused_batches: AtomicU64,
+    /// They count as repeated, or as new, without a proof.
+    unverified_batches: AtomicU64,
+    pauses: AtomicU64,
+}
+
+fn count(counter: &AtomicU64, added: u64) {
+    counter.fetch_add(added, Ordering::Relaxed);
+}
+
+/// What all connections share.
+pub struct Gateway {
+    /// Only for its time. Each account has its own one.
+    cluster: Cluster,
+    access: Access,
+    allows_publish: bool,
+    brokers: Brokers,
+    coordinator: Coordinator,
+    producers: Producers,
+    /// By connection and partition.
+    subscribers: Pool<(u64, PartitionId), Subscriber>,
+    /// For large requests, until they are answered.
+    requests: Budget,
+    /// For the records of Fetch, until the client has taken them.
+    responses: Budget,
+    /// One connection at a time may hold a batch that has expanded to many megabytes.
+    large_batch: Mutex<()>,
+    /// Produce requests that have no response yet.
+    unanswered: AtomicUsize,
+    is_stopping: AtomicBool,
+    pauses: Pauses,
+    reset_guard: Arc<ResetGuard>,
+    counts: Counts,
+}
+
+impl Gateway {
+    /// Calls `on_problem` when the gateway must end. Then [`problem`](Self::problem) says why.
+    pub fn new(
+        cluster: Cluster,
+        options: &Options,
+        on_problem: impl Fn() + Send + Sync + 'static,
+    ) -> Result<Self, BadOptions> {
+        let (brokers, reset_guard) = (Brokers::new(options)?, Arc::new(ResetGuard::new(on_problem)));
+        let (own, guard) = (cluster.clone(), Arc::clone(&reset_guard));
+        Ok(Self {
+            access: match &options.logins {
+                Some(file) => Access::Logins(Box::new(Logins::read(file, own, guard)?)),
+                None => Access::Anonymous(Arc::new(Account::new(own, guard))),
+            },
+            allows_publish: options.allows_publish,
+            brokers,
+            coordinator: Coordinator::new(cluster.clone()),
+            producers: Producers::new(&cluster, options.open_max),
+            subscribers: Pool::new(&cluster, options.open_max),
+            requests: Budget::new(REQUESTS_BYTES),
+            responses: Budget::new(RESPONSES_BYTES),
+            large_batch: Mutex::default(),
+            unanswered: AtomicUsize::new(0),
+            is_stopping: AtomicBool::new(false),
+            pauses: Pauses::new(cluster.now()),
+            reset_guard,
+            counts: Counts::default(),
+            cluster,
+        })
+    }
+
+    pub fn problem(&self) -> Option<String> {
+        self.reset_guard.problem()
+    }
+
+    /// The only account, or those of the logins that clients have used.
+    fn accounts(&self) -> Vec<Arc<Account>> {
+        match &self.access {
+            Access::Anonymous(account) => vec![Arc::clone(account)],
+            Access::Logins(logins) => logins.used_accounts(),
+        }
+    }
+
+    /// Until `now`, no request has waited unread. Call this several times a second.
+    pub fn note_running(&self, now: Duration) {
+        self.notice_pause(now);
+        self.pauses.note_running(now);
+    }
+
+    /// Whether a connection that was accepted at this time can have requests that its client has given up.
+    fn is_from_the_past(&self, accepted: Duration) -> bool {
+        self.notice_pause(self.cluster.now());
+        self.pauses.is_before_end(accepted)
+    }
+
+    fn notice_pause(&self, now: Duration) {
+        if let Some(pause) = self.pauses.take_pause(now) {
+            // The members may have joined another gateway meanwhile.
+            self.coordinator.remove_all();
+            count(&self.counts.pauses, 1);
+            tracing::warn!(
+                "this gateway has not run for {pause:.1?}, so it closes its connections; check the load of this machine"
+            );
+        }
+    }
+
+    /// Reads the logins again, and removes what nobody uses. It doesn't wait for the cluster.
+    pub fn tidy(&self) {
+        if let Access::Logins(logins) = &self.access {
+            logins.read_again();
+        }
+        self.coordinator.tidy(&self.brokers);
+        self.producers.tidy();
+        self.subscribers.close_idle(|_, idle| idle >= SUBSCRIBER_IDLE_MAX);
+    }
+
+    /// Moves on the positions of groups at quiet topics. Errors are logged, and the next call tries again.
+    pub fn advance_groups(&self) {
+        offsets::advance_members(self);
+        self.accounts().iter().for_each(|account| offsets::advance_empty_groups(self, account));
+    }
+
+    /// Takes no more requests, and waits until the batches are answered.
+    pub fn stop(&self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+        let deadline = self.cluster.now() + STOP_TIMEOUT;
+        while self.unanswered.load(Ordering::SeqCst) > 0 && self.cluster.now() < deadline {
+            let _ = self.cluster.wait(&mut [], STOP_CHECK);
+        }
+        self.producers.pool.close_idle(|_, _| true);
+    }
+}

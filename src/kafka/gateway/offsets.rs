@@ -1,0 +1,293 @@
+//! Requests about groups that need the cluster: committing and fetching offsets, and those of tools.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use parking_lot::MutexGuard;
+
+use super::Gateway;
+use super::account::{Account, TIMEOUT, group_error};
+use super::coordinator::SharedPositions;
+use super::facts::SETTINGS_AGE_MAX;
+use super::log::{shown, warn};
+use super::pauses::PATIENCE;
+use super::positions::{GroupName, Positions};
+use crate::client::{Error, PositionStore};
+use crate::kafka::wire::response::{Committed, GroupDescription};
+use crate::kafka::wire::{Caller, Code, Partition, PartitionId};
+
+/// Groups with members wait for the same thread.
+const ADVANCING_MAX: Duration = Duration::from_secs(5);
+/// The type of protocol of a group that has only offsets.
+const CONSUMER: &str = "consumer";
+
+/// The groups of one account.
+#[derive(Clone, Copy)]
+pub struct Groups<'a> {
+    pub gateway: &'a Gateway,
+    pub account: &'a Account,
+}
+
+impl Groups<'_> {
+    /// An error if another gateway coordinates it.
+    pub fn find(self, id: &str) -> Result<GroupName, Code> {
+        let name = GroupName::new(&self.account.prefix, id).inspect_err(|_| {
+            warn(format_args!(
+                "the name of the group '{}' is empty or too long; choose another one",
+                shown(id)
+            ));
+        })?;
+        if self.gateway.brokers.is_own(id) { Ok(name) } else { Err(Code::NotCoordinator) }
+    }
+
+    pub fn commit<'r>(
+        self,
+        caller: &Caller<'_>,
+        offsets: &[Partition<&'r str, i64>],
+    ) -> Vec<Partition<&'r str, Result<(), Code>>> {
+        let (name, received) = (self.find(caller.group), self.account.cluster.now());
+        let check = |offset: &Partition<&str, i64>| {
+            name.as_ref().map_err(|code| *code).and_then(|name| self.check_topic(name, offset))?;
+            let is_known = || offset.value <= self.account.ends.table().log_end.cast_signed();
+            if !is_known() {
+                self.account.ends.update(&[]).map_err(|error| group_error(&error))?;
+            }
+            if is_known() { Ok(()) } else { Err(Code::OffsetOutOfRange) }
+        };
+        let mut results: Vec<_> = offsets.iter().map(|offset| offset.with(check(offset))).collect();
+        let valid = offsets.iter().zip(&results).filter(|(_, result)| result.value.is_ok());
+        let valid = valid.map(|(offset, _)| (offset.id(), offset.value)).collect();
+        let stored = name.and_then(|name| self.store(&name, caller, valid, received));
+        results.iter_mut().for_each(|result| result.value = result.value.and(stored));
+        results
+    }
+
+    fn check_topic<T>(self, name: &GroupName, partition: &Partition<&str, T>) -> Result<(), Code> {
+        partition.check().map_err(|refusal| refusal.code)?;
+        name.consumer(partition.topic).inspect_err(|_| {
+            let (group, topic) = (shown(name.id()), shown(partition.topic));
+            warn(format_args!(
+                "the names of the group '{group}' and the topic '{topic}' are too long together; shorten one"
+            ));
+        })?;
+        let readable = self.account.check_readable(partition.topic);
+        readable.map_err(|code| if code == Code::NotLeader { Code::CoordinatorLoadInProgress } else { code })
+    }
+
+    fn store(
+        self,
+        name: &GroupName,
+        caller: &Caller<'_>,
+        offsets: BTreeMap<PartitionId, i64>,
+        received: Duration,
+    ) -> Result<(), Code> {
+        let shared = self.gateway.coordinator.positions(name).unwrap_or_default();
+        let mut positions = lock(&shared)?;
+        // After the lock, so that a member of the next generation reads what this one has stored.
+        self.gateway.coordinator.check_commit(name, caller)?;
+        self.account.ends.update_if_due(&offsets.keys().map(|it| &*it.topic).collect::<Vec<_>>());
+        // The client may have committed a later offset at another gateway meanwhile.
+        let check_age = || match self.account.cluster.now() - received {
+            waited if waited >= PATIENCE => Err(Error::NoProgress { waiting: 1, waited }),
+            _ => Ok(()),
+        };
+        self.change(name, |store| {
+            let mut valid = BTreeMap::new();
+            for (partition, offset) in offsets {
+                match u64::try_from(offset) {
+                    Ok(offset) => drop(valid.insert(partition, offset.max(1))),
+                    // Tools of kafkajs reset a group like this.
+                    Err(_) => check_age().and_then(|()| positions.delete(store, name, &partition))?,
+                }
+            }
+            positions.commit(store, name, &valid, &self.account.ends, check_age)
+        })
+    }
+
+    /// `work` returns false if another program has changed a position.
+    fn change(
+        self,
+        name: &GroupName,
+        work: impl FnOnce(&mut PositionStore) -> Result<bool, Error>,
+    ) -> Result<(), Code> {
+        if self.account.with_positions(name.id(), work)? {
+            return Ok(());
+        }
+        if self.gateway.coordinator.remove_members(name) {
+            warn(format_args!(
+                "another program has changed a position of group '{}', so its members join again; unless that was a reset, \
+                 give all gateways the same --gateways, and check that they reach each other",
+                shown(name.id())
+            ));
+        }
+        Err(Code::UnknownMemberId)
+    }
+
+    /// Also returns the error of the whole request. After a failure, this never answers 'no offset': the client would then skip or
+    /// repeat events.
+    pub fn fetch(
+        self,
+        group: &str,
+        asked: Option<&[Partition<&str, ()>]>,
+    ) -> (Option<Code>, Vec<Partition<String, Committed>>) {
+        let row = |PartitionId { topic, index }, value| Partition { topic, index, value };
+        let found = self.find(group).and_then(|name| {
+            let Some(asked) = asked else {
+                let all = self.read_offsets(&name, None)?.into_iter();
+                return Ok(all.map(|(id, offset)| row(id, Ok(Some(offset)))).collect());
+            };
+            let checked: Vec<_> = asked.iter().map(|it| (it.id(), self.check_topic(&name, it))).collect();
+            if checked.iter().any(|(_, result)| *result == Err(Code::CoordinatorLoadInProgress)) {
+                return Err(Code::CoordinatorLoadInProgress);
+            }
+            let valid = checked.iter().filter(|(_, result)| result.is_ok()).map(|(id, _)| id.clone());
+            let offsets = self.read_offsets(&name, Some(valid.collect()))?;
+            let answer = |(id, result): (PartitionId, Result<(), Code>)| {
+                let offset = offsets.get(&id).copied();
+                row(id, result.map(|()| offset))
+            };
+            Ok(checked.into_iter().map(answer).collect())
+        });
+        match found {
+            Ok(partitions) => (None, partitions),
+            Err(code) => {
+                (Some(code), asked.unwrap_or_default().iter().map(|it| row(it.id(), Err(code))).collect())
+            }
+        }
+    }
+
+    /// No offset is beyond the end of its topic. One is before its start only if unread records may have been deleted.
+    fn read_offsets(
+        self,
+        name: &GroupName,
+        asked: Option<BTreeSet<PartitionId>>,
+    ) -> Result<BTreeMap<PartitionId, u64>, Code> {
+        let (shared, ends) = (self.gateway.coordinator.positions(name), &self.account.ends);
+        let mut positions = shared.as_ref().map(lock).transpose()?;
+        let listed = self.account.with_positions(name.id(), |store| name.list(store))?;
+        let asked = asked.unwrap_or_else(|| listed.keys().cloned().collect());
+        let existing = || asked.iter().filter(|it| listed.contains_key(it));
+        if let Some(positions) = &mut positions {
+            let is_current = asked.iter().all(|it| positions.is_current(it, listed.get(it)));
+            let changed =
+                self.change(name, |store| Ok(is_current && positions.open(store, name, existing())?));
+            changed.map_err(|code| {
+                if code == Code::UnknownMemberId { Code::CoordinatorLoadInProgress } else { code }
+            })?;
+        }
+        let topics: Vec<_> = existing().map(|it| &*it.topic).collect();
+        if !topics.is_empty() {
+            ends.update(&topics).map_err(|error| group_error(&error))?;
+        }
+        let mut offsets = BTreeMap::new();
+        for partition in &asked {
+            let end = ends.table().end(&partition.topic);
+            let offset = match &mut positions {
+                Some(positions) => positions.hand_out(partition, end),
+                None => listed.get(partition).and_then(|it| it.position).map(|position| position.min(end)),
+            };
+            if let Some(offset) = offset {
+                let log_start = ends.table().log_start;
+                let is_gap =
+                    ends.is_gap(&partition.topic, offset..log_start).map_err(|error| group_error(&error))?;
+                offsets.insert(partition.clone(), if is_gap { offset.max(log_start) } else { offset });
+            }
+        }
+        Ok(offsets)
+    }
+
+    /// The names and types of protocol of those that this gateway coordinates. Clients ask all gateways.
+    pub fn list(self) -> Result<Vec<(String, String)>, Code> {
+        let prefix = &self.account.prefix;
+        let consumers = self.account.with_positions("", |store| store.list(prefix))?;
+        let stored = consumers.iter().filter_map(|consumer| GroupName::of_consumer(prefix, &consumer.name));
+        let active =
+            self.gateway.coordinator.list().into_iter().filter(|(name, ..)| name.belongs_to(self.account));
+        let all =
+            stored.map(|name| (name, CONSUMER.to_owned())).chain(active.map(|(name, _, kind)| (name, kind)));
+        let all: BTreeMap<_, _> = all.map(|(name, kind)| (name.id().to_owned(), kind)).collect();
+        Ok(all.into_iter().filter(|(id, _)| self.gateway.brokers.is_own(id)).collect())
+    }
+
+    pub fn describe(self, id: &str) -> Result<GroupDescription, Code> {
+        let name = self.find(id)?;
+        if let Some(description) = self.gateway.coordinator.describe(&name) {
+            return Ok(description);
+        }
+        let is_unknown = self.account.with_positions(id, |store| name.list(store))?.is_empty();
+        let (state, protocol_type) = if is_unknown { ("Dead", "") } else { ("Empty", CONSUMER) };
+        Ok(GroupDescription { state, protocol_type: protocol_type.to_owned(), ..GroupDescription::default() })
+    }
+
+    pub fn delete(self, id: &str) -> Result<(), Code> {
+        if !self.gateway.allows_publish {
+            warn(format_args!("the group '{}' is not deleted: {}", shown(id), super::produce::read_only()));
+            return Err(Code::GroupAuthorizationFailed);
+        }
+        let name = self.find(id)?;
+        if self.gateway.coordinator.positions(&name).is_some() {
+            return Err(Code::NonEmptyGroup);
+        }
+        let count = self.account.with_positions(id, |store| {
+            let consumers = name.list(store)?;
+            consumers.values().try_for_each(|consumer| store.delete(&consumer.name)).map(|()| consumers.len())
+        })?;
+        if count == 0 { Err(Code::GroupIdNotFound) } else { Ok(()) }
+    }
+}
+
+fn lock(positions: &SharedPositions) -> Result<MutexGuard<'_, Positions>, Code> {
+    positions.try_lock_for(TIMEOUT).ok_or(Code::CoordinatorLoadInProgress)
+}
+
+fn skip_quiet(account: &Account, topic: &str, offset: u64) -> Option<u64> {
+    account.check_readable(topic).ok().and_then(|()| account.ends.skip_quiet(topic, offset))
+}
+
+/// Moves on the positions of all groups with members.
+pub fn advance_members(gateway: &Gateway) {
+    for (name, account, _) in gateway.coordinator.list() {
+        let Some(shared) = gateway.coordinator.positions(&name) else { continue };
+        let Ok(mut positions) = lock(&shared) else { continue };
+        account.ends.update_if_due(&positions.topics());
+        let _ = Groups { gateway, account: &account }.change(&name, |store| {
+            positions.advance_quiet(store, &name, |topic, offset| skip_quiet(&account, topic, offset))
+        });
+    }
+}
+
+/// Moves on the positions of groups without members, before retention reaches them. That takes two entries for each, so it waits
+/// until they are in the older half of the log.
+pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
+    if account.facts.get(SETTINGS_AGE_MAX).is_none_or(|facts| facts.keeps_everything()) {
+        return;
+    }
+    let Ok(consumers) = account.with_positions("", |store| store.list(&account.prefix)) else { return };
+    let mut groups: BTreeMap<GroupName, Vec<(PartitionId, u64)>> = BTreeMap::new();
+    for consumer in consumers {
+        let Some(name) = GroupName::of_consumer(&account.prefix, &consumer.name) else { continue };
+        let partition = name.partition_of(&consumer.name).zip(consumer.position);
+        groups.entry(name).or_default().extend(partition);
+    }
+    let deadline = account.cluster.now() + ADVANCING_MAX;
+    for (name, mut partitions) in groups.into_iter().take_while(|_| account.cluster.now() < deadline) {
+        if !gateway.brokers.is_own(name.id()) || gateway.coordinator.positions(&name).is_some() {
+            continue;
+        }
+        account.ends.update_if_due(&partitions.iter().map(|(it, _)| &*it.topic).collect::<Vec<_>>());
+        let middle = account.ends.table().middle();
+        partitions.retain(|(it, position)| {
+            *position < middle && skip_quiet(account, &it.topic, *position).is_some()
+        });
+        let advance = |store: &mut PositionStore| {
+            let mut positions = Positions::default();
+            positions.open(store, &name, partitions.iter().map(|(it, _)| it))?;
+            // They were deleted meanwhile, and opening has created them again.
+            positions.without_position().iter().try_for_each(|it| positions.delete(store, &name, it))?;
+            positions.advance_quiet(store, &name, |topic, offset| account.ends.skip_quiet(topic, offset))
+        };
+        if !partitions.is_empty() && account.with_positions(name.id(), advance).is_err() {
+            return;
+        }
+    }
+}

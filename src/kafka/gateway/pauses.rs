@@ -1,0 +1,44 @@
+//! Notices when this process has not run, for example after SIGSTOP or while its machine swapped.
+//!
+//! Its clients may have moved to another gateway meanwhile. Their requests in its sockets would then undo newer ones.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+/// No client gives up a request sooner, unless its timeouts are far below the defaults.
+pub const PATIENCE: Duration = Duration::from_secs(2);
+/// The kernel has completed connections during the pause. They are accepted within this time.
+const BACKLOG_TIME: Duration = Duration::from_millis(250);
+
+pub struct Pauses(Mutex<Times>);
+
+struct Times {
+    running: Duration,
+    /// Connections that were accepted before this time must close.
+    trusted_from: Duration,
+}
+
+impl Pauses {
+    pub const fn new(now: Duration) -> Self {
+        Self(Mutex::new(Times { running: now, trusted_from: Duration::ZERO }))
+    }
+
+    pub fn note_running(&self, now: Duration) {
+        let mut times = self.0.lock();
+        times.running = times.running.max(now);
+    }
+
+    /// The length of a pause that has just ended. Only the first thread that wakes gets it.
+    pub fn take_pause(&self, now: Duration) -> Option<Duration> {
+        let mut times = self.0.lock();
+        let pause = Some(now.saturating_sub(times.running)).filter(|pause| *pause >= PATIENCE)?;
+        *times = Times { running: now, trusted_from: now + BACKLOG_TIME };
+        Some(pause)
+    }
+
+    /// Whether a connection of this time began before the end of the last pause.
+    pub fn is_before_end(&self, accepted: Duration) -> bool {
+        accepted < self.0.lock().trusted_from
+    }
+}

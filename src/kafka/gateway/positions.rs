@@ -1,0 +1,259 @@
+//! The committed offsets of a group are the positions of the consumers `kafka/GROUP/TOPIC`.
+//!
+//! If a group is at the end of a topic, its position moves on with the log. Otherwise a quiet topic would hold retention back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+
+use super::account::Account;
+use super::ends::Ends;
+use crate::client::{ConsumerStatus, Error, OpenedConsumer, PositionChange, PositionStore};
+use crate::kafka::wire::{Code, PartitionId};
+
+/// Longest name of a consumer.
+const NAME_BYTES_MAX: usize = 243;
+const MISSING_MAX: usize = 100_000;
+
+/// Logins with different certificates have different groups.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct GroupName {
+    id: String,
+    /// The beginning of the names of its consumers.
+    prefix: String,
+}
+
+impl GroupName {
+    pub fn new(account_prefix: &str, id: &str) -> Result<Self, Code> {
+        let mut prefix = account_prefix.to_owned();
+        for character in id.chars() {
+            if character.is_whitespace() || character.is_control() || matches!(character, '*' | '%') {
+                for byte in character.encode_utf8(&mut [0; 4]).bytes() {
+                    let _ = write!(prefix, "%{byte:02X}");
+                }
+            } else {
+                prefix.push(character);
+            }
+        }
+        prefix.push('/');
+        let is_valid = !id.is_empty() && prefix.len() < NAME_BYTES_MAX;
+        is_valid.then(|| Self { id: id.to_owned(), prefix }).ok_or(Code::InvalidGroupId)
+    }
+
+    /// The group to which a consumer belongs.
+    pub fn of_consumer(account_prefix: &str, consumer: &str) -> Option<Self> {
+        let (escaped, _) = consumer.strip_prefix(account_prefix)?.rsplit_once('/')?;
+        let mut parts = escaped.split('%');
+        let mut id = parts.next()?.as_bytes().to_vec();
+        for part in parts {
+            let (digits, rest) = part.split_at_checked(2)?;
+            id.push(u8::from_str_radix(digits, 16).ok()?);
+            id.extend_from_slice(rest.as_bytes());
+        }
+        Self::new(account_prefix, str::from_utf8(&id).ok()?)
+            .ok()
+            .filter(|name| name.partition_of(consumer).is_some())
+    }
+
+    /// As the clients write it.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    pub fn belongs_to(&self, account: &Account) -> bool {
+        Self::new(&account.prefix, &self.id).as_ref() == Ok(self)
+    }
+
+    pub fn consumer(&self, topic: &str) -> Result<String, Code> {
+        Some(format!("{}{topic}", self.prefix))
+            .filter(|name| name.len() <= NAME_BYTES_MAX)
+            .ok_or(Code::InvalidGroupId)
+    }
+
+    pub fn partition_of(&self, consumer: &str) -> Option<PartitionId> {
+        PartitionId::of_name(consumer.strip_prefix(&self.prefix)?)
+    }
+
+    fn consumer_of(&self, partition: &PartitionId) -> String {
+        format!("{}{}", self.prefix, partition.name())
+    }
+
+    /// Its consumers.
+    pub fn list(&self, store: &mut PositionStore) -> Result<BTreeMap<PartitionId, ConsumerStatus>, Error> {
+        let all = store.list(&self.prefix)?.into_iter();
+        Ok(all.filter_map(|consumer| Some((self.partition_of(&consumer.name)?, consumer))).collect())
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Stored {
+    consumer: OpenedConsumer,
+    /// The topic has no event from this offset up to the position.
+    committed: u64,
+}
+
+/// A change, and what is committed afterwards. `None`: the position.
+type Change<'a> = (&'a PartitionId, PositionChange, Option<u64>);
+
+/// The consumers of a group that this gateway has opened. Each call returns false if another program has opened, reset or deleted
+/// one of them.
+#[derive(Default)]
+pub struct Positions {
+    opened: BTreeMap<PartitionId, Stored>,
+    /// The members were told that these have no offset. If one has a position all the same, another gateway has stored it.
+    missing: BTreeSet<PartitionId>,
+}
+
+impl Positions {
+    pub fn topics(&self) -> Vec<&str> {
+        self.opened.keys().map(|partition| &*partition.topic).collect()
+    }
+
+    /// Whether `status` shows no change by another program.
+    pub fn is_current(&self, partition: &PartitionId, status: Option<&ConsumerStatus>) -> bool {
+        match self.opened.get(partition) {
+            Some(stored) => status.is_some_and(|status| stored.consumer.is_current(status)),
+            None => !self.missing.contains(partition) || status.is_none_or(|it| it.position.is_none()),
+        }
+    }
+
+    /// Notes where the members continue, and returns it.
+    pub fn hand_out(&mut self, partition: &PartitionId, topic_end: u64) -> Option<u64> {
+        if !self.opened.contains_key(partition) && self.missing.len() < MISSING_MAX {
+            self.missing.insert(partition.clone());
+        }
+        let stored = self.opened.get_mut(partition).filter(|stored| stored.consumer.position() > 0)?;
+        let offset = stored.consumer.position().min(topic_end);
+        stored.committed = stored.committed.min(offset);
+        Some(offset)
+    }
+
+    /// Opens those that are not open yet. From then on, a commit notices a reset by another program.
+    pub fn open<'a>(
+        &mut self,
+        store: &mut PositionStore,
+        name: &GroupName,
+        partitions: impl Iterator<Item = &'a PartitionId>,
+    ) -> Result<bool, Error> {
+        let new: Vec<_> = partitions.filter(|it| !self.opened.contains_key(it)).collect();
+        let open =
+            |it: &PartitionId| PositionChange::Open { name: name.consumer_of(it), filter: it.topic.clone() };
+        Ok(self.apply(store, new.iter().map(|it| (*it, open(it), None)).collect())?
+            && new.into_iter().all(|it| !self.missing.remove(it) || self.opened[it].consumer.position() == 0))
+    }
+
+    /// `check_age` fails if the client may have given up this request.
+    pub fn commit(
+        &mut self,
+        store: &mut PositionStore,
+        name: &GroupName,
+        offsets: &BTreeMap<PartitionId, u64>,
+        ends: &Ends,
+        check_age: impl Fn() -> Result<(), Error>,
+    ) -> Result<bool, Error> {
+        if !self.open(store, name, offsets.keys())? {
+            return Ok(false);
+        }
+        let (mut advances, mut resets) = (Vec::new(), Vec::new());
+        for (partition, &offset) in offsets {
+            let Stored { consumer, committed } = self.opened[partition];
+            let to = ends.skip_quiet(&partition.topic, offset).unwrap_or(offset);
+            assert!(to >= offset, "a position is at least what was committed");
+            // Nothing fences a reset, so there is one only if the group wants events again.
+            let is_reset = offset < committed && !ends.is_gap(&partition.topic, to..consumer.position())?;
+            // A reset alone would not notice that of an operator.
+            let advance = PositionChange::Advance(consumer, to.max(consumer.position()));
+            advances.push((partition, advance, Some(if is_reset { committed } else { offset })));
+            if is_reset {
+                resets.push((
+                    partition,
+                    PositionChange::Reset { name: name.consumer_of(partition), to },
+                    Some(offset),
+                ));
+            }
+        }
+        Ok(self.apply(store, advances)?
+            && (resets.is_empty() || check_age().and_then(|()| self.apply(store, resets))?))
+    }
+
+    /// Moves on the positions that are at the end of their topics. `skip_quiet` says how far a topic has no event from an offset on.
+    pub fn advance_quiet(
+        &mut self,
+        store: &mut PositionStore,
+        name: &GroupName,
+        skip_quiet: impl Fn(&str, u64) -> Option<u64>,
+    ) -> Result<bool, Error> {
+        // Idle members don't commit, so nothing else would notice a reset.
+        let (all, listed) = (self.opened.clone(), name.list(store)?);
+        if !all.keys().chain(&self.missing).all(|it| self.is_current(it, listed.get(it))) {
+            return Ok(false);
+        }
+        let advances = all.iter().filter_map(|(partition, &Stored { consumer, committed })| {
+            let position = Some(consumer.position()).filter(|position| *position > 0)?;
+            let to = skip_quiet(&partition.topic, position).filter(|to| *to > position)?;
+            Some((partition, PositionChange::Advance(consumer, to), Some(committed)))
+        });
+        self.apply(store, advances.collect())
+    }
+
+    /// Those that have no position, although they were opened.
+    pub fn without_position(&self) -> Vec<PartitionId> {
+        self.opened.iter().filter(|(_, it)| it.consumer.position() == 0).map(|(id, _)| id.clone()).collect()
+    }
+
+    pub fn delete(
+        &mut self,
+        store: &mut PositionStore,
+        name: &GroupName,
+        partition: &PartitionId,
+    ) -> Result<(), Error> {
+        self.opened.remove(partition);
+        store.delete(&name.consumer_of(partition))
+    }
+
+    fn apply(&mut self, store: &mut PositionStore, all: Vec<Change<'_>>) -> Result<bool, Error> {
+        let results = store.change(&all.iter().map(|(_, change, _)| change.clone()).collect::<Vec<_>>())?;
+        for ((partition, _, committed), result) in all.into_iter().zip(results) {
+            let Some(consumer) = result else { return Ok(false) };
+            let committed = committed.unwrap_or(consumer.position());
+            assert!(committed <= consumer.position(), "a position is at least what was committed");
+            self.opened.insert(partition.clone(), Stored { consumer, committed });
+        }
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Code, GroupName};
+    use crate::entry::validate_topic;
+
+    #[test]
+    fn any_group_has_a_valid_consumer() {
+        for id in ["mailer", "a b", "a/b", "100%", "%20", "a*7", "ü\u{a0}\n"] {
+            let name = GroupName::new("kafka/", id).unwrap();
+            let consumer = name.consumer("orders").unwrap();
+            assert_eq!(validate_topic(&consumer), Ok(()), "{consumer}");
+            assert_eq!(GroupName::of_consumer("kafka/", &consumer), Some(name));
+        }
+        assert_eq!(GroupName::new("kafka/", "a b").unwrap().consumer("t").unwrap(), "kafka/a%20b/t");
+    }
+
+    #[test]
+    fn other_consumers_belong_to_no_group() {
+        for consumer in
+            ["mailer", "kafka/a", "kafka//t", "kafka/%4/t", "kafka/%41/t", "kafka/a/t*1", "b/kafka/a/t"]
+        {
+            assert_eq!(GroupName::of_consumer("kafka/", consumer), None, "{consumer}");
+        }
+        assert_eq!(GroupName::new("kafka/", "a").unwrap().partition_of("kafka/a/b/t"), None);
+    }
+
+    #[test]
+    fn long_names_are_refused() {
+        assert_eq!(GroupName::new("kafka/", &" ".repeat(100)), Err(Code::InvalidGroupId));
+        assert_eq!(
+            GroupName::new("kafka/", "a").unwrap().consumer(&"t".repeat(249)),
+            Err(Code::InvalidGroupId)
+        );
+    }
+}

@@ -1,0 +1,432 @@
+//! The Produce requests of one connection. Further ones are read while earlier ones wait for their commit.
+//!
+//! An error for a batch means that nothing of it is stored. If that is unknown, the connection closes. The client then repeats all
+//! its open batches, in order.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::account::{Account, TIMEOUT};
+use super::log::{shown, warn};
+use super::producers::{Producer, ProducerKey};
+use super::repeats::{Stored, add_to_checksum};
+use super::{Gateway, count};
+use crate::base::budget::Share;
+use crate::client::{Client, Error, Event, Permit};
+use crate::kafka::wire::response::Produced;
+use crate::kafka::wire::{
+    Batch, Code, Partition, PartitionId, Produce, ProducerStamp, REQUEST_BYTES_MAX, Record, Records, Refusal,
+    Writer,
+};
+
+/// This number of requests of a connection can wait for their commit.
+const PENDING_MAX: usize = 64;
+/// Any number of connections can expand a batch to this size at the same time.
+const SMALL_BATCH_BYTES: usize = 2 << 20;
+const PERMIT_PAUSE: Duration = Duration::from_millis(5);
+
+/// Why the connection must close.
+#[derive(Debug, thiserror::Error)]
+pub enum PublishError {
+    #[error(transparent)]
+    Cluster(#[from] Error),
+    #[error("all publishers of this gateway are in use; start more gateways")]
+    NoPublisher,
+    #[error("this gateway has paused, so they may be outdated")]
+    Paused,
+    /// As in Kafka, the client notices only this.
+    #[error("one was refused, and with acks=0 it gets no response")]
+    Refused,
+}
+
+/// A request without a response.
+struct Pending {
+    /// `None`: the client wants none.
+    response: Option<Writer>,
+    batches: Vec<Partition<String, Produced>>,
+    /// Number of batches in flight.
+    in_flight: usize,
+    /// The publishers have its events until they are committed.
+    _share: Option<Share>,
+}
+
+/// A producer that is out of the pool.
+struct Active<'a> {
+    key: ProducerKey,
+    producer: Producer,
+    permit: Permit<'a, ProducerKey, Producer>,
+    /// It was opened for the current batch, so its sequence is the cluster's.
+    is_new: bool,
+    sent: VecDeque<Sent>,
+}
+
+/// A batch in flight.
+struct Sent {
+    first_sequence: u64,
+    last_sequence: u64,
+    /// The number of its request, and its place there.
+    place: (usize, usize),
+}
+
+pub struct Publishing<'a> {
+    gateway: &'a Gateway,
+    connection: u64,
+    /// When the connection was accepted.
+    accepted: Duration,
+    pending: VecDeque<Pending>,
+    /// The number of the first pending request.
+    first_number: usize,
+    active: Vec<Active<'a>>,
+}
+
+impl<'a> Publishing<'a> {
+    pub const fn new(gateway: &'a Gateway, connection: u64, accepted: Duration) -> Self {
+        Self { gateway, connection, accepted, pending: VecDeque::new(), first_number: 0, active: Vec::new() }
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.pending.len() >= PENDING_MAX
+    }
+
+    /// Publishes the batches of a request. `client` is for the log.
+    pub fn start(
+        &mut self,
+        (account, client): (&Account, &str),
+        request: &Produce<'_>,
+        response: Writer,
+        share: Option<Share>,
+    ) -> Result<(), PublishError> {
+        self.check_pause()?;
+        let open = |batch: &Partition<&str, _>| Partition {
+            topic: batch.topic.to_owned(),
+            index: batch.index,
+            value: Ok(None),
+        };
+        let (response, batches) =
+            (request.wants_response.then_some(response), request.batches.iter().map(open).collect());
+        self.gateway.unanswered.fetch_add(1, Ordering::SeqCst);
+        // It is not complete before its last batch is sent.
+        self.pending.push_back(Pending { response, batches, in_flight: 1, _share: share });
+        let last = self.pending.len() - 1;
+        for (at, batch) in request.batches.iter().enumerate() {
+            let published = match self.check(request, batch) {
+                Ok(decoded) => self.expand_and_publish(account, &batch.id(), &decoded, at)?,
+                Err(refusal) => Err(refusal),
+            };
+            if let Err(refusal) = published {
+                warn(format_args!(
+                    "{client} sent a batch for '{}' that is refused: {refusal}",
+                    shown(batch.topic)
+                ));
+                count(&self.gateway.counts.refused_batches, 1);
+                self.pending[last].batches[at].value = Err(refusal);
+            }
+        }
+        self.pending[last].in_flight -= 1;
+        if !request.wants_response && self.pending[last].batches.iter().any(|batch| batch.value.is_err()) {
+            return self.finish_all().and(Err(PublishError::Refused));
+        }
+        Ok(())
+    }
+
+    fn check_pause(&self) -> Result<(), PublishError> {
+        if self.gateway.is_from_the_past(self.accepted) { Err(PublishError::Paused) } else { Ok(()) }
+    }
+
+    fn check<'b>(
+        &self,
+        request: &Produce<'_>,
+        batch: &Partition<&str, &'b [u8]>,
+    ) -> Result<Batch<'b>, Refusal> {
+        if !self.gateway.allows_publish {
+            return Err(read_only());
+        }
+        if request.is_transactional {
+            return Err(Code::InvalidRecord.because(Refusal::of_transactions().text));
+        }
+        batch.check().and_then(|()| Batch::decode(batch.value))
+    }
+
+    fn expand_and_publish(
+        &mut self,
+        account: &Account,
+        partition: &PartitionId,
+        batch: &Batch<'_>,
+        at: usize,
+    ) -> Result<Result<(), Refusal>, PublishError> {
+        let (topic, mut large_batch) = (&*partition.topic, None);
+        let records = batch.records(SMALL_BATCH_BYTES).or_else(|refusal| {
+            if refusal.code != Code::MessageTooLarge {
+                return Err(refusal);
+            }
+            large_batch = Some(self.gateway.large_batch.lock());
+            batch.records(REQUEST_BYTES_MAX)
+        });
+        let records = match records {
+            Ok(records) => records,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        // A refused topic ends its publisher, so no other batch may be in flight with the first one.
+        let is_trial = !account.writable.contains(topic);
+        if is_trial {
+            self.finish_all()?;
+        }
+        let published = self.publish(account, partition, batch, &records, at).and_then(|published| {
+            if is_trial && published.is_ok() {
+                self.finish_all()?;
+                account.writable.add(topic);
+            }
+            Ok(published)
+        });
+        match published {
+            Err(PublishError::Cluster(Error::Refused { text, .. })) if is_trial => {
+                self.abandon();
+                self.pending.back_mut().into_iter().for_each(|request| request.in_flight = 1);
+                Ok(Err(Code::TopicAuthorizationFailed.because(text)))
+            }
+            published => published,
+        }
+    }
+
+    fn publish(
+        &mut self,
+        account: &Account,
+        partition: &PartitionId,
+        batch: &Batch<'_>,
+        records: &Records<'_>,
+        at: usize,
+    ) -> Result<Result<(), Refusal>, PublishError> {
+        let found = match batch.producer {
+            Some(stamp) => self.prepare_idempotent(account, partition, (stamp, batch.count), records)?,
+            None => self.activate(ProducerKey::Connection(self.connection), |_| {
+                Producer::open_anonymous(account).map(Ok)
+            })?,
+        };
+        // Opening a producer can take long.
+        self.check_pause()?;
+        let active = match found {
+            Ok(place) => &mut self.active[place],
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        let (producer, mut checksum) = (&mut active.producer, 0);
+        let first_sequence = producer.publisher.next_sequence();
+        // All were decoded once before.
+        for record in records.iter().map_while(Result::ok) {
+            with_event(&partition.topic, &record, |event| producer.publisher.add(event))?;
+            checksum = batch.producer.map_or(0, |_| add_to_checksum(checksum, &record));
+        }
+        let end = first_sequence + batch.count;
+        assert_eq!(producer.publisher.next_sequence(), end, "each record has a sequence");
+        if end > producer.next_sequence {
+            count(&self.gateway.counts.published_records, end - producer.next_sequence);
+            producer.recent.add(first_sequence..end, checksum);
+            producer.next_sequence = end;
+        }
+        let last = self.pending.len() - 1;
+        active.sent.push_back(Sent {
+            first_sequence,
+            last_sequence: end - 1,
+            place: (self.first_number + last, at),
+        });
+        active.is_new = false;
+        self.pending[last].in_flight += 1;
+        Ok(Ok(()))
+    }
+
+    /// The place of the publisher for this batch. Its next sequence is that of the batch.
+    fn prepare_idempotent(
+        &mut self,
+        account: &Account,
+        partition: &PartitionId,
+        (stamp, count): (ProducerStamp, u64),
+        records: &Records<'_>,
+    ) -> Result<Result<usize, Refusal>, PublishError> {
+        let (ProducerStamp { id, epoch, .. }, gateway) = (stamp, self.gateway);
+        let out_of_order = |text| Ok(Err(Code::OutOfOrderSequenceNumber.because(text)));
+        loop {
+            let key =
+                ProducerKey::Idempotent { account: account.id, id, epoch, partition: partition.clone() };
+            let place =
+                match self.activate(key, |gateway| Producer::open(gateway, account, stamp, partition))? {
+                    Ok(place) => place,
+                    refused => return Ok(refused),
+                };
+            let Active { producer, is_new, sent, .. } = &mut self.active[place];
+            let (sequence, expected) = (producer.sequence_of(stamp.sequence), producer.next_sequence);
+            if sequence == expected && sequence == producer.publisher.next_sequence() {
+                return Ok(Ok(place));
+            } else if !sent.is_empty() {
+                self.finish_all()?;
+            } else if sequence <= expected {
+                let batch = (&*partition.topic, sequence..sequence + count, records);
+                if sequence < expected && !is_repeated(gateway, account, producer, batch)? {
+                    return out_of_order("other records are stored under these sequences; use a new epoch");
+                }
+                producer.publisher.set_next_sequence(sequence);
+                return Ok(Ok(place));
+            } else if *is_new {
+                return out_of_order("the cluster lacks earlier records of this producer; send them first");
+            } else {
+                // Another gateway may have used the name.
+                self.active.swap_remove(place);
+            }
+        }
+    }
+
+    /// Takes a producer out of the pool, or opens it. Returns its place.
+    fn activate(
+        &mut self,
+        key: ProducerKey,
+        open: impl FnOnce(&Gateway) -> Result<Result<Producer, Refusal>, Error>,
+    ) -> Result<Result<usize, Refusal>, PublishError> {
+        if let Some(place) = self.active.iter().position(|active| active.key == key) {
+            return Ok(Ok(place));
+        }
+        let (producer, permit, is_new) = match self.gateway.producers.pool.take(&key) {
+            Some((producer, permit)) => (producer, permit, false),
+            None => {
+                // A new epoch fences the batches that are in flight.
+                if matches!(key, ProducerKey::Idempotent { epoch: 1.., .. }) {
+                    self.finish_all()?;
+                }
+                let permit = self.wait_for_permit()?;
+                match open(self.gateway)? {
+                    Ok(producer) => (producer, permit, true),
+                    Err(refusal) => return Ok(Err(refusal)),
+                }
+            }
+        };
+        self.active.push(Active { key, producer, permit, is_new, sent: VecDeque::new() });
+        Ok(Ok(self.active.len() - 1))
+    }
+
+    fn wait_for_permit(&mut self) -> Result<Permit<'a, ProducerKey, Producer>, PublishError> {
+        let (cluster, deadline) = (&self.gateway.cluster, self.gateway.cluster.now() + TIMEOUT);
+        loop {
+            match self.gateway.producers.pool.permit_new() {
+                Some(permit) => return Ok(permit),
+                None if !self.active.is_empty() => self.finish_all()?,
+                None if cluster.now() >= deadline => return Err(PublishError::NoPublisher),
+                None => cluster.wait(&mut [], PERMIT_PAUSE)?,
+            }
+        }
+    }
+
+    /// Sends events, takes acknowledgements, and returns idle producers to the pool.
+    pub fn poll(&mut self) -> Result<(), PublishError> {
+        self.check_pause()?;
+        for Active { producer, sent, .. } in self.active.iter_mut().filter(|active| !active.sent.is_empty()) {
+            for ack in producer.publisher.poll(Duration::ZERO)? {
+                let Some(&Sent { first_sequence, last_sequence, place: (number, at) }) = sent.front() else {
+                    break;
+                };
+                assert!(ack.sequence <= last_sequence, "acknowledgements come in order");
+                let request = &mut self.pending[number - self.first_number];
+                if ack.sequence == first_sequence {
+                    request.batches[at].value = Ok(ack.offset);
+                }
+                if ack.sequence == last_sequence {
+                    request.in_flight -= 1;
+                    sent.pop_front();
+                }
+            }
+        }
+        for active in self.active.extract_if(.., |active| active.sent.is_empty()) {
+            active.permit.give_back(active.key, active.producer);
+        }
+        Ok(())
+    }
+
+    /// Waits until a publisher or `socket` has something.
+    pub fn wait(&mut self, socket: Option<&mut dyn Client>, timeout: Duration) -> Result<(), Error> {
+        let publishers =
+            self.active.iter_mut().map(|active| &mut active.producer.publisher as &mut dyn Client);
+        let mut clients: Vec<&mut dyn Client> = publishers.collect();
+        if let Some(socket) = socket {
+            clients.push(socket);
+        }
+        self.gateway.cluster.wait(&mut clients, timeout)
+    }
+
+    /// Waits until no batch is in flight.
+    pub fn finish_all(&mut self) -> Result<(), PublishError> {
+        self.poll()?;
+        while !self.active.is_empty() {
+            self.wait(None, TIMEOUT)?;
+            self.poll()?;
+        }
+        Ok(())
+    }
+
+    /// Passes on the responses that are complete, in order.
+    pub fn respond<E>(
+        &mut self,
+        mut send: impl FnMut(Writer, &mut [Partition<String, Produced>]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        while let Some(mut request) = self.pending.pop_front_if(|request| request.in_flight == 0) {
+            self.first_number += 1;
+            let sent = request.response.map_or(Ok(()), |w| send(w, &mut request.batches));
+            self.gateway.unanswered.fetch_sub(1, Ordering::SeqCst);
+            sent?;
+        }
+        Ok(())
+    }
+
+    fn abandon(&mut self) {
+        self.active.drain(..).for_each(|active| active.producer.publisher.abandon());
+    }
+}
+
+impl Drop for Publishing<'_> {
+    fn drop(&mut self) {
+        self.abandon();
+        self.gateway.producers.pool.close_idle(|key, _| *key == ProducerKey::Connection(self.connection));
+        self.gateway.unanswered.fetch_sub(self.pending.len(), Ordering::SeqCst);
+    }
+}
+
+fn with_event<T>(topic: &str, record: &Record<'_>, send: impl FnOnce(Event<'_>) -> T) -> T {
+    let owned: Vec<_> = record.attributes().collect();
+    let attributes: Vec<_> = owned.iter().map(|(name, value)| (&**name, *value)).collect();
+    let event = Event::new(topic, record.value.unwrap_or_default()).with_attributes(&attributes);
+    send(Event { timestamp_unix_ns: record.timestamp_unix_ns, ..event })
+}
+
+/// False only if it is proven that the stored events are other records. After a wrong refusal, a client would send them twice.
+fn is_repeated(
+    gateway: &Gateway,
+    account: &Account,
+    producer: &mut Producer,
+    (topic, sequences, records): (&str, Range<u64>, &Records<'_>),
+) -> Result<bool, Error> {
+    if let Some(is_same) = producer.recent.contains(sequences.clone(), records) {
+        return Ok(is_same);
+    }
+    // The cluster doesn't store it again, but says where it is.
+    let first = records.iter().next().and_then(Result::ok).expect("a batch has a valid record");
+    producer.publisher.set_next_sequence(sequences.start);
+    let offset = match with_event(topic, &first, |event| producer.publisher.publish(event)) {
+        Err(Error::NotAcknowledged { reason, .. }) => return Err(*reason),
+        published => published?.offset,
+    };
+    let sequences = sequences.start..sequences.end.min(producer.next_sequence);
+    let reason = match (Stored { producer: &producer.name, topic, sequences, offset })
+        .equal(&account.cluster, records)
+    {
+        Ok(Some(is_same)) => return Ok(is_same),
+        Ok(None) => "they are deleted, or too old to find".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    count(&gateway.counts.unverified_batches, 1);
+    warn(format_args!(
+        "producer '{}' has used its sequences again, and its batch counts as stored, but the stored records can't be compared: {reason}",
+        producer.name
+    ));
+    Ok(true)
+}
+
+pub fn read_only() -> Refusal {
+    Code::TopicAuthorizationFailed.because("this tercet kafka is read-only; start it with --allow-publish")
+}

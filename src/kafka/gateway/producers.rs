@@ -1,0 +1,343 @@
+//! The cluster's producers for those of Kafka: their names and sequences, and when they are deleted.
+//!
+//! A producer has a name for each epoch and partition: `kafka/ID.EPOCH/TOPIC`. The cluster's sequences begin at 1. So if the first
+//! batch has another sequence than 0, the name has it too: `kafka/ID.EPOCH+BASE/TOPIC`.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::account::{Account, PUBLISH_TIMEOUT};
+use super::log::warn;
+use super::repeats::Recent;
+use super::{Gateway, count};
+use crate::base::checksum::hash64;
+use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
+use crate::client::{Cluster, Error, Pool, Publisher};
+use crate::kafka::wire::{Code, PartitionId, ProducerStamp, Refusal};
+
+/// After this many, Kafka's sequences begin at 0 again.
+const SEQUENCES: u64 = 1 << 31;
+const FREE_MEMORY_AFTER: Duration = Duration::from_secs(1);
+const CLOSE_AFTER: Duration = Duration::from_secs(60);
+/// Clients never close their producers. From these percentages of `producers.max` on, those go that are idle for these times. A
+/// client can repeat a batch for about a minute.
+const DELETE_FROM: [(u64, Duration); 2] = [(90, Duration::from_secs(1)), (80, Duration::from_secs(60))];
+/// Each round deletes this percentage more than it must.
+const DELETED_EXTRA: u64 = 10;
+const DELETING_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum ProducerKey {
+    /// For the batches of a connection that are not idempotent.
+    Connection(u64),
+    Idempotent {
+        account: u64,
+        id: i64,
+        epoch: i16,
+        partition: PartitionId,
+    },
+}
+
+pub struct Producer {
+    pub publisher: Publisher,
+    /// Empty: it is anonymous.
+    pub name: String,
+    /// Kafka's sequence for our first one.
+    base: u32,
+    /// The sequence after all events that are stored or in flight.
+    pub next_sequence: u64,
+    pub recent: Recent,
+}
+
+/// What distinguishes the names of one producer for one partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Start {
+    epoch: i16,
+    base: u32,
+}
+
+/// A name that the cluster knows.
+#[derive(Clone, Copy, Debug)]
+struct Known {
+    start: Start,
+    has_events: bool,
+    idle: Duration,
+}
+
+/// The names of one producer for one partition.
+struct Names<'a> {
+    account: &'a Account,
+    /// The beginning of all of them.
+    prefix: String,
+    partition: &'a PartitionId,
+}
+
+impl Producer {
+    fn new(publisher: Publisher, name: String, base: u32) -> Self {
+        publisher.end_thread();
+        Self { next_sequence: publisher.next_sequence(), publisher, name, base, recent: Recent::default() }
+    }
+
+    pub fn open_anonymous(account: &Account) -> Result<Self, Error> {
+        Ok(Self::new(account.cluster_for_publishers().anonymous_publisher()?, String::new(), 0))
+    }
+
+    /// Opens the name for this batch. From then on, no gateway can store a batch of an earlier epoch.
+    pub fn open(
+        gateway: &Gateway,
+        account: &Account,
+        stamp: ProducerStamp,
+        partition: &PartitionId,
+    ) -> Result<Result<Self, Refusal>, Error> {
+        let names = Names { account, prefix: format!("{}{}.", account.prefix, stamp.id), partition };
+        let opened = match names.open_chosen(stamp) {
+            // Nodes of release 0.3 list producers only for administrators.
+            Err(Error::Refused { .. }) => Ok(names.open_without_list(stamp)?),
+            opened => opened?,
+        };
+        Ok(opened.inspect(|producer| {
+            if producer.next_sequence > 1 {
+                return;
+            }
+            account.facts.add_producers(1);
+            if producer.base > 0 {
+                count(&gateway.counts.unverified_batches, 1);
+                warn(format_args!(
+                    "the cluster has forgotten producer '{}', or never had its first batch; it continues as '{}', but batches that \
+                     it has sent before can be stored twice",
+                    names.name(Start { epoch: stamp.epoch, base: 0 }),
+                    producer.name
+                ));
+            }
+        }))
+    }
+
+    /// Our sequence for one of Kafka.
+    pub fn sequence_of(&self, sequence: u32) -> u64 {
+        find_sequence(sequence.wrapping_sub(self.base), self.next_sequence)
+    }
+}
+
+impl Names<'_> {
+    fn name(&self, Start { epoch, base }: Start) -> String {
+        let base = if base == 0 { String::new() } else { format!("+{base}") };
+        shorten(format!("{}{epoch}{base}/{}", self.prefix, self.partition.name()))
+    }
+
+    /// The start in a name of this producer for any partition, and its text.
+    fn parse<'n>(&self, name: &'n str) -> Option<(Start, &'n str)> {
+        let (text, _) = name.strip_prefix(&self.prefix)?.split_once('/')?;
+        let (epoch, base) = text.split_once('+').unwrap_or((text, "0"));
+        Some((Start { epoch: epoch.parse().ok()?, base: base.parse().ok()? }, text))
+    }
+
+    fn open(&self, start: Start) -> Result<Producer, Error> {
+        let name = self.name(start);
+        Ok(Producer::new(self.account.cluster_for_publishers().expiring_publisher(&name)?, name, start.base))
+    }
+
+    /// Each gateway opens its name first, and then reads the list. So of two that race, at least one sees the other's name.
+    fn open_chosen(&self, stamp: ProducerStamp) -> Result<Result<Producer, Refusal>, Error> {
+        let mut opened: Option<(Start, Producer)> = None;
+        loop {
+            let known = self.list(opened.is_some())?;
+            let start = match choose(stamp, &known) {
+                Ok(start) => start,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
+            let Some((_, producer)) = opened.filter(|(own, _)| *own == start) else {
+                opened = Some((start, self.open(start)?));
+                continue;
+            };
+            if producer.next_sequence == 1 {
+                // Opening a name fences its publisher. The last epoch with events has done that for all before it.
+                let fenced = known.iter().filter(|it| it.has_events).map(|it| it.start.epoch).max();
+                for other in known.iter().filter(|it| it.start != start && Some(it.start.epoch) >= fenced) {
+                    self.open(other.start)?;
+                }
+            }
+            return Ok(Ok(producer));
+        }
+    }
+
+    fn open_without_list(
+        &self,
+        ProducerStamp { epoch, sequence, .. }: ProducerStamp,
+    ) -> Result<Producer, Error> {
+        let first = self.open(Start { epoch, base: 0 })?;
+        if first.next_sequence > 1 || sequence == 0 {
+            Ok(first)
+        } else {
+            self.open(Start { epoch, base: sequence })
+        }
+    }
+
+    fn list(&self, mut is_confirmed: bool) -> Result<Vec<Known>, Error> {
+        let (mut known, mut after) = (Vec::new(), self.prefix.clone());
+        while after.starts_with(&self.prefix) {
+            let is_first = std::mem::take(&mut is_confirmed);
+            let page =
+                self.account.with_store(&self.prefix, |store| store.list_producers(&after, is_first))?;
+            known.extend(page.iter().filter_map(|row| {
+                let (start, _) = self.parse(&row.name).filter(|(start, _)| self.name(*start) == row.name)?;
+                Some(Known { start, has_events: row.next_sequence > 1, idle: row.idle })
+            }));
+            let Some(last) = page.last() else { break };
+            // A producer can have thousands of partitions, so this passes the names of the others.
+            after = match self.parse(&last.name).map(|(start, text)| (self.name(start), text)) {
+                Some((own, _)) if own > last.name => last.name.as_str().max(&own[..own.len() - 1]).to_owned(),
+                Some((_, text)) => format!("{}{text}0", self.prefix),
+                None => last.name.clone(),
+            };
+        }
+        Ok(known)
+    }
+}
+
+/// The name for a batch. These are Kafka's rules for a partition's state of a producer.
+fn choose(ProducerStamp { epoch, sequence, .. }: ProducerStamp, known: &[Known]) -> Result<Start, Refusal> {
+    if known.iter().any(|it| it.start.epoch > epoch) {
+        return Err(Code::InvalidProducerEpoch
+            .because("the producer has a later epoch by now; send the records with that"));
+    }
+    let own = || known.iter().filter(|it| it.start.epoch == epoch);
+    let base = match own().filter(|it| it.has_events).map(|it| it.start.base).max() {
+        Some(base) => base,
+        None if known.iter().any(|it| it.has_events) && sequence > 0 => {
+            return Err(Code::OutOfOrderSequenceNumber
+                .because("a new epoch starts at sequence 0; send that batch first"));
+        }
+        // Another gateway may be storing an earlier batch.
+        None => own().filter(|it| it.idle < PUBLISH_TIMEOUT).map(|it| it.start.base).fold(sequence, u32::min),
+    };
+    Ok(Start { epoch, base })
+}
+
+fn shorten(mut name: String) -> String {
+    if name.len() > PRODUCER_NAME_BYTES_MAX {
+        let hash = format!("#{:016x}", hash64(0, name.as_bytes()));
+        name.truncate(name.floor_char_boundary(PRODUCER_NAME_BYTES_MAX - hash.len()));
+        name += &hash;
+    }
+    name
+}
+
+/// Our sequences begin at 1 and never wrap, so this takes the one that is nearest to `next`.
+fn find_sequence(sequence: u32, next: u64) -> u64 {
+    let ahead = (u64::from(sequence) + 1).wrapping_sub(next) % SEQUENCES;
+    let is_earlier = ahead > SEQUENCES / 2 && next + ahead > SEQUENCES;
+    if is_earlier { next + ahead - SEQUENCES } else { next + ahead }
+}
+
+pub struct Producers {
+    pub pool: Pool<ProducerKey, Producer>,
+    /// There is no search for idle names before this time.
+    next_search: Mutex<Duration>,
+}
+
+impl Producers {
+    pub fn new(cluster: &Cluster, open_max: usize) -> Self {
+        Self { pool: Pool::new(cluster, open_max), next_search: Mutex::default() }
+    }
+
+    pub fn tidy(&self) {
+        self.pool.close_idle(|_, idle| idle >= CLOSE_AFTER);
+        self.pool.for_each_idle(|producer, idle| {
+            if idle >= FREE_MEMORY_AFTER {
+                producer.publisher.free_memory();
+            }
+        });
+    }
+
+    /// Deletes idle producers of all gateways if `producers.max` is nearly full. Call this several times a second.
+    pub fn make_room(&self, gateway: &Gateway) {
+        let (started, mut next_search) = (gateway.cluster.now(), self.next_search.lock());
+        if started < *next_search {
+            return;
+        }
+        let mut deleted = 0;
+        for account in gateway.accounts() {
+            if let Err(error) = delete_idle(&account, &mut deleted) {
+                warn(format_args!("cannot delete idle producers, so they expire later: {error}"));
+            }
+        }
+        // Searches in vain take a tenth of the time at most.
+        *next_search = started + (gateway.cluster.now() - started) * if deleted == 0 { 10 } else { 0 };
+    }
+}
+
+fn delete_idle(account: &Account, deleted: &mut usize) -> Result<(), Error> {
+    let Some(facts) = account.facts.get(super::facts::SETTINGS_AGE_MAX) else { return Ok(()) };
+    let is_reached = |(percent, _): &(u64, Duration)| facts.producers * 100 >= facts.producers_max * percent;
+    let Some((percent, idle_min)) =
+        DELETE_FROM.into_iter().find(is_reached).filter(|_| facts.producers_max > 0)
+    else {
+        return Ok(());
+    };
+    let (mut idle, mut after) = (Vec::new(), account.prefix.clone());
+    while after.starts_with(&account.prefix) {
+        let page = account.with_store("", |store| store.list_producers(&after, false))?;
+        after = page.last().map(|last| last.name.clone()).unwrap_or_default();
+        let own = page.into_iter().filter(|it| it.is_anonymous && it.name.starts_with(&account.prefix));
+        idle.extend(own.filter(|it| it.idle >= idle_min));
+    }
+    idle.sort_by_key(|it| std::cmp::Reverse(it.idle));
+    let surplus = facts.producers - facts.producers_max * (percent - DELETED_EXTRA) / 100;
+    let deadline = account.cluster.now() + DELETING_MAX;
+    for producer in idle.iter().take(surplus as usize).take_while(|_| account.cluster.now() < deadline) {
+        match account.cluster.delete_producer(&producer.name) {
+            // Another gateway was faster.
+            Ok(_) | Err(Error::UnknownProducer { .. }) => account.facts.add_producers(-1),
+            Err(error) => return Err(error),
+        }
+        *deleted += 1;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Code, Duration, Known, ProducerStamp, SEQUENCES, Start, choose, find_sequence, shorten};
+    use crate::base::prng::Prng;
+    use crate::entry::validate_name;
+
+    #[test]
+    fn sequences_pass_the_wrap() {
+        let mut prng = Prng::new(1);
+        for _ in 0..10_000 {
+            let next = (prng.below(4) * SEQUENCES + prng.below(2000)).saturating_sub(1000).max(1);
+            let ours = (next + prng.below(4000)).saturating_sub(2000).max(1);
+            assert_eq!(find_sequence(((ours - 1) % SEQUENCES) as u32, next), ours, "near {next}");
+        }
+        assert_eq!(find_sequence(0, SEQUENCES + 1), SEQUENCES + 1);
+        assert_eq!(find_sequence(i32::MAX as u32, 5), SEQUENCES, "nothing comes before the first event");
+    }
+
+    #[test]
+    fn long_topics_get_different_names() {
+        let [one, other] = ["a", "b"].map(|end| shorten(format!("kafka/7.3/{}{end}", "x".repeat(248))));
+        assert!(one != other && validate_name(&one).is_ok(), "{one}");
+    }
+
+    #[test]
+    fn only_an_unknown_producer_starts_at_any_sequence() {
+        let name = |epoch, base, has_events, idle_s| Known {
+            start: Start { epoch, base },
+            has_events,
+            idle: Duration::from_secs(idle_s),
+        };
+        for (known, sequence, expected) in [
+            (vec![], 50, Ok(50)),
+            (vec![name(1, 20, true, 900)], 50, Ok(20)),
+            (vec![name(0, 0, true, 0)], 0, Ok(0)),
+            (vec![name(0, 0, true, 0)], 50, Err(Code::OutOfOrderSequenceNumber)),
+            (vec![name(1, 0, true, 0), name(2, 0, false, 0)], 50, Err(Code::InvalidProducerEpoch)),
+            (vec![name(1, 20, false, 0)], 50, Ok(20)),
+            (vec![name(1, 20, false, 900)], 50, Ok(50)),
+        ] {
+            let chosen = choose(ProducerStamp { id: 7, epoch: 1, sequence }, &known);
+            assert_eq!(chosen.map(|start| start.base).map_err(|it| it.code), expected, "{known:?}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Whether a batch with known sequences is the batch that was stored under them. Otherwise its records would be lost in silence.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::client::{Cluster, Error, StartAt, StoredEvent};
+use crate::kafka::wire::{Record, Records};
+
+/// As in Kafka. So no client has more batches in flight.
+const RECENT_MAX: usize = 5;
+/// The longest search for the stored records.
+const SEARCH_MAX: Duration = Duration::from_secs(2);
+
+/// Continues the checksum of a batch. It lacks the times, because some clients take new ones when they repeat a batch.
+pub fn add_to_checksum(checksum: u32, record: &Record<'_>) -> u32 {
+    let headers = record.headers.iter().map(|(_, value)| *value);
+    [record.key, record.value].into_iter().chain(headers).flatten().fold(checksum, crc32c::crc32c_append)
+}
+
+/// The sequences and checksums of a producer's last batches, without gaps.
+#[derive(Default)]
+pub struct Recent(VecDeque<(Range<u64>, u32)>);
+
+impl Recent {
+    pub fn add(&mut self, sequences: Range<u64>, checksum: u32) {
+        assert!(self.0.back().is_none_or(|(last, _)| sequences.start <= last.end), "no sequence is left out");
+        if self.0.len() == RECENT_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((sequences, checksum));
+    }
+
+    /// Whether the batch is one of them. `None`: it can be a batch that this gateway has not seen.
+    pub fn contains(&self, sequences: Range<u64>, records: &Records<'_>) -> Option<bool> {
+        let (oldest, _) = self.0.front()?;
+        let is_known = self.0.len() == RECENT_MAX || oldest.start <= sequences.start;
+        let checksum = || records.iter().map_while(Result::ok).fold(0, |sum, it| add_to_checksum(sum, &it));
+        is_known.then(|| self.0.contains(&(sequences, checksum())))
+    }
+}
+
+/// The events that the cluster has under the sequences of a batch.
+pub struct Stored<'a> {
+    pub producer: &'a str,
+    pub topic: &'a str,
+    pub sequences: Range<u64>,
+    /// That of the first one. `None`: the cluster has forgotten it.
+    pub offset: Option<u64>,
+}
+
+impl Stored<'_> {
+    /// Compares those that retention has left. `None`: the search has found none.
+    pub fn equal(&self, cluster: &Cluster, records: &Records<'_>) -> Result<Option<bool>, Error> {
+        let deadline = cluster.now() + SEARCH_MAX;
+        let end = cluster.last_offset()?.unwrap_or(0) + 1;
+        let subscribe = |start| cluster.subscribe(start, self.topic);
+        let mut subscriber = match subscribe(self.offset.map_or(StartAt::Earliest, StartAt::Offset)) {
+            Err(Error::Trimmed { .. }) => subscribe(StartAt::Earliest)?,
+            opened => opened?,
+        };
+        subscriber.end_before(end);
+        let (mut records, mut result) =
+            (self.sequences.clone().zip(records.iter().map_while(Result::ok)), None);
+        while let Some(left) = deadline.checked_sub(cluster.now())
+            && let Some(event) = subscriber.next(left)?
+        {
+            if event.producer != self.producer || event.sequence < self.sequences.start {
+                continue;
+            }
+            let Some((sequence, record)) = records.find(|(sequence, _)| *sequence == event.sequence) else {
+                break;
+            };
+            result = Some(is_same(&event, &record));
+            if result == Some(false) || sequence + 1 == self.sequences.end {
+                break;
+            }
+        }
+        Ok(result)
+    }
+}
+
+fn is_same(event: &StoredEvent<'_>, record: &Record<'_>) -> bool {
+    event.body == record.value.unwrap_or_default()
+        && record.attributes().eq(event.attributes().map(|(name, value)| (name.into(), value)))
+}

@@ -1,0 +1,59 @@
+//! Checks whether the other gateways answer.
+
+use std::io::{self, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::Duration;
+
+use crate::kafka::gateway::brokers::Brokers;
+use crate::kafka::wire::{Api, Header};
+
+/// The client id of the checks. They need no TLS, because the certificate of another gateway can have any CA.
+pub const CHECK_CLIENT_ID: &str = "tercet-gateway";
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_BYTES_MAX: usize = 4096;
+
+/// Checks another gateway for ever.
+pub fn watch(brokers: &Brokers, place: usize) {
+    let (address, mut open) = (&brokers.addresses[place], None);
+    loop {
+        let checked = match open.take().map(check) {
+            Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
+            // A gateway closes connections without a login.
+            None | Some(Err(_)) => connect(address).and_then(check),
+            Some(Ok(stream)) => Ok(stream),
+        };
+        match (brokers.set_up(place, checked.is_ok()), &checked) {
+            (false, Ok(_)) => tracing::info!("gateway {address} is up, and takes its topics and groups"),
+            (true, Err(error)) => {
+                let is_silent = error.kind() == io::ErrorKind::WouldBlock;
+                let reason = if is_silent { "no answer".to_owned() } else { error.to_string() };
+                tracing::warn!("gateway {address} is down ({reason}); the others take its topics and groups");
+            }
+            _ => {}
+        }
+        open = checked.ok();
+        std::thread::sleep(CHECK_INTERVAL);
+    }
+}
+
+fn connect(address: &str) -> io::Result<TcpStream> {
+    let mut connected = Err(io::ErrorKind::AddrNotAvailable.into());
+    for address in address.to_socket_addrs()? {
+        connected = connected.or_else(|_| TcpStream::connect_timeout(&address, CHECK_TIMEOUT));
+    }
+    let stream = connected?;
+    stream.set_read_timeout(Some(CHECK_TIMEOUT))?;
+    Ok(stream)
+}
+
+fn check(mut stream: TcpStream) -> io::Result<TcpStream> {
+    let header =
+        Header { key: Api::ApiVersions as i16, version: 0, correlation_id: 0, client_id: CHECK_CLIENT_ID };
+    stream.write_all(&header.begin_request().finish().concat())?;
+    let (mut length, mut response) = ([0; 4], [0; RESPONSE_BYTES_MAX]);
+    stream.read_exact(&mut length)?;
+    let response = response.get_mut(..u32::from_be_bytes(length) as usize);
+    stream.read_exact(response.ok_or_else(|| io::Error::other("another program has this port"))?)?;
+    Ok(stream)
+}

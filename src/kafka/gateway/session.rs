@@ -1,0 +1,78 @@
+//! A connection without a socket, for the simulator.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::account::Account;
+use super::fetch::Fetching;
+use super::offsets::Groups;
+use super::produce::Publishing;
+use super::{Gateway, topics};
+use crate::kafka::wire::response::{Committed, Fetched, Found, Joined, Produced};
+use crate::kafka::wire::{Caller, Code, Fetch, Join, Partition, Produce, Writer};
+
+pub struct Session<'a> {
+    gateway: &'a Gateway,
+    account: Arc<Account>,
+    publishing: Publishing<'a>,
+    fetching: Fetching<'a>,
+}
+
+impl<'a> Session<'a> {
+    pub fn new(gateway: &'a Gateway, number: u64, accepted: Duration) -> Self {
+        let (publishing, fetching) =
+            (Publishing::new(gateway, number, accepted), Fetching::new(gateway, number));
+        Self { gateway, account: gateway.accounts().remove(0), publishing, fetching }
+    }
+
+    /// A connection does this before each request. False: it must close.
+    pub fn poll(&mut self) -> bool {
+        self.publishing.poll().is_ok()
+    }
+
+    pub fn unverified_batches(&self) -> u64 {
+        self.gateway.counts.unverified_batches.load(Ordering::Relaxed)
+    }
+
+    /// All requests are in flight together. If responses are missing, the connection must close.
+    pub fn produce(&mut self, requests: &[Produce<'_>]) -> Vec<Produced> {
+        let start =
+            |request| self.publishing.start((&self.account, "a client"), request, Writer::new(0), None);
+        let _ = requests.iter().try_for_each(start).and_then(|()| self.publishing.finish_all());
+        let mut all = Vec::new();
+        let Ok(()) = self.publishing.respond(|_, batches| {
+            all.extend(batches.iter().map(|batch| batch.value.clone()));
+            Ok::<_, std::convert::Infallible>(())
+        });
+        all
+    }
+
+    pub fn fetch(&mut self, request: &Fetch<'_>) -> Result<Fetched, Code> {
+        self.fetching.answer(&self.account, request).0.remove(0).value
+    }
+
+    pub fn list_offset(&self, partition: Partition<&str, i64>) -> Result<Found, Code> {
+        topics::list_offsets(&self.account, &[partition]).remove(0).value
+    }
+
+    /// Joins, and ends the rebalance.
+    pub fn join(&self, join: &Join<'_>) -> Result<Joined, Code> {
+        let (name, coordinator) = (self.groups().find(join.caller.group)?, &self.gateway.coordinator);
+        let joined = coordinator.join(&self.account, &name, join, ("client", [0; 4].into()))?;
+        let caller = Caller { generation: joined.generation, member_id: &joined.member_id, ..join.caller };
+        coordinator.sync(&name, &caller, &[]).map(|_| joined)
+    }
+
+    pub fn commit(&self, caller: &Caller<'_>, offset: Partition<&str, i64>) -> Result<(), Code> {
+        self.groups().commit(caller, &[offset]).remove(0).value
+    }
+
+    pub fn committed(&self, group: &str, partition: Partition<&str, ()>) -> Committed {
+        self.groups().fetch(group, Some(&[partition])).1.remove(0).value
+    }
+
+    fn groups(&self) -> Groups<'_> {
+        Groups { gateway: self.gateway, account: &self.account }
+    }
+}

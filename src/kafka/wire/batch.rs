@@ -1,0 +1,186 @@
+//! Batches of records, in Kafka's format 2.
+//!
+//! ```text
+//! at  0 base_offset   8 length     12 leader_epoch       16 format          17 checksum of all that follows
+//!    21 attributes   23 last_offset_delta                27 base_timestamp  35 max_timestamp
+//!    43 producer_id  51 producer_epoch  53 base_sequence 57 count           61 records
+//! ```
+
+use super::api::{Code, Refusal};
+use super::compression::decompress;
+use super::fields::{Malformed, Reader};
+use super::record::{Record, Records};
+
+const FORMAT: i8 = 2;
+const LENGTH_END: usize = 12;
+const CHECKSUM_END: usize = 21;
+const HEADER_BYTES: usize = 61;
+const CODEC_BITS: i16 = 0x07;
+const TRANSACTION_BITS: i16 = 0x30;
+
+/// An idempotent producer, and the sequence of a batch's first record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ProducerStamp {
+    pub id: i64,
+    pub epoch: i16,
+    pub sequence: u32,
+}
+
+/// A producer's batch with a valid header and checksum.
+#[derive(Clone, Copy, Debug)]
+pub struct Batch<'a> {
+    pub producer: Option<ProducerStamp>,
+    /// Number of records: at least one.
+    pub count: u64,
+    codec: i16,
+    base_timestamp_ms: i64,
+    records: &'a [u8],
+}
+
+fn invalid(text: &'static str) -> Refusal {
+    Code::InvalidRecord.because(text)
+}
+
+impl<'a> Batch<'a> {
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, Refusal> {
+        let mut r = Reader::new(bytes);
+        let (_base_offset, length, _leader_epoch) = (r.i64()?, r.i32()?, r.i32()?);
+        if r.i8()? != FORMAT {
+            return Err(invalid(
+                "the records have an old format; set the producer's version of Kafka to 2.1",
+            ));
+        }
+        if usize::try_from(length) != Ok(bytes.len() - LENGTH_END) {
+            return Err(invalid("a partition needs exactly one complete batch; check the producer"));
+        }
+        if r.i32()?.cast_unsigned() != crc32c::crc32c(r.rest()) {
+            return Err(Code::CorruptMessage.because("the checksum of the batch is wrong; send it again"));
+        }
+        let (attributes, last_offset_delta) = (r.i16()?, r.i32()?);
+        if attributes & TRANSACTION_BITS != 0 {
+            return Err(Code::InvalidRecord.because(Refusal::of_transactions().text));
+        }
+        let (base_timestamp_ms, _max_timestamp_ms) = (r.i64()?, r.i64()?);
+        let (id, epoch, sequence, count) = (r.i64()?, r.i16()?, r.i32()?, r.i32()?);
+        if count < 1 || last_offset_delta != count - 1 {
+            return Err(wrong_count());
+        }
+        let producer = match u32::try_from(sequence) {
+            _ if id < 0 => None,
+            Ok(sequence) => Some(ProducerStamp { id, epoch, sequence }),
+            Err(_) => return Err(Malformed::Negative.into()),
+        };
+        let (count, codec) = (count.unsigned_abs().into(), attributes & CODEC_BITS);
+        Ok(Self { producer, count, codec, base_timestamp_ms, records: r.rest() })
+    }
+
+    /// Decompresses up to `bytes_max`, and checks that each record fits into an event.
+    pub fn records(&self, bytes_max: usize) -> Result<Records<'a>, Refusal> {
+        let bytes = decompress(self.codec, self.records, bytes_max)?;
+        let records = Records { bytes, base_timestamp_ms: self.base_timestamp_ms };
+        let count = records.iter().try_fold(0, |count, record| record?.check().map(|()| count + 1))?;
+        if count == self.count { Ok(records) } else { Err(wrong_count()) }
+    }
+}
+
+fn wrong_count() -> Refusal {
+    invalid("the batch has a wrong count of records; check the producer")
+}
+
+/// Writes batches without compression.
+#[derive(Default, Debug)]
+pub struct BatchWriter {
+    bytes: Vec<u8>,
+    open: Option<OpenBatch>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct OpenBatch {
+    start: usize,
+    base_offset: u64,
+    last_offset_delta: i32,
+    base_timestamp_ms: i64,
+    max_timestamp_ms: i64,
+    count: i32,
+}
+
+impl BatchWriter {
+    pub const fn len_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// The record adds at most this many bytes.
+    pub fn bytes_for(record: &Record<'_>) -> usize {
+        // A record has up to seven numbers, and a header two. All but one need at most 5 bytes.
+        let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+        let headers: usize =
+            record.headers.iter().map(|(name, value)| 10 + name.len() + length(*value)).sum();
+        HEADER_BYTES + 40 + length(record.key) + length(record.value) + headers
+    }
+
+    /// A batch without records, as compaction leaves it in Kafka. Its reader continues at `next_offset`.
+    pub fn empty_until(next_offset: u64) -> Vec<u8> {
+        let open = OpenBatch {
+            start: 0,
+            base_offset: next_offset - 1,
+            last_offset_delta: 0,
+            base_timestamp_ms: -1,
+            max_timestamp_ms: -1,
+            count: 0,
+        };
+        Self { bytes: vec![0; HEADER_BYTES], open: Some(open) }.finish()
+    }
+
+    /// Offsets must ascend, and can have gaps.
+    pub fn push(&mut self, offset: u64, record: &Record<'_>) {
+        if self.open.is_some_and(|open| i32::try_from(offset - open.base_offset).is_err()) {
+            self.close_batch();
+        }
+        let timestamp_ms = record.timestamp_ms();
+        let open = self.open.get_or_insert_with(|| {
+            let start = self.bytes.len();
+            self.bytes.resize(start + HEADER_BYTES, 0);
+            let (base_timestamp_ms, max_timestamp_ms) = (timestamp_ms, timestamp_ms);
+            OpenBatch {
+                start,
+                base_offset: offset,
+                last_offset_delta: 0,
+                base_timestamp_ms,
+                max_timestamp_ms,
+                count: 0,
+            }
+        });
+        open.last_offset_delta = (offset - open.base_offset) as i32;
+        open.max_timestamp_ms = open.max_timestamp_ms.max(timestamp_ms);
+        open.count += 1;
+        record.encode(&mut self.bytes, timestamp_ms - open.base_timestamp_ms, open.last_offset_delta.into());
+    }
+
+    pub fn finish(mut self) -> Vec<u8> {
+        self.close_batch();
+        self.bytes
+    }
+
+    fn close_batch(&mut self) {
+        let Some(open) = self.open.take() else { return };
+        let batch = &mut self.bytes[open.start..];
+        let header: [&[u8]; 10] = [
+            &open.base_offset.to_be_bytes(),
+            &((batch.len() - LENGTH_END) as u32).to_be_bytes(),
+            // No epoch of a leader.
+            &[0xff; 4],
+            &FORMAT.to_be_bytes(),
+            // The checksum, and no attributes.
+            &[0; 6],
+            &open.last_offset_delta.to_be_bytes(),
+            &open.base_timestamp_ms.to_be_bytes(),
+            &open.max_timestamp_ms.to_be_bytes(),
+            // No producer, epoch or sequence.
+            &[0xff; 14],
+            &open.count.to_be_bytes(),
+        ];
+        batch[..HEADER_BYTES].copy_from_slice(&header.concat());
+        let checksum = crc32c::crc32c(&batch[CHECKSUM_END..]);
+        batch[CHECKSUM_END - 4..CHECKSUM_END].copy_from_slice(&checksum.to_be_bytes());
+    }
+}

@@ -1,0 +1,166 @@
+//! Records, and the attributes that an event needs to give one back unchanged. `docs/KAFKA.md` has the table.
+
+use std::borrow::Cow;
+
+use super::api::{Code, Refusal};
+use super::fields::{Malformed, Reader, put_varint, varint_bytes};
+use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX, EVENT_BODY_BYTES_MAX};
+use crate::entry::validate_name;
+
+const KEY: &str = "key";
+const NULL_VALUE: &str = "kafka.null";
+const NULL_HEADER: &str = "kafka.null.";
+const RENAMED_HEADER: &str = "kafka.header.";
+/// An attribute needs these bytes besides its name and value.
+const ATTRIBUTE_FIXED_BYTES: usize = 3;
+const NS_PER_MS: u64 = crate::base::clock::NS_PER_MS;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Record<'a> {
+    /// `None`: now.
+    pub timestamp_unix_ns: Option<u64>,
+    pub key: Option<&'a [u8]>,
+    pub value: Option<&'a [u8]>,
+    pub headers: Vec<(&'a str, Option<&'a [u8]>)>,
+}
+
+/// The records of a batch, after decompression.
+#[derive(Debug)]
+pub struct Records<'a> {
+    pub(super) bytes: Cow<'a, [u8]>,
+    pub(super) base_timestamp_ms: i64,
+}
+
+impl From<Malformed> for Refusal {
+    fn from(error: Malformed) -> Self {
+        Code::InvalidRecord.because(format!("bad batch: {error}; check the producer"))
+    }
+}
+
+fn too_many_attributes() -> Refusal {
+    Code::InvalidRecord.because("key and headers exceed 64 attributes or 32 KiB; move data into the value")
+}
+
+impl Records<'_> {
+    /// Stop at the first error.
+    pub fn iter(&self) -> impl Iterator<Item = Result<Record<'_>, Refusal>> {
+        let mut r = Reader::new(&self.bytes);
+        std::iter::from_fn(move || {
+            (!r.rest().is_empty()).then(|| Record::decode(&mut r, self.base_timestamp_ms))
+        })
+    }
+}
+
+impl<'a> Record<'a> {
+    fn decode(batch: &mut Reader<'a>, base_timestamp_ms: i64) -> Result<Self, Refusal> {
+        let mut r = Reader::new(batch.varint_bytes()?.ok_or(Malformed::Negative)?);
+        let (_attributes, timestamp_delta, _offset_delta) = (r.i8()?, r.varint()?, r.varint()?);
+        let timestamp_unix_ns = match base_timestamp_ms.checked_add(timestamp_delta) {
+            Some(-1) => None,
+            ms => {
+                Some(ms.and_then(|ms| u64::try_from(ms).ok()?.checked_mul(NS_PER_MS)).ok_or_else(|| {
+                    Code::InvalidTimestamp
+                        .because("bad timestamp; use milliseconds since 1970, before the year 2554")
+                })?)
+            }
+        };
+        let (key, value) = (r.varint_bytes()?, r.varint_bytes()?);
+        let count = usize::try_from(r.varint()?).map_err(|_| Malformed::Negative)?;
+        if count > ATTRIBUTES_COUNT_MAX {
+            return Err(too_many_attributes());
+        }
+        let mut headers = Vec::with_capacity(count);
+        for _ in 0..count {
+            let name =
+                str::from_utf8(r.varint_bytes()?.unwrap_or_default()).map_err(|_| Malformed::NotUtf8)?;
+            headers.push((name, r.varint_bytes()?));
+        }
+        if !r.rest().is_empty() {
+            return Err(Code::InvalidRecord
+                .because("bad batch: a record is longer than its fields; check the producer"));
+        }
+        Ok(Self { timestamp_unix_ns, key, value, headers })
+    }
+
+    /// Appends the record to a batch.
+    pub(super) fn encode(&self, out: &mut Vec<u8>, timestamp_delta: i64, offset_delta: i64) {
+        let length = |bytes: Option<&[u8]>| bytes.map_or(-1, |bytes| bytes.len() as i64);
+        let size = |bytes: Option<&[u8]>| varint_bytes(length(bytes)) + bytes.map_or(0, <[u8]>::len);
+        let put = |out: &mut Vec<u8>, bytes: Option<&[u8]>| {
+            put_varint(out, length(bytes));
+            out.extend_from_slice(bytes.unwrap_or_default());
+        };
+        let count = self.headers.len() as i64;
+        let headers = || self.headers.iter().flat_map(|(name, value)| [Some(name.as_bytes()), *value]);
+        let numbers = varint_bytes(timestamp_delta) + varint_bytes(offset_delta) + varint_bytes(count);
+        let bytes = 1 + numbers + size(self.key) + size(self.value) + headers().map(size).sum::<usize>();
+        put_varint(out, bytes as i64);
+        out.push(0);
+        put_varint(out, timestamp_delta);
+        put_varint(out, offset_delta);
+        put(out, self.key);
+        put(out, self.value);
+        put_varint(out, count);
+        headers().for_each(|bytes| put(out, bytes));
+    }
+
+    /// The attributes of its event.
+    pub fn attributes(&self) -> impl Iterator<Item = (Cow<'a, str>, &'a [u8])> {
+        let key = self.key.map(|key| (KEY.into(), key));
+        let null = self.value.is_none().then(|| (NULL_VALUE.into(), &[][..]));
+        let headers = self.headers.iter().map(|&(name, value)| {
+            // Otherwise a record that a program publishes again with its headers could count as a duplicate.
+            let is_reserved =
+                matches!(name, KEY | "") || name.starts_with("tercet.") || name.starts_with("kafka.");
+            match value {
+                None => (format!("{NULL_HEADER}{name}").into(), &[][..]),
+                Some(value) if is_reserved => (format!("{RENAMED_HEADER}{name}").into(), value),
+                Some(value) => (name.into(), value),
+            }
+        });
+        key.into_iter().chain(null).chain(headers)
+    }
+
+    /// Whether it fits into an event.
+    pub(super) fn check(&self) -> Result<(), Refusal> {
+        if self.value.is_some_and(|value| value.len() > EVENT_BODY_BYTES_MAX) {
+            return Err(Code::MessageTooLarge.because("a value exceeds 1 MiB; split it"));
+        }
+        let (mut count, mut bytes) = (0, 0);
+        for (name, value) in self.attributes() {
+            validate_name(&name).map_err(|_| {
+                Code::InvalidRecord
+                    .because("bad name of a header; use up to 240 bytes without control characters")
+            })?;
+            (count, bytes) = (count + 1, bytes + ATTRIBUTE_FIXED_BYTES + name.len() + value.len());
+        }
+        if count > ATTRIBUTES_COUNT_MAX || bytes > ATTRIBUTES_BYTES_MAX {
+            Err(too_many_attributes())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The record of any event.
+    pub fn of_event(
+        timestamp_unix_ns: u64,
+        body: &'a [u8],
+        attributes: impl Iterator<Item = (&'a str, &'a [u8])>,
+    ) -> Self {
+        let mut record =
+            Self { timestamp_unix_ns: Some(timestamp_unix_ns), value: Some(body), ..Self::default() };
+        for (name, value) in attributes {
+            match (name, name.strip_prefix(NULL_HEADER)) {
+                (KEY, _) if record.key.is_none() => record.key = Some(value),
+                (NULL_VALUE, _) if body.is_empty() => record.value = None,
+                (_, Some(name)) if value.is_empty() => record.headers.push((name, None)),
+                _ => record.headers.push((name.strip_prefix(RENAMED_HEADER).unwrap_or(name), Some(value))),
+            }
+        }
+        record
+    }
+
+    pub(super) fn timestamp_ms(&self) -> i64 {
+        self.timestamp_unix_ns.map_or(-1, |ns| (ns / NS_PER_MS).cast_signed())
+    }
+}

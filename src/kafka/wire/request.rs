@@ -1,0 +1,354 @@
+//! Decodes requests. They borrow from the received bytes, and lack the fields that the gateway ignores.
+
+use super::api::{Api, Code, Refusal};
+use super::fields::{Malformed, Reader, Writer};
+use super::is_valid_topic;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Header<'a> {
+    pub key: i16,
+    pub version: i16,
+    pub correlation_id: i32,
+    pub client_id: &'a str,
+}
+
+/// Why a request can't be answered. The text continues 'the client sent'.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RequestError {
+    #[error("a malformed request: {0}; check that it is a client for Kafka")]
+    Malformed(#[from] Malformed),
+    #[error("a request with the key {0}, which is not offered; turn off the feature that needs it")]
+    UnknownKey(i16),
+    #[error(
+        "{api:?} {version}, but only {} to {} are offered; {}",
+        api.versions().start(),
+        api.versions().end(),
+        if (*api, *version) == (Api::Fetch, 12) {
+            "if it is librdkafka 2.6.0, upgrade it"
+        } else {
+            "set its version of Kafka to 2.1"
+        }
+    )]
+    UnknownVersion { api: Api, version: i16 },
+}
+
+/// A request's or response's part for one partition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Partition<S, T> {
+    pub topic: S,
+    pub index: i32,
+    pub value: T,
+}
+
+/// The key of all that the gateway knows about a partition.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct PartitionId {
+    pub topic: String,
+    pub index: i32,
+}
+
+impl PartitionId {
+    /// The partition whose producers and consumers have this end of their names.
+    pub fn of_name(name: &str) -> Option<Self> {
+        is_valid_topic(name).then(|| Self { topic: name.to_owned(), index: 0 })
+    }
+
+    /// The end of the names of its producers and consumers.
+    pub fn name(&self) -> &str {
+        assert_eq!(self.index, 0, "a topic has one partition");
+        &self.topic
+    }
+}
+
+impl<'a, T> Partition<&'a str, T> {
+    pub fn id(&self) -> PartitionId {
+        PartitionId { topic: self.topic.to_owned(), index: self.index }
+    }
+
+    pub const fn with<U>(&self, value: U) -> Partition<&'a str, U> {
+        Partition { topic: self.topic, index: self.index, value }
+    }
+
+    /// Every valid name exists, and has one partition.
+    pub fn check(&self) -> Result<(), Refusal> {
+        match self.index {
+            _ if !is_valid_topic(self.topic) => Err(Refusal::of_topic_name()),
+            0 => Ok(()),
+            _ => Err(Code::UnknownTopicOrPartition.because("a topic has one partition; use partition 0")),
+        }
+    }
+}
+
+type Partitions<'a, T> = Vec<Partition<&'a str, T>>;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Produce<'a> {
+    pub is_transactional: bool,
+    /// False with `acks=0`.
+    pub wants_response: bool,
+    pub batches: Partitions<'a, &'a [u8]>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Fetch<'a> {
+    pub wait_ms: i32,
+    pub bytes_min: i32,
+    pub bytes_max: i32,
+    /// Some clients that use version 4 fail at a batch without records.
+    pub takes_empty_batches: bool,
+    pub partitions: Partitions<'a, FetchFrom>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FetchFrom {
+    pub offset: i64,
+    pub bytes_max: i32,
+}
+
+/// The member of a group that sends a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Caller<'a> {
+    pub group: &'a str,
+    /// Negative: it is no member, or it joins.
+    pub generation: i32,
+    pub member_id: &'a str,
+    pub instance_id: Option<&'a str>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Join<'a> {
+    pub caller: Caller<'a>,
+    pub session_timeout_ms: i32,
+    pub rebalance_timeout_ms: i32,
+    pub protocol_type: &'a str,
+    /// Names and metadata. The preferred one comes first.
+    pub protocols: Vec<(&'a str, &'a [u8])>,
+    /// Without a member's id, it asks for one, and then joins again.
+    pub asks_for_id: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NewTopic<'a> {
+    pub name: &'a str,
+    pub partitions: i32,
+    pub configs: Vec<(&'a str, &'a str)>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConfigQuery<'a> {
+    pub resource_type: i8,
+    pub name: &'a str,
+    /// Empty: all.
+    pub keys: Vec<&'a str>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Request<'a> {
+    ApiVersions,
+    SaslHandshake {
+        mechanism: &'a str,
+    },
+    SaslAuthenticate {
+        token: &'a [u8],
+    },
+    /// `None`: all topics.
+    Metadata {
+        topics: Option<Vec<&'a str>>,
+        creates_topics: bool,
+    },
+    CreateTopics {
+        topics: Vec<NewTopic<'a>>,
+        only_validates: bool,
+    },
+    DescribeConfigs(Vec<ConfigQuery<'a>>),
+    InitProducerId {
+        is_transactional: bool,
+    },
+    Produce(Produce<'a>),
+    Fetch(Fetch<'a>),
+    /// With times in milliseconds; -1 is the latest offset, and -2 the earliest.
+    ListOffsets(Partitions<'a, i64>),
+    FindCoordinator {
+        group: &'a str,
+        is_transactional: bool,
+    },
+    JoinGroup(Join<'a>),
+    /// With the assignment of each member.
+    SyncGroup(Caller<'a>, Vec<(&'a str, &'a [u8])>),
+    Heartbeat(Caller<'a>),
+    LeaveGroup(Vec<Caller<'a>>),
+    OffsetCommit(Caller<'a>, Partitions<'a, i64>),
+    /// `None`: all that have an offset.
+    OffsetFetch {
+        group: &'a str,
+        partitions: Option<Partitions<'a, ()>>,
+    },
+    ListGroups,
+    DescribeGroups(Vec<&'a str>),
+    DeleteGroups(Vec<&'a str>),
+}
+
+impl<'a> Header<'a> {
+    pub fn decode(r: &mut Reader<'a>) -> Result<Self, Malformed> {
+        Ok(Self { key: r.i16()?, version: r.i16()?, correlation_id: r.i32()?, client_id: r.string()? })
+    }
+
+    /// The beginning of this request.
+    pub fn begin_request(&self) -> Writer {
+        let mut w = Writer::new(self.version);
+        w.i16(self.key).i16(self.version).i32(self.correlation_id).string(self.client_id);
+        w
+    }
+
+    /// The beginning of its response.
+    pub fn begin_response(&self) -> Writer {
+        let mut w = Writer::new(self.version);
+        w.i32(self.correlation_id);
+        w
+    }
+}
+
+impl<'a> Request<'a> {
+    /// Decodes what follows the header.
+    pub fn decode(header: &Header<'_>, r: &mut Reader<'a>) -> Result<Self, RequestError> {
+        let api = Api::ALL.iter().find(|api| **api as i16 == header.key);
+        let (api, version) = (*api.ok_or(RequestError::UnknownKey(header.key))?, header.version);
+        // Clients begin with their newest version of ApiVersions, and learn the others from its response.
+        if api != Api::ApiVersions && !api.versions().contains(&version) {
+            return Err(RequestError::UnknownVersion { api, version });
+        }
+        Ok(match api {
+            Api::ApiVersions => Self::ApiVersions,
+            Api::SaslHandshake => Self::SaslHandshake { mechanism: r.string()? },
+            Api::SaslAuthenticate => Self::SaslAuthenticate { token: r.bytes()? },
+            Api::Metadata => Self::Metadata {
+                topics: r.nullable_array(Reader::string)?.filter(|all| version > 0 || !all.is_empty()),
+                creates_topics: version < 4 || r.i8()? != 0,
+            },
+            // A timeout stands between them.
+            Api::CreateTopics => {
+                Self::CreateTopics { topics: r.array(read_new_topic)?, only_validates: r.take(5)?[4] != 0 }
+            }
+            Api::DescribeConfigs => Self::DescribeConfigs(r.array(|r| {
+                Ok(ConfigQuery { resource_type: r.i8()?, name: r.string()?, keys: r.array(Reader::string)? })
+            })?),
+            Api::InitProducerId => Self::InitProducerId { is_transactional: !r.string()?.is_empty() },
+            Api::Produce => Self::Produce(read_produce(r, version)?),
+            Api::Fetch => Self::Fetch(read_fetch(r, version)?),
+            Api::ListOffsets => {
+                // The replica and the isolation level; then the leader's epoch.
+                r.take(if version >= 2 { 5 } else { 4 })?;
+                let time = |r: &mut Reader<'a>| r.skip_if(version >= 4, 4).and_then(|()| r.i64());
+                Self::ListOffsets(read_partitions(r, time)?.unwrap_or_default())
+            }
+            Api::FindCoordinator => {
+                Self::FindCoordinator { group: r.string()?, is_transactional: version >= 1 && r.i8()? != 0 }
+            }
+            Api::JoinGroup => Self::JoinGroup(read_join(r, version)?),
+            Api::SyncGroup => Self::SyncGroup(read_caller(r, version >= 3)?, r.array(read_named_bytes)?),
+            Api::Heartbeat => Self::Heartbeat(read_caller(r, version >= 3)?),
+            Api::LeaveGroup => {
+                let group = r.string()?;
+                let member = |r: &mut Reader<'a>| read_member(r, group, -1, version >= 3);
+                Self::LeaveGroup(if version >= 3 { r.array(member)? } else { vec![member(r)?] })
+            }
+            Api::OffsetCommit => read_offset_commit(r, version)?,
+            Api::OffsetFetch => {
+                Self::OffsetFetch { group: r.string()?, partitions: read_partitions(r, |_| Ok(()))? }
+            }
+            Api::ListGroups => Self::ListGroups,
+            Api::DescribeGroups => Self::DescribeGroups(r.array(Reader::string)?),
+            Api::DeleteGroups => Self::DeleteGroups(r.array(Reader::string)?),
+        })
+    }
+}
+
+/// An array of topics, each with an array of partitions.
+fn read_partitions<'a, T>(
+    r: &mut Reader<'a>,
+    mut value: impl FnMut(&mut Reader<'a>) -> Result<T, Malformed>,
+) -> Result<Option<Partitions<'a, T>>, Malformed> {
+    let mut all = Vec::new();
+    let topics = r.nullable_array(|r| {
+        let topic = r.string()?;
+        all.append(&mut r.array(|r| Ok(Partition { topic, index: r.i32()?, value: value(r)? }))?);
+        Ok(())
+    })?;
+    Ok(topics.map(|_| all))
+}
+
+fn read_produce<'a>(r: &mut Reader<'a>, version: i16) -> Result<Produce<'a>, Malformed> {
+    let is_transactional = version >= 3 && !r.string()?.is_empty();
+    let (acks, _timeout_ms) = (r.i16()?, r.i32()?);
+    let batches = read_partitions(r, Reader::bytes)?.unwrap_or_default();
+    Ok(Produce { is_transactional, wants_response: acks != 0, batches })
+}
+
+fn read_fetch<'a>(r: &mut Reader<'a>, version: i16) -> Result<Fetch<'a>, Malformed> {
+    let (_replica, wait_ms, bytes_min, bytes_max, _isolation) =
+        (r.i32()?, r.i32()?, r.i32()?, r.i32()?, r.i8()?);
+    // The fetch session.
+    r.skip_if(version >= 7, 8)?;
+    let partitions = read_partitions(r, |r| {
+        // The leader's epoch; then the start of a follower's log.
+        r.skip_if(version >= 9, 4)?;
+        let offset = r.i64()?;
+        r.skip_if(version >= 5, 8)?;
+        Ok(FetchFrom { offset, bytes_max: r.i32()? })
+    })?;
+    let partitions = partitions.unwrap_or_default();
+    Ok(Fetch { wait_ms, bytes_min, bytes_max, takes_empty_batches: version >= 5, partitions })
+}
+
+fn read_new_topic<'a>(r: &mut Reader<'a>) -> Result<NewTopic<'a>, Malformed> {
+    let (name, partitions, _replicas) = (r.string()?, r.i32()?, r.i16()?);
+    // The brokers of each partition.
+    r.array(|r| r.i32().and_then(|_| r.array(Reader::i32)).map(drop))?;
+    Ok(NewTopic { name, partitions, configs: r.array(|r| Ok((r.string()?, r.string()?)))? })
+}
+
+fn read_named_bytes<'a>(r: &mut Reader<'a>) -> Result<(&'a str, &'a [u8]), Malformed> {
+    Ok((r.string()?, r.bytes()?))
+}
+
+fn read_caller<'a>(r: &mut Reader<'a>, has_instance: bool) -> Result<Caller<'a>, Malformed> {
+    let (group, generation) = (r.string()?, r.i32()?);
+    read_member(r, group, generation, has_instance)
+}
+
+fn read_member<'a>(
+    r: &mut Reader<'a>,
+    group: &'a str,
+    generation: i32,
+    has_instance: bool,
+) -> Result<Caller<'a>, Malformed> {
+    let member_id = r.string()?;
+    let instance_id = if has_instance { r.nullable_string()?.filter(|id| !id.is_empty()) } else { None };
+    Ok(Caller { group, generation, member_id, instance_id })
+}
+
+fn read_join<'a>(r: &mut Reader<'a>, version: i16) -> Result<Join<'a>, Malformed> {
+    let (group, session_timeout_ms) = (r.string()?, r.i32()?);
+    Ok(Join {
+        session_timeout_ms,
+        rebalance_timeout_ms: if version >= 1 { r.i32()? } else { session_timeout_ms },
+        caller: read_member(r, group, -1, version >= 5)?,
+        protocol_type: r.string()?,
+        protocols: r.array(read_named_bytes)?,
+        asks_for_id: version >= 4,
+    })
+}
+
+fn read_offset_commit<'a>(r: &mut Reader<'a>, version: i16) -> Result<Request<'a>, Malformed> {
+    let caller = read_caller(r, version >= 7)?;
+    // The time of retention.
+    r.skip_if((2..=4).contains(&version), 8)?;
+    let offsets = read_partitions(r, |r| {
+        let offset = r.i64()?;
+        // A time, the leader's epoch, and a text.
+        r.skip_if(version == 1, 8)?;
+        r.skip_if(version >= 6, 4)?;
+        r.nullable_string().map(|_| offset)
+    })?;
+    Ok(Request::OffsetCommit(caller, offsets.unwrap_or_default()))
+}

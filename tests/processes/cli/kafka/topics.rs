@@ -1,0 +1,72 @@
+//! Topics that clients create, and the limits of a fetch.
+
+use tercet::kafka::wire::Api;
+
+use super::Gateway;
+use super::raw::{Client, batch, request};
+use crate::cluster::{TestCluster, run};
+
+fn names(client: &mut Client) -> Vec<String> {
+    client.metadata(None, false).1.into_iter().map(|(name, _)| name).collect()
+}
+
+#[test]
+fn created_topics_exist_at_all_gateways() {
+    let cluster = TestCluster::start(1);
+    let [first, second] = Gateway::start_two(&cluster);
+    let (mut one, mut other) = (first.connect(), second.connect());
+    assert_eq!(one.create("only-validated", "delete", true), Ok(()));
+    assert_eq!(
+        [one.create("state", "compact", false), other.create("state", "delete", false)],
+        [Ok(()), Err(36)]
+    );
+    one.metadata(Some(&["automatic".to_owned()]), true);
+    assert!(one.metadata(Some(&["named".to_owned()]), false).1[0].1.is_ok());
+    assert_eq!(names(&mut other), ["automatic", "state"]);
+    assert_eq!(
+        ["cleanup.policy", "retention.ms"].map(|name| other.setting("state", name)),
+        ["compact", "-1"]
+    );
+}
+
+#[test]
+fn changelog_is_unknown_and_refused_with_retention() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(8 << 20));
+    let gateway = Gateway::start(&cluster);
+    let (mut client, topic) = (gateway.connect(), ["app-counts-changelog".to_owned()]);
+    assert_eq!(client.metadata(Some(&topic), false).1[0].1, Err(3));
+    assert_eq!(client.create(&topic[0], "compact", false), Err(40));
+    assert_eq!(client.setting("t", "retention.bytes"), (8 << 20).to_string());
+    assert_eq!(client.produce(&topic[0], &batch(&["a"])), Ok(1));
+    assert!(client.metadata(Some(&topic), false).1[0].1.is_ok());
+}
+
+/// The batches of a fetch from offset 1.
+fn fetch(client: &mut Client, topic: &str, (bytes_min, bytes_max): (i32, i32)) -> Vec<u8> {
+    client.send(&request(Api::Fetch, 4, |w| {
+        w.i32(-1).i32(i32::MAX).i32(bytes_min).i32(bytes_max).i8(0);
+        w.i32(1).string(topic).i32(1).i32(0).i64(1).i32(i32::MAX)
+    }));
+    client.receive(|r| Ok((r.take(8)?, r.string()?, r.take(30)?, r.bytes()?).3.to_vec()))
+}
+
+#[test]
+fn only_the_first_record_exceeds_the_limit_of_a_fetch() {
+    let cluster = TestCluster::start(1);
+    let gateway = Gateway::start(&cluster);
+    let mut client = gateway.connect();
+    assert_eq!(client.produce("t", &batch(&[vec![0; 2000], vec![0; 900_000]])), Ok(1));
+    for bytes_max in [1, 100_000] {
+        assert!((2000..2100).contains(&fetch(&mut client, "t", (0, bytes_max)).len()));
+    }
+    assert_eq!(fetch(&mut client, "empty", (0, 1)), b"");
+}
+
+#[test]
+fn delete_of_a_row_is_a_null_value() {
+    let cluster = TestCluster::start(1);
+    let (gateway, servers) = (Gateway::start(&cluster), cluster.servers());
+    run(&["table", "put", "--servers", &servers, "prices", "tea", ""]).expect_code(0);
+    run(&["table", "delete", "--servers", &servers, "prices", "tea"]).expect_code(0);
+    assert_eq!(gateway.kcat("-C -t prices -e -f %k,%S\\n", ""), "tea,0\ntea,-1\n");
+}
