@@ -47,6 +47,7 @@ const READERS: Host = 550;
 /// In facts, the partitions of the consumer that uses `next` have the numbers from this one on.
 const FIRST_READER: u16 = 20;
 const TABLES: Host = 700;
+const KAFKA: Host = 750;
 
 fn draw_consumers(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
     let names = plan.generator("consumers").between(1, 2) as u16;
@@ -63,6 +64,13 @@ fn draw_table_programs(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)>
         .zip(TABLES..)
         .map(|(kind, host)| ((kind, host), host))
         .filter(|_| plan.has(Feature::Tables))
+}
+
+fn draw_kafka_programs(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
+    let roles = [Kind::Gateway, Kind::KafkaProducer, Kind::KafkaGroup]
+        .into_iter()
+        .flat_map(|kind| [(kind, 0), (kind, 1)]);
+    roles.zip(KAFKA..).filter(|_| plan.has(Feature::Kafka))
 }
 
 /// The simulated cluster with its clients.
@@ -131,8 +139,12 @@ impl Cluster {
         let library =
             plan.has(Feature::Library).then_some(((Kind::Publisher, LIBRARY), PUBLISHERS + LIBRARY));
         let history = Rc::<RefCell<History>>::default();
-        let programs = draw_consumers(plan).chain(library).chain(draw_table_programs(plan)).map(program);
-        let programs = programs.inspect(|program| program.record_mut().history = Rc::clone(&history));
+        let programs = draw_consumers(plan).chain(library).chain(draw_table_programs(plan));
+        let sockets = Rc::default();
+        let programs = programs.chain(draw_kafka_programs(plan)).map(program).inspect(|program| {
+            let mut record = program.record_mut();
+            (record.history, record.sockets) = (Rc::clone(&history), Rc::clone(&sockets));
+        });
         let workers =
             || Workers::new(Rc::clone(&world), shape.nodes, plan.workers, plan.generator("workers"));
         let adversary = Adversary::new(plan);

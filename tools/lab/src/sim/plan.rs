@@ -44,6 +44,8 @@ pub enum Feature {
     Ids,
     /// Programs that use tables. The run also has a service.
     Tables,
+    /// Two gateways for Kafka, with producers and groups.
+    Kafka,
     /// Nodes are asked to stop, and not killed. After a disk error, their file system is read-only.
     CleanStops,
     SlowDisks,
@@ -76,6 +78,7 @@ impl Feature {
         (Self::Service, 100_000),
         (Self::Ids, 100_000),
         (Self::Tables, 50_000),
+        (Self::Kafka, 50_000),
         (Self::CleanStops, 100_000),
         (Self::SlowDisks, 90_000),
         (Self::SlowLinks, 170_000),
@@ -216,6 +219,8 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
             (shape.names_max, shape.batcher.tables_bytes_max) =
                 (1000, [3_300, u64::MAX, u64::MAX][prng.below(3) as usize]);
         }
+        // Each epoch has a name. If it expired, its last batches could be stored twice.
+        Feature::Kafka => (shape.names_max, shape.producers_window_ns) = (1000, 3600 * NS_PER_S),
         // With less in flight, or smaller segments, a follower that is behind would need minutes.
         Feature::SlowDisks => {
             shape.segment_bytes = 512 << 10;

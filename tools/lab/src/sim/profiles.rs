@@ -411,6 +411,33 @@ const CLIENTS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "kafka",
+        about: "gateways for Kafka freeze and crash, with all faults of the nodes and short retention",
+        features: &[Feature::Kafka],
+        adjust: |plan| {
+            delete_soon(plan);
+            publish_little(plan);
+            plan.faults_ns *= 2;
+        },
+        reaches: &["kafka_batch_refused", "trim"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "kafka-retention",
+        about: "only the gateways for Kafka have faults, so nodes can prove what retention has deleted",
+        features: &[Feature::Kafka],
+        adjust: |plan| {
+            delete_soon(plan);
+            publish_little(plan);
+        },
+        script: Some(|cluster| {
+            cluster.history.borrow_mut().kafka.has_all_lists = true;
+            cluster.run_for(20_000 * NS_PER_MS)
+        }),
+        reaches: &["kafka_batch_refused", "kafka_gap_passed"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "ids",
         about: "events have ids, also while a checkpoint is encoded, and nodes restart from checkpoints",
         features: &[Feature::Ids],

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use super::cluster::Cluster;
 use super::coverage::rare;
 use super::faults::{DiskWork, fault};
-use super::invariants::{End, Request, check_reader};
+use super::invariants::{End, Request, Seen, check_reader};
 use super::node::{DATA_DIR, SimNode};
 use super::plan::{Feature, Plan};
 use super::profiles::Profile;
@@ -93,6 +93,7 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
     cluster.invariants.finish(&end)?;
     check_reader(end.log(), &cluster.history.borrow().done)
         .map_err(|what| Violation::new("positions pass only events that are done", what))?;
+    cluster.history.borrow().kafka.check(end.log())?;
     cluster.history.borrow().check(end.log()).map_err(|what| Violation::new("tables are linearizable", what))
 }
 
@@ -108,6 +109,9 @@ fn count_rare_states(report: &mut Report, cluster: &Cluster) {
         "watcher_caught_up",
         history.count(|it| matches!(it, Request::Watch(seen) if seen.len() > 1)),
     );
+    report.rare.insert("kafka_batch_refused", history.kafka.count(|it| matches!(it, Seen::Refused)));
+    let is_gap = |it: &Seen| matches!(it, Seen::Fetched(range, all) if all.is_empty() && !range.is_empty());
+    report.rare.insert("kafka_gap_passed", history.kafka.count(is_gap));
     for node in &cluster.nodes {
         for (name, count) in &node.rare {
             *report.rare.entry(name).or_insert(0) += count;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::ids::find_skipped;
-use super::{End, Invariant};
+use super::{End, Invariant, KAFKA_TOPICS};
 use crate::sim::workload::{body_of, is_consumer};
 use tercet::base::ids::Offset;
 
@@ -38,7 +38,8 @@ impl Invariant for ExactlyOnce {
                     ));
                 }
                 *due += 1;
-                if is_consumer(producer.name) || event.row().is_some() {
+                if is_consumer(producer.name) || event.row().is_some() || KAFKA_TOPICS.contains(&event.topic)
+                {
                     continue;
                 }
                 let number: u16 = producer.name[1..].parse().map_err(|_| "unknown producer name")?;

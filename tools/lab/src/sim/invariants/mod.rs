@@ -11,6 +11,7 @@ mod credit;
 mod election_safety;
 mod exactly_once;
 mod ids;
+mod kafka;
 mod leader_append_only;
 mod leader_completeness;
 mod leader_votes;
@@ -29,6 +30,7 @@ mod topics;
 mod votes;
 
 pub use self::consumers::{READER, READER_TOPICS, check_reader};
+pub use self::kafka::{IDEMPOTENT_TOPIC, KAFKA_TOPICS, KafkaHistory, Seen};
 pub use self::tables::{FILLER, History, LIMIT_KEY, Operation, ROWS, Request, STATE};
 use super::report::Violation;
 use super::workload::{Ack, Delivered, Fact, SubscriptionStart, TopicsCounted};

@@ -50,6 +50,7 @@ pub struct History {
     limits: BTreeMap<Vec<u8>, (u64, u64)>,
     /// The events that programs with `next` have finished.
     pub done: BTreeSet<Offset>,
+    pub kafka: super::KafkaHistory,
 }
 
 /// The changes of one table, by their offsets.

@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::RawFd;
+use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::panic::RefUnwindSafe;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -119,6 +119,25 @@ impl Machine {
         (self.host, descriptor as u32)
     }
 
+    /// Waits for news of the network, until `has_news` is content or the time is over.
+    fn wait_until(
+        &self,
+        timeout: Duration,
+        mut has_news: impl FnMut(&mut BTreeMap<RawFd, PollState>) -> bool,
+    ) -> io::Result<()> {
+        let until_ns = self.now_ns().saturating_add(timeout.as_nanos().try_into().unwrap_or(u64::MAX));
+        let busy_polls = self.busy_polls.replace(self.busy_polls.get() + 1);
+        assert!(busy_polls < BUSY_POLLS_MAX, "a client polls again and again, and never waits");
+        loop {
+            self.check()?;
+            self.collect_wakeups();
+            if has_news(&mut self.polls.borrow_mut()) || self.now_ns() >= until_ns {
+                return Ok(());
+            }
+            self.suspend(Wait { until_ns, is_polling: true });
+        }
+    }
+
     /// Passes the news of the network to all polls.
     fn collect_wakeups(&self) {
         let (mut polls, mut watchers) = (self.polls.borrow_mut(), Vec::new());
@@ -172,6 +191,13 @@ impl System for Local<Rc<Machine>> {
         self.0.polls.borrow_mut().insert(descriptor, PollState::default());
         Ok(Box::new(SimPoll { machine: Local(Rc::clone(&self.0)), descriptor }))
     }
+
+    fn wait_for_any(&self, descriptors: &[BorrowedFd<'_>], _: Duration, timeout: Duration) -> io::Result<()> {
+        let has_news = |polls: &BTreeMap<RawFd, PollState>, it: &BorrowedFd<'_>| {
+            !polls[&it.as_raw_fd()].wakeups.is_empty()
+        };
+        self.0.wait_until(timeout, |polls| descriptors.iter().any(|it| has_news(polls, it)))
+    }
 }
 
 struct SimPoll {
@@ -200,23 +226,10 @@ impl Poll for SimPoll {
     }
 
     fn wait(&mut self, timeout: Duration, wakeups: &mut Vec<Wakeup>) -> io::Result<()> {
-        let machine = &self.machine.0;
-        let until_ns = machine.now_ns().saturating_add(timeout.as_nanos().try_into().unwrap_or(u64::MAX));
-        let busy_polls = machine.busy_polls.replace(machine.busy_polls.get() + 1);
-        assert!(busy_polls < BUSY_POLLS_MAX, "a client polls again and again, and never waits");
-        loop {
-            machine.check()?;
-            machine.collect_wakeups();
-            machine
-                .polls
-                .borrow_mut()
-                .entry(self.descriptor)
-                .and_modify(|poll| wakeups.append(&mut poll.wakeups));
-            if !wakeups.is_empty() || machine.now_ns() >= until_ns {
-                return Ok(());
-            }
-            machine.suspend(Wait { until_ns, is_polling: true });
-        }
+        self.machine.0.wait_until(timeout, |polls| {
+            polls.entry(self.descriptor).and_modify(|poll| wakeups.append(&mut poll.wakeups));
+            !wakeups.is_empty()
+        })
     }
 
     fn set_timer(&mut self, _: Duration) -> io::Result<()> {

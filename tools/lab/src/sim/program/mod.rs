@@ -1,6 +1,8 @@
 //! Programs that use the real client through its public API. They crash, and start again after each error.
 
 mod consume;
+mod gateway;
+mod kafka;
 mod machine;
 mod publish;
 mod read;
@@ -13,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use self::gateway::Sockets;
 use self::machine::{Machine, Process};
 use super::invariants::History;
 use super::net::{Causes, Host, SharedWorld};
@@ -52,6 +55,17 @@ pub enum Kind {
     State {
         is_shared: bool,
     },
+    /// The numbers of these three are their places: of the gateway, or of the topic.
+    Gateway,
+    KafkaProducer,
+    KafkaGroup,
+}
+
+/// A fault of a program.
+#[derive(Clone, Copy)]
+enum Upset {
+    Freeze { ms: u64 },
+    Crash,
 }
 
 /// The event or the batch that a program handles.
@@ -128,11 +142,20 @@ pub struct Record {
     acknowledged: u64,
     /// All programs with tables share it.
     pub history: Rc<RefCell<History>>,
+    /// All gateways and their clients share them.
+    pub sockets: Rc<RefCell<Sockets>>,
+    /// Its next fault, and the time.
+    upset: Option<(u64, Upset)>,
     facts: Vec<Fact>,
     violation: Option<Violation>,
 }
 
 impl Record {
+    /// A gateway stops after its clients.
+    fn may_stop(&self) -> bool {
+        self.is_stopping && (self.kind != Kind::Gateway || self.sockets.borrow().clients == 0)
+    }
+
     fn fail(&mut self, invariant: &'static str, what: String) {
         self.violation.get_or_insert(Violation::new(invariant, what));
     }
@@ -210,6 +233,12 @@ impl Program {
     /// # Errors
     /// The client has broken a promise.
     pub fn turn(&mut self, now_ns: u64, facts: &mut Vec<Fact>) -> Result<(), Violation> {
+        let upset = self.record_mut().upset.take_if(|(at_ns, _)| now_ns >= *at_ns);
+        match upset.filter(|_| !self.record().is_stopping) {
+            Some((_, Upset::Freeze { ms })) => self.frozen_until_ns = now_ns + ms * NS_PER_MS,
+            Some((_, Upset::Crash)) => self.crash(),
+            None => {}
+        }
         if now_ns >= self.frozen_until_ns {
             self.process.turn(now_ns);
         }
@@ -221,7 +250,7 @@ impl Program {
 
 fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
     while machine.restart() {
-        let is_stopping = machine.record.borrow().is_stopping;
+        let is_stopping = machine.record.borrow().may_stop();
         machine.record.borrow_mut().has_stopped = is_stopping;
         if is_stopping {
             machine.sleep(STOPPED_NS);
@@ -235,7 +264,13 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
         }
         let cluster = Cluster::at(&servers).expect("the list is valid").with_timeout(TIMEOUT);
         let cluster = cluster.with_system(machine.system());
+        let place = usize::from(machine.record.borrow().number);
         let (ended, pause_ms_max) = match kind {
+            Kind::Gateway => (gateway::run(machine, &cluster, place), 300),
+            Kind::KafkaProducer | Kind::KafkaGroup => {
+                (if kind == Kind::KafkaGroup { kafka::read } else { kafka::produce })(machine, place);
+                (Ok(()), 1)
+            }
             Kind::Publisher => (publish::run(machine, &cluster), 600),
             Kind::Subscriber => (subscribe::run(machine, &cluster), 50),
             Kind::Table => (table::write_and_read(machine, &cluster, nodes), 100),

@@ -102,6 +102,8 @@ impl Tap {
                 ClientMessage::Hello(hello).encode(GROUP, &mut changed);
                 return Some(changed);
             }
+            // Its groups have checks of their own.
+            _ if record.kind == Kind::Gateway => {}
             ClientMessage::OpenConsumer { request_id, name, .. }
             | ClientMessage::OpenWithFilter { request_id, name, .. } => {
                 let partition = split_partition(name).map_or(0, |(_, partition)| partition);

@@ -1,0 +1,281 @@
+//! Clients of the gateways for Kafka: a producer and a group for each topic.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::rc::Rc;
+
+use super::gateway::Connection;
+use super::machine::Machine;
+use crate::sim::invariants::{IDEMPOTENT_TOPIC, KAFKA_TOPICS, Seen};
+use tercet::base::clock::NS_PER_MS;
+use tercet::kafka::wire::{
+    BatchWriter, Caller, Code, Fetch, FetchFrom, Join, Malformed, Partition, Produce, Reader, Record,
+};
+
+const SEQUENCES: u32 = 1 << 31;
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+
+const fn partition<T>(topic: &'static str, value: T) -> Partition<&'static str, T> {
+    Partition { topic, index: 0, value }
+}
+
+fn note(machine: &Machine, topic: &'static str, seen: Seen) {
+    machine.record.borrow().history.borrow_mut().kafka.seen.push((topic, seen));
+}
+
+fn fail(machine: &Machine, invariant: &'static str, what: String) {
+    machine.record.borrow_mut().fail(invariant, what);
+}
+
+fn is_stopping(machine: &Machine) -> bool {
+    machine.record.borrow().is_stopping
+}
+
+#[derive(Default)]
+struct Producer {
+    /// Negative: it is not idempotent.
+    id: i64,
+    epoch: i16,
+    sequence: u32,
+    /// The first sequence of this epoch, once a batch is acknowledged.
+    first_stored: Option<u32>,
+    /// It uses its sequences again, for other records. The cell is set if a gateway has warned that it can't compare them.
+    mistake: Option<Rc<Cell<bool>>>,
+    /// The value of the next record.
+    number: u64,
+    /// The batches without a response: their sequences, values and bytes.
+    open: VecDeque<(u32, Range<u64>, Vec<u8>)>,
+}
+
+impl Producer {
+    fn add_batch(&mut self, machine: &Machine) {
+        let (numbers, mut writer) =
+            (self.number..self.number + machine.between(1, 12), BatchWriter::default());
+        for number in numbers.clone() {
+            let value = [&number.to_le_bytes()[..], &vec![0; machine.between(0, 300) as usize]].concat();
+            writer.push(
+                number,
+                &Record { value: Some(&value), timestamp_unix_ns: Some(0), ..Record::default() },
+            );
+        }
+        let mut bytes = writer.finish();
+        let stamp =
+            [&self.id.to_be_bytes()[..], &self.epoch.to_be_bytes(), &self.sequence.to_be_bytes()].concat();
+        bytes[43..57].copy_from_slice(&stamp);
+        let checksum = crc32c::crc32c(&bytes[21..]);
+        bytes[17..21].copy_from_slice(&checksum.to_be_bytes());
+        self.open.push_back((self.sequence, numbers.clone(), bytes));
+        (self.sequence, self.number) =
+            ((self.sequence + numbers.clone().count() as u32) % SEQUENCES, numbers.end);
+    }
+
+    /// The open batches are given up. They can still be stored, but only before those of the new epoch.
+    fn begin_epoch(&mut self) {
+        *self = Self { id: self.id, epoch: self.epoch + 1, number: self.number, ..Self::default() };
+    }
+
+    fn add_batches(&mut self, machine: &Machine) {
+        match (machine.between(0, 24), self.first_stored) {
+            _ if self.id < 0 => return self.add_batch(machine),
+            (0, _) => {
+                // As if the cluster had forgotten it.
+                let sequence = [0, 500, SEQUENCES - 20][machine.between(0, 2) as usize];
+                *self = Self { id: self.id + 1, sequence, number: self.number, ..Self::default() };
+            }
+            (1, _) => self.begin_epoch(),
+            (2 | 3, Some(first)) => {
+                (self.sequence, self.mistake) = (first, Some(Rc::default()));
+                return self.add_batch(machine);
+            }
+            _ => {}
+        }
+        (0..machine.between(1, 5)).for_each(|_| self.add_batch(machine));
+    }
+
+    fn send(&mut self, machine: &Machine, connection: &mut Connection<'_>, topic: &'static str) {
+        let batches: Vec<_> = self.open.iter().map(|(.., bytes)| bytes.clone()).collect();
+        let has_warned = self.mistake.clone().unwrap_or_default();
+        let responses = connection.ask_or_close(move |session| {
+            let request = |bytes| Produce {
+                is_transactional: false,
+                wants_response: true,
+                batches: vec![partition(topic, bytes)],
+            };
+            let before = session.unverified_batches();
+            let responses = session.produce(&batches.iter().map(|it| request(&it[..])).collect::<Vec<_>>());
+            has_warned.set(has_warned.get() || session.unverified_batches() > before);
+            let is_complete = responses.len() == batches.len();
+            (responses, is_complete)
+        });
+        for response in responses.unwrap_or_default() {
+            let (sequence, numbers, _) = self.open.pop_front().expect("each response has a batch");
+            match (response, &self.mistake) {
+                (Ok(_), Some(has_warned)) if has_warned.get() => {}
+                (Ok(_), _) => note(machine, topic, Seen::Acknowledged(numbers)),
+                (Err(refusal), Some(_)) if refusal.code == Code::OutOfOrderSequenceNumber => {
+                    note(machine, topic, Seen::Refused);
+                }
+                (Err(refusal), _) => {
+                    fail(machine, "a valid batch is not refused", format!("{numbers:?}: {refusal}"))
+                }
+            }
+            self.first_stored.get_or_insert(sequence);
+        }
+        let gives_up = self.id >= 0 && !self.open.is_empty() && machine.chance(300_000);
+        if gives_up || (self.open.is_empty() && self.mistake.is_some()) {
+            self.begin_epoch();
+        }
+    }
+}
+
+pub fn produce(machine: &Machine, place: usize) {
+    let (topic, mut connection) = (KAFKA_TOPICS[place], Connection::new(machine));
+    let is_idempotent = topic == IDEMPOTENT_TOPIC;
+    let mut producer = Producer { id: if is_idempotent { 1 } else { -1 }, ..Producer::default() };
+    while machine.check().is_ok() && !(is_stopping(machine) && producer.open.is_empty()) {
+        if producer.open.is_empty() {
+            producer.add_batches(machine);
+        }
+        producer.send(machine, &mut connection, topic);
+        let is_quiet = producer.open.is_empty() && (!is_idempotent || machine.chance(20_000));
+        machine.sleep(machine.between(1, if is_quiet { 4000 } else { 100 }) * NS_PER_MS);
+    }
+}
+
+/// The only reader of its group. It never goes back.
+struct Group<'a> {
+    machine: &'a Machine,
+    connection: Connection<'a>,
+    topic: &'static str,
+    offset: u64,
+    /// The last commit that was acknowledged.
+    committed: u64,
+    is_member: bool,
+    /// Its generation and id.
+    member: Option<(i32, String)>,
+}
+
+/// The offsets of the records, and the offset after the last batch.
+fn read_batches(bytes: &[u8]) -> Result<(Vec<u64>, Option<u64>), Malformed> {
+    let (mut batches, mut offsets, mut next) = (Reader::new(bytes), Vec::new(), None);
+    while !batches.rest().is_empty() {
+        let (base, mut r) = (batches.i64()?, Reader::new(batches.bytes()?));
+        let (_, last_delta, _) = (r.take(11)?, r.i32()?, r.take(34)?);
+        while !r.rest().is_empty() {
+            let mut record = Reader::new(r.varint_bytes()?.unwrap_or_default());
+            offsets.push((base + (record.i8()?, record.varint()?, record.varint()?).2) as u64);
+        }
+        next = Some((base + i64::from(last_delta) + 1) as u64);
+    }
+    Ok((offsets, next))
+}
+
+impl Group<'_> {
+    fn list_offset(&mut self, time: i64) -> Option<u64> {
+        let asked = partition(self.topic, time);
+        self.connection.ask(|session| session.list_offset(asked))?.ok()?.offset
+    }
+
+    fn fetch(&mut self, takes_empty_batches: bool) -> Option<()> {
+        let (machine, from) = (self.machine, self.offset);
+        let bytes_max = machine.between(100, 20_000) as i32;
+        let partitions = vec![partition(self.topic, FetchFrom { offset: from as i64, bytes_max })];
+        let bytes_min = machine.between(0, 1) as i32;
+        let request = Fetch { wait_ms: 20, bytes_min, bytes_max, takes_empty_batches, partitions };
+        let fetched = match self.connection.ask(move |session| session.fetch(&request))? {
+            Err(Code::OffsetOutOfRange) => {
+                self.offset = self.list_offset(EARLIEST).filter(|earliest| *earliest > from)?;
+                note(machine, self.topic, Seen::Lost(from..self.offset));
+                return None;
+            }
+            fetched => fetched.ok()?,
+        };
+        let (offsets, next) = read_batches(&fetched.batches).expect("gateways send valid batches");
+        self.offset = next.unwrap_or(from);
+        if (offsets.len() > 1 && fetched.batches.len() > bytes_max as usize)
+            || fetched.high_watermark < self.offset
+        {
+            let what = format!(
+                "{} bytes from {from}, high watermark {}",
+                fetched.batches.len(),
+                fetched.high_watermark
+            );
+            fail(machine, "a fetch keeps its limits", what);
+        }
+        note(machine, self.topic, Seen::Fetched(from..self.offset, offsets));
+        Some(())
+    }
+
+    fn commit(&mut self) -> Option<()> {
+        let (group, offset) = (self.topic, self.offset);
+        let caller = Caller { group, generation: -1, member_id: "", instance_id: None };
+        if self.is_member && self.member.is_none() {
+            let (protocols, protocol_type) = (vec![("range", &[][..])], "consumer");
+            let join = Join {
+                caller,
+                session_timeout_ms: 1000,
+                rebalance_timeout_ms: 0,
+                protocol_type,
+                protocols,
+                asks_for_id: false,
+            };
+            let joined = self.connection.ask(move |session| session.join(&join))?.ok()?;
+            self.member = Some((joined.generation, joined.member_id));
+            return self.compare_numbers();
+        }
+        let (generation, member_id) = self.member.clone().unwrap_or((-1, String::new()));
+        let stored = self.connection.ask(move |session| {
+            session.commit(
+                &Caller { generation, member_id: &member_id, ..caller },
+                partition(group, offset as i64),
+            )
+        });
+        match stored {
+            Some(Ok(())) => self.committed = offset,
+            _ => self.member = None,
+        }
+        Some(())
+    }
+
+    fn compare_numbers(&mut self) -> Option<()> {
+        let (group, earliest) = (self.topic, self.list_offset(EARLIEST)?);
+        let found =
+            self.connection.ask(move |session| session.committed(group, partition(group, ())))?.ok()?;
+        let (latest, committed) = (self.list_offset(LATEST)?, found.unwrap_or(0));
+        if earliest > latest || committed > latest {
+            fail(self.machine, "a topic's numbers agree", format!("{earliest}, {committed} and {latest}"));
+        }
+        note(self.machine, group, Seen::Unread(self.offset..committed));
+        note(self.machine, group, Seen::Repeated(committed..self.committed));
+        if found.is_some_and(|committed| committed < earliest) {
+            note(self.machine, group, Seen::Lost(committed..earliest));
+        }
+        Some(())
+    }
+}
+
+pub fn read(machine: &Machine, place: usize) {
+    let (connection, topic, is_member) =
+        (Connection::new(machine), KAFKA_TOPICS[place], machine.chance(500_000));
+    let mut group = Group { machine, connection, topic, offset: 1, committed: 0, is_member, member: None };
+    while machine.check().is_ok() && !is_stopping(machine) {
+        match machine.between(0, 39) {
+            0 => {
+                machine.sleep(machine.between(1, 4000) * NS_PER_MS);
+                group.compare_numbers()
+            }
+            1..5 => group.compare_numbers(),
+            5..20 => group.commit(),
+            _ => group.fetch(machine.chance(700_000)),
+        };
+        machine.sleep(machine.between(1, 40) * NS_PER_MS);
+    }
+    // The run ends only if the reader reaches the latest offset.
+    let mut latest = None;
+    while machine.check().is_ok() && latest.is_none_or(|latest| group.offset < latest) {
+        latest = latest.or_else(|| group.list_offset(LATEST));
+        group.fetch(true);
+    }
+}
