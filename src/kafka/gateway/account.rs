@@ -17,7 +17,7 @@ use crate::client::{Cluster, Error, PositionStore};
 use crate::kafka::wire::Code;
 
 /// How long a batch can wait for its commit.
-pub const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long other requests wait for the cluster. Clients repeat them.
 pub const TIMEOUT: Duration = Duration::from_secs(3);
 /// This number of groups can store positions at the same time.
@@ -33,8 +33,6 @@ pub struct Account {
     pub created: CreatedTopics,
     pub facts: KnownFacts,
     pub writable: AllowedTopics,
-    /// A client has logged in with it.
-    pub is_used: AtomicBool,
     /// Its login was changed or removed.
     pub is_revoked: AtomicBool,
     stores: [Mutex<Option<PositionStore>>; STORES],
@@ -52,7 +50,6 @@ impl Account {
             facts: KnownFacts::new(&cluster),
             writable: AllowedTopics::new(&cluster),
             cluster,
-            is_used: AtomicBool::new(false),
             is_revoked: AtomicBool::new(false),
             stores: Default::default(),
         }

@@ -17,6 +17,7 @@ const TABLE: &str = "kafka/topics";
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// After a failure, requests don't wait for the table again within this time.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const UNSTORED_MAX: usize = 10_000;
 
 /// The value of a row is these as an object of JSON.
 pub type TopicSettings = BTreeMap<String, String>;
@@ -28,6 +29,8 @@ pub struct CreatedTopics {
     writer: Mutex<Access>,
     /// Those that this gateway has seen in the table.
     known: Mutex<BTreeSet<String>>,
+    /// Those that the table has not taken. Their clients were told that they exist, so they do at least here.
+    unstored: Mutex<BTreeMap<String, TopicSettings>>,
 }
 
 #[derive(Default)]
@@ -38,8 +41,8 @@ struct Access {
 
 impl CreatedTopics {
     pub fn new(cluster: &Cluster) -> Self {
-        let (reader, writer, known) = Default::default();
-        Self { cluster: cluster.clone().with_timeout(TIMEOUT), reader, writer, known }
+        let (reader, writer, known, unstored) = Default::default();
+        Self { cluster: cluster.clone().with_timeout(TIMEOUT), reader, writer, known, unstored }
     }
 
     pub fn list(&self) -> BTreeSet<String> {
@@ -47,20 +50,45 @@ impl CreatedTopics {
             let names = rows.into_iter().filter_map(|row| String::from_utf8(row.key).ok());
             *self.known.lock() = names.filter(|name| is_valid_topic(name)).collect();
         }
-        self.known.lock().clone()
+        let known = self.known.lock().clone();
+        known.into_iter().chain(self.unstored.lock().keys().cloned()).collect()
     }
 
     /// `None`: the table has failed. `Some(None)`: nobody has created this topic.
     #[expect(clippy::option_option, reason = "a failure is logged, and has no details")]
     pub fn find(&self, topic: &str) -> Option<Option<TopicSettings>> {
+        let unstored = self.unstored.lock().get(topic).cloned();
+        unstored.map(Some).or_else(|| self.read(topic))
+    }
+
+    #[expect(clippy::option_option, reason = "as for `find`")]
+    fn read(&self, topic: &str) -> Option<Option<TopicSettings>> {
         let row = self.with_table(&self.reader, |table| table.get(topic))?;
         Some(row.map(|row| serde_json::from_slice(&row.value).unwrap_or_default()))
     }
 
+    /// Returns whether the topic is new.
+    pub fn create(&self, topic: &str, settings: TopicSettings) -> bool {
+        let stored = self.store(topic, &settings);
+        let mut unstored = self.unstored.lock();
+        if stored.is_none() && unstored.len() < UNSTORED_MAX {
+            unstored.insert(topic.to_owned(), settings);
+        }
+        stored != Some(false)
+    }
+
+    /// Stores those that the table has not taken before.
+    pub fn store_again(&self) {
+        let all = self.unstored.lock().clone();
+        for (topic, _) in all.iter().take_while(|(topic, settings)| self.store(topic, settings).is_some()) {
+            self.unstored.lock().remove(topic);
+        }
+    }
+
     /// Returns whether the topic is new. `None`: the table has failed.
-    pub fn create(&self, topic: &str, settings: &TopicSettings) -> Option<bool> {
+    fn store(&self, topic: &str, settings: &TopicSettings) -> Option<bool> {
         // A conflict would need an entry of the log.
-        let exists = self.find(topic)?.is_some();
+        let exists = self.read(topic)?.is_some();
         let value = serde_json::to_vec(settings).expect("these are texts");
         let put = |table: &mut Table| match table.put_if(topic, value, None) {
             Err(Error::Conflict { .. }) => Ok(false),
@@ -77,7 +105,7 @@ impl CreatedTopics {
         for topic in
             topics.iter().filter(|topic| is_valid_topic(topic) && !self.known.lock().contains(**topic))
         {
-            if self.create(topic, &TopicSettings::new()).is_none() || self.cluster.now() >= deadline {
+            if self.store(topic, &TopicSettings::new()).is_none() || self.cluster.now() >= deadline {
                 return;
             }
         }

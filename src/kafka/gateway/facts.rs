@@ -22,7 +22,8 @@ pub struct Facts {
     /// `None`: there is no such limit.
     pub retention_ms: Option<u64>,
     pub retention_bytes: Option<u64>,
-    /// With those that this gateway has added or deleted since the status.
+    /// The active producers or all names, whichever are nearer to their limit. This includes those that this gateway has added or
+    /// deleted since the status.
     pub producers: u64,
     pub producers_max: u64,
 }
@@ -35,16 +36,24 @@ impl Facts {
             let values = all.iter().flat_map(|it| &it.counters).filter(|(known, _)| known == name);
             values.map(|(_, value)| *value).min().filter(|value| *value != u64::MAX)
         };
+        let value = |name: &str| newest.counters.iter().find(|(known, _)| known == name).map_or(0, |it| it.1);
+        // The cluster forgets the others when a new name needs their place.
+        let used = |name| value(name).saturating_sub(value(names::PRODUCERS_UNUSED));
+        let limits = [
+            (used(names::PRODUCERS_ACTIVE), value(names::PRODUCERS_MAX)),
+            (
+                used(names::PRODUCERS).saturating_sub(value(names::PRODUCERS_UNNEEDED)),
+                value(names::PRODUCERS_NAMES_MAX),
+            ),
+        ];
+        let (producers, producers_max) =
+            limits.into_iter().rev().max_by_key(|(count, max)| count * 100 / max.max(&1))?;
         Some(Self {
             cluster_id: newest.cluster_id,
             retention_ms: lowest(names::RETENTION_AGE_NS).map(|ns| ns / NS_PER_MS),
             retention_bytes: lowest(names::RETENTION_BYTES),
-            producers: newest.producers.into(),
-            producers_max: newest
-                .counters
-                .iter()
-                .find(|it| it.0 == names::PRODUCERS_MAX)
-                .map_or(0, |it| it.1),
+            producers,
+            producers_max,
         })
     }
 

@@ -92,18 +92,11 @@ impl Logins {
         };
         let known = self.known.lock();
         let found = known.get(&*name).filter(|(login, _)| is_right(login) && is_own);
-        let (_, account) = found.ok_or_else(|| name.into_owned())?;
-        account.is_used.store(true, Ordering::Relaxed);
-        Ok(Arc::clone(account))
+        found.map(|(_, account)| Arc::clone(account)).ok_or_else(|| name.into_owned())
     }
 
     pub fn accounts(&self) -> Vec<Arc<Account>> {
         self.known.lock().values().map(|(_, account)| Arc::clone(account)).collect()
-    }
-
-    /// The others have no connections to the cluster.
-    pub fn used_accounts(&self) -> Vec<Arc<Account>> {
-        self.accounts().into_iter().filter(|account| account.is_used.load(Ordering::Relaxed)).collect()
     }
 }
 

@@ -154,11 +154,10 @@ impl Gateway {
         self.reset_guard.problem()
     }
 
-    /// The only account, or those of the logins that clients have used.
     fn accounts(&self) -> Vec<Arc<Account>> {
         match &self.access {
             Access::Anonymous(account) => vec![Arc::clone(account)],
-            Access::Logins(logins) => logins.used_accounts(),
+            Access::Logins(logins) => logins.accounts(),
         }
     }
 

@@ -240,8 +240,15 @@ fn lock(positions: &SharedPositions) -> Result<MutexGuard<'_, Positions>, Code> 
     positions.try_lock_for(TIMEOUT).ok_or(Code::CoordinatorLoadInProgress)
 }
 
+/// An offset up to which the topic has no event from `offset` on.
 fn skip_quiet(account: &Account, topic: &str, offset: u64) -> Option<u64> {
-    account.check_readable(topic).ok().and_then(|()| account.ends.skip_quiet(topic, offset))
+    account.check_readable(topic).ok()?;
+    let (ends, log_start) = (&account.ends, account.ends.table().log_start);
+    ends.skip_quiet(topic, offset).or_else(|| {
+        // This gateway has not counted the deleted events, or the topic has new ones.
+        let is_gap = offset < log_start && ends.is_gap(topic, offset..log_start) == Ok(true);
+        is_gap.then(|| ends.skip_quiet(topic, log_start).unwrap_or(log_start))
+    })
 }
 
 /// Moves on the positions of all groups with members.
@@ -262,7 +269,9 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
     if account.facts.get(SETTINGS_AGE_MAX).is_none_or(|facts| facts.keeps_everything()) {
         return;
     }
-    let Ok(consumers) = account.with_positions("", |store| store.list(&account.prefix)) else { return };
+    // A login without groups keeps no connections.
+    let listed = PositionStore::new(&account.cluster).and_then(|mut store| store.list(&account.prefix));
+    let Ok(consumers) = listed else { return };
     let mut groups: BTreeMap<GroupName, Vec<(PartitionId, u64)>> = BTreeMap::new();
     for consumer in consumers {
         let Some(name) = GroupName::of_consumer(&account.prefix, &consumer.name) else { continue };
@@ -284,7 +293,7 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
             positions.open(store, &name, partitions.iter().map(|(it, _)| it))?;
             // They were deleted meanwhile, and opening has created them again.
             positions.without_position().iter().try_for_each(|it| positions.delete(store, &name, it))?;
-            positions.advance_quiet(store, &name, |topic, offset| account.ends.skip_quiet(topic, offset))
+            positions.advance_quiet(store, &name, |topic, offset| skip_quiet(account, topic, offset))
         };
         if !partitions.is_empty() && account.with_positions(name.id(), advance).is_err() {
             return;

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::account::{Account, PUBLISH_TIMEOUT};
+use super::account::Account;
+use super::facts::SETTINGS_AGE_MAX;
 use super::log::warn;
 use super::repeats::Recent;
 use super::{Gateway, count};
@@ -19,6 +20,8 @@ use crate::kafka::wire::{Code, PartitionId, ProducerStamp, Refusal};
 /// After this many, Kafka's sequences begin at 0 again.
 const SEQUENCES: u64 = 1 << 31;
 const FREE_MEMORY_AFTER: Duration = Duration::from_secs(1);
+/// A batch waits this long for an earlier one that another gateway may be storing, and looks this often.
+const EARLIER_WAIT: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(20)];
 const CLOSE_AFTER: Duration = Duration::from_secs(60);
 /// Clients never close their producers. From these percentages of `producers.max` on, those go that are idle for these times. A
 /// client can repeat a batch for about a minute.
@@ -62,7 +65,6 @@ struct Start {
 struct Known {
     start: Start,
     has_events: bool,
-    idle: Duration,
 }
 
 /// The names of one producer for one partition.
@@ -139,9 +141,18 @@ impl Names<'_> {
 
     /// Each gateway opens its name first, and then reads the list. So of two that race, at least one sees the other's name.
     fn open_chosen(&self, stamp: ProducerStamp) -> Result<Result<Producer, Refusal>, Error> {
-        let mut opened: Option<(Start, Producer)> = None;
+        let (cluster, mut opened) = (&self.account.cluster, None::<(Start, Producer)>);
+        let deadline = cluster.now() + EARLIER_WAIT[0];
         loop {
             let known = self.list(opened.is_some())?;
+            let is_earlier = |it: &Known| it.start.epoch == stamp.epoch && it.start.base < stamp.sequence;
+            if known.iter().any(is_earlier)
+                && !known.iter().any(|it| it.has_events)
+                && cluster.now() < deadline
+            {
+                cluster.wait(&mut [], EARLIER_WAIT[1])?;
+                continue;
+            }
             let start = match choose(stamp, &known) {
                 Ok(start) => start,
                 Err(refusal) => return Ok(Err(refusal)),
@@ -181,7 +192,7 @@ impl Names<'_> {
                 self.account.with_store(&self.prefix, |store| store.list_producers(&after, is_first))?;
             known.extend(page.iter().filter_map(|row| {
                 let (start, _) = self.parse(&row.name).filter(|(start, _)| self.name(*start) == row.name)?;
-                Some(Known { start, has_events: row.next_sequence > 1, idle: row.idle })
+                Some(Known { start, has_events: row.next_sequence > 1 })
             }));
             let Some(last) = page.last() else { break };
             // A producer can have thousands of partitions, so this passes the names of the others.
@@ -201,15 +212,14 @@ fn choose(ProducerStamp { epoch, sequence, .. }: ProducerStamp, known: &[Known])
         return Err(Code::InvalidProducerEpoch
             .because("the producer has a later epoch by now; send the records with that"));
     }
-    let own = || known.iter().filter(|it| it.start.epoch == epoch);
-    let base = match own().filter(|it| it.has_events).map(|it| it.start.base).max() {
+    let own = known.iter().filter(|it| it.start.epoch == epoch);
+    let base = match own.filter(|it| it.has_events).map(|it| it.start.base).max() {
         Some(base) => base,
         None if known.iter().any(|it| it.has_events) && sequence > 0 => {
             return Err(Code::OutOfOrderSequenceNumber
                 .because("a new epoch starts at sequence 0; send that batch first"));
         }
-        // Another gateway may be storing an earlier batch.
-        None => own().filter(|it| it.idle < PUBLISH_TIMEOUT).map(|it| it.start.base).fold(sequence, u32::min),
+        None => sequence,
     };
     Ok(Start { epoch, base })
 }
@@ -268,7 +278,12 @@ impl Producers {
 }
 
 fn delete_idle(account: &Account, deleted: &mut usize) -> Result<(), Error> {
-    let Some(facts) = account.facts.get(super::facts::SETTINGS_AGE_MAX) else { return Ok(()) };
+    // Other programs add names too.
+    let is_half_full =
+        account.facts.get(SETTINGS_AGE_MAX).is_some_and(|it| it.producers * 2 >= it.producers_max);
+    let Some(facts) = is_half_full.then(|| account.facts.get(DELETE_FROM[0].1)).flatten() else {
+        return Ok(());
+    };
     let is_reached = |(percent, _): &(u64, Duration)| facts.producers * 100 >= facts.producers_max * percent;
     let Some((percent, idle_min)) =
         DELETE_FROM.into_iter().find(is_reached).filter(|_| facts.producers_max > 0)
@@ -298,7 +313,7 @@ fn delete_idle(account: &Account, deleted: &mut usize) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Code, Duration, Known, ProducerStamp, SEQUENCES, Start, choose, find_sequence, shorten};
+    use super::{Code, Known, ProducerStamp, SEQUENCES, Start, choose, find_sequence, shorten};
     use crate::base::prng::Prng;
     use crate::entry::validate_name;
 
@@ -322,19 +337,15 @@ mod tests {
 
     #[test]
     fn only_an_unknown_producer_starts_at_any_sequence() {
-        let name = |epoch, base, has_events, idle_s| Known {
-            start: Start { epoch, base },
-            has_events,
-            idle: Duration::from_secs(idle_s),
-        };
+        let name = |epoch, base, has_events| Known { start: Start { epoch, base }, has_events };
         for (known, sequence, expected) in [
             (vec![], 50, Ok(50)),
-            (vec![name(1, 20, true, 900)], 50, Ok(20)),
-            (vec![name(0, 0, true, 0)], 0, Ok(0)),
-            (vec![name(0, 0, true, 0)], 50, Err(Code::OutOfOrderSequenceNumber)),
-            (vec![name(1, 0, true, 0), name(2, 0, false, 0)], 50, Err(Code::InvalidProducerEpoch)),
-            (vec![name(1, 20, false, 0)], 50, Ok(20)),
-            (vec![name(1, 20, false, 900)], 50, Ok(50)),
+            (vec![name(1, 20, true)], 50, Ok(20)),
+            (vec![name(0, 0, true)], 0, Ok(0)),
+            (vec![name(0, 0, true)], 50, Err(Code::OutOfOrderSequenceNumber)),
+            (vec![name(1, 0, true), name(2, 0, false)], 50, Err(Code::InvalidProducerEpoch)),
+            // Release 0.3 has opened such a name for a forgotten producer.
+            (vec![name(1, 0, false)], 50, Ok(50)),
         ] {
             let chosen = choose(ProducerStamp { id: 7, epoch: 1, sequence }, &known);
             assert_eq!(chosen.map(|start| start.base).map_err(|it| it.code), expected, "{known:?}");

@@ -33,7 +33,10 @@ pub fn metadata<'a>(
     creates_topics: bool,
 ) -> Metadata<'a> {
     if creates_topics && gateway.allows_publish {
-        account.created.create_missing(topics.unwrap_or_default());
+        // Kafka Streams and Quix Streams ask for compaction only if nobody has created their topic.
+        let is_state = |topic: &&str| topic.ends_with("-changelog") || topic.starts_with("changelog__");
+        let others: Vec<_> = topics.unwrap_or_default().iter().copied().filter(|it| !is_state(it)).collect();
+        account.created.create_missing(&others);
     }
     let leader = |topic: String| {
         let leader = match () {
@@ -95,19 +98,23 @@ pub fn create(
     }
     let settings: TopicSettings =
         topic.configs.iter().map(|&(name, value)| (name.into(), value.into())).collect();
-    if settings.get(CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact")) {
+    let is_compacted = settings.get(CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"));
+    if is_compacted {
         check_compaction(account, topic.name)?;
     }
     if only_validates {
         return Ok(());
     }
-    if topic.partitions > 1 || settings.keys().any(|name| name != CLEANUP_POLICY) {
+    let is_met = |&(name, value): &(&str, &str)| {
+        name == CLEANUP_POLICY || (is_compacted && name.starts_with("retention.") && value == "-1")
+    };
+    if topic.partitions > 1 || !topic.configs.iter().all(is_met) {
         warn(format_args!(
             "the settings for the new topic '{}' have no effect: it has one partition, and the replicas and retention of the log",
             shown(topic.name)
         ));
     }
-    if account.created.create(topic.name, &settings) == Some(false) { Err(exists()) } else { Ok(()) }
+    if account.created.create(topic.name, settings) { Ok(()) } else { Err(exists()) }
 }
 
 /// A log that keeps everything also keeps the last record of each key.
@@ -117,7 +124,7 @@ fn check_compaction(account: &Account, topic: &str) -> Result<(), Refusal> {
     if account.facts.get(Duration::ZERO).ok_or_else(unknown)?.keeps_everything() {
         return Ok(());
     }
-    let text = "retention would delete the last records of its keys; remove cleanup.policy, or use a cluster without retention";
+    let text = "retention would delete the last records of its keys; use a cluster without retention";
     warn(format_args!("the compacted topic '{}' is refused: {text}", shown(topic)));
     Err(Code::InvalidConfig.because(text))
 }

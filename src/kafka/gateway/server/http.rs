@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::Server;
 use crate::client::Error;
 use crate::http::{HttpServer, Limits};
-use crate::kafka::gateway::{Access, Gateway};
+use crate::kafka::gateway::Gateway;
 use crate::net::BindError;
 
 const LIMITS: Limits = Limits {
@@ -45,12 +45,8 @@ fn check_ready(gateway: &Gateway) -> Result<(), String> {
     if gateway.is_stopping.load(Ordering::SeqCst) {
         return Err("the gateway is stopping".to_owned());
     }
-    let accounts = match &gateway.access {
-        Access::Anonymous(account) => vec![Arc::clone(account)],
-        Access::Logins(logins) => logins.accounts(),
-    };
     let mut result = Err("there is no login; add one to the file of --logins".to_owned());
-    for account in accounts {
+    for account in gateway.accounts() {
         match account.cluster.last_offset() {
             // The nodes may know the certificate of another login.
             Err(error @ Error::Refused { .. }) => result = Err(error.to_string()),

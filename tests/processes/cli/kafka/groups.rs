@@ -171,16 +171,20 @@ mod deep {
     #[test]
     fn stopped_group_continues_after_other_topics_are_deleted() {
         let cluster = with_short_retention(1, 0);
-        let gateway = Gateway::start(&cluster);
-        let mut client = gateway.connect();
-        assert_eq!(client.produce("quiet", &batch(&["first"])), Ok(1));
-        assert_eq!(client.commit("g", &(-1, String::new()), "quiet", 2), Ok(()));
+        let mut gateway = Gateway::start(&cluster);
+        assert_eq!(gateway.connect().produce("quiet", &batch(&["first"])), Ok(1));
+        assert_eq!(gateway.connect().commit("g", &(-1, String::new()), "quiet", 2), Ok(()));
+        gateway.kill();
         delete_up_to(&cluster, 2);
+        gateway.restart();
+        let mut client = gateway.connect();
         let reached = gateway.try_kcat("-C -t quiet -o 2 -e", "").expect_code(0).stderr;
         assert!(reached.contains("Reached end") && !reached.contains("offset 2:"), "{reached}");
         let new = client.produce("quiet", &batch(&["new"])).expect("an offset");
         let earliest = client.list_offset("quiet", -2).expect("an offset");
         assert!(client.committed("g", "quiet").is_ok_and(|offset| (earliest..=new).contains(&offset)));
+        let position = || consumer(&cluster, "kafka/g/quiet")["position"].as_i64();
+        wait_for("a position in the log", || (position() >= Some(earliest)).then_some(()));
     }
 
     #[test]

@@ -20,7 +20,7 @@ fn created_topics_exist_at_all_gateways() {
         [one.create("state", "compact", false), other.create("state", "delete", false)],
         [Ok(()), Err(36)]
     );
-    one.metadata(Some(&["automatic".to_owned()]), true);
+    one.metadata(Some(&["automatic", "changelog__state"].map(str::to_owned)), true);
     assert!(one.metadata(Some(&["named".to_owned()]), false).1[0].1.is_ok());
     assert_eq!(names(&mut other), ["automatic", "state"]);
     assert_eq!(
@@ -39,6 +39,23 @@ fn changelog_is_unknown_and_refused_with_retention() {
     assert_eq!(client.setting("t", "retention.bytes"), (8 << 20).to_string());
     assert_eq!(client.produce(&topic[0], &batch(&["a"])), Ok(1));
     assert!(client.metadata(Some(&topic), false).1[0].1.is_ok());
+}
+
+#[test]
+fn topic_exists_although_the_tables_are_full() {
+    let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 1 << 20);
+    let nodes = tercet::Cluster::new(&cluster.servers())
+        .expect("addresses")
+        .with_timeout(std::time::Duration::from_millis(300));
+    crate::cluster::wait_for("full tables", || {
+        let put = nodes.table("filler").and_then(|mut filler| filler.put("k", vec![0; 1 << 20]));
+        matches!(put, Err(tercet::Error::TablesFull { .. })).then_some(())
+    });
+    let gateway = Gateway::start(&cluster);
+    let (mut client, topic) = (gateway.connect(), ["app-changelog".to_owned()]);
+    assert_eq!(client.create(&topic[0], "compact", false), Ok(()));
+    assert!(client.metadata(Some(&topic), false).1[0].1.is_ok());
+    gateway.wait_log("cannot use the table 'kafka/topics'");
 }
 
 /// The batches of a fetch from offset 1.
