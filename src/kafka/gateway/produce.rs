@@ -421,7 +421,7 @@ fn is_repeated(
     };
     count(&gateway.counts.unverified_batches, 1);
     warn(format_args!(
-        "producer '{}' has used its sequences again, and its batch counts as stored, but the stored records can't be compared: {reason}",
+        "producer '{}' has used its sequences again, so its batch is not stored again; if it had new records, they are lost, but the stored ones can't be compared: {reason}",
         producer.name
     ));
     Ok(true)

@@ -94,7 +94,7 @@ pub struct Fetch<'a> {
     pub wait_ms: i32,
     pub bytes_min: i32,
     pub bytes_max: i32,
-    /// Some clients that use version 4 fail at a batch without records.
+    /// kafka-python 2.0 and kafka-go fail at a batch without records. They use versions below 11.
     pub takes_empty_batches: bool,
     pub partitions: Partitions<'a, FetchFrom>,
 }
@@ -297,7 +297,7 @@ fn read_fetch<'a>(r: &mut Reader<'a>, version: i16) -> Result<Fetch<'a>, Malform
         Ok(FetchFrom { offset, bytes_max: r.i32()? })
     })?;
     let partitions = partitions.unwrap_or_default();
-    Ok(Fetch { wait_ms, bytes_min, bytes_max, takes_empty_batches: version >= 5, partitions })
+    Ok(Fetch { wait_ms, bytes_min, bytes_max, takes_empty_batches: version >= 11, partitions })
 }
 
 fn read_new_topic<'a>(r: &mut Reader<'a>) -> Result<NewTopic<'a>, Malformed> {
