@@ -208,6 +208,14 @@ impl Group<'_> {
         Some(())
     }
 
+    /// The last commit may wait at a frozen gateway. It must not undo the next one.
+    fn overtake_commit(&mut self) -> Option<()> {
+        self.fetch(true).and_then(|()| self.commit())?;
+        self.machine.sleep(1500 * NS_PER_MS);
+        self.compare_numbers()
+    }
+
+    /// `None`: a request has failed.
     fn commit(&mut self) -> Option<()> {
         let (group, offset) = (self.topic, self.offset);
         let caller = Caller { group, generation: -1, member_id: "", instance_id: None };
@@ -236,7 +244,7 @@ impl Group<'_> {
             Some(Ok(())) => self.committed = offset,
             _ => self.member = None,
         }
-        Some(())
+        stored.map(drop)
     }
 
     fn compare_numbers(&mut self) -> Option<()> {
@@ -267,7 +275,7 @@ pub fn read(machine: &Machine, place: usize) {
                 group.compare_numbers()
             }
             1..5 => group.compare_numbers(),
-            5..20 => group.commit(),
+            5..20 => group.commit().or_else(|| group.overtake_commit()),
             _ => group.fetch(machine.chance(700_000)),
         };
         machine.sleep(machine.between(1, 40) * NS_PER_MS);
