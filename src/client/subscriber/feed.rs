@@ -361,6 +361,20 @@ impl Feed {
         Some(current.stored(event, offset))
     }
 
+    /// The same, but moves only if `take` returns true.
+    #[cfg(feature = "cli")]
+    pub(super) fn offer_event(&mut self, take: impl FnOnce(StoredEvent<'_>) -> bool) -> Option<bool> {
+        let current = self.current.as_mut()?;
+        let (event, _) = next_checked(&self.frame[current.at..current.end])?;
+        let (offset, bytes) = (current.next_offset, event.encoded.len());
+        let is_taken = take(current.stored(event, offset));
+        if is_taken {
+            (current.next_offset, current.at) = (offset.next(), current.at + bytes);
+            self.position = Some(offset.next());
+        }
+        Some(is_taken)
+    }
+
     fn finish_frame(&mut self, links: &mut Links) {
         if let Some(link) = self.link.filter(|_| self.has_entries()) {
             self.unable.clear();

@@ -219,17 +219,14 @@ impl Subscriber {
             .inspect(|event| self.outputs.note_event(self.links.cluster_id(), event.producer)))
     }
 
-    /// The event that [`next`](Self::next) would return without waiting.
+    /// Shows `take` the next event, without waiting, and returns its answer. If that is false, the event comes again.
     #[cfg(feature = "cli")]
-    pub(crate) fn peek(&mut self) -> Result<Option<StoredEvent<'_>>, Error> {
+    pub(crate) fn offer(
+        &mut self,
+        take: impl FnOnce(StoredEvent<'_>) -> bool,
+    ) -> Result<Option<bool>, Error> {
         let has_event = self.has_event_before_end()? || self.wait_for_event(Duration::ZERO)?;
-        Ok(self.feed.event().filter(|_| has_event))
-    }
-
-    /// Moves behind the event of [`peek`](Self::peek).
-    #[cfg(feature = "cli")]
-    pub(crate) fn pass(&mut self) {
-        self.feed.take_event();
+        Ok(if has_event { self.feed.offer_event(take) } else { None })
     }
 
     /// False: no event has arrived.

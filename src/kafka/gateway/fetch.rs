@@ -10,7 +10,7 @@ use super::account::{Account, read_error};
 use super::ends::UPDATE_INTERVAL;
 use super::{Gateway, count};
 use crate::base::budget::Share;
-use crate::client::{Change, Client, Error, Permit, StartAt, Subscriber};
+use crate::client::{Change, Client, Error, Permit, StartAt, StoredEvent, Subscriber};
 use crate::kafka::wire::response::Fetched;
 use crate::kafka::wire::{BatchWriter, Code, Fetch, FetchFrom, Partition, PartitionId, Record};
 
@@ -274,8 +274,7 @@ impl Reading<'_, '_> {
         let (Ok(cursor), Some((subscriber, _))) = (&mut self.cursor, &mut self.subscriber) else {
             return Ok(false);
         };
-        let is_full = loop {
-            let Some(event) = subscriber.peek()? else { break false };
+        let mut take = |event: StoredEvent<'_>| {
             assert!(event.offset >= cursor.position, "the topic has no event before the position");
             let mut record = Record::of_event(event.timestamp_unix_ns, event.body, event.attributes());
             if event.body.is_empty() && matches!(event.change(), Some(Change::Delete { .. })) {
@@ -284,13 +283,19 @@ impl Reading<'_, '_> {
             let (before, added) = (self.batches.len_bytes(), BatchWriter::bytes_for(&record));
             // As in Kafka, the first record may exceed the limits. Otherwise its reader would never get it.
             if response.bytes > 0 && (before + added > self.bytes_max || !response.has_space(added)) {
-                break true;
+                return false;
             }
             self.batches.push(event.offset, &record);
             response.bytes += self.batches.len_bytes() - before;
             response.records += 1;
             *cursor = Cursor { expected: event.offset + 1, position: event.offset + 1, last_event: now };
-            subscriber.pass();
+            true
+        };
+        let is_full = loop {
+            match subscriber.offer(&mut take)? {
+                Some(true) => {}
+                offered => break offered.is_some(),
+            }
         };
         cursor.position = cursor.position.max(subscriber.position().offset);
         Ok(is_full)

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::account::{Account, TIMEOUT};
 use super::log::{shown, warn};
 use super::producers::{Producer, ProducerKey};
-use super::repeats::{Stored, add_to_checksum};
+use super::repeats::Stored;
 use super::{Gateway, count};
 use crate::base::budget::Share;
 use crate::client::{Client, Error, Event, Permit};
@@ -210,18 +210,17 @@ impl<'a> Publishing<'a> {
             Ok(place) => &mut self.active[place],
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let (producer, mut checksum) = (&mut active.producer, 0);
+        let producer = &mut active.producer;
         let first_sequence = producer.publisher.next_sequence();
         // All were decoded once before.
         for record in records.iter().map_while(Result::ok) {
             with_event(&partition.topic, &record, |event| producer.publisher.add(event))?;
-            checksum = batch.producer.map_or(0, |_| add_to_checksum(checksum, &record));
         }
         let end = first_sequence + batch.count;
         assert_eq!(producer.publisher.next_sequence(), end, "each record has a sequence");
         if end > producer.next_sequence {
             count(&self.gateway.counts.published_records, end - producer.next_sequence);
-            producer.recent.add(first_sequence..end, checksum);
+            producer.recent.add(first_sequence..end, batch.producer.map_or(0, |_| records.checksum()));
             producer.next_sequence = end;
         }
         let last = self.pending.len() - 1;
@@ -401,8 +400,12 @@ fn is_repeated(
     producer: &mut Producer,
     (topic, sequences, records): (&str, Range<u64>, &Records<'_>),
 ) -> Result<bool, Error> {
-    if let Some(is_same) = producer.recent.contains(sequences.clone(), records) {
-        return Ok(is_same);
+    let remembered = producer.recent.find(&sequences);
+    match remembered {
+        Some(checksum) if checksum == records.checksum() => return Ok(true),
+        None if producer.recent.cover(sequences.start) => return Ok(false),
+        // Another checksum can come from new timestamps alone.
+        _ => {}
     }
     // The cluster doesn't store it again, but says where it is.
     let first = records.iter().next().and_then(Result::ok).expect("a batch has a valid record");
@@ -416,6 +419,7 @@ fn is_repeated(
         .equal(&account.cluster, records)
     {
         Ok(Some(is_same)) => return Ok(is_same),
+        _ if remembered.is_some() => return Ok(false),
         Ok(None) => "they are deleted, or too old to find".to_owned(),
         Err(error) => error.to_string(),
     };

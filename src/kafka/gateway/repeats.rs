@@ -12,12 +12,6 @@ const RECENT_MAX: usize = 5;
 /// The longest search for the stored records.
 const SEARCH_MAX: Duration = Duration::from_secs(2);
 
-/// Continues the checksum of a batch. It lacks the times, because some clients take new ones when they repeat a batch.
-pub fn add_to_checksum(checksum: u32, record: &Record<'_>) -> u32 {
-    let headers = record.headers.iter().map(|(_, value)| *value);
-    [record.key, record.value].into_iter().chain(headers).flatten().fold(checksum, crc32c::crc32c_append)
-}
-
 /// The sequences and checksums of a producer's last batches, without gaps.
 #[derive(Default)]
 pub struct Recent(VecDeque<(Range<u64>, u32)>);
@@ -31,12 +25,14 @@ impl Recent {
         self.0.push_back((sequences, checksum));
     }
 
-    /// Whether the batch is one of them. `None`: it can be a batch that this gateway has not seen.
-    pub fn contains(&self, sequences: Range<u64>, records: &Records<'_>) -> Option<bool> {
-        let (oldest, _) = self.0.front()?;
-        let is_known = self.0.len() == RECENT_MAX || oldest.start <= sequences.start;
-        let checksum = || records.iter().map_while(Result::ok).fold(0, |sum, it| add_to_checksum(sum, &it));
-        is_known.then(|| self.0.contains(&(sequences, checksum())))
+    /// Whether they show which batch had this sequence, or that it is too old to be repeated.
+    pub fn cover(&self, sequence: u64) -> bool {
+        self.0.len() == RECENT_MAX || self.0.front().is_some_and(|(oldest, _)| oldest.start <= sequence)
+    }
+
+    /// The checksum of the batch with exactly these sequences.
+    pub fn find(&self, sequences: &Range<u64>) -> Option<u32> {
+        self.0.iter().find(|(known, _)| known == sequences).map(|(_, checksum)| *checksum)
     }
 }
 

@@ -42,6 +42,11 @@ fn too_many_attributes() -> Refusal {
 }
 
 impl Records<'_> {
+    /// It lacks the batch's base timestamp, but has the differences to it.
+    pub fn checksum(&self) -> u32 {
+        crc32fast::hash(&self.bytes)
+    }
+
     /// Stop at the first error.
     pub fn iter(&self) -> impl Iterator<Item = Result<Record<'_>, Refusal>> {
         let mut r = Reader::new(&self.bytes);
