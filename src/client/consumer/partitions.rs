@@ -63,7 +63,7 @@ pub(super) struct Partitions {
     running: u64,
     /// Those with a failure. No reader serves them.
     failed: u64,
-    /// Those whose first mark is requested.
+    /// Those for whose first mark the program has waited.
     marked: u64,
     /// The partitions of each reader,
     read_by: [u64; 2],
@@ -151,6 +151,10 @@ impl Partitions {
             self.list[partition].attempts = 0;
         }
         self.list[partition].attempts
+    }
+
+    pub const fn is_marked(&self, partition: usize) -> bool {
+        self.marked & 1 << partition != 0
     }
 
     /// Returns whether one of them had no mark since it was opened.

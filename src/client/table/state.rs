@@ -271,6 +271,9 @@ impl StateOfEvent {
         let Some(own) = self.key.as_deref().filter(|own| own.is_empty() || *own != owner) else {
             return super::check_key(key);
         };
+        if !own.is_empty() {
+            super::check_key(key)?;
+        }
         let shown =
             |key: &[u8]| String::from_utf8_lossy(&key[..key.len().min(60)]).escape_debug().to_string();
         let advice = match own {

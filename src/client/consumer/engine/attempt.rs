@@ -251,7 +251,7 @@ impl Engine {
             Care::OneByOne if requested != (offset, attempts.next()) => {
                 self.store(partition, attempts.next())
             }
-            Care::Mark(mark) if requested.1 < mark => {
+            Care::Mark(mark) if requested.1 < mark || !self.partitions.is_marked(partition) => {
                 let open = self.partitions.all_in(State::Open);
                 self.store_each(open);
                 // A `flush` removes the marks. If the next one is lost, the next program begins nearer to the bad event.

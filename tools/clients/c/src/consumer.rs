@@ -25,7 +25,6 @@ pub struct Worker {
     value: Vec<u8>,
 }
 
-#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each event")]
 enum Attempt {
     Event(Outputs),
     /// With its events as C sees them.
