@@ -42,3 +42,18 @@ impl Pauses {
         accepted < self.0.lock().trusted_from
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{BACKLOG_TIME, Duration, PATIENCE, Pauses};
+
+    #[test]
+    fn pitfall_73_pause_ends_all_earlier_connections() {
+        let (pauses, second) = (Pauses::new(Duration::ZERO), Duration::from_secs(1));
+        assert_eq!((pauses.take_pause(second), pauses.is_before_end(Duration::ZERO)), (None, false));
+        pauses.note_running(second);
+        let end = second + PATIENCE;
+        assert_eq!([0; 2].map(|_| pauses.take_pause(end)), [Some(PATIENCE), None]);
+        assert_eq!([second, end, end + BACKLOG_TIME].map(|it| pauses.is_before_end(it)), [true, true, false]);
+    }
+}

@@ -3,6 +3,7 @@
 //! A producer has a name for each epoch and partition: `kafka/ID.EPOCH/TOPIC`. The cluster's sequences begin at 1. So if the first
 //! batch has another sequence than 0, the name has it too: `kafka/ID.EPOCH+BASE/TOPIC`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,7 +15,7 @@ use super::repeats::Recent;
 use super::{Gateway, count};
 use crate::base::checksum::hash64;
 use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
-use crate::client::{Cluster, Error, Pool, Publisher};
+use crate::client::{Cluster, Error, Pool, Producer as ProducerRow, Publisher};
 use crate::kafka::wire::{Code, PartitionId, ProducerStamp, Refusal};
 
 /// After this many, Kafka's sequences begin at 0 again.
@@ -277,6 +278,17 @@ impl Producers {
     }
 }
 
+/// The producers that gateways have opened for this account.
+fn list_own(account: &Account) -> Result<Vec<ProducerRow>, Error> {
+    let (mut all, mut after) = (Vec::new(), account.prefix.clone());
+    while after.starts_with(&account.prefix) {
+        let page = account.with_store("", |store| store.list_producers(&after, false))?;
+        after = page.last().map(|last| last.name.clone()).unwrap_or_default();
+        all.extend(page.into_iter().filter(|it| it.is_anonymous && it.name.starts_with(&account.prefix)));
+    }
+    Ok(all)
+}
+
 fn delete_idle(account: &Account, deleted: &mut usize) -> Result<(), Error> {
     // Other programs add names too.
     let is_half_full =
@@ -290,12 +302,14 @@ fn delete_idle(account: &Account, deleted: &mut usize) -> Result<(), Error> {
     else {
         return Ok(());
     };
-    let (mut idle, mut after) = (Vec::new(), account.prefix.clone());
-    while after.starts_with(&account.prefix) {
-        let page = account.with_store("", |store| store.list_producers(&after, false))?;
-        after = page.last().map(|last| last.name.clone()).unwrap_or_default();
-        let own = page.into_iter().filter(|it| it.is_anonymous && it.name.starts_with(&account.prefix));
-        idle.extend(own.filter(|it| it.idle >= idle_min));
+    let mut idle = list_own(account)?;
+    if idle_min == DELETE_FROM[0].1 && !idle.is_empty() && idle.iter().all(|it| it.idle < idle_min) {
+        // The log's time stands still while nothing is written, for example because all new producers are refused.
+        account.cluster.wait(&mut [], idle_min)?;
+        let later: BTreeSet<_> = list_own(account)?.into_iter().map(|it| (it.id, it.next_sequence)).collect();
+        idle.retain(|it| later.contains(&(it.id, it.next_sequence)));
+    } else {
+        idle.retain(|it| it.idle >= idle_min);
     }
     idle.sort_by_key(|it| std::cmp::Reverse(it.idle));
     let surplus = facts.producers - facts.producers_max * (percent - DELETED_EXTRA) / 100;

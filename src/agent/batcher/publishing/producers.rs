@@ -210,9 +210,6 @@ impl<C: Clock> Publishing<C> {
         }
         let publishers = self.producers.names_after(after).filter(|known| known.consumer.is_none());
         let publishers = publishers.filter(|known| limited.is_none_or(|client| client.may_use(known.name)));
-        // The log's time continues while nothing is written.
-        let quiet_ns = cx.log.quiet_ns(cx.now_ns);
-        let row = |known: KnownProducer<'_>| ProducerRow { idle_ns: known.idle_ns + quiet_ns, ..row(known) };
         let producers = publishers.take(PRODUCERS_PAGE_MAX).map(row).collect();
         cx.answer(connection, &ServerMessage::Producers { request_id, producers });
     }

@@ -187,7 +187,8 @@ def tools():
     events = publish(client.producer(), "orders", [(None, b"1", [], 1), (None, b"2", [], 2)])
     compacted = NewTopic("state", 1, config={"cleanup.policy": "compact"})
     created = admin.create_topics([NewTopic("new", 3), NewTopic("orders", 1), compacted])
-    assert (created["new"].result(LIMIT), refused(created["orders"]), created["state"].result(LIMIT)) == (None, 36, None)
+    assert [created[name].result(LIMIT) for name in ["new", "state"]] == [None, None]
+    assert refused(created["orders"]) == 36
     assert sorted(admin.list_topics(timeout=LIMIT).topics) == ["new", "orders", "other", "state"]
     [configs] = admin.describe_configs([ConfigResource("topic", "orders")]).values()
     assert configs.result(LIMIT)["cleanup.policy"].value == "delete"

@@ -9,6 +9,7 @@ use super::gateway::Connection;
 use super::machine::Machine;
 use crate::sim::invariants::{IDEMPOTENT_TOPIC, KAFKA_TOPICS, Seen};
 use tercet::base::clock::NS_PER_MS;
+use tercet::base::ids::Offset;
 use tercet::kafka::wire::{
     BatchWriter, Caller, Code, Fetch, FetchFrom, Join, Malformed, Partition, Produce, Reader, Record,
 };
@@ -133,7 +134,10 @@ impl Producer {
 pub fn produce(machine: &Machine, place: usize) {
     let (topic, mut connection) = (KAFKA_TOPICS[place], Connection::new(machine));
     let is_idempotent = topic == IDEMPOTENT_TOPIC;
-    let mut producer = Producer { id: if is_idempotent { 1 } else { -1 }, ..Producer::default() };
+    // After a restore, it starts again.
+    let first = machine.record.borrow().starts << 32;
+    let id = if is_idempotent { first.cast_signed() } else { -1 };
+    let mut producer = Producer { id, number: first, ..Producer::default() };
     while machine.check().is_ok() && !(is_stopping(machine) && producer.open.is_empty()) {
         if producer.open.is_empty() {
             producer.add_batches(machine);
@@ -267,7 +271,8 @@ impl Group<'_> {
 pub fn read(machine: &Machine, place: usize) {
     let (connection, topic, is_member) =
         (Connection::new(machine), KAFKA_TOPICS[place], machine.chance(500_000));
-    let mut group = Group { machine, connection, topic, offset: 1, committed: 0, is_member, member: None };
+    let offset = machine.record.borrow().last_read.next().0;
+    let mut group = Group { machine, connection, topic, offset, committed: 0, is_member, member: None };
     while machine.check().is_ok() && !is_stopping(machine) {
         match machine.between(0, 39) {
             0 => {
@@ -286,4 +291,5 @@ pub fn read(machine: &Machine, place: usize) {
         latest = latest.or_else(|| group.list_offset(LATEST));
         group.fetch(true);
     }
+    machine.record.borrow_mut().last_read = Offset(group.offset).prev();
 }
