@@ -367,10 +367,12 @@ class Consumers(unittest.TestCase):
 
         consumer.run_batch(count, size=3, wait=60)
         consumer.flush()
-        for write in (
-            lambda: CLUSTER.table("counts").delete("b"),
-            lambda: (publisher := CLUSTER.publisher(), publisher.delete("counts", "b"), publisher.flush()),
-        ):
+
+        def delete_with_publisher() -> None:
+            with CLUSTER.publisher() as publisher:
+                publisher.delete("counts", "b")
+
+        for write in (lambda: CLUSTER.table("counts").delete("b"), delete_with_publisher):
             with self.assertLogs("tercet") as logs:
                 write()
                 CLUSTER.last_offset()
@@ -390,7 +392,7 @@ class Consumers(unittest.TestCase):
         with self.assertLogs("tercet") as logs:
             TRIMMED.consumer("checker", "limits").close()
         self.assertRegex(logs.output[0], "the table 'limits'.*`watch`")
-        start = datetime.datetime(2020, 2, 29, 12, tzinfo=datetime.timezone.utc)
+        start = datetime.datetime(2020, 2, 29, 12, tzinfo=datetime.UTC)
         self.assertRaisesRegex(tercet.NotFound, "2020-02-29T12:00:00Z", TRIMMED.subscribe, start=start, strict=True)
 
     def test_failure_before_the_end_does_not_count(self) -> None:

@@ -87,7 +87,7 @@ impl<T: Send> Handle<T> {
         }
         match self.with(find)? {
             Found::Some(found) => Ok(Some(found)),
-            Found::Later => Python::attach(|py| crate::log::pass_on(py, None)).map(|()| None),
+            Found::Later => pyo3::Python::attach(|py| crate::log::pass_on(py, None)).map(|()| None),
             Found::End => Err(PyStopAsyncIteration::new_err(())),
         }
     }
