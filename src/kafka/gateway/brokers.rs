@@ -8,7 +8,7 @@ use crate::base::checksum::{crc32, hash64};
 use crate::kafka::wire::response::Broker;
 
 pub struct Brokers {
-    all: Vec<Broker>,
+    pub all: Vec<Broker>,
     pub addresses: Vec<String>,
     is_up: Vec<AtomicBool>,
     own: usize,

@@ -210,14 +210,16 @@ impl Ends {
         let began = self.cluster.now();
         let reads_log_start = updater.log_start_read.is_none_or(|read| began >= read + log_start_age_max);
         let result = self.with_counter(updater, |counter| {
+            // The count comes first: it confirms the leader, and a new one may not have applied the last trim before that.
+            self.count(counter, topics)?;
             if reads_log_start {
-                let log_start = counter.offset_at(0)?;
-                // A new leader may not have applied the last trim yet.
-                let log_start = log_start.max(self.table().log_start);
-                // The count comes first, so that the log never starts after its end.
-                return self.count(counter, topics).map(|()| self.table.write().set_log_start(log_start));
+                let log_start = counter.offset_at(0)?.max(self.table().log_start);
+                if log_start > self.table().log_end {
+                    self.count(counter, topics)?;
+                }
+                self.table.write().set_log_start(log_start);
             }
-            self.count(counter, topics)
+            Ok(())
         });
         if reads_log_start && result.is_ok() {
             updater.log_start_read = Some(began);

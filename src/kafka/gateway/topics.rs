@@ -53,7 +53,11 @@ pub fn metadata<'a>(
         topics: names.into_iter().map(leader).collect(),
         cluster_id: account.facts.get(Duration::MAX).map(|facts| facts.cluster_id.to_string()),
         controller: gateway.brokers.choose("").id,
-        brokers: gateway.brokers.up().collect(),
+        // Tools name no topic, and ask each listed gateway. Some producers and readers never return to one that was left out.
+        brokers: match topics {
+            Some([_, ..]) => gateway.brokers.all.iter().collect(),
+            _ => gateway.brokers.up().collect(),
+        },
     }
 }
 

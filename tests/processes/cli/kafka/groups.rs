@@ -64,7 +64,8 @@ fn only_the_coordinator_answers() {
     first.kill();
     wait_for("an answer", || (client.committed(&group, "t") == Ok(-1)).then_some(()));
     second.wait_log(&format!("gateway {} is down", first.address));
-    assert_eq!(client.metadata(None, false).0.len(), 1);
+    let named = [group];
+    assert_eq!([None, Some(&named[..])].map(|topics| client.metadata(topics, false).0.len()), [1, 2]);
 }
 
 #[test]

@@ -36,9 +36,13 @@ mod deep {
                 "python3 -m venv . && bin/pip install \"$1\" lz4 python-snappy zstandard"
             };
             let dir = tempfile::tempdir().expect("a directory");
-            spawn_program(Command::new("sh").args(["-c", install, "sh", package]).current_dir(&dir))
-                .wait()
-                .expect_code(0);
+            // Large packages can take minutes on a busy machine.
+            let installed = Command::new("sh")
+                .args(["-c", install, "sh", package])
+                .current_dir(&dir)
+                .output()
+                .expect("a shell");
+            assert!(installed.status.success(), "{}", String::from_utf8_lossy(&installed.stderr));
             Self { name, dir }
         }
 
