@@ -382,7 +382,7 @@ pub enum Error {
     },
     /// Retention has deleted events that were written at the start time or later.
     #[error(
-        "events since {} are no longer kept; start at a later time, or at the earliest event, which has offset {first_offset}",
+        "retention has deleted events since {}; start at a later time, or at the earliest event, which has offset {first_offset}",
         utc_text(*time)
     )]
     #[non_exhaustive]

@@ -43,7 +43,8 @@ fn deleted_start_time_is_reported() {
     let deleted = "2020-01-01T00:00:00Z";
     assert_eq!(subscribe(deleted, &[]).expect_code(0).expect_line("retention has deleted").text(), "kept\n");
     for more in [&["--strict"][..], &["--strict", "--consumer", "c"]] {
-        assert_eq!(subscribe(deleted, more).expect_code(1).expect_line("no longer kept").text(), "");
+        let reason = format!("retention has deleted events since {deleted}");
+        assert_eq!(subscribe(deleted, more).expect_code(1).expect_line(&reason).text(), "");
         let ended = subscribe(&kept, more).expect_code(0);
         assert_eq!((ended.text().as_str(), ended.stderr.as_str()), ("kept\n", ""));
     }
