@@ -166,11 +166,13 @@ impl ClientGreeter {
                     text,
                 })
             }
-            ClientMessage::Subscribe(subscribe) => ServerMessage::SubscriptionError(SubscriptionError {
-                subscription: subscribe.subscription,
-                code: SubscriptionErrorCode::NotAllowed,
-                text,
-            }),
+            ClientMessage::Subscribe(subscribe) | ClientMessage::SubscribeKeys { subscribe, .. } => {
+                ServerMessage::SubscriptionError(SubscriptionError {
+                    subscription: subscribe.subscription,
+                    code: SubscriptionErrorCode::NotAllowed,
+                    text,
+                })
+            }
             message => ServerMessage::RequestError {
                 request_id: message.request_id(),
                 code: RequestErrorCode::NotAllowed,

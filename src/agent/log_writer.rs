@@ -46,6 +46,9 @@ counter_set!(LogWriterCounters {
     flush_us = "log_writer_flush_us",
     // Size of all segments.
     log_bytes = names::LOG_BYTES,
+    segment_bytes = names::SEGMENT_BYTES,
+    // Files that can become the next segments.
+    spare_segments = names::SPARE_SEGMENTS,
     // Bytes of entries written.
     bytes_written = "log_writer_bytes_written",
     hard_state_writes = "log_writer_hard_state_writes",
@@ -304,6 +307,9 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             self.counters.refusal.set(self.store.refusal().map_or(0, |kind| kind as u64));
             self.counters.is_size_limit.set(u64::from(self.store.is_size_limit()));
             self.counters.log_bytes.set(self.store.size_bytes());
+            let (spares, segment_bytes) = self.store.count_spares();
+            self.counters.spare_segments.set(spares);
+            self.counters.segment_bytes.set(segment_bytes);
             if self.retry_at_ns.take().is_some() {
                 tracing::info!("the log accepts entries again");
                 self.counters.is_waiting.set(0);

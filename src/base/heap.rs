@@ -1,4 +1,4 @@
-//! Memory for queues on the data path.
+//! Calls that depend on how the C library manages its heaps.
 
 use std::collections::VecDeque;
 
@@ -14,4 +14,13 @@ pub fn push_in_own_heap<T>(queue: &mut VecDeque<T>, item: T) {
         *queue = larger;
     }
     queue.push_back(item);
+}
+
+/// Returns free pages of all heaps to the system. The C library would keep most of them.
+pub fn release_free_memory() {
+    // SAFETY: the call has no preconditions, and the C library takes its locks for it.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0);
+    }
 }

@@ -1,4 +1,4 @@
-//! Recognizes files that are no UTF-8 text, by how they begin.
+//! Recognizes files that must be converted first, by how they begin.
 
 use std::fmt;
 
@@ -53,6 +53,27 @@ pub fn find_foreign_format(start: &[u8]) -> Option<ForeignFormat> {
         (first_cr + 1 < start.len() && !start.contains(&b'\n')).then_some(OLD_MAC)
     };
     found.map(|(_, format)| *format).or_else(has_only_cr)
+}
+
+/// The format of a file that should have a JSON object on each line, if it is another well-known one. `start` has at least its first
+/// line.
+#[must_use]
+pub fn find_format_without_objects(start: &[u8]) -> Option<ForeignFormat> {
+    let text = start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(start).trim_ascii_start();
+    let mut lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    let first = lines.next()?;
+    let has = |separator| first.contains(&separator);
+    match text {
+        [b'[', rest @ ..] if matches!(rest.trim_ascii_start(), [] | [b'{' | b']', ..]) => {
+            Some(format("a JSON array", "jq -c '.[]'"))
+        }
+        _ if first == b"{" => Some(format("JSON with several lines for each object", "jq -c .")),
+        [b'{' | b'[', ..] => None,
+        _ if lines.any(|line| line.starts_with(b"{")) => None,
+        _ if has(b'\t') => Some(format("TSV", "mlr --itsv --ojsonl cat")),
+        _ if has(b';') => Some(format("CSV", "mlr --icsv --ifs ';' --ojsonl cat")),
+        _ => has(b',').then_some(format("CSV", "mlr --icsv --ojsonl cat")),
+    }
 }
 
 /// Every newline is this one, and no character is zero. Or over three quarters of the characters have their zeros where it has them, and the first newline

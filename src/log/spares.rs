@@ -155,6 +155,11 @@ impl<F: DiskFile> Spares<F> {
         self.refusal.take_if(|refusal| refusal.retry_ns.is_some_and(|at_ns| now_ns >= at_ns));
     }
 
+    /// The number of files that can become segments.
+    pub fn count(&self) -> usize {
+        self.free.len() + usize::from(self.spare.is_some())
+    }
+
     /// Deletes one file, if there is one.
     pub fn free_disk_space<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<(), DiskError> {
         let path = self.free.pop().or_else(|| self.spare.take().map(|_| files.path(SPARE_NAME)));

@@ -57,6 +57,8 @@ pub const PEER_LAG_ENTRIES: &str = "peer_lag_entries";
 // Log writer and repair.
 pub const ENTRIES_LOST: &str = "mending_entries_lost";
 pub const ENTRIES_REPAIRED: &str = "mending_entries_mended";
+pub const SEGMENT_BYTES: &str = "log_writer_segment_bytes";
+pub const SPARE_SEGMENTS: &str = "log_writer_spare_segments";
 pub const LOG_BYTES: &str = "log_writer_log_bytes";
 pub const LOG_IS_SIZE_LIMIT: &str = "log_writer_is_size_limit";
 pub const LOG_IS_WAITING: &str = "log_writer_is_waiting";

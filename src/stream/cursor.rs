@@ -1,7 +1,7 @@
 //! The position of a subscriber.
 
 use crate::base::ids::Offset;
-use crate::entry::{EntryError, EntryHeader, EntryKind, EntryView, EventView, Events};
+use crate::entry::{EntryError, EntryHeader, EntryKind, EntryView, EventView, Events, KEY_ATTRIBUTE};
 
 use super::topics::TopicFilter;
 
@@ -13,12 +13,19 @@ use super::topics::TopicFilter;
 pub struct Cursor {
     next_offset: Offset,
     filter: TopicFilter,
+    /// If it is not empty, the attribute `key` of a matching event begins with it.
+    key_prefix: Box<[u8]>,
 }
 
 impl Cursor {
     /// Creates a cursor that starts at `next_offset`. Offset 0 means 1, the first offset.
     pub fn new(next_offset: Offset, filter: TopicFilter) -> Self {
-        Self { next_offset: next_offset.max(Offset(1)), filter }
+        Self { next_offset: next_offset.max(Offset(1)), filter, key_prefix: Box::default() }
+    }
+
+    #[must_use]
+    pub fn with_key_prefix(self, prefix: &[u8]) -> Self {
+        Self { key_prefix: prefix.into(), ..self }
     }
 
     pub const fn next_offset(&self) -> Offset {
@@ -39,7 +46,7 @@ impl Cursor {
         if self.can_skip(entry.header()) {
             return Ok(false);
         }
-        if self.filter == TopicFilter::All {
+        if self.filter == TopicFilter::All && self.key_prefix.is_empty() {
             return Ok(true);
         }
         Ok(self.matches(entry)?.next().is_some())
@@ -70,7 +77,11 @@ impl<'e> Iterator for Matches<'_, 'e> {
     fn next(&mut self) -> Option<Self::Item> {
         let Self { cursor, events } = self;
         let wanted = |(offset, event): &(Offset, EventView<'_>)| {
-            *offset >= cursor.next_offset && cursor.filter.matches(event.topic)
+            let prefix = &cursor.key_prefix;
+            let has_key = || event.attributes.get(KEY_ATTRIBUTE).is_some_and(|key| key.starts_with(prefix));
+            *offset >= cursor.next_offset
+                && cursor.filter.matches(event.topic)
+                && (prefix.is_empty() || has_key())
         };
         events.as_mut()?.find(wanted)
     }

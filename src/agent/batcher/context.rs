@@ -7,9 +7,12 @@ use crate::agent::backlog::Backlog;
 use crate::agent::commands::{BatcherReply, ConnectionId, LogCommand, ReplyTo};
 use crate::agent::control::{Control, Fatal};
 use crate::agent::rings::BatcherRings;
+use crate::agent::service::Tables;
 use crate::base::ids::{NodeId, Offset, Term};
+use crate::entry::checked_events;
 use crate::metrics::Counters;
 use crate::protocol::client::{Leader, PublishErrorCode, RequestErrorCode, ServerMessage};
+use crate::protocol::peer::DiskSpace;
 use crate::raft::Raft;
 use crate::stream::KnownProducer;
 
@@ -31,6 +34,10 @@ pub struct Context {
     pub service_position: Offset,
     /// Why this node's tables take no puts now.
     pub refusal_of_puts: Option<(PublishErrorCode, String)>,
+    /// While this leader's tables are full: their recent rows. Puts that grow none of them can't add to that size.
+    pub full_rows: Option<Box<Tables>>,
+    /// The space for further segments on this node's disk, if it is known.
+    pub disk_space: Option<DiskSpace>,
     pub counters: BatcherCounters,
     /// The counters of all agents.
     pub registry: Counters,
@@ -73,6 +80,14 @@ impl Context {
     /// Whether the entries that wait for the log writer are within their limit.
     pub fn is_writer_fast_enough(&self) -> bool {
         self.log_backlog.is_empty() && self.log.unwritten_bytes() < self.settings.limits.unsettled_bytes_limit
+    }
+
+    /// Why the tables don't take these encoded events now.
+    pub fn find_refusal_of_rows(&self, events: &[u8]) -> Option<&(PublishErrorCode, String)> {
+        let refusal = self.refusal_of_puts.as_ref()?;
+        let full = self.full_rows.as_ref().filter(|_| refusal.0 == PublishErrorCode::TablesFull);
+        let mut rows = checked_events(events).filter_map(|event| event.row());
+        rows.any(|row| full.map_or(row.value.is_some(), |full| full.is_grown_by(&row))).then_some(refusal)
     }
 
     /// The position of a consumer, as users see it. A service is further than its saved state.

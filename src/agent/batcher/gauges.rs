@@ -6,8 +6,8 @@ use crate::agent::counter_set::counter_set;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Term};
 use crate::metrics::{ConsumerGauges, Counters, names};
-use crate::protocol::frame::FEATURE_CLOCK_TIME;
-use crate::protocol::peer::Report;
+use crate::protocol::frame::{FEATURE_CLOCK_TIME, FEATURE_DISK_SPACE};
+use crate::protocol::peer::{DiskSpace, Report};
 use crate::raft::Message;
 
 /// The gauges change at most so often. Heartbeats keep them from being much older.
@@ -116,13 +116,18 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// Sends this node's clock, its retention settings and whether it has subscribers to all peers.
+    /// Sends this node's clock, its retention settings, its disk space and whether it has subscribers to all peers.
     fn send_clock(&mut self) {
         let unix_ns = self.publishing.clock().unix_ns();
+        self.cx.disk_space = find_disk_space(&self.cx.registry);
         for slot in 0..self.peers.len() {
             let command = SenderCommand::Report(Report::ClockTime { unix_ns });
             self.peers.send_if_supported(slot, FEATURE_CLOCK_TIME, command, &self.cx);
             self.send_retention(slot);
+            if let Some(space) = self.cx.disk_space {
+                let command = SenderCommand::Report(Report::DiskSpace(space));
+                self.peers.send_if_supported(slot, FEATURE_DISK_SPACE, command, &self.cx);
+            }
             self.peers.forget_report(slot);
         }
     }
@@ -226,6 +231,17 @@ impl<C: Clock> Batcher<C> {
             progress.map_or(0, |progress| self.cx.log.last().index.0.saturating_sub(progress.stable().0));
         gauges.lag_entries.set(lag);
     }
+}
+
+/// The node's supervisor measures the disk, because that call can hang.
+fn find_disk_space(counters: &Counters) -> Option<DiskSpace> {
+    counters.value(names::DISK_SIZE_BYTES).filter(|bytes| *bytes > 0)?;
+    let segment_bytes = counters.value(names::SEGMENT_BYTES)?;
+    let new = counters.value(names::DISK_FREE_BYTES)?.checked_div(segment_bytes)?;
+    Some(DiskSpace {
+        free_bytes: (new + counters.value(names::SPARE_SEGMENTS)?) * segment_bytes,
+        segment_bytes,
+    })
 }
 
 /// Whether the peer is connected, and recent enough to exchange clocks.

@@ -126,6 +126,7 @@ impl<C: Clock> Batcher<C> {
             | ClientMessage::Work(_)
             | ClientMessage::ListWorkers { .. }
             | ClientMessage::Subscribe(_)
+            | ClientMessage::SubscribeKeys { .. }
             | ClientMessage::SubscribeCredit { .. }
             | ClientMessage::Unsubscribe { .. }
             | ClientMessage::Topics { .. } => {}

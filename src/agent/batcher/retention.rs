@@ -268,6 +268,12 @@ impl Retention {
             .sum()
     }
 
+    /// Bytes of the segments that stay only because the entry `kept` must.
+    pub fn count_unneeded_bytes(&self, kept: LogIndex, log_time_ns: u64) -> u64 {
+        let unneeded = self.marks.iter().take(self.last_unneeded(log_time_ns).map_or(0, |(at, _)| at + 1));
+        unneeded.filter(|end| end.log_start.index > kept).map(|end| end.bytes_before).sum()
+    }
+
     /// Whether events that are too old stay only because the entry `kept` must.
     pub fn keeps_old_events(&self, kept: LogIndex, log_time_ns: u64) -> bool {
         let Some(keep_ns) = self.in_force.age_ns else { return false };

@@ -63,11 +63,11 @@ impl<C: Clock> Batcher<C> {
         let may_transfer = !self.transfer.is_requested();
         // Otherwise the two kinds could pass leadership back and forth.
         let (other, view) = self.services_with_view(if kind == Tables { Program } else { Tables });
-        let worse = other.find_worse_nodes(&view);
+        let (worse, other) = (other.find_worse_nodes(&view), other.find_claim(&view));
         let (services, view) = self.services_with_view(kind);
         let mut report = services.update_local_service(&view);
         let new_service = services.find_new_service(&view);
-        services.arrange_save(&mut report, &view);
+        services.arrange_save(&mut report, other, &view);
         let is_allowed = |node| may_transfer && !worse.contains(&node);
         if let Some(target) = services.find_better_leader(&report, is_allowed, &view) {
             self.transfer.request(target, None, self.cx.now_ns);
@@ -80,7 +80,11 @@ impl<C: Clock> Batcher<C> {
         let position = services.finish_update(&view);
         match kind {
             Program => self.cx.service_position = position,
-            Tables => self.cx.refusal_of_puts = services.find_refusal_of_puts(&view),
+            Tables => {
+                let is_full = services.is_full_leader(view.cx);
+                self.cx.refusal_of_puts = services.find_refusal_of_puts(&view);
+                self.cx.full_rows.take_if(|_| !is_full);
+            }
         }
     }
 

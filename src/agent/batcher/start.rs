@@ -119,6 +119,8 @@ impl<C: Clock> Batcher<C> {
                 announced_old_node: None,
                 service_position: Offset::ZERO,
                 refusal_of_puts: None,
+                full_rows: None,
+                disk_space: None,
                 counters: BatcherCounters::new(counters),
                 registry: counters.clone(),
             },

@@ -22,7 +22,7 @@ use crate::protocol::client::{
     ClientMessage, CommitAnswer, Purpose, RequestErrorCode, ServerMessage, Subscribe, SubscribeFrom,
     SubscriptionError, SubscriptionErrorCode,
 };
-use crate::stream::TopicFilter;
+use crate::stream::{Cursor, TopicFilter};
 
 use self::reads::{Asker, Reads};
 use self::subscription::{Subscription, Target, queue_frames};
@@ -254,11 +254,8 @@ impl<N: Net> Delivery<N> {
             let answer = match message {
                 ClientMessage::Ping { request_id } => Some(ServerMessage::Pong { request_id }),
                 ClientMessage::CommitQuery { request_id, leader_required: false } => {
-                    let answer = CommitAnswer::Committed {
-                        commit_index: LogIndex(self.rings.commit_tail.commit_index()),
-                        last_offset: Offset(self.rings.commit_tail.last_offset()),
-                        from_leader: false,
-                    };
+                    let Target { commit: commit_index, last_offset, .. } = self.target(now_ns);
+                    let answer = CommitAnswer::Committed { commit_index, last_offset, from_leader: false };
                     Some(ServerMessage::CommitReply { request_id, answer })
                 }
                 ClientMessage::CommitQuery { request_id, .. } | ClientMessage::StatusQuery { request_id } => {
@@ -276,7 +273,10 @@ impl<N: Net> Delivery<N> {
                 }
                 ClientMessage::Subscribe(request) => {
                     let gets_entries = user.limited().is_none_or(|client| client.may_read_all());
-                    self.subscribe(&mut subscriber.state.subscriptions, &request, gets_entries, now_ns)
+                    self.subscribe(&mut subscriber.state.subscriptions, (&request, &[]), gets_entries, now_ns)
+                }
+                ClientMessage::SubscribeKeys { subscribe, prefix } => {
+                    self.subscribe(&mut subscriber.state.subscriptions, (&subscribe, prefix), false, now_ns)
                 }
                 ClientMessage::Unsubscribe { subscription } => {
                     subscriber.state.subscriptions.retain(|it| it.id != subscription);
@@ -320,7 +320,7 @@ impl<N: Net> Delivery<N> {
     fn subscribe<'a>(
         &self,
         subscriptions: &mut Vec<Subscription>,
-        request: &Subscribe<'a>,
+        (request, key_prefix): (&Subscribe<'a>, &[u8]),
         gets_entries: bool,
         now_ns: u64,
     ) -> Option<ServerMessage<'a>> {
@@ -356,7 +356,8 @@ impl<N: Net> Delivery<N> {
         }
         self.counters.subscriptions.increment();
         let credit_bytes = i64::from(request.credit_bytes);
-        let mut subscription = Subscription::new(id, start_offset, filter, credit_bytes, now_ns);
+        let cursor = Cursor::new(start_offset, filter).with_key_prefix(key_prefix);
+        let mut subscription = Subscription::new(id, cursor, credit_bytes, now_ns);
         subscription.gets_entries = gets_entries;
         let answer = if is_deleted { None } else { subscription.confirm(&target) };
         subscriptions.push(subscription);

@@ -23,7 +23,7 @@ pub(super) struct Subscription {
     /// Number of the subscription, chosen by the client.
     pub id: u32,
     cursor: Cursor,
-    /// It gets whole entries. Otherwise it gets only the matching events, because the client may not read the others.
+    /// It gets whole entries. Otherwise it gets only the matching events.
     pub gets_entries: bool,
     /// Bytes of entries or events that may still be sent. The last frame may take it below zero.
     pub credit_bytes: i64,
@@ -66,16 +66,16 @@ pub(super) struct Queued {
 }
 
 impl Subscription {
-    pub(super) fn new(id: u32, start: Offset, filter: TopicFilter, credit_bytes: i64, now_ns: u64) -> Self {
+    pub(super) fn new(id: u32, cursor: Cursor, credit_bytes: i64, now_ns: u64) -> Self {
         Self {
             id,
-            cursor: Cursor::new(start, filter),
+            unconfirmed: Some(cursor.next_offset()),
+            cursor,
             gets_entries: true,
             credit_bytes,
             cold: None,
             fetched: VecDeque::new(),
             searched_to: None,
-            unconfirmed: Some(start),
             filtered_to: (LogIndex::ZERO, Offset::ZERO),
             reported_offset: Offset::ZERO,
             reported_at_ns: now_ns.saturating_sub(PROGRESS_AFTER_FRAME_NS),

@@ -44,6 +44,7 @@ use crate::protocol::client::QueryOutcome;
 const RETRY_NS: u64 = 2 * NS_PER_MS;
 /// Queries that are answered between two entries.
 const QUERIES_PER_STEP: usize = 16;
+const COMPACTION_INTERVAL_NS: u64 = 10 * NS_PER_S;
 
 /// An event for the state machine.
 pub struct Input<'a> {
@@ -71,6 +72,14 @@ pub trait StateMachine {
     fn size(&self) -> (u64, u64) {
         (0, 0)
     }
+
+    /// The rows of tables, as they are now.
+    fn share_rows(&self) -> Option<Tables> {
+        None
+    }
+
+    /// Returns unused memory to the system, if there is much of it.
+    fn compact(&mut self) {}
 }
 
 /// A service's name, and how to create its state machine.
@@ -165,6 +174,7 @@ pub struct ServiceRunner {
     marker: Marker,
     control: Control,
     now_ns: u64,
+    next_compaction_ns: u64,
 }
 
 impl ServiceRunner {
@@ -195,6 +205,7 @@ impl ServiceRunner {
             marker,
             control,
             now_ns: 0,
+            next_compaction_ns: 0,
         };
         if let Some(offset) = deadly {
             runner.rings.progress.set_offset(offset.prev());
@@ -220,6 +231,7 @@ impl ServiceRunner {
             self.feed.discard_new_entries();
         }
         self.show_progress();
+        self.compact_if_due();
         work += self.kept.send(&mut self.rings.outputs);
         work += self.answer_queries();
         work + self.events.flush(&mut self.rings.events)
@@ -255,7 +267,21 @@ impl ServiceRunner {
             self.assignment = assignment;
             self.kept.set_leading(assignment.and_then(|assignment| assignment.leading));
         }
+        if work > 0
+            && self.assignment.is_some_and(|assignment| assignment.full_at.is_some())
+            && let Some(rows) = self.running.as_ref().and_then(|running| running.machine.share_rows())
+        {
+            self.events.push(ServiceEvent::Rows(Box::new(rows)));
+        }
         work
+    }
+
+    fn compact_if_due(&mut self) {
+        // A save would keep the old memory in use.
+        if self.now_ns >= self.next_compaction_ns && !self.saver.is_writing() {
+            self.next_compaction_ns = self.now_ns + COMPACTION_INTERVAL_NS;
+            self.running.iter_mut().for_each(|running| running.machine.compact());
+        }
     }
 
     /// The assignment, if the log has all that the service needs to begin.

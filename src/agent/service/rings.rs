@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
 
+use super::tables::Tables;
 use crate::agent::control::CommitTail;
 use crate::agent::ring::{RingReceiver, RingSender, WakeHandle, ring};
 use crate::base::ids::{GroupId, LogIndex, Offset, ProducerId, Sequence, Term};
@@ -30,6 +31,8 @@ pub struct ServiceAssignment {
     pub leading: Option<(Term, Sequence)>,
     /// The number of a request to save, and the entry that the service must reach before.
     pub save: Option<(u64, LogIndex)>,
+    /// This leader's tables are full, and have applied this event. They reply with [`ServiceEvent::Rows`].
+    pub full_at: Option<Offset>,
 }
 
 /// Batcher to service.
@@ -106,6 +109,8 @@ pub enum ServiceEvent {
         frame: Option<Vec<u8>>,
     },
     Saving(StartedSave),
+    /// The rows of full tables. The leader accepts puts that make none of them larger.
+    Rows(Box<Tables>),
     /// For good, with the text for the operator.
     Stopped(String),
 }

@@ -134,12 +134,17 @@ impl Saver {
         std::mem::replace(&mut self.last_request, request) != request
     }
 
+    /// Whether the closure of a save runs.
+    pub(super) fn is_writing(&self) -> bool {
+        Arc::strong_count(&self.marker) > 1
+    }
+
     /// A save can't change the state, so the service continues if it fails.
     pub(super) fn start(&self, machine: &dyn StateMachine, sender: SyncSender<SavePiece>) {
         // Closures that hang must not fill the memory with copies.
-        let started = match Arc::strong_count(&self.marker) {
-            1 => self.try_start(machine, sender.clone()).inspect_err(|_| self.marker.lock().clear()),
-            _ => Err("the closure of an earlier save still runs".to_owned()),
+        let started = match self.is_writing() {
+            false => self.try_start(machine, sender.clone()).inspect_err(|_| self.marker.lock().clear()),
+            true => Err("the closure of an earlier save still runs".to_owned()),
         };
         if let Err(text) = started {
             let _ = sender.try_send(SavePiece::End(Err(text)));

@@ -6,10 +6,11 @@ use std::io::{self, BufReader, Read, Write};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use immutable_chunkmap::map::MapS as Map;
+use imbl::OrdMap as Map;
 
 use super::{Input, ServicePlan, StateMachine, WriteState};
 use crate::base::bytes::ByteReader;
+use crate::base::heap::release_free_memory;
 use crate::base::ids::Sequence;
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, ROW_OVERHEAD_BYTES};
 use crate::base::service::ServiceKind;
@@ -21,15 +22,15 @@ use crate::stream::{TABLES_NAME, TopicFilter};
 const STATE_VERSION: u8 = 1;
 /// A table counts as so many bytes, besides its name and its rows.
 const TABLE_OVERHEAD_BYTES: u64 = 1024;
-/// Rows that are written or added at once, during a save or a load.
-const PIECE_ROWS: usize = 512;
+/// Tables that have lost less than this keep their memory.
+const FREED_BYTES_MIN: u64 = 8 << 20;
 
 /// With its length and its variant, such a key is as large as a long one.
 const SHORT_KEY_BYTES: usize = 22;
 
 type Bytes = Arc<[u8]>;
 
-/// Short keys are inside the map's chunks. So a search reads no other memory, which would take most of its time.
+/// Short keys are inside the map's nodes. So a search reads no other memory, which would take most of its time.
 #[derive(Clone)]
 enum Key {
     Short(u8, [u8; SHORT_KEY_BYTES]),
@@ -97,18 +98,18 @@ impl Table {
         Self { bytes: name.len() as u64 + TABLE_OVERHEAD_BYTES, ..Self::default() }
     }
 
-    fn change(&mut self, RowChange { key, value, .. }: RowChange<'_>, offset: u64) {
-        let own = Key::from(key);
+    fn change(&mut self, key: Key, value: Option<&[u8]>, offset: u64) {
+        let size = |value: &[u8]| size_of_row(key.borrow(), value);
         let Some(value) = value else {
-            self.bytes -= self.rows.remove_cow(&own).map_or(0, |(_, old)| size_of_row(key, &old));
+            self.bytes -= self.rows.remove(&key).map_or(0, |(_, old)| size(&old));
             return;
         };
-        self.bytes += size_of_row(key, value);
-        let Some((version, old)) = self.rows.get_mut_cow(&own) else {
-            self.rows.insert_cow(own, (offset, value.into()));
+        self.bytes += size(value);
+        let Some((version, old)) = self.rows.get_mut(&key) else {
+            self.rows.insert(key, (offset, value.into()));
             return;
         };
-        (*version, self.bytes) = (offset, self.bytes - size_of_row(key, old));
+        (*version, self.bytes) = (offset, self.bytes - size(old));
         // A save may share the old value.
         match Arc::get_mut(old).filter(|old| old.len() == value.len()) {
             Some(old) => old.copy_from_slice(value),
@@ -117,17 +118,19 @@ impl Table {
     }
 
     fn rows_from<'a>(&'a self, first: Bound<&'a [u8]>) -> impl Iterator<Item = RowRef<'a>> {
-        let rows = self.rows.range::<[u8], _>((first, Bound::Unbounded));
+        let rows = self.rows.range::<_, [u8]>((first, Bound::Unbounded));
         rows.map(|(key, (offset, value))| RowRef { offset: *offset, key: key.borrow(), value })
     }
 }
 
-/// Only tables with rows exist.
-#[derive(Default)]
+/// Only tables with rows exist. A clone shares all rows.
+#[derive(Clone, Default)]
 pub struct Tables {
     tables: Map<Bytes, Table>,
     rows: u64,
     bytes: u64,
+    /// The largest size since the last compaction.
+    peak_bytes: u64,
 }
 
 impl Tables {
@@ -136,20 +139,38 @@ impl Tables {
         ServicePlan { kind: ServiceKind::Tables, name: TABLES_NAME.to_owned(), create }
     }
 
-    fn update(&mut self, name: &[u8], change: impl FnOnce(&mut Table)) {
-        let Some(table) = self.tables.get_mut_cow(name) else {
+    /// Applies a put or a delete.
+    pub fn change(&mut self, row: RowChange<'_>, offset: u64) {
+        self.set(row.table.as_bytes(), row.key, row.value, offset);
+    }
+
+    fn set(&mut self, name: &[u8], key: &[u8], value: Option<&[u8]>, offset: u64) {
+        let Some(table) = self.tables.get_mut(name) else {
             self.bytes += Table::new(name).bytes;
-            self.tables.insert_cow(name.into(), Table::new(name));
-            return self.update(name, change);
+            self.tables.insert(name.into(), Table::new(name));
+            return self.set(name, key, value, offset);
         };
         let (rows, bytes) = (table.rows.len() as u64, table.bytes);
-        change(table);
+        table.change(key.into(), value, offset);
         self.rows = self.rows + table.rows.len() as u64 - rows;
         self.bytes = self.bytes + table.bytes - bytes;
-        if table.rows.len() == 0 {
+        self.peak_bytes = self.peak_bytes.max(self.bytes);
+        if table.rows.is_empty() {
+            assert_eq!(table.bytes, Table::new(name).bytes, "an empty table counts only its name");
             self.bytes -= table.bytes;
-            self.tables.remove_cow(&Bytes::from(name));
+            self.tables.remove(name);
         }
+    }
+
+    /// Whether these tables would be larger after this change.
+    pub fn is_grown_by(&self, row: &RowChange<'_>) -> bool {
+        let old = || self.tables.get(row.table.as_bytes())?.rows.get(row.key);
+        row.value.is_some_and(|value| old().is_none_or(|(_, old)| value.len() > old.len()))
+    }
+
+    /// The approximate size of the saved state of tables with this [size](StateMachine::size).
+    pub const fn estimate_saved_bytes((rows, bytes): (u64, u64)) -> u64 {
+        bytes.saturating_sub(rows * (ROW_OVERHEAD_BYTES - RowRef::HEAD_BYTES as u64))
     }
 
     /// The batcher has put the filters of the client's readable topics into the place of the table.
@@ -157,7 +178,7 @@ impl Tables {
         let filters: Vec<_> = read.table.split_whitespace().flat_map(TopicFilter::parse).collect();
         let is_visible =
             |name| str::from_utf8(name).is_ok_and(|name| filters.iter().any(|it| it.matches(name)));
-        let later = self.tables.range::<[u8], _>((Bound::Excluded(read.after), Bound::Unbounded));
+        let later = self.tables.range::<_, [u8]>((Bound::Excluded(read.after), Bound::Unbounded));
         let found: Vec<_> = later
             .filter(|(name, _)| is_visible(name))
             .take(bytes_max / RowRef::HEAD_BYTES + 2)
@@ -188,33 +209,25 @@ impl Tables {
     }
 
     fn read(&mut self, state: &mut impl Read) -> io::Result<()> {
-        let (mut version, mut buffer) = ([0], Vec::new());
+        let (mut version, mut name, mut buffer) = ([0], Vec::new(), Vec::new());
         state.read_exact(&mut version)?;
         if version != [STATE_VERSION] {
             return Err(io::Error::other("a newer release has saved it"));
         }
         loop {
-            let (name, (mut left, _)) = read_row(state, &mut buffer)?;
-            let name: &[u8] = name.borrow();
+            let RowRef { key: name, offset: count, .. } = read_row(state, &mut name)?;
             if name.is_empty() {
                 return Ok(());
             }
-            while left > 0 {
-                let count = left.min(PIECE_ROWS as u64);
-                let rows =
-                    (0..count).map(|_| read_row(state, &mut buffer)).collect::<io::Result<Vec<_>>>()?;
-                self.update(name, |table| {
-                    table.bytes +=
-                        rows.iter().map(|(key, (_, value))| size_of_row(key.borrow(), value)).sum::<u64>();
-                    table.rows = table.rows.insert_many(rows);
-                });
-                left -= count;
+            for _ in 0..count {
+                let row = read_row(state, &mut buffer)?;
+                self.set(name, row.key, Some(row.value), row.offset);
             }
         }
     }
 }
 
-fn read_row(state: &mut impl Read, buffer: &mut Vec<u8>) -> io::Result<(Key, (u64, Bytes))> {
+fn read_row<'a>(state: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Result<RowRef<'a>> {
     let mut head = [0; RowRef::HEAD_BYTES];
     state.read_exact(&mut head)?;
     let head = RowRef::read_head(&mut ByteReader::new(&head)).ok();
@@ -222,13 +235,14 @@ fn read_row(state: &mut impl Read, buffer: &mut Vec<u8>) -> io::Result<(Key, (u6
     let (offset, key_bytes, value_bytes) = head.ok_or_else(|| io::Error::other("a row is too large"))?;
     buffer.resize(key_bytes + value_bytes, 0);
     state.read_exact(buffer)?;
-    Ok((buffer[..key_bytes].into(), (offset, buffer[key_bytes..].into())))
+    let (key, value) = buffer.split_at(key_bytes);
+    Ok(RowRef { offset, key, value })
 }
 
 impl StateMachine for Tables {
     fn apply(&mut self, input: &Input<'_>, _: Sequence) -> (u16, Vec<u8>) {
         if let Some(change) = input.event.row() {
-            self.update(change.table.as_bytes(), |table| table.change(change, input.offset.0));
+            self.change(change, input.offset.0);
         }
         (0, Vec::new())
     }
@@ -271,6 +285,26 @@ impl StateMachine for Tables {
     fn size(&self) -> (u64, u64) {
         (self.rows, self.bytes)
     }
+
+    fn share_rows(&self) -> Option<Tables> {
+        Some(self.clone())
+    }
+
+    /// The rows that are left would keep most pages of the heap in use, so it copies them.
+    fn compact(&mut self) {
+        if self.bytes + self.bytes.max(FREED_BYTES_MIN) > self.peak_bytes {
+            return;
+        }
+        let old = std::mem::take(self);
+        for (name, table) in &old.tables {
+            table
+                .rows_from(Bound::Unbounded)
+                .for_each(|row| self.set(name, row.key, Some(row.value), row.offset));
+        }
+        assert_eq!(self.size(), old.size(), "a compaction keeps all rows");
+        drop(old);
+        release_free_memory();
+    }
 }
 
 #[cfg(test)]
@@ -308,7 +342,7 @@ mod tests {
             let value = offset.to_string();
             let change =
                 RowChange { table: "t", key: &key, value: prng.chance(700_000).then_some(value.as_bytes()) };
-            tables.update(b"t", |table| table.change(change, offset));
+            tables.change(change, offset);
             match change.value {
                 Some(_) => model.insert(key, offset),
                 None => model.remove(&key),
@@ -327,8 +361,36 @@ mod tests {
         assert_eq!(list(&loaded, b"12"), then);
         assert!(Tables::default().load(&mut &state[..state.len() - 1]).is_err());
         for key in model.keys() {
-            tables.update(b"t", |table| table.change(RowChange { table: "t", key, value: None }, 0));
+            tables.change(RowChange { table: "t", key, value: None }, 0);
         }
         assert_eq!(tables.size(), (0, 0));
+    }
+
+    #[test]
+    fn only_new_keys_and_longer_values_grow_tables() {
+        let row = |table, key: &'static str, value: Option<&'static str>| RowChange {
+            table,
+            key: key.as_bytes(),
+            value: value.map(str::as_bytes),
+        };
+        let mut tables = Tables::default();
+        tables.change(row("t", "k", Some("12")), 1);
+        let values = [None, Some(""), Some("34"), Some("345")];
+        assert_eq!(
+            values.map(|value| tables.is_grown_by(&row("t", "k", value))),
+            [false, false, false, true]
+        );
+        assert!(tables.is_grown_by(&row("t", "l", Some(""))) && tables.is_grown_by(&row("u", "k", Some(""))));
+    }
+
+    #[test]
+    fn compaction_keeps_rows_and_offsets() {
+        let mut tables = Tables::default();
+        tables.change(RowChange { table: "t", key: b"kept", value: Some(b"7") }, 7);
+        for value in [Some(&vec![0; 9 << 20][..]), None] {
+            tables.change(RowChange { table: "large", key: b"k", value }, 8);
+        }
+        tables.compact();
+        assert_eq!((tables.peak_bytes, list(&tables, b"")), (tables.bytes, [(b"kept".to_vec(), 7)].into()));
     }
 }

@@ -134,6 +134,11 @@ impl<D: Disk> LogStore<D> {
         self.segment_count() as u64 * self.files.options().segment_bytes()
     }
 
+    /// The number of files that can become the next segments, and the size of each.
+    pub fn count_spares(&self) -> (u64, u64) {
+        (self.spares.count() as u64, self.files.options().segment_bytes())
+    }
+
     /// Stages an entry. If it does not fit into the segment, a new segment is started first. By then all earlier
     /// entries are durable, and so are the new header and the old segment's seal (PITFALLS 56, 57).
     ///

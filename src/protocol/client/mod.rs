@@ -51,7 +51,9 @@ use std::borrow::Cow;
 
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{EntryId, GroupId, LogIndex, NodeId, Offset};
-use crate::base::limits::{FILTERS_MAX, PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX, TOPIC_BYTES_MAX};
+use crate::base::limits::{
+    FILTERS_MAX, KEY_BYTES_MAX, PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX, TOPIC_BYTES_MAX,
+};
 use crate::entry::Durability;
 
 use super::frame::{
@@ -325,6 +327,9 @@ wire_messages! {
             filter: &'a str as name(FILTER_BYTES_MAX),
             table: &'a str as name(TOPIC_BYTES_MAX),
         },
+        /// Like `Subscribe`, for the events whose attribute `key` begins with `prefix`. They come in [`ServerMessage::Events`].
+        /// Requires the feature `FEATURE_KEY_PREFIX`.
+        SUBSCRIBE_KEYS => SubscribeKeys { subscribe: Subscribe<'a>, prefix: &'a [u8] as bytes(KEY_BYTES_MAX) },
     }
 }
 
@@ -464,7 +469,7 @@ wire_messages! {
             /// The event, or the next one if there is none yet.
             offset: Offset,
         },
-        /// Committed events, for a client that may not read all topics.
+        /// Committed events, for a client that may not read all topics, or wants only some keys.
         EVENTS => Events(events: Events<'a>),
         /// The reply to `WindowEnd` if the leader's clock has not reached the time.
         NOT_YET => NotYet {
@@ -548,7 +553,9 @@ impl<'a> ClientMessage<'a> {
             Self::OpenProducer { name, .. } => (&[Publisher], Permission::OpenProducer(name)),
             Self::Publish(publish) => (&[Publisher], Permission::Publish(*publish)),
             Self::DeleteProducer { name, .. } => (&[Publisher, Control], Permission::UseProducer(name)),
-            Self::Subscribe(subscribe) => (&[Subscriber], Permission::Read(subscribe.filter)),
+            Self::Subscribe(subscribe) | Self::SubscribeKeys { subscribe, .. } => {
+                (&[Subscriber], Permission::Read(subscribe.filter))
+            }
             // Its events come from a subscription.
             Self::OpenConsumer { name, .. } => (&[Publisher, Control], Permission::UseConsumer(name)),
             Self::DeleteConsumer { name, .. } | Self::ListWorkers { name, .. } => {
@@ -620,6 +627,7 @@ impl<'a> ClientMessage<'a> {
             | Self::Publish(_)
             | Self::PublishIf { .. }
             | Self::Subscribe(_)
+            | Self::SubscribeKeys { .. }
             | Self::SubscribeCredit { .. }
             | Self::Unsubscribe { .. }
             | Self::UseProducer { .. } => 0,

@@ -48,7 +48,7 @@ pub struct Entries<'a> {
     pub bytes: &'a [u8],
 }
 
-/// Committed events of a subscription. Other events of their entries are missing, because the client may not read them.
+/// Committed events of a subscription. Other events of their entries are missing, because the client may not read them or wants other keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Events<'a> {
     pub subscription: u32,

@@ -54,6 +54,10 @@ pub const FEATURE_NOT_STORED: u64 = 1 << 18;
 pub const FEATURE_CLUSTER_VERSION_7: u64 = 1 << 19;
 /// Publishers may ask the node for the consumers with a state, and it reports when others have written such a table.
 pub const FEATURE_STATE_WRITERS: u64 = 1 << 20;
+/// Peers may send the node `disk_space`.
+pub const FEATURE_DISK_SPACE: u64 = 1 << 21;
+/// Clients may send the node `subscribe_keys`.
+pub const FEATURE_KEY_PREFIX: u64 = 1 << 22;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {
@@ -88,7 +92,9 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_UNSUBSCRIBE
     | FEATURE_NOT_STORED
     | FEATURE_CLUSTER_VERSION_7
-    | FEATURE_STATE_WRITERS;
+    | FEATURE_STATE_WRITERS
+    | FEATURE_DISK_SPACE
+    | FEATURE_KEY_PREFIX;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.

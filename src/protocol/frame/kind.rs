@@ -6,10 +6,10 @@
 //! | `0x10-0x1f` | Raft messages |
 //! | `0x20-0x21` | repair of damaged entries |
 //! | `0x22-0x27` | checkpoint transfer |
-//! | `0x28-0x29` | services and tables |
-//! | `0x2a-0x3f` | reserved for nodes |
-//! | `0x40-0x57`, `0x60-0x73` | client to node |
-//! | `0x58-0x5f`, `0x74-0x7f` | reserved for clients |
+//! | `0x28-0x2a` | services and tables |
+//! | `0x2b-0x3f` | reserved for nodes |
+//! | `0x40-0x57`, `0x60-0x74` | client to node |
+//! | `0x58-0x5f`, `0x75-0x7f` | reserved for clients |
 //! | `0x80-0xa5` | node to client |
 //! | `0xa6-0xbf` | reserved for replies |
 //! | `0x00`, `0xc0-0xff` | never used |
@@ -84,6 +84,8 @@ kinds! {
     SERVICE_STATE = 0x28, "service_state";
     /// How far the sender's tables are, once a second.
     TABLES = 0x29, "tables";
+    /// The space on the sender's disk, once a second.
+    DISK_SPACE = 0x2a, "disk_space";
 
     // See `ClientMessage` and `ServerMessage`.
     CLIENT_HELLO = 0x40, "client_hello";
@@ -123,6 +125,7 @@ kinds! {
     READ_TABLE = 0x71, "read_table";
     PUBLISH_IF = 0x72, "publish_if";
     OPEN_WITH_STATE = 0x73, "open_with_state";
+    SUBSCRIBE_KEYS = 0x74, "subscribe_keys";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";
@@ -167,7 +170,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x29 | 0x40..=0x57 | 0x60..=0x73 | 0x80..=0xa5), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x2a | 0x40..=0x57 | 0x60..=0x74 | 0x80..=0xa5), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

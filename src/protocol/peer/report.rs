@@ -20,10 +20,21 @@ wire_messages! {
         SUBSCRIBERS => Subscribers { has_subscribers: bool },
         SERVICE => Service(report: Box<ServiceReport>),
         TABLES => Tables(report: Box<ServiceReport>),
+        DISK_SPACE => DiskSpace(space: DiskSpace),
         /// For the leader, which appends it.
         SERVICE_STATE => StatePart { part: Box<StatePart>, bytes: Vec<u8> as bytes(STATE_PART_BYTES_MAX) },
     }
 }
+
+/// The space that the sender's log can grow into.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DiskSpace {
+    /// The bytes of the segments that it can still begin.
+    pub free_bytes: u64,
+    pub segment_bytes: u64,
+}
+
+wire_struct!(DiskSpace { free_bytes, segment_bytes });
 
 /// How far the sender's service is.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -19,7 +19,7 @@ use crate::entry::Entry;
 use crate::log::ReadError;
 use crate::metrics::Counters;
 use crate::protocol::frame::{FEATURE_SUBSCRIBERS, FEATURE_WORKERS};
-use crate::protocol::peer::{Report, RetentionSettings, ServiceReport};
+use crate::protocol::peer::{DiskSpace, Report, RetentionSettings, ServiceReport};
 
 /// What a peer has sent last.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +51,7 @@ pub struct Peer {
     /// Whether this node has subscribers, as the peer knows on this stream.
     reported_subscribers: Option<bool>,
     pub retention: Option<PeerRetention>,
+    pub disk_space: Option<DiskSpace>,
     /// Its last report of each kind of service, and when that came.
     pub services: [Option<(Box<ServiceReport>, u64)>; 2],
     pub ack_clock: AckClock,
@@ -82,6 +83,7 @@ impl Peer {
             has_subscribers: false,
             reported_subscribers: None,
             retention: None,
+            disk_space: None,
             services: [None, None],
             ack_clock: AckClock::default(),
             is_closing: false,
@@ -228,6 +230,7 @@ impl Peers {
             Report::Subscribers { has_subscribers } => peer.has_subscribers = has_subscribers,
             Report::Service(report) => peer.services[ServiceKind::Program as usize] = Some((report, now_ns)),
             Report::Tables(report) => peer.services[ServiceKind::Tables as usize] = Some((report, now_ns)),
+            Report::DiskSpace(space) => peer.disk_space = Some(space),
             // The batcher takes it before.
             Report::StatePart { .. } => {}
             Report::Retention(settings) => {

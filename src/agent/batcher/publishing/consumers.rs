@@ -1,7 +1,6 @@
 //! Requests of consumers: opening a name, and storing a position together with its outputs.
 
 use super::producers::consumer_row;
-use super::rows::has_put;
 use super::{Publishing, Query, WaitingRequest, accepts_events, release};
 use crate::agent::access::LimitedClient;
 use crate::agent::batcher::context::Context;
@@ -203,8 +202,8 @@ impl<C: Clock> Publishing<C> {
     ) -> Option<AdvanceOutcome> {
         let PublishFrame { producer_id: id, epoch, last_sequence, ref events, received_ns, rows, .. } =
             frame.outputs;
-        if let Some((code, text)) =
-            cx.refusal_of_puts.clone().filter(|_| rows == Rows::Valid && has_put(events))
+        if rows == Rows::Valid
+            && let Some((code, text)) = cx.find_refusal_of_rows(events).cloned()
         {
             self.programs.note_refusal(reply_to.connection, cx.now_ns);
             let is_full = code == PublishErrorCode::TablesFull;

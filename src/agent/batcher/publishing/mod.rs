@@ -21,7 +21,7 @@ pub use waiters::WaitingRequest;
 use self::positions::OpenPositions;
 use self::programs::Programs;
 use self::queries::Queries;
-use self::rows::{Conditions, has_put};
+use self::rows::Conditions;
 use self::states::States;
 use self::waiters::{Waiter, Waiters};
 use super::context::Context;
@@ -307,11 +307,10 @@ impl<C: Clock> Publishing<C> {
         end: usize,
         cx: &mut Context,
     ) -> Result<usize, PublishErrorCode> {
-        let following = match &cx.refusal_of_puts {
-            Some((code, _)) if has_put(event.encoded) => return Err(*code),
-            Some(_) => &[],
-            None => &frame.events[end..],
-        };
+        if let Some((code, _)) = cx.find_refusal_of_rows(event.encoded) {
+            return Err(*code);
+        }
+        let following = if cx.refusal_of_puts.is_some() { &[] } else { &frame.events[end..] };
         self.begin_tables(cx);
         let bytes = self.add_to_batch(frame, (event, key), following, cx)?;
         self.note_rows(frame.producer_id, &frame.events[end - event.encoded.len()..end + bytes], cx);

@@ -1,5 +1,7 @@
 //! Rows of tables: the entry that begins the tables, and rows with a condition (decision 0028).
 
+use std::collections::{BTreeMap, VecDeque};
+
 use super::{Publishing, WaitingRequest, accepts_events, ack_run};
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::{ConnectionId, PublishFrame};
@@ -13,31 +15,33 @@ use crate::stream::Admit;
 /// A condition that waits longer is refused for now. Otherwise such requests could take the memory of all publishers.
 const WAIT_NS_MAX: u64 = NS_PER_S;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    Unasked,
-    /// With the number of the question.
-    Asked(u64),
-    /// The row's version, or zero.
-    Answered(Offset),
-}
-
 struct Condition {
     /// It has one row.
     frame: PublishFrame,
     if_offset: Offset,
-    /// Of the table and the key. If two are equal by chance, the tables are only asked once more.
+    /// The hash of the table and the key. If two are equal by chance, the tables are only asked once more.
     hash: u64,
-    stage: Stage,
-    /// This leader has taken a row with this key since the question.
-    is_outdated: bool,
+    /// [`WantedKey::changes`] at the time of its question.
+    changes: u64,
+}
+
+#[derive(Default)]
+struct WantedKey {
+    conditions: usize,
+    /// The number of rows with this key that the leader has taken while conditions waited for it.
+    changes: u64,
 }
 
 /// The conditions that wait for this leader's tables.
 #[derive(Default)]
 pub(super) struct Conditions {
-    waiting: Vec<Condition>,
+    /// By their numbers, which follow their arrival. The queues can still have the numbers of refused conditions.
+    waiting: BTreeMap<u64, Condition>,
     last_number: u64,
+    keys: BTreeMap<u64, WantedKey>,
+    unasked: VecDeque<u64>,
+    /// Each has the row's version, or zero.
+    answered: VecDeque<(u64, Offset)>,
 }
 
 fn hash_of(row: &RowChange<'_>) -> u64 {
@@ -49,23 +53,44 @@ fn first_row(frame: &PublishFrame) -> RowChange<'_> {
 }
 
 impl Conditions {
-    pub(super) const fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
+    }
+
+    fn add(&mut self, frame: PublishFrame, if_offset: Offset) {
+        let hash = hash_of(&first_row(&frame));
+        self.last_number += 1;
+        self.keys.entry(hash).or_default().conditions += 1;
+        self.waiting.insert(self.last_number, Condition { frame, if_offset, hash, changes: 0 });
+        self.unasked.push_back(self.last_number);
+    }
+
+    fn remove(&mut self, number: u64) -> PublishFrame {
+        let Condition { frame, hash, .. } = self.waiting.remove(&number).expect("the condition waits");
+        let key = self.keys.get_mut(&hash).expect("each condition has its key");
+        key.conditions -= 1;
+        if key.conditions == 0 {
+            self.keys.remove(&hash);
+        }
+        frame
     }
 
     fn note_taken(&mut self, events: &[u8]) {
         if self.is_empty() {
             return;
         }
-        for hash in checked_events(events).filter_map(|event| event.row()).map(|row| hash_of(&row)) {
-            self.waiting.iter_mut().for_each(|waiting| waiting.is_outdated |= waiting.hash == hash);
+        for row in checked_events(events).filter_map(|event| event.row()) {
+            self.keys.entry(hash_of(&row)).and_modify(|key| key.changes += 1);
         }
     }
 
     /// Drops them all. Returns their connections.
     pub(super) fn clear(&mut self, cx: &mut Context) -> Vec<ConnectionId> {
-        let connections = self.waiting.iter().map(|waiting| waiting.frame.connection).collect();
-        self.waiting.drain(..).for_each(|waiting| super::release(waiting.frame, cx));
+        // The tables can still answer old numbers.
+        let Self { waiting, .. } =
+            std::mem::replace(self, Self { last_number: self.last_number, ..Self::default() });
+        let connections = waiting.values().map(|waiting| waiting.frame.connection).collect();
+        waiting.into_values().for_each(|waiting| super::release(waiting.frame, cx));
         connections
     }
 }
@@ -100,14 +125,12 @@ impl<C: Clock> Publishing<C> {
 
     /// Takes a frame with one row, which is stored only if its key has the version `if_offset`. Zero: if it has no row.
     pub fn take_condition(&mut self, frame: PublishFrame, if_offset: Offset, cx: &mut Context) {
-        let hash = hash_of(&first_row(&frame));
-        let condition = Condition { frame, if_offset, hash, stage: Stage::Unasked, is_outdated: false };
-        if self.producers.can_begin_tables() {
-            self.decide(condition, Offset::ZERO, cx);
-        } else if self.is_new(&condition.frame, cx) {
-            self.conditions.waiting.push(condition);
+        if !self.is_new(&frame, cx) {
+            self.take_events(frame, 0, cx);
+        } else if self.producers.can_begin_tables() {
+            self.decide(frame, if_offset == Offset::ZERO, cx);
         } else {
-            self.take_events(condition.frame, 0, cx);
+            self.conditions.add(frame, if_offset);
         }
     }
 
@@ -121,74 +144,65 @@ impl<C: Clock> Publishing<C> {
     /// the tables can't take one now.
     pub fn ask_conditions(&mut self, mut ask: impl FnMut(u64, Offset, &[u8]) -> bool) {
         let last = self.last_taken();
-        let Conditions { waiting, last_number } = &mut self.conditions;
-        for condition in waiting.iter_mut().filter(|waiting| waiting.stage == Stage::Unasked) {
-            let row = first_row(&condition.frame);
-            if !ask(*last_number + 1, last, &TableRead::new(ReadKind::Version, row.table, row.key).to_query())
-            {
-                return;
+        let Conditions { waiting, keys, unasked, .. } = &mut self.conditions;
+        while let Some(number) = unasked.front() {
+            if let Some(condition) = waiting.get_mut(number) {
+                let row = first_row(&condition.frame);
+                if !ask(*number, last, &TableRead::new(ReadKind::Version, row.table, row.key).to_query()) {
+                    return;
+                }
+                condition.changes = keys[&condition.hash].changes;
             }
-            *last_number += 1;
-            (condition.stage, condition.is_outdated) = (Stage::Asked(*last_number), false);
+            unasked.pop_front();
         }
     }
 
     /// Without a page, the tables have given up the question.
     pub fn note_version(&mut self, number: u64, page: Option<&[u8]>) {
-        let version = page.and_then(decode_page).map(|(rows, _)| rows.first().map_or(0, |row| row.offset));
-        if let Some(asked) = self.conditions.waiting.iter_mut().find(|it| it.stage == Stage::Asked(number)) {
-            asked.stage = version.map_or(Stage::Unasked, |version| Stage::Answered(Offset(version)));
+        match page.and_then(decode_page).map(|(rows, _)| rows.first().map_or(0, |row| row.offset)) {
+            Some(version) => self.conditions.answered.push_back((number, Offset(version))),
+            None => self.conditions.unasked.push_back(number),
         }
     }
 
     /// Decides about the conditions that have their answers, or have waited for too long.
     pub fn finish_conditions(&mut self, cx: &mut Context) -> usize {
-        let (mut work, mut at) = (0, 0);
-        while let Some(condition) = self.conditions.waiting.get(at) {
-            match condition.stage {
-                Stage::Answered(version) if self.has_capacity(cx) => {
-                    let condition = self.conditions.waiting.remove(at);
-                    self.decide(condition, version, cx);
-                    work += 1;
-                }
-                _ if cx.now_ns > condition.frame.received_ns + WAIT_NS_MAX => {
-                    let text =
-                        "the leader could not check the condition within 1s; see `tercet status`".to_owned();
-                    Self::refuse_frame(
-                        self.conditions.waiting.remove(at).frame,
-                        PublishErrorCode::TablesBehind,
-                        text,
-                        cx,
-                    );
-                    work += 1;
-                }
-                _ => at += 1,
+        let mut work = 0;
+        while !self.conditions.answered.is_empty()
+            && self.has_capacity(cx)
+            && let Some((number, version)) = self.conditions.answered.pop_front()
+        {
+            work += 1;
+            let Some(condition) = self.conditions.waiting.get(&number) else { continue };
+            let is_outdated = condition.changes != self.conditions.keys[&condition.hash].changes;
+            // After a conflict, later rows don't matter: it was a conflict at some time during the request.
+            let holds = version == condition.if_offset;
+            if holds && is_outdated && self.is_new(&condition.frame, cx) {
+                cx.counters.conditions_asked_again.increment();
+                self.conditions.unasked.push_back(number);
+            } else {
+                let frame = self.conditions.remove(number);
+                self.decide(frame, holds, cx);
             }
+        }
+        while let Some((&number, oldest)) = self.conditions.waiting.first_key_value()
+            && cx.now_ns > oldest.frame.received_ns + WAIT_NS_MAX
+        {
+            work += 1;
+            let text = "the leader could not check the condition within 1s; see `tercet status`".to_owned();
+            Self::refuse_frame(self.conditions.remove(number), PublishErrorCode::TablesBehind, text, cx);
         }
         work
     }
 
-    fn decide(&mut self, condition: Condition, version: Offset, cx: &mut Context) {
-        let frame = &condition.frame;
-        if !self.is_new(frame, cx) {
-            self.take_events(condition.frame, 0, cx);
-        } else if version != condition.if_offset {
-            // Later rows don't matter: it was a conflict at some time during the request.
-            cx.counters.conflicts.increment();
-            self.use_up_sequence(frame, frame.last_sequence, cx);
-            let run = ack_run(frame.producer_id, frame.last_sequence, Offset::ZERO, AckKind::NotStored);
-            self.reply_after_positions(frame.connection, WaitingRequest::Publish(run), cx);
-            super::release(condition.frame, cx);
-        } else if condition.is_outdated {
-            cx.counters.conditions_asked_again.increment();
-            self.conditions.waiting.push(Condition { stage: Stage::Unasked, ..condition });
-        } else {
-            self.take_events(condition.frame, 0, cx);
+    fn decide(&mut self, frame: PublishFrame, holds: bool, cx: &mut Context) {
+        if holds || !self.is_new(&frame, cx) {
+            return self.take_events(frame, 0, cx);
         }
+        cx.counters.conflicts.increment();
+        self.use_up_sequence(&frame, frame.last_sequence, cx);
+        let run = ack_run(frame.producer_id, frame.last_sequence, Offset::ZERO, AckKind::NotStored);
+        self.reply_after_positions(frame.connection, WaitingRequest::Publish(run), cx);
+        super::release(frame, cx);
     }
-}
-
-/// Whether one of these events puts a row.
-pub(super) fn has_put(events: &[u8]) -> bool {
-    checked_events(events).any(|event| event.row().is_some_and(|row| row.value.is_some()))
 }

@@ -1,5 +1,6 @@
 //! What the leader does for the service.
 
+use super::space::{GROWTH_FACTOR, LogClaim, Space};
 use super::{Services, View, has_later_state};
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::publishing::Publishing;
@@ -11,8 +12,6 @@ use crate::entry::{Entry, SERVICES_SINCE, StatePart};
 use crate::protocol::peer::ServiceReport;
 use crate::stream::StoredService;
 
-/// A state is due when the log has grown by so many times the last one.
-const GROWTH_FACTOR: u64 = 4;
 /// A leader transfers leadership when its service hasn't worked for so long. The time doubles after each attempt.
 const TRANSFER_NS_MIN: u64 = 500 * NS_PER_MS;
 const TRANSFER_NS_MAX: u64 = 60 * NS_PER_S;
@@ -32,13 +31,15 @@ pub(super) struct SaveSchedule {
     request: Option<(NodeId, u64)>,
     /// The nodes that were asked for the next state.
     asked: Vec<NodeId>,
+    /// A small state could free each new segment. Such saves begin only after this time.
+    rest_end_ns: u64,
 }
 
 impl SaveSchedule {
     pub(super) fn note_applied(&mut self, entry: &Entry, part: Option<&StatePart>, pause_end_ns: u64) {
         match part {
             None => self.grown_bytes += entry.len_bytes() as u64,
-            Some(part) if part.is_last() => *self = Self::default(),
+            Some(part) if part.is_last() => *self = Self { rest_end_ns: pause_end_ns, ..Self::default() },
             Some(_) => (self.pause_end_ns, self.request) = (pause_end_ns, None),
         }
     }
@@ -61,8 +62,9 @@ impl TransferSchedule {
 }
 
 impl Services {
-    /// Adds the leader's request to this node's report, and passes it to the service if it is for this node.
-    pub fn arrange_save(&mut self, report: &mut ServiceReport, view: &View<'_>) {
+    /// Adds the leader's request to this node's report, and passes it to the service if it is for this node. `other` is the claim of
+    /// the other kind of service.
+    pub fn arrange_save(&mut self, report: &mut ServiceReport, other: Option<LogClaim>, view: &View<'_>) {
         let own = view.cx.settings.node_id;
         let is_saver = |(node, report): (NodeId, &ServiceReport)| node != own && report.saver == Some(node);
         let has_other_saver = self.reports(view).any(is_saver);
@@ -70,7 +72,7 @@ impl Services {
             if has_other_saver || report.saver.is_some() {
                 self.saves.request = None;
             } else {
-                self.choose_saver(view);
+                self.choose_saver(other, view);
             }
             if let Some((saver, request)) = self.saves.request {
                 (report.saver, report.request) = (Some(saver), request);
@@ -105,15 +107,24 @@ impl Services {
         found.map(|(_, report)| report.name.clone())
     }
 
-    fn choose_saver(&mut self, view: &View<'_>) {
+    fn choose_saver(&mut self, other: Option<LogClaim>, view: &View<'_>) {
         use ServiceCondition::{Behind, Paused, Running};
         let (own, now_ns) = (view.cx.settings.node_id, view.cx.now_ns);
         if now_ns < self.saves.pause_end_ns || view.confirmed_commit().is_none() {
             return;
         }
         self.saves.request = None;
-        let Some(stored) = view.stored() else { return };
-        let Some(reason) = self.find_reason_to_save(&stored, view) else { return };
+        let (Some(stored), Some(claim)) = (view.stored(), self.find_claim(view)) else { return };
+        let space = Space::measure(claim, other, view);
+        let Some(reason) = self.find_reason_to_save(&stored, &space, view) else { return };
+        if self.estimate_state_bytes().is_some() && space.would_fill_majority() {
+            tracing::warn!(
+                "cannot save the tables: {} MiB would fill most disks, so the log is not trimmed; delete rows, or enlarge the disks",
+                claim.state_bytes >> 20
+            );
+            self.saves.pause_end_ns = now_ns + self.limits.save_pause_ns;
+            return;
+        }
         let able =
             self.reports(view).filter(|(_, report)| matches!(report.condition, Running | Paused | Behind));
         let asked = &self.saves.asked;
@@ -130,7 +141,12 @@ impl Services {
         saves.pause_end_ns = now_ns + self.limits.save_pause_ns;
     }
 
-    fn find_reason_to_save(&self, stored: &StoredService<'_>, view: &View<'_>) -> Option<&'static str> {
+    fn find_reason_to_save(
+        &self,
+        stored: &StoredService<'_>,
+        space: &Space,
+        view: &View<'_>,
+    ) -> Option<&'static str> {
         let (first, bytes) = (stored.saved.next_index, stored.saved.bytes);
         // The segments also show what was written before this node's start.
         let grown_bytes = self.saves.grown_bytes.max(view.retention.bytes_from(first).saturating_sub(bytes));
@@ -157,6 +173,10 @@ impl Services {
             () if view.retention.keeps_old_events(first, view.cx.log.log_time_ns(view.cx.now_ns)) => {
                 Some("it keeps events beyond log.retention_age")
             }
+            () if space.is_worth_a_save() && view.cx.now_ns >= self.saves.rest_end_ns => {
+                Some("retention can then delete much more than its size")
+            }
+            () if space.needs_early_save() => Some("disk space is short"),
             () => None,
         }
     }
@@ -182,7 +202,10 @@ impl Services {
         is_allowed: impl Fn(NodeId) -> bool,
         view: &View<'_>,
     ) -> Option<NodeId> {
-        let is_further = |report: &ServiceReport| report.offset > own.offset;
+        // Reads and conditions need the leader's tables, also while no event arrives.
+        let hangs = self.kind == ServiceKind::Tables && own.condition == ServiceCondition::Behind;
+        let is_further =
+            |report: &ServiceReport| report.offset > own.offset || (hangs && report.offset == own.offset);
         let best = self
             .working_successors(view)
             .filter(|(node, report)| is_further(report) && is_allowed(*node))

@@ -9,7 +9,7 @@ use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
 use crate::agent::batcher::publishing::Publishing;
 use crate::agent::commands::{ReplyTo, SenderCommand};
-use crate::agent::service::{BatcherServiceRings, Phase, ServiceAssignment, ServiceEvent};
+use crate::agent::service::{BatcherServiceRings, Phase, ServiceAssignment, ServiceEvent, Tables};
 use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset, Sequence};
@@ -116,6 +116,11 @@ impl LocalService {
         self.assignment.is_some() && self.defect.is_none()
     }
 
+    fn is_full_leader(&self, cx: &Context) -> bool {
+        let is_full = self.rings.progress.size().1 >= cx.settings.limits.tables_bytes_max;
+        self.kind == ServiceKind::Tables && is_full && cx.raft.is_leader()
+    }
+
     pub(super) fn note_applied(
         &mut self,
         entry: &Entry,
@@ -213,6 +218,10 @@ impl Services {
                     local.queries.finish(number, frame, local.rings.progress.get().2, cx);
                     continue;
                 }
+                ServiceEvent::Rows(rows) => {
+                    cx.full_rows = Some(rows);
+                    continue;
+                }
                 ServiceEvent::Saving(mut started) => {
                     let clocks = [cx.now_ns, publishing.clock().unix_ns()];
                     started.part.save = clocks.into_iter().fold(cx.settings.seed, fold64);
@@ -288,6 +297,20 @@ impl Services {
         Some((code, format!("the tables of node {node} {text}")))
     }
 
+    /// Whether this node leads, and these tables are full.
+    pub fn is_full_leader(&self, cx: &Context) -> bool {
+        self.local.as_ref().is_some_and(|local| local.is_full_leader(cx))
+    }
+
+    /// The size of the next saved state, if these are tables that run. Only a save shows that of a program's service.
+    pub(super) fn estimate_state_bytes(&self) -> Option<u64> {
+        let is_known = self.kind == ServiceKind::Tables && self.report.condition == ServiceCondition::Running;
+        self.local
+            .as_ref()
+            .filter(|_| is_known)
+            .map(|it| Tables::estimate_saved_bytes(it.rings.progress.size()))
+    }
+
     pub fn end_overdue_queries(&mut self, cx: &mut Context) {
         if let Some(local) = &mut self.local {
             local.queries.end_overdue(local.rings.progress.get().2, cx);
@@ -360,6 +383,7 @@ impl Services {
                 log_start: view.retention.log_start().index,
                 leading: newest.map(|newest| announced.unwrap_or((raft.term(), newest.next_sequence))),
                 save: local.save_at.map(|index| (local.last_request, index)),
+                full_at: local.is_full_leader(view.cx).then(|| local.rings.progress.get().2),
             }
         });
         if assignment != local.assignment && local.rings.assignments.push(assignment).is_ok() {

@@ -6,12 +6,14 @@
 //! | `local.rs` | feeds this node's service, and finds out its condition |
 //! | `queries.rs` | queries that wait for it |
 //! | `save.rs` | sends the parts of a state to the leader |
+//! | `space.rs` | what a save needs and frees on the disks |
 //! | `leading.rs` | as leader: opens the service, chooses who saves, and passes leadership to a working service |
 
 mod leading;
 mod local;
 mod queries;
 mod save;
+mod space;
 
 use std::collections::VecDeque;
 

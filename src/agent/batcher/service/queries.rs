@@ -86,9 +86,9 @@ impl WaitingQueries {
         self.versions.drain(..)
     }
 
-    /// Whether the service has been working on one query for so long.
+    /// Whether the service has neither answered a query nor given it up for this long.
     pub(super) fn is_held_up(&self, time_ns: u64, now_ns: u64) -> bool {
-        let oldest = self.waiting.values().find(|query| query.asker.is_some());
+        let oldest = self.waiting.values().next();
         oldest.is_some_and(|query| query.deadline_ns + time_ns < now_ns)
     }
 

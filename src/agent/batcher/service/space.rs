@@ -1,0 +1,110 @@
+//! The disk space that a save needs, and the space that it lets retention free.
+
+use super::{Services, View};
+use crate::base::ids::LogIndex;
+use crate::protocol::peer::DiskSpace;
+
+/// Unless space is short, saves take one byte of the log for this many others.
+pub(super) const GROWTH_FACTOR: u64 = 4;
+
+/// The part of the log that a service keeps, and the size of the state that would release it.
+#[derive(Clone, Copy)]
+pub struct LogClaim {
+    first: LogIndex,
+    pub(super) state_bytes: u64,
+}
+
+pub(super) struct Space {
+    own: LogClaim,
+    /// The claim of the other kind of service.
+    other: Option<LogClaim>,
+    /// The bytes that stay in the log only for this service.
+    freed_bytes: u64,
+    /// The disks of the connected voters. Nodes of release 0.3.1 don't report theirs.
+    disks: Vec<Option<DiskSpace>>,
+}
+
+impl Services {
+    /// `None`: the cluster has no such service.
+    pub fn find_claim(&self, view: &View<'_>) -> Option<LogClaim> {
+        let saved = view.stored()?.saved;
+        Some(LogClaim {
+            first: saved.next_index,
+            state_bytes: self.estimate_state_bytes().unwrap_or(saved.bytes),
+        })
+    }
+}
+
+impl Space {
+    pub fn measure(own: LogClaim, other: Option<LogClaim>, view: &View<'_>) -> Self {
+        let View { cx, peers, members, retention, .. } = *view;
+        let voters =
+            peers.iter().filter(|peer| cx.raft.membership().is_voter(peer.id()) && members.is_linked(peer));
+        let disks = voters.map(|peer| peer.disk_space).chain([cx.disk_space]).collect();
+        let freed_bytes = retention.count_unneeded_bytes(own.first, cx.log.log_time_ns(cx.now_ns));
+        Self { own, other, freed_bytes, disks }
+    }
+
+    pub const fn is_worth_a_save(&self) -> bool {
+        self.freed_bytes > self.own.state_bytes.saturating_mul(GROWTH_FACTOR)
+    }
+
+    /// Whether the next regular saves may not fit any more, while this one fits everywhere and frees more than it takes.
+    pub fn needs_early_save(&self) -> bool {
+        let bytes = self.own.state_bytes;
+        let both_bytes = bytes + self.other.map_or(0, |other| other.state_bytes);
+        let is_short = |disk: &DiskSpace| disk.free_bytes < both_bytes.saturating_mul(GROWTH_FACTOR);
+        // Other entries arrive during the save.
+        let fits = |disk: &Option<DiskSpace>| disk.is_some_and(|disk| disk.free_bytes >= bytes + bytes / 4);
+        // The log is trimmed up to the older claim, so that service saves first.
+        let is_oldest = self.other.is_none_or(|other| self.own.first <= other.first);
+        is_oldest
+            && self.freed_bytes > bytes
+            && self.disks.iter().flatten().any(is_short)
+            && self.disks.iter().all(fits)
+    }
+
+    /// Such a save would never end, and leave no space for deletes.
+    pub fn would_fill_majority(&self) -> bool {
+        let is_filled =
+            |disk: &&DiskSpace| disk.free_bytes.saturating_add(disk.segment_bytes) < self.own.state_bytes;
+        2 * self.disks.iter().flatten().filter(is_filled).count() > self.disks.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DiskSpace, LogClaim, LogIndex, Space};
+
+    /// The state has 100 bytes.
+    fn space(freed_bytes: u64, free: [u64; 3]) -> Space {
+        let disks = free.map(|free_bytes| Some(DiskSpace { free_bytes, segment_bytes: 10 })).to_vec();
+        Space { own: LogClaim { first: LogIndex(5), state_bytes: 100 }, other: None, freed_bytes, disks }
+    }
+
+    #[test]
+    fn early_save_fits_everywhere_and_frees_space() {
+        assert!(space(101, [399, 125, 1000]).needs_early_save());
+        assert!(!space(100, [399, 125, 1000]).needs_early_save());
+        assert!(!space(101, [399, 124, 1000]).needs_early_save());
+        assert!(!space(101, [400, 400, 1000]).needs_early_save());
+        let mut old_node = space(101, [399; 3]);
+        old_node.disks[0] = None;
+        assert!(!old_node.needs_early_save());
+    }
+
+    #[test]
+    fn older_claim_saves_first() {
+        let beside = |first| {
+            let other = Some(LogClaim { first: LogIndex(first), state_bytes: 50 });
+            Space { other, ..space(101, [599; 3]) }.needs_early_save()
+        };
+        assert_eq!([beside(4), beside(5)], [false, true]);
+    }
+
+    #[test]
+    fn one_full_disk_prevents_no_regular_save() {
+        assert!(!space(0, [0, 90, 90]).would_fill_majority());
+        assert!(space(0, [0, 89, 90]).would_fill_majority());
+    }
+}
