@@ -16,7 +16,7 @@ use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, Entries, EventRun, Events, ServerMessage, Subscribe, SubscribeFrom,
     SubscriptionError, SubscriptionErrorCode,
 };
-use crate::protocol::frame::{FEATURE_FILTERS, FEATURE_TERMS};
+use crate::protocol::frame::{FEATURE_FILTERS, FEATURE_KEY_PREFIX, FEATURE_TERMS};
 
 /// Entry bytes that the node can send before the caller takes them.
 const CREDIT_BYTES: u32 = 4 << 20;
@@ -185,6 +185,8 @@ pub(super) struct Feed {
     unable: BTreeMap<usize, u64>,
     /// and the latest error.
     error: Option<Error>,
+    /// While the node knows no leader: where the subscription is, and since when.
+    waiting: Option<((LinkRef, Option<Offset>), u64)>,
 }
 
 impl Feed {
@@ -212,15 +214,18 @@ impl Feed {
             source: SocketAddr::from(([0, 0, 0, 0], 0)),
             unable: BTreeMap::new(),
             error: None,
+            waiting: None,
         }
     }
 
-    /// Leaves a node that has known no leader for too long, once all its events are taken.
-    pub(super) fn leave_if_leaderless(&self, links: &mut Links) {
+    /// Leaves a node that has known no leader for too long, once it has no more events or sends none. Its disk may hang.
+    pub(super) fn leave_if_leaderless(&mut self, links: &mut Links) {
+        let Some(link) = self.link.filter(|link| links.leaderless_ns(*link) > 0) else { return };
+        let (place, now_ns) = ((link, self.position), links.now_ns());
+        self.waiting.take_if(|(known, _)| *known != place || !self.frame.is_empty());
+        let is_stuck = now_ns >= self.waiting.get_or_insert((place, now_ns)).1 + LEADERLESS_LIMIT_NS;
         let has_all = self.position.is_some_and(|next| next > self.last_offset);
-        if let Some(link) = self.link.filter(|_| has_all)
-            && links.leaderless_ns(link) >= LEADERLESS_LIMIT_NS
-        {
+        if (has_all || is_stuck) && links.leaderless_ns(link) >= LEADERLESS_LIMIT_NS {
             links.disconnect(link, "it knows no leader");
         }
     }
@@ -239,7 +244,12 @@ impl Feed {
             credit_bytes: self.credit_bytes,
             filter: if self.filters_alone(links, link) { "" } else { self.filter.text() },
         };
-        links.send(link, &ClientMessage::Subscribe(request));
+        let prefix = &self.filter.key_prefix;
+        let message = match !prefix.is_empty() && links.credit_of(link).features & FEATURE_KEY_PREFIX != 0 {
+            true => ClientMessage::SubscribeKeys { subscribe: request, prefix },
+            false => ClientMessage::Subscribe(request),
+        };
+        links.send(link, &message);
         links.set_silence_limit(link, Some(SILENCE_LIMIT_NS));
     }
 
@@ -420,7 +430,7 @@ impl Feed {
         Ok(())
     }
 
-    /// Checks the next run of events. The node has left out those that this client may not read.
+    /// Checks the next run of events. The node has left out those that this client may not read, or doesn't want.
     fn next_run(&mut self) -> Result<(), Error> {
         let (server, offset) = (self.source, self.next_offset().0);
         let corrupt = |text: String| Error::Corrupt { server, offset, text };

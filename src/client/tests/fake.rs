@@ -72,6 +72,8 @@ pub(super) struct State {
     pub credits: u64,
     /// These nodes cannot read their logs.
     pub unreadable: Vec<u16>,
+    /// These nodes answer no subscription, because their disks hang.
+    pub hanging: Vec<u16>,
     /// The leader's answer to a transfer, which it then doesn't do.
     pub transfer: Option<TransferOutcome<'static>>,
     /// Transfer requests: the node that received it, and the node that should lead.
@@ -154,6 +156,7 @@ impl FakeCluster {
             subscribers: Vec::new(),
             credits: 0,
             unreadable: Vec::new(),
+            hanging: Vec::new(),
             transfer: None,
             transfers: Vec::new(),
             rows: (1..=count).map(member_row).collect(),
@@ -379,6 +382,7 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
             };
             send(stream, &ServerMessage::CommitReply { request_id: *request_id, answer });
         }
+        ClientMessage::Subscribe(_) if state.hanging.contains(&node) => {}
         ClientMessage::Subscribe(request) => take_subscribe(node, state, stream, request),
         ClientMessage::SubscribeCredit { bytes, .. } => state.credits += u64::from(*bytes),
         ClientMessage::DeleteProducer { request_id, .. } => refuse_deletion(state, stream, *request_id),

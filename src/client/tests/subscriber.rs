@@ -476,3 +476,13 @@ fn time_between_calls_is_no_timeout() {
     cluster.cut(1);
     assert_eq!(subscriber.next(Duration::from_millis(100)), Ok(None));
 }
+
+#[test]
+fn subscriber_leaves_a_node_whose_disk_hangs() {
+    let cluster = FakeCluster::start(2);
+    // Such a node reports no leader.
+    cluster.state().hello_leader = Some((1, None));
+    cluster.state().hanging.push(1);
+    cluster.client().subscribe(StartAt::Earliest, "t").unwrap();
+    assert_eq!(cluster.state().subscribes, [(2, 1)]);
+}
