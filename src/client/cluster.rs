@@ -1,8 +1,9 @@
 //! A cluster as its clients see it. The files that carry out its calls define them.
 
+use std::any::Any;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::addresses::KnownAddresses;
@@ -92,6 +93,8 @@ pub struct Cluster {
     /// Where the nodes are now. All clients of this cluster use it.
     pub(super) addresses: KnownAddresses,
     pub(super) system: Arc<dyn System>,
+    /// The connections of its open tables. Clones share them until a setting changes.
+    pub(super) table_pool: Arc<Mutex<Option<Weak<dyn Any + Send + Sync>>>>,
 }
 
 impl Cluster {
@@ -152,7 +155,13 @@ impl Cluster {
             check: None,
             addresses: KnownAddresses::default(),
             system: Arc::new(Os(Instant::now())),
+            table_pool: Arc::default(),
         }
+    }
+
+    /// Call this after a change of a setting that open connections keep.
+    fn leave_pool(self) -> Self {
+        Self { table_pool: Arc::default(), ..self }
     }
 
     /// Its clients use this system in place of the operating system.
@@ -160,7 +169,7 @@ impl Cluster {
     #[doc(hidden)]
     #[must_use]
     pub fn with_system(self, system: Arc<dyn System>) -> Self {
-        Self { system, ..self }
+        Self { system, ..self }.leave_pool()
     }
 
     pub(super) fn start_stopwatch(&self) -> Stopwatch {
@@ -225,7 +234,7 @@ impl Cluster {
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
-        self
+        self.leave_pool()
     }
 
     /// True: publishers and consumers wait through an outage of any length, also while they are opened. In place of each
@@ -248,7 +257,7 @@ impl Cluster {
     #[must_use]
     pub fn with_spin(mut self, spin: Duration) -> Self {
         self.spin = spin;
-        self
+        self.leave_pool()
     }
 
     /// Calls that wait run this function on the caller's thread, at least every 100 ms. If it returns false, the call ends with
@@ -266,14 +275,14 @@ impl Cluster {
     #[must_use]
     pub fn with_check(mut self, check: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         self.check = Some(Check::new(check));
-        self
+        self.leave_pool()
     }
 
     /// The name of this client in the logs of the nodes.
     #[must_use]
     pub fn with_client_name(mut self, name: &str) -> Self {
         name.clone_into(&mut self.client_name);
-        self
+        self.leave_pool()
     }
 
     /// Uses TLS with this file, which contains a certificate, its key and the cluster's CA. `tercet certs` creates it. The
@@ -316,7 +325,7 @@ impl Cluster {
         credentials.find_risks().iter().for_each(warn);
         self.certificate_name = credentials.client().map(str::to_owned);
         self.credentials = Some(files);
-        Ok(self)
+        Ok(self.leave_pool())
     }
 
     /// Uses the certificate of a node, if it has one.

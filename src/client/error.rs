@@ -215,7 +215,7 @@ pub enum Error {
         reason: Box<Error>,
     },
     /// The event is too large. It wasn't sent and has used no sequence.
-    #[error("{what} has {bytes} bytes, the limit is {limit}; split the event")]
+    #[error("{what} has {bytes} bytes, the limit is {limit}; {}", advise_to_split(what))]
     EventTooLarge {
         /// The part that is too large.
         what: &'static str,
@@ -380,6 +380,9 @@ pub enum Error {
         /// The oldest offset that is kept.
         first_offset: u64,
     },
+    /// [`Trimmed`](Self::Trimmed) with the advice for a watcher. See [`for_watcher`](Self::for_watcher).
+    #[error("retention has deleted changes before they were read; forget all rows, and watch again")]
+    ChangesDeleted,
     /// Retention has deleted events that were written at the start time or later.
     #[error(
         "retention has deleted events since {}; start at a later time, or at the earliest event, which has offset {first_offset}",
@@ -394,7 +397,7 @@ pub enum Error {
     },
     /// A node can't read its log.
     #[error(
-        "{server} cannot read its log at offset {offset} ({text}); subscribe at another node and check this one's disk"
+        "{server} cannot read its log at offset {offset} ({text}); read at another node and check this one's disk"
     )]
     ReadFailed {
         /// The node.
@@ -597,6 +600,13 @@ impl Error {
         self.exit_code() == 3 && !matches!(self, Self::NotFlushed { .. } | Self::UnknownResult { .. })
     }
 
+    /// The error of a [`Watcher`](crate::Watcher) as it is shown to people. The text of [`Trimmed`](Self::Trimmed) is for subscribers,
+    /// and following it would leave a watcher with wrong rows.
+    #[must_use]
+    pub fn for_watcher(self) -> Self {
+        if matches!(self, Self::Trimmed { .. }) { Self::ChangesDeleted } else { self }
+    }
+
     /// The exit code of the command `tercet`: 3 for no node, leader or progress in time, 2 for mistakes of the user, 4
     /// for lost, reordered or corrupt data, 5 after an interruption, 1 for the rest.
     #[must_use]
@@ -653,6 +663,7 @@ impl Error {
             | Self::QueryFailed { .. }
             | Self::AcksNotTaken { .. }
             | Self::Trimmed { .. }
+            | Self::ChangesDeleted
             | Self::TimeTrimmed { .. }
             | Self::ReadFailed { .. }
             | Self::NotAVoter { .. }
@@ -700,6 +711,13 @@ fn explain_not_acknowledged(sequence: u64, reason: &Error) -> String {
     } else {
         format!("event {sequence} is not acknowledged, and may be written or not: {reason}")
     }
+}
+
+/// The part of a table's call that can be too large.
+pub(super) const ROW_VALUE: &str = "the value";
+
+fn advise_to_split(what: &str) -> &'static str {
+    if what == ROW_VALUE { "split it into several rows" } else { "split the event" }
 }
 
 fn explain_unknown_consumer(name: &str, is_deleted: bool) -> String {

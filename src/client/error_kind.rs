@@ -89,6 +89,7 @@ impl Error {
             | Self::UnknownMember { .. }
             | Self::DeletedUnread { .. }
             | Self::TimeTrimmed { .. }
+            | Self::ChangesDeleted
             | Self::Trimmed { .. } => ErrorKind::NotFound,
             Self::Corrupt { .. }
             | Self::OffsetGap { .. }

@@ -12,6 +12,8 @@ pub(super) struct Filter {
     parts: Vec<String>,
     /// As in a request. No topic contains a space.
     text: String,
+    /// Nodes can leave out events whose keys don't begin with this. Those of release 0.3.1 send them.
+    pub key_prefix: Vec<u8>,
 }
 
 impl Filter {
@@ -43,7 +45,7 @@ impl Filter {
         if let Some(all) = parts.iter().position(|part| matches!(&**part, "" | "*")) {
             parts = vec![parts.swap_remove(all)];
         }
-        Ok(Self { text: parts.join(" "), parts })
+        Ok(Self { text: parts.join(" "), parts, key_prefix: Vec::new() })
     }
 
     pub fn error(text: &str) -> Error {

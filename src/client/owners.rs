@@ -1,6 +1,6 @@
 //! Warns a program that writes a table which is the state of a consumer.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::links::{LinkRef, Links};
 use super::warn::warn;
@@ -21,7 +21,8 @@ pub(super) struct OwnerCheck {
     asked: BTreeSet<String>,
     written: BTreeSet<String>,
     until_ns: u64,
-    warning: Option<String>,
+    /// By table.
+    warnings: BTreeMap<String, String>,
     /// Each warning is logged once.
     given: BTreeSet<String>,
 }
@@ -49,6 +50,7 @@ impl OwnerCheck {
                     link,
                     &ClientMessage::ReadTable { request_id, is_current: false, offset: Offset::ZERO, read },
                 );
+                self.warnings.remove(&table);
                 self.asked.insert(table);
             }
         }
@@ -58,21 +60,19 @@ impl OwnerCheck {
     pub fn on_reply(&mut self, outcome: QueryOutcome<'_>, own: &str) {
         let QueryOutcome::Answered { answer, .. } = outcome else { return };
         let rows = decode_page(answer).unwrap_or_default().0;
-        self.warning = rows.iter().find(|row| row.key != own.as_bytes()).map(|row| {
-            let (consumer, table) = (String::from_utf8_lossy(row.key), String::from_utf8_lossy(row.value));
-            format!(
-                "the table '{table}' is the state of the consumer '{consumer}', which can overwrite this change; write it only \
-                 while that consumer is stopped"
-            )
-        });
-        if let Some(text) = self.warning.as_ref().filter(|text| self.given.insert((*text).clone())) {
+        let Some(row) = rows.iter().find(|row| row.key != own.as_bytes()) else { return };
+        let (consumer, table) = (String::from_utf8_lossy(row.key), String::from_utf8_lossy(row.value));
+        let text = format!(
+            "the table '{table}' is the state of the consumer '{consumer}', which can overwrite this change; write it only while \
+             that consumer is stopped"
+        );
+        if self.given.insert(text.clone()) {
             warn(format_args!("warning: {text}"));
         }
+        self.warnings.insert(table.into_owned(), text);
     }
 
-    /// The warning about the table that was checked last.
-    #[cfg(feature = "cli")]
-    pub fn warning(&self) -> Option<String> {
-        self.warning.clone()
+    pub fn warning(&self, table: &str) -> Option<String> {
+        self.warnings.get(table).cloned()
     }
 }

@@ -22,6 +22,10 @@ pub(super) trait Question: Handler + Sized {
         links: &mut Links,
         time_left: impl Fn() -> Duration,
     ) -> Result<Option<Self::Answer>, Error> {
+        // The nodes may have been upgraded since the last call, and the old connections would still show their old features.
+        if links.was_left_alone() && !time_left().is_zero() {
+            links.run_once(self, Duration::ZERO)?;
+        }
         loop {
             let left = time_left();
             if !left.is_zero() {

@@ -283,6 +283,11 @@ impl Links {
         now_ns - self.idle.total_ns - pause_ns(self.idle.since_ns, now_ns)
     }
 
+    /// Whether the connections were not read for a while.
+    pub(super) fn was_left_alone(&self) -> bool {
+        pause_ns(self.idle.since_ns, self.now_ns()) > 0
+    }
+
     pub(super) fn next_request_id(&mut self) -> u64 {
         self.next_request += 1;
         self.next_request

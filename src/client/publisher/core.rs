@@ -45,6 +45,8 @@ pub(super) struct Core {
     pub(super) is_anonymous: bool,
     /// It is not deleted, although it is anonymous.
     pub(super) outlives_publisher: bool,
+    /// The user has a `Table`, and knows of no publisher.
+    pub(super) is_of_table: bool,
     pub(super) identity: Option<Identity>,
     /// No event of this publisher can be in the log. So if the cluster has forgotten the producer, it can be opened again.
     pub(super) may_reopen: bool,
@@ -88,6 +90,7 @@ impl Core {
             name: name.to_owned(),
             is_anonymous,
             outlives_publisher: false,
+            is_of_table: false,
             identity: None,
             may_reopen: true,
             first_new_sequence: Sequence::ZERO,
@@ -215,10 +218,15 @@ impl Core {
         }
     }
 
+    /// The client as its user knows it.
+    pub(super) fn describe(&self) -> String {
+        if self.is_of_table { "a write to a table".to_owned() } else { format!("publisher '{}'", self.name) }
+    }
+
     pub(super) fn note_progress(&mut self) -> Answer<'static> {
         self.refusal = None;
         if self.notice.restart() {
-            warn(format_args!("publisher '{}' continues: events are acknowledged again", self.name));
+            warn(format_args!("{} continues: events are acknowledged again", self.describe()));
         }
         Answer::Progress
     }
@@ -269,7 +277,7 @@ impl Requests for Core {
     fn rewind(&mut self) {
         self.may_reopen &= self.outbox.awaiting_ack() == 0;
         self.was_interrupted = self.is_in_doubt();
-        self.open_request = None;
+        (self.open_request, self.missing_features) = (None, 0);
         self.outbox.rewind();
     }
 

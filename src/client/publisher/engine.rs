@@ -101,8 +101,15 @@ impl Engine {
         if core.outbox.is_empty() {
             core.notice.restart();
         }
-        let sequence = core.push(event)?;
-        core.note_pending();
+        let sequence = match core.push(event) {
+            // That leader may be gone, or upgraded.
+            Err(Error::NeedsUpgrade { .. }) => {
+                self.turn(Duration::ZERO)?;
+                self.queue.for_adding().push(event)?
+            }
+            pushed => pushed?,
+        };
+        self.queue.requests.note_pending();
         if self.send_if_worthwhile() && self.waiters.is_empty() {
             self.last_work.note();
         }
@@ -192,7 +199,7 @@ impl Engine {
             && let Some(waited) = self.queue.requests.notice.take_due()
         {
             let reason = self.queue.explain_timeout(waited);
-            warn(format_args!("publisher '{}' waits, and retries: {reason}", self.queue.requests.name));
+            warn(format_args!("{} waits, and retries: {reason}", self.queue.requests.describe()));
         }
     }
 

@@ -252,8 +252,7 @@ impl Publisher {
         flushed.map_err(|reason| Error::NotFlushed { waiting, reason: Box::new(reason) })
     }
 
-    /// Closes the publisher without waiting, for commands that report by themselves what is left.
-    #[cfg(feature = "cli")]
+    /// Closes the publisher without waiting, for callers that report by themselves what is left.
     pub(crate) fn abandon(self) {
         if let Ok(mut engine) = self.handle.lock() {
             engine.close();
@@ -276,10 +275,9 @@ impl Publisher {
         engine.queue.requests.may_reopen && matches!(engine.queue.fatal(), Some(Error::Refused { .. }))
     }
 
-    /// The warning if the table of the last row is the state of a consumer.
-    #[cfg(feature = "cli")]
-    pub(super) fn owner_warning(&self) -> Option<String> {
-        self.handle.lock().ok()?.queue.requests.owners.warning()
+    /// After a row: the warning if its table is the state of a consumer.
+    pub(crate) fn owner_warning(&self, table: &str) -> Option<String> {
+        self.handle.lock().ok()?.queue.requests.owners.warning(table)
     }
 
     /// The first sequence since the last call that counts as a duplicate, although the node knows that its event is not stored.
@@ -352,9 +350,14 @@ impl Publisher {
         let core = &mut engine.queue.requests;
         let (offset, is_conflict) =
             (core.acks.pop_back().and_then(|run| run.ack(0).offset), core.outbox.not_stored.take().is_some());
+        let forgotten = || {
+            let text = "the cluster has forgotten this client during the call".to_owned();
+            Error::UnknownResult { reason: Box::new(Error::NotReady { text }) }
+        };
         let error = match waited {
             Ok(()) if offset.is_some() || is_conflict => return Ok(offset),
-            Ok(()) => Error::UnknownResult { reason: Box::new(Error::IdentityExpired { waiting: 1 }) },
+            Ok(()) => forgotten(),
+            Err(Error::IdentityExpired { .. }) if core.is_in_doubt() => forgotten(),
             Err(reason) if core.is_in_doubt() => Error::UnknownResult { reason: Box::new(reason) },
             Err(reason) => reason,
         };
@@ -418,6 +421,12 @@ impl Cluster {
         let owner = self.certificate_name.as_ref().map_or_else(String::new, |name| format!("{name}/"));
         let name = format!("{owner}anonymous-{:016x}{:016x}", self.system.random(), self.system.random());
         Publisher::open(self, &name, true)
+    }
+
+    pub(crate) fn publisher_for_tables(&self) -> Result<Publisher, Error> {
+        let publisher = self.clone().with_retry_forever(false).anonymous_publisher()?;
+        publisher.handle.lock()?.queue.requests.is_of_table = true;
+        Ok(publisher)
     }
 }
 

@@ -421,6 +421,18 @@ impl Cluster {
         Subscriber::open(self, from, Filter::parse(filters)?)
     }
 
+    /// The subscriber can also return events with other keys.
+    pub(crate) fn subscribe_to_keys(
+        &self,
+        from: StartAt,
+        table: &str,
+        prefix: &[u8],
+    ) -> Result<Subscriber, Error> {
+        let mut filter = Filter::parse(&[table])?;
+        filter.key_prefix = prefix.to_vec();
+        Subscriber::open(self, from, filter)
+    }
+
     /// Whether the log has events of this producer for `filter`, at `position` or later.
     pub(super) fn has_events_of(&self, producer: &str, position: u64, filter: Filter) -> Result<bool, Error> {
         let mut later = Subscriber::open(self, StartAt::Offset(position), filter)?;

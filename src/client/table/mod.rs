@@ -1,20 +1,25 @@
 //! Tables: the last value of each key (decision 0028).
 
+mod clear;
+mod pool;
 mod read;
 mod state;
 mod watch;
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
+use self::pool::TablePool;
 use self::read::RowReader;
 pub(super) use self::state::{State, StateOfEvent};
 pub use self::watch::{Change, Watcher};
 use super::cluster::Cluster;
-use super::error::Error;
+use super::error::{Error, ROW_VALUE};
 use super::publisher::{Event, Publisher, SharedPublisher};
 use super::warn::warn;
 use crate::base::ids::{COUNTER_MAX, Offset};
+use crate::base::limits::{EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX};
 use crate::entry::{KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, validate_topic};
 use crate::protocol::client::{ReadKind, TableRead};
 
@@ -44,7 +49,7 @@ pub struct TableStatus {
     pub bytes: u64,
 }
 
-/// The last value of each key, kept by the cluster. It keeps its connections, so open it once.
+/// The last value of each key, kept by the cluster. The open tables of a [`Cluster`] share their connections, so keep one open.
 ///
 /// ```no_run
 /// use tercet::{Cluster, Error};
@@ -64,11 +69,11 @@ pub struct TableStatus {
 /// All calls wait for at most the cluster's [timeout](Cluster::with_timeout). If a write fails with
 /// [`UnknownResult`](Error::UnknownResult), it may be stored or not. After any other error, it is not.
 pub struct Table {
-    cluster: Cluster,
+    pool: Arc<TablePool>,
     name: String,
-    reader: RowReader,
-    /// Opened at the first write, and again after an error.
-    publisher: Option<Publisher>,
+    page_bytes: u32,
+    /// After a write: the warning if this table is the state of a consumer.
+    pub(crate) owner_warning: Option<String>,
 }
 
 pub(crate) fn check_table_name(name: &str) -> Result<(), Error> {
@@ -99,10 +104,10 @@ impl Cluster {
     pub fn table(&self, name: &str) -> Result<Table, Error> {
         check_table_name(name)?;
         Ok(Table {
-            cluster: self.clone(),
+            pool: TablePool::of(self),
             name: name.to_owned(),
-            reader: RowReader::new(self)?,
-            publisher: None,
+            page_bytes: u32::MAX,
+            owner_warning: None,
         })
     }
 
@@ -120,11 +125,15 @@ impl Cluster {
         Ok(pages.rows.into_iter().map(status).collect())
     }
 
-    /// A new consumer begins after deleted events, so it may never see some rows of the tables that it reads. This is only a hint,
-    /// so it doesn't wait for tables that are loading.
-    pub(super) fn warn_of_deleted_rows(&self, consumer: &str, is_read: impl Fn(&str) -> bool) {
+    /// The name of a table that a reader wants. This is only for a hint, so it doesn't wait for tables that are loading.
+    pub(crate) fn find_table(&self, is_read: impl Fn(&str) -> bool) -> Option<String> {
         let tables = self.clone().with_timeout(self.timeout.min(HINT_TIMEOUT)).tables().unwrap_or_default();
-        if let Some(TableStatus { name, .. }) = tables.iter().find(|table| is_read(&table.name)) {
+        tables.into_iter().map(|table| table.name).find(|name| is_read(name))
+    }
+
+    /// A new consumer begins after deleted events, so it may never see some rows of the tables that it reads.
+    pub(super) fn warn_of_deleted_rows(&self, consumer: &str, is_read: impl Fn(&str) -> bool) {
+        if let Some(name) = self.find_table(is_read) {
             warn(format_args!(
                 "warning: the new consumer '{consumer}' reads the table '{name}', but gets no rows whose events retention has \
                  deleted; to get all rows, `watch` the table"
@@ -148,8 +157,8 @@ impl Table {
         &self.name
     }
 
-    pub(super) const fn cluster(&self) -> &Cluster {
-        &self.cluster
+    pub(super) fn cluster(&self) -> &Cluster {
+        &self.pool.cluster
     }
 
     /// The row with this key. It includes everything that was acknowledged before this call.
@@ -157,7 +166,7 @@ impl Table {
     /// # Errors
     /// The key is not valid, this client may not read the table, or there is no leader in time.
     pub fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Row>, Error> {
-        Ok(self.reader.get(&self.name, key.as_ref(), None)?.0)
+        Ok(self.pool.read(|reader| reader.get(&self.name, key.as_ref(), None))?.0)
     }
 
     /// Like [`get`](Self::get), but it only has to include the event at `offset`. It may include later ones. Any node can answer
@@ -166,7 +175,8 @@ impl Table {
     /// # Errors
     /// As for `get`, or no node has this event in time.
     pub fn get_at(&mut self, key: impl AsRef<[u8]>, offset: u64) -> Result<Option<Row>, Error> {
-        Ok(self.reader.get(&self.name, key.as_ref(), Some(Offset(offset.min(COUNTER_MAX))))?.0)
+        let offset = Some(Offset(offset.min(COUNTER_MAX)));
+        Ok(self.pool.read(|reader| reader.get(&self.name, key.as_ref(), offset))?.0)
     }
 
     /// Stores a row, and returns its offset when it is durable. For many rows, [`Publisher::put`] is faster.
@@ -206,29 +216,48 @@ impl Table {
         self.write(key.as_ref(), None, Some(version_of(offset)))
     }
 
+    /// A delete whose condition is that the key has no row. For clients in other languages.
+    #[doc(hidden)]
+    pub fn delete_if_absent(&mut self, key: &[u8]) -> Result<u64, Error> {
+        self.write(key, None, Some(Offset::ZERO))
+    }
+
     fn write(&mut self, key: &[u8], value: Option<&[u8]>, if_offset: Option<Offset>) -> Result<u64, Error> {
         check_key(key)?;
-        let time = self.cluster.system.unix_ns();
-        loop {
-            let was_open = self.publisher.is_some();
-            let open = || self.cluster.clone().with_retry_forever(false).anonymous_publisher();
-            let publisher = self.publisher.take().map_or_else(open, Ok)?;
-            let write =
-                |event: Event<'_>| publisher.publish_alone(event.with_timestamp_unix_ns(time), if_offset);
-            let stored = match send_change(RowChange { table: &self.name, key, value }, write) {
-                // The cluster has forgotten the producer while it was idle.
-                Err(Error::IdentityExpired { .. }) if was_open => continue,
-                stored => stored?,
-            };
-            self.publisher = Some(publisher);
-            return stored.ok_or_else(|| Error::Conflict { text: self.explain_conflict(key, if_offset) });
+        if let Some(bytes) = value.map(<[u8]>::len).filter(|bytes| *bytes > EVENT_BODY_BYTES_MAX) {
+            return Err(Error::EventTooLarge { what: ROW_VALUE, bytes, limit: EVENT_BODY_BYTES_MAX });
+        }
+        let (change, time) = (RowChange { table: &self.name, key, value }, self.cluster().system.unix_ns());
+        let stored;
+        (stored, self.owner_warning) = self.pool.write(|publisher| {
+            let stored = send_change(change, |event| {
+                publisher.publish_alone(event.with_timestamp_unix_ns(time), if_offset)
+            })?;
+            Ok((stored, publisher.owner_warning(change.table)))
+        })?;
+        stored.ok_or_else(|| Error::Conflict { text: self.explain_conflict(key, if_offset) })
+    }
+
+    /// The read of the first rows with this prefix.
+    fn first_page<'a>(&'a self, prefix: &'a [u8]) -> Result<TableRead<'a>, Error> {
+        match prefix.len() {
+            ..=KEY_BYTES_MAX => Ok(TableRead {
+                bytes_max: self.page_bytes,
+                ..TableRead::new(ReadKind::Page, &self.name, prefix)
+            }),
+            bytes => {
+                Err(Error::BadName(format!("bad prefix: it has {bytes} bytes; use up to {KEY_BYTES_MAX}")))
+            }
         }
     }
 
-    /// After a write: the warning if this table is the state of a consumer.
-    #[cfg(feature = "cli")]
-    pub(crate) fn owner_warning(&self) -> Option<String> {
-        self.publisher.as_ref()?.owner_warning()
+    /// About 1 MiB of the rows after the key `after`, the last event that they include, and whether more follow. The caller checks
+    /// that `after` has at most the length of a key.
+    pub(crate) fn read_page(&self, prefix: &[u8], after: &[u8]) -> Result<(Vec<Row>, u64, bool), Error> {
+        let read = TableRead { after, ..self.first_page(prefix)? };
+        self.pool
+            .read(|reader| reader.read(read, None))
+            .map(|page| (page.rows, page.offsets.0.0, page.has_more))
     }
 
     fn explain_conflict(&self, key: &[u8], if_offset: Option<Offset>) -> String {
@@ -247,7 +276,7 @@ impl Table {
     #[doc(hidden)]
     #[must_use]
     pub fn with_page_bytes(mut self, bytes: u32) -> Self {
-        self.reader.page_bytes = bytes;
+        self.page_bytes = bytes;
         self
     }
 }

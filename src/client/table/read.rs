@@ -11,7 +11,6 @@ use crate::protocol::client::{
 
 pub(super) struct RowReader {
     admin: Admin,
-    pub(super) page_bytes: u32,
 }
 
 /// The rows of one or more answers.
@@ -19,12 +18,12 @@ pub(super) struct Pages {
     pub rows: Vec<Row>,
     /// The last event that the first answer includes, and the same for the last answer.
     pub offsets: (Offset, Offset),
-    has_more: bool,
+    pub has_more: bool,
 }
 
 impl RowReader {
     pub fn new(cluster: &Cluster) -> Result<Self, Error> {
-        Ok(Self { admin: Admin::new(cluster)?, page_bytes: u32::MAX })
+        Ok(Self { admin: Admin::new(cluster)? })
     }
 
     /// The row, and the last event that the answer includes. That is at least `offset`, or all that was acknowledged before.
@@ -53,7 +52,6 @@ impl RowReader {
 
     /// The first page is current, and each further one is at least as new as the one before.
     pub(super) fn read_pages(&mut self, read: TableRead<'_>) -> Result<Pages, Error> {
-        let read = TableRead { bytes_max: self.page_bytes, ..read };
         let mut all = self.read(read, None)?;
         while let Some(last) = all.rows.last().filter(|_| all.has_more) {
             let mut next = self.read(TableRead { after: &last.key, ..read }, Some(all.offsets.1))?;
@@ -68,16 +66,6 @@ impl RowReader {
         let (is_current, offset) = (offset.is_none(), offset.unwrap_or_default());
         let request = |request_id, _| ClientMessage::ReadTable { request_id, is_current, offset, read };
         self.admin.ask(request, |answer| judge(answer, offset))
-    }
-}
-
-#[cfg(feature = "cli")]
-impl super::Table {
-    /// About 1 MiB of the rows after the key `after`, the last event that they include, and whether more follow. The caller checks
-    /// that `prefix` and `after` have at most the length of a key.
-    pub(crate) fn read_page(&mut self, prefix: &[u8], after: &[u8]) -> Result<(Vec<Row>, u64, bool), Error> {
-        let read = TableRead { after, ..TableRead::new(ReadKind::Page, &self.name, prefix) };
-        self.reader.read(read, None).map(|page| (page.rows, page.offsets.0.0, page.has_more))
     }
 }
 

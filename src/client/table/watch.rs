@@ -8,14 +8,11 @@ use std::time::Duration;
 use super::read::Pages;
 use super::{Row, Table};
 use crate::base::ids::Offset;
-use crate::base::limits::KEY_BYTES_MAX;
 use crate::client::error::Error;
-use crate::client::filter::Filter;
 use crate::client::links::Waker;
 use crate::client::subscriber::{StartAt, StoredEvent, Subscriber};
 use crate::client::wait::{Client, sealed::Wait};
 use crate::entry::{KEY_ATTRIBUTE, RowChange, check_key};
-use crate::protocol::client::{ReadKind, TableRead};
 
 /// A [`Watcher`] returns all rows as `Put`, then `CaughtUp` once, and then each change.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -141,22 +138,16 @@ impl Table {
     }
 
     /// The rows at the offset of their last page. The subscriber continues there.
-    fn collect(&mut self, prefix: &[u8], needs_log: bool) -> Result<(Pages, Option<Subscriber>), Error> {
-        if prefix.len() > KEY_BYTES_MAX {
-            return Err(Error::BadName(format!(
-                "bad prefix: it has {} bytes; use up to {KEY_BYTES_MAX}",
-                prefix.len()
-            )));
-        }
-        let started = self.cluster.start_stopwatch();
+    fn collect(&self, prefix: &[u8], needs_log: bool) -> Result<(Pages, Option<Subscriber>), Error> {
+        let (read, started) = (self.first_page(prefix)?, self.cluster().start_stopwatch());
         loop {
-            let mut pages = self.reader.read_pages(TableRead::new(ReadKind::Page, &self.name, prefix))?;
+            let mut pages = self.pool.read(|reader| reader.read_pages(read))?;
             if pages.offsets.0 == pages.offsets.1 && !needs_log {
                 return Ok((pages, None));
             }
             match self.catch_up(&mut pages, prefix) {
                 // Retention was faster.
-                Err(Error::Trimmed { .. }) if started.elapsed() < self.cluster.timeout => {}
+                Err(Error::Trimmed { .. }) if started.elapsed() < self.cluster().timeout => {}
                 log => return Ok((pages, Some(log?))),
             }
         }
@@ -166,12 +157,12 @@ impl Table {
     fn catch_up(&self, pages: &mut Pages, prefix: &[u8]) -> Result<Subscriber, Error> {
         let (first, last) = pages.offsets;
         let mut log =
-            Subscriber::open(&self.cluster, StartAt::Offset(first.next().0), Filter::parse(&[&self.name])?)?;
+            self.cluster().subscribe_to_keys(StartAt::Offset(first.next().0), &self.name, prefix)?;
         log.end_before(last.next().0);
         let mut changes = BTreeMap::new();
         while !log.has_ended() {
             let before = log.position();
-            match log.next(self.cluster.timeout)?.and_then(|event| change_of(&event, prefix)) {
+            match log.next(self.cluster().timeout)?.and_then(|event| change_of(&event, prefix)) {
                 Some(Change::Put(row)) => drop(changes.insert(row.key.clone(), Some(row))),
                 Some(Change::Delete { key, .. }) => drop(changes.insert(key, None)),
                 _ if log.position() == before => {
@@ -197,7 +188,7 @@ impl Watcher {
     ///
     /// # Errors
     /// Those of [`Subscriber::next`]. After [`Trimmed`](Error::Trimmed), retention has deleted changes: forget all rows, and watch
-    /// again. After a temporary error, call this again.
+    /// again. [`Error::for_watcher`] has that advice as its text. After a temporary error, call this again.
     pub fn next(&mut self, timeout: Duration) -> Result<Option<Change>, Error> {
         if let Some(row) = self.rows.next() {
             return Ok(Some(Change::Put(row)));

@@ -290,3 +290,18 @@ fn refused_events_may_be_written_if_they_were_sent_before() {
         assert_eq!(publisher.has_written_nothing(), !was_sent);
     }
 }
+
+#[test]
+fn rows_are_accepted_after_an_upgrade_of_the_leader() {
+    let cluster = FakeCluster::start(1);
+    let mut publisher = cluster.client().publisher("p").unwrap();
+    assert!(matches!(publisher.put("t", "k", "v"), Err(Error::NeedsUpgrade { .. })));
+    cluster.state().features = crate::protocol::frame::FEATURE_CLUSTER_VERSION_7;
+    cluster.cut(1);
+    let started = Instant::now();
+    while publisher.put("t", "k", "v").is_err() {
+        assert!(started.elapsed() < TIMEOUT);
+    }
+    flush(&mut publisher);
+    assert_eq!(cluster.state().log.len(), 1);
+}
