@@ -10,6 +10,7 @@ mod terminal;
 use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;
 
+use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches};
 
 use self::commands::{Arguments, run_command};
@@ -41,10 +42,11 @@ fn parse_and_run<D: Disk + Clone + 'static>(
     arguments: impl Iterator<Item = OsString>,
 ) -> ExitCode {
     let command = ignore_empty_variables(Arguments::command());
-    let parsed = command.try_get_matches_from(arguments);
+    let words: Vec<OsString> = arguments.collect();
+    let parsed = command.try_get_matches_from(&words);
     let arguments = match parsed.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
-        Err(error) => return exit::report_argument_error(&error),
+        Err(error) => return refuse_arguments(&error, &words),
     };
     let ended = interrupt::survive_file_size_limit()
         .map_err(exit::Failure::from)
@@ -54,6 +56,41 @@ fn parse_and_run<D: Disk + Clone + 'static>(
         output::print_stderr(format_args!("tercet: {}", failure.line));
         ExitCode::from(failure.code)
     })
+}
+
+fn refuse_arguments(error: &clap::Error, words: &[OsString]) -> ExitCode {
+    let is_help = error.kind() == clap::error::ErrorKind::DisplayHelp;
+    let Some(word) = is_help.then(|| find_text_taken_for_help(words)).flatten() else {
+        return exit::report_argument_error(error);
+    };
+    output::print_stderr(format_args!(
+        "tercet: nothing was done, because '{}' was taken for an option. If it is a name or a text, put the options first, and then \
+         `--`. For the help, leave out the other arguments",
+        word.to_string_lossy().escape_debug()
+    ));
+    ExitCode::from(exit::USAGE)
+}
+
+/// A script can pass a key or a value that begins with `-h`. It must not take the help and its exit code 0 for a result.
+fn find_text_taken_for_help(words: &[OsString]) -> Option<&OsString> {
+    let is_flag = |word: &&OsString| *word == "-h" || *word == "--help";
+    let word = words.iter().find(|word| is_flag(word) || word.as_encoded_bytes().starts_with(b"-h"))?;
+    let others = words.iter().filter(|word| !is_flag(word));
+    let (root, parsed) =
+        (Arguments::command(), Arguments::command().ignore_errors(true).try_get_matches_from(others));
+    let has_text = parsed.is_ok_and(|matches| {
+        let (mut command, mut matches) = (&root, &matches);
+        while let Some(inner) =
+            matches.subcommand().and_then(|(name, inner)| Some((command.find_subcommand(name)?, inner)))
+        {
+            (command, matches) = inner;
+        }
+        let is_given = |argument: &clap::Arg| {
+            matches.value_source(argument.get_id().as_str()) == Some(ValueSource::CommandLine)
+        };
+        command.get_positionals().any(is_given)
+    });
+    (has_text || !is_flag(&word)).then_some(word)
 }
 
 /// Containers often get an empty variable for one that is not set.

@@ -29,9 +29,11 @@ fn full_tables_cause_no_takeover_and_no_dead_letter() {
     let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 1 << 20);
     let client = client(&cluster);
     let mut filler = client.table("filler").expect("a name");
+    filler.put("k", vec![0; 1 << 20]).expect("a leader");
+    let mut keys = 0..;
     wait_for("full tables", || {
         let mut filler = client.clone().with_timeout(Duration::from_millis(300)).table("filler").ok()?;
-        matches!(filler.put("k", vec![0; 1 << 20]), Err(Error::TablesFull { .. })).then_some(())
+        matches!(filler.put(keys.next()?.to_string(), ""), Err(Error::TablesFull { .. })).then_some(())
     });
     publish(&client, "p", "jobs", &["a"; 200]);
     // Programs that end at the error, and are started again.

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use clap::Args;
 
 use crate::base::address::Address;
+use crate::base::heap::release_free_memory;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
-use crate::cli::terminal::heap::{limit_heaps, release_free_memory};
+use crate::cli::terminal::heap::limit_heaps;
 use crate::cli::terminal::interrupt::{exit_at_second, node_signals};
 use crate::cli::terminal::output::print_stderr;
 use crate::kafka::gateway::{Gateway, Options, Ports, TIMEOUT, serve};

@@ -1,13 +1,10 @@
 //! `tercet publish`.
 
-use std::fs::File;
-use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::Cluster;
 use crate::base::clock::NS_PER_S;
@@ -18,7 +15,7 @@ use crate::cli::events::ack_log::AckLog;
 use crate::cli::events::duplicates::Duplicates;
 use crate::cli::events::engine::{Engine, Job};
 use crate::cli::events::event::{Fields, id_prefix};
-use crate::cli::events::input::{Input, Rules};
+use crate::cli::events::input::{Input, Rules, open_input};
 use crate::cli::health::{ANSWER_TIMEOUT, counter};
 use crate::cli::local::pace::Pace;
 use crate::cli::terminal::exit::{Failure, Outcome, USAGE};
@@ -47,6 +44,7 @@ pub enum InputFormat {
 With --input-format json, each line is an object as `subscribe --json` prints it. It has `topic`, either `body` or `body_base64`, \
 and optionally `attributes`, `timestamp_unix_ns` and `priority`. To copy events:\n\n  \
   tercet subscribe --json --until-end | tercet publish --input-format json --servers …\n\n\
+To copy a table, use `tercet table export` and `tercet table import`.\n\n\
 The cluster stores each sequence number of a producer only once, over all topics and runs:\n\
 - If you repeat a command with the same --producer, no event is stored twice.\n\
 - If the file has grown, the same command adds the new lines. While a program writes to it, also use --complete-lines.\n\
@@ -75,6 +73,9 @@ pub struct PublishOptions {
     /// Each event puts a row into the table with the name of its topic. The value is the whole body
     #[arg(long, requires = "key")]
     pub rows: bool,
+    /// Count and skip lines without a valid key. Otherwise such a line is an error
+    #[arg(long, requires = "key")]
+    pub skip_bad_keys: bool,
     /// Take the id from this field, as for --key. An event is not stored if a recent one has the same topic and id
     #[arg(long, value_name = "FIELD")]
     pub id: Option<String>,
@@ -140,7 +141,7 @@ fn check_options(options: &PublishOptions) -> Result<(), Failure> {
 pub fn run(options: &PublishOptions) -> Outcome {
     check_options(options)?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet publish", options.timeout)?;
-    let source = open(&options.input)?;
+    let source = open_input(&options.input)?;
     let ack_log = AckLog::create(options.ack_log.as_deref())?;
     let interrupt = Interrupt::install(GRACE)?;
 
@@ -160,26 +161,28 @@ pub fn run(options: &PublishOptions) -> Outcome {
     };
     publisher.set_next_sequence(first_sequence);
     interrupt.add_waker(publisher.waker());
-    let waker = publisher.waker();
-    let wake = move || {
-        // If this fails, the next poll finds the lines.
-        let _ = waker.wake();
-    };
-    let rules =
-        Rules { is_raw: options.raw, is_json: options.is_json(), needs_newline: options.complete_lines };
-    let input = Input::spawn_with(source, rules, wake);
-    let (topic, producer) = (options.topic.as_deref().unwrap_or_default(), options.producer.as_deref());
-    let (name, sequences) = (producer.unwrap_or_default(), (first_sequence, expected));
-    let mut duplicates = Duplicates::new(cluster.clone(), topic, name, sequences)
-        .with_input(&options.input, options.is_json());
-    duplicates.fields = Fields {
+    let fields = Fields {
         key: options.key.clone(),
         id: options.id.clone(),
         id_prefix: id_prefix(&cluster),
         are_rows: options.rows,
+        are_exported: false,
+        skips_bad_keys: options.skip_bad_keys,
     };
+    let rules = Rules {
+        is_raw: options.raw,
+        is_json: options.is_json(),
+        needs_objects: options.is_json() || fields.are_used(),
+        needs_newline: options.complete_lines,
+    };
+    let input = Input::spawn_for(source, rules, &publisher);
+    let (topic, producer) = (options.topic.as_deref().unwrap_or_default(), options.producer.as_deref());
+    let (name, sequences) = (producer.unwrap_or_default(), (first_sequence, expected));
+    let mut duplicates = Duplicates::new(cluster.clone(), topic, name, sequences)
+        .with_input(&options.input, options.is_json());
+    duplicates.fields = fields;
     duplicates.keeps_first = options.keep_first;
-    let bar = progress_bar();
+    let bar = output::progress_bar("acknowledged");
     let job =
         Job { topic, producer, first_sequence, pace: options.rate.map(Pace::new), interrupt: &interrupt };
     let notes_format = options.input_format.is_none() && !options.raw;
@@ -225,28 +228,4 @@ impl PublishOptions {
         let is_implied = self.json && self.topic.is_none();
         self.input_format.map_or(is_implied, |format| format == InputFormat::Json)
     }
-}
-
-fn open(path: &Path) -> Result<Box<dyn Read + Send>, Failure> {
-    if path == Path::new("-") {
-        return Ok(Box::new(output::Stdin));
-    }
-    let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", path.display()));
-    let file = File::open(path).map_err(unreadable)?;
-    if file.metadata().map_err(unreadable)?.is_dir() {
-        return Err(Failure::usage(format!("cannot read {}: it is a directory", path.display())));
-    }
-    Ok(Box::new(file))
-}
-
-/// Shows the number of acknowledgements on stderr, if it is a terminal.
-fn progress_bar() -> ProgressBar {
-    let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
-    if let Ok(style) = ProgressStyle::with_template("{spinner} {pos} acknowledged ({per_sec}, {elapsed})") {
-        bar.set_style(style);
-    }
-    if !bar.is_hidden() {
-        bar.enable_steady_tick(Duration::from_millis(100));
-    }
-    bar
 }

@@ -3,6 +3,7 @@
 //! The cluster recognizes duplicates by producer and sequence, or by id. So new input under a known name would be lost. To
 //! notice this, the first duplicates and the last one are compared, before the first new line is sent. Duplicates of ids
 //! show only in their acknowledgements, so later lines are sent by then. All lines with ids are compared if their offsets are known.
+//! So are all rows, because a changed file of rows is the usual way to update a table.
 
 use std::cmp::Ordering;
 use std::collections::{HashMap, VecDeque};
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 use super::event::Fields;
 use super::input::trim_line;
 use crate::cli::terminal::exit::Failure;
-use crate::entry::{ID_ATTRIBUTE, POSITION_ATTRIBUTE};
+use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, RowChange};
 use crate::{Ack, Cluster, Error, Event, StartAt, StoredEvent, Subscriber};
 
 /// How many of the first duplicates are compared.
@@ -32,12 +33,21 @@ const LONG_LOG: &str = "the cluster has forgotten its offset, and the log is lon
 /// Longer lines are compared only by their hashes, which need less memory.
 const TEXT_BYTES_MAX: usize = 16 << 10;
 
+/// What an event is besides its body.
+#[derive(Clone, Copy)]
+struct Role {
+    /// The hash of its key.
+    key: Option<u64>,
+    is_row: bool,
+}
+
 /// A line that was sent.
 #[derive(Clone)]
 struct Line {
     sequence: u64,
     topic: String,
     hash: u64,
+    role: Role,
     /// If it is not too long.
     text: Vec<u8>,
     /// The line contains the event's timestamp.
@@ -51,6 +61,12 @@ struct Line {
 }
 
 impl Line {
+    /// Whether the event was stored with other options. A line without a key, or one that is no row, asks for less than it has.
+    fn lacks_role(&self, stored: Role, has_same_body: bool) -> bool {
+        let has_other_key = self.role.key.is_some() && self.role.key != stored.key;
+        (self.role.is_row && !stored.is_row) || (has_same_body && has_other_key)
+    }
+
     /// With an id, a CR at the end is no difference.
     fn trim<'a>(&self, body: &'a [u8]) -> &'a [u8] {
         body.strip_suffix(b"\r").filter(|_| self.id.is_some()).unwrap_or(body)
@@ -66,8 +82,10 @@ struct Search {
     is_whole_log: bool,
     /// The sequence of the producer's last event that it has read, or zero.
     last_sequence: u64,
-    /// The events with ids that it has read, by the hashes of topic and id: their offsets, and the hashes of their bodies.
-    ids: HashMap<u64, (u64, u64)>,
+    /// The offset of that event. It can belong to a later line than the one that was wanted.
+    last_offset: u64,
+    /// The events with ids that it has read, by the hashes of topic and id: their offsets, the hashes of their bodies, and their roles.
+    ids: HashMap<u64, (u64, u64, Role)>,
 }
 
 impl Search {
@@ -79,6 +97,7 @@ impl Search {
             filter: filter.to_owned(),
             ends: Instant::now() + READ_TIMEOUT,
             last_sequence: 0,
+            last_offset: 0,
             ids: HashMap::new(),
         })
     }
@@ -102,6 +121,8 @@ pub struct Difference {
     stored_topic: String,
     /// The stored event is the beginning of the line.
     is_incomplete: bool,
+    /// The stored event is no row, or has the same body under another key.
+    pub has_other_role: bool,
     /// The line is a duplicate by this id.
     pub id: Option<String>,
     /// Later lines whose ids belong to other events too.
@@ -145,7 +166,7 @@ pub struct Duplicates {
     /// A line whose id belongs to another event is only counted.
     pub keeps_first: bool,
     pub conflicts: u64,
-    /// The sequence after each run of empty lines, and the number of all empty lines up to there.
+    /// The sequence after each run of skipped lines, and the number of all skipped lines up to there.
     skipped: Vec<(u64, u64)>,
     /// The first line that a node has reported as not stored.
     not_stored: Option<u64>,
@@ -163,7 +184,7 @@ pub struct Duplicates {
     with_ids: VecDeque<Line>,
     readers: Readers,
     is_reported: bool,
-    /// Events with known ids can't be read.
+    /// Events with known ids, or rows, can't be read.
     is_unreadable: bool,
 }
 
@@ -225,8 +246,11 @@ impl Duplicates {
     }
 
     fn field_flags(&self) -> String {
-        let flags = [("key", &self.fields.key), ("id", &self.fields.id)].into_iter();
-        flags.filter_map(|(flag, field)| Some(format!(" --{flag} {}", quote(field.as_ref()?)))).collect()
+        let Fields { key, id, are_rows, skips_bad_keys, .. } = &self.fields;
+        let fields = [("key", key), ("id", id)].into_iter();
+        let fields = fields.filter_map(|(flag, field)| Some(format!(" --{flag} {}", quote(field.as_ref()?))));
+        let switches = [(" --rows", *are_rows), (" --skip-bad-keys", *skips_bad_keys)].into_iter();
+        fields.chain(switches.filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned())).collect()
     }
 
     /// True if earlier lines must be compared before this one is sent.
@@ -234,7 +258,7 @@ impl Duplicates {
         let is_new = sequence >= self.end;
         let is_due = |oldest: &Line| match oldest.is_new {
             true => sequence >= oldest.sequence + LATER_LINES_MAX,
-            false => is_new || self.first_left == 0,
+            false => is_new || self.first.len() >= FIRST,
         };
         (is_new && self.last.is_some()) || self.first.first().is_some_and(is_due)
     }
@@ -249,6 +273,7 @@ impl Duplicates {
             sequence,
             topic: event.topic.to_owned(),
             hash: 0,
+            role: self.find_role(event.topic, event.attributes.iter().copied()),
             text: Vec::new(),
             has_timestamp: event.timestamp_unix_ns.is_some(),
             id: id.map(|(_, id)| (id.to_vec(), self.hash_body(event.body))),
@@ -261,8 +286,9 @@ impl Duplicates {
         line.hash =
             self.hash(line.trim(event.body), event.attributes.iter().copied(), event.timestamp_unix_ns);
         line.text.extend(Some(event.body).filter(|body| body.len() <= TEXT_BYTES_MAX).unwrap_or_default());
-        if self.first_left > 0 {
-            self.first_left -= 1;
+        if self.first_left > 0 || (line.role.is_row && !self.is_unreadable) {
+            // The lines must be compared in order, and this one is the last now.
+            (self.first_left, self.last) = (self.first_left.saturating_sub(1), None);
             self.first.push(line);
         } else {
             self.with_ids.extend(line.id.is_some().then(|| Line { text: Vec::new(), ..line.clone() }));
@@ -270,7 +296,7 @@ impl Duplicates {
         }
     }
 
-    /// An empty line comes before the one that gets this sequence.
+    /// A skipped line comes before the one that gets this sequence.
     pub fn record_skipped(&mut self, sequence: u64) {
         let count = self.skipped.last().map_or(0, |(_, count)| *count);
         self.skipped.pop_if(|(next, _)| *next == sequence);
@@ -345,14 +371,16 @@ impl Duplicates {
             at += 1;
             match self.compare_line(line, readers) {
                 Ok(Ok(())) => {}
+                Err(difference) if difference.has_other_role => return Err(difference),
                 Err(difference) if difference.id.is_some() && self.keeps_first => self.conflicts += 1,
                 Err(difference) if line.is_new => conflicts.push(difference),
                 Err(difference) => return Err(difference),
                 Ok(Err(reason)) => {
-                    // Retention deletes only old events, so later ids can still be compared.
-                    self.is_unreadable |= line.is_new && reason != DELETED;
+                    // Retention deletes only old events, so later ids and rows can still be compared.
+                    let is_always_compared = line.is_new || line.role.is_row;
+                    self.is_unreadable |= is_always_compared && !reason.starts_with(DELETED);
                     unreadable.get_or_insert((self.number(line.sequence), line.is_new, reason));
-                    if line.offset.is_some() && (!line.is_new || self.is_unreadable) {
+                    if line.offset.is_some() && (!is_always_compared || self.is_unreadable) {
                         // Don't wait for each of the others. The newest event is readable for the longest time.
                         self.first_left = 0;
                         at = at.max(lines.len() - 1);
@@ -368,7 +396,9 @@ impl Duplicates {
     }
 
     fn compare_line(&self, line: &Line, readers: &mut Readers) -> Compared {
-        let find = |filter: &str, readers: &mut Readers| match line.offset {
+        let passed = readers.search.as_ref().filter(|search| search.last_sequence == line.sequence);
+        let offset = line.offset.or(passed.map(|search| search.last_offset));
+        let find = |filter: &str, readers: &mut Readers| match offset {
             Some(offset) => self.read(filter, line, offset, readers),
             None => self.search(filter, line, &mut readers.search),
         };
@@ -426,35 +456,52 @@ impl Duplicates {
             None => search.insert(Search::start(&self.cluster, filter)?),
         };
         let (subscriber, mut before) = (&mut search.subscriber, search.last_sequence);
-        while subscriber.last_offset().is_none_or(|last| subscriber.position().offset <= last) {
-            let left = search.ends.saturating_duration_since(Instant::now());
+        while search.last_sequence < line.sequence
+            && subscriber.last_offset().is_none_or(|last| subscriber.position().offset <= last)
+        {
+            // Each row is compared, however long that takes.
+            let left = if line.role.is_row {
+                READ_TIMEOUT
+            } else {
+                search.ends.saturating_duration_since(Instant::now())
+            };
             let Some(event) = subscriber.next(left)? else { return Ok(Ok(Err(LONG_LOG.to_owned()))) };
             if let Some((_, id)) = event.attributes().find(|(name, _)| *name == ID_ATTRIBUTE) {
                 search.ids.insert(
                     self.hasher.hash_one((event.topic, id)),
-                    (event.offset, self.hash_body(event.body)),
+                    (
+                        event.offset,
+                        self.hash_body(event.body),
+                        self.find_role(event.topic, event.attributes()),
+                    ),
                 );
             }
             if event.producer == self.producer {
-                search.last_sequence = event.sequence;
+                (search.last_sequence, search.last_offset) = (event.sequence, event.offset);
                 match event.sequence.cmp(&line.sequence) {
                     Ordering::Less => before = event.sequence,
                     Ordering::Equal => return Ok(self.compare_with(line, &event)),
-                    Ordering::Greater => break,
+                    Ordering::Greater => {}
                 }
             }
-            if left.is_zero() {
+            if left.is_zero() && search.last_sequence < line.sequence {
                 return Ok(Ok(Err(LONG_LOG.to_owned())));
             }
         }
         let (number, sequence) = (self.number(line.sequence), line.sequence);
         if let Some((id, body_hash)) = &line.id
-            && let Some(&(offset, stored_hash)) =
+            && let Some(&(offset, stored_hash, role)) =
                 search.ids.get(&self.hasher.hash_one((&*line.topic, &id[..])))
         {
             let id = Some(String::from_utf8_lossy(id).into_owned());
-            let difference = Difference { line: number, sequence, offset, id, ..Difference::default() };
-            return Ok(if stored_hash == *body_hash { Ok(Ok(())) } else { Err(Box::new(difference)) });
+            let has_other_role = line.lacks_role(role, stored_hash == *body_hash);
+            let difference =
+                Difference { line: number, sequence, offset, id, has_other_role, ..Difference::default() };
+            return Ok(if stored_hash == *body_hash && !has_other_role {
+                Ok(Ok(()))
+            } else {
+                Err(Box::new(difference))
+            });
         }
         // The first event with the line's id may be anywhere. Without an id, it would follow the producer's earlier events.
         let would_be_found = search.is_whole_log || (line.id.is_none() && before > 0);
@@ -476,7 +523,9 @@ impl Duplicates {
             Some(_) => line.id.as_ref().is_some_and(|(_, hash)| *hash == self.hash_body(event.body)),
             None => self.hash(line.trim(event.body), event.attributes(), timestamp) == line.hash,
         };
-        if is_same_topic && is_same {
+        let role = self.find_role(event.topic, event.attributes());
+        let has_other_role = is_same_topic && line.lacks_role(role, is_same);
+        if is_same_topic && is_same && !has_other_role {
             return Ok(Ok(()));
         }
         Err(Box::new(Difference {
@@ -487,6 +536,7 @@ impl Duplicates {
             stored_topic: event.topic.to_owned(),
             is_incomplete: is_same_topic && !self.is_json && is_beginning(event.body, &line.text),
             id: id.map(|(_, id)| String::from_utf8_lossy(id).into_owned()),
+            has_other_role,
             later: Vec::new(),
         }))
     }
@@ -501,6 +551,16 @@ impl Duplicates {
                 "line {number} is not in the log, but producer '{producer}' has used its sequence ({sequence}), for example for an \
                  event with a known id; no new line was published. Publish this line without --producer. To continue after it: {}",
                 self.rest_command(*number, sequence + 1),
+            ));
+        }
+        if difference.has_other_role {
+            let (reason, advice) = match difference.id {
+                Some(_) => ("its id is known", "run the command without --id, and with another --producer"),
+                None => ("its sequence is used", "use another --producer, or --first-sequence next"),
+            };
+            return Failure::usage(format!(
+                "line {number} would be ignored because {reason}, but the event at offset {offset} was stored with another --key, or \
+                 without --rows. To store the lines again with these options, {advice}"
             ));
         }
         if *is_incomplete {
@@ -527,13 +587,22 @@ impl Duplicates {
         sequence + 1 - self.start + before.last().map_or(0, |(_, count)| *count)
     }
 
+    fn find_role<'e>(&self, topic: &'e str, attributes: impl Iterator<Item = (&'e str, &'e [u8])>) -> Role {
+        let mut key = None;
+        let attributes = attributes.inspect(|(name, value)| {
+            key = key.or_else(|| (*name == KEY_ATTRIBUTE).then(|| self.hasher.hash_one(value)));
+        });
+        let is_row = RowChange::find(topic, attributes, &[]).is_some();
+        Role { key, is_row }
+    }
+
     /// For a duplicate by its id. It may come from a file with other line ends.
     fn hash_body(&self, body: &[u8]) -> u64 {
         self.hasher.hash_one(body.strip_suffix(b"\r").unwrap_or(body))
     }
 
-    /// Equal for bodies that differ only in what [`trim_line`] removes: earlier versions stored it. Plain lines have no
-    /// attributes, and the position of a consumer is not copied.
+    /// Equal for bodies that differ only in what [`trim_line`] removes: earlier versions stored it. Plain lines have only
+    /// the attributes of their [`Role`], and the position of a consumer is not copied.
     fn hash<'e>(
         &self,
         body: &[u8],

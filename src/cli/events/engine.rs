@@ -15,12 +15,16 @@ use crate::cli::local::pace::Pace;
 use crate::cli::terminal::exit::{Failure, INTERRUPTED, USAGE};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
+use crate::entry::{ROW_ATTRIBUTE, RowChange};
 use crate::{Error, Publisher};
 
 /// Lines to send before the next poll for acknowledgements.
 const BURST: usize = 1024;
 /// The longest poll. Input and signals end it early.
 const WAIT: Duration = Duration::from_millis(250);
+
+const COPY_OF_ROWS: &str = "the input has events of a table. Their copy lacks the rows whose events retention has deleted, and under \
+    another topic it makes no rows. To copy a table, use `tercet table export` and `tercet table import`";
 
 pub struct Job<'a> {
     /// Empty: each line has its own.
@@ -46,6 +50,8 @@ pub struct Engine<'a> {
     is_fenced: bool,
     /// The first line is checked for an event in JSON that would be stored as text.
     notes_format: bool,
+    /// The first event of a table in the input gets a warning.
+    notes_rows: bool,
     on_done: Option<&'a mut dyn FnMut(u64)>,
 }
 
@@ -85,6 +91,7 @@ impl<'a> Engine<'a> {
     pub fn new(publisher: &'a mut Publisher, input: Input, duplicates: Duplicates, job: Job<'a>) -> Self {
         let (tally, started) = (Tally::default(), Instant::now());
         Self {
+            notes_rows: duplicates.is_json() && !duplicates.fields.are_rows,
             job,
             publisher,
             input,
@@ -135,7 +142,9 @@ impl<'a> Engine<'a> {
             }
             Stop::Client(error) => error.into(),
             Stop::Input(ending) => self.explain_input(&ending),
-            Stop::Different(difference) if difference.id.is_some() => self.explain_id(&difference),
+            Stop::Different(difference) if difference.id.is_some() && !difference.has_other_role => {
+                self.explain_id(&difference)
+            }
             Stop::Different(difference) => self.duplicates.explain(&difference),
             Stop::AckLog(failure) => failure,
         };
@@ -275,14 +284,18 @@ impl<'a> Engine<'a> {
             }
             let number = self.duplicates.number(sequence);
             let bad = |reason| Ok(Pause::End(InputEnd::NoEvent { line: number, reason }));
-            let event = match self.duplicates.is_json() {
-                true => InputEvent::parse(self.job.topic, line),
-                false => Ok(InputEvent::plain(self.job.topic, line)),
-            };
-            let event = match event.map(|event| event.with_fields(&self.duplicates.fields)) {
+            let event = match parse_line(self.job.topic, line, &self.duplicates) {
                 Ok(Ok(event)) => event,
                 Ok(Err((flag, reason))) => {
-                    return Ok(Pause::End(InputEnd::NoField { line: number, flag, reason }));
+                    let ending = InputEnd::NoField { line: number, flag, reason };
+                    if flag != "key" || !self.duplicates.fields.skips_bad_keys {
+                        return Ok(Pause::End(ending));
+                    }
+                    self.tally.skipped += 1;
+                    self.tally.first_skipped.get_or_insert_with(|| ending.to_string());
+                    self.duplicates.record_skipped(sequence);
+                    self.input.advance();
+                    continue;
                 }
                 Err(reason) => return bad(reason),
             };
@@ -298,10 +311,18 @@ impl<'a> Engine<'a> {
             }
             let Some(sequence) = sent? else { return Ok(Pause::Full) };
             self.duplicates.record_sent(sequence, &event);
+            if let Some(row) = RowChange::find(event.topic, attributes.iter().copied(), event.body) {
+                self.tally.record_row(&row);
+            }
+            let copies_rows = self.notes_rows && attributes.iter().any(|(name, _)| *name == ROW_ATTRIBUTE);
             if std::mem::take(&mut self.notes_format) && is_printed_event(line) {
                 let note = "tercet: the input looks like the output of `subscribe --json`, but each line is stored as text; to \
                             publish the events in it, use --input-format json";
                 self.print(note);
+            }
+            if copies_rows {
+                self.print(&format!("warning: {COPY_OF_ROWS}"));
+                (self.notes_rows, self.tally.warning) = (false, Some(COPY_OF_ROWS.to_owned()));
             }
             self.input.advance();
             self.tally.record_sent(now);
@@ -327,6 +348,12 @@ impl<'a> Engine<'a> {
     fn finish(&mut self, ending: &InputEnd) -> Result<(), Stop> {
         self.tally.is_last_left_out = *ending == InputEnd::Unfinished;
         match ending {
+            // The option probably names the wrong field.
+            InputEnd::Complete | InputEnd::Unfinished
+                if self.tally.published == 0 && self.tally.skipped > 0 =>
+            {
+                Err(Stop::Input(InputEnd::AllSkipped(self.tally.first_skipped.clone().unwrap_or_default())))
+            }
             InputEnd::Complete | InputEnd::Unfinished => Ok(()),
             ending => Err(Stop::Input(ending.clone())),
         }
@@ -342,7 +369,25 @@ impl<'a> Engine<'a> {
                 format!("{ending}; {how_to_continue}. If the input has plain lines, add --topic")
             }
             InputEnd::Foreign(_) => format!("{ending}. To publish its bytes as they are, use --raw"),
+            InputEnd::NoObjects(_) | InputEnd::AllSkipped(_) => ending.to_string(),
+            InputEnd::NoField { line: 2.., flag: "key", .. } => {
+                format!("{ending}; {how_to_continue}. To skip such lines, use --skip-bad-keys")
+            }
             ending => format!("{ending}; {how_to_continue}"),
         })
     }
+}
+
+/// The inner error names the field that is missing, and says why.
+fn parse_line<'a>(
+    topic: &'a str,
+    line: &'a [u8],
+    duplicates: &Duplicates,
+) -> Result<Result<InputEvent<'a>, (&'static str, String)>, String> {
+    if duplicates.fields.are_exported {
+        return Ok(InputEvent::parse_row(topic, line)?.map_err(|reason| ("key", reason)));
+    }
+    let event =
+        if duplicates.is_json() { InputEvent::parse(topic, line)? } else { InputEvent::plain(topic, line) };
+    Ok(event.with_fields(&duplicates.fields))
 }

@@ -11,6 +11,7 @@ use super::field::{find_field, to_text};
 use crate::base::limits::{self, ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
 use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, ROW_ATTRIBUTE, RowChange,
+    check_key,
 };
 use crate::{Cluster, Event};
 
@@ -25,12 +26,21 @@ pub struct Fields {
     pub id_prefix: String,
     /// Each event puts a row with its key.
     pub are_rows: bool,
+    /// Each line is a row as `table export` prints it.
+    pub are_exported: bool,
+    /// A line without a valid key is only counted.
+    pub skips_bad_keys: bool,
 }
 
 impl Fields {
+    /// Whether each line must be a JSON object.
+    pub const fn are_used(&self) -> bool {
+        self.key.is_some() || self.id.is_some() || self.are_exported
+    }
+
     /// An empty line can't have a field, so it is no event.
     pub fn skips(&self, line: &[u8]) -> bool {
-        (self.key.is_some() || self.id.is_some()) && line.trim_ascii().is_empty()
+        self.are_used() && line.trim_ascii().is_empty()
     }
 }
 
@@ -71,6 +81,19 @@ struct Line {
     _sequence: IgnoredAny,
     #[serde(default, rename = "written_unix_ns")]
     _written_unix_ns: IgnoredAny,
+}
+
+/// A row as `table export` prints it.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RowLine {
+    key: Option<String>,
+    key_base64: Option<String>,
+    value: Option<String>,
+    value_base64: Option<String>,
+    // It gets another version.
+    #[serde(default, rename = "offset")]
+    _offset: IgnoredAny,
 }
 
 #[derive(Deserialize)]
@@ -128,11 +151,7 @@ impl<'a> InputEvent<'a> {
             "" => Cow::Owned(line.topic.ok_or("it has no `topic`, and there is no --topic")?),
             topic => Cow::Borrowed(topic),
         };
-        let body = match (line.body, line.body_base64) {
-            (Some(text), None) => text.into_bytes(),
-            (None, Some(text)) => decode("body_base64", &text)?,
-            _ => return Err("it needs either `body` or `body_base64`".to_owned()),
-        };
+        let body = choose_bytes("body", line.body, line.body_base64)?;
         let mut attributes = Vec::new();
         for (name, value) in line.attributes {
             let value = match value {
@@ -153,6 +172,26 @@ impl<'a> InputEvent<'a> {
         })
     }
 
+    /// The put of an exported row. The inner error says why its key is not valid.
+    pub fn parse_row(table: &'a str, line: &[u8]) -> Result<Result<Self, String>, String> {
+        let line: RowLine = serde_json::from_slice(line).map_err(|error| explain(&error))?;
+        let body = Cow::Owned(choose_bytes("value", line.value, line.value_base64)?);
+        Ok(choose_bytes("key", line.key, line.key_base64).and_then(|key| {
+            check_key(&key)
+                .map_err(|_| format!("it has {} bytes; use 1 to {}", key.len(), limits::KEY_BYTES_MAX))?;
+            let mut event = Self { body, ..Self::plain(table, &[]) };
+            event.attributes.push((KEY_ATTRIBUTE.to_owned(), key));
+            event.mark_as_put();
+            Ok(event)
+        }))
+    }
+
+    fn mark_as_put(&mut self) {
+        let mark = RowChange { table: &self.topic, key: &[], value: Some(&[]) }.mark();
+        self.attributes.retain(|(name, _)| name != DEAD_LETTER_ATTRIBUTE);
+        self.set(ROW_ATTRIBUTE, mark);
+    }
+
     /// Sets attributes to fields of the body. The error names the attribute, and says what is wrong.
     pub fn with_fields(mut self, fields: &Fields) -> Result<Self, (&'static str, String)> {
         if let Some(field) = &fields.key {
@@ -162,9 +201,7 @@ impl<'a> InputEvent<'a> {
                 if key.is_empty() {
                     return Err(("key", format!("the field `{}` is empty", field.escape_debug())));
                 }
-                let mark = RowChange { table: &self.topic, key: &[], value: Some(&[]) }.mark();
-                self.attributes.retain(|(name, _)| name != DEAD_LETTER_ATTRIBUTE);
-                self.set(ROW_ATTRIBUTE, mark);
+                self.mark_as_put();
             }
             self.set(KEY_ATTRIBUTE, key);
         }
@@ -217,6 +254,15 @@ impl<'a> InputEvent<'a> {
 
     pub fn attributes(&self) -> Vec<(&str, &[u8])> {
         self.attributes.iter().map(|(name, value)| (name.as_str(), value.as_slice())).collect()
+    }
+}
+
+/// The bytes of a field that has either a text or Base64.
+fn choose_bytes(name: &str, text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, String> {
+    match (text, base64) {
+        (Some(text), None) => Ok(text.into_bytes()),
+        (None, Some(text)) => decode(&format!("{name}_base64"), &text),
+        _ => Err(format!("it needs either `{name}` or `{name}_base64`")),
     }
 }
 

@@ -1,13 +1,18 @@
 //! Reads input lines on a separate thread, so that a slow source does not delay acknowledgements.
 
 use std::fmt;
+use std::fs::File;
 use std::io::{self, Read};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 
+use crate::Publisher;
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
-use crate::base::text::{BYTE_ORDER_MARK, ForeignFormat, find_foreign_format};
+use crate::base::text::{BYTE_ORDER_MARK, ForeignFormat, find_foreign_format, find_format_without_objects};
+use crate::cli::terminal::exit::Failure;
+use crate::cli::terminal::output;
 
 const READ_BYTES: usize = 64 << 10;
 const STACK_BYTES: usize = 64 << 10;
@@ -24,6 +29,8 @@ pub struct Rules {
     pub is_raw: bool,
     /// Each line is an event in JSON, which can be longer than its body.
     pub is_json: bool,
+    /// Each line must be a JSON object.
+    pub needs_objects: bool,
     /// A last line without a newline is left out.
     pub needs_newline: bool,
 }
@@ -72,6 +79,10 @@ pub enum InputEnd {
     },
     /// The input is no text that can be split into lines.
     Foreign(ForeignFormat),
+    /// The input is text, but its lines are no JSON objects.
+    NoObjects(ForeignFormat),
+    /// No line has a valid key. The text says why the first one has none.
+    AllSkipped(String),
 }
 
 impl fmt::Display for InputEnd {
@@ -86,6 +97,8 @@ impl fmt::Display for InputEnd {
             }
             Self::NoEvent { line, reason } => write!(f, "line {line} is no event in JSON: {reason}"),
             Self::Foreign(format) => write!(f, "cannot publish the input: {format}"),
+            Self::AllSkipped(first) => write!(f, "all lines were skipped, so nothing is stored: {first}"),
+            Self::NoObjects(format) => write!(f, "the input needs a JSON object on each line, but {format}"),
         }
     }
 }
@@ -112,6 +125,13 @@ impl Input {
     /// Reads plain lines. With `is_raw`, only newlines are removed.
     pub fn spawn(source: impl Read + Send + 'static, is_raw: bool, wake: impl Fn() + Send + 'static) -> Self {
         Self::spawn_with(source, Rules { is_raw, ..Rules::default() }, wake)
+    }
+
+    /// New lines end a poll of this publisher.
+    pub fn spawn_for(source: impl Read + Send + 'static, rules: Rules, publisher: &Publisher) -> Self {
+        let waker = publisher.waker();
+        // If this fails, the next poll finds the lines.
+        Self::spawn_with(source, rules, move || drop(waker.wake()))
     }
 
     /// Reads `source` on a new thread. `wake` is called when lines arrive after [`Input::peek`] returned
@@ -175,6 +195,19 @@ impl Input {
     }
 }
 
+/// `-` is standard input.
+pub fn open_input(path: &Path) -> Result<Box<dyn Read + Send>, Failure> {
+    if path == Path::new("-") {
+        return Ok(Box::new(output::Stdin));
+    }
+    let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", path.display()));
+    let file = File::open(path).map_err(unreadable)?;
+    if file.metadata().map_err(unreadable)?.is_dir() {
+        return Err(Failure::usage(format!("cannot read {}: it is a directory", path.display())));
+    }
+    Ok(Box::new(file))
+}
+
 /// Splits the source into chunks of complete lines. `deliver` returns false when the receiver is dropped.
 fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> bool) {
     let (mut lines_before, line_bytes_max) = (0, rules.line_bytes_max());
@@ -205,8 +238,12 @@ fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> 
         let fitting = lines.iter().take_while(|(from, to)| to - from <= line_bytes_max).count();
         let too_long = fitting < lines.len() || bytes.len() - rest > line_bytes_max + BYTE_ORDER_MARK.len();
         if !is_format_known && (!lines.is_empty() || too_long || is_end) {
-            if let Some(format) = find_foreign_format(&bytes) {
-                deliver(Message::End(InputEnd::Foreign(format)));
+            let no_objects = || find_format_without_objects(&bytes).filter(|_| rules.needs_objects);
+            if let Some(ending) = find_foreign_format(&bytes)
+                .map(InputEnd::Foreign)
+                .or_else(|| no_objects().map(InputEnd::NoObjects))
+            {
+                deliver(Message::End(ending));
                 return;
             }
             is_format_known = true;

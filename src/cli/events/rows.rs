@@ -1,15 +1,10 @@
-//! Rows of tables as JSON, and what commands say about them.
+//! Rows of tables as JSON.
 
 use data_encoding::BASE64;
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use crate::cli::terminal::json::write_json_line;
-use crate::{Change, Row, TableStatus};
-
-/// For a watcher. The advice for subscribers would leave it with wrong rows.
-pub const CHANGES_DELETED: &str =
-    "retention has deleted changes before they were read; forget all rows, and watch again";
+use crate::{Change, Row};
 
 /// Bytes that are not UTF-8 are in the field with `_base64`.
 #[derive(Serialize, Default)]
@@ -56,9 +51,4 @@ pub fn write_change(out: &mut Vec<u8>, change: &Change) {
         }
     };
     let _ = write_json_line(out, &line);
-}
-
-pub fn tables_json(tables: &[TableStatus]) -> Value {
-    let each = |table: &TableStatus| json!({ "name": table.name, "rows": table.rows, "bytes": table.bytes });
-    json!({ "tables": tables.iter().map(each).collect::<Vec<_>>() })
 }

@@ -1,10 +1,17 @@
 //! Counters of a publish run.
 
+use std::collections::HashSet;
+use std::hash::BuildHasher;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use crate::Ack;
+use crate::base::units::counted;
+use crate::entry::RowChange;
+
+/// An endless input must not fill the memory. Tables of the default size have at most a quarter of this.
+const KEYS_MAX: usize = 10_000_000;
 
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
@@ -15,6 +22,11 @@ pub struct Tally {
     pub duplicates: u64,
     /// Those of them whose ids belong to events with other bodies.
     pub id_conflicts: u64,
+    /// Lines that were skipped because they have no valid key, and why the first one was.
+    pub skipped: u64,
+    pub first_skipped: Option<String>,
+    /// The hashes of the keys of rows.
+    keys: HashSet<u64>,
     /// Why a duplicate could not be compared.
     pub warning: Option<String>,
     /// The lowest acknowledged offset. `None` also if the cluster has forgotten the offset of a line.
@@ -32,6 +44,24 @@ impl Tally {
     pub fn record_sent(&mut self, now: Instant) {
         self.published += 1;
         self.first_send.get_or_insert(now);
+    }
+
+    pub fn record_row(&mut self, row: &RowChange<'_>) {
+        if self.keys.len() < KEYS_MAX {
+            self.keys.insert(self.keys.hasher().hash_one((row.table, row.key)));
+        }
+    }
+
+    /// The number of different keys of the rows that were sent.
+    pub fn keys(&self) -> u64 {
+        self.keys.len() as u64
+    }
+
+    /// The end of a result: keys and skipped lines, if there are any.
+    pub fn describe_keys(&self) -> String {
+        let keys = (self.keys() > 0).then(|| format!("; {}", counted(self.keys(), "key", "different keys")));
+        let skipped = format!("; skipped {} without a valid key", counted(self.skipped, "line", "lines"));
+        keys.into_iter().chain((self.skipped > 0).then_some(skipped)).collect()
     }
 
     pub fn record_ack(&mut self, ack: &Ack, now: Instant) {
@@ -65,6 +95,8 @@ impl Tally {
             "acknowledged": self.acknowledged,
             "duplicates": self.duplicates,
             "id_conflicts": self.id_conflicts,
+            "keys": self.keys(),
+            "skipped": self.skipped,
             "first_offset": self.first_offset.unwrap_or(0),
             "last_offset": self.last_offset.unwrap_or(0),
             "elapsed_ms": (self.elapsed().as_secs_f64() * 1e6).round() / 1e3,
@@ -84,12 +116,13 @@ impl Tally {
             count => format!(" ({count} with another body than the first event)"),
         };
         format!(
-            "{} of {} events acknowledged{offsets}, {} of them duplicates{conflicts}, in {:.3} s ({:.0}/s){rest}",
+            "{} of {} events acknowledged{offsets}, {} of them duplicates{conflicts}, in {:.3} s ({:.0}/s){}{rest}",
             self.acknowledged,
             self.published,
             self.duplicates,
             self.elapsed().as_secs_f64(),
             self.per_second(),
+            self.describe_keys(),
         )
     }
 }

@@ -163,7 +163,7 @@ impl<'a> ClusterView<'a> {
         found.extend(check_disk(status));
         found.extend(check_security(status));
         found.extend(check_service(status, &self.answers));
-        found.extend(check_tables(status));
+        found.extend(check_tables(status, &self.answers));
         found.extend(self.check_clients(status));
         found.extend(self.check_authorities(status));
         found.extend(check_damage(status));

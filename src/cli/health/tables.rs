@@ -1,15 +1,17 @@
-//! The tables in the answers of the nodes, for `tercet status`.
+//! The tables in the answers of the nodes, for `tercet status` and the list of tables.
+
+use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
 use super::service::FREE_STATES_MIN;
-use super::{Finding, Row, counter, finding};
+use super::{ANSWER_TIMEOUT, Finding, Row, counter, finding};
 use crate::base::document::Document;
 use crate::base::service::ServiceCondition;
-use crate::base::units::counted;
+use crate::base::units::{counted, size_text};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::metrics::{join_text, names};
-use crate::{NodeRole, NodeStatus};
+use crate::{Cluster, Error, NodeRole, NodeStatus, TableStatus};
 
 const PAGE: &str = "tables-are-full.md";
 /// From this part of the limit on, `status` warns.
@@ -23,18 +25,73 @@ fn problem_of(status: &NodeStatus) -> Option<String> {
     Some(join_text(names::TABLES_PROBLEM, &status.counters)).filter(|text| !text.is_empty())
 }
 
-pub(super) fn check_tables(status: &NodeStatus) -> impl Iterator<Item = Finding> {
-    [check_size(status), check_space(status), check_work(status)].into_iter().flatten()
+/// All tables, with what the nodes know about them.
+pub struct TableList {
+    /// Each with the consumers whose state it is.
+    pub tables: Vec<(TableStatus, Vec<String>)>,
+    /// The size of all tables, also of those that this client may not read, and the limit. `None`: no listed node has tables.
+    pub total: Option<(u64, u64)>,
+}
+
+impl TableList {
+    pub fn read(cluster: &Cluster) -> Result<Self, Error> {
+        let (tables, mut owners) = (cluster.tables()?, BTreeMap::<_, Vec<_>>::new());
+        for (consumer, table) in cluster.find_states("", "")? {
+            owners.entry(table).or_default().push(consumer);
+        }
+        let answers = cluster.clone().with_timeout(ANSWER_TIMEOUT).status().unwrap_or_default();
+        let nodes = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+        let total = nodes.max_by_key(|node| (node.role == NodeRole::Leader, node.term)).map(size_of);
+        let with_owners = |table: TableStatus| {
+            let owners = owners.remove(&table.name).unwrap_or_default();
+            (table, owners)
+        };
+        Ok(Self {
+            tables: tables.into_iter().map(with_owners).collect(),
+            total: total.filter(|(_, limit)| *limit > 0),
+        })
+    }
+
+    pub fn to_json(&self) -> Value {
+        let each = |(table, owners): &(TableStatus, _)| json!({ "name": table.name, "rows": table.rows, "bytes": table.bytes, "state_of": owners });
+        let (tables, (bytes, limit)) = (self.tables.iter().map(each).collect::<Vec<_>>(), self.total.unzip());
+        json!({ "tables": tables, "bytes": bytes, "bytes_max": limit })
+    }
+}
+
+/// The size of the tables, and this node's limit.
+fn size_of(status: &NodeStatus) -> (u64, u64) {
+    (counter(status, names::TABLES_BYTES), counter(status, names::TABLES_BYTES_MAX))
+}
+
+/// `all` are the nodes that have answered.
+pub(super) fn check_tables(
+    status: &NodeStatus,
+    all: &[&NodeStatus],
+) -> impl Iterator<Item = Finding> + use<> {
+    [check_size(status), check_limit(status, all), check_space(status), check_work(status)]
+        .into_iter()
+        .flatten()
+}
+
+/// A follower's limit applies as soon as it leads. If the leader has the same one, its note is enough.
+fn check_limit(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
+    let (bytes, limit) = size_of(status);
+    let is_shared = all.iter().any(|other| other.role == NodeRole::Leader && size_of(other).1 <= limit);
+    (status.role != NodeRole::Leader && (1..=bytes).contains(&limit) && !is_shared).then(|| {
+        let note = format!("tables.bytes_max is {} here, but the tables are larger", size_text(limit));
+        finding(note, "As the leader, this node would refuse puts. Set the same value on all nodes", PAGE)
+    })
 }
 
 /// Only the leader's limit applies.
 fn check_size(status: &NodeStatus) -> Option<Finding> {
-    let (bytes, limit) = (counter(status, names::TABLES_BYTES), counter(status, names::TABLES_BYTES_MAX));
+    let (bytes, limit) = size_of(status);
     let percent = bytes.saturating_mul(100).checked_div(limit).filter(|_| status.role == NodeRole::Leader)?;
     let note = match percent {
         ..FULL_PERCENT => return None,
         FULL_PERCENT..100 => format!("the tables have {percent} % of tables.bytes_max"),
-        100.. => "the tables are full, so puts are refused".to_owned(),
+        100.. => "the tables are full, so puts that add bytes are refused".to_owned(),
     };
     Some(finding(note, "Delete rows, or raise tables.bytes_max on all nodes", PAGE))
 }
@@ -118,12 +175,23 @@ mod tests {
     fn leader_warns_from_80_percent() {
         let notes = |role, bytes: i64| {
             let status = status(1, role, &[(names::TABLES_BYTES, bytes), (names::TABLES_BYTES_MAX, 1000)]);
-            check_tables(&status).map(|(note, ..)| note).collect::<Vec<_>>().join("; ")
+            check_tables(&status, &[&status]).map(|(note, ..)| note).collect::<Vec<_>>().join("; ")
         };
         assert_eq!(notes(NodeRole::Leader, 799), "");
         assert_eq!(notes(NodeRole::Leader, 800), "the tables have 80 % of tables.bytes_max");
-        assert_eq!(notes(NodeRole::Leader, 1000), "the tables are full, so puts are refused");
-        assert_eq!(notes(NodeRole::Follower, 1000), "");
+        assert_eq!(notes(NodeRole::Leader, 1000), "the tables are full, so puts that add bytes are refused");
+        assert_eq!(notes(NodeRole::Follower, 999), "");
+    }
+
+    #[test]
+    fn follower_with_a_lower_limit_is_noted() {
+        let node =
+            |role, limit| status(1, role, &[(names::TABLES_BYTES, 2048), (names::TABLES_BYTES_MAX, limit)]);
+        let follower = node(NodeRole::Follower, 1024);
+        let note =
+            |limit| check_tables(&follower, &[&node(NodeRole::Leader, limit)]).next().map(|(note, ..)| note);
+        assert_eq!(note(4096).unwrap(), "tables.bytes_max is 1KiB here, but the tables are larger");
+        assert_eq!(note(1024), None);
     }
 
     #[test]
@@ -134,7 +202,7 @@ mod tests {
                 (names::DISK_FREE_BYTES, free << 20),
                 (names::TABLES_BYTES, 70 << 20),
             ];
-            check_tables(&status(1, NodeRole::Follower, &counters)).next().map(|(note, ..)| note)
+            check_tables(&status(1, NodeRole::Follower, &counters), &[]).next().map(|(note, ..)| note)
         };
         assert_eq!(note(210), None);
         assert_eq!(note(209).unwrap(), "little space to save the tables of 70 MiB: 209 MiB left");

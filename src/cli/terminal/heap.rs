@@ -8,12 +8,3 @@ pub fn limit_heaps() {
         libc::mallopt(libc::M_ARENA_MAX, 1);
     }
 }
-
-/// The C library would keep much of what many connections have used at once.
-pub fn release_free_memory() {
-    // SAFETY: the call has no preconditions, and the C library takes its locks for it.
-    #[cfg(target_env = "gnu")]
-    unsafe {
-        libc::malloc_trim(0);
-    }
-}

@@ -7,6 +7,7 @@ use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, fstat};
 use rustix::io::{Errno, ioctl_fionread, retry_on_intr};
@@ -88,6 +89,20 @@ pub fn print_bytes(bytes: &[u8]) -> io::Result<()> {
 
 pub fn print_json(value: &serde_json::Value) -> io::Result<()> {
     print_bytes(&to_json_line(value))
+}
+
+/// Shows a count and what it counts on stderr, if it is a terminal.
+pub fn progress_bar(what: &str) -> ProgressBar {
+    let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
+    if let Ok(style) =
+        ProgressStyle::with_template(&["{spinner} {pos} ", what, " ({per_sec}, {elapsed})"].concat())
+    {
+        bar.set_style(style);
+    }
+    if !bar.is_hidden() {
+        bar.enable_steady_tick(Duration::from_millis(100));
+    }
+    bar
 }
 
 /// Formats rows as a table with aligned columns. The first row is the header.

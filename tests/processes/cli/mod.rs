@@ -24,6 +24,7 @@ mod releases;
 mod security;
 mod selections;
 mod start;
+mod table_copies;
 mod tables;
 mod time_windows;
 mod topics;

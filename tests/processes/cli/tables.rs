@@ -10,18 +10,18 @@ use crate::cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, use_certi
 use crate::cluster::{TERCET, spawn_program};
 use crate::needs::require;
 
-fn client(cluster: &TestCluster) -> Cluster {
+pub(super) fn client(cluster: &TestCluster) -> Cluster {
     Cluster::new(&cluster.servers()).expect("addresses").with_timeout(LIMIT)
 }
 
 /// `words` are separated by spaces.
-fn table(cluster: &TestCluster, words: &str) -> CommandOutput {
+pub(super) fn table(cluster: &TestCluster, words: &str) -> CommandOutput {
     let servers = cluster.servers();
     let timeout: &[&str] = if words.contains("--timeout") { &[] } else { &["--timeout", "60s"] };
     run(&[&["table"], &words.split(' ').collect::<Vec<_>>()[..], &["--servers", &servers], timeout].concat())
 }
 
-fn printed(cluster: &TestCluster, words: &str) -> String {
+pub(super) fn printed(cluster: &TestCluster, words: &str) -> String {
     table(cluster, words).expect_code(0).text()
 }
 
@@ -107,6 +107,7 @@ fn permissions_apply_to_each_table() {
     {
         let output = table(&cluster, words);
         assert!(output.code != Some(0) && output.stdout.is_empty(), "{words}");
+        assert!(output.code == Some(2) || !(words.contains("get") || words.contains("--if")), "{words}");
         output.expect_line("may not");
     }
     assert_eq!(table(&cluster, "list --json").json()["tables"].as_array().map(Vec::len), Some(1));
@@ -115,7 +116,7 @@ fn permissions_apply_to_each_table() {
 }
 
 #[test]
-fn full_tables_accept_only_deletes() {
+fn pitfall_74_full_tables_refuse_only_growth() {
     let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 2000);
     let mut rows = client(&cluster).table("t").expect("a name");
     rows.put("large", [0; 1000]).expect("a leader");
@@ -128,6 +129,8 @@ fn full_tables_accept_only_deletes() {
     });
     refused.expect_code(3).expect_line("tables.bytes_max is 2000; delete rows");
     cluster.publish("plain\n");
+    let offset = rows.put("large", [1; 1000]).expect("the same size");
+    rows.put_if("large", [2; 999], Some(offset)).expect("a smaller size");
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| client(&cluster).table("t")?.put("small", "v"));
         rows.delete("large").expect("a leader");
@@ -211,6 +214,8 @@ fn commands_warn_of_a_consumers_state() {
     drop(consumer);
     let shown = run(&["consumer", "show", "sums", "--servers", &cluster.servers()]).expect_code(0).text();
     assert!(shown.ends_with("\nits state is the table 'totals'\n"), "{shown}");
+    let list = table(&cluster, "list --json").json();
+    assert_eq!((&list["tables"][0]["state_of"], &list["bytes_max"]), (&json!(["sums"]), &json!(256 << 20)));
     let reset = ["consumer", "reset", "sums", "--to", "earliest", "--servers", &cluster.servers()];
     run(&reset).expect_code(0).expect_line("state in the table 'totals' stays");
     assert_eq!(printed(&cluster, "get totals k"), "1");
@@ -244,4 +249,128 @@ fn recipes_work_and_report_failures() {
     assert!(start("### A lock").wait().expect_code(0).text().contains("with token 6"));
     printed(&cluster, "put locks report other --if-absent");
     assert_eq!(start("### A lock").wait().expect_code(1).text(), "");
+}
+
+#[test]
+fn text_like_the_help_option_is_refused() {
+    let cluster = TestCluster::start(1);
+    for words in
+        ["put t k -host", "put locks -hK3x me --if-absent", "put t k -h", "get t --help", "delete t -h"]
+    {
+        assert_eq!(table(&cluster, words).expect_code(2).expect_line("was taken for an option").text(), "");
+    }
+    run(&["query", "ledger", "-hi"]).expect_code(2);
+    table(&cluster, "list t --prefix -h").expect_code(2);
+    assert!(run(&["table", "put", "-h"]).expect_code(0).text().contains("Usage"));
+    run(&["table", "put", "--servers", &cluster.servers(), "--", "t", "-h", "-host db1"]).expect_code(0);
+    assert_eq!(printed(&cluster, "list t"), "-h\t-host db1\t1\n");
+}
+
+#[test]
+fn table_works_after_an_upgrade() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 6);
+    for words in ["get t k", "put t k v --if-absent", "delete t k --if-offset 1"] {
+        table(&cluster, words).expect_code(2).expect_line("tables need cluster version 7");
+    }
+    let mut rows = client(&cluster).table("t").expect("a name");
+    assert!(matches!(rows.get("k"), Err(Error::NeedsUpgrade { .. })));
+    assert!(matches!(rows.put("k", "v"), Err(Error::NeedsUpgrade { .. })));
+    cluster.nodes[0].stop();
+    let config = cluster.nodes[0].config();
+    let settings = std::fs::read_to_string(config).expect("a file");
+    std::fs::write(config, settings.replace("cluster_version_max = 6", "")).expect("a file");
+    cluster.nodes[0].start();
+    wait_for("the new version", || (table(&cluster, "get t k").code == Some(1)).then_some(()));
+    rows.put("k", "v").expect("a new leader");
+    assert_eq!(rows.get("k").expect("a new leader").expect("the row").value, b"v");
+}
+
+#[test]
+fn too_many_producers_are_no_conflict() {
+    let cluster = TestCluster::start_with(1, |settings| {
+        (settings.producers.max, settings.producers.names_max) = (1, 1)
+    });
+    let mut only = client(&cluster).publisher("p").expect("a leader");
+    only.publish(Event::new("plain", "")).expect("a leader");
+    table(&cluster, "put locks a me --if-absent").expect_code(3).expect_line("too many producers");
+}
+
+fn counter(cluster: &TestCluster, name: &str) -> u64 {
+    cluster.status()[0]["counters"][name].as_u64().expect("a counter")
+}
+
+#[test]
+fn tables_share_their_connections() {
+    let cluster = TestCluster::start(1);
+    let (client, before) = (client(&cluster), counter(&cluster, "dispatcher_clients_accepted"));
+    let mut tables = Vec::from_iter((0..5000).map(|name| client.table(&name.to_string()).expect("a name")));
+    for table in tables.iter_mut().step_by(50) {
+        table.put("k", "v").and_then(|_| table.get("k")).expect("a leader");
+    }
+    // The command has connected too. A busy machine can cause a reconnection.
+    let accepted = counter(&cluster, "dispatcher_clients_accepted") - before;
+    assert!((3..=10).contains(&accepted), "{accepted}");
+}
+
+#[test]
+fn refused_write_delays_no_other_table() {
+    let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 2000);
+    let (client, hurried) = (client(&cluster), client(&cluster).with_timeout(Duration::from_millis(300)));
+    let (mut full, mut prices) =
+        (client.table("full").expect("a name"), client.table("prices").expect("a name"));
+    prices.put("k", [0; 1000]).expect("a leader");
+    let mut keys = 0..;
+    wait_for("full tables", || hurried.table("full").ok()?.put(keys.next()?.to_string(), "").err());
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| full.put("waits", ""));
+        for price in 1..=100 {
+            prices.put("k", [price; 1000]).expect("no growth");
+        }
+        assert!(!waiting.is_finished());
+        prices.clear().expect("a leader");
+        waiting.join().expect("no panic").expect("space");
+    });
+}
+
+#[test]
+fn watcher_receives_only_its_keys() {
+    let cluster = TestCluster::start(1);
+    let mut rows = client(&cluster).table("t").expect("a name");
+    rows.put("first", "").expect("a leader");
+    let mut watcher = rows.watch("EUR").expect("a leader");
+    let offsets = ["USD", "EUR1"].map(|key| rows.put(key, "1").expect("a leader"));
+    let mut next = || wait_for("a change", || watcher.next(Duration::from_secs(1)).expect("a node"));
+    assert!(
+        matches!([next(), next()], [Change::CaughtUp { .. }, Change::Put(row)] if row.offset == offsets[1])
+    );
+    // Whole entries would also have the other keys.
+    assert_eq!(counter(&cluster, "delivery_entries_delivered"), 0);
+}
+
+/// `.ci/deep` runs this module, because it waits for timeouts.
+mod deep {
+    use super::{TestCluster, printed, wait_for};
+    use crate::cluster::spawn;
+
+    #[test]
+    fn watch_outlasts_an_outage() {
+        let mut cluster = TestCluster::start(1);
+        printed(&cluster, "put t k 1");
+        let servers = cluster.servers();
+        let watch = |more: &[&str]| spawn(&[&["table", "watch", "t", "--servers", &servers], more].concat());
+        let (patient, limited) = (watch(&[]), watch(&["--timeout", "8s"]));
+        let subscriptions = |cluster: &TestCluster, count| {
+            wait_for("watchers", || {
+                (super::counter(cluster, "delivery_subscriptions") >= count).then_some(())
+            });
+        };
+        subscriptions(&cluster, 2);
+        cluster.nodes[0].stop();
+        limited.wait().expect_code(3);
+        cluster.nodes[0].start();
+        subscriptions(&cluster, 1);
+        patient.signal(rustix::process::Signal::INT);
+        let stderr = patient.wait().expect_code(5).stderr;
+        assert!(stderr.contains("the watch continues when a node answers"), "{stderr}");
+    }
 }

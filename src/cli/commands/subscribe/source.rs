@@ -5,6 +5,8 @@ use std::time::Duration;
 use super::SubscribeOptions;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::interrupt::Interrupt;
+use crate::cli::terminal::output::print_stderr;
+use crate::stream::TopicFilter;
 use crate::{Cluster, Consumer, Error, StartAt, StoredEvent, Subscriber, Waker};
 
 pub enum Source {
@@ -17,7 +19,11 @@ impl Source {
     pub fn open(options: &SubscribeOptions, cluster: &Cluster, from: StartAt) -> Result<Self, Error> {
         let filters: Vec<&str> = options.topic.iter().map(String::as_str).collect();
         let Some(name) = &options.consumer else {
-            return Ok(Self::Subscriber(Box::new(cluster.subscribe_to(from, &filters)?)));
+            let subscriber = cluster.subscribe_to(from, &filters)?;
+            if options.json && from == StartAt::Earliest && subscriber.position().offset > 1 {
+                warn_of_deleted_rows(cluster, &filters);
+            }
+            return Ok(Self::Subscriber(Box::new(subscriber)));
         };
         let ignored = options.from.as_ref().filter(|_| cluster.consumer_status(name).is_ok());
         let open = if options.share { Cluster::shared_consumer_of } else { Cluster::consumer_of };
@@ -82,5 +88,17 @@ impl Source {
             Self::Subscriber(subscriber) => subscriber.last_offset(),
             Self::Consumer(consumer) => consumer.last_offset(),
         }
+    }
+}
+
+/// The events may be meant as a copy.
+fn warn_of_deleted_rows(cluster: &Cluster, filters: &[&str]) {
+    let is_read =
+        |name: &str| filters.iter().flat_map(|text| TopicFilter::parse(text)).any(|it| it.matches(name));
+    if let Some(name) = cluster.find_table(is_read) {
+        print_stderr(format_args!(
+            "warning: the rows of the table '{name}' whose events retention has deleted are not printed; to copy a table, use \
+             `tercet table export`"
+        ));
     }
 }

@@ -6,7 +6,6 @@ use std::io::{self, Write};
 use serde_json::{Map, Value};
 
 use super::JSON;
-use crate::cli::events::rows::CHANGES_DELETED;
 use crate::cli::terminal::exit::{Failure, UNAVAILABLE, USAGE};
 use crate::cli::terminal::json::to_json_line;
 use crate::http::{Exchange, Stream};
@@ -76,7 +75,7 @@ impl WebError {
     /// Replaces the advice for a reader of events.
     pub fn for_watcher(mut self) -> Self {
         if let Self::Answer { status: GONE, text, .. } = &mut self {
-            CHANGES_DELETED.clone_into(text);
+            *text = Error::ChangesDeleted.to_string();
         }
         self
     }

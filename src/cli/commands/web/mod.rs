@@ -40,7 +40,7 @@ use self::tables::{Tables, Target};
 use self::topics::Topics;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::events::retry::retry;
-use crate::cli::events::rows::tables_json;
+use crate::cli::health::tables::TableList;
 use crate::cli::health::{ANSWER_TIMEOUT, lists};
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::heap::limit_heaps;
@@ -137,8 +137,8 @@ pub fn run(options: &WebOptions) -> Outcome {
         allows_publish: options.allow_publish,
         consumers: Shared::new(|cluster| Ok(lists::consumers_json(&cluster.consumers()?))),
         producers: Shared::new(|cluster| Ok(lists::producers_json(&cluster.producers()?))),
-        table_list: Shared::new(|cluster| Ok(tables_json(&cluster.tables()?))),
-        tables: Tables::new(cluster(TIMEOUT)?),
+        table_list: Shared::new(|cluster| Ok(TableList::read(cluster)?.to_json())),
+        tables: Tables::new(cluster(TIMEOUT)?)?,
         topics: Topics::default(),
         queries: Queries::default(),
         streams: Arc::clone(&streams),

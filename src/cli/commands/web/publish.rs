@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::error::{STOPS, TOO_LARGE, WebError};
 use super::parameters::Parameters;
 use super::publishers::{Named, Publishers};
-use super::source::{OTHER_EVENT, Source, explain_known_key};
+use super::source::{OTHER_EVENT, Source, explain_known_key, explain_other_role};
 use super::upload::{Lines, check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
 use crate::cli::events::duplicates::Duplicates;
@@ -33,6 +33,8 @@ struct Options {
     key: Option<String>,
     id: Option<String>,
     keeps_first: bool,
+    are_rows: bool,
+    skips_bad_keys: bool,
 }
 
 impl Options {
@@ -41,7 +43,14 @@ impl Options {
         let has_lines = parameters.take_flag("lines")? || topic.is_empty();
         let (key, id) = (parameters.take("key"), parameters.take("id"));
         let keeps_first = has_lines && parameters.take_flag("keep_first")?;
+        let (are_rows, skips_bad_keys) =
+            (parameters.take_flag("rows")?, parameters.take_flag("skip_bad_keys")?);
         parameters.finish()?;
+        if (are_rows || skips_bad_keys) && !(has_lines && key.is_some()) {
+            return Err(WebError::bad_input(
+                "rows and skip_bad_keys need lines=true and key; for one row, use PUT /v1/tables/NAME/KEY",
+            ));
+        }
         if !topic.is_empty() {
             validate_topic(&topic).map_err(|rule| {
                 WebError::bad_input(format!("bad topic '{}': {rule}", topic.escape_debug()))
@@ -58,7 +67,7 @@ impl Options {
                 return Err(WebError::bad_input(format!("bad {name}: use 1 to {limit} bytes")));
             }
         }
-        Ok(Self { topic, source, has_lines, key, id, keeps_first })
+        Ok(Self { topic, source, has_lines, key, id, keeps_first, are_rows, skips_bad_keys })
     }
 }
 
@@ -187,31 +196,31 @@ fn run_engine(
     let (topic, source) = (options.topic.as_str(), options.source.as_ref());
     let (producer, first_sequence) = (source.map(|it| it.name.as_str()), source.map_or(1, |it| it.sequence));
     publisher.set_next_sequence(first_sequence);
-    let waker = publisher.waker();
-    let wake = move || {
-        // If this fails, the next poll finds the lines.
-        let _ = waker.wake();
-    };
-    let rules = Rules { is_json: topic.is_empty(), ..Rules::default() };
-    let (lines, mut shares) = Lines::new(body, &publishers.budget, rules);
-    let input = Input::spawn_with(lines, rules, wake);
     let (cluster, name) = (&publishers.cluster, producer.unwrap_or_default());
-    let mut duplicates = Duplicates::new(cluster.clone(), topic, name, (first_sequence, next))
-        .with_input(Path::new("-"), rules.is_json);
-    duplicates.fields = Fields {
+    let fields = Fields {
         key: options.key.clone(),
         id: options.id.clone(),
         id_prefix: id_prefix(cluster),
-        are_rows: false,
+        are_rows: options.are_rows,
+        are_exported: false,
+        skips_bad_keys: options.skips_bad_keys,
     };
+    let is_json = topic.is_empty();
+    let rules = Rules { is_json, needs_objects: is_json || fields.are_used(), ..Rules::default() };
+    let (lines, mut shares) = Lines::new(body, &publishers.budget, rules);
+    let input = Input::spawn_for(lines, rules, publisher);
+    let mut duplicates = Duplicates::new(cluster.clone(), topic, name, (first_sequence, next))
+        .with_input(Path::new("-"), is_json);
+    duplicates.fields = fields;
     duplicates.keeps_first = options.keeps_first;
     let job = Job { topic, producer, first_sequence, pace: None, interrupt: &publishers.interrupt };
     let engine = Engine::new(publisher, input, duplicates, job);
     let mut stored = 0;
-    let (tally, outcome) = engine.run_for_program(&mut |done| {
+    let (mut tally, outcome) = engine.run_for_program(&mut |done| {
         stored = done;
         shares.release(done);
     });
+    tally.warning = tally.warning.or_else(|| publisher.owner_warning(topic));
     let Err(stop) = outcome else { return Ok(tally) };
     if let Stop::Different(difference) = &stop {
         // The lines from there on were taken for duplicates, but the log has other events.
@@ -222,6 +231,7 @@ fn run_engine(
 
 fn explain(stop: Stop, tally: &Tally, options: &Options, next: u64) -> WebError {
     match (stop, &options.source) {
+        (Stop::Different(difference), _) if difference.has_other_role => explain_other_role(&difference),
         (Stop::Different(difference), _) if difference.id.is_some() => {
             WebError::new(OTHER_EVENT, "Conflict", difference.describe_id())
         }
@@ -238,9 +248,11 @@ fn explain(stop: Stop, tally: &Tally, options: &Options, next: u64) -> WebError 
         (Stop::Input(ending @ InputEnd::NoEvent { line: 1, .. }), _) if options.topic.is_empty() => {
             WebError::bad_input(format!("{ending}. For other bodies, add the parameter topic"))
         }
-        (Stop::Input(ending @ InputEnd::NoField { flag, .. }), _) => WebError::bad_input(
-            ending.to_string().replace(&format!("--{flag}"), &format!("the parameter {flag}")),
-        ),
+        (Stop::Input(ending @ (InputEnd::NoField { .. } | InputEnd::AllSkipped(_))), _) => {
+            WebError::bad_input(
+                ending.to_string().replace("--key", "the parameter key").replace("--id", "the parameter id"),
+            )
+        }
         (Stop::Input(ending @ InputEnd::TooLong { .. }), _) => WebError::new(TOO_LARGE, "BadInput", ending),
         (Stop::Input(ending @ InputEnd::NoMemory(_)), _) => WebError::limit_reached(ending),
         (Stop::Input(ending), _) => WebError::bad_input(ending),

@@ -39,6 +39,9 @@ impl Selection {
     }
 
     pub fn subscribe(&self, cluster: &Cluster, from: StartAt) -> Result<Subscriber, Error> {
+        if let (Some(prefix), [table]) = (&self.prefix, &self.topics[..]) {
+            return cluster.subscribe_to_keys(from, table, prefix);
+        }
         let filters: Vec<&str> = self.topics.iter().map(String::as_str).collect();
         cluster.subscribe_to(from, if filters.is_empty() { &[""] } else { &filters })
     }

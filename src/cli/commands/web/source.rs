@@ -44,6 +44,9 @@ impl Source {
     }
 
     pub fn explain_difference(&self, difference: &Difference, next: u64) -> WebError {
+        if difference.has_other_role {
+            return explain_other_role(difference);
+        }
         if difference.id.is_some() {
             return explain_known_key(difference);
         }
@@ -55,6 +58,15 @@ impl Source {
         };
         WebError::wrong_sequence(format!("producer '{name}' {conflict}; its next sequence is {next}"))
     }
+}
+
+pub fn explain_other_role(Difference { line, offset, id, .. }: &Difference) -> WebError {
+    let text = format!(
+        "event {line} of this request repeats the one at offset {offset}, but that was stored with another key, or without rows=true; \
+         use a new {}",
+        if id.is_some() { "id" } else { "sequence" }
+    );
+    if id.is_some() { WebError::new(OTHER_EVENT, "Conflict", text) } else { WebError::wrong_sequence(text) }
 }
 
 pub fn explain_known_key(Difference { offset, .. }: &Difference) -> WebError {

@@ -2,7 +2,6 @@
 
 use std::time::Instant;
 
-use parking_lot::Mutex;
 use serde_json::json;
 
 use super::conditions::Conditions;
@@ -20,8 +19,6 @@ use crate::{Cluster, Error, Table};
 
 /// So many puts can wait for the cluster, and so many other requests. Each needs its own connections.
 const REQUESTS_MAX: usize = 16;
-/// So many clients keep their connections between requests.
-const IDLE_MAX: usize = 2 * REQUESTS_MAX;
 /// Answers with more than one page of rows. Each keeps all its rows in memory.
 const LARGE_MAX: usize = 4;
 
@@ -56,8 +53,8 @@ impl Target {
 
 pub struct Tables {
     pub cluster: Cluster,
-    /// The last used ones are last.
-    idle: Mutex<Vec<Table>>,
+    /// While one table is open, all keep their connections between requests.
+    _open: Table,
     /// They wait while the tables are full, and must not delay reads and deletes then.
     puts: Count,
     others: Count,
@@ -73,9 +70,9 @@ struct Written {
 }
 
 impl Tables {
-    pub fn new(cluster: Cluster) -> Self {
-        let (idle, puts, others, large) = Default::default();
-        Self { cluster, idle, puts, others, large }
+    pub fn new(cluster: Cluster) -> Result<Self, Error> {
+        let (puts, others, large) = Default::default();
+        Ok(Self { _open: cluster.table("any")?, cluster, puts, others, large })
     }
 
     /// Keep the result while the rows are in memory.
@@ -97,20 +94,7 @@ impl Tables {
         let _turn = count.open(REQUESTS_MAX, "", TIMEOUT).map_err(|_| {
             WebError::limit_reached("other requests wait for the tables; see `tercet status`, and try again")
         })?;
-        let mut idle = self.idle.lock();
-        let known = idle.iter().rposition(|table| table.name() == name).map(|at| idle.remove(at));
-        drop(idle);
-        let mut table = known.map_or_else(|| self.cluster.table(name), Ok)?;
-        let result = call(&mut table);
-        if matches!(result, Ok(_) | Err(Error::Conflict { .. })) {
-            let mut idle = self.idle.lock();
-            let oldest = (idle.len() == IDLE_MAX).then(|| idle.remove(0));
-            idle.push(table);
-            drop(idle);
-            // This can wait for the network.
-            drop(oldest);
-        }
-        result.map_err(|error| match error {
+        call(&mut self.cluster.table(name)?).map_err(|error| match error {
             Error::TooManyProducers { .. } => WebError::limit_reached(error),
             _ => error.into(),
         })
@@ -152,7 +136,7 @@ impl Tables {
         let body = is_put.then(|| read_body(exchange, budget, "value", EVENT_BODY_BYTES_MAX)).transpose()?;
         let value = body.as_ref().map(|(value, _share)| value.as_slice());
         let (Written { offset, is_new }, warning) = self.lend(name, is_put, |table| {
-            Ok((write(table, key, value, &conditions)?, table.owner_warning()))
+            Ok((write(table, key, value, &conditions)?, table.owner_warning.take()))
         })?;
         drop(body);
         if let Some(offset) = offset.filter(|_| is_put) {

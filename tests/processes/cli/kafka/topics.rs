@@ -47,8 +47,10 @@ fn topic_exists_although_the_tables_are_full() {
     let nodes = tercet::Cluster::new(&cluster.servers())
         .expect("addresses")
         .with_timeout(std::time::Duration::from_millis(300));
+    let mut keys = 0..;
     crate::cluster::wait_for("full tables", || {
-        let put = nodes.table("filler").and_then(|mut filler| filler.put("k", vec![0; 1 << 20]));
+        let key = keys.next()?.to_string();
+        let put = nodes.table("filler").and_then(|mut filler| filler.put(key, vec![0; 1 << 20]));
         matches!(put, Err(tercet::Error::TablesFull { .. })).then_some(())
     });
     let gateway = Gateway::start(&cluster);

@@ -380,6 +380,37 @@ fn page_shows_rows_as_text() {
     assert_eq!(browser.log("browser"), Vec::<String>::new(), "errors and violations of the security policy");
 }
 
+#[test]
+fn lines_become_rows() {
+    let (_cluster, web) = start();
+    let post = |more: &str| {
+        let path = format!("/v1/events?topic=t&lines=true&key=k&skip_bad_keys=true&sequence=1&{more}");
+        let (status, _, text) = web.ask("POST", &path, &[], "{\"k\":1}\n{}\n{\"k\":1}\n");
+        (status, parse(&text))
+    };
+    assert_eq!(post("producer=a").0, 200);
+    let (status, answer) = post("producer=a&rows=true");
+    assert!(status == 409 && answer.to_string().contains("without rows=true"), "{status} {answer}");
+    let (_, answer) = post("producer=b&rows=true");
+    assert_eq!([&answer["keys"], &answer["skipped"]], [1, 1]);
+    assert_eq!(web.rows("/v1/tables/t").len(), 1);
+}
+
+#[test]
+fn page_shows_full_tables_first() {
+    let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 2048);
+    let (web, browser) = (Web::start(&cluster, &["--allow-publish"]), Browser::start());
+    web.put(ROW, &"x".repeat(2000));
+    let state = Cluster::new(&cluster.servers()).and_then(|client| client.table("t")).expect("a name");
+    let _consumer = state.consumer("sums", tercet::StartAt::Latest, &["orders"]).expect("a leader");
+    browser.open(&web.url("/#tables"));
+    browser.wait_for_text(&["the tables are full", "State of", "sums", "in use (tables.bytes_max)"]);
+    let header =
+        browser.run("const it = document.querySelector('#state'); return it.className + ' ' + it.innerText");
+    let header = header.as_str().expect("a text");
+    assert!(header.starts_with("bad the tables are full") && !header.contains("accepts events"), "{header}");
+}
+
 /// `.ci/deep` runs this module, because it waits for timeouts.
 mod deep {
     use super::{ROW, Signal, TestCluster, Web, start, wait_for};
@@ -389,12 +420,12 @@ mod deep {
         let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 1 << 20);
         let web = Web::start(&cluster, &["--allow-publish"]);
         web.put(ROW, &"x".repeat(1 << 20));
-        let put = || web.ask("PUT", "/v1/tables/t/other", &[], "1");
+        let put = |key: u32| web.ask("PUT", &format!("/v1/tables/t/{key}"), &[], "1");
         let (status, _, text) =
-            (0..1000).map(|_| put()).find(|(status, ..)| *status != 200).expect("a refusal");
+            (0..1000).map(put).find(|(status, ..)| *status != 200).expect("a refusal");
         assert!(status == 507 && text.contains("tables.bytes_max"), "{status} {text}");
         assert_eq!(web.ask("DELETE", ROW, &[], "").0, 200);
-        wait_for("space", || (put().0 == 200).then_some(()));
+        wait_for("space", || (put(1000).0 == 200).then_some(()));
     }
 
     #[test]

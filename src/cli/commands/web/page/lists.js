@@ -36,9 +36,17 @@ const producerRow = producer => [
   (producer.active ? "active" : "inactive") + (producer.anonymous ? ", random name" : ""),
 ];
 
-const TABLE_COLUMNS = [["Table", "wide"], ["Rows", "n"], ["Size", "n"]];
-const tableRow = ({ name, rows, bytes: size }) =>
-  [make("a", { href: "#table?" + new URLSearchParams({ name }) }, name), count(rows), bytes(size)];
+const TABLE_COLUMNS = [["Table", "wide"], ["Rows", "n"], ["Size", "n"], ["State of", "name"]];
+const tableRow = ({ name, rows, bytes: size, state_of: owners }) => [
+  make("a", { href: "#table?" + new URLSearchParams({ name }) }, name), count(rows), bytes(size),
+  owners.flatMap((owner, at) => [at ? ", " : "", consumerLink(owner)]),
+];
+let tablesTotal = "";
+const showTables = ({ tables, bytes: size, bytes_max: limit }) => {
+  lists.tables = tables;
+  tablesTotal = limit ? ` · ${bytes(size)} of ${bytes(limit)} in use (tables.bytes_max)` : "";
+  showList("tables");
+};
 
 const LAYOUTS = {
   consumers: [CONSUMER_COLUMNS, consumerRow], producers: [PRODUCER_COLUMNS, producerRow], tables: [TABLE_COLUMNS, tableRow],
@@ -50,7 +58,7 @@ const showList = name => {
   const [columns, row] = LAYOUTS[name];
   showTable(table, columns, found.slice(0, ROWS_MAX).map(row));
   const rest = found.length > ROWS_MAX ? `; the first ${ROWS_MAX} are shown` : "";
-  show(note, mark("dim", `${count(found.length)} of ${count(lists[name].length)} ${name}${rest}`));
+  show(note, mark("dim", `${count(found.length)} of ${count(lists[name].length)} ${name}${rest}${name === "tables" ? tablesTotal : ""}`));
 };
 const showConsumers = () => {
   const order = (one, other) => isLate(other) - isLate(one) || compareNames(one, other);

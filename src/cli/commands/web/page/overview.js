@@ -9,6 +9,8 @@ const rank = ({ playbook }) => (WORST.findIndex(name => playbook.startsWith(name
 
 const findLeader = ({ nodes }) => nodes.filter(node => node.role === "leader").sort((one, other) => other.term - one.term)[0];
 
+const isAboutFullTables = ({ note }) => note.startsWith("the tables are full");
+
 const findProblems = () => {
   const toBanner = problem => ({ ...problem, name: problem.node_id ? `node ${problem.node_id}` : nameOf(problem.server) });
   // The nodes only count such consumers, so their names say more.
@@ -17,6 +19,8 @@ const findProblems = () => {
   const banners = [...ofNodes.map(toBanner), ...health.stuck].sort((one, other) => rank(one) - rank(other));
   const advice = "Most nodes must run, and reach each other";
   const noLeader = { name: "no leader", note: "The cluster accepts no events", advice, playbook: "no-leader.md" };
+  // Full tables stop workers, so they explain the problems of consumers.
+  banners.sort((one, other) => isAboutFullTables(other) - isAboutFullTables(one));
   return findLeader(health.status) ? banners : [noLeader, ...banners];
 };
 
@@ -29,6 +33,7 @@ const showHealth = () => {
   const more = problems.length > 1 ? ` (and ${problems.length - 1} more)` : "";
   if (answers === 0) showState("bad", `none of ${status.nodes.length} nodes answers`, "trying again");
   else if (!leader) showState("bad", "no leader", nodes);
+  else if (worst && isAboutFullTables(worst)) showState("bad", worst.note + more, nodes);
   else if (worst) showState("warn", `${worst.name}: ${worst.note}${more}`, `accepts events · ${nodes}`);
   else showState("good", "", `accepts events · node ${leader.node_id} leads in term ${leader.term} · ${nodes}`);
   show($("problems"), ...problems.map(({ name, href, note, advice, playbook }) => make("div", { class: "problem" },

@@ -79,10 +79,7 @@ const tasks = [
   {
     interval: 5000,
     isShown: () => view === "tables",
-    run: async signal => {
-      lists.tables = (await json("tables", {}, signal)).tables;
-      showList("tables");
-    },
+    run: async signal => showTables(await json("tables", {}, signal)),
     fail: failIn("tables"),
   },
 ];

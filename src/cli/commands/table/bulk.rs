@@ -1,0 +1,142 @@
+//! The commands for many rows: `export`, `import`, `drop` and `delete --prefix`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use serde_json::json;
+
+use crate::base::units::counted;
+use crate::cli::args::connect::ClusterOptions;
+use crate::cli::events::duplicates::Duplicates;
+use crate::cli::events::engine::{Engine, Job, Stop};
+use crate::cli::events::event::Fields;
+use crate::cli::events::input::{Input, InputEnd, Rules, open_input};
+use crate::cli::events::rows::write_row;
+use crate::cli::terminal::exit::{Failure, INTERRUPTED};
+use crate::cli::terminal::interrupt::Interrupt;
+use crate::cli::terminal::output;
+use crate::client::check_table_name;
+use crate::{Cluster, Table};
+
+/// `export` prints its lines in pieces of about this size.
+const PIECE_BYTES: usize = 256 << 10;
+
+#[derive(Args)]
+pub struct ImportOptions {
+    /// Name of the table. It can differ from that of the export
+    table: String,
+    /// Input file, or - for standard input
+    #[arg(long, default_value = "-")]
+    input: PathBuf,
+    /// Count and skip lines without a valid key. Otherwise such a line is an error
+    #[arg(long)]
+    skip_bad_keys: bool,
+    #[command(flatten)]
+    pub cluster: ClusterOptions,
+}
+
+fn count_rows(rows: u64) -> String {
+    counted(rows, "row", "rows")
+}
+
+pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
+    if output::was_stdout_closed() {
+        return Err(Failure::usage("stdout is closed; redirect it to a file or a pipe"));
+    }
+    let (rows, offset) = table.list_with_offset(prefix)?;
+    let mut piece = Vec::new();
+    for row in &rows {
+        write_row(&mut piece, row);
+        if piece.len() >= PIECE_BYTES {
+            output::print_bytes(&std::mem::take(&mut piece))?;
+        }
+    }
+    output::print_bytes(&piece)?;
+    let name = table.name();
+    output::print_stderr(match rows.len() as u64 {
+        0 => format!("warning: the table '{name}' has no such rows; `tercet table list` shows all tables"),
+        count => format!("exported {} of '{name}' at offset {offset}", count_rows(count)),
+    });
+    Ok(())
+}
+
+pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt) -> Result<(), Failure> {
+    let ImportOptions { table, .. } = options;
+    check_table_name(table)?;
+    let source = open_input(&options.input)?;
+    let mut publisher = cluster.publisher_for_tables()?;
+    interrupt.add_waker(publisher.waker());
+    let rules = Rules { is_json: true, needs_objects: true, ..Rules::default() };
+    let input = Input::spawn_for(source, rules, &publisher);
+    let mut duplicates = Duplicates::new(cluster.clone(), table, "", (1, 1));
+    duplicates.fields =
+        Fields { are_exported: true, skips_bad_keys: options.skip_bad_keys, ..Fields::default() };
+    let job = Job { topic: table, producer: None, first_sequence: 1, pace: None, interrupt };
+    let bar = output::progress_bar("lines");
+    let (tally, outcome) = Engine::new(&mut publisher, input, duplicates, job)
+        .run_for_program(&mut |done| bar.set_position(done));
+    bar.finish_and_clear();
+    publisher.abandon();
+    let lines = tally.acknowledged;
+    if options.cluster.json {
+        let (keys, skipped, complete) = (tally.keys(), tally.skipped, outcome.is_ok());
+        output::print_json(
+            &json!({ "lines": lines, "keys": keys, "skipped": skipped, "complete": complete }),
+        )?;
+    } else if outcome.is_ok() {
+        let lines = counted(lines, "line", "lines");
+        output::print_stdout(format_args!("imported {lines} into '{table}'{}\n", tally.describe_keys()))?;
+    }
+    if outcome.is_ok() && lines == 0 {
+        output::print_stderr("warning: the input is empty");
+    }
+    outcome.map_err(|stop| {
+        let failure = explain_stop(stop);
+        let stored = counted(lines, "line is", "lines are");
+        Failure::new(
+            failure.code,
+            format!("{}. {stored} imported; it is safe to run the command again", failure.line),
+        )
+    })
+}
+
+fn explain_stop(stop: Stop) -> Failure {
+    match stop {
+        Stop::Interrupted => Failure::new(INTERRUPTED, "interrupted"),
+        Stop::Client(error) => error.into(),
+        Stop::Input(InputEnd::NoEvent { line, reason }) => Failure::usage(format!(
+            "line {line} is no row of `tercet table export`: {reason}. For other JSON, use `tercet publish --rows --key FIELD`"
+        )),
+        Stop::Input(ending @ InputEnd::NoField { .. }) => {
+            Failure::usage(format!("{ending}. To skip such lines, use --skip-bad-keys"))
+        }
+        Stop::Input(ending) => Failure::usage(ending),
+        Stop::Different(_) | Stop::AckLog(_) => {
+            unreachable!("a new producer without ids has no duplicates, and no log")
+        }
+    }
+}
+
+/// An empty prefix stands for all rows.
+pub fn delete(table: &Table, prefix: &[u8], is_confirmed: bool, is_json: bool) -> Result<(), Failure> {
+    let name = table.name();
+    if !is_confirmed {
+        let which = if prefix.is_empty() { "" } else { " with this prefix" };
+        return Err(Failure::usage(format!("this deletes all rows of '{name}'{which} for good; add --yes")));
+    }
+    let bar = output::progress_bar("rows deleted");
+    let deleted = table.delete_rows(prefix, |deleted| bar.set_position(deleted));
+    bar.finish_and_clear();
+    let deleted = deleted.map_err(|error| {
+        let done = counted(bar.position(), "row is", "rows are");
+        Failure::new(
+            error.exit_code(),
+            format!("{error}. At least {done} deleted; run the command again for the others"),
+        )
+    })?;
+    match is_json {
+        true => output::print_json(&json!({ "deleted": deleted }))?,
+        false => output::print_stdout(format_args!("deleted {} of '{name}'\n", count_rows(deleted)))?,
+    }
+    Ok(())
+}

@@ -1,0 +1,384 @@
+//! `tercet table`.
+
+mod bulk;
+
+use std::ffi::OsString;
+use std::io::{self, IsTerminal, Read, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::json;
+
+use self::bulk::ImportOptions;
+use crate::base::limits::EVENT_BODY_BYTES_MAX;
+use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
+use crate::cli::args::parse_timeout;
+use crate::cli::events::rows::{RowJson, write_change, write_row};
+use crate::cli::health::tables::TableList;
+use crate::cli::terminal::exit::{FAILED, Failure, Outcome, UNAVAILABLE, USAGE};
+use crate::cli::terminal::interrupt::{GRACE, Interrupt};
+use crate::cli::terminal::json::write_json_line;
+use crate::cli::terminal::output;
+use crate::{Change, Cluster, ErrorKind};
+
+/// `watch` prints when it has so much, or no further change.
+const STDOUT_BYTES: usize = 64 << 10;
+/// Without `--timeout`, `watch` waits this long for its rows, and warns of an outage after this time.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Subcommand)]
+pub enum TableCommand {
+    /// Store a row, and print its offset (exit code 1 if the condition doesn't hold)
+    Put {
+        #[command(flatten)]
+        row: RowOptions,
+        /// The value, or - for standard input
+        #[arg(allow_negative_numbers = true)]
+        value: OsString,
+        /// Only if the key's row has exactly this offset
+        #[arg(long, value_name = "N")]
+        if_offset: Option<u64>,
+        /// Only if the key has no row
+        #[arg(long, conflicts_with = "if_offset")]
+        if_absent: bool,
+    },
+    /// Print the value of a key (exit code 1 if it has no row)
+    #[command(after_help = "The value is printed as it is. Only a terminal gets a newline after it.")]
+    Get {
+        #[command(flatten)]
+        row: RowOptions,
+        /// It is enough to include the event with this offset. Any node can answer that, also without a leader
+        #[arg(long)]
+        offset: Option<u64>,
+    },
+    /// Delete a row, and print the offset of that event (exit code 1 if the condition doesn't hold). Or delete many rows
+    Delete {
+        /// Name of the table
+        table: String,
+        /// 1 to 1,024 bytes
+        #[arg(allow_negative_numbers = true, required_unless_present = "prefix")]
+        key: Option<OsString>,
+        /// Only if the key's row has exactly this offset
+        #[arg(long, value_name = "N")]
+        if_offset: Option<u64>,
+        /// Delete all rows whose keys begin with this, one after the other
+        #[arg(long, conflicts_with_all = ["key", "if_offset"])]
+        prefix: Option<OsString>,
+        /// Confirm that --prefix deletes many rows
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    },
+    /// Delete all rows of a table, one after the other
+    Drop {
+        /// Name of the table
+        table: String,
+        /// Confirm that all rows are deleted
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    },
+    /// Print the rows as lines of JSON, for `import`
+    #[command(
+        after_help = "The rows are exactly the table at one offset. Each line has `key`, `value` and `offset`. Bytes that are not UTF-8 \
+are in `key_base64` and `value_base64`."
+    )]
+    Export {
+        /// Name of the table
+        table: String,
+        /// Only keys that begin with this
+        #[arg(long)]
+        prefix: Option<OsString>,
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    },
+    /// Put the rows that `export` has printed
+    #[command(
+        after_help = "The rows get new offsets, and other rows of the table stay. After any failure, run the command again.\n\
+For other lines of JSON, use `tercet publish --rows --key FIELD`."
+    )]
+    Import(ImportOptions),
+    /// Show the tables, or the rows of one table, ordered by key
+    #[command(
+        after_help = "A row is a line with key, value and offset, separated by tabs. Backslashes, control characters and \
+bytes that are not UTF-8 are escaped."
+    )]
+    List {
+        /// Name of the table
+        table: Option<String>,
+        /// Only keys that begin with this
+        #[arg(long, requires = "table")]
+        prefix: Option<OsString>,
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    },
+    /// Print all rows, then `caught_up`, then each change
+    #[command(
+        after_help = "Each line has `put`, `delete` or `caught_up`, and then the columns of `list`. With --json, each line is \
+an object."
+    )]
+    Watch(WatchOptions),
+}
+
+#[derive(Args)]
+pub struct WatchOptions {
+    /// Name of the table
+    table: String,
+    /// Only keys that begin with this
+    #[arg(long)]
+    prefix: Option<OsString>,
+    /// Client addresses of one or more nodes, comma-separated
+    #[arg(long, env = "TERCET_SERVERS")]
+    servers: String,
+    #[command(flatten)]
+    tls: TlsOptions,
+    /// Give up after this long without a node. Otherwise the start waits for 5s, and a later outage for ever
+    #[arg(long, value_parser = parse_timeout)]
+    timeout: Option<Duration>,
+    /// Print one JSON object per line
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Args)]
+pub struct RowOptions {
+    /// Name of the table
+    table: String,
+    /// 1 to 1,024 bytes
+    #[arg(allow_negative_numbers = true)]
+    key: OsString,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+}
+
+pub fn run(command: &TableCommand) -> Outcome {
+    use TableCommand::{Delete, Drop, Export, Get, Import, List, Put, Watch};
+    let interrupt = match command {
+        Put { .. } | Delete { key: Some(_), .. } => {
+            Interrupt::install_with(GRACE, "interrupted; the row may be stored or not, so read it again")?
+        }
+        Delete { .. } | Drop { .. } => Interrupt::install_with(
+            Duration::ZERO,
+            "interrupted; run the command again to delete the other rows",
+        )?,
+        Watch(_) | Import(_) => Interrupt::install_with(GRACE, "interrupted")?,
+        Get { .. } | List { .. } | Export { .. } => Interrupt::install_with(Duration::ZERO, "interrupted")?,
+    };
+    match command {
+        Put { row: RowOptions { table, key, cluster }, value, if_offset, if_absent } => {
+            let value = if value == "-" { read_value()? } else { value.as_bytes().to_vec() };
+            interrupt.check()?;
+            match if_offset.is_some() || *if_absent {
+                true => write(table, cluster, |it| it.put_if(key.as_bytes(), value, *if_offset))
+                    .map_err(reserve_code_1),
+                false => write(table, cluster, |it| it.put(key.as_bytes(), value)),
+            }
+        }
+        Delete { table, key: Some(key), if_offset, cluster, .. } => match if_offset {
+            Some(offset) => {
+                write(table, cluster, |it| it.delete_if(key.as_bytes(), *offset)).map_err(reserve_code_1)
+            }
+            None => write(table, cluster, |it| it.delete(key.as_bytes())),
+        },
+        Delete { prefix, .. } if bytes_of(prefix).is_empty() => {
+            Err(Failure::usage("the prefix is empty; to delete all rows, use `tercet table drop`"))
+        }
+        Delete { table, prefix, yes, cluster, .. } => {
+            bulk::delete(&connect(cluster)?.table(table)?, bytes_of(prefix), *yes, cluster.json)
+        }
+        Drop { table, yes, cluster } => {
+            bulk::delete(&connect(cluster)?.table(table)?, &[], *yes, cluster.json)
+        }
+        Export { table, prefix, cluster } => bulk::export(connect(cluster)?.table(table)?, bytes_of(prefix)),
+        Import(options) => bulk::import(&connect(&options.cluster)?, options, &interrupt),
+        Get { row, offset } => match get(row, *offset).map_err(reserve_code_1)? {
+            true => Ok(()),
+            false => Err(explain_missing_row(row)?),
+        },
+        List { table: None, cluster, .. } => list_tables(cluster),
+        List { table: Some(table), prefix, cluster } => list_rows(table, bytes_of(prefix), cluster),
+        Watch(options) => watch(options, &interrupt),
+    }
+    .map(|()| ExitCode::SUCCESS)
+}
+
+/// Scripts take the exit code 1 of `get` and of a condition for its answer, so other failures get another one.
+fn reserve_code_1(failure: Failure) -> Failure {
+    let code = match (failure.code, failure.kind) {
+        (FAILED, Some(ErrorKind::Conflict)) => FAILED,
+        (FAILED, Some(ErrorKind::LimitReached | ErrorKind::NotAcknowledged | ErrorKind::PublisherEnded)) => {
+            UNAVAILABLE
+        }
+        (FAILED, _) => USAGE,
+        (code, _) => code,
+    };
+    Failure { code, ..failure }
+}
+
+fn bytes_of(prefix: &Option<OsString>) -> &[u8] {
+    prefix.as_ref().map_or(&[], |prefix| prefix.as_bytes())
+}
+
+fn connect(options: &ClusterOptions) -> Result<Cluster, Failure> {
+    connect::cluster(&options.servers, &options.tls, "tercet table", options.timeout)
+}
+
+fn read_value() -> Result<Vec<u8>, Failure> {
+    let mut value = Vec::new();
+    let read = output::Stdin.take(EVENT_BODY_BYTES_MAX as u64 + 1).read_to_end(&mut value);
+    match read.map_err(|error| Failure::usage(format!("cannot read the value: {error}")))? {
+        ..=EVENT_BODY_BYTES_MAX => Ok(value),
+        _ => Err(Failure::usage(format!(
+            "the value is larger than {EVENT_BODY_BYTES_MAX} bytes; split it into several rows"
+        ))),
+    }
+}
+
+fn write(
+    table: &str,
+    options: &ClusterOptions,
+    change: impl FnOnce(&mut crate::Table) -> Result<u64, crate::Error>,
+) -> Result<(), Failure> {
+    let offset = change(&mut connect(options)?.table(table)?)?;
+    let text = if options.json { json!({ "offset": offset }) } else { offset.into() };
+    output::print_json(&text)
+        .map_err(|error| Failure::new(FAILED, format!("stored at offset {offset}, but {error}")))
+}
+
+/// False: the key has no row.
+fn get(options: &RowOptions, offset: Option<u64>) -> Result<bool, Failure> {
+    let (mut table, key) = (connect(&options.cluster)?.table(&options.table)?, options.key.as_bytes());
+    let row = match offset {
+        Some(offset) => table.get_at(key, offset)?,
+        None => table.get(key)?,
+    };
+    let Some(row) = row else { return Ok(false) };
+    let mut out = Vec::new();
+    if options.cluster.json {
+        write_row(&mut out, &row);
+    } else {
+        out = row.value;
+        if io::stdout().is_terminal() && !out.ends_with(b"\n") {
+            out.push(b'\n');
+        }
+    }
+    output::print_bytes(&out)?;
+    Ok(true)
+}
+
+fn explain_missing_row(RowOptions { table, key, .. }: &RowOptions) -> io::Result<Failure> {
+    let mut shown = Vec::new();
+    write_escaped(&mut shown, key.as_bytes())?;
+    Ok(Failure::new(FAILED, format!("the table '{table}' has no key '{}'", String::from_utf8_lossy(&shown))))
+}
+
+fn list_tables(options: &ClusterOptions) -> Result<(), Failure> {
+    let list = TableList::read(&connect(options)?)?;
+    if options.json {
+        return Ok(output::print_json(&list.to_json())?);
+    }
+    let head = ["TABLE", "ROWS", "BYTES", "STATE OF"].map(str::to_owned).to_vec();
+    let rows = list.tables.iter().map(|(table, owners)| {
+        let [name, owners] = [&table.name, &owners.join(", ")].map(|text| text.escape_debug().to_string());
+        vec![name, table.rows.to_string(), table.bytes.to_string(), owners]
+    });
+    output::print_stdout(output::table(&std::iter::once(head).chain(rows).collect::<Vec<_>>()))?;
+    if let Some((bytes, limit)) = list.total {
+        output::print_stderr(format_args!("all tables have {bytes} bytes, and tables.bytes_max is {limit}"));
+    }
+    Ok(())
+}
+
+fn list_rows(table: &str, prefix: &[u8], options: &ClusterOptions) -> Result<(), Failure> {
+    #[derive(Serialize)]
+    struct List<'a> {
+        offset: u64,
+        rows: Vec<RowJson<'a>>,
+    }
+    let (rows, offset) = connect(options)?.table(table)?.list_with_offset(prefix)?;
+    let mut out = Vec::new();
+    if options.json {
+        write_json_line(&mut out, &List { offset, rows: rows.iter().map(RowJson::from).collect() })?;
+    } else {
+        rows.iter().try_for_each(|row| write_columns(&mut out, &row.key, &row.value, row.offset))?;
+    }
+    Ok(output::print_bytes(&out)?)
+}
+
+fn watch(options: &WatchOptions, interrupt: &Interrupt) -> Result<(), Failure> {
+    let timeout = options.timeout.unwrap_or(WATCH_TIMEOUT);
+    let cluster = connect::cluster(&options.servers, &options.tls, "tercet table", timeout)?;
+    let mut watcher = cluster.table(&options.table)?.watch(bytes_of(&options.prefix))?;
+    interrupt.add_waker(watcher.waker());
+    let waker = watcher.waker();
+    std::thread::spawn(move || {
+        output::wait_until_stdout_closes(None);
+        // If this fails, the next change ends the wait.
+        let _ = waker.wake();
+    });
+    let (mut out, mut warned) = (Vec::new(), None::<Instant>);
+    loop {
+        let change = watcher.next(if out.is_empty() { Duration::MAX } else { Duration::ZERO });
+        match &change {
+            Ok(Some(change)) if options.json => write_change(&mut out, change),
+            Ok(Some(change)) => write_line(&mut out, change)?,
+            _ => {}
+        }
+        if out.len() >= STDOUT_BYTES || !matches!(change, Ok(Some(_))) {
+            output::print_bytes(&out)?;
+            out.clear();
+            interrupt.check()?;
+            if output::wait_until_stdout_closes(Some(Duration::ZERO)) {
+                return Ok(());
+            }
+        }
+        match change {
+            Err(error) if error.is_temporary() && options.timeout.is_none() => {
+                // In one outage, the errors follow each other without a pause.
+                if warned.replace(Instant::now()).is_none_or(|last| last.elapsed() > timeout * 3 / 2) {
+                    output::print_stderr(format_args!(
+                        "warning: {error}; the watch continues when a node answers"
+                    ));
+                }
+            }
+            change => drop(change.map_err(crate::Error::for_watcher)?),
+        }
+    }
+}
+
+fn write_line(out: &mut Vec<u8>, change: &Change) -> io::Result<()> {
+    let (name, key, value, offset): (_, &[u8], &[u8], _) = match change {
+        Change::Put(row) => ("put", &row.key, &row.value, row.offset),
+        Change::Delete { key, offset } => ("delete", key, &[], *offset),
+        Change::CaughtUp { offset } => ("caught_up", &[], &[], *offset),
+    };
+    write!(out, "{name}\t")?;
+    write_columns(out, key, value, offset)
+}
+
+fn write_columns(out: &mut Vec<u8>, key: &[u8], value: &[u8], offset: u64) -> io::Result<()> {
+    for column in [key, value] {
+        write_escaped(out, column)?;
+        out.push(b'\t');
+    }
+    writeln!(out, "{offset}")
+}
+
+/// The result is one column of one line, and can't control a terminal.
+fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) -> io::Result<()> {
+    for chunk in bytes.utf8_chunks() {
+        for letter in chunk.valid().chars() {
+            match letter.is_control() || matches!(letter, '\\' | '\u{2028}' | '\u{2029}') {
+                true => write!(out, "{}", letter.escape_debug())?,
+                false => out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes()),
+            }
+        }
+        chunk.invalid().iter().try_for_each(|byte| write!(out, "\\x{byte:02x}"))?;
+    }
+    Ok(())
+}
