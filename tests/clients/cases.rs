@@ -399,6 +399,18 @@ pub fn conditions_decide_writes(start: Start) {
     driver.end();
 }
 
+pub fn many_rows_are_deleted(start: Start) {
+    let cluster = TestCluster::start(1);
+    let mut driver = open_table(start, &cluster, "t");
+    ["a", "b/1", "b/2", "c"].iter().for_each(|key| drop(driver.ok("put", [key, "1", ""])));
+    assert_eq!(driver.error("delete_prefix", [""]).0, 3);
+    assert_eq!([driver.ok("delete_prefix", ["b/"]), driver.ok("delete_prefix", ["b/"])], [["2"], ["0"]]);
+    assert_eq!(list_rows(&mut driver), ["a=1", "c=1"]);
+    assert_eq!(driver.ok("clear", NO_FIELDS), ["2"]);
+    assert_eq!(driver.ok("tables", NO_FIELDS), NO_FIELDS);
+    driver.end();
+}
+
 pub fn full_tables_refuse_puts(start: Start) {
     let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 2000);
     let (mut driver, mut hurried) = (open_table(start, &cluster, "t"), Driver::start(start));

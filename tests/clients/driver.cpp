@@ -223,6 +223,8 @@ static const std::map<std::string, command> commands{
      [](auto &f) {
        return "ok " + std::to_string(f.at(2).empty() ? table->erase(f[1]) : table->erase_if(f[1], std::stoull(f[2])));
      }},
+    {"delete_prefix", [](auto &f) { return "ok " + std::to_string(table->erase_prefix(f.at(1))); }},
+    {"clear", [](auto &) { return "ok " + std::to_string(table->clear()); }},
     {"watch", plain([](auto &f) { watcher = table->watch(f.at(1)); })},
     {"change",
      [](auto &f) {

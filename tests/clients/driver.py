@@ -199,11 +199,18 @@ class Driver:
         return "ok" + "".join(map(show_row, self.table.list(prefix)))
 
     def do_put(self, key: bytes, value: bytes, condition: bytes) -> str:
-        offset = int(condition) if condition.isdigit() else None
-        return f"ok {self.table.put(key, value, if_offset=offset, if_absent=condition == b'absent')}"
+        if condition.isdigit():
+            return f"ok {self.table.put(key, value, if_offset=int(condition))}"
+        return f"ok {self.table.put(key, value, if_absent=condition == b'absent')}"
 
     def do_delete(self, key: bytes, condition: bytes) -> str:
-        return f"ok {self.table.delete(key, if_offset=int(condition) if condition else None)}"
+        return f"ok {self.table.delete(key, if_offset=int(condition)) if condition else self.table.delete(key)}"
+
+    def do_delete_prefix(self, prefix: bytes) -> str:
+        return f"ok {self.table.delete_prefix(prefix)}"
+
+    def do_clear(self) -> str:
+        return f"ok {self.table.clear()}"
 
     def do_watch(self, prefix: bytes) -> None:
         self.watcher = self.table.watch(prefix=prefix)

@@ -616,6 +616,19 @@ class Tables(unittest.TestCase):
             list(threads.map(add, range(40)))
         self.assertEqual([row.value for row in table.list()], [b"40"])
 
+    def test_row_is_a_condition(self) -> None:
+        table = CLUSTER.table("if-row")
+        table.put("a", "1", if_row=None)
+        row = table.get("a")
+        self.assertRaises(tercet.Conflict, table.put, "a", "2", if_row=None)
+        self.assertRaises(tercet.Conflict, table.delete, "a", if_row=None)
+        self.assertRaisesRegex(tercet.BadInput, "another key", table.put, "b", "2", if_row=row)
+        table.put("a", "2", if_row=row)
+        self.assertRaises(tercet.Conflict, table.delete, "a", if_row=row)
+        with self.assertWarnsRegex(UserWarning, "use `if_row=row`"):
+            table.put("a", "3", if_offset=None)
+        self.assertEqual([row.value for row in table.list()], [b"3"])
+
     def test_forked_child_can_use_the_table(self) -> None:
         table = CLUSTER.table("forked")
         table.put("parent", "1")

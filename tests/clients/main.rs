@@ -130,6 +130,7 @@ cases! {
             bad_rows_are_refused,
             certificates_are_checked,
             conditions_decide_writes,
+            many_rows_are_deleted,
             copies_share_the_events_of_a_slow_one,
             deleted_events_are_reported,
             errors_are_those_of_the_rust_client,

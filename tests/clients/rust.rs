@@ -222,6 +222,8 @@ impl Clients {
             }
             ("delete", [key, b""]) => return part(table).delete(key).map(stored),
             ("delete", [key, offset]) => return part(table).delete_if(key, number(offset)).map(stored),
+            ("delete_prefix", [prefix]) => return part(table).delete_prefix(prefix).map(stored),
+            ("clear", []) => return part(table).clear().map(stored),
             ("watch", [prefix]) => self.watcher = Some(part(table).watch(prefix)?),
             ("change", [time]) => return part(self.watcher.as_mut()).next(timeout(time)).map(show_change),
             ("state_consumer", [name, filter, is_shared]) => {

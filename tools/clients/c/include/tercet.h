@@ -304,8 +304,8 @@ int tercet_consumer_wake(tercet_consumer *consumer);
 /* Stores the position, for at most a second. */
 void tercet_consumer_free(tercet_consumer *consumer);
 
-/* Table: the last value of each key. Nobody creates it, and it connects at its first call. Open it once, and keep it.
- * A key has 1 to 1,024 bytes. */
+/* Table: the last value of each key. Nobody creates it, and it connects at its first call. The open tables of a
+ * cluster share their connections, so keep one open. A key has 1 to 1,024 bytes. */
 int tercet_table_open(tercet_cluster *cluster, const char *name, tercet_table **table);
 /* 1: `row` is the key's row. 0: it has none. The answer includes the event at `offset`; with 0, all events that were
  * acknowledged before this call. The row's key and value can be arguments of the next call. */
@@ -321,6 +321,10 @@ int tercet_table_delete(tercet_table *table, tercet_bytes key, uint64_t *offset)
 int tercet_table_put_if(tercet_table *table, tercet_bytes key, tercet_bytes value, uint64_t if_offset,
                         uint64_t *offset);
 int tercet_table_delete_if(tercet_table *table, tercet_bytes key, uint64_t if_offset, uint64_t *offset);
+/* These delete the rows whose keys begin with `prefix`, which must not be empty, or all rows. `count` gets their
+ * number, and can be NULL. The rows go one after the other. After an error, call it again for the others. */
+int tercet_table_delete_prefix(tercet_table *table, tercet_bytes prefix, uint64_t *count);
+int tercet_table_clear(tercet_table *table, uint64_t *count);
 /* Watchers and consumers of the table continue. */
 void tercet_table_free(tercet_table *table);
 

@@ -562,9 +562,15 @@ public:
   std::uint64_t erase_if(std::string_view key, std::uint64_t offset) {
     return write(tercet_table_delete_if, detail::bytes(key), offset);
   }
+  /// Deletes the rows whose keys begin with `prefix`, which must not be empty, and returns their number. The rows
+  /// go one after the other. After an error, call it again for the others.
+  std::uint64_t erase_prefix(std::string_view prefix) {
+    return write(tercet_table_delete_prefix, detail::bytes(prefix));
+  }
+  /// The same for all rows.
+  std::uint64_t clear() { return write(tercet_table_clear); }
 
-  /// A consumer whose state is this table: `outputs.get` reads it, and nobody else may write it. It has no
-  /// batches.
+  /// A consumer whose state is this table: `outputs.get` reads it, and nobody else may write it.
   tercet::consumer consumer(const std::string &name, const start_at &start,
                             const std::vector<std::string> &filters) {
     return detail::open_consumer(tercet_table_consumer, handle_.get(), name, start, filters);

@@ -173,6 +173,16 @@ extern "C" fn tercet_table_delete_if(
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn tercet_table_delete_prefix(table: Option<&Table>, prefix: Bytes, count: Out<u64>) -> c_int {
+    write(table, count, |table| table.delete_prefix(data(&prefix)?))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_clear(table: Option<&Table>, count: Out<u64>) -> c_int {
+    write(table, count, client::Table::clear)
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn tercet_table_consumer(
     table: Option<&Table>,
     name: Text,
@@ -235,7 +245,7 @@ extern "C" fn tercet_watcher_next_ns(
     guard(|| {
         let mut follower = Handle::lock(watcher)?;
         let Follower { watcher, change, shown } = &mut *follower;
-        *change = watcher.next(timeout(timeout_ns))?;
+        *change = watcher.next(timeout(timeout_ns)).map_err(Error::for_watcher)?;
         let kind;
         (kind, *shown) = match change {
             Some(Change::Put(row)) => (PUT, show_row(&row.key, &row.value, row.offset)),

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use client::Error;
+use pyo3::exceptions::PyUserWarning;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyType};
 use tercet_common::Pool;
@@ -27,6 +28,47 @@ pub struct Table {
     name: String,
     cluster: client::Cluster,
     clients: Pool<client::Table>,
+}
+
+/// An argument for which `None` differs from leaving it out.
+#[derive(Clone, Copy)]
+enum Given<T> {
+    No,
+    Yes(Option<T>),
+}
+
+impl<'a, 'py, T: FromPyObject<'a, 'py>> FromPyObject<'a, 'py> for Given<T> {
+    type Error = T::Error;
+
+    fn extract(argument: Borrowed<'a, 'py, PyAny>) -> Result<Self, T::Error> {
+        argument.extract().map(Self::Yes)
+    }
+}
+
+/// The offset that the key's row must have. `Yes(None)`: the key must have no row.
+fn find_condition(
+    py: Python<'_>,
+    key: &[u8],
+    if_offset: Given<u64>,
+    if_absent: bool,
+    if_row: Given<Py<Row>>,
+) -> PyResult<Given<u64>> {
+    use Given::{No, Yes};
+    match (if_offset, if_absent, if_row) {
+        (No, false, No) => Ok(No),
+        (Yes(None), false, No) => {
+            let text = c"`if_offset=None` is no condition, so this can overwrite a row; use `if_row=row`, where `None` means \
+                that the key has no row, or leave the argument out";
+            PyErr::warn(py, &py.get_type::<PyUserWarning>(), text, 1).map(|()| No)
+        }
+        (Yes(offset @ Some(_)), false, No) => Ok(Yes(offset)),
+        (No | Yes(None), true, No) => Ok(Yes(None)),
+        (No | Yes(None), false, Yes(Some(row))) if row.get().key != key => {
+            Err(bad_input("`if_row` is the row of another key; pass the result of `get` for this key"))
+        }
+        (No | Yes(None), false, Yes(row)) => Ok(Yes(row.map(|row| row.get().offset))),
+        _ => Err(bad_input("a write has one condition: use either `if_row`, `if_offset` or `if_absent`")),
+    }
 }
 
 impl Table {
@@ -62,37 +104,58 @@ impl Table {
 
     /// Stores a row, and returns its offset when it is durable. For many rows, `Publisher.put` is faster.
     ///
-    /// With `if_offset`, the key's row must have exactly this offset. With `if_absent`, the key must have no
-    /// row. Otherwise this stores nothing, and raises `Conflict`.
-    #[pyo3(signature = (key, value, *, if_offset=None, if_absent=false))]
+    /// With `if_row`, the key must still have this result of `get`, which can be `None`. With `if_offset`, the
+    /// key's row must have exactly this offset. With `if_absent`, the key must have no row. Otherwise this stores
+    /// nothing, and raises `Conflict`.
+    #[pyo3(signature = (key, value, *, if_offset=Given::No, if_absent=false, if_row=Given::No))]
     fn put(
         &self,
         py: Python<'_>,
         key: Data<'_>,
         value: Data<'_>,
-        if_offset: Option<u64>,
+        if_offset: Given<u64>,
         if_absent: bool,
+        if_row: Given<Py<Row>>,
     ) -> PyResult<u64> {
-        match (if_offset, if_absent) {
-            (Some(_), true) => {
-                Err(bad_input("a put has one condition: use either `if_offset` or `if_absent`"))
-            }
+        match find_condition(py, &key.0, if_offset, if_absent, if_row)? {
+            Given::No => self.call(py, |table| table.put(&key.0, &value.0)),
             // A loop that retries after a conflict would never end.
-            (Some(0), _) => Err(bad_input("no row has the offset 0; for a new key, use `if_absent=True`")),
-            (None, false) => self.call(py, |table| table.put(&key.0, &value.0)),
-            _ => self.call(py, |table| table.put_if(&key.0, &value.0, if_offset)),
+            Given::Yes(Some(0)) => {
+                Err(bad_input("no row has the offset 0; for a new key, use `if_absent=True`"))
+            }
+            Given::Yes(offset) => self.call(py, |table| table.put_if(&key.0, &value.0, offset)),
         }
     }
 
     /// Deletes a row, and returns the offset of that event. It is no error if the key has no row.
     ///
-    /// With `if_offset`, the key's row must have exactly this offset. Otherwise this raises `Conflict`.
-    #[pyo3(signature = (key, *, if_offset=None))]
-    fn delete(&self, py: Python<'_>, key: Data<'_>, if_offset: Option<u64>) -> PyResult<u64> {
-        self.call(py, |table| match if_offset {
-            Some(offset) => table.delete_if(&key.0, offset),
-            None => table.delete(&key.0),
+    /// `if_row` and `if_offset` are conditions as for `put`.
+    #[pyo3(signature = (key, *, if_offset=Given::No, if_row=Given::No))]
+    fn delete(
+        &self,
+        py: Python<'_>,
+        key: Data<'_>,
+        if_offset: Given<u64>,
+        if_row: Given<Py<Row>>,
+    ) -> PyResult<u64> {
+        let condition = find_condition(py, &key.0, if_offset, false, if_row)?;
+        self.call(py, |table| match condition {
+            Given::No => table.delete(&key.0),
+            Given::Yes(Some(offset)) => table.delete_if(&key.0, offset),
+            Given::Yes(None) => table.delete_if_absent(&key.0),
         })
+    }
+
+    /// Deletes the rows whose keys begin with `prefix`, which must not be empty, and returns their number.
+    ///
+    /// The rows go one after the other. After an error, call it again for the others.
+    fn delete_prefix(&self, py: Python<'_>, prefix: Data<'_>) -> PyResult<u64> {
+        self.call(py, |table| table.delete_prefix(&prefix.0))
+    }
+
+    /// Like `delete_prefix`, for all rows.
+    fn clear(&self, py: Python<'_>) -> PyResult<u64> {
+        self.call(py, client::Table::clear)
     }
 
     /// All rows whose keys begin with `prefix`, ordered by key. They are exactly the table at one offset, and

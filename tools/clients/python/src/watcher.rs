@@ -34,7 +34,7 @@ impl Watcher {
         if self.0.take_stop() {
             return Ok(Found::End);
         }
-        let change = watcher.next(Duration::ZERO).map_err(to_exception)?;
+        let change = watcher.next(Duration::ZERO).map_err(|error| to_exception(error.for_watcher()))?;
         Ok(change.map_or(Found::Later, |change| Found::Some(change.into())))
     }
 }

@@ -488,17 +488,27 @@ class Table:
 
         With `offset`, it only has to include that event. Any node can answer that, also without a leader.
         """
-    def put(self, key: _Data, value: _Data, *, if_offset: int | None = None, if_absent: bool = False) -> int:
+    def put(
+        self, key: _Data, value: _Data, *, if_offset: int | None = ..., if_absent: bool = False, if_row: Row | None = ...
+    ) -> int:
         """Stores a row, and returns its offset when it is durable. For many rows, `Publisher.put` is faster.
 
-        With `if_offset`, the key's row must have exactly this offset. With `if_absent`, the key must have no
-        row. Otherwise this stores nothing, and raises `Conflict`.
+        With `if_row`, the key must still have this result of `get`, which can be `None`. With `if_offset`, the
+        key's row must have exactly this offset. With `if_absent`, the key must have no row. Otherwise this stores
+        nothing, and raises `Conflict`.
         """
-    def delete(self, key: _Data, *, if_offset: int | None = None) -> int:
+    def delete(self, key: _Data, *, if_offset: int | None = ..., if_row: Row | None = ...) -> int:
         """Deletes a row, and returns the offset of that event. It is no error if the key has no row.
 
-        With `if_offset`, the key's row must have exactly this offset. Otherwise this raises `Conflict`.
+        `if_row` and `if_offset` are conditions as for `put`.
         """
+    def delete_prefix(self, prefix: _Data) -> int:
+        """Deletes the rows whose keys begin with `prefix`, which must not be empty, and returns their number.
+
+        The rows go one after the other. After an error, call it again for the others.
+        """
+    def clear(self) -> int:
+        """Like `delete_prefix`, for all rows."""
     def list(self, prefix: _Data = "") -> builtins.list[Row]:
         """All rows whose keys begin with `prefix`, ordered by key. They are exactly the table at one offset, and
         include everything that was acknowledged before this call.
