@@ -64,6 +64,8 @@ pub mod rare {
     pub const BUSY_WORKER_LOST_LEADER: &str = "busy_worker_lost_leader";
     pub const PARTITIONS_SETTLED: &str = "partitions_settled";
     pub const WAITED_FOR_TABLES: &str = "waited_for_tables";
+    pub const HANGING_LEADER_REPLACED: &str = "hanging_leader_replaced";
+    pub const SAVED_FOR_SPACE: &str = "saved_for_space";
     pub const POISON_GIVEN_UP: &str = "poison_given_up";
     pub const OPEN_DELAYED: &str = "open_delayed";
     pub const STOPPED_AHEAD: &str = "stopped_ahead";

@@ -27,8 +27,8 @@ mod round_trips;
 mod run;
 pub mod scenarios;
 mod services;
+mod table_scenarios;
 mod totals;
-mod waiting;
 pub mod workers;
 pub mod workload;
 

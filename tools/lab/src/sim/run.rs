@@ -107,7 +107,7 @@ fn count_rare_states(report: &mut Report, cluster: &Cluster) {
     report.rare.insert("write_unknown", history.count(is_unknown));
     report.rare.insert(
         "watcher_caught_up",
-        history.count(|it| matches!(it, Request::Watch(seen) if seen.len() > 1)),
+        history.count(|it| matches!(it, Request::Watch(_, seen) if seen.len() > 1)),
     );
     report.rare.insert("kafka_batch_refused", history.kafka.count(|it| matches!(it, Seen::Refused)));
     let is_gap = |it: &Seen| matches!(it, Seen::Fetched(range, all) if all.is_empty() && !range.is_empty());

@@ -205,7 +205,9 @@ pub(super) const SCENARIOS: &[Profile] = &[
         reaches: &[rare::POISON_GIVEN_UP],
         ..Profile::PLAIN
     },
-    super::waiting::FULL_TABLES,
+    super::table_scenarios::FULL_TABLES,
+    super::table_scenarios::HANGING_TABLES,
+    super::table_scenarios::SHORT_SPACE,
     Profile {
         name: "interrupted-save",
         about: "the leader is cut off while a service saves its state, and then all nodes load that",

@@ -9,11 +9,14 @@ thread_local! {
     static LIVE: Cell<isize> = const { Cell::new(0) };
     /// Maximum of `LIVE`.
     static PEAK: Cell<isize> = const { Cell::new(0) };
+    /// The same as `LIVE` for the number of blocks.
+    static BLOCKS: Cell<isize> = const { Cell::new(0) };
 }
 
 pub struct Counting;
 
-fn note(change: isize) {
+fn note(change: isize, blocks: isize) {
+    let _ = BLOCKS.try_with(|live| live.set(live.get() + blocks));
     // Fails only while a thread ends, where no test measures.
     let _ = LIVE.try_with(|live| {
         live.set(live.get() + change);
@@ -25,31 +28,36 @@ fn note(change: isize) {
 unsafe impl GlobalAlloc for Counting {
     // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        note(layout.size() as isize);
+        note(layout.size() as isize, 1);
         // SAFETY: same contract as the caller's.
         unsafe { System.alloc(layout) }
     }
 
     // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        note(layout.size() as isize);
+        note(layout.size() as isize, 1);
         // SAFETY: same contract as the caller's.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        note(-(layout.size() as isize));
+        note(-(layout.size() as isize), -1);
         // SAFETY: same contract as the caller's.
         unsafe { System.dealloc(pointer, layout) }
     }
 
     // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        note(bytes as isize - layout.size() as isize);
+        note(bytes as isize - layout.size() as isize, 0);
         // SAFETY: same contract as the caller's.
         unsafe { System.realloc(pointer, layout, bytes) }
     }
+}
+
+/// The memory that this thread holds. The C library adds up to 23 bytes to each block.
+pub fn held_bytes() -> isize {
+    LIVE.get() + 23 * BLOCKS.get()
 }
 
 /// # Panics

@@ -29,6 +29,7 @@ mod kafka;
 mod seeds;
 mod settings;
 mod stored;
+mod table_memory;
 mod wire;
 
 use bounded::Target;

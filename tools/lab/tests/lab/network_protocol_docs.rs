@@ -31,8 +31,8 @@ use tercet::protocol::frame::{
     Frame, HELLO_FRAME_BYTES_MAX, ProtocolOffer, RefuseCode, TEXT_BYTES_MAX, kind, split_frame,
 };
 use tercet::protocol::peer::{
-    APPEND_ENTRIES_MAX, CheckpointChunk, CopyState, PeerAddress, PeerAddresses, PeerFrame, PeerHello,
-    PeerHelloReply, RepairMessage, Report, RetentionSettings, ServiceReport, decode_peer_frame,
+    APPEND_ENTRIES_MAX, CheckpointChunk, CopyState, DiskSpace, PeerAddress, PeerAddresses, PeerFrame,
+    PeerHello, PeerHelloReply, RepairMessage, Report, RetentionSettings, ServiceReport, decode_peer_frame,
     encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
 };
 use tercet::raft::{AppendOutcome, Message};
@@ -290,7 +290,7 @@ fn append_frame(entries: Vec<Entry>) -> PeerFrame<'static> {
 const NODE_4: PeerAddress<'_> =
     PeerAddress { node_id: NodeId(4), client: "node-4.example:9001", peer: "node-4.example:9101" };
 
-fn reports() -> [Report; 7] {
+fn reports() -> [Report; 8] {
     let settings = RetentionSettings { bytes: Some(10 << 30), age_ns: None, slack_bytes: 256 << 20 };
     let part = StatePart {
         id: ProducerId(3),
@@ -306,6 +306,7 @@ fn reports() -> [Report; 7] {
         Report::ClockTime { unix_ns: 1_797_869_988_000_000_000 },
         Report::Subscribers { has_subscribers: true },
         Report::Retention(settings),
+        Report::DiskSpace(DiskSpace { free_bytes: 10 << 30, segment_bytes: 64 << 20 }),
         Report::Service(Box::new(ServiceReport {
             name: "ledger".to_owned(),
             condition: ServiceCondition::Running,
@@ -449,6 +450,18 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::FindWaiting { request_id: 5, names: "mailer" }),
         ("", ClientMessage::SetIdsMax { request_id: 5, ids_max: 300_000 }),
         ("", ClientMessage::Unsubscribe { subscription: 1 }),
+        (
+            "",
+            ClientMessage::SubscribeKeys {
+                subscribe: Subscribe {
+                    subscription: 1,
+                    from: SubscribeFrom::Latest,
+                    credit_bytes: 4 << 20,
+                    filter: "prices",
+                },
+                prefix: b"EUR",
+            },
+        ),
         ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
         (
             "",

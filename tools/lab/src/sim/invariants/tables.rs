@@ -29,8 +29,8 @@ pub enum Request {
         if_offset: Option<u64>,
         result: Result<u64, Error>,
     },
-    /// All that a watcher has returned. A list is the same, up to the mark.
-    Watch(Vec<Change>),
+    /// The prefix of a watcher, and all that it has returned. A list is the same, up to the mark.
+    Watch(&'static [u8], Vec<Change>),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -108,11 +108,11 @@ impl Changes {
                     Err(_) => copies.is_empty(),
                 }
             }
-            Request::Watch(changes) => self.allow_watch(changes, *during.start()),
+            Request::Watch(prefix, changes) => self.allow_watch(prefix, changes, *during.start()),
         }
     }
 
-    fn allow_watch(&self, seen: &[Change], known: u64) -> bool {
+    fn allow_watch(&self, prefix: &[u8], seen: &[Change], known: u64) -> bool {
         let mark = seen
             .iter()
             .find_map(|change| if let Change::CaughtUp { offset } = change { Some(*offset) } else { None });
@@ -124,7 +124,12 @@ impl Changes {
         let rows = rows.into_values().filter(|(_, _, value)| value.is_some());
         let later =
             self.0.range(mark + 1..).map(|(offset, (key, value))| (*offset, &key[..], value.as_deref()));
-        let expected = rows.chain([(mark, &[][..], None)]).chain(later).take(seen.len());
+        let is_wanted = |(_, key, _): &(u64, &[u8], _)| key.starts_with(prefix);
+        let expected = rows
+            .filter(is_wanted)
+            .chain([(mark, &[][..], None)])
+            .chain(later.filter(is_wanted))
+            .take(seen.len());
         let seen = seen.iter().map(|change| match change {
             Change::Put(row) => (row.offset, &row.key[..], Some(&row.value[..])),
             Change::Delete { key, offset } => (*offset, &key[..], None),

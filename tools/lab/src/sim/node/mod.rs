@@ -366,6 +366,12 @@ impl SimNode {
         self.reader_due_ns = Some(until_ns);
     }
 
+    pub fn hang_service(&mut self, kind: tercet::base::service::ServiceKind, until_ns: u64) {
+        if let Some(Running { core: Core::Serving(serving), .. }) = &mut self.running {
+            serving.services[kind as usize].iter_mut().for_each(|service| service.hang_until(until_ns));
+        }
+    }
+
     /// The damage that this process found last.
     #[must_use]
     pub fn last_damage(&self) -> Option<&str> {

@@ -126,6 +126,13 @@ impl SimService {
         }
     }
 
+    /// It does nothing before this time.
+    pub fn hang_until(&mut self, end_ns: u64) {
+        self.wake.announce_awake();
+        self.is_woken.store(false, Ordering::Relaxed);
+        self.due_ns = Some(end_ns);
+    }
+
     /// If another agent has woken it, it runs soon after this time.
     pub(super) fn note_wake(&mut self, now_ns: u64) {
         if self.is_woken.swap(false, Ordering::Relaxed) {
@@ -146,8 +153,8 @@ impl SimService {
             return self.run_save(now_ns);
         }
         if self.hangs_at_ns.take_if(|at_ns| *at_ns <= now_ns).is_some() {
-            self.wake.announce_awake();
-            self.due_ns = Some(now_ns + self.prng.below(5 * NS_PER_S));
+            let end_ns = now_ns + self.prng.below(5 * NS_PER_S);
+            self.hang_until(end_ns);
             return self.run_save(now_ns);
         }
         let (own_ns, mut reads) = (clock.at(now_ns), 0);

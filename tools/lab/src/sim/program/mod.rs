@@ -82,6 +82,17 @@ pub struct Running {
     pub is_excused: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Errand {
+    /// It keeps a row that fills the tables, and tries to change that row.
+    Fill,
+    /// It keeps [`OCCUPIED_BYTES`] of rows, and puts each two or three times.
+    Occupy,
+    Read,
+}
+
+pub const OCCUPIED_BYTES: u64 = 512 << 10;
+
 /// What the simulation and a program know of each other.
 #[derive(Default)]
 pub struct Record {
@@ -99,8 +110,8 @@ pub struct Record {
     pub takeover_ms: u64,
     /// Its handler never fails, and gives nothing back. A worker dies at some events.
     pub is_reliable: bool,
-    /// It keeps a row that fills the tables.
-    pub fills_tables: bool,
+    /// What a writer of rows does in place of its random calls.
+    pub errand: Option<Errand>,
     /// The number of those that it has sent.
     pub dead_letters: u64,
     /// How often it was started.

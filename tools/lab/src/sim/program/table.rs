@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use super::machine::Machine;
-use super::{release, run_until_stop};
+use super::{Errand, OCCUPIED_BYTES, release, run_until_stop};
 use crate::sim::invariants::{FILLER, LIMIT_KEY, Operation, ROWS, Request, STATE};
-use tercet::base::clock::NS_PER_MS;
+use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::NodeId;
 use tercet::{Change, Cluster, Consumer, Error, Outputs, StartAt, StoredEvent, Table};
 
 const KEYS: u64 = 10;
+const FILLER_BYTES: usize = 16 << 10;
 const WAIT: Duration = Duration::from_millis(300);
 
 /// Few keys, so that requests meet.
@@ -22,8 +23,9 @@ pub fn write_and_read(machine: &Machine, cluster: &Cluster, nodes: u16) -> Resul
     let mut table = cluster.table(ROWS)?.with_page_bytes(machine.between(1, 200) as u32);
     let mut state = cluster.table(STATE)?;
     let step = |table: &mut Table| {
-        if machine.record.borrow().fills_tables {
-            return fill(machine, cluster);
+        let errand = machine.record.borrow().errand;
+        if let Some(errand) = errand {
+            return run_errand(machine, cluster, errand);
         }
         if machine.chance(10_000) {
             return write_limit(machine, &mut state);
@@ -65,13 +67,33 @@ pub fn write_and_read(machine: &Machine, cluster: &Cluster, nodes: u16) -> Resul
     run_until_stop(machine, &mut table, step, delete_all)
 }
 
-fn fill(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
-    let mut filler = cluster.table(FILLER)?;
-    filler.put("k", [0; 16 << 10])?;
-    while machine.record.borrow().fills_tables && machine.check().is_ok() {
+fn run_errand(machine: &Machine, cluster: &Cluster, errand: Errand) -> Result<(), Error> {
+    let mut filler = cluster.table(FILLER)?.with_page_bytes(100 << 10);
+    let keys = OCCUPIED_BYTES / FILLER_BYTES as u64;
+    match errand {
+        Errand::Fill => filler.put("k", [0; FILLER_BYTES]).and_then(|_| probe_limit(machine, cluster))?,
+        Errand::Occupy => (0..keys * 5 / 2)
+            .try_for_each(|at| filler.put((at % keys).to_string(), [0; FILLER_BYTES]).map(drop))?,
+        Errand::Read => return filler.get("k").map(|_| machine.sleep(100 * NS_PER_MS)),
+    }
+    while machine.record.borrow().errand.is_some() && machine.check().is_ok() {
         machine.sleep(100 * NS_PER_MS);
     }
-    filler.delete("k").map(drop)
+    filler.clear().map(drop)
+}
+
+fn probe_limit(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
+    // Tables can hang for some seconds after their start.
+    machine.sleep(5 * NS_PER_S);
+    let mut filler = cluster.clone().with_timeout(Duration::from_secs(1)).table(FILLER)?;
+    let results = (filler.put("k", [1; FILLER_BYTES]), filler.put("k", [2; FILLER_BYTES + 1]));
+    if matches!(results, (Err(Error::TablesFull { .. }), _) | (_, Ok(_))) {
+        machine
+            .record
+            .borrow_mut()
+            .fail("full tables refuse exactly the puts that grow a row", format!("{results:?}"));
+    }
+    Ok(())
 }
 
 /// Writes a row of the consumer's state, which the consumer only reads.
@@ -95,7 +117,7 @@ fn list(machine: &Machine, table: &mut Table) -> Result<(), Error> {
     let operation = machine.record.borrow().history.borrow().begin(machine.now_ns());
     let (rows, offset) = table.list_with_offset(b"k")?;
     let changes = rows.into_iter().map(Change::Put).chain([Change::CaughtUp { offset }]);
-    finish(machine, operation, Request::Watch(changes.collect()));
+    finish(machine, operation, Request::Watch(b"k", changes.collect()));
     Ok(())
 }
 
@@ -126,7 +148,8 @@ fn write(
 
 pub fn watch(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     let operation = machine.record.borrow().history.borrow().begin(machine.now_ns());
-    let mut watcher = cluster.table(ROWS)?.with_page_bytes(machine.between(1, 100) as u32).watch("k")?;
+    let prefix = [&b""[..], b"k", b"k1"][machine.between(0, 2) as usize];
+    let mut watcher = cluster.table(ROWS)?.with_page_bytes(machine.between(1, 100) as u32).watch(prefix)?;
     let (end_ns, mut changes) = (machine.now_ns() + machine.between(0, 1500) * NS_PER_MS, Vec::new());
     let ended = loop {
         match watcher.next(WAIT) {
@@ -137,7 +160,7 @@ pub fn watch(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
             break Ok(());
         }
     };
-    finish(machine, operation, Request::Watch(changes));
+    finish(machine, operation, Request::Watch(prefix, changes));
     ended
 }
 
@@ -166,6 +189,11 @@ fn count(machine: &Machine, event: &StoredEvent<'_>, outputs: &mut Outputs) -> R
     let Some(Change::Put(tercet::Row { key, .. }) | Change::Delete { key, .. }) = event.change() else {
         panic!("event {} is no row", event.offset)
     };
+    if machine.record.borrow().is_reliable {
+        // Full tables accept a count, because it doesn't grow its row. They must refuse these outputs.
+        outputs.put(FILLER, "new", "")?;
+        outputs.delete(FILLER, "new")?;
+    }
     if LIMIT_KEY.starts_with(&key) {
         let started_ns = machine.now_ns();
         let limit = outputs.get(STATE, LIMIT_KEY)?;

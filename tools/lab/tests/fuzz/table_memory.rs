@@ -1,0 +1,43 @@
+//! The size that `tables.bytes_max` limits, beside the memory that the tables take.
+
+use tercet::agent::service::{StateMachine, Tables};
+use tercet::base::prng::Prng;
+use tercet::entry::RowChange;
+
+use crate::alloc::held_bytes;
+
+const ROWS: u64 = 20_000;
+const CONSTANT_BYTES: isize = 8 << 10;
+
+/// Puts rows in order or at random, and deletes more and more of them.
+fn check(prng: &mut Prng, table_count: u64) {
+    // The shortest keys and values have the most overhead. A key of 23 bytes is the shortest one with a block of its own.
+    let (key_bytes, value_bytes) =
+        ([3, 23, 200][prng.below(3) as usize], [0, 9, 300][prng.below(3) as usize]);
+    let step = [1, ROWS - 1, 7_919][prng.below(3) as usize];
+    let (before, mut tables) = (held_bytes(), Tables::default());
+    let mut change = |number: u64, is_put: bool| {
+        let mut key = number.to_be_bytes()[5..].to_vec();
+        key.resize(key_bytes, 0);
+        let (table, value) = ((number % table_count).to_string(), vec![0; value_bytes]);
+        tables.change(RowChange { table: &table, key: &key, value: is_put.then_some(&value) }, 1);
+        drop((table, key, value));
+        let (taken, counted) = (held_bytes() - before, tables.size().1 as isize);
+        assert!(
+            taken <= 2 * counted + CONSTANT_BYTES,
+            "{taken} bytes for a count of {counted}: {table_count} tables, keys of {key_bytes}, values of {value_bytes}"
+        );
+    };
+    (0..ROWS).for_each(|at| change(at * step % ROWS, true));
+    for kept_every in [2, 16, 128, 1024] {
+        (0..ROWS).filter(|number| number % kept_every != 0).for_each(|number| change(number, false));
+    }
+}
+
+#[test]
+fn tables_take_at_most_twice_their_count() {
+    let mut prng = Prng::new(1);
+    for table_count in [1, 3, 1_111, ROWS] {
+        (0..5).for_each(|_| check(&mut prng, table_count));
+    }
+}
