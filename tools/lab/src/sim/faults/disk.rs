@@ -95,6 +95,19 @@ impl Adversary {
             self.rot_tail(now_ns, nodes, place);
         } else if self.damaged_disks.is_whole(place) && !self.misdirect(now_ns, &mut nodes[place]) {
             self.damage(now_ns, nodes, place);
+            self.damage_neighbour(now_ns, nodes, place);
+        }
+    }
+
+    /// Two nodes start with damage at the same time, so each is asked for copies during its own repair.
+    fn damage_neighbour(&mut self, now_ns: u64, nodes: &mut [SimNode], place: usize) {
+        let (other, restart_at_ns) = ((place + 1) % nodes.len(), nodes[place].restart_at_ns);
+        if restart_at_ns.is_some()
+            && self.damaged_disks.is_whole(other)
+            && self.damaged_disks.can_damage(nodes, other, !self.is_durable)
+        {
+            self.damage(now_ns, nodes, other);
+            nodes[other].restart_at_ns = nodes[other].restart_at_ns.and(restart_at_ns);
         }
     }
 
