@@ -417,14 +417,27 @@ impl Cluster {
     /// # Errors
     /// There are too many producers, or there is no leader in time.
     pub fn anonymous_publisher(&self) -> Result<Publisher, Error> {
-        // With a certificate, only names that start with the client's name are always allowed.
-        let owner = self.certificate_name.as_ref().map_or_else(String::new, |name| format!("{name}/"));
-        let name = format!("{owner}anonymous-{:016x}{:016x}", self.system.random(), self.system.random());
-        Publisher::open(self, &name, true)
+        Publisher::open(self, &self.random_producer_name(), true)
     }
 
+    pub(super) fn random_producer_name(&self) -> String {
+        self.anonymous_name(self.system.random(), self.system.random())
+    }
+
+    pub(super) fn anonymous_name(&self, high: u64, low: u64) -> String {
+        // With a certificate, only names that start with the client's name are always allowed.
+        let owner = self.certificate_name.as_ref().map_or_else(String::new, |name| format!("{name}/"));
+        format!("{owner}anonymous-{high:016x}{low:016x}")
+    }
+
+    #[cfg(feature = "cli")]
     pub(crate) fn publisher_for_tables(&self) -> Result<Publisher, Error> {
-        let publisher = self.clone().with_retry_forever(false).anonymous_publisher()?;
+        self.open_for_tables(&self.random_producer_name())
+    }
+
+    /// From now on, the cluster stores no event that an earlier publisher with this name has sent.
+    pub(super) fn open_for_tables(&self, name: &str) -> Result<Publisher, Error> {
+        let publisher = Publisher::open(&self.clone().with_retry_forever(false), name, true)?;
         publisher.handle.lock()?.queue.requests.is_of_table = true;
         Ok(publisher)
     }

@@ -1,6 +1,7 @@
 //! Deletes many rows.
 
 use super::{Table, send_change};
+use crate::base::checksum::hash64;
 use crate::client::error::Error;
 use crate::client::publisher::Publisher;
 use crate::entry::RowChange;
@@ -11,8 +12,9 @@ impl Table {
     /// Each delete is an event of its own, so readers see the rows go one after the other. A row that is put meanwhile may stay.
     ///
     /// # Errors
-    /// The prefix is empty, and those of [`get`](Self::get) and [`delete`](Self::delete). Some rows may be deleted then; call it again
-    /// for the others.
+    /// The prefix is empty, and those of [`get`](Self::get) and [`delete`](Self::delete). Some rows may be deleted then, and more
+    /// deletes can be on their way. So repeat the same call until it succeeds, before you put these keys again. If another program makes
+    /// the same call meanwhile, the earlier one fails with a temporary error.
     pub fn delete_prefix(&mut self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
         match prefix.as_ref() {
             [] => Err(Error::BadName("bad prefix: it is empty; to delete all rows, use `clear`".to_owned())),
@@ -30,28 +32,30 @@ impl Table {
 
     /// `on_progress` gets the number of rows that are deleted so far.
     pub(crate) fn delete_rows(&self, prefix: &[u8], on_progress: impl FnMut(u64)) -> Result<u64, Error> {
-        // The pool's publishers have only one event in flight.
-        let mut publisher = None;
+        self.pool.settle(&self.name)?;
+        // A repeated call has the same producer. So it fences the deletes of a failed one, which could remove later rows.
+        let name = self.cluster().anonymous_name(hash64(0, self.name.as_bytes()), hash64(0, prefix));
+        let mut publisher = self.cluster().open_for_tables(&name)?;
         let deleted = self.delete_pages(prefix, &mut publisher, on_progress);
-        // After an error, a late delete could remove a row that the program puts next.
-        publisher.into_iter().for_each(Publisher::abandon);
-        deleted
+        publisher.abandon();
+        deleted.map_err(|error| match error {
+            Error::Fenced { .. } | Error::IdentityExpired { .. } => Error::NotReady {
+                text: format!("another program deletes the same rows of '{}'; wait for it", self.name),
+            },
+            error => error,
+        })
     }
 
     fn delete_pages(
         &self,
         prefix: &[u8],
-        publisher: &mut Option<Publisher>,
+        publisher: &mut Publisher,
         mut on_progress: impl FnMut(u64),
     ) -> Result<u64, Error> {
         let (mut after, mut deleted) = (Vec::new(), 0);
         loop {
             let (rows, _, has_more) = self.read_page(prefix, &after)?;
             let Some(last) = rows.last() else { return Ok(deleted) };
-            let publisher = match &mut *publisher {
-                Some(publisher) => publisher,
-                None => publisher.insert(self.cluster().publisher_for_tables()?),
-            };
             let time = self.cluster().system.unix_ns();
             for row in &rows {
                 let delete = RowChange { table: &self.name, key: &row.key, value: None };

@@ -67,7 +67,8 @@ pub struct TableStatus {
 /// ```
 ///
 /// All calls wait for at most the cluster's [timeout](Cluster::with_timeout). If a write fails with
-/// [`UnknownResult`](Error::UnknownResult), it may be stored or not. After any other error, it is not.
+/// [`UnknownResult`](Error::UnknownResult), it may be stored or not. After any other error, it is not. The next `get` or write of
+/// this table first ends that doubt: from then on, the failed write is stored, or never will be.
 pub struct Table {
     pool: Arc<TablePool>,
     name: String,
@@ -166,6 +167,7 @@ impl Table {
     /// # Errors
     /// The key is not valid, this client may not read the table, or there is no leader in time.
     pub fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Row>, Error> {
+        self.pool.settle(&self.name)?;
         Ok(self.pool.read(|reader| reader.get(&self.name, key.as_ref(), None))?.0)
     }
 
@@ -229,7 +231,7 @@ impl Table {
         }
         let (change, time) = (RowChange { table: &self.name, key, value }, self.cluster().system.unix_ns());
         let stored;
-        (stored, self.owner_warning) = self.pool.write(|publisher| {
+        (stored, self.owner_warning) = self.pool.write(&self.name, |publisher| {
             let stored = send_change(change, |event| {
                 publisher.publish_alone(event.with_timestamp_unix_ns(time), if_offset)
             })?;

@@ -4,7 +4,7 @@
 //! dropped without affecting others.
 
 use std::any::Any;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::read::RowReader;
 use crate::client::cluster::Cluster;
@@ -19,7 +19,10 @@ pub(super) struct TablePool {
     pub cluster: Cluster,
     process: Process,
     readers: Idle<RowReader>,
-    publishers: Idle<Publisher>,
+    /// Each has the name of its producer.
+    publishers: Idle<(String, Publisher)>,
+    /// The table and the producer of each write that may still be on its way to the leader.
+    unsettled: Mutex<Vec<(String, String)>>,
 }
 
 struct Idle<T>(Mutex<Vec<T>>);
@@ -44,8 +47,8 @@ impl TablePool {
         let known = shared.as_ref().and_then(|shared| shared.as_ref()?.upgrade()?.downcast::<Self>().ok());
         known.filter(|pool| pool.process.is_current()).unwrap_or_else(|| {
             let (readers, publishers) = (Idle(Mutex::default()), Idle(Mutex::default()));
-            let pool =
-                Arc::new(Self { cluster: cluster.clone(), process: Process::current(), readers, publishers });
+            let (cluster, process, unsettled) = (cluster.clone(), Process::current(), Mutex::default());
+            let pool = Arc::new(Self { cluster, process, readers, publishers, unsettled });
             if let Some(shared) = &mut shared {
                 **shared = Some(Arc::downgrade(&pool) as Weak<dyn Any + Send + Sync>);
             }
@@ -60,17 +63,42 @@ impl TablePool {
     }
 
     /// `write` must leave no event in flight.
-    pub fn write<T>(&self, write: impl Fn(&Publisher) -> Result<T, Error>) -> Result<T, Error> {
-        self.process.check()?;
+    pub fn write<T>(&self, table: &str, write: impl Fn(&Publisher) -> Result<T, Error>) -> Result<T, Error> {
+        self.settle(table)?;
         loop {
             let idle = self.publishers.take();
             let was_idle = idle.is_some();
-            let publisher = idle.map_or_else(|| self.cluster.publisher_for_tables(), Ok)?;
+            let (name, publisher) = idle.map_or_else(|| self.open_publisher(), Ok)?;
             match write(&publisher) {
                 // The cluster has forgotten the producer while it was idle.
                 Err(Error::IdentityExpired { .. }) if was_idle => {}
-                written => return written.inspect(|_| self.publishers.keep(publisher)),
+                Err(error @ Error::UnknownResult { .. }) => {
+                    self.lock_unsettled().push((table.to_owned(), name));
+                    return Err(error);
+                }
+                written => return written.inspect(|_| self.publishers.keep((name, publisher))),
             }
         }
+    }
+
+    fn open_publisher(&self) -> Result<(String, Publisher), Error> {
+        let name = self.cluster.random_producer_name();
+        self.cluster.open_for_tables(&name).map(|publisher| (name, publisher))
+    }
+
+    /// Fences the writes of this table that had no result. Otherwise one could arrive late, and undo a newer write.
+    pub fn settle(&self, table: &str) -> Result<(), Error> {
+        self.process.check()?;
+        loop {
+            let Some(write) = self.lock_unsettled().iter().find(|write| write.0 == table).cloned() else {
+                return Ok(());
+            };
+            self.cluster.open_for_tables(&write.1)?;
+            self.lock_unsettled().retain(|other| *other != write);
+        }
+    }
+
+    fn lock_unsettled(&self) -> MutexGuard<'_, Vec<(String, String)>> {
+        self.unsettled.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -14,6 +14,7 @@ mod demo;
 mod expiry;
 mod ids;
 mod kafka;
+mod late_writes;
 mod monitoring;
 mod permissions;
 mod pipes;

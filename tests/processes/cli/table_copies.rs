@@ -109,7 +109,8 @@ fn export_and_import_keep_any_bytes() {
         feed(&to, "table import copy", &export).expect_code(0);
         assert!(list(&to, "copy") == list(&from, "t"));
     }
-    table(&from, "export typo").expect_code(0).expect_line("warning: the table 'typo' has no such rows");
+    table(&from, "export typo").expect_code(1).expect_line("the table 'typo' has no such rows");
+    feed(&to, "table import copy", "").expect_code(2).expect_line("the input is empty");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::cli::events::engine::{Engine, Job, Stop};
 use crate::cli::events::event::Fields;
 use crate::cli::events::input::{Input, InputEnd, Rules, open_input};
 use crate::cli::events::rows::write_row;
-use crate::cli::terminal::exit::{Failure, INTERRUPTED};
+use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
 use crate::client::check_table_name;
@@ -44,7 +44,11 @@ pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
         return Err(Failure::usage("stdout is closed; redirect it to a file or a pipe"));
     }
     let (rows, offset) = table.list_with_offset(prefix)?;
-    let mut piece = Vec::new();
+    let (name, mut piece) = (table.name(), Vec::new());
+    if rows.is_empty() {
+        let line = format!("the table '{name}' has no such rows; `tercet table list` shows all tables");
+        return Err(Failure::new(FAILED, line));
+    }
     for row in &rows {
         write_row(&mut piece, row);
         if piece.len() >= PIECE_BYTES {
@@ -52,11 +56,7 @@ pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
         }
     }
     output::print_bytes(&piece)?;
-    let name = table.name();
-    output::print_stderr(match rows.len() as u64 {
-        0 => format!("warning: the table '{name}' has no such rows; `tercet table list` shows all tables"),
-        count => format!("exported {} of '{name}' at offset {offset}", count_rows(count)),
-    });
+    output::print_stderr(format_args!("exported {} of '{name}' at offset {offset}", count_rows(rows.len() as u64)));
     Ok(())
 }
 
@@ -78,6 +78,10 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     bar.finish_and_clear();
     publisher.abandon();
     let lines = tally.acknowledged;
+    // In a pipe, that is the only sign of an export that has failed.
+    if outcome.is_ok() && lines + tally.skipped == 0 {
+        return Err(Failure::usage("the input is empty, so nothing is imported; check the export"));
+    }
     if options.cluster.json {
         let (keys, skipped, complete) = (tally.keys(), tally.skipped, outcome.is_ok());
         output::print_json(
@@ -86,9 +90,6 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     } else if outcome.is_ok() {
         let lines = counted(lines, "line", "lines");
         output::print_stdout(format_args!("imported {lines} into '{table}'{}\n", tally.describe_keys()))?;
-    }
-    if outcome.is_ok() && lines == 0 {
-        output::print_stderr("warning: the input is empty");
     }
     outcome.map_err(|stop| {
         let failure = explain_stop(stop);
@@ -131,7 +132,7 @@ pub fn delete(table: &Table, prefix: &[u8], is_confirmed: bool, is_json: bool) -
         let done = counted(bar.position(), "row is", "rows are");
         Failure::new(
             error.exit_code(),
-            format!("{error}. At least {done} deleted; run the command again for the others"),
+            format!("{error}. At least {done} deleted, and more can follow; run the command again before you put new rows"),
         )
     })?;
     match is_json {
