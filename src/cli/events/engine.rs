@@ -118,7 +118,7 @@ impl<'a> Engine<'a> {
 
     /// Publishes all lines and waits for all acknowledgements. The tally is valid also after an error, which says how to continue.
     pub fn run(mut self) -> (Tally, Result<(), Failure>) {
-        let outcome = self.publish().map_err(|stop| self.explain(stop));
+        let outcome = self.publish().map(|()| self.warn_of_old_rows()).map_err(|stop| self.explain(stop));
         // The log must contain every acknowledgement, also after an error.
         let flushed = self.ack_log.flush();
         (self.tally, outcome.and(flushed))
@@ -128,8 +128,18 @@ impl<'a> Engine<'a> {
     /// acknowledged or skipped. They need no memory any more.
     pub fn run_for_program(mut self, on_done: &'a mut dyn FnMut(u64)) -> (Tally, Result<(), Stop>) {
         self.on_done = Some(on_done);
-        let outcome = self.publish();
+        let outcome = self.publish().map(|()| self.warn_of_old_rows());
         (self.tally, outcome)
+    }
+
+    /// A duplicate doesn't restore a row that was deleted or changed since its first run.
+    fn warn_of_old_rows(&mut self) {
+        if self.duplicates.fields.are_rows && self.tally.duplicates > 0 && self.tally.warning.is_none() {
+            let warning = "warning: duplicates are not put again; if their rows were deleted or changed since, publish the lines \
+                           without a producer and without ids";
+            self.print(warning);
+            self.tally.warning = Some(warning.to_owned());
+        }
     }
 
     fn explain(&self, stop: Stop) -> Failure {

@@ -60,8 +60,10 @@ impl Tally {
     /// The end of a result: keys and skipped lines, if there are any.
     pub fn describe_keys(&self) -> String {
         let keys = (self.keys() > 0).then(|| format!("; {}", counted(self.keys(), "key", "different keys")));
-        let skipped = format!("; skipped {} without a valid key", counted(self.skipped, "line", "lines"));
-        keys.into_iter().chain((self.skipped > 0).then_some(skipped)).collect()
+        let lines = counted(self.skipped, "line", "lines");
+        let skipped =
+            self.first_skipped.iter().map(|first| format!("; skipped {lines}, first because {first}"));
+        keys.into_iter().chain(skipped).collect()
     }
 
     pub fn record_ack(&mut self, ack: &Ack, now: Instant) {

@@ -4,6 +4,7 @@
 //! dropped without affecting others.
 
 use std::any::Any;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::read::RowReader;
@@ -14,6 +15,8 @@ use crate::client::publisher::Publisher;
 
 /// The maximum number of idle readers, and of idle publishers. Each has a connection to every node.
 const IDLE_MAX: usize = 64;
+/// The same while no call runs. Nothing would close them later, and a node has a limit of connections.
+const RESTING_MAX: usize = 4;
 
 pub(super) struct TablePool {
     pub cluster: Cluster,
@@ -25,18 +28,31 @@ pub(super) struct TablePool {
     unsettled: Mutex<Vec<(String, String)>>,
 }
 
-struct Idle<T>(Mutex<Vec<T>>);
+struct Idle<T> {
+    clients: Mutex<Vec<T>>,
+    /// The number of calls that are running.
+    calls: AtomicUsize,
+}
 
 impl<T> Idle<T> {
-    fn take(&self) -> Option<T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).pop()
+    const fn new() -> Self {
+        Self { clients: Mutex::new(Vec::new()), calls: AtomicUsize::new(0) }
     }
 
-    fn keep(&self, client: T) {
-        let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if idle.len() < IDLE_MAX {
-            idle.push(client);
-        }
+    /// `call` gets an idle client if there is one. The client that it leaves there is kept.
+    fn lend<R>(&self, call: impl FnOnce(&mut Option<T>) -> R) -> R {
+        let lock = || self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        self.calls.fetch_add(1, Ordering::Relaxed);
+        let mut client = lock().pop();
+        let result = call(&mut client);
+        let limit = if self.calls.fetch_sub(1, Ordering::Relaxed) > 1 { IDLE_MAX } else { RESTING_MAX };
+        let mut idle = lock();
+        idle.extend(client);
+        let surplus = idle.len().saturating_sub(limit);
+        // Closing a client can wait for the network, so it happens without the lock.
+        let _closed: Vec<T> = idle.drain(..surplus).collect();
+        drop(idle);
+        result
     }
 }
 
@@ -46,7 +62,7 @@ impl TablePool {
         let mut shared = lock_unless_forked(&cluster.table_pool);
         let known = shared.as_ref().and_then(|shared| shared.as_ref()?.upgrade()?.downcast::<Self>().ok());
         known.filter(|pool| pool.process.is_current()).unwrap_or_else(|| {
-            let (readers, publishers) = (Idle(Mutex::default()), Idle(Mutex::default()));
+            let (readers, publishers) = (Idle::new(), Idle::new());
             let (cluster, process, unsettled) = (cluster.clone(), Process::current(), Mutex::default());
             let pool = Arc::new(Self { cluster, process, readers, publishers, unsettled });
             if let Some(shared) = &mut shared {
@@ -58,27 +74,30 @@ impl TablePool {
 
     pub fn read<T>(&self, read: impl FnOnce(&mut RowReader) -> Result<T, Error>) -> Result<T, Error> {
         self.process.check()?;
-        let mut reader = self.readers.take().map_or_else(|| RowReader::new(&self.cluster), Ok)?;
-        read(&mut reader).inspect(|_| self.readers.keep(reader))
+        self.readers.lend(|idle| {
+            let mut reader = idle.take().map_or_else(|| RowReader::new(&self.cluster), Ok)?;
+            read(&mut reader).inspect(|_| *idle = Some(reader))
+        })
     }
 
     /// `write` must leave no event in flight.
     pub fn write<T>(&self, table: &str, write: impl Fn(&Publisher) -> Result<T, Error>) -> Result<T, Error> {
         self.settle(table)?;
-        loop {
-            let idle = self.publishers.take();
-            let was_idle = idle.is_some();
-            let (name, publisher) = idle.map_or_else(|| self.open_publisher(), Ok)?;
-            match write(&publisher) {
-                // The cluster has forgotten the producer while it was idle.
-                Err(Error::IdentityExpired { .. }) if was_idle => {}
-                Err(error @ Error::UnknownResult { .. }) => {
-                    self.lock_unsettled().push((table.to_owned(), name));
-                    return Err(error);
+        self.publishers.lend(|idle| {
+            loop {
+                let was_idle = idle.is_some();
+                let (name, publisher) = idle.take().map_or_else(|| self.open_publisher(), Ok)?;
+                match write(&publisher) {
+                    // The cluster has forgotten the producer while it was idle.
+                    Err(Error::IdentityExpired { .. }) if was_idle => {}
+                    Err(error @ Error::UnknownResult { .. }) => {
+                        self.lock_unsettled().push((table.to_owned(), name));
+                        return Err(error);
+                    }
+                    written => return written.inspect(|_| *idle = Some((name, publisher))),
                 }
-                written => return written.inspect(|_| self.publishers.keep((name, publisher))),
             }
-        }
+        })
     }
 
     fn open_publisher(&self) -> Result<(String, Publisher), Error> {

@@ -78,6 +78,8 @@ fn unusable_input_is_named_or_skipped() {
     feed(&cluster, IMPORT, &lines).expect_code(2).expect_line("use --skip-bad-keys");
     let result = feed(&cluster, &format!("{IMPORT} --skip-bad-keys --json"), &lines).expect_code(0).json();
     assert_eq!([&result["acknowledged"], &result["keys"], &result["skipped"]], [5, 3, 2]);
+    let text = feed(&cluster, &format!("{IMPORT} --skip-bad-keys"), &lines).expect_code(0).text();
+    assert!(text.contains("skipped 2 lines, first because line 3"), "{text}");
     let wrong_field = feed(&cluster, "publish --topic t --key name --rows --skip-bad-keys", &lines);
     wrong_field.expect_code(2).expect_line("all lines were skipped");
     feed(&cluster, "table import t", prices(1)).expect_code(2).expect_line("use `tercet publish --rows");
@@ -123,6 +125,7 @@ fn many_deletes_need_a_confirmation() {
     assert_eq!(printed(&cluster, "delete t --prefix s1 --yes"), "deleted 11 rows of 't'\n");
     assert_eq!(table(&cluster, "drop t --yes --json").json(), json!({ "deleted": 19 }));
     assert_eq!(printed(&cluster, "list t"), "");
+    feed(&cluster, IMPORT, prices(30)).expect_code(0).expect_line("duplicates are not put again");
 }
 
 /// `.ci/deep` runs this module, because it waits for timers of the node.

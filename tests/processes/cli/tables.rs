@@ -263,7 +263,8 @@ fn text_like_the_help_option_is_refused() {
     table(&cluster, "list t --prefix -h").expect_code(2);
     assert!(run(&["table", "put", "-h"]).expect_code(0).text().contains("Usage"));
     run(&["table", "put", "--servers", &cluster.servers(), "--", "t", "-h", "-host db1"]).expect_code(0);
-    assert_eq!(printed(&cluster, "list t"), "-h\t-host db1\t1\n");
+    table(&cluster, "put t dash - --literal").expect_code(0);
+    assert_eq!(printed(&cluster, "list t"), "-h\t-host db1\t1\ndash\t-\t2\n");
 }
 
 #[test]
@@ -310,6 +311,25 @@ fn tables_share_their_connections() {
     // The command has connected too. A busy machine can cause a reconnection.
     let accepted = counter(&cluster, "dispatcher_clients_accepted") - before;
     assert!((3..=10).contains(&accepted), "{accepted}");
+}
+
+#[test]
+fn connections_close_after_a_burst() {
+    let cluster = TestCluster::start(1);
+    let files = || std::fs::read_dir(format!("/proc/{}/fd", cluster.nodes[0].pid())).expect("a node").count();
+    let (client, barrier) = (client(&cluster), std::sync::Barrier::new(32));
+    let mut kept = client.table("t").expect("a name");
+    kept.put("k", "v").expect("a leader");
+    let before = files();
+    std::thread::scope(|scope| {
+        for _ in 0..32 {
+            scope.spawn(|| {
+                barrier.wait();
+                client.table("t").and_then(|mut table| table.put("k", "v")).expect("a leader");
+            });
+        }
+    });
+    wait_for("closed connections", || (files() <= before + 6).then_some(()));
 }
 
 #[test]

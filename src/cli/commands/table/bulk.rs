@@ -56,7 +56,10 @@ pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
         }
     }
     output::print_bytes(&piece)?;
-    output::print_stderr(format_args!("exported {} of '{name}' at offset {offset}", count_rows(rows.len() as u64)));
+    output::print_stderr(format_args!(
+        "exported {} of '{name}' at offset {offset}",
+        count_rows(rows.len() as u64)
+    ));
     Ok(())
 }
 
@@ -96,7 +99,7 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
         let stored = counted(lines, "line is", "lines are");
         Failure::new(
             failure.code,
-            format!("{}. {stored} imported; it is safe to run the command again", failure.line),
+            format!("{}. At least {stored} imported; it is safe to run the command again", failure.line),
         )
     })
 }

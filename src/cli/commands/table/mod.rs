@@ -38,6 +38,9 @@ pub enum TableCommand {
         /// The value, or - for standard input
         #[arg(allow_negative_numbers = true)]
         value: OsString,
+        /// Store the value as it is, also if it is -
+        #[arg(long)]
+        literal: bool,
         /// Only if the key's row has exactly this offset
         #[arg(long, value_name = "N")]
         if_offset: Option<u64>,
@@ -170,8 +173,8 @@ pub fn run(command: &TableCommand) -> Outcome {
         Get { .. } | List { .. } | Export { .. } => Interrupt::install_with(Duration::ZERO, "interrupted")?,
     };
     match command {
-        Put { row: RowOptions { table, key, cluster }, value, if_offset, if_absent } => {
-            let value = if value == "-" { read_value()? } else { value.as_bytes().to_vec() };
+        Put { row: RowOptions { table, key, cluster }, value, literal, if_offset, if_absent } => {
+            let value = if value == "-" && !literal { read_value()? } else { value.as_bytes().to_vec() };
             interrupt.check()?;
             match if_offset.is_some() || *if_absent {
                 true => write(table, cluster, |it| it.put_if(key.as_bytes(), value, *if_offset))

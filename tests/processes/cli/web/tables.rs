@@ -421,8 +421,7 @@ mod deep {
         let web = Web::start(&cluster, &["--allow-publish"]);
         web.put(ROW, &"x".repeat(1 << 20));
         let put = |key: u32| web.ask("PUT", &format!("/v1/tables/t/{key}"), &[], "1");
-        let (status, _, text) =
-            (0..1000).map(put).find(|(status, ..)| *status != 200).expect("a refusal");
+        let (status, _, text) = (0..1000).map(put).find(|(status, ..)| *status != 200).expect("a refusal");
         assert!(status == 507 && text.contains("tables.bytes_max"), "{status} {text}");
         assert_eq!(web.ask("DELETE", ROW, &[], "").0, 200);
         wait_for("space", || (put(1000).0 == 200).then_some(()));
