@@ -113,8 +113,16 @@ pub fn run(machine: &Machine, cluster: &Cluster, place: usize) -> Result<(), Err
     let gateway = Gateway::new(cluster.clone(), &options, || ()).expect("the options are valid");
     let sockets = Rc::clone(&machine.record.borrow().sockets);
     let (mut sessions, mut tidied_ns) = (BTreeMap::<u64, (Rc<Socket>, Session<'_>)>::new(), machine.now_ns());
+    let mut turn_ns = machine.now_ns();
     while machine.check().is_ok() && !machine.record.borrow().may_stop() {
         plan_upset(machine);
+        // A real gateway has a thread that notes this, also while a request waits for the cluster.
+        let last_ns = std::mem::replace(&mut turn_ns, machine.now_ns());
+        if !std::mem::take(&mut machine.record.borrow_mut().has_frozen) {
+            (last_ns..turn_ns)
+                .step_by(NS_PER_S as usize)
+                .for_each(|ns| gateway.note_running(Duration::from_nanos(ns)));
+        }
         let request = sockets.borrow_mut().requests[place].pop_front();
         // With a thread for each connection, only a pause would keep this request waiting.
         gateway.note_running(Duration::from_nanos(request.as_ref().map_or(machine.now_ns(), |it| it.0)));

@@ -157,6 +157,8 @@ pub struct Record {
     pub sockets: Rc<RefCell<Sockets>>,
     /// Its next fault, and the time.
     upset: Option<(u64, Upset)>,
+    /// An upset has frozen the program since it last cleared this.
+    has_frozen: bool,
     facts: Vec<Fact>,
     violation: Option<Violation>,
 }
@@ -246,7 +248,10 @@ impl Program {
     pub fn turn(&mut self, now_ns: u64, facts: &mut Vec<Fact>) -> Result<(), Violation> {
         let upset = self.record_mut().upset.take_if(|(at_ns, _)| now_ns >= *at_ns);
         match upset.filter(|_| !self.record().is_stopping) {
-            Some((_, Upset::Freeze { ms })) => self.frozen_until_ns = now_ns + ms * NS_PER_MS,
+            Some((_, Upset::Freeze { ms })) => {
+                self.frozen_until_ns = now_ns + ms * NS_PER_MS;
+                self.record_mut().has_frozen = true;
+            }
             Some((_, Upset::Crash)) => self.crash(),
             None => {}
         }
