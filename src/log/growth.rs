@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn any_burst_ends_after_the_same_pause() {
+    fn pause_ends_a_burst_of_any_size() {
         let mut growth = after_load(100 * LIMIT);
         let end_ns = 10 * NS_PER_S + PAUSE_NS;
         growth.add(0, false, end_ns - 1);

@@ -22,8 +22,8 @@ use super::layout::{
     BLOCK_BYTES, ENTRIES_POSITION, REPAIR_NAME, SegmentHeader, Slot, encode_head, group_dir,
     parse_segment_name, segment_name,
 };
+use super::recovery_rules::{HeaderVerdict, decide_header, decide_slots};
 use super::scanner::{Scanner, Tail};
-use super::table::{HeaderVerdict, decide_header, decide_slots};
 use crate::base::ids::{ClusterId, LogIndex};
 
 struct Head {

@@ -23,7 +23,7 @@
 //! and learns about segments from [`CatalogChange`]s. [`HotTail`] belongs to the batcher. They share only [`Segment`]s.
 //! Bytes at or below a segment's published tail never change (rule 9).
 //!
-//! [`layout`] describes the format, [`table`] the decisions of recovery, `docs/decisions/0002-log-files.md` the
+//! [`layout`] describes the format, [`recovery_rules`] the decisions of recovery, `docs/decisions/0002-log-files.md` the
 //! reasons.
 
 mod addresses;
@@ -47,6 +47,7 @@ mod published;
 mod reader;
 mod real_disk;
 mod recovery;
+pub mod recovery_rules;
 mod repair;
 mod retention;
 mod scanner;
@@ -55,7 +56,6 @@ mod segments;
 mod spares;
 mod store;
 mod syncs;
-pub mod table;
 mod topics;
 mod verify;
 mod watermark;

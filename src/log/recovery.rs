@@ -16,9 +16,11 @@ use super::disk::{Disk, DiskErrorKind, DiskFile};
 use super::error::{Corruption, LogError};
 use super::layout::{self, BLOCK_BYTES, ENTRIES_POSITION, SegmentHeader, Slot};
 use super::published::Published;
+use super::recovery_rules::{
+    Found, HeaderVerdict, Standing, Verdict, decide_entry, decide_header, decide_slots,
+};
 use super::scanner::{Contents, RemainingData, Scanner, Tail};
 use super::segment::{Live, Segment};
-use super::table::{Found, HeaderVerdict, Standing, Verdict, decide_entry, decide_header, decide_slots};
 use crate::base::ids::{ClusterId, EntryId, GroupId, LogIndex};
 use crate::entry::EntryView;
 use crate::raft::TermRuns;
@@ -82,7 +84,7 @@ pub trait RecoveryVisitor {
     fn entry(&mut self, _entry: &EntryView<'_>, _commit_hint: LogIndex) {}
     /// Called with the chain value of every entry that was read, including those in the checkpoint.
     fn chain(&mut self, _index: LogIndex, _chain: u64) {}
-    /// Called with the row of the decision table ([`table`](super::table)) that ended a segment.
+    /// Called with the row of the decision table ([`recovery_rules`](super::recovery_rules)) that ended a segment.
     fn ended(&mut self, _standing: Standing, _found: Found) {}
 }
 

@@ -11,7 +11,7 @@ use super::hard_state::{HardStateFile, StoredHardState};
 use super::identity::Identity;
 use super::layout::{HARD_STATE_NAME, LOCK_NAME, group_dir};
 use super::recovery::{Depth, EntriesOnly, LogDirectory, RecoveryReport, RecoveryVisitor};
-use super::table::{Found, Standing};
+use super::recovery_rules::{Found, Standing};
 use crate::base::ids::{EntryId, LogIndex, Offset};
 use crate::entry::{Configuration, EntryKind, EntryView};
 
@@ -50,7 +50,7 @@ impl RecoveryVisitor for LastRow {
     }
 }
 
-/// The row of the decision table ([`table`](super::table)) that ends the log, or that describes the first damage.
+/// The row of the decision table ([`recovery_rules`](super::recovery_rules)) that ends the log, or that describes the first damage.
 /// `None` if an earlier error stops the scan. Takes no lock and changes nothing. For tests.
 pub fn find_last_row<D: Disk>(disk: &D, data_dir: &Path, options: &LogOptions) -> Option<(Standing, Found)> {
     let cluster_id = Identity::read(disk, data_dir).ok()?.cluster_id;

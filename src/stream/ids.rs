@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn visit_sees_the_rows_of_its_start() {
+    fn checkpoint_ignores_later_ids() {
         let (mut table, mut offsets) = (IdTable::default(), 1..);
         let mut add = |table: &mut IdTable, count| {
             let limits = IdLimits { rows_max: 30, own_max: 20 };

@@ -23,10 +23,10 @@ mod ids;
 mod log_state;
 mod overlay;
 mod permissions;
+mod producer_table;
 mod producers;
 mod runs;
 mod state;
-mod table;
 mod topics;
 
 #[cfg(test)]
@@ -43,10 +43,10 @@ mod tests_state;
 pub use cursor::{Cursor, Matches};
 pub use ids::{IdKey, Original, id_key};
 pub use permissions::{ClientPermissions, Clients};
+pub use producer_table::{BrokenRule, ConsumerState, EXPIRED_PER_ENTRY_MAX, SavedState};
 pub use producers::{
     Admit, Applied, ApplyError, KnownProducer, OpenError, OpenPlan, Opened, Producers, StoredService,
     TABLES_NAME, join_filter,
 };
 pub use state::{LAYOUTS, StateError};
-pub use table::{BrokenRule, ConsumerState, EXPIRED_PER_ENTRY_MAX, SavedState};
 pub use topics::{FilterError, TopicFilter};

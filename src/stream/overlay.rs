@@ -8,8 +8,8 @@ use crate::entry::OpenProducer;
 
 use super::ids::PendingIds;
 use super::log_state::LogState;
+use super::producer_table::Producer;
 use super::runs::Run;
-use super::table::Producer;
 
 /// A run and the entry that contains it. A run without an offset has sequences that duplicates of ids have used up.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

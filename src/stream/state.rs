@@ -7,9 +7,9 @@ use thiserror::Error;
 use super::ids::{IdLimits, IdRow};
 use super::log_state::{LogState, TablesRow};
 use super::overlay::Overlay;
+use super::producer_table::{ConsumerState, Producer, ProducerTable, SavedState};
 use super::producers::Producers;
 use super::runs::{Run, Runs};
-use super::table::{ConsumerState, Producer, SavedState, Table};
 use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
 use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::{Layout, LayoutError, layout};
@@ -190,7 +190,7 @@ impl Producers {
             producers_max,
             ..log_state
         };
-        let mut table = Table::with_log_state(log_state);
+        let mut table = ProducerTable::with_log_state(log_state);
         let mut last_id = ProducerId(0);
         for _ in 0..producer_count {
             let id = decode_producer(&mut reader, &mut table)?;
@@ -216,7 +216,7 @@ impl Producers {
     }
 }
 
-fn decode_ids(reader: &mut ByteReader<'_>, table: &mut Table) -> Result<(), StateError> {
+fn decode_ids(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Result<(), StateError> {
     let mut rows_max = table.log_state.id_limits().rows_max;
     if table.log_state.ids_max.is_some() {
         table.ids.is_complete = match reader.u8()? {
@@ -251,7 +251,7 @@ fn flags_of(producer: &Producer) -> u8 {
     flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum()
 }
 
-fn decode_producer(reader: &mut ByteReader<'_>, table: &mut Table) -> Result<ProducerId, StateError> {
+fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Result<ProducerId, StateError> {
     let ProducerRow { id, epoch, name_bytes, run_count, flags, next_sequence, last_active_ns } =
         ProducerRow::parse(reader)?;
     let is_expired = flags & FLAG_EXPIRED != 0;

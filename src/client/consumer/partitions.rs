@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn no_plan_is_due_that_would_change_nothing() {
+    fn readers_are_rearranged_only_if_needed() {
         let partitions = &mut Partitions::new(3);
         [100, 105, NEAR + 102].iter().enumerate().for_each(|(it, at)| open(partitions, it, *at));
         assert_eq!(partitions.plan(), [Some(Offset(105)), Some(Offset(100))]);

@@ -104,7 +104,7 @@ impl HighWatermarks {
 pub struct Ends {
     cluster: Cluster,
     guard: Arc<ResetGuard>,
-    table: RwLock<HighWatermarks>,
+    watermarks: RwLock<HighWatermarks>,
     /// The table leaves out what the login may not read, so other topics can look quiet although they are not.
     readable: AllowedTopics,
     /// One thread at a time updates. The others can read meanwhile.
@@ -126,13 +126,13 @@ impl Ends {
             readable: AllowedTopics::new(&cluster),
             cluster,
             guard,
-            table: RwLock::default(),
+            watermarks: RwLock::default(),
             updater: Mutex::default(),
         }
     }
 
-    pub fn table(&self) -> RwLockReadGuard<'_, HighWatermarks> {
-        self.table.read()
+    pub fn watermarks(&self) -> RwLockReadGuard<'_, HighWatermarks> {
+        self.watermarks.read()
     }
 
     pub fn check_readable(&self, topic: &str) -> Result<(), Error> {
@@ -147,8 +147,8 @@ impl Ends {
 
     /// See [`HighWatermarks::skip_quiet`].
     pub fn skip_quiet(&self, topic: &str, offset: u64) -> Option<u64> {
-        let table = self.table();
-        table.skip_quiet(topic, offset).filter(|_| self.readable.contains(topic))
+        let watermarks = self.watermarks();
+        watermarks.skip_quiet(topic, offset).filter(|_| self.readable.contains(topic))
     }
 
     /// Whether it is proven that the topic has no event at these offsets, and never had one.
@@ -202,8 +202,8 @@ impl Ends {
     }
 
     fn knows(&self, topics: &[&str]) -> bool {
-        let table = self.table();
-        topics.iter().all(|topic| table.knows(topic))
+        let watermarks = self.watermarks();
+        topics.iter().all(|topic| watermarks.knows(topic))
     }
 
     fn run(&self, updater: &mut Updater, topics: &[&str], log_start_age_max: Duration) -> Result<(), Error> {
@@ -213,11 +213,11 @@ impl Ends {
             // The count comes first: it confirms the leader, and a new one may not have applied the last trim before that.
             self.count(counter, topics)?;
             if reads_log_start {
-                let log_start = counter.offset_at(0)?.max(self.table().log_start);
-                if log_start > self.table().log_end {
+                let log_start = counter.offset_at(0)?.max(self.watermarks().log_start);
+                if log_start > self.watermarks().log_end {
                     self.count(counter, topics)?;
                 }
-                self.table.write().set_log_start(log_start);
+                self.watermarks.write().set_log_start(log_start);
             }
             Ok(())
         });
@@ -230,27 +230,27 @@ impl Ends {
 
     fn count(&self, counter: &mut TopicCounter, topics: &[&str]) -> Result<(), Error> {
         let end = counter.log_end()?;
-        self.guard.check(counter.cluster_id(), end, self.table().log_end)?;
+        self.guard.check(counter.cluster_id(), end, self.watermarks().log_end)?;
         loop {
-            let counted = self.table().log_end;
+            let counted = self.watermarks().log_end;
             if counted >= end || counter.has_reconnected {
                 break;
             }
             let part = counter.count(counted)?;
             if !counter.has_reconnected {
-                self.table.write().add(part);
+                self.watermarks.write().add(part);
             }
         }
         if counter.has_reconnected || !self.knows(topics) {
             counter.has_reconnected = false;
             // Readers must not see the ends move back.
-            let mut table = self.table().for_recount(topics);
-            let end = end.max(self.table().log_end);
-            while table.log_end < end {
-                table.add(counter.count(table.log_end)?);
+            let mut watermarks = self.watermarks().for_recount(topics);
+            let end = end.max(self.watermarks().log_end);
+            while watermarks.log_end < end {
+                watermarks.add(counter.count(watermarks.log_end)?);
             }
             self.readable.forget();
-            *self.table.write() = table;
+            *self.watermarks.write() = watermarks;
         }
         Ok(())
     }
@@ -276,39 +276,39 @@ mod tests {
 
     #[test]
     fn topic_ends_after_its_last_event() {
-        let mut table = HighWatermarks { log_start: 5, ..HighWatermarks::default() };
-        table.add(part(1, 10, &[("old", 2), ("a", 7), ("no/name", 9)]));
-        table.add(part(10, 20, &[("b", 19)]));
-        assert_eq!(["old", "a", "b", "new"].map(|topic| table.end(topic)), [5, 8, 20, 5]);
-        let mut topics: Vec<_> = table.topics().collect();
+        let mut watermarks = HighWatermarks { log_start: 5, ..HighWatermarks::default() };
+        watermarks.add(part(1, 10, &[("old", 2), ("a", 7), ("no/name", 9)]));
+        watermarks.add(part(10, 20, &[("b", 19)]));
+        assert_eq!(["old", "a", "b", "new"].map(|topic| watermarks.end(topic)), [5, 8, 20, 5]);
+        let mut topics: Vec<_> = watermarks.topics().collect();
         topics.sort_unstable();
         assert_eq!(topics, ["a", "b"]);
     }
 
     #[test]
     fn readers_skip_only_what_was_counted() {
-        let mut table = HighWatermarks::default();
-        assert_eq!(table.skip_quiet("a", 1), None);
-        table.add(part(5, 10, &[("a", 7)]));
+        let mut watermarks = HighWatermarks::default();
+        assert_eq!(watermarks.skip_quiet("a", 1), None);
+        watermarks.add(part(5, 10, &[("a", 7)]));
         assert_eq!(
-            [4, 7, 8, 12].map(|offset| table.skip_quiet("a", offset)),
+            [4, 7, 8, 12].map(|offset| watermarks.skip_quiet("a", offset)),
             [None, None, Some(10), Some(12)]
         );
-        assert_eq!([4, 5].map(|offset| table.skip_quiet("b", offset)), [None, Some(10)]);
+        assert_eq!([4, 5].map(|offset| watermarks.skip_quiet("b", offset)), [None, Some(10)]);
         // Retention has deleted events that were never counted.
-        table.add(part(30, 40, &[]));
-        assert_eq!([10, 30].map(|offset| table.skip_quiet("a", offset)), [None, Some(40)]);
+        watermarks.add(part(30, 40, &[]));
+        assert_eq!([10, 30].map(|offset| watermarks.skip_quiet("a", offset)), [None, Some(40)]);
     }
 
     #[test]
     fn full_table_counts_wanted_topics_again() {
         let all = part(1, 6, &[("a", 1), ("b", 2), ("c", 3), ("d", 4), ("e", 5)]);
-        let mut table = HighWatermarks::default();
-        table.add(all.clone());
-        assert_eq!(table.skip_quiet("e", 1), None, "a topic that was left out is not quiet");
-        let mut table = table.for_recount(&["e", "f"]);
-        table.add(all);
-        assert_eq!(["a", "d", "e", "f"].map(|topic| table.knows(topic)), [true, false, true, true]);
-        assert_eq!((table.end("e"), table.skip_quiet("f", 1)), (6, Some(6)));
+        let mut watermarks = HighWatermarks::default();
+        watermarks.add(all.clone());
+        assert_eq!(watermarks.skip_quiet("e", 1), None, "a topic that was left out is not quiet");
+        let mut watermarks = watermarks.for_recount(&["e", "f"]);
+        watermarks.add(all);
+        assert_eq!(["a", "d", "e", "f"].map(|topic| watermarks.knows(topic)), [true, false, true, true]);
+        assert_eq!((watermarks.end("e"), watermarks.skip_quiet("f", 1)), (6, Some(6)));
     }
 }

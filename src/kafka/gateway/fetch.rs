@@ -138,7 +138,7 @@ impl<'a> Fetching<'a> {
         }
         if !new_places.is_empty() {
             let topics: Vec<_> = new_places.iter().map(|place| all[*place].topic).collect();
-            let log_end = account.ends.update(&topics).map(|()| account.ends.table().log_end);
+            let log_end = account.ends.update(&topics).map(|()| account.ends.watermarks().log_end);
             let log_end = log_end.map_err(|error| read_error(&error));
             for place in new_places {
                 let cursor = &mut all[place].cursor;
@@ -193,9 +193,9 @@ impl<'a> Fetching<'a> {
         let (mut cursor, mut batches) = (reading.cursor?, reading.batches.finish());
         assert!(cursor.expected <= cursor.position, "a subscriber is never behind its client");
         let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
-        let table = account.ends.table();
-        let (end, log_start) = (table.end(reading.topic), table.log_start);
-        drop(table);
+        let watermarks = account.ends.watermarks();
+        let (end, log_start) = (watermarks.end(reading.topic), watermarks.log_start);
+        drop(watermarks);
         // Retention has moved the end, but has deleted nothing that this client has not read.
         let is_in_gap = asked < end.cast_signed() && quiet_until.unwrap_or(cursor.position) >= end;
         // A client is at the end only if its own offset equals the high watermark, and only batches move that on.
@@ -252,7 +252,7 @@ impl Response {
 
 impl Reading<'_, '_> {
     fn is_behind(&self, account: &Account) -> bool {
-        self.cursor.is_ok_and(|cursor| account.ends.table().last_offset(self.topic) >= cursor.position)
+        self.cursor.is_ok_and(|cursor| account.ends.watermarks().last_offset(self.topic) >= cursor.position)
     }
 
     /// Takes the events that have arrived. True: the response should not wait for more.

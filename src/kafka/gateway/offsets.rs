@@ -48,7 +48,7 @@ impl Groups<'_> {
         let (name, received) = (self.find(caller.group), self.account.cluster.now());
         let check = |offset: &Partition<&str, i64>| {
             name.as_ref().map_err(|code| *code).and_then(|name| self.check_topic(name, offset))?;
-            let is_known = || offset.value <= self.account.ends.table().log_end.cast_signed();
+            let is_known = || offset.value <= self.account.ends.watermarks().log_end.cast_signed();
             if !is_known() {
                 self.account.ends.update(&[]).map_err(|error| group_error(&error))?;
             }
@@ -181,13 +181,13 @@ impl Groups<'_> {
         }
         let mut offsets = BTreeMap::new();
         for partition in &asked {
-            let end = ends.table().end(&partition.topic);
+            let end = ends.watermarks().end(&partition.topic);
             let offset = match &mut positions {
                 Some(positions) => positions.hand_out(partition, end),
                 None => listed.get(partition).and_then(|it| it.position).map(|position| position.min(end)),
             };
             if let Some(offset) = offset {
-                let log_start = ends.table().log_start;
+                let log_start = ends.watermarks().log_start;
                 let is_gap =
                     ends.is_gap(&partition.topic, offset..log_start).map_err(|error| group_error(&error))?;
                 offsets.insert(partition.clone(), if is_gap { offset.max(log_start) } else { offset });
@@ -243,7 +243,7 @@ fn lock(positions: &SharedPositions) -> Result<MutexGuard<'_, Positions>, Code> 
 /// An offset up to which the topic has no event from `offset` on.
 fn skip_quiet(account: &Account, topic: &str, offset: u64) -> Option<u64> {
     account.check_readable(topic).ok()?;
-    let (ends, log_start) = (&account.ends, account.ends.table().log_start);
+    let (ends, log_start) = (&account.ends, account.ends.watermarks().log_start);
     ends.skip_quiet(topic, offset).or_else(|| {
         // This gateway has not counted the deleted events, or the topic has new ones.
         let is_gap = offset < log_start && ends.is_gap(topic, offset..log_start) == Ok(true);
@@ -284,7 +284,7 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
             continue;
         }
         account.ends.update_if_due(&partitions.iter().map(|(it, _)| &*it.topic).collect::<Vec<_>>());
-        let middle = account.ends.table().middle();
+        let middle = account.ends.watermarks().middle();
         partitions.retain(|(it, position)| {
             *position < middle && skip_quiet(account, &it.topic, *position).is_some()
         });

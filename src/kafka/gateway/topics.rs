@@ -67,7 +67,7 @@ fn list(account: &Account) -> Vec<String> {
         Err(error) => warn(format_args!("cannot list the topics: {error}")),
     }
     let mut all = account.created.list();
-    all.extend(account.ends.table().topics().map(str::to_owned));
+    all.extend(account.ends.watermarks().topics().map(str::to_owned));
     all.into_iter().collect()
 }
 
@@ -76,7 +76,7 @@ fn is_new_changelog(account: &Account, topic: &str) -> bool {
     topic.ends_with("-changelog")
         && account.created.find(topic) == Some(None)
         && account.ends.update(&[topic]).is_ok()
-        && !account.ends.table().has_events(topic)
+        && !account.ends.watermarks().has_events(topic)
 }
 
 pub fn create(
@@ -97,7 +97,9 @@ pub fn create(
         Err(error) => return Err(Code::RequestTimedOut.because(error.to_string())),
     }
     let exists = || Code::TopicAlreadyExists.because("the topic exists already");
-    if account.ends.table().has_events(topic.name) || account.created.find(topic.name).flatten().is_some() {
+    if account.ends.watermarks().has_events(topic.name)
+        || account.created.find(topic.name).flatten().is_some()
+    {
         return Err(exists());
     }
     let settings: TopicSettings =
@@ -165,8 +167,8 @@ pub fn list_offsets<'a>(
         updated.and_then(|()| account.check_readable(topic))?;
         let at = |offset| Ok(Found { offset: Some(offset), timestamp_ms: None });
         match (time_ms, u64::try_from(time_ms)) {
-            (LATEST, _) => at(account.ends.table().end(topic)),
-            (EARLIEST, _) => at(account.ends.table().log_start),
+            (LATEST, _) => at(account.ends.watermarks().end(topic)),
+            (EARLIEST, _) => at(account.ends.watermarks().log_start),
             (_, Ok(time_ms)) => find_time(account, topic, time_ms).map_err(|error| read_error(&error)),
             (_, Err(_)) => Err(Code::UnsupportedVersion),
         }
@@ -180,7 +182,7 @@ pub fn list_offsets<'a>(
 /// The topic's first event that the leader has written at this time or later.
 fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Error> {
     let offset = account.ends.offset_at(time_ms.saturating_mul(NS_PER_MS))?;
-    if account.ends.table().last_offset(topic) < offset {
+    if account.ends.watermarks().last_offset(topic) < offset {
         return Ok(Found::default());
     }
     let mut subscriber = account.cluster.subscribe(StartAt::Offset(offset), topic)?;

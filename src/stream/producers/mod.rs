@@ -13,7 +13,7 @@ use super::groups::{Groups, last_positions};
 use super::ids::{IdRow, IdTable, rows_of};
 use super::log_state::LogState;
 use super::overlay::{Overlay, Pending};
-use super::table::{BrokenRule, ConsumerState, OpenOutcome, Table};
+use super::producer_table::{BrokenRule, ConsumerState, OpenOutcome, ProducerTable};
 use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::entry::{EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer};
 
@@ -65,7 +65,7 @@ pub enum ApplyError {
 /// The memory is limited by the maximum number of producers (with at most 32 runs each) and by the events in flight.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Producers {
-    table: Table,
+    table: ProducerTable,
     overlay: Overlay,
 }
 
@@ -78,10 +78,10 @@ impl Default for Producers {
 impl Producers {
     /// The state before the first entry.
     pub fn new() -> Self {
-        Self { table: Table::new(), overlay: Overlay::default() }
+        Self { table: ProducerTable::new(), overlay: Overlay::default() }
     }
 
-    pub(super) const fn table(&self) -> &Table {
+    pub(super) const fn table(&self) -> &ProducerTable {
         &self.table
     }
 
@@ -89,7 +89,7 @@ impl Producers {
         &mut self.table.ids
     }
 
-    pub(super) const fn from_parts(table: Table, overlay: Overlay) -> Self {
+    pub(super) const fn from_parts(table: ProducerTable, overlay: Overlay) -> Self {
         Self { table, overlay }
     }
 

@@ -6,7 +6,7 @@ use super::Producers;
 use crate::base::ids::{Epoch, ProducerId};
 use crate::entry::OpenProducer;
 use crate::stream::log_state::LogState;
-use crate::stream::table::{EXPIRED_PER_ENTRY_MAX, Producer};
+use crate::stream::producer_table::{EXPIRED_PER_ENTRY_MAX, Producer};
 
 /// The expected result of opening a name.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

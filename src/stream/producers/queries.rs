@@ -7,7 +7,7 @@ use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::STORED_FILTER_BYTES_MAX;
 use crate::base::service::ServiceKind;
 use crate::stream::log_state::TablesRow;
-use crate::stream::table::{ConsumerState, SavedState};
+use crate::stream::producer_table::{ConsumerState, SavedState};
 
 /// What reports call the state machine of the tables. It is no producer, so a producer can have this name too.
 pub const TABLES_NAME: &str = "tables";

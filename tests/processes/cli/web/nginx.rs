@@ -53,7 +53,7 @@ impl Nginx {
 }
 
 #[test]
-fn nginx_passes_events_and_cuts_on() {
+fn nginx_forwards_events_and_broken_answers() {
     let cluster = TestCluster::start(1);
     let mut web = Web::start(&cluster, &["--allow-publish"]);
     for nginx in [Nginx::start_plain(&web), Nginx::start_as_documented(&web)] {

@@ -8,7 +8,7 @@ use super::disk::SimDisk;
 use super::node::{DATA_DIR, Shape, SimNode};
 use tercet::base::ids::{EntryId, LogIndex, NodeId, Term};
 use tercet::log;
-use tercet::log::table::{Found, Standing};
+use tercet::log::recovery_rules::{Found, Standing};
 use tercet::raft::Role;
 
 /// Names of the rare states in reports.
@@ -78,7 +78,7 @@ pub mod rare {
     pub const REPORT_LOST: &str = "report_lost";
 
     /// All states that must occur with the default profile. One row of recovery's table is left out: `row_durable_no_room` needs a forged
-    /// watermark, so `tests/lab/log/table.rs` covers it.
+    /// watermark, so `tests/lab/log/recovery_rules.rs` covers it.
     pub const ALL: &[&str] = &[
         FIGURE_8,
         INSTALL_IN_CONFLICT,

@@ -17,7 +17,7 @@ use tercet::entry::{
 };
 use tercet::log::hard_state::{HARD_STATE_VERSION, SlotFound, choose_slot};
 use tercet::log::layout::{HeaderFound, IDENTITY_NAME, SegmentHeader, Slot};
-use tercet::log::table::{decide_header, decide_slots};
+use tercet::log::recovery_rules::{decide_header, decide_slots};
 use tercet::log::{Checkpoint, Disk, Identity, Pin, StoredCheckpoint, StoredHardState, format};
 use tercet::stream::Producers;
 use tercet_lab::sim::disk::SimDisk;

@@ -4,8 +4,8 @@
 mod checkpoints;
 pub mod fixture;
 mod pitfalls;
+mod recovery_rules;
 mod repair;
 mod store;
-mod table;
 mod topics;
 mod torture;

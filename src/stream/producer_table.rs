@@ -187,7 +187,7 @@ pub(super) enum OpenOutcome {
 /// - `service` is the producer that has a [`SavedState`].
 /// - `checksum` is the XOR of the hashes of all producers.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Table {
+pub(super) struct ProducerTable {
     producers: BTreeMap<ProducerId, Producer>,
     names: BTreeMap<Arc<str>, ProducerId>,
     consumers: BTreeMap<Arc<str>, ProducerId>,
@@ -201,7 +201,7 @@ pub(super) struct Table {
     pub(super) log_state: LogState,
 }
 
-impl Table {
+impl ProducerTable {
     pub(super) fn new() -> Self {
         Self::with_log_state(LogState::START)
     }
@@ -540,7 +540,7 @@ impl Table {
     }
 }
 
-impl Table {
+impl ProducerTable {
     /// The consumers that have started their event more than once, those with the most attempts first.
     pub(super) fn retrying(&self) -> impl Iterator<Item = ProducerId> {
         self.retrying.iter().rev().map(|(_, id)| *id)
@@ -555,14 +555,15 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::{
-        ConsumerPosition, ConsumerState, Epoch, LogState, Offset, Producer, ProducerId, Sequence, Table,
+        ConsumerPosition, ConsumerState, Epoch, LogState, Offset, Producer, ProducerId, ProducerTable,
+        Sequence,
     };
     use crate::stream::Producers;
     use crate::stream::overlay::Overlay;
 
     #[test]
     fn consumers_are_found_by_attempts_and_position() {
-        let mut table = Table::with_log_state(LogState::START);
+        let mut table = ProducerTable::with_log_state(LogState::START);
         for id in 1..=4 {
             let consumer = (id < 4).then(ConsumerState::default);
             let producer = Producer::new(&format!("p{id}"), Epoch(1), Sequence(1), 0);

@@ -7,7 +7,7 @@ use tercet::base::checksum::crc32;
 use tercet::base::ids::{ClusterId, EntryId, LogIndex, Term};
 use tercet::entry::Entry;
 use tercet::log::layout::{ENTRIES_POSITION, SegmentHeader, Slot};
-use tercet::log::table::{Found, Standing, Verdict, decide_entry};
+use tercet::log::recovery_rules::{Found, Standing, Verdict, decide_entry};
 use tercet::log::{IDLE_WATERMARK_NS, LogError, LogOptions, StoredHardState, verify};
 use tercet::raft::TermRuns;
 use tercet_lab::sim::disk::{Fault, SimDisk};
