@@ -310,7 +310,7 @@ pub enum BatcherReply {
     Leadership { term: Term, leader: Option<NodeId> },
     /// A member whose release has no `work` request. As leader, it would let each program take a consumer from the others.
     OldNode(Option<NodeId>),
-    /// So many bytes of publish frames return to the dispatcher's budget.
+    /// This many bytes of publish frames return to the dispatcher's budget.
     Taken { bytes: usize },
 }
 

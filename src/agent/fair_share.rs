@@ -15,9 +15,9 @@ const PARTS_MAX: u64 = 8;
 const PERIOD_NS: u64 = 10 * NS_PER_S;
 /// Time between two updates of the limit.
 const UPDATE_EVERY_NS: u64 = 100 * NS_PER_MS;
-/// A client counts as a publisher for so long after its last event.
+/// A client counts as a publisher for this long after its last event.
 const ACTIVE_NS: u64 = NS_PER_S;
-/// If nothing is committed for so long, there is no limit. Otherwise the node would not read the pings of its clients, and
+/// If nothing is committed for this long, there is no limit. Otherwise the node would not read the pings of its clients, and
 /// they would leave it.
 const STALL_NS: u64 = 250 * NS_PER_MS;
 

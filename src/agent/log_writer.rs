@@ -21,7 +21,7 @@ use crate::metrics::{Counters, Histogram, names};
 const COMMANDS_LIMIT: usize = 1024;
 /// Bytes after which a write takes no more commands.
 const BYTES_LIMIT: usize = 4 << 20;
-/// Idle work starts after so long without a command. At 1,000 events/s, the timer then wakes the thread for few of them.
+/// Idle work starts after this long without a command. At 1,000 events/s, the timer then wakes the thread for few of them.
 const IDLE_AFTER_NS: u64 = 5 * NS_PER_MS;
 /// After a vote or a new term, another one may follow soon. Idle work would delay it by several flushes.
 const IDLE_AFTER_VOTE_NS: u64 = 1_000 * NS_PER_MS;
@@ -29,14 +29,14 @@ const IDLE_AFTER_VOTE_NS: u64 = 1_000 * NS_PER_MS;
 const REFUSAL_RETRY_NS: u64 = 100 * NS_PER_MS;
 /// In a `memory` cluster: the time between two flushes.
 const MEMORY_FLUSH_EVERY_NS: u64 = 1_000 * NS_PER_MS;
-/// There, entries wait for the disk only if it finishes nothing for so long. So a disk that hangs costs leadership, and the
+/// There, entries wait for the disk only if it finishes nothing for this long. So a disk that hangs costs leadership, and the
 /// unflushed bytes are limited.
 const SYNC_LIMIT_NS: u64 = 250 * NS_PER_MS;
 /// Time between two steps of preparing the next segment while idle.
 const PREPARE_EVERY_NS: u64 = 5 * NS_PER_MS;
 /// Beside such a write, two wake-ups hardly matter, but the other agents would wait too long.
 const SLOW_WRITE_NS: u64 = 2 * NS_PER_MS;
-/// With so many slow writes among the last 32, the disk counts as slow.
+/// With this many slow writes among the last 32, the disk counts as slow.
 const SLOW_WRITES_LIMIT: u32 = 3;
 
 counter_set!(LogWriterCounters {

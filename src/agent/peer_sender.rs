@@ -22,7 +22,7 @@ use crate::protocol::peer::{
 /// Bytes that may wait for the socket. Above that, commands stay in the ring.
 const OUTBOX_LIMIT: usize = 1 << 20;
 const COMMANDS_LIMIT: usize = 256;
-/// How long the peer may take no bytes. A live peer that stops reading for so long (slow disk, full buffers) is
+/// How long the peer may take no bytes. A live peer that stops reading for this long (slow disk, full buffers) is
 /// dialled again too, which costs one probe.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The peer sends nothing on this stream.

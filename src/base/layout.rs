@@ -7,7 +7,7 @@
 //! | `[magic M, version V]` | the same, and this `u32` follows the magic |
 //! | `from A`, `to B` | other values of the field are invalid. Counters such as [`Term`] always end at [`COUNTER_MAX`] |
 //! | a field `version` | with `from` and `to`, for several versions. Other values come from a newer build, and are no damage |
-//! | `reserved N` | so many zeros follow the field |
+//! | `reserved N` | this many zeros follow the field |
 
 use super::bytes::{ByteReader, ShortInput};
 use super::checksum::crc32;

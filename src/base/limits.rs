@@ -11,7 +11,7 @@ pub const TOPIC_BYTES_MAX: usize = 255;
 pub const FILTERS_MAX: usize = 32;
 /// The longest filter of a consumer that the cluster stores. A checkpoint must hold one for each name.
 pub const STORED_FILTER_BYTES_MAX: usize = 800;
-/// When the leader needs space, it deletes an anonymous producer only if that has been idle for so long, and it has led for so long.
+/// When the leader needs space, it deletes an anonymous producer only if that has been idle for this long, and it has led for this long.
 pub const ABANDONED_AFTER_NS: u64 = 3 * super::clock::NS_PER_S;
 /// Longest producer name.
 pub const PRODUCER_NAME_BYTES_MAX: usize = 255;
@@ -49,7 +49,7 @@ pub const QUERY_BYTES_MAX: usize = 1 << 20;
 pub const KEY_BYTES_MAX: usize = 1024;
 /// Longest answer to a read of a table: it has space for the largest row.
 pub const PAGE_BYTES_MAX: usize = EVENT_BODY_BYTES_MAX + 2 * KEY_BYTES_MAX;
-/// For `tables.bytes_max`, a row counts as its key, its value and so many bytes.
+/// For `tables.bytes_max`, a row counts as its key, its value and this many bytes.
 pub const ROW_OVERHEAD_BYTES: u64 = 100;
 /// Recent runs (sequences and their offsets) that are kept for each producer.
 pub const PRODUCER_RUNS_MAX: usize = 32;

@@ -21,7 +21,7 @@ use crate::net::{CredentialFiles, Credentials, LookUp, look_up};
 #[cfg(feature = "cli")]
 use crate::base::settings::SecuritySettings;
 
-/// Once one server has an address, the lookups of the others have so much more time.
+/// Once one server has an address, the lookups of the others have this much more time.
 const OTHER_LOOKUPS_LIMIT: Duration = Duration::from_millis(100);
 
 /// A server of the list.

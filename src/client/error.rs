@@ -327,7 +327,7 @@ pub enum Error {
         first_offset: u64,
         /// The consumer's filter.
         filter: String,
-        /// At most so many of the events matched it. `None`: not known.
+        /// At most this many of the events matched it. `None`: not known.
         matching: Option<u64>,
     },
     /// A handler has published too much for one event.

@@ -16,11 +16,11 @@ use super::system::ns;
 use crate::base::clock::NS_PER_MS;
 use crate::protocol::client::{ClientHelloAccept, Leader, ServerMessage};
 
-/// A wait checks so often what it waits for.
+/// A wait checks this often what it waits for.
 pub(super) const TURN_MAX: Duration = Duration::from_secs(1);
 /// How long dropping a client waits for the last answers.
 const DROP_LIMIT: Duration = Duration::from_secs(1);
-/// So many times in a row, an old leader may lack events that were acknowledged.
+/// This many times in a row, an old leader may lack events that were acknowledged.
 const GAPS_MAX: u32 = 3;
 /// Longer pauses between answers are logged.
 const LONG_PAUSE_NS: u64 = 20 * NS_PER_MS;
@@ -196,7 +196,7 @@ impl<R: Requests> Queue<R> {
         Err(self.cluster.explain(self.explain_timeout(self.cluster.timeout), limit.min(self.cluster.timeout)))
     }
 
-    /// The error of a call that has waited so long, as far as this client knows the reason.
+    /// The error of a call that has waited this long, as far as this client knows the reason.
     pub(super) fn explain_timeout(&self, waited: Duration) -> Error {
         let explain =
             || self.state.leader_link.explain_timeout(&self.links, self.requests.waiting_events(), waited);

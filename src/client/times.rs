@@ -12,7 +12,7 @@ use super::warn::warn;
 use crate::base::units::utc_text;
 use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
 
-/// With an older leader, an event can get a time that is so long ago.
+/// With an older leader, an event can get a time that is this long ago.
 const LATE_EVENTS: Duration = Duration::from_secs(60);
 
 /// Where a time window ends.

@@ -57,7 +57,7 @@ impl Cluster {
         Ok(counts.into_rows().into_iter().map(to_status).collect())
     }
 
-    /// At most so many deleted events from `offset` up to `log_start` have matched the filter. `None`: the node can't say.
+    /// At most this many deleted events from `offset` up to `log_start` have matched the filter. `None`: the node can't say.
     pub(super) fn count_deleted(&self, filter: &str, offset: Offset, log_start: Offset) -> Option<u64> {
         let (counts, is_complete) = self.count_topics(filter, offset, log_start).ok()?;
         let events = counts.into_rows().iter().fold(0, |sum: u64, (_, row)| sum.saturating_add(row.events));

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use super::process::lock_unless_forked;
 use crate::entry::find_foreign_wildcard;
 
-/// A process warns of at most so many filters: those of `tercet web` come from its users.
+/// A process warns of at most this many filters: those of `tercet web` come from its users.
 const FILTER_WARNINGS_MAX: usize = 32;
 
 /// Logs a warning. In a program without a `tracing` subscriber, it goes to stderr: otherwise nobody would see it.

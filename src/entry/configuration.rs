@@ -83,7 +83,7 @@ pub struct Configuration {
     pub producers_max: u32,
     /// Most producers that the cluster remembers, active or expired. Zero: it forgets a producer that expires.
     pub producers_names_max: u32,
-    /// The cluster remembers at least so many ids of events. Zero: `producers_names_max`.
+    /// The cluster remembers at least this many ids of events. Zero: `producers_names_max`.
     pub ids_max: u32,
     /// Nodes that vote, in ascending order of their ids. At least one.
     pub voters: Vec<Member>,

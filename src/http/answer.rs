@@ -14,7 +14,7 @@ use super::reader::{Body, Incoming};
 use super::request::Request;
 use super::{Limits, Refusal};
 
-/// A client that is still sending must get the answer first. So the connection stays open until it is silent for so long.
+/// A client that is still sending must get the answer first. So the connection stays open until it is silent for this long.
 const LINGER: Duration = Duration::from_secs(1);
 const CHUNK_BYTES: usize = 64 << 10;
 /// The size of a chunk with eight digits, and the end of that line.

@@ -35,7 +35,7 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_retries(3);
 /// How often the server checks whether it has to stop.
 const STOP_CHECK: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
-/// A new connection is refused if none has ended for so long.
+/// A new connection is refused if none has ended for this long.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(2);
 const SPACE_CHECK: Duration = Duration::from_millis(5);
 /// Limits of a process often count the whole stack of each thread.
@@ -46,9 +46,9 @@ const TOO_MANY: Refusal = ("503 Service Unavailable", "too many connections are 
 pub struct Limits {
     pub connections_max: usize,
     pub head_bytes_max: usize,
-    /// A client has so long to send the head of its request. It can pause so long while it sends the rest, or takes the answer.
+    /// A client has this long to send the head of its request. It can pause this long while it sends the rest, or takes the answer.
     pub timeout: Duration,
-    /// A connection without a request stays open for so long, unless others wait. `None`: a connection has one request, and a
+    /// A connection without a request stays open for this long, unless others wait. `None`: a connection has one request, and a
     /// new connection can end it.
     pub idle_timeout: Option<Duration>,
 }

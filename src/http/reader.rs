@@ -15,9 +15,9 @@ const READ_BYTES: usize = 16 << 10;
 /// The size of a chunk with its extensions, or a line of the trailer.
 const CHUNK_LINE_BYTES_MAX: usize = 4 << 10;
 const TRAILER_LINES_MAX: usize = 64;
-/// While others wait for a connection, a client has so long for the head of a request.
+/// While others wait for a connection, a client has this long for the head of a request.
 const CROWDED_TIMEOUT: Duration = Duration::from_secs(1);
-/// A body can arrive so long after its head.
+/// A body can arrive this long after its head.
 const BODY_DELAY: Duration = Duration::from_millis(100);
 const NO_LENGTH: Refusal = ("411 Length Required", "the body has no length; send Content-Length");
 const BAD: &str = "400 Bad Request";
@@ -248,7 +248,7 @@ fn invalid(reason: &str) -> io::Error {
 pub struct Body(pub(super) Arc<Incoming>);
 
 impl Body {
-    /// The client can pause for so long. `None`: for ever.
+    /// The client can pause for this long. `None`: for ever.
     pub fn set_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         self.0.reader.lock().stream.set_read_timeout(timeout)
     }

@@ -17,7 +17,7 @@ use super::layout::SegmentHeader;
 /// The progress of a checkpoint that is being written.
 pub(super) enum Stage<F> {
     Requested(CheckpointRequest),
-    /// The file has so many bytes of the image.
+    /// The file has this many bytes of the image.
     Writing(CheckpointRequest, (F, CheckpointFile), usize),
     Written(F, CheckpointFile),
     Synced(CheckpointFile),

@@ -89,7 +89,7 @@ impl<F: DiskFile> Spares<F> {
         Ok(Spare { file, filled_bytes: len, is_complete: true, is_recycled: true })
     }
 
-    /// Whether the next file would be late, if so many bytes of the active segment are `used`.
+    /// Whether the next file would be late, if this many bytes of the active segment are `used`.
     pub fn is_late(&self, used: u64, capacity: u64) -> bool {
         let ready = match &self.spare {
             Some(spare) if spare.is_complete => return false,

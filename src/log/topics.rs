@@ -22,7 +22,7 @@ const REMOVALS_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ListLimits {
-    /// After so many bytes of rows, the next list begins.
+    /// After this many bytes of rows, the next list begins.
     pub list_bytes: usize,
     /// Space for the lists of deleted segments, in whole blocks.
     pub deleted_bytes: u64,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::base::address::Address;
 use crate::base::threads::spawn_without_signals;
 
-/// So long a lookup may take before addresses of an earlier process are used.
+/// This long a lookup may take before addresses of an earlier process are used.
 const LOOKUP_FIRST: Duration = Duration::from_millis(200);
 
 /// Finds the addresses of `host:port`. Tests replace it.
@@ -85,7 +85,7 @@ impl Resolver {
         Some(Ok(self.known[place]))
     }
 
-    /// After so many failed attempts, another address may still work. The first lookup runs during the second attempt.
+    /// After this many failed attempts, another address may still work. The first lookup runs during the second attempt.
     pub const fn spare_attempts(&self) -> usize {
         if matches!(self.address, Address::Name { .. }) { 1 + self.known.len() } else { 0 }
     }

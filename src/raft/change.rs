@@ -20,7 +20,7 @@ use super::state::Leading;
 use super::timer::TimerKind;
 use crate::base::ids::{EntryId, LogIndex, NodeId};
 
-/// A learner may become a voter when it is at most so many entries behind the leader: as many as are in flight to a peer
+/// A learner may become a voter when it is at most this many entries behind the leader: as many as are in flight to a peer
 /// under load.
 pub const PROMOTION_LAG_MAX: u64 = 1024;
 

@@ -17,7 +17,7 @@ pub struct RaftConfig {
     pub id: NodeId,
     /// Maximum number of entries in flight to one peer, at least 1.
     pub inflight_entries_limit: u32,
-    /// No more entries are sent to a peer that has so many bytes in flight. One entry may exceed it. At least 1.
+    /// No more entries are sent to a peer that has this many bytes in flight. One entry may exceed it. At least 1.
     pub inflight_bytes_limit: u64,
 }
 

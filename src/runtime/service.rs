@@ -20,7 +20,7 @@ use crate::base::clock::Clock;
 use crate::base::ids::NodeId;
 use crate::base::service::ServiceKind;
 
-/// A node that stops waits so long for its service.
+/// A node that stops waits this long for its service.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
 /// The longest sleep, in case a wake-up is lost.
 const SLEEP_MAX: Duration = Duration::from_millis(500);

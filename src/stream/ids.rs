@@ -80,9 +80,9 @@ pub(super) struct IdLimits {
     pub own_max: usize,
 }
 
-/// After the limit was lowered, each entry forgets at most so many ids, so that it causes no pause.
+/// After the limit was lowered, each entry forgets at most this many ids, so that it causes no pause.
 const SURPLUS_PER_ENTRY_MAX: usize = 1024;
-/// A hash table moves all its places when it grows. So the index of all ids has so many.
+/// A hash table moves all its places when it grows. So the index of all ids has this many.
 const SHARDS: usize = 64;
 
 /// Finds the place of a row by its key. It stores only the places, to be small. It is never iterated,

@@ -116,7 +116,7 @@ impl Producers {
         self.table().ids.len() * IdRow::BYTES
     }
 
-    /// Appends about so many bytes. Returns whether more follow.
+    /// Appends about this many bytes. Returns whether more follow.
     pub fn continue_state(&mut self, out: &mut Vec<u8>, bytes: usize) -> bool {
         self.ids_mut().visit(bytes.div_ceil(IdRow::BYTES), |row| out.put(&row.encode()))
     }

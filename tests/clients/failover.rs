@@ -8,7 +8,7 @@ use crate::cluster::{LIMIT, TestCluster, wait_for};
 use crate::driver::{Answer, Driver, Start, event};
 
 const ROUNDS: usize = 5;
-/// In each round, so many more events are published before the leader is killed.
+/// In each round, this many more events are published before the leader is killed.
 const EVENTS: usize = 200;
 /// The last event has this body.
 const END: &str = "end";

@@ -23,7 +23,7 @@ use crate::files::root;
 const CUSTOMERS: usize = 4;
 /// Number of different disturbances.
 const STEPS: usize = 11;
-/// So long without an event, the worker has nothing to do.
+/// This long without an event, the worker has nothing to do.
 const QUIET: Duration = Duration::from_secs(20);
 const PRODUCTS: [&str; 3] = ["coffee", "cups", "tea"];
 

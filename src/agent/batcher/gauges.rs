@@ -10,7 +10,7 @@ use crate::protocol::frame::{FEATURE_CLOCK_TIME, FEATURE_DISK_SPACE};
 use crate::protocol::peer::{DiskSpace, Report};
 use crate::raft::Message;
 
-/// The gauges change at most so often. Heartbeats keep them from being much older.
+/// The gauges change at most this often. Heartbeats keep them from being much older.
 const UPDATE_EVERY_NS: u64 = 10 * NS_PER_MS;
 /// A node that lacks fewer committed entries has caught up. Under load, a few hundred are always on their way.
 const LAG_ENTRIES_MAX: u64 = 1000;
@@ -18,9 +18,9 @@ const LAG_ENTRIES_MAX: u64 = 1000;
 /// How often each node sends its clock to each peer. So they also notice when a connection is dead.
 const CLOCK_EVERY_NS: u64 = NS_PER_S;
 const SILENCE_NS_MAX: u64 = 3 * CLOCK_EVERY_NS;
-/// On average, at most so many consumers are looked up per second. In a large table, each can take microseconds.
+/// On average, at most this many consumers are looked up per second. In a large table, each can take microseconds.
 const CONSUMERS_PER_S: u64 = 10;
-/// From so many attempts on, a consumer fails again and again.
+/// From this many attempts on, a consumer fails again and again.
 const FAILING_ATTEMPTS: u32 = 3;
 counter_set!(GaugeCounters {
     term = "term",

@@ -10,7 +10,7 @@ pub const NO_LEADER_AFTER_NS: u64 = NS_PER_S;
 const NO_LEADER_EVERY_NS: u64 = 60 * NS_PER_S;
 /// Two false elections within this time raise the timeout for silent leaders.
 const FALSE_ELECTIONS_WINDOW_NS: u64 = 30 * NS_PER_S;
-/// The timeout stays raised until there was no false election for so long.
+/// The timeout stays raised until there was no false election for this long.
 const BACKOFF_NS: u64 = 600 * NS_PER_S;
 
 /// How this node lost its leader, or its own leadership.

@@ -24,11 +24,11 @@ use crate::protocol::peer::RetentionSettings;
 /// How often the settings in force and the age of the log's start are checked.
 const CHECK_EVERY_NS: u64 = NS_PER_S;
 
-/// So often in [`RetentionSettings::age_ns`], a quiet log gets a no-op. Otherwise a restart would forget how old the last
+/// This often in [`RetentionSettings::age_ns`], a quiet log gets a no-op. Otherwise a restart would forget how old the last
 /// event is.
 const TIME_ENTRIES_PER_AGE: u64 = 16;
 
-/// At most so many segments in a row get no checkpoint, because a start must read them.
+/// At most this many segments in a row get no checkpoint, because a start must read them.
 const SKIPPED_CHECKPOINTS_MAX: usize = 7;
 
 /// The setting that the deleted entries exceed.
@@ -68,7 +68,7 @@ pub struct Retention {
     next_check_ns: u64,
     is_checkpoint_due: bool,
     is_checkpoint_outstanding: bool,
-    /// So many new segments get no checkpoint, because the last one was large. A trim always gets one.
+    /// This many new segments get no checkpoint, because the last one was large. A trim always gets one.
     checkpoints_to_skip: usize,
 }
 

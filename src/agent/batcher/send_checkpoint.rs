@@ -8,7 +8,7 @@ use crate::base::clock::Clock;
 use crate::base::ids::EntryId;
 use crate::entry::LogBase;
 
-/// After so many attempts in which the log's start has passed it, a peer gets only the state.
+/// After this many attempts in which the log's start has passed it, a peer gets only the state.
 const ATTEMPTS_MAX: u32 = 3;
 
 impl<C: Clock> Batcher<C> {

@@ -8,7 +8,7 @@ use crate::base::units::{duration_text, size_text};
 use crate::metrics::{Counters, names};
 use crate::protocol::peer::RetentionSettings;
 
-/// A voter counts for so long after its last message, so that nothing is deleted because it restarts.
+/// A voter counts for this long after its last message, so that nothing is deleted because it restarts.
 const ABSENCE_NS_MAX: u64 = 30 * NS_PER_S;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

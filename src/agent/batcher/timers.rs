@@ -34,7 +34,7 @@ pub enum Patience {
     Normal,
     /// Longer, because leaders were replaced that were alive.
     Raised,
-    /// There were so many elections since the last leader. After the second one, slow disks or links may need more time.
+    /// There were this many elections since the last leader. After the second one, slow disks or links may need more time.
     Electing(u64),
     /// As long as slow disks and links can need.
     Longest,

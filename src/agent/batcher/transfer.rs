@@ -9,11 +9,11 @@ use crate::base::ids::{LogIndex, NodeId};
 use crate::protocol::client::{ServerMessage, TransferOutcome};
 use crate::raft::{ProgressState, Raft};
 
-/// The core starts the transfer once all but so many entries were sent to the target. Proposals stop meanwhile. With a slow
+/// The core starts the transfer once all but this many entries were sent to the target. Proposals stop meanwhile. With a slow
 /// disk, the target always has many entries to flush.
 const LAG_MAX: u64 = 64;
 const TIMEOUT_NS: u64 = 2 * NS_PER_S;
-/// A leader that refuses new clients asks all others in turn, at most so often. Its open connections wait meanwhile.
+/// A leader that refuses new clients asks all others in turn, at most this often. Its open connections wait meanwhile.
 const REFUSAL_INTERVAL_NS: u64 = 60 * NS_PER_S;
 
 #[derive(Clone, Copy, Debug)]

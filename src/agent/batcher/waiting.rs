@@ -12,7 +12,7 @@ use crate::metrics::ConsumerGauges;
 use crate::protocol::client::{RequestErrorCode, SEARCHED_MAX, ServerMessage, Waiting};
 use crate::stream::TopicFilter;
 
-/// The metrics are searched at most so often. A busy log has topic lists for most new events by then.
+/// The metrics are searched at most this often. A busy log has topic lists for most new events by then.
 const INTERVAL_NS: u64 = 5 * NS_PER_S;
 
 /// The results for the metrics.

@@ -13,7 +13,7 @@ use crate::stream::{Cursor, TopicFilter};
 
 /// At the end of the log, `progress` follows the last frame after this time.
 const PROGRESS_AFTER_FRAME_NS: u64 = 10 * NS_PER_MS;
-/// While only other events arrive, it is sent at most so often, because each one wakes the client.
+/// While only other events arrive, it is sent at most this often, because each one wakes the client.
 const PROGRESS_INTERVAL_NS: u64 = 100 * NS_PER_MS;
 
 /// A subscription's state.

@@ -70,7 +70,7 @@ struct Peer {
     unsure_count: u32,
 }
 
-/// After so many unsure answers (one every 200 ms) a node is not waited for, if others have trimmed the entries. It
+/// After this many unsure answers (one every 200 ms) a node is not waited for, if others have trimmed the entries. It
 /// may be waiting for this node.
 const UNSURE_MAX: u32 = 25;
 

@@ -97,14 +97,14 @@ pub struct ServiceLimits {
     pub entries_bytes: u64,
     /// Approximate size of one read of the files.
     pub read_bytes: u64,
-    /// With so many outputs that it has not found in the log, it pauses.
+    /// With this many outputs that it has not found in the log, it pauses.
     pub kept_bytes: usize,
     pub part_bytes: usize,
     /// Parts that a save may write before the batcher takes them.
     pub parts_ahead: usize,
-    /// The log must grow by at least so much until the next save.
+    /// The log must grow by at least this much until the next save.
     pub growth_bytes_min: u64,
-    /// If a save fails or doesn't begin, the next one is requested so long after it.
+    /// If a save fails or doesn't begin, the next one is requested this long after it.
     pub save_pause_ns: u64,
 }
 

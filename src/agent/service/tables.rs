@@ -20,7 +20,7 @@ use crate::stream::{TABLES_NAME, TopicFilter};
 
 /// The first byte of a saved state.
 const STATE_VERSION: u8 = 1;
-/// A table counts as so many bytes, besides its name and its rows.
+/// A table counts as this many bytes, besides its name and its rows.
 const TABLE_OVERHEAD_BYTES: u64 = 1024;
 /// Tables that have lost less than this keep their memory.
 const FREED_BYTES_MIN: u64 = 8 << 20;

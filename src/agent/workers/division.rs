@@ -5,9 +5,9 @@
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::entry::partitions_in;
 
-/// The partitions of a closed connection wait so long for the restarted program.
+/// The partitions of a closed connection wait this long for the restarted program.
 const RESTART_NS: u64 = NS_PER_S;
-/// A free worker helps at most so often. It reports a little more than once a second.
+/// A free worker helps at most this often. It reports a little more than once a second.
 const HELP_INTERVAL_NS: u64 = 800 * NS_PER_MS;
 /// A worker gets its reply within a second, and reports right after it. One that takes longer may be frozen.
 const OVERDUE_NS: u64 = NS_PER_S + 50 * NS_PER_MS;

@@ -193,7 +193,7 @@ impl Format<PathBuf> for FilePath {
     }
 }
 
-/// A name with at least so many bytes.
+/// A name with at least this many bytes.
 pub struct Name(pub usize);
 
 impl Format<String> for Name {

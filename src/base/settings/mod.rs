@@ -90,7 +90,7 @@ settings! {
         "heartbeat_interval" heartbeat_interval_ns: u64 = 50 * NS_PER_MS, Duration(NS_PER_MS..=60 * NS_PER_S),
             "between two heartbeats of the leader";
         "missed_heartbeats" missed_heartbeats: u32 = 3, Integer(1..=1000),
-            "after so many silent intervals, the others elect a new leader";
+            "after this many silent intervals, the others elect a new leader";
         "disk_stall_limit" disk_stall_limit_ns: u64 = 500 * NS_PER_MS, Duration(NS_PER_MS..=HOUR_NS),
             "a leader whose disk hangs for this long is replaced";
     }

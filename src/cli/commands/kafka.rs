@@ -1,4 +1,4 @@
-//! `tercet kafka`: the options and signals of the gateway for the clients of Kafka.
+//! `tercet kafka`: the options and signals of the gateway for Kafka clients.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ pub struct KafkaOptions {
     pub servers: String,
     #[command(flatten)]
     pub tls: TlsOptions,
-    /// Address for the clients of Kafka. If other machines can reach it, it needs --logins and --listen-cert
+    /// Address for Kafka clients. If other machines can reach it, it needs --logins and --listen-cert
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:9092")]
     pub listen: SocketAddr,
     /// The address at which clients reach this gateway, if it is not that of --listen

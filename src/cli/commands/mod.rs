@@ -93,7 +93,7 @@ pub enum Command {
     Top(TopOptions),
     /// Serve a page for browsers, and HTTP for programs
     Web(WebOptions),
-    /// Let the clients of Kafka publish and read
+    /// Let Kafka clients publish and read
     Kafka(KafkaOptions),
     /// Transfer leadership to another node
     Transfer(TransferOptions),

@@ -121,7 +121,7 @@ fn parse_first_sequence(text: &str) -> Result<FirstSequence, String> {
     }
 }
 
-/// From so many lines on, the input may be an import that somebody repeats.
+/// From this many lines on, the input may be an import that somebody repeats.
 const IMPORT_LINES_MIN: u64 = 1000;
 const REMEMBERED_MS_MIN: u64 = 3_600_000;
 

@@ -20,7 +20,7 @@ use crate::{Ack, Cluster, Error, Event, StartAt, StoredEvent, Subscriber};
 
 /// How many of the first duplicates are compared.
 const FIRST: usize = 1000;
-/// So many lines can follow a duplicate of an id before it is compared. Many duplicates together need only one pass over the log.
+/// This many lines can follow a duplicate of an id before it is compared. Many duplicates together need only one pass over the log.
 const LATER_LINES_MAX: u64 = 32_768;
 /// The longest wait for a stored event, and the longest search for those whose offsets the cluster has forgotten.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);

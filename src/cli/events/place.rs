@@ -9,7 +9,7 @@ use crate::base::units::parse_duration_ns;
 use crate::cli::terminal::exit::Failure;
 use crate::{Cluster, StartAt};
 
-/// A start can be so many events in the future. A cluster needs seconds for them.
+/// A start can be this many events in the future. A cluster needs seconds for them.
 const BEYOND_MAX: u64 = 1_000_000;
 /// Numbers from here on are milliseconds or smaller units. As seconds, they begin in the year 5138.
 const UNIX_SECONDS_END: u64 = 100_000_000_000;

@@ -13,7 +13,7 @@ use crate::cli::terminal::json::write_json_line;
 pub enum Printer {
     Raw,
     Json,
-    /// JSON with at most so many bytes of each body.
+    /// JSON with at most this many bytes of each body.
     Shortened(usize),
 }
 

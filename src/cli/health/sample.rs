@@ -10,7 +10,7 @@ use crate::client::{Latency, SlowEvent};
 use crate::metrics::names;
 use crate::{Cluster, Error, NodeRole, NodeStatus};
 
-/// So many samples are shown as bars.
+/// This many samples are shown as bars.
 const SAMPLES_MAX: usize = 300;
 
 /// The answers of all nodes.

@@ -14,7 +14,7 @@ use crate::metrics::{join_text, names};
 const PAGE: &str = "service-does-not-work.md";
 /// From this time on, a save or the wait for outputs is a problem.
 const LONG_MS: u64 = 10_000;
-/// With less free space than so many saved states, the next one may soon not fit. It can be larger than the last one.
+/// With less free space than this many saved states, the next one may soon not fit. It can be larger than the last one.
 pub(super) const FREE_STATES_MIN: u64 = 3;
 
 fn condition_of(status: &NodeStatus) -> ServiceCondition {

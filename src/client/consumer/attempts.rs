@@ -13,11 +13,11 @@ use std::time::Duration;
 /// Pauses before an event is tried again. The last one repeats.
 const PAUSES: [Duration; 4] =
     [Duration::from_millis(100), Duration::from_secs(1), Duration::from_secs(5), Duration::from_secs(10)];
-/// By default, an event is given up after so many attempts.
+/// By default, an event is given up after this many attempts.
 const USUAL_MAX: u32 = 5;
 /// In an outage, this number follows the fourth attempt.
 const OUTAGE_MIN: u32 = USUAL_MAX + 2;
-/// The pauses between so many attempts take 10 minutes. Two numbers were left out.
+/// The pauses between this many attempts take 10 minutes. Two numbers were left out.
 const OUTAGE_MAX: u32 = 64 + 2;
 
 /// The number of programs that can die at the same events before the next one goes one by one.
@@ -63,7 +63,7 @@ impl Search {
 pub(super) struct Attempts {
     /// The number that the cluster stores.
     count: u32,
-    /// After so many, the program gives up an event. Zero: never. `None`: the default.
+    /// After this many, the program gives up an event. Zero: never. `None`: the default.
     max: Option<u32>,
     /// An event was given up after failures, and none has succeeded since then.
     is_outage: bool,

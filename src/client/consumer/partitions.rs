@@ -16,7 +16,7 @@ use crate::protocol::client::ConsumerOpened;
 pub(super) const FRONT: usize = 0;
 /// The reader of those that are further behind.
 pub(super) const BEHIND: usize = 1;
-/// A reader passes so many events rather than subscribe again. Partitions that are not further apart can share it.
+/// A reader passes this many events rather than subscribe again. Partitions that are not further apart can share it.
 pub(super) const NEAR: u64 = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

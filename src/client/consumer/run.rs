@@ -136,7 +136,7 @@ impl Consumer {
         self.engine.lock().iter().for_each(|engine| engine.limit_state(bytes));
     }
 
-    /// After so many failed attempts, [`run`](Self::run) gives up an event, in an outage too. 0: never, so one event can stop all
+    /// After this many failed attempts, [`run`](Self::run) gives up an event, in an outage too. 0: never, so one event can stop all
     /// others for ever, and attempts that kill the program aren't counted. With 1, even the first crash must be blamed on the right
     /// event. So after each start, up to 1,000 waiting events take a round trip each, unless they come in batches.
     #[must_use]

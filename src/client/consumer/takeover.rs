@@ -3,11 +3,11 @@
 
 use crate::base::clock::NS_PER_S;
 
-/// The first event may take so long, or twice as long as at the last takeover. After that, the program may hang.
+/// The first event may take this long, or twice as long as at the last takeover. After that, the program may hang.
 const FIRST_EVENT_NS: u64 = 4 * NS_PER_S;
-/// The program then has so many times as long to catch up. That is enough if it is usually busy for 80 % of the time.
+/// The program then has this many times as long to catch up. That is enough if it is usually busy for 80 % of the time.
 const CATCH_UP_FACTOR: u64 = 4;
-/// Meanwhile, only an event that takes so long is slow.
+/// Meanwhile, only an event that takes this long is slow.
 const EVENT_NS: u64 = NS_PER_S;
 
 #[derive(Default, Debug)]

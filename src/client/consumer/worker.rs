@@ -14,11 +14,11 @@ use crate::protocol::frame::FEATURE_WORKERS;
 
 /// Marks the ids of these requests.
 pub(super) const WORK_ID: u64 = 1 << 63;
-/// After a refusal, the program asks so often whether all nodes are upgraded.
+/// After a refusal, the program asks this often whether all nodes are upgraded.
 const RETRY_NS: u64 = NS_PER_S;
-/// A worker that has found no event counts as free for so long, unless one arrives.
+/// A worker that has found no event counts as free for this long, unless one arrives.
 const FREE_NS: u64 = 2 * NS_PER_S;
-/// After an event it still counts as free for so long, so that many short events don't hide its spare time.
+/// After an event it still counts as free for this long, so that many short events don't hide its spare time.
 const BUSY_AFTER_NS: u64 = 20 * NS_PER_MS;
 
 pub(super) struct Worker {

@@ -24,7 +24,7 @@ use crate::protocol::frame::{
     FEATURE_CLUSTER_VERSION_5, FEATURE_CLUSTER_VERSION_7, FEATURE_PRODUCER_NAMES, FEATURE_USE_PRODUCER,
 };
 
-/// A write takes no more frames after so many bytes. Those that the socket doesn't accept are copied.
+/// A write takes no more frames after this many bytes. Those that the socket doesn't accept are copied.
 const WRITE_BYTES: usize = 256 << 10;
 
 /// The cluster's number for this producer, and how often it was opened.

@@ -6,7 +6,7 @@ use super::Subscriber;
 use crate::client::error::Error;
 use crate::client::times::EndTime;
 
-/// Without a leader, a subscriber continues to read after so long.
+/// Without a leader, a subscriber continues to read after this long.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Subscriber {

@@ -25,7 +25,7 @@ const SILENCE_LIMIT_NS: u64 = 1_000_000_000;
 /// A node that knows no leader for this long may be disconnected from the others, and then it has nothing new. Elections
 /// take a small part of this time.
 const LEADERLESS_LIMIT_NS: u64 = 1_000_000_000;
-/// If a node can't continue a subscription, the client waits so long for those that are slow or restart.
+/// If a node can't continue a subscription, the client waits this long for those that are slow or restart.
 const OTHER_NODES_NS: u64 = 2_000_000_000;
 
 /// A committed event, borrowed from its [`Subscriber`](crate::Subscriber). To keep it or pass it to another thread, copy the parts that you need,

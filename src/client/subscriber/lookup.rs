@@ -6,7 +6,7 @@ use super::{StoredEvent, Subscriber};
 use crate::base::ids::Offset;
 use crate::client::error::Error;
 
-/// To read past so many events or bytes is faster than a new subscription.
+/// To read past this many events or bytes is faster than a new subscription.
 const PASSED_EVENTS_MAX: u64 = 2048;
 const PASSED_BYTES_MAX: usize = 1 << 20;
 

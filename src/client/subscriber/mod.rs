@@ -30,7 +30,7 @@ use crate::protocol::client::{Purpose, SubscribeFrom};
 
 /// Space for a few frames of entries.
 const INBOX_BYTES: usize = 512 << 10;
-/// While it is opened, a subscriber checks so often what it waits for.
+/// While it is opened, a subscriber checks this often what it waits for.
 const TURN_MAX: Duration = Duration::from_secs(1);
 /// If a server hasn't answered after this time, the subscriber also tries the next one. It keeps both attempts, because the nodes may
 /// only be busy with many clients.

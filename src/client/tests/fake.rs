@@ -94,7 +94,7 @@ pub(super) struct State {
     pub accepted: Vec<u16>,
     /// Addresses where no node is any more.
     left: Vec<SocketAddr>,
-    /// These nodes have committed only so many entries.
+    /// These nodes have committed only this many entries.
     pub behind: Vec<(u16, usize)>,
     pub consumer: StoredConsumer,
 }

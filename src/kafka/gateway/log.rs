@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 const INTERVAL: Duration = Duration::from_secs(60);
-/// So many different warnings are logged in this interval.
+/// This many different warnings are logged in this interval.
 const TEXTS_MAX: usize = 256;
 
 pub fn warn(text: impl Display) {

@@ -1,4 +1,4 @@
-//! The gateway for the clients of Kafka (decision 0029). It is an ordinary client of the cluster.
+//! The gateway for Kafka clients (decision 0029). It is an ordinary client of the cluster.
 //!
 //! Only `server` has sockets and threads. All else answers decoded requests, and takes its time and its waits from the
 //! [`Cluster`], so the simulator runs it.

@@ -15,7 +15,7 @@ pub struct Header<'a> {
 /// Why a request can't be answered. The text continues 'the client sent'.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RequestError {
-    #[error("a malformed request: {0}; check that it is a client for Kafka")]
+    #[error("a malformed request: {0}; check that it is a Kafka client")]
     Malformed(#[from] Malformed),
     #[error("a request with the key {0}, which is not offered; turn off the feature that needs it")]
     UnknownKey(i16),

@@ -9,9 +9,9 @@ use crate::log::layout::IDENTITY_NAME;
 use crate::metrics::{Counter, Counters, names};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// After so many seconds without a sign of life, a thread hangs.
+/// After this many seconds without a sign of life, a thread hangs.
 const STUCK_SAMPLES: u32 = 15;
-/// "Lately" means in so many seconds.
+/// "Lately" means in this many seconds.
 const SAMPLES: usize = 2;
 
 /// Gauges that the supervisor of the node keeps up to date.

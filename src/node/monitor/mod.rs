@@ -18,7 +18,7 @@ use crate::base::tls::ClientRefusal;
 use crate::base::units::counted;
 use crate::metrics::{Counters, names};
 
-/// A node can be without a leader for so long and still be ready. An election takes much less.
+/// A node can be without a leader for this long and still be ready. An election takes much less.
 const LEADERLESS_MS_MAX: u64 = 5_000;
 
 /// What the node is doing.

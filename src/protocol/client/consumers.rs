@@ -116,7 +116,7 @@ pub enum Waiting {
     /// Ask again. The search continues where it has stopped.
     Searching,
     Nothing,
-    /// The oldest one was written so long ago.
+    /// The oldest one was written this long ago.
     Since {
         age_ns: u64,
     },

@@ -7,7 +7,7 @@ use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
 use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
 
-/// The leader takes a worker's partitions away so long after its last request.
+/// The leader takes a worker's partitions away this long after its last request.
 pub const WORKER_SILENCE_NS: u64 = 3 * NS_PER_S;
 /// Most workers in one reply.
 pub const WORKERS_MAX: usize = 256;

@@ -146,7 +146,7 @@ pub fn split_frame_within(
 pub enum FrameRead<'a> {
     Complete {
         frame: Frame<'a>,
-        /// Its size: consume so many bytes after handling it.
+        /// Its size: consume this many bytes after handling it.
         consumed_bytes: usize,
     },
     Incomplete {

@@ -90,11 +90,11 @@ const UNLIMITED: u64 = u64::MAX;
 /// Limits of the log's size and age. By default it keeps everything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RetentionSettings {
-    /// Keep at least so many bytes of entries. `None`: no limit.
+    /// Keep at least this many bytes of entries. `None`: no limit.
     pub bytes: Option<u64>,
     /// Keep events that are younger, by the log's time. `None`: no limit.
     pub age_ns: Option<u64>,
-    /// Keep so many bytes more for members that are behind.
+    /// Keep this many bytes more for members that are behind.
     pub slack_bytes: u64,
 }
 

@@ -36,7 +36,7 @@ fn lists(cluster: &TestCluster, position: usize) -> Vec<PathBuf> {
     files.into_iter().flatten().flatten().map(|file| file.path()).collect()
 }
 
-/// Publishes ticks until all nodes have so many more lists.
+/// Publishes ticks until all nodes have this many more lists.
 fn fill(cluster: &TestCluster, segments: usize) {
     let mut publisher = client(&cluster.servers()).anonymous_publisher().expect("a leader");
     let body = vec![b'x'; 64 << 10];

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::base::ids::NodeId;
 use crate::metrics::{Counter, Counters, Histogram, names};
 
-/// A message can be late, but not every one of so many.
+/// A message can be late, but not every one of this many.
 const CLOCK_SAMPLES: usize = 3;
 
 /// What this node knows of a peer.

@@ -12,10 +12,10 @@ use crate::entry::{Entry, SERVICES_SINCE, StatePart};
 use crate::protocol::peer::ServiceReport;
 use crate::stream::StoredService;
 
-/// A leader transfers leadership when its service hasn't worked for so long. The time doubles after each attempt.
+/// A leader transfers leadership when its service hasn't worked for this long. The time doubles after each attempt.
 const TRANSFER_NS_MIN: u64 = 500 * NS_PER_MS;
 const TRANSFER_NS_MAX: u64 = 60 * NS_PER_S;
-/// A successor with a working service is preferred if it lacks at most so many entries.
+/// A successor with a working service is preferred if it lacks at most this many entries.
 const SUCCESSOR_LAG_MAX: u64 = 1000;
 
 /// When the next state is saved, and by whom. A node that has begun to save says so in its reports. It stays the saver

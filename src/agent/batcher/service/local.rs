@@ -22,10 +22,10 @@ use crate::stream::Producers;
 
 /// A service that takes longer to apply a committed entry, or for a query, is behind.
 const LAG_NS_MAX: u64 = 3 * NS_PER_S;
-/// For so long after its start, a node expects to learn from a leader what is committed.
+/// For this long after its start, a node expects to learn from a leader what is committed.
 const LEADER_WAIT_NS: u64 = 500 * NS_PER_MS;
 
-/// Tables that have not applied so many times [`ServiceLimits::entries_bytes`](crate::agent::service::ServiceLimits) take no puts.
+/// Tables that have not applied this many times [`ServiceLimits::entries_bytes`](crate::agent::service::ServiceLimits) take no puts.
 const BACKLOG_FACTOR: usize = 4;
 
 pub(super) struct LocalService {

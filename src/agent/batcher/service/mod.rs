@@ -36,7 +36,7 @@ use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_4, FEATURE_CLUSTER_VERSION_
 use crate::protocol::peer::{Report, ServiceReport};
 use crate::stream::{Producers, StoredService};
 
-/// The condition is checked at most so often, and at least every five of these.
+/// The condition is checked at most this often, and at least every five of these.
 const UPDATE_EVERY_NS: u64 = 10 * NS_PER_MS;
 const REPORT_EVERY_NS: u64 = NS_PER_S;
 /// An older report of a peer doesn't count.

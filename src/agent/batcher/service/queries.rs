@@ -11,7 +11,7 @@ use crate::base::ids::Offset;
 use crate::protocol::client::{QueryOutcome, ServerMessage};
 
 const BYTES_MAX: usize = 16 << 20;
-/// A query waits so long for its offset and its turn. Then the client can ask another node.
+/// A query waits this long for its offset and its turn. Then the client can ask another node.
 const WAIT_NS: u64 = 200 * NS_PER_MS;
 
 #[derive(Clone, Copy)]

@@ -12,7 +12,7 @@ use crate::stream::StoredService;
 
 /// Most parts that are sent and not in the log.
 const WINDOW: usize = 32;
-/// While few events arrive, so many parts are sent together. A pause follows, so that most events wait for no part.
+/// While few events arrive, this many parts are sent together. A pause follows, so that most events wait for no part.
 const BURST: usize = 4;
 const PAUSE_NS_MAX: u64 = 20 * NS_PER_MS;
 const RESEND_NS: u64 = NS_PER_S;

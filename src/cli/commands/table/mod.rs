@@ -24,7 +24,7 @@ use crate::cli::terminal::json::write_json_line;
 use crate::cli::terminal::output;
 use crate::{Change, Cluster, ErrorKind};
 
-/// `watch` prints when it has so much, or no further change.
+/// `watch` prints when it has this much, or no further change.
 const STDOUT_BYTES: usize = 64 << 10;
 /// Without `--timeout`, `watch` waits this long for its rows, and warns of an outage after this time.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(5);

@@ -83,9 +83,9 @@ const LIMITS: Limits = Limits {
 };
 /// How long the cluster can be without a leader before a request fails.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Requests that are not answered so long after a signal are given up.
+/// Requests that are not answered this long after a signal are given up.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
-/// Requests with lines and answers with events end so long after it, and can still say how far they are.
+/// Requests with lines and answers with events end this long after it, and can still say how far they are.
 const LINES_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const NO_NAME: &str = "add name, the name of the consumer";
 const JSON: &str = "application/json";

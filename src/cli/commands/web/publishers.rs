@@ -16,7 +16,7 @@ use crate::client::{Lease, Pool};
 use crate::entry::ID_ATTRIBUTE;
 use crate::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher};
 
-/// So many producers keep their publishers.
+/// This many producers keep their publishers.
 const NAMED_MAX: usize = 64;
 /// How long a request waits for an earlier one with the same publisher.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -35,9 +35,9 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 const WAIT: Duration = Duration::from_millis(500);
 /// The same if the answer ends with the log: the position can reach the end without another event.
 const END_WAIT: Duration = Duration::from_millis(20);
-/// After so many events, those that match are sent, even if others arrive all the time.
+/// After this many events, those that match are sent, even if others arrive all the time.
 const BURST: usize = 1024;
-/// A client without events gets something so often, because proxies close silent connections.
+/// A client without events gets something this often, because proxies close silent connections.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// An `EventSource` gets its first answer after this time, whether a node can be reached or not.
 pub const EVENT_SOURCE_TIMEOUT: Duration = Duration::from_secs(1);

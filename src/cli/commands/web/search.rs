@@ -13,7 +13,7 @@ use crate::{Cluster, Error, Position, StartAt};
 
 const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: usize = 1_000;
-/// An answer has at most so many bytes, or one event.
+/// An answer has at most this many bytes, or one event.
 const BYTES_MAX: usize = 8 << 20;
 /// How many events the first step searches.
 const FIRST_STEP: u64 = 256;

@@ -29,9 +29,9 @@ use crate::protocol::client::ConsumerOpened;
 
 /// Without outputs, positions are stored after this time.
 const STORE_INTERVAL_NS: u64 = NS_PER_S;
-/// The same for a shared consumer that has had no event for so long: each partition needs a request.
+/// The same for a shared consumer that has had no event for this long: each partition needs a request.
 const QUIET_INTERVAL_NS: u64 = 5 * NS_PER_S;
-/// And after so many events, so that a caller rarely waits for it.
+/// And after this many events, so that a caller rarely waits for it.
 const STORE_EVENTS: usize = 500;
 /// Most events that are repeated after a crash.
 const REPEATED_EVENTS_MAX: usize = 1000;
@@ -307,7 +307,7 @@ impl Engine {
         }
     }
 
-    /// So many events can be done without an answer, before the next one is returned.
+    /// This many events can be done without an answer, before the next one is returned.
     const fn unstored_max(&self) -> usize {
         if self.is_draining {
             0

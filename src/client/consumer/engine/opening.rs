@@ -12,7 +12,7 @@ use crate::client::queue::TURN_MAX;
 use crate::client::standby::Standby;
 use crate::entry::PARTITIONS;
 
-/// So often a worker asks whether another one has stored the start of a new consumer.
+/// This often a worker asks whether another one has stored the start of a new consumer.
 const CREATION_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Engine {

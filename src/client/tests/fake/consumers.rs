@@ -25,7 +25,7 @@ pub struct StoredConsumer {
     pub epoch: u32,
     pub is_reset: bool,
     pub steps: Vec<Step>,
-    /// Only so many steps are answered.
+    /// Only this many steps are answered.
     pub answer_limit: usize,
     /// Each request to open it is answered with this.
     pub refuse: Option<(RequestErrorCode, &'static str)>,

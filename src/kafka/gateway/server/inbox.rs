@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use crate::base::budget::{Budget, Share};
 use crate::base::units::size_text;
 
-/// So much of a request needs no share of the budget.
+/// This much of a request needs no share of the budget.
 pub const SMALL_BYTES: usize = 64 << 10;
-/// A request must be complete so long after its first byte.
+/// A request must be complete this long after its first byte.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The text continues 'the client sent'.

@@ -13,7 +13,7 @@ use socket2::{SockRef, TcpKeepalive};
 
 use crate::net::{BindError, CredentialsError, bind_listener, read_server_config};
 
-/// A client can take nothing of a response for so long.
+/// A client can take nothing of a response for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(15))

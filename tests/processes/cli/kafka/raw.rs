@@ -179,7 +179,7 @@ impl Client {
         self.fetch_all(&[(topic, offset)]).remove(0)
     }
 
-    /// Fetches until it has so many records.
+    /// Fetches until it has this many records.
     pub fn read(&mut self, topic: &str, mut offset: u64, count: usize) -> Vec<(u64, String)> {
         let mut all = Vec::new();
         wait_for("records", || {

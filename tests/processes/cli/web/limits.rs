@@ -87,7 +87,7 @@ fn long_line() -> String {
     "x".repeat(999_999) + "\n"
 }
 
-/// Sends a line so often on each connection. The nodes pause once all have begun. Returns the statuses.
+/// Sends a line this often on each connection. The nodes pause once all have begun. Returns the statuses.
 fn upload(
     cluster: &TestCluster,
     web: &Web,

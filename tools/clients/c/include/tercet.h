@@ -247,7 +247,7 @@ int tercet_consumer_open_list(tercet_cluster *cluster, const char *name, const c
                               const char *const *filters, size_t count, tercet_consumer **consumer);
 int tercet_consumer_open_shared_list(tercet_cluster *cluster, const char *name, const char *start,
                                      const char *const *filters, size_t count, tercet_consumer **consumer);
-/* After so many failed attempts, an event goes to the topic NAME.dead-letter. 0: never. Default: 5, and more in an
+/* After this many failed attempts, an event goes to the topic NAME.dead-letter. 0: never. Default: 5, and more in an
  * outage. */
 int tercet_consumer_set_attempts(tercet_consumer *consumer, uint32_t attempts);
 

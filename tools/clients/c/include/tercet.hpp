@@ -383,7 +383,7 @@ public:
   /// The same, and other programs can take over, until this one asks for an event again.
   void release() { detail::check(tercet_consumer_release(handle_.get())); }
 
-  /// After so many failed attempts, an event becomes a dead letter. 0: never. Default: 5, and more in an
+  /// After this many failed attempts, an event becomes a dead letter. 0: never. Default: 5, and more in an
   /// outage.
   void attempts(std::uint32_t attempts) {
     detail::check(tercet_consumer_set_attempts(handle_.get(), attempts));

@@ -153,7 +153,7 @@ extern "C" fn tercet_publisher_poll_ns(
         let count = if acks.is_null() {
             arrived.count()
         } else {
-            // SAFETY: the caller of the C function has space for so many.
+            // SAFETY: the caller of the C function has space for this many.
             let acks: &mut [MaybeUninit<Ack>] = unsafe { slice::from_raw_parts_mut(acks.cast(), acks_max) };
             acks.iter_mut().zip(arrived).map(|(place, ack)| place.write(ack_of(ack))).count()
         };

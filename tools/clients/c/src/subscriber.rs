@@ -83,7 +83,7 @@ pub fn filter_list(filters: &*const Text, count: usize) -> Result<Vec<&str>, cli
     if filters.is_null() || count > u16::MAX.into() {
         return Err(bad_input("the list of filters is NULL or has no valid size"));
     }
-    // SAFETY: the caller of the C function has passed so many, and keeps them until the function returns.
+    // SAFETY: the caller of the C function has passed this many, and keeps them until the function returns.
     unsafe { slice::from_raw_parts(*filters, count) }.iter().map(text).collect()
 }
 

@@ -111,7 +111,7 @@ impl Options {
         if self.attribute_count == 0 {
             return Some(&[]);
         }
-        // SAFETY: the caller of the C function has passed so many, and keeps them until the function returns.
+        // SAFETY: the caller of the C function has passed this many, and keeps them until the function returns.
         (!self.attributes.is_null())
             .then(|| unsafe { slice::from_raw_parts(self.attributes, self.attribute_count) })
     }

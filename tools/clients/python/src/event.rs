@@ -11,7 +11,7 @@ use pyo3::types::{PyByteArray, PyBytes, PyMapping, PyMemoryView, PyString, PyTup
 use crate::pickle::{Reduced, reduce};
 use crate::watcher::Change;
 
-/// So many different topics and producers share their text.
+/// This many different topics and producers share their text.
 const TEXTS_MAX: usize = 1000;
 
 /// A committed event. It is a copy, so keep it as long as you like.

@@ -10,7 +10,7 @@ use pyo3::exceptions::PyStopAsyncIteration;
 use crate::call::{Found, release};
 use crate::error::{bad_input, to_exception};
 
-/// An event loop serves its other tasks after so many events.
+/// An event loop serves its other tasks after this many events.
 const EVENTS_PER_TURN: u32 = 100;
 
 pub struct Handle<T: Send> {

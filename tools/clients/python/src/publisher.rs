@@ -10,7 +10,7 @@ use crate::error::{bad_input, to_exception};
 use crate::event::{Ack, Data, Options};
 use crate::log::pass_on;
 
-/// `send_many` takes so many events from Python at a time.
+/// `send_many` takes this many events from Python at a time.
 const EVENTS_AT_A_TIME: usize = 256;
 
 /// Publishes events under one name. For any number of threads.

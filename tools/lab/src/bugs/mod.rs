@@ -33,7 +33,7 @@ pub struct Args {
     /// The first seed
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(..=u64::MAX / 8))]
     seed: u64,
-    /// Find each bug so often, to see the rate of its profile. Aim at 1 in 20 runs or more
+    /// Find each bug this often, to see the rate of its profile. Aim at 1 in 20 runs or more
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1000))]
     finds: u64,
     /// Write the patch again, from the edited copy

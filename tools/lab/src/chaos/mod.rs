@@ -64,7 +64,7 @@ pub struct Args {
     /// Number of workers that share a consumer. They are killed, frozen and restarted
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(0..=64))]
     workers: u16,
-    /// Workers load their state for so long at each takeover. After each fault of one, the partitions must stop moving within 15 s
+    /// Workers load their state for this long at each takeover. After each fault of one, the partitions must stop moving within 15 s
     #[arg(long, value_parser = duration, requires = "calm")]
     takeover: Option<Duration>,
     /// Longest time between two faults of nodes. How soon workers take over is measured only between them [default: 600ms]

@@ -13,7 +13,7 @@ use crate::harness::cluster::{Cluster, Node, Plan, TIMEOUT};
 use crate::harness::error::LabResult;
 use crate::harness::interrupt::Interrupt;
 
-/// The faults are divided into so many phases.
+/// The faults are divided into this many phases.
 const PHASES: u32 = 5;
 
 /// One or more phases. The closure says whether a client has failed; that one reports its error at the end.

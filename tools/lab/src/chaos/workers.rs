@@ -14,11 +14,11 @@ use tercet::base::prng::Prng;
 use super::consumers::{SHARED, end};
 use crate::harness::error::{LabError, LabResult};
 
-/// A new leader gives out no partitions for so long.
+/// A new leader gives out no partitions for this long.
 const AFTER_NODE_FAULT: Duration = Duration::from_secs(4);
 /// After a fault, partitions must stop moving within this time.
 const SETTLE_LIMIT: Duration = Duration::from_secs(15);
-/// They have stopped if none has moved for so long.
+/// They have stopped if none has moved for this long.
 const QUIET: Duration = Duration::from_secs(8);
 
 /// A fault of a worker.

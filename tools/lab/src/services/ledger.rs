@@ -67,7 +67,7 @@ impl Service for Ledger {
         Ok(outputs.send(Event::new(RECEIPTS, &format!("{order} {left}")))?)
     }
 
-    /// The balances of so many accounts, from 0 on.
+    /// The balances of this many accounts, from 0 on.
     fn query(&self, request: &[u8]) -> Vec<u8> {
         match (read_numbers::<1>(request), self.defect) {
             (None, Some(Defect::AbortsInQuery)) => std::process::abort(),

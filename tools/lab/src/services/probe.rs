@@ -15,7 +15,7 @@ pub const TIMED: &str = "probe.timed";
 /// It answers these with an output that has their timestamp.
 pub const PING: &str = "probe.ping";
 pub const PONG: &str = "probe.pong";
-/// Its state grows by so many MiB.
+/// Its state grows by this many MiB.
 pub const GROW: &str = "probe.grow";
 /// The allocator returns such large blocks to the system. So a repeated `load` gets new memory, like a node that starts.
 const LOADED_BLOCK_BYTES: usize = 64 << 20;

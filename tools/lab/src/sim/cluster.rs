@@ -28,7 +28,7 @@ use tercet::protocol::client::{ChangeKind, MemberChange};
 
 /// More steps than this without progress of time are a livelock.
 const STEPS_AT_ONE_TIME_MAX: u64 = 10_000;
-/// After so long in repair, the operator looks for a node that cannot finish.
+/// After this long in repair, the operator looks for a node that cannot finish.
 const REPAIR_TIMEOUT_NS: u64 = 5_000 * NS_PER_MS;
 /// A leader that started less than this ago waits for voters that it has never connected to, before it deletes entries.
 const FIRST_CONTACT_NS: u64 = 25_000 * NS_PER_MS;
@@ -690,7 +690,7 @@ impl Cluster {
         !self.faulty.is_empty()
     }
 
-    /// Whether one node began the cluster, and so many were added that it can lose any disk.
+    /// Whether one node began the cluster, and this many were added that it can lose any disk.
     #[must_use]
     pub const fn has_grown_from_one(&self) -> bool {
         self.shape.founders == 1 && self.shape.nodes > 2

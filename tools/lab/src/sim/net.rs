@@ -659,7 +659,7 @@ impl SimNet {
         (world.cluster_id.unwrap_or_default(), world.former_ids.len())
     }
 
-    /// After so long without a reply a client tries another node.
+    /// After this long without a reply a client tries another node.
     #[must_use]
     pub fn client_timeout_ns(&self) -> u64 {
         self.world.borrow().client_timeout_ns

@@ -311,7 +311,7 @@ impl Cluster {
         self.repeat_job("a leadership transfer", job, |_, leader| leader == place)
     }
 
-    /// Afterwards the leader has committed so many voters and learners.
+    /// Afterwards the leader has committed this many voters and learners.
     fn change_members(&mut self, job: Job, members: (usize, usize)) -> Result<(), Violation> {
         self.repeat_job("a change of members", job, |cluster, leader| {
             count_members(cluster, leader) == Some(members)

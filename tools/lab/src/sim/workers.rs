@@ -32,7 +32,7 @@ const SETTLE_NS: u64 = 15 * NS_PER_S;
 pub struct WorkersPlan {
     pub is_shared: bool,
     pub hosts: usize,
-    /// So long a program loads its state at a takeover. If it does, no other event is slow.
+    /// This long a program loads its state at a takeover. If it does, no other event is slow.
     pub takeover_ms: u64,
     /// Some events kill the programs. No other event fails.
     pub has_poison: bool,

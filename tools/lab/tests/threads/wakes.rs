@@ -46,7 +46,7 @@ pub struct Consumer {
     /// Where it says that it waits for the disk, once it has taken an [`ACK`].
     tail: Option<CommitTail>,
     taken: Vec<u32>,
-    /// It ends after so many items.
+    /// It ends after this many items.
     wanted: usize,
 }
 

@@ -87,7 +87,7 @@ const showTopics = ({ topics, has_more: hasMore }) => {
 
 // Consumers that are stuck
 
-// From so many attempts on, the nodes report a consumer too.
+// From this many attempts on, the nodes report a consumer too.
 const FAILING_ATTEMPTS = 3;
 const STUCK_MS = 30_000, BANNERS_MAX = 5, LAG_SPAN = 6e5;
 let lags = new Map(); // By name: the position, since when it is there, and the lag since the page was opened.

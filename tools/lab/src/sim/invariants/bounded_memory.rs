@@ -15,7 +15,7 @@ const ONE_MORE_BYTES: u64 = 64 << 10;
 const ONE_MORE_COUNT: usize = 192;
 /// Replies to the requests and messages of one turn.
 const TURN_COUNT: usize = 4096;
-/// The commit hint on disk can be so many flushes old (rule 11).
+/// The commit hint on disk can be this many flushes old (rule 11).
 const UNMARKED_FLUSHES: u64 = 8;
 
 pub(super) struct BoundedMemory {

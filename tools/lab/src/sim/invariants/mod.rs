@@ -188,10 +188,10 @@ trait Invariant {
         Ok(())
     }
 
-    /// This leader has opened a consumer's name, and reported so many attempts.
+    /// This leader has opened a consumer's name, and reported this many attempts.
     fn note_attempts(&mut self, _consumer: u16, _epoch: Epoch, _leader: (NodeId, Term), _attempts: u32) {}
 
-    /// The program of this epoch was replaced while it was connected to this leader. It had at most so many attempts.
+    /// The program of this epoch was replaced while it was connected to this leader. It had at most this many attempts.
     fn note_replaced(&mut self, _consumer: u16, _epoch: Epoch, _leader: (NodeId, Term), _attempts: u32) {}
 
     /// All disks were replaced. The new ones have the same committed log, and one more entry.

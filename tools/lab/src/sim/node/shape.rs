@@ -49,7 +49,7 @@ pub struct Shape {
     pub names_max: u32,
     /// Invoke the agents in a random order, as if each had its own thread.
     pub interleaved: bool,
-    /// After so many passes over its agents, a node pauses. So messages arrive during long work, which otherwise takes no time.
+    /// After this many passes over its agents, a node pauses. So messages arrive during long work, which otherwise takes no time.
     pub passes_until_pause: u64,
     /// The service in each node, and what all of them have done.
     pub service: Option<(ServiceKind, Arc<ServiceRecord>)>,

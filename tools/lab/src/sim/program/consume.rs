@@ -13,9 +13,9 @@ use tercet::base::ids::Offset;
 use tercet::entry::partition_of;
 use tercet::{Cluster, Consumer, Error, Event, Outputs, Reject, StartAt, StoredEvent};
 
-/// A program checks so often whether it should stop.
+/// A program checks this often whether it should stop.
 const WAIT: Duration = Duration::from_millis(300);
-/// For at least so long after its start, the client stores an attempt before its event begins.
+/// For at least this long after its start, the client stores an attempt before its event begins.
 const COUNTED_NS: u64 = 50 * NS_PER_S;
 
 /// No later event kills a program.

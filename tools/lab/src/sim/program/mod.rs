@@ -30,7 +30,7 @@ use tercet::{Cluster, Consumer, Error};
 pub use self::consume::{POISON_END, filter_of};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A program that has stopped looks so often whether it should start again.
+/// A program that has stopped looks this often whether it should start again.
 const STOPPED_NS: u64 = 100 * NS_PER_MS;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -106,7 +106,7 @@ pub struct Record {
     pub stays_subscribed: bool,
     /// The last event that it has received.
     pub last_read: Offset,
-    /// So long it loads its state at a takeover.
+    /// This long it loads its state at a takeover.
     pub takeover_ms: u64,
     /// Its handler never fails, and gives nothing back. A worker dies at some events.
     pub is_reliable: bool,

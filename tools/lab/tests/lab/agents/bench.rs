@@ -44,7 +44,7 @@ const ELECTION_NS: u64 = 250 * NS_PER_MS;
 pub struct TestClock {
     pub mono_ns: Rc<Cell<u64>>,
     pub unix_ns: Rc<Cell<u64>>,
-    /// Each reading moves the monotonic time by so much.
+    /// Each reading moves the monotonic time by this much.
     pub step_ns: Rc<Cell<u64>>,
 }
 
