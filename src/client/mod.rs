@@ -18,82 +18,54 @@
 //! Everything happens inside of the caller's calls, except that publishers and consumers have a thread (`background`) for the time
 //! between calls.
 
-mod addresses;
 mod admin;
-#[cfg(feature = "cli")]
-mod backup;
-mod check;
 mod cluster;
 mod consumer;
-mod consumers;
-#[cfg(feature = "cli")]
-mod counter;
 mod error;
-mod error_kind;
-mod filter;
 #[cfg(feature = "cli")]
-mod latency;
-mod leader;
-mod leader_link;
+mod gateway;
 mod links;
-mod members;
-mod notice;
-mod owners;
-mod parse;
-#[cfg(feature = "cli")]
-mod pool;
-mod position;
-#[cfg(feature = "cli")]
-mod position_store;
-mod process;
 mod publisher;
-mod query;
-mod question;
-mod queue;
+mod requests;
 mod service;
-mod standby;
 mod subscriber;
 pub mod system;
 mod table;
-mod times;
-mod topics;
-mod transfer;
 mod wait;
-mod warn;
 
 #[cfg(feature = "cli")]
-pub(crate) use self::backup::LogSource;
+pub(crate) use self::admin::backup::LogSource;
+pub use self::admin::consumers::{ConsumerStatus, WorkerStatus};
+#[cfg(feature = "cli")]
+pub(crate) use self::admin::latency::{Latency, STAGES, SlowEvent};
+pub use self::admin::members::{Member, MemberStep, Members, Producer};
+pub use self::admin::status::{NodeStatus, PeerStatus};
+#[cfg(feature = "cli")]
+pub(crate) use self::admin::times::{EndTime, WindowEnd};
+pub use self::admin::topics::TopicStatus;
 pub use self::cluster::Cluster;
 pub use self::consumer::{Batch, Consumer, Outputs, Reject};
-pub use self::consumers::{ConsumerStatus, WorkerStatus};
-#[cfg(feature = "cli")]
-pub(crate) use self::counter::{CountedPart, TopicCounter};
 pub use self::error::Error;
-pub use self::error_kind::ErrorKind;
+pub use self::error::kind::ErrorKind;
 #[cfg(feature = "cli")]
-pub(crate) use self::latency::{Latency, STAGES, SlowEvent};
+pub(crate) use self::error::warn::take_filter_warning;
+#[cfg(feature = "cli")]
+pub(crate) use self::gateway::counter::{CountedPart, TopicCounter};
+#[cfg(feature = "cli")]
+pub(crate) use self::gateway::pool::{Lease, Permit, Pool};
+#[cfg(feature = "cli")]
+pub(crate) use self::gateway::position_store::{OpenedConsumer, PositionChange, PositionStore};
 pub use self::links::Waker;
-pub use self::members::{Member, MemberStep, Members, Producer};
-#[cfg(feature = "cli")]
-pub(crate) use self::pool::{Lease, Permit, Pool};
-pub use self::position::Position;
-#[cfg(feature = "cli")]
-pub(crate) use self::position_store::{OpenedConsumer, PositionChange, PositionStore};
 pub use self::publisher::{Ack, Event, Publisher, SharedPublisher};
-pub use self::query::{NodeStatus, PeerStatus};
 pub use self::service::ServiceClient;
 #[cfg(feature = "node")]
 pub(crate) use self::service::check_service_name;
+pub use self::subscriber::position::Position;
 pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
 #[cfg(feature = "cli")]
 pub(crate) use self::table::check_table_name;
 pub use self::table::{Change, Row, Table, TableStatus, Watcher};
-#[cfg(feature = "cli")]
-pub(crate) use self::times::{EndTime, WindowEnd};
-pub use self::topics::TopicStatus;
 pub use self::wait::{Client, Readable, arm, wait};
-#[cfg(feature = "cli")]
-pub(crate) use self::warn::take_filter_warning;
 
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,7 @@ use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
-use crate::client::queue::Answer;
+use crate::client::requests::queue::Answer;
 use crate::entry::PARTITIONS;
 use crate::protocol::client::{Advance, ClientMessage, ConsumerOpened};
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 use super::engine::Engine;
 use crate::base::threads::spawn_without_signals;
 use crate::client::error::Error;
-use crate::client::process::Process;
-use crate::client::warn::warn;
+use crate::client::error::warn::warn;
+use crate::client::system::process::Process;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 

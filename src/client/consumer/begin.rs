@@ -7,8 +7,8 @@ use super::engine::Size;
 use super::run::{explain, has_rejected};
 use super::{Consumer, Outputs};
 use crate::client::error::Error;
+use crate::client::error::warn::warn;
 use crate::client::subscriber::StoredEvent;
-use crate::client::warn::warn;
 
 impl Consumer {
     /// Begins an attempt to process the next event, and returns the event and empty [`Outputs`]. End it with [`commit`](Self::commit)

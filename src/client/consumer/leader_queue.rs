@@ -11,7 +11,7 @@ use crate::client::admin::Admin;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{Links, Waker};
-use crate::client::queue::{Queue, Requests};
+use crate::client::requests::queue::{Queue, Requests};
 use crate::client::system::ns;
 use crate::entry::partitions_in;
 use crate::protocol::client::Purpose;

@@ -24,6 +24,7 @@ mod readers;
 mod reports;
 mod requests;
 mod run;
+pub(super) mod standby;
 mod takeover;
 mod wait;
 mod worker;
@@ -40,9 +41,9 @@ use self::readers::Readers;
 pub use self::run::Reject;
 use super::error::Error;
 use super::links::Waker;
-use super::standby::Standby;
 use super::subscriber::StoredEvent;
-use super::warn::warn;
+use crate::client::consumer::standby::Standby;
+use crate::client::error::warn::warn;
 
 /// Reads events like a [`Subscriber`](crate::Subscriber), and continues where it stopped, on whatever machine: the cluster stores its position.
 ///

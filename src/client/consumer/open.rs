@@ -10,12 +10,12 @@ use super::worker::Worker;
 use crate::base::ids::Offset;
 use crate::client::admin::Admin;
 use crate::client::cluster::Cluster;
+use crate::client::consumer::standby::Standby;
 use crate::client::error::Error;
-use crate::client::filter::Filter;
-use crate::client::standby::Standby;
+use crate::client::error::warn::warn;
+use crate::client::subscriber::filter::Filter;
 use crate::client::subscriber::{StartAt, Subscriber};
 use crate::client::table::{State, Table};
-use crate::client::warn::warn;
 use crate::entry::{PARTITIONS, validate_topic};
 
 impl Cluster {

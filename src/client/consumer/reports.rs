@@ -4,7 +4,7 @@ use super::readers::Found;
 use super::worker::Worker;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
-use crate::client::warn::warn;
+use crate::client::error::warn::warn;
 
 /// At most one failed attempt is reported in this time.
 const INTERVAL_NS: u64 = 60 * NS_PER_S;

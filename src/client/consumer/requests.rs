@@ -9,11 +9,11 @@ use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{NodeId, Offset, Term};
 use crate::client::admin::{Verdict, explain_old_node, judge_consumer_error};
 use crate::client::error::Error;
+use crate::client::error::warn::warn;
 use crate::client::links::{LinkRef, Links};
-use crate::client::owners::OwnerCheck;
-use crate::client::queue::{Answer, Requests};
+use crate::client::requests::queue::{Answer, Requests};
 use crate::client::subscriber::Passed;
-use crate::client::warn::warn;
+use crate::client::table::owners::OwnerCheck;
 use crate::entry::{PARTITIONS, TABLES_SINCE, partition_name, partitions_in};
 use crate::protocol::client::{
     AdvanceOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,

@@ -6,9 +6,9 @@ use super::lease::Lease;
 use super::takeover::Takeover;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::Offset;
+use crate::client::error::warn::warn;
 use crate::client::links::{LinkRef, Links};
 use crate::client::system::System;
-use crate::client::warn::warn;
 use crate::protocol::client::{Assignment, ClientMessage, Work};
 use crate::protocol::frame::FEATURE_WORKERS;
 

@@ -5,7 +5,7 @@ use super::{Credit, GROUP, Handler, LinkRef, Links, REFUSED};
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::ClusterId;
 use crate::client::error::Error;
-use crate::client::warn::warn;
+use crate::client::error::warn::warn;
 use crate::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Leader};
 use crate::protocol::frame::{ProtocolError, ProtocolOffer, RefuseCode, kind, negotiate};
 

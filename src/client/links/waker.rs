@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::Links;
 use crate::client::error::Error;
-use crate::client::process::Process;
+use crate::client::system::process::Process;
 
 /// Interrupts a [`Publisher`](crate::Publisher) or [`Subscriber`](crate::Subscriber) that waits, from any thread. Cheap to
 /// clone.

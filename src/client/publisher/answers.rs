@@ -4,7 +4,7 @@ use super::core::{Core, Identity};
 use crate::base::ids::Sequence;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
-use crate::client::queue::Answer;
+use crate::client::requests::queue::Answer;
 use crate::protocol::client::{ProducerOpened, PublishAck, PublishError, PublishErrorCode, RequestErrorCode};
 
 impl Core {

@@ -24,11 +24,11 @@ use super::engine::Engine;
 use super::worker::{LINGER, LastWork, Left, State, Worker};
 use crate::base::threads::spawn_without_signals;
 use crate::client::error::Error;
+use crate::client::error::warn::warn;
 use crate::client::links::Waker;
-use crate::client::process::Process;
 use crate::client::system::ns;
+use crate::client::system::process::Process;
 use crate::client::system::wait_for_any;
-use crate::client::warn::warn;
 
 /// The longest pause while calls do the work.
 const PAUSE_MAX: Duration = Duration::from_millis(4);

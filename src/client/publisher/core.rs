@@ -12,12 +12,12 @@ use crate::base::ids::{Epoch, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::ID_BYTES_MAX;
 use crate::client::admin::explain_old_node;
 use crate::client::cluster::Cluster;
+use crate::client::cluster::notice::Notice;
 use crate::client::error::Error;
+use crate::client::error::warn::warn;
 use crate::client::links::{LinkRef, Links, PUBLISHES_MAX};
-use crate::client::notice::Notice;
-use crate::client::owners::OwnerCheck;
-use crate::client::queue::{Answer, Requests};
-use crate::client::warn::warn;
+use crate::client::requests::queue::{Answer, Requests};
+use crate::client::table::owners::OwnerCheck;
 use crate::entry::{ID_ATTRIBUTE, IDS_SINCE, RowChange, TABLES_SINCE, check_key};
 use crate::protocol::client::{ClientMessage, Publish, ServerMessage};
 use crate::protocol::frame::{

@@ -10,11 +10,11 @@ use super::worker::{LINGER, LastWork, State, Worker};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Sequence;
 use crate::client::cluster::Cluster;
+use crate::client::cluster::notice::Notice;
 use crate::client::error::Error;
+use crate::client::error::warn::warn;
 use crate::client::links::Links;
-use crate::client::notice::Notice;
-use crate::client::queue::{Queue, TURN_MAX};
-use crate::client::warn::warn;
+use crate::client::requests::queue::{Queue, TURN_MAX};
 use crate::protocol::client::Purpose;
 
 /// Default window: the default credit of a node.

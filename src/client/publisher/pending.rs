@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use crate::base::ids::Sequence;
-use crate::client::process::{Process, lock_unless_forked};
+use crate::client::system::process::{Process, lock_unless_forked};
 
 static PUBLISHERS: Mutex<Vec<Weak<Counts>>> = Mutex::new(Vec::new());
 

@@ -11,7 +11,7 @@ use super::event::{Ack, Event};
 use super::waiters::Waiters;
 use super::worker::State;
 use crate::base::ids::Sequence;
-use crate::client::check::{CHECK_INTERVAL, Check};
+use crate::client::cluster::check::{CHECK_INTERVAL, Check};
 use crate::client::error::Error;
 use crate::client::system::spin_until;
 

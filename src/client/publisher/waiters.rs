@@ -7,7 +7,7 @@ use std::thread::Thread;
 use super::core::Core;
 use super::event::AckRange;
 use crate::base::ids::Sequence;
-use crate::client::queue::Queue;
+use crate::client::requests::queue::Queue;
 
 /// The threads that wait for acknowledgements. `None`: the publisher isn't shared, and its owner takes the acknowledgements.
 #[derive(Default)]

@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::Subscriber;
+use crate::client::admin::times::EndTime;
 use crate::client::error::Error;
-use crate::client::times::EndTime;
 
 /// Without a leader, a subscriber continues to read after this long.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 use super::passed::Passed;
 use crate::base::ids::{EntryId, LogIndex, Offset, ProducerId};
 use crate::client::error::Error;
-use crate::client::filter::Filter;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
+use crate::client::subscriber::filter::Filter;
 use crate::entry::{AttributesView, EntryKind, EntryView, EventView, next_checked, split_partition};
 use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, Entries, EventRun, Events, ServerMessage, Subscribe, SubscribeFrom,

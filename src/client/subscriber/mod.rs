@@ -2,9 +2,12 @@
 
 mod end;
 mod feed;
+pub(super) mod filter;
 #[cfg(feature = "cli")]
 mod lookup;
+pub(super) mod parse;
 mod passed;
+pub(super) mod position;
 
 use std::fmt;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
@@ -16,16 +19,16 @@ pub use self::feed::StoredEvent;
 pub(super) use self::passed::Passed;
 use super::cluster::Cluster;
 use super::error::Error;
-use super::filter::Filter;
 use super::links::{LinkRef, Links, Waker};
-use super::notice::Notice;
-use super::position::Position;
-use super::standby::OutputWatch;
 use super::system::ns;
-use super::times::EndTime;
 use super::wait::{Client, sealed::Wait};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{COUNTER_MAX, Offset, ProducerId};
+use crate::client::admin::times::EndTime;
+use crate::client::cluster::notice::Notice;
+use crate::client::consumer::standby::OutputWatch;
+use crate::client::subscriber::filter::Filter;
+use crate::client::subscriber::position::Position;
 use crate::protocol::client::{Purpose, SubscribeFrom};
 
 /// Space for a few frames of entries.

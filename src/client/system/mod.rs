@@ -2,6 +2,7 @@
 //! too, so it can run the real client (decision 0025).
 
 mod os;
+pub(super) mod process;
 mod spin;
 mod timer;
 

@@ -1,6 +1,7 @@
 //! Tables: the last value of each key (decision 0028).
 
 mod clear;
+pub(super) mod owners;
 mod pool;
 mod read;
 mod state;
@@ -17,9 +18,9 @@ pub use self::watch::{Change, Watcher};
 use super::cluster::Cluster;
 use super::error::{Error, ROW_VALUE};
 use super::publisher::{Event, Publisher, SharedPublisher};
-use super::warn::warn;
 use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX};
+use crate::client::error::warn::warn;
 use crate::entry::{KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, validate_topic};
 use crate::protocol::client::{ReadKind, TableRead};
 

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use super::read::RowReader;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::client::process::{Process, lock_unless_forked};
 use crate::client::publisher::Publisher;
+use crate::client::system::process::{Process, lock_unless_forked};
 
 /// The maximum number of idle readers, and of idle publishers. Each has a connection to every node.
 const IDLE_MAX: usize = 64;

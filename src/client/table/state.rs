@@ -10,9 +10,9 @@ use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::ROW_OVERHEAD_BYTES;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
+use crate::client::error::warn::warn;
 use crate::client::subscriber::StoredEvent;
 use crate::client::system::System;
-use crate::client::warn::warn;
 use crate::entry::{KEY_ATTRIBUTE, PARTITIONS, RowChange, checked_events, partitions_in};
 
 /// With more, it forgets all rows whose outputs are acknowledged.

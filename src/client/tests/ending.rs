@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::fake::FakeCluster;
 use super::publisher::{TIMEOUT, publish_range};
-use crate::client::filter::Filter;
-use crate::client::warn::warn;
+use crate::client::error::warn::warn;
+use crate::client::subscriber::filter::Filter;
 use crate::client::{Error, SharedPublisher};
 
 const ENDING: &str = "TERCET_TEST_ENDING";

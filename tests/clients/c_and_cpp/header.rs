@@ -194,7 +194,7 @@ fn compare(header: &str) -> Result<(), String> {
             }
         }
     }
-    let kinds = fs::read_to_string(root().join("src/client/error_kind.rs")).expect("the kinds");
+    let kinds = fs::read_to_string(root().join("src/client/error/kind.rs")).expect("the kinds");
     for (name, number) in kinds.lines().filter_map(|line| line.trim().strip_suffix(',')?.split_once(" = ")) {
         let name = c_name(name).to_uppercase();
         if header.contains(&format!("  {name} = ")) {

@@ -13,9 +13,9 @@ use crate::client::consumer::outputs::{Outputs, is_dead_letter_topic};
 use crate::client::consumer::partitions::{Failure, State};
 use crate::client::consumer::readers::{Found, Readers};
 use crate::client::error::Error;
+use crate::client::error::warn::warn;
 use crate::client::subscriber::{KeptEvent, StoredEvent};
 use crate::client::system::ns;
-use crate::client::warn::warn;
 use crate::entry::partitions_in;
 
 /// A batch takes no more events once it has this many bytes.

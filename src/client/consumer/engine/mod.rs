@@ -20,10 +20,10 @@ use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
 use crate::client::admin::Admin;
 use crate::client::cluster::Cluster;
+use crate::client::consumer::standby::Standby;
 use crate::client::error::Error;
-use crate::client::standby::Standby;
+use crate::client::error::warn::warn;
 use crate::client::table::State as Rows;
-use crate::client::warn::warn;
 use crate::entry::partitions_in;
 use crate::protocol::client::ConsumerOpened;
 

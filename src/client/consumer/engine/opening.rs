@@ -7,9 +7,9 @@ use super::Engine;
 use crate::client::admin::Admin;
 use crate::client::consumer::partitions::State;
 use crate::client::consumer::readers::Readers;
+use crate::client::consumer::standby::Standby;
 use crate::client::error::Error;
-use crate::client::queue::TURN_MAX;
-use crate::client::standby::Standby;
+use crate::client::requests::queue::TURN_MAX;
 use crate::entry::PARTITIONS;
 
 /// This often a worker asks whether another one has stored the start of a new consumer.

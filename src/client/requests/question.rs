@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::error::Error;
-use super::links::{Handler, Links};
+use crate::client::error::Error;
+use crate::client::links::{Handler, Links};
 
 /// A request, with its rule for choosing the node. As a [`Handler`], it takes the answers.
-pub(super) trait Question: Handler + Sized {
+pub(in super::super) trait Question: Handler + Sized {
     type Answer;
     /// The longest time between two calls of [`send`](Self::send).
     const PAUSE: Duration;

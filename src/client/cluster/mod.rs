@@ -1,21 +1,25 @@
 //! A cluster as its clients see it. The files that carry out its calls define them.
 
+pub(super) mod addresses;
+pub(super) mod check;
+pub(super) mod notice;
+
 use std::any::Any;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
-use super::addresses::KnownAddresses;
-use super::check::Check;
 use super::error::Error;
 use super::system::{Os, Stopwatch, System};
-use super::warn::warn;
 use crate::base::address::{Address, AddressError};
 use crate::base::ids::ClusterId;
 use crate::base::limits::NODES_MAX;
 use crate::base::threads::spawn_without_signals;
 use crate::base::units::age_text;
+use crate::client::cluster::addresses::KnownAddresses;
+use crate::client::cluster::check::Check;
+use crate::client::error::warn::warn;
 use crate::net::{CredentialFiles, Credentials, LookUp, look_up};
 
 #[cfg(feature = "cli")]

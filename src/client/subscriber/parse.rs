@@ -2,10 +2,10 @@
 
 use std::str::FromStr;
 
-use super::error::Error;
-use super::position::Position;
-use super::subscriber::StartAt;
 use crate::base::ids::{COUNTER_MAX, ClusterId, Incarnation};
+use crate::client::error::Error;
+use crate::client::subscriber::StartAt;
+use crate::client::subscriber::position::Position;
 use crate::entry::Durability;
 use crate::protocol::client::NodeRole;
 

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::admin::{Admin, Verdict};
-use super::cluster::Cluster;
-use super::error::Error;
-use super::filter::Filter;
 use crate::base::ids::Offset;
+use crate::client::admin::{Admin, Verdict};
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
+use crate::client::subscriber::filter::Filter;
 use crate::entry::{TopicCounts, TopicRow};
 use crate::protocol::client::{ClientMessage, Purpose, RequestErrorCode, ServerMessage};
 
@@ -58,14 +58,19 @@ impl Cluster {
     }
 
     /// At most this many deleted events from `offset` up to `log_start` have matched the filter. `None`: the node can't say.
-    pub(super) fn count_deleted(&self, filter: &str, offset: Offset, log_start: Offset) -> Option<u64> {
+    pub(in super::super) fn count_deleted(
+        &self,
+        filter: &str,
+        offset: Offset,
+        log_start: Offset,
+    ) -> Option<u64> {
         let (counts, is_complete) = self.count_topics(filter, offset, log_start).ok()?;
         let events = counts.into_rows().iter().fold(0, |sum: u64, (_, row)| sum.saturating_add(row.events));
         is_complete.then_some(events.min(log_start.0 - offset.0))
     }
 
     /// When the event before `log_start` was written. `None`: the node has no topic list for it.
-    pub(super) fn time_of_last_deleted(&self, log_start: u64) -> Option<u64> {
+    pub(in super::super) fn time_of_last_deleted(&self, log_start: u64) -> Option<u64> {
         let last = Offset(log_start).prev();
         let mut rows = self.count_topics("", last, last.next()).ok()?.0.into_rows().into_iter();
         rows.find(|(_, row)| row.last_offset == last).map(|(_, row)| row.last_written_unix_ns)
@@ -89,7 +94,7 @@ type Part = (Offset, Offset, Vec<(String, TopicRow)>);
 
 impl Admin {
     /// The part begins after `offset` if the node knows nothing of that deleted event.
-    pub(super) fn read_topics(&mut self, filter: &str, offset: Offset) -> Result<Part, Error> {
+    pub(in super::super) fn read_topics(&mut self, filter: &str, offset: Offset) -> Result<Part, Error> {
         let not_ready = |text: &str| {
             let text = format!("cannot count the topics: {text}; try again, and check `tercet status`");
             Verdict::Retry(Some(Error::NotReady { text }))

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::cluster::Cluster;
-use super::error::Error;
-use super::query::NodeStatus;
-use super::system::Stopwatch;
-use super::warn::warn;
+use crate::client::admin::status::NodeStatus;
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
+use crate::client::error::warn::warn;
+use crate::client::system::Stopwatch;
 
 /// After this time a call says what it waits for.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
@@ -17,7 +17,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 const DISK_FULL: u64 = 1;
 
 /// Logs once what a call waits for.
-pub(super) struct Notice {
+pub(in super::super) struct Notice {
     clock: Stopwatch,
     due: Option<Duration>,
     timeout: Duration,
@@ -25,26 +25,26 @@ pub(super) struct Notice {
 
 impl Notice {
     /// For a call that begins now.
-    pub(super) fn new(cluster: &Cluster, timeout: Duration) -> Self {
+    pub(in super::super) fn new(cluster: &Cluster, timeout: Duration) -> Self {
         let mut notice = Self { clock: cluster.start_stopwatch(), due: None, timeout };
         notice.restart();
         notice
     }
 
     /// Call this at least once a second. `explain` gets the time that the call has waited.
-    pub(super) fn give_when_due(&mut self, explain: impl FnOnce(Duration) -> Error) {
+    pub(in super::super) fn give_when_due(&mut self, explain: impl FnOnce(Duration) -> Error) {
         if let Some(waited) = self.take_due() {
             warn(format_args!("{}; retrying for up to {:?}", explain(waited), self.timeout));
         }
     }
 
     /// The time after which the notice is due. Returned once.
-    pub(super) fn take_due(&mut self) -> Option<Duration> {
+    pub(in super::super) fn take_due(&mut self) -> Option<Duration> {
         self.due.take_if(|due| self.clock.elapsed() >= *due).map(|_| NOTICE_AFTER)
     }
 
     /// Another wait begins. Returns whether the notice for the last one was given.
-    pub(super) fn restart(&mut self) -> bool {
+    pub(in super::super) fn restart(&mut self) -> bool {
         let was_given = self.due.is_none() && self.timeout >= TIMEOUT_MIN;
         self.due = (self.timeout >= TIMEOUT_MIN).then(|| self.clock.elapsed() + NOTICE_AFTER);
         was_given
@@ -53,7 +53,7 @@ impl Notice {
 
 impl Cluster {
     /// Returns the error, unless the publisher or consumer with this name must continue to wait.
-    pub(super) fn tolerate(&self, kind: &str, name: &str, error: Error) -> Result<(), Error> {
+    pub(in super::super) fn tolerate(&self, kind: &str, name: &str, error: Error) -> Result<(), Error> {
         if !self.retries_forever || !error.is_temporary() {
             return Err(error);
         }
@@ -62,7 +62,7 @@ impl Cluster {
     }
 
     /// Repeats `open` while [`tolerate`](Self::tolerate) says so.
-    pub(super) fn retry<T>(
+    pub(in super::super) fn retry<T>(
         &self,
         kind: &str,
         name: &str,
@@ -77,7 +77,7 @@ impl Cluster {
     }
 
     /// Adds why the nodes have no leader, as far as they know it. Waits for their answers for at most `limit`.
-    pub(super) fn explain(&self, mut error: Error, limit: Duration) -> Error {
+    pub(in super::super) fn explain(&self, mut error: Error, limit: Duration) -> Error {
         if let Error::NoLeader { last: reason, .. } | Error::NotAccepted { text: reason, .. } = &mut error
             && let Some(found) = self.ask_for_reason(limit)
         {

@@ -4,17 +4,17 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, Once, TryLockError};
 use std::time::Duration;
 
-use super::error::Error;
+use crate::client::error::Error;
 
 /// How many forks lie between the first process and this one.
 static FORKS: AtomicU32 = AtomicU32::new(0);
 
 /// The process that opened a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Process(u32);
+pub(in super::super) struct Process(u32);
 
 impl Process {
-    pub(super) fn current() -> Self {
+    pub(in super::super) fn current() -> Self {
         static WATCH: Once = Once::new();
         // If the system lacks the memory for this, a child isn't detected.
         WATCH.call_once(|| {
@@ -26,11 +26,11 @@ impl Process {
     }
 
     /// Costs one load, because it runs for each event.
-    pub(super) fn is_current(self) -> bool {
+    pub(in super::super) fn is_current(self) -> bool {
         self.0 == FORKS.load(Ordering::Relaxed)
     }
 
-    pub(super) fn check(self) -> Result<(), Error> {
+    pub(in super::super) fn check(self) -> Result<(), Error> {
         if self.is_current() { Ok(()) } else { Err(Error::Forked) }
     }
 }
@@ -40,7 +40,7 @@ extern "C" fn count_fork() {
 }
 
 /// Locks for a moment. `None`: a thread of the parent process had the lock during a fork, so in this child it is never free.
-pub(super) fn lock_unless_forked<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
+pub(in super::super) fn lock_unless_forked<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
     for _ in 0..100 {
         match mutex.try_lock() {
             Ok(guard) => return Some(guard),

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::admin::{Admin, Verdict};
-use super::cluster::Cluster;
-use super::error::Error;
+use crate::client::admin::{Admin, Verdict};
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
 pub use crate::protocol::client::STAGES;
 use crate::protocol::client::{ClientMessage, EventTimes, LatencyReply, ServerMessage};
 

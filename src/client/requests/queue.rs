@@ -8,16 +8,16 @@
 
 use std::time::Duration;
 
-use super::cluster::Cluster;
-use super::error::Error;
-use super::leader_link::LeaderLink;
-use super::links::{Flow, Handler, LinkRef, Links};
-use super::system::ns;
 use crate::base::clock::NS_PER_MS;
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
+use crate::client::links::{Flow, Handler, LinkRef, Links};
+use crate::client::requests::leader_link::LeaderLink;
+use crate::client::system::ns;
 use crate::protocol::client::{ClientHelloAccept, Leader, ServerMessage};
 
 /// A wait checks this often what it waits for.
-pub(super) const TURN_MAX: Duration = Duration::from_secs(1);
+pub(in super::super) const TURN_MAX: Duration = Duration::from_secs(1);
 /// How long dropping a client waits for the last answers.
 const DROP_LIMIT: Duration = Duration::from_secs(1);
 /// This many times in a row, an old leader may lack events that were acknowledged.
@@ -26,7 +26,7 @@ const GAPS_MAX: u32 = 3;
 const LONG_PAUSE_NS: u64 = 20 * NS_PER_MS;
 
 /// Keeps and encodes the unanswered requests.
-pub(super) trait Requests {
+pub(in super::super) trait Requests {
     fn is_empty(&self) -> bool;
 
     /// The number of events that depend on them, for messages.
@@ -59,7 +59,7 @@ pub(super) trait Requests {
 }
 
 /// The meaning of a message for the queue.
-pub(super) enum Answer<'a> {
+pub(in super::super) enum Answer<'a> {
     Nothing,
     /// Requests are done.
     Progress,
@@ -84,9 +84,9 @@ struct State {
 }
 
 /// The requests with their connections.
-pub(super) struct Queue<R> {
-    pub(super) links: Links,
-    pub(super) requests: R,
+pub(in super::super) struct Queue<R> {
+    pub(in super::super) links: Links,
+    pub(in super::super) requests: R,
     cluster: Cluster,
     state: State,
     /// When messages were last received, in the time of [`Links::now_ns`].
@@ -94,39 +94,39 @@ pub(super) struct Queue<R> {
 }
 
 impl<R: Requests> Queue<R> {
-    pub(super) fn new(cluster: &Cluster, links: Links, requests: R) -> Self {
+    pub(in super::super) fn new(cluster: &Cluster, links: Links, requests: R) -> Self {
         let state = State { leader_link: LeaderLink::new(cluster), progress_ns: 0, gaps: 0, fatal: None };
         Self { links, requests, cluster: cluster.clone(), state, turned_ns: 0 }
     }
 
-    pub(super) const fn cluster(&self) -> &Cluster {
+    pub(in super::super) const fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
     /// The connection to the leader, if it is open.
-    pub(super) fn open_link(&self) -> Option<LinkRef> {
+    pub(in super::super) fn open_link(&self) -> Option<LinkRef> {
         self.state.leader_link.open(&self.links)
     }
 
-    pub(super) const fn fatal(&self) -> Option<&Error> {
+    pub(in super::super) const fn fatal(&self) -> Option<&Error> {
         self.state.fatal.as_ref()
     }
 
-    pub(super) fn check(&self) -> Result<(), Error> {
+    pub(in super::super) fn check(&self) -> Result<(), Error> {
         self.state.fatal.clone().map_or(Ok(()), Err)
     }
 
-    pub(super) fn end(&mut self, error: Error) -> Error {
+    pub(in super::super) fn end(&mut self, error: Error) -> Error {
         self.state.fatal.insert(error).clone()
     }
 
     /// Whether requests wait for an answer that can still arrive.
-    pub(super) fn has_work(&self) -> bool {
+    pub(in super::super) fn has_work(&self) -> bool {
         !self.requests.is_empty() && self.state.fatal.is_none()
     }
 
     /// The requests, to add one. The timeout begins with the first one.
-    pub(super) fn for_adding(&mut self) -> &mut R {
+    pub(in super::super) fn for_adding(&mut self) -> &mut R {
         if self.requests.is_empty() {
             self.state.progress_ns = self.links.active_ns();
         }
@@ -134,7 +134,7 @@ impl<R: Requests> Queue<R> {
     }
 
     /// Reacts to lost connections and new leaders, and sends requests.
-    pub(super) fn step(&mut self) {
+    pub(in super::super) fn step(&mut self) {
         let Self { links, requests, state: State { leader_link, fatal: None, .. }, .. } = self else {
             return;
         };
@@ -148,7 +148,7 @@ impl<R: Requests> Queue<R> {
     }
 
     /// Sends requests, and receives answers for at most `timeout`.
-    pub(super) fn turn(&mut self, timeout: Duration) -> Result<(), Error> {
+    pub(in super::super) fn turn(&mut self, timeout: Duration) -> Result<(), Error> {
         self.step();
         let result = self.links.run_once(&mut (&mut self.requests, &mut self.state), timeout);
         self.step();
@@ -157,7 +157,7 @@ impl<R: Requests> Queue<R> {
     }
 
     /// The short path of a turn with a timeout of zero. False: it did nothing, because a whole turn is due.
-    pub(super) fn turn_directly(&mut self, has_unsent: bool) -> Result<bool, Error> {
+    pub(in super::super) fn turn_directly(&mut self, has_unsent: bool) -> Result<bool, Error> {
         let Some(link) = self.open_link().filter(|_| self.links.can_read_directly()) else {
             return Ok(false);
         };
@@ -169,22 +169,22 @@ impl<R: Requests> Queue<R> {
         result.map(|()| true)
     }
 
-    pub(super) const fn turned_ns(&self) -> u64 {
+    pub(in super::super) const fn turned_ns(&self) -> u64 {
         self.turned_ns
     }
 
-    pub(super) fn since_turn_ns(&self) -> u64 {
+    pub(in super::super) fn since_turn_ns(&self) -> u64 {
         self.links.now_ns().saturating_sub(self.turned_ns)
     }
 
     /// The time until a wait fails that has begun at `started_ns`, in the time of [`Links::active_ns`].
-    pub(super) fn until_no_progress(&self, started_ns: u64) -> Duration {
+    pub(in super::super) fn until_no_progress(&self, started_ns: u64) -> Duration {
         let deadline_ns = self.state.progress_ns.max(started_ns).saturating_add(ns(self.cluster.timeout));
         Duration::from_nanos(deadline_ns.saturating_sub(self.links.active_ns()))
     }
 
     /// One turn of a wait. An error if nothing was answered for too long; the nodes are then asked for the reason.
-    pub(super) fn wait(&mut self, limit: Duration) -> Result<(), Error> {
+    pub(in super::super) fn wait(&mut self, limit: Duration) -> Result<(), Error> {
         if self.requests.is_empty() {
             return self.turn(limit);
         }
@@ -197,14 +197,14 @@ impl<R: Requests> Queue<R> {
     }
 
     /// The error of a call that has waited this long, as far as this client knows the reason.
-    pub(super) fn explain_timeout(&self, waited: Duration) -> Error {
+    pub(in super::super) fn explain_timeout(&self, waited: Duration) -> Error {
         let explain =
             || self.state.leader_link.explain_timeout(&self.links, self.requests.waiting_events(), waited);
         self.requests.refusal().unwrap_or_else(explain)
     }
 
     /// Waits a little for the last answers.
-    pub(super) fn finish(&mut self) {
+    pub(in super::super) fn finish(&mut self) {
         let started = self.cluster.start_stopwatch();
         while self.has_work() {
             let left = DROP_LIMIT.saturating_sub(started.elapsed());

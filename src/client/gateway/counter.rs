@@ -1,11 +1,11 @@
 //! Counts topics again and again, on connections that stay open.
 
-use super::admin::Admin;
-use super::cluster::Cluster;
-use super::error::Error;
-use super::links::{LinkRef, Links};
-use super::times::judge_offset;
 use crate::base::ids::{ClusterId, Offset};
+use crate::client::admin::Admin;
+use crate::client::admin::times::judge_offset;
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
+use crate::client::links::{LinkRef, Links};
 use crate::protocol::client::{ClientMessage, Purpose};
 
 /// The topics of a part of the log.

@@ -3,13 +3,13 @@
 use std::sync::Once;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use super::admin::{Admin, Verdict};
-use super::check::{CHECK_INTERVAL, Check};
-use super::cluster::Cluster;
-use super::error::Error;
-use super::system::unix_ns;
-use super::warn::warn;
 use crate::base::units::utc_text;
+use crate::client::admin::{Admin, Verdict};
+use crate::client::cluster::Cluster;
+use crate::client::cluster::check::{CHECK_INTERVAL, Check};
+use crate::client::error::Error;
+use crate::client::error::warn::warn;
+use crate::client::system::unix_ns;
 use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
 
 /// With an older leader, an event can get a time that is this long ago.
@@ -98,7 +98,7 @@ impl Cluster {
     }
 
     /// The oldest event that the leader keeps, or the next one.
-    pub(super) fn first_offset(&self) -> Result<u64, Error> {
+    pub(in super::super) fn first_offset(&self) -> Result<u64, Error> {
         self.wait_for_time(UNIX_EPOCH)
     }
 
@@ -164,7 +164,10 @@ impl Cluster {
     }
 }
 
-pub(super) fn judge_offset<T>(answer: &ServerMessage<'_>, found: impl Fn(u64) -> T) -> Option<Verdict<T>> {
+pub(in super::super) fn judge_offset<T>(
+    answer: &ServerMessage<'_>,
+    found: impl Fn(u64) -> T,
+) -> Option<Verdict<T>> {
     match answer {
         ServerMessage::OffsetFound { offset, .. } => Some(Verdict::Done(found(offset.0))),
         ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use super::admin::{Admin, Verdict, judge_consumer_error};
-use super::cluster::Cluster;
-use super::consumers::ConsumerStatus;
-use super::error::Error;
-use super::links::{LinkRef, Links};
-use super::members::Producer;
-use super::queue::{Answer, Queue, Requests};
 use crate::base::ids::Offset;
+use crate::client::admin::consumers::ConsumerStatus;
+use crate::client::admin::members::Producer;
+use crate::client::admin::{Admin, Verdict, judge_consumer_error};
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
+use crate::client::links::{LinkRef, Links};
+use crate::client::requests::queue::{Answer, Queue, Requests};
 use crate::protocol::client::{
     Advance, AdvanceOutcome, ClientMessage, ConsumerOpened, Purpose, RequestErrorCode, ServerMessage,
 };

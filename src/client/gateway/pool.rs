@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-use super::cluster::Cluster;
-use super::system::Stopwatch;
+use crate::client::cluster::Cluster;
+use crate::client::system::Stopwatch;
 
 pub(crate) struct Pool<K, T> {
     pub open_max: usize,

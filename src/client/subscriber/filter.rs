@@ -1,13 +1,13 @@
 //! Which topics a reader wants.
 
-use super::error::Error;
-use super::warn::{take_filter_warning, take_once, warn};
 use crate::base::limits::FILTERS_MAX;
+use crate::client::error::Error;
+use crate::client::error::warn::{take_filter_warning, take_once, warn};
 use crate::entry::validate_topic;
 
 /// One or more topics, or prefixes that end in `*`. An empty one selects everything.
 #[derive(Clone, Debug)]
-pub(super) struct Filter {
+pub(in super::super) struct Filter {
     /// Sorted, so that copies of a program have the same list.
     parts: Vec<String>,
     /// As in a request. No topic contains a space.

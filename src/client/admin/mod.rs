@@ -1,14 +1,25 @@
 //! Requests to the leader. They are repeated, at a new leader if there is one, until an answer settles them.
 
+#[cfg(feature = "cli")]
+pub(super) mod backup;
+pub(super) mod consumers;
+#[cfg(feature = "cli")]
+pub(super) mod latency;
+pub(super) mod members;
+pub(super) mod status;
+pub(super) mod times;
+pub(super) mod topics;
+pub(super) mod transfer;
+
 use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::error::Error;
 use super::links::{Flow, Handler, LinkRef, Links};
-use super::notice::Notice;
-use super::question::Question;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
+use crate::client::cluster::notice::Notice;
+use crate::client::requests::question::Question;
 use crate::entry::{CONSUMERS_SINCE, TABLES_SINCE};
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, ClientHelloAccept, ClientMessage, CommitAnswer, Leader, MembersAnswer,

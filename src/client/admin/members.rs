@@ -5,14 +5,14 @@
 
 use std::time::{Duration, Instant};
 
-use super::admin::{Admin, Verdict};
-use super::cluster::Cluster;
-use super::error::Error;
-use super::publisher::check_name;
-use super::query::NodeStatus;
 use crate::base::address::{Address, AddressError};
 use crate::base::ids::{Incarnation, NodeId};
 use crate::base::limits::IDS_MAX;
+use crate::client::admin::status::NodeStatus;
+use crate::client::admin::{Admin, Verdict};
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
+use crate::client::publisher::check_name;
 use crate::entry::IDS_MAX_SINCE;
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, ClientMessage, LeaderMembers, MemberChange, MemberRow, MembersAnswer,
@@ -308,14 +308,14 @@ impl Cluster {
 }
 
 impl Admin {
-    pub(super) fn list_producers(&mut self, after: &str) -> Result<Vec<Producer>, Error> {
+    pub(in super::super) fn list_producers(&mut self, after: &str) -> Result<Vec<Producer>, Error> {
         self.ask(
             |request_id, _| ClientMessage::ListProducers { request_id, after },
             |answer| producers_in(answer).map(Verdict::Done),
         )
     }
 
-    pub(super) fn members(&mut self) -> Result<Members, Error> {
+    pub(in super::super) fn members(&mut self) -> Result<Members, Error> {
         self.ask(
             |request_id, _| ClientMessage::ListMembers { request_id },
             |answer| match answer {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::error::Error;
+use crate::client::error::Error;
 
 /// What a program can do about an [`Error`]. The numbers never change, so other languages can use them.
 ///

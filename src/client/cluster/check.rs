@@ -5,10 +5,10 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::error::Error;
+use crate::client::error::Error;
 
 /// Waiting calls run the check at least this often.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+pub(in super::super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The function of [`Cluster::with_check`](crate::Cluster::with_check).
 #[derive(Clone)]
@@ -19,11 +19,11 @@ impl UnwindSafe for Check {}
 impl RefUnwindSafe for Check {}
 
 impl Check {
-    pub(super) fn new(check: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+    pub(in super::super) fn new(check: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(check))
     }
 
-    pub(super) fn run(&self) -> Result<(), Error> {
+    pub(in super::super) fn run(&self) -> Result<(), Error> {
         if (self.0)() { Ok(()) } else { Err(Error::Interrupted) }
     }
 }

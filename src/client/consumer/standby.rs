@@ -6,16 +6,16 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use super::filter::Filter;
-use super::process::lock_unless_forked;
 use crate::base::ids::ClusterId;
+use crate::client::subscriber::filter::Filter;
+use crate::client::system::process::lock_unless_forked;
 
 /// The consumers of this process that began by standing by.
 static ALL: Mutex<Vec<Weak<Standby>>> = Mutex::new(Vec::new());
 /// How many were added. So subscribers need no lock for an event.
 static ADDED: AtomicU64 = AtomicU64::new(0);
 
-pub(super) struct Standby {
+pub(in super::super) struct Standby {
     cluster_id: ClusterId,
     name: String,
     reading: Mutex<Reading>,
@@ -61,7 +61,7 @@ impl Standby {
 
 /// Tells these consumers what a subscriber returns.
 #[derive(Default)]
-pub(super) struct OutputWatch {
+pub(in super::super) struct OutputWatch {
     added: u64,
     /// The name of each one whose outputs it has not returned yet,
     unread: Vec<(String, Weak<Standby>)>,

@@ -1,12 +1,15 @@
 //! Errors of the client library. Each is one line that says what to do.
 
+pub(super) mod kind;
+pub(super) mod warn;
+
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
-use super::position::Position;
 use crate::base::document::Document;
 use crate::base::ids::Incarnation;
 use crate::base::units::{counted, utc_text};
+use crate::client::subscriber::position::Position;
 use crate::entry::EntryError;
 
 /// Why a client's call failed.

@@ -5,10 +5,10 @@
 
 use std::sync::{Arc, Mutex};
 
-use super::process::lock_unless_forked;
 use crate::base::address::Address;
 use crate::base::ids::{ClusterId, NodeId};
 use crate::base::limits::NODES_MAX;
+use crate::client::system::process::lock_unless_forked;
 use crate::protocol::client::Purpose;
 
 /// While a node moves, some nodes report its old address and some its new one.
@@ -18,7 +18,7 @@ const REPORTS_MAX: usize = 2 * REPORTS_PER_NODE * NODES_MAX;
 
 /// What the nodes have reported to the clients of one `Cluster`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct KnownAddresses(Arc<Mutex<Known>>);
+pub(in super::super) struct KnownAddresses(Arc<Mutex<Known>>);
 
 #[derive(Debug, Default)]
 struct Known {
@@ -36,13 +36,13 @@ impl KnownAddresses {
     }
 
     /// The cluster to which the reports belong, as nodes name it to clients with this purpose.
-    pub(super) fn cluster_id(&self, purpose: Purpose) -> Option<ClusterId> {
+    pub(in super::super) fn cluster_id(&self, purpose: Purpose) -> Option<ClusterId> {
         self.read(|known| known.cluster_ids[place_of(purpose)])
     }
 
     /// Whether the cluster of an answer is the one to which the reports belong. `None`: its id isn't known. Control connections get
     /// the id in the data directory, of which clients know only the first half.
-    pub(super) fn is_same_cluster(&self, purpose: Purpose, found: ClusterId) -> Option<bool> {
+    pub(in super::super) fn is_same_cluster(&self, purpose: Purpose, found: ClusterId) -> Option<bool> {
         if let Some(known) = self.cluster_id(purpose) {
             return Some(known == found);
         }
@@ -51,18 +51,24 @@ impl KnownAddresses {
     }
 
     /// The node that answered last at an address of the client's list.
-    pub(super) fn node_at(&self, listed: &Address) -> Option<NodeId> {
+    pub(in super::super) fn node_at(&self, listed: &Address) -> Option<NodeId> {
         self.read(|known| known.listed.iter().find(|(at, _)| at == listed).map(|(_, node)| *node))
     }
 
     /// Where this node is according to the others. The latest report comes first.
-    pub(super) fn of_node(&self, node: NodeId) -> Vec<Address> {
+    pub(in super::super) fn of_node(&self, node: NodeId) -> Vec<Address> {
         let is_wanted = |(of, _): &&(NodeId, Address)| *of == node;
         self.read(|known| known.reported.iter().rev().filter(is_wanted).map(|(_, at)| at.clone()).collect())
     }
 
     /// A node has answered at an address of the client's list.
-    pub(super) fn note_answer(&self, listed: &Address, node: NodeId, purpose: Purpose, cluster: ClusterId) {
+    pub(in super::super) fn note_answer(
+        &self,
+        listed: &Address,
+        node: NodeId,
+        purpose: Purpose,
+        cluster: ClusterId,
+    ) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
         let id = &mut known.cluster_ids[place_of(purpose)];
         if id.replace(cluster).is_some_and(|before| before != cluster) {
@@ -74,7 +80,7 @@ impl KnownAddresses {
         known.listed.push((listed.clone(), node));
     }
 
-    pub(super) fn note_report(&self, node: NodeId, address: Address) {
+    pub(in super::super) fn note_report(&self, node: NodeId, address: Address) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
         let (reported, report) = (&mut known.reported, (node, address));
         reported.retain(|known| *known != report);

@@ -1,9 +1,9 @@
 //! Transferring leadership.
 
-use super::admin::{Admin, Verdict};
-use super::cluster::Cluster;
-use super::error::Error;
 use crate::base::ids::NodeId;
+use crate::client::admin::{Admin, Verdict};
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
 use crate::protocol::client::{ClientMessage, NodeRole, ServerMessage, TransferOutcome};
 
 impl Cluster {
@@ -21,7 +21,7 @@ impl Cluster {
 
 impl Admin {
     /// Makes `to` the leader, and returns its term. Only a status confirms it: the old leader can be wrong.
-    pub(super) fn transfer_leadership(&mut self, to: NodeId) -> Result<u64, Error> {
+    pub(in super::super) fn transfer_leadership(&mut self, to: NodeId) -> Result<u64, Error> {
         let node = to.0;
         self.ask(
             |request_id, leader| {

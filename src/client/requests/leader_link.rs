@@ -1,4 +1,4 @@
-//! The connection to the leader, for a [queue](super::queue).
+//! The connection to the leader, for a [queue](crate::client::requests::queue).
 //!
 //! All requests go over one connection, to the newest known leader. If that connection is lost or another leader is
 //! elected, the connection is closed, and all unanswered requests must be sent again, in order. A closed connection isn't read any
@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
-use super::cluster::Cluster;
-use super::error::Error;
-use super::links::{LinkRef, Links};
-use super::system::ns;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{NodeId, Term};
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
+use crate::client::links::{LinkRef, Links};
+use crate::client::system::ns;
 
 /// How often the limit for a silent leader doubles.
 const DOUBLINGS_MAX: u32 = 3;
@@ -28,33 +28,33 @@ struct Current {
 }
 
 /// Follows the leader.
-pub(super) struct LeaderLink {
+pub(in super::super) struct LeaderLink {
     current: Option<Current>,
     silence_limit_ns: u64,
     doublings: u32,
 }
 
 impl LeaderLink {
-    pub(super) fn new(cluster: &Cluster) -> Self {
+    pub(in super::super) fn new(cluster: &Cluster) -> Self {
         Self { current: None, silence_limit_ns: ns(cluster.leader_silence_limit), doublings: 0 }
     }
 
     /// The connection, if it is still open.
-    pub(super) fn open(&self, links: &Links) -> Option<LinkRef> {
+    pub(in super::super) fn open(&self, links: &Links) -> Option<LinkRef> {
         self.current.map(|current| current.link).filter(|link| links.is_live(*link))
     }
 
     /// The connection, if its node still leads as far as it is known.
-    pub(super) fn leading(&self, links: &Links) -> Option<LinkRef> {
+    pub(in super::super) fn leading(&self, links: &Links) -> Option<LinkRef> {
         self.current.filter(|current| links.leader().0 == Some(current.node)).map(|current| current.link)
     }
 
-    pub(super) fn is(&self, link: LinkRef) -> bool {
+    pub(in super::super) fn is(&self, link: LinkRef) -> bool {
         self.current.is_some_and(|current| current.link == link)
     }
 
     /// Leaves a lost connection and an old leader. True: the unanswered requests must be sent again.
-    pub(super) fn follow(&mut self, links: &mut Links, has_unanswered: bool) -> bool {
+    pub(in super::super) fn follow(&mut self, links: &mut Links, has_unanswered: bool) -> bool {
         let lost = self.current.take_if(|current| !links.is_live(current.link));
         if lost.is_some() && has_unanswered {
             self.doublings = (self.doublings + 1).min(DOUBLINGS_MAX);
@@ -86,7 +86,7 @@ impl LeaderLink {
     }
 
     /// While answers are expected, a silent leader is left.
-    pub(super) fn watch(&self, links: &mut Links, expects_answer: bool) {
+    pub(in super::super) fn watch(&self, links: &mut Links, expects_answer: bool) {
         if let Some(current) = self.current {
             let is_watched = links.ready().any(|link| link != current.link);
             let least_ns = if is_watched { WATCHED_LIMIT_NS } else { 0 };
@@ -96,13 +96,13 @@ impl LeaderLink {
     }
 
     /// The leader has done something useful.
-    pub(super) fn note_progress(&mut self, links: &mut Links, link: LinkRef) {
+    pub(in super::super) fn note_progress(&mut self, links: &mut Links, link: LinkRef) {
         links.reset_pauses(link);
         self.doublings = 0;
     }
 
     /// The error of a call that has waited for too long. `waiting`: events without an acknowledgement.
-    pub(super) fn explain_timeout(&self, links: &Links, waiting: usize, waited: Duration) -> Error {
+    pub(in super::super) fn explain_timeout(&self, links: &Links, waiting: usize, waited: Duration) -> Error {
         if links.ready().next().is_none() {
             links.explain_no_connection(waited)
         } else if self.current.is_none() || links.leader().0.is_none() {

@@ -4,14 +4,14 @@ use std::fmt::Display;
 use std::io::Write;
 use std::sync::Mutex;
 
-use super::process::lock_unless_forked;
+use crate::client::system::process::lock_unless_forked;
 use crate::entry::find_foreign_wildcard;
 
 /// A process warns of at most this many filters: those of `tercet web` come from its users.
 const FILTER_WARNINGS_MAX: usize = 32;
 
 /// Logs a warning. In a program without a `tracing` subscriber, it goes to stderr: otherwise nobody would see it.
-pub(super) fn warn(text: impl Display) {
+pub(in super::super) fn warn(text: impl Display) {
     if tracing::dispatcher::has_been_set() {
         tracing::warn!("{text}");
     } else {
@@ -26,7 +26,7 @@ pub(crate) fn take_filter_warning(filter: &str) -> Option<String> {
 }
 
 /// The warning about this mistake in a filter, unless this process has given it.
-pub(super) fn take_once(mistake: String) -> Option<String> {
+pub(in super::super) fn take_once(mistake: String) -> Option<String> {
     static WARNED: Mutex<Vec<String>> = Mutex::new(Vec::new());
     let mut warned = lock_unless_forked(&WARNED)?;
     (warned.len() < FILTER_WARNINGS_MAX && !warned.contains(&mistake)).then(|| {

@@ -1,9 +1,9 @@
 //! Reads the log and the state of a running cluster, for `tercet backup`.
 
-use super::admin::{Admin, Verdict};
-use super::cluster::Cluster;
-use super::error::Error;
 use crate::base::ids::{ClusterId, LogIndex};
+use crate::client::admin::{Admin, Verdict};
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
 use crate::entry::Entry;
 use crate::protocol::client::{ClientMessage, CopyKind, ServerMessage};
 

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::links::{LinkRef, Links};
-use super::warn::warn;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
+use crate::client::error::warn::warn;
+use crate::client::links::{LinkRef, Links};
 use crate::protocol::client::{ClientMessage, QueryOutcome, ReadKind, TableRead, decode_page};
 use crate::protocol::frame::FEATURE_STATE_WRITERS;
 
@@ -16,7 +16,7 @@ const TABLES_MAX: usize = 100;
 
 /// Asks the leader on the connection that carries the rows, so no write waits for the answer.
 #[derive(Default)]
-pub(super) struct OwnerCheck {
+pub(in super::super) struct OwnerCheck {
     /// The tables that it has asked about in this interval, and those of the unsent rows.
     asked: BTreeSet<String>,
     written: BTreeSet<String>,

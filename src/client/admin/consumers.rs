@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::admin::{Admin, Verdict, judge_consumer_error};
-use super::cluster::Cluster;
-use super::consumer::check_name;
-use super::error::Error;
-use super::subscriber::StartAt;
 use crate::base::ids::Offset;
+use crate::client::admin::{Admin, Verdict, judge_consumer_error};
+use crate::client::cluster::Cluster;
+use crate::client::consumer::check_name;
+use crate::client::error::Error;
+use crate::client::subscriber::StartAt;
 use crate::entry::{consumer_of, partitions_in, split_partition};
 use crate::protocol::client::{
     ClientMessage, ConsumerDetails, ConsumerOpened, ConsumerRow, RequestErrorCode, SEARCHED_MAX,
@@ -230,7 +230,7 @@ impl Cluster {
 
     /// A consumer can continue at each event that is kept, and at the next one. Beyond that, it would leave out new events. The
     /// leader decides, because other nodes can be behind.
-    pub(super) fn check_offset(&self, offset: u64) -> Result<u64, Error> {
+    pub(in super::super) fn check_offset(&self, offset: u64) -> Result<u64, Error> {
         let (asked, first_offset) = (offset.max(1), self.first_offset()?);
         let last_offset = self.last_offset()?.unwrap_or(0);
         if asked < first_offset {
@@ -284,7 +284,7 @@ impl Cluster {
 
 impl Admin {
     /// One consumer, or some of those with names after `name`. Also returns the name for the next request, empty at the end.
-    pub(super) fn describe_consumers(
+    pub(in super::super) fn describe_consumers(
         &mut self,
         name: &str,
         is_single: bool,
@@ -338,7 +338,7 @@ impl Admin {
     }
 
     /// The partitions of a shared consumer. Empty: there is none with this name.
-    pub(super) fn partitions_of(&mut self, name: &str) -> Result<Vec<ConsumerStatus>, Error> {
+    pub(in super::super) fn partitions_of(&mut self, name: &str) -> Result<Vec<ConsumerStatus>, Error> {
         // They follow this name, and fit into one page.
         let after = format!("{name}*");
         let mut page = match self.describe_consumers(&after, false) {
@@ -350,7 +350,7 @@ impl Admin {
     }
 
     /// The positions that the partitions of a shared consumer have stored.
-    pub(super) fn positions_of(&mut self, name: &str) -> Result<Vec<u64>, Error> {
+    pub(in super::super) fn positions_of(&mut self, name: &str) -> Result<Vec<u64>, Error> {
         Ok(self.partitions_of(name)?.iter().filter_map(|partition| partition.position).collect())
     }
 
@@ -361,7 +361,7 @@ impl Admin {
     }
 
     /// The position that is stored under exactly this name.
-    pub(super) fn position_of(&mut self, name: &str) -> Result<Option<u64>, Error> {
+    pub(in super::super) fn position_of(&mut self, name: &str) -> Result<Option<u64>, Error> {
         match self.describe_consumers(name, true) {
             Err(Error::OldClusterVersion) => {}
             found => return Ok(found?.0.iter().find_map(|known| known.position)),
@@ -381,7 +381,7 @@ impl Admin {
     }
 
     /// Deletes exactly this name.
-    pub(super) fn delete_consumer(&mut self, name: &str) -> Result<(), Error> {
+    pub(in super::super) fn delete_consumer(&mut self, name: &str) -> Result<(), Error> {
         let request = |request_id, _| ClientMessage::DeleteConsumer { request_id, name };
         let judge = |answer: &ServerMessage<'_>| match answer {
             ServerMessage::RequestError { code: RequestErrorCode::OtherKindOfName, text, .. } => {

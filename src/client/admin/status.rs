@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::cluster::Cluster;
-#[cfg(feature = "cli")]
-use super::cluster::Server;
-use super::error::Error;
-use super::links::{Flow, Handler, LinkRef, Links};
-use super::question::Question;
 use crate::base::ids::{ClusterId, Offset};
+use crate::client::cluster::Cluster;
+#[cfg(feature = "cli")]
+use crate::client::cluster::Server;
+use crate::client::error::Error;
+use crate::client::links::{Flow, Handler, LinkRef, Links};
+use crate::client::requests::question::Question;
 use crate::entry::Durability;
 use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, NodeRole, Purpose, ServerMessage, StatusReply,

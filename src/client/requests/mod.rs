@@ -1,0 +1,5 @@
+//! How requests are sent, and repeated until they are answered.
+
+pub(super) mod leader_link;
+pub(super) mod question;
+pub(super) mod queue;
