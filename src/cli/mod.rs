@@ -90,7 +90,7 @@ fn find_text_taken_for_help(words: &[OsString]) -> Option<&OsString> {
         };
         command.get_positionals().any(is_given)
     });
-    (has_text || !is_flag(&word)).then_some(word)
+    (has_text || !is_flag(&word) || words.iter().filter(is_flag).count() > 1).then_some(word)
 }
 
 /// Containers often get an empty variable for one that is not set.

@@ -61,10 +61,10 @@ struct Line {
 }
 
 impl Line {
-    /// Whether the event was stored with other options. A line without a key, or one that is no row, asks for less than it has.
+    /// Whether the event was stored with other options. A line without a key asks for less than it has.
     fn lacks_role(&self, stored: Role, has_same_body: bool) -> bool {
         let has_other_key = self.role.key.is_some() && self.role.key != stored.key;
-        (self.role.is_row && !stored.is_row) || (has_same_body && has_other_key)
+        self.role.is_row != stored.is_row || (has_same_body && has_other_key)
     }
 
     /// With an id, a CR at the end is no difference.
@@ -121,7 +121,7 @@ pub struct Difference {
     stored_topic: String,
     /// The stored event is the beginning of the line.
     is_incomplete: bool,
-    /// The stored event is no row, or has the same body under another key.
+    /// Only one of the two is a row, or the stored event has the same body under another key.
     pub has_other_role: bool,
     /// The line is a duplicate by this id.
     pub id: Option<String>,
@@ -560,7 +560,7 @@ impl Duplicates {
             };
             return Failure::usage(format!(
                 "line {number} would be ignored because {reason}, but the event at offset {offset} was stored with another --key, or \
-                 without --rows. To store the lines again with these options, {advice}"
+                 without --rows, or with it. To store the lines again with these options, {advice}"
             ));
         }
         if *is_incomplete {

@@ -233,7 +233,8 @@ impl Core {
 
     /// Call this after each change of the outbox.
     pub(super) fn note_pending(&self) {
-        self.pending.set(self.outbox.len(), self.outbox.first());
+        // The calls of tables report by themselves what is left.
+        self.pending.set(if self.is_of_table { 0 } else { self.outbox.len() }, self.outbox.first());
     }
 
     /// The program ends with these events on purpose.

@@ -56,6 +56,7 @@ fn corrected_options_are_no_duplicates() {
     for (first, second) in [
         ("a --producer a --key symbol", "a --producer a --key symbol --rows"),
         ("b --producer b --key price --rows", "b --producer b --key symbol --rows"),
+        ("e --producer e --key symbol --rows", "e --producer e --key symbol"),
         ("c --producer c", "c --producer c --key symbol"),
         ("d --id price --key symbol", "d --id price --key symbol --rows --keep-first"),
     ] {

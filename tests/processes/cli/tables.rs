@@ -254,9 +254,14 @@ fn recipes_work_and_report_failures() {
 #[test]
 fn text_like_the_help_option_is_refused() {
     let cluster = TestCluster::start(1);
-    for words in
-        ["put t k -host", "put locks -hK3x me --if-absent", "put t k -h", "get t --help", "delete t -h"]
-    {
+    for words in [
+        "put t k -host",
+        "put locks -hK3x me --if-absent",
+        "put t k -h",
+        "get t --help",
+        "delete t -h",
+        "get -h -h",
+    ] {
         assert_eq!(table(&cluster, words).expect_code(2).expect_line("was taken for an option").text(), "");
     }
     run(&["query", "ledger", "-hi"]).expect_code(2);

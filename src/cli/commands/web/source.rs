@@ -62,7 +62,7 @@ impl Source {
 
 pub fn explain_other_role(Difference { line, offset, id, .. }: &Difference) -> WebError {
     let text = format!(
-        "event {line} of this request repeats the one at offset {offset}, but that was stored with another key, or without rows=true; \
+        "event {line} of this request repeats the one at offset {offset}, but that was stored with another key, or without rows=true, or with it; \
          use a new {}",
         if id.is_some() { "id" } else { "sequence" }
     );
