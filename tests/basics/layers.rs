@@ -43,8 +43,8 @@ fn is_within(path: &str, module: &str) -> bool {
 
 /// `src/raft/log.rs` → `raft::log`.
 fn module_of(path: &str) -> String {
-    let path = path.trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
-    path.replace('/', "::")
+    let (_, path) = path.split_once("src/").expect("a file of a crate");
+    path.trim_end_matches(".rs").trim_end_matches("/mod").replace('/', "::")
 }
 
 /// The forbidden imports of a file, as `file:line: import`.
@@ -68,6 +68,21 @@ fn violations(source: &Source) -> Vec<String> {
             if !is_within(path, own) && !allowed.iter().any(|module| is_within(path, module)) {
                 found.push(format!("{}:{}: crate::{path}", source.path, number + 1));
             }
+        }
+    }
+    if own == &"cli" {
+        // It may list public items in braces, but no other modules.
+        let lists = source.text.split("use crate::{").skip(1).filter_map(|rest| rest.split(';').next());
+        for list in lists.map(|list| format!("crate::{{{list}")) {
+            let is_forbidden = |path: &&Vec<&str>| {
+                path[1].starts_with(char::is_lowercase)
+                    && ![*own, "arm", "wait"].contains(&path[1])
+                    && !allowed.contains(&path[1])
+            };
+            let paths = find_paths(&list);
+            found.extend(
+                paths.iter().filter(is_forbidden).map(|path| format!("{}: {}", source.path, path.join("::"))),
+            );
         }
     }
     found
@@ -167,7 +182,10 @@ fn find_command_imports(sources: &[Source]) -> Vec<String> {
 
 #[test]
 fn files_import_each_other_in_no_circle() {
-    assert_eq!(find_circles(&rust_files(&["src"])), [""; 0]);
+    let clients = ["tools/clients/c/src", "tools/clients/common/src", "tools/clients/python/src"];
+    for sources in ["src", "tools/lab/src"].into_iter().chain(clients) {
+        assert_eq!(find_circles(&rust_files(&[sources])), [""; 0], "in {sources}");
+    }
 }
 
 #[test]
@@ -204,9 +222,7 @@ fn circles_and_imported_commands_are_found() {
 
 #[test]
 fn modules_import_only_lower_layers() {
-    let sources = rust_files(&["src"]);
-    let inner = sources.iter().filter(|source| source.path.matches('/').count() > 1);
-    let found: Vec<String> = inner.flat_map(violations).collect();
+    let found: Vec<String> = rust_files(&["src"]).iter().flat_map(violations).collect();
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
@@ -216,5 +232,10 @@ fn forbidden_imports_are_found() {
     assert_eq!(check("src/raft/a.rs", "use crate::base::ids::Term;\nuse crate::raft::X;"), [""; 0]);
     assert_eq!(check("src/raft/a.rs", "\nuse crate::log::X;"), ["src/raft/a.rs:2: crate::log::X"]);
     assert_eq!(check("src/raft/a.rs", "use crate::{base, log};").len(), 1);
+    assert_eq!(check("src/service.rs", "use crate::log::X;").len(), 1);
+    assert_eq!(
+        check("src/cli/a.rs", "use crate::{\n    Error, agent::X,\n};"),
+        ["src/cli/a.rs: crate::agent::X"]
+    );
     assert_eq!(check("src/protocol/client/a.rs", "use crate::protocol::peer::X;").len(), 1);
 }

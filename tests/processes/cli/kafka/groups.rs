@@ -152,6 +152,9 @@ mod deep {
 
     use rustix::process::Signal;
 
+    use tercet::kafka::wire::Api;
+
+    use super::super::raw::request;
     use super::super::{delete_up_to, with_short_retention};
     use super::{Gateway, QUICK, TestCluster, batch, consumer, run, wait_for};
     use crate::cluster::signal_pid;
@@ -166,7 +169,10 @@ mod deep {
         assert_eq!(client.commit("g", &member, "t", 2), Ok(()));
         run(&["consumer", "reset", "--servers", &cluster.servers(), "kafka/g/t", "--to", "earliest"])
             .expect_code(0);
-        gateway.wait_log("its members join again");
+        let heartbeat = request(Api::Heartbeat, 0, |w| w.string("g").i32(member.0).string(&member.1));
+        wait_for("UNKNOWN_MEMBER_ID", || (client.ask(&heartbeat) == Err(25)).then_some(()));
+        client.join("g");
+        assert_eq!(client.committed("g", "t"), Ok(1));
     }
 
     #[test]

@@ -10,8 +10,8 @@ use crate::cluster::{Cluster, free, open, put, text, timeout, to_ns};
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::{Handle, none};
 use crate::publisher::with_event;
+use crate::rows::{data, with_row};
 use crate::subscriber::{Shown, filter_list, start_at};
-use crate::table::{data, with_row};
 use crate::types::{Bytes, Options, Out, StoredEvent, Text};
 
 pub type Consumer = Handle<Worker>;

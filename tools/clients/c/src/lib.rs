@@ -8,6 +8,7 @@ mod error;
 mod handle;
 mod log;
 mod publisher;
+mod rows;
 mod subscriber;
 mod table;
 mod types;

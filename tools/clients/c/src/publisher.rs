@@ -10,7 +10,7 @@ use client::{Error, Event, SharedPublisher as Shared};
 use crate::cluster::{Cluster, free, open, put, text, timeout, to_ns};
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::{Handle, none};
-use crate::table::with_row;
+use crate::rows::with_row;
 use crate::types::{Ack, Bytes, Options, Out, Text};
 
 pub type Publisher = Handle<client::Publisher>;

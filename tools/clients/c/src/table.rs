@@ -4,12 +4,13 @@ use std::ffi::c_int;
 use std::os::fd::AsRawFd;
 use std::ptr;
 
-use client::{Change, Error, Event};
+use client::{Change, Error};
 
 use crate::cluster::{Cluster, free, open, put, text, timeout, to_ns};
 use crate::consumer::{Consumer, Worker};
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::Handle;
+use crate::rows::{data, with_row};
 use crate::subscriber::{filter_list, start_at};
 use crate::types::{Attribute, Bytes, Out, Row, TableStatus, Text};
 
@@ -46,21 +47,6 @@ impl Reader {
 
 const fn show_row(key: &[u8], value: &[u8], offset: u64) -> Row {
     Row { key: Bytes::of(key), value: Bytes::of(value), offset }
-}
-
-/// A key, a value or a prefix.
-pub fn data(bytes: &Bytes) -> Result<&[u8], Error> {
-    bytes.get().ok_or_else(|| bad_input("a key, a value or a prefix is NULL or has no valid size"))
-}
-
-/// Passes the event of a put to `send`, or without a value that of a delete.
-pub fn with_row<T>(
-    table: &Bytes,
-    key: &Bytes,
-    value: Option<&Bytes>,
-    send: impl FnOnce(Event<'_>) -> Result<T, Error>,
-) -> Result<T, Error> {
-    Event::with_row(table.text().ok_or_else(bad_text)?, data(key)?, value.map(data).transpose()?, send)
 }
 
 fn write(

@@ -9,7 +9,7 @@ use tercet::cli::local::comparison::Comparison;
 use tercet::{NodeStatus, StartAt};
 
 use super::consumers::Results;
-use super::readers::Received;
+use super::readers::{Received, Seen, writer_number};
 use super::watcher::Leaders;
 use super::workers::WorkerFault;
 use crate::harness::check;
@@ -17,16 +17,6 @@ use crate::harness::cluster::Cluster;
 use crate::harness::error::LabResult;
 use crate::harness::interrupt::Interrupt;
 use crate::harness::load::History;
-
-/// Stands for a producer that is no writer of this run.
-const UNKNOWN_WRITER: u16 = u16::MAX;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Seen {
-    pub offset: u64,
-    pub writer: u16,
-    pub sequence: u64,
-}
 
 /// The observations of a run.
 #[derive(Default)]
@@ -56,10 +46,6 @@ pub struct Checked {
 
 pub fn writer_name(writer: u16) -> String {
     format!("chaos-{writer}")
-}
-
-pub fn writer_number(name: &str) -> u16 {
-    name.strip_prefix("chaos-").and_then(|number| number.parse().ok()).unwrap_or(UNKNOWN_WRITER)
 }
 
 /// Reads and compares all logs, stops the nodes and verifies their files.
@@ -258,6 +244,6 @@ mod tests {
     #[test]
     fn producer_name_identifies_the_writer() {
         assert_eq!(writer_number(&writer_name(7)), 7);
-        assert_eq!(writer_number("somebody"), super::UNKNOWN_WRITER);
+        assert_eq!(writer_number("somebody"), crate::chaos::readers::UNKNOWN_WRITER);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -17,17 +17,13 @@ use tercet::entry::{AttributesView, PARTITIONS, partition_of, split_partition};
 use tercet::{Cluster as Client, Event, StartAt, StoredEvent};
 
 use super::TOPIC;
-use super::workers::{Supervisor, WorkerFault};
+use super::workers::{SHARED, Supervisor, WorkerFault, end};
 use crate::harness::cluster::Cluster;
 use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
 
 const CONSUMERS: u64 = 2;
 const PREFIX: &str = "consumer-";
-/// The name of the shared consumer.
-pub(super) const SHARED: &str = "workers";
-/// Exit codes that faults can cause: it was killed, or the cluster was not available.
-const EXPECTED_CODES: [Option<i32>; 2] = [None, Some(3)];
 
 /// Processes events until it is killed. `tercet-lab chaos` starts it.
 #[derive(clap::Args, Debug)]
@@ -185,17 +181,6 @@ impl Work {
         }
         Ok(Vec::new())
     }
-}
-
-/// Kills a consumer that still runs.
-pub(super) fn end(mut child: Child) -> LabResult<()> {
-    child.kill()?;
-    let output = child.wait_with_output()?;
-    if EXPECTED_CODES.contains(&output.status.code()) {
-        return Ok(());
-    }
-    let text = String::from_utf8_lossy(&output.stderr);
-    Err(LabError::Violation(format!("a consumer has failed ({}): {text}", output.status)))
 }
 
 /// Compares the results in the log with the expected ones.

@@ -10,7 +10,6 @@ use tercet::cli::local::comparison::make_body;
 use tercet::{Cluster, StartAt, StoredEvent, Subscriber};
 
 use super::TOPIC;
-use super::checker::{Seen, writer_number};
 use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
 
@@ -129,4 +128,18 @@ impl Work {
             }
         }
     }
+}
+
+/// Stands for a producer that is no writer of this run.
+pub(super) const UNKNOWN_WRITER: u16 = u16::MAX;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Seen {
+    pub offset: u64,
+    pub writer: u16,
+    pub sequence: u64,
+}
+
+pub fn writer_number(name: &str) -> u16 {
+    name.strip_prefix("chaos-").and_then(|number| number.parse().ok()).unwrap_or(UNKNOWN_WRITER)
 }

@@ -11,7 +11,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use tercet::Cluster;
 use tercet::base::prng::Prng;
 
-use super::consumers::{SHARED, end};
 use crate::harness::error::{LabError, LabResult};
 
 /// A new leader gives out no partitions for this long.
@@ -126,4 +125,21 @@ pub fn sort_takeovers(
         times.sort_unstable();
         times
     })
+}
+
+/// The name of the shared consumer.
+pub(super) const SHARED: &str = "workers";
+
+/// Exit codes that faults can cause: it was killed, or the cluster was not available.
+const EXPECTED_CODES: [Option<i32>; 2] = [None, Some(3)];
+
+/// Kills a consumer that still runs.
+pub(super) fn end(mut child: Child) -> LabResult<()> {
+    child.kill()?;
+    let output = child.wait_with_output()?;
+    if EXPECTED_CODES.contains(&output.status.code()) {
+        return Ok(());
+    }
+    let text = String::from_utf8_lossy(&output.stderr);
+    Err(LabError::Violation(format!("a consumer has failed ({}): {text}", output.status)))
 }

@@ -1,11 +1,7 @@
 //! The limits of a model: how often each kind of step may happen.
 
-use tercet::base::ids::{LogIndex, NodeId, Term};
-use tercet::raft::{HardState, Membership, TermRuns};
-
-use super::cluster::State;
-use super::history::History;
-use super::node::{Disk, Node};
+use tercet::base::ids::NodeId;
+use tercet::raft::Membership;
 
 /// A fault of the simulated disk. Tests use it to prove that the properties notice such a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -87,24 +83,5 @@ impl Bounds {
     pub fn is_symmetric(&self) -> bool {
         // In a pre-vote campaign the lower id has priority, and change 1 removes voter 1.
         self.learners == 0 && self.changes == 0 && !self.pre_votes && self.voters == 3
-    }
-
-    /// The initial state: all nodes have just started, and each log has only the entry of `format`.
-    pub fn initial_state(&self) -> State {
-        let count = usize::from(self.voters + self.learners);
-        let disk = Disk {
-            hard: HardState { term: Term(1), ..HardState::default() },
-            log: TermRuns::from_terms(&[Term(1)]),
-            hint: LogIndex(1),
-            watermark: LogIndex(1),
-        };
-        let history = History::after_format();
-        let mut nodes: Vec<Node> =
-            (0..count).map(|place| Node::started(self, place, disk.clone(), &history)).collect();
-        // Discard the requests for timers.
-        for node in &mut nodes {
-            node.raft.ready();
-        }
-        State::new(self, nodes, history)
     }
 }

@@ -8,6 +8,7 @@ pub mod hashed;
 pub mod history;
 pub mod node;
 pub mod rows;
+mod start;
 pub mod wire;
 
 use stateright::{Model, Property};

@@ -19,6 +19,7 @@ pub mod invariants;
 pub mod net;
 pub mod node;
 pub mod plan;
+mod profile;
 pub mod profiles;
 pub mod program;
 pub mod report;

@@ -18,7 +18,7 @@ use std::rc::Rc;
 
 use foldhash::quality::FixedState;
 
-use crate::sim::node::LocalClock;
+use crate::sim::node::clock::LocalClock;
 use tercet::base::checksum::{fold64, mix64};
 use tercet::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use tercet::base::ids::ClusterId;

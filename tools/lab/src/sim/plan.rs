@@ -3,11 +3,14 @@
 //! Each part draws from its own generator, which is made from the seed and the name of the part. So a new draw changes no
 //! other part.
 
-use super::faults::{FaultPlan, Focus, fault};
+use std::sync::Arc;
+use tercet::agent::service::ServiceLimits;
+
+use super::faults::fault;
+use super::faults::focus::Focus;
+use super::faults::plan::FaultPlan;
 use super::net::Causes;
 use super::node::{CLUSTER, Shape};
-use super::services::add_service;
-use super::workers::WorkersPlan;
 use super::workload::{PublisherPlan, ServiceKind};
 use tercet::agent::batcher::{BatcherLimits, RetentionSettings};
 use tercet::agent::delivery::DeliveryLimits;
@@ -310,4 +313,41 @@ fn draw_publishers(prng: &mut Prng, shape: &Shape) -> Vec<PublisherPlan> {
             nodes: shape.nodes,
         })
         .collect()
+}
+
+/// The limits are small, so that runs reach them.
+fn add_service(shape: &mut Shape, kind: ServiceKind, prng: &mut Prng) {
+    shape.service = Some((kind, Arc::default()));
+    shape.names_max = shape.names_max.max(17);
+    shape.batcher.service = ServiceLimits {
+        entries_bytes: prng.between(1 << 10, 256 << 10),
+        read_bytes: prng.between(4 << 10, 64 << 10),
+        kept_bytes: [2 << 10, 64 << 10, 64 << 20][prng.below(3) as usize],
+        part_bytes: prng.between(32, 512) as usize,
+        // The closure runs on the same thread, so it must never wait.
+        parts_ahead: 128,
+        growth_bytes_min: [16 << 10, 128 << 10, 1 << 20][prng.below(3) as usize],
+        save_pause_ns: prng.between(1500, 3000) * NS_PER_MS,
+    };
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct WorkersPlan {
+    pub is_shared: bool,
+    pub hosts: usize,
+    /// This long a program loads its state at a takeover. If it does, no other event is slow.
+    pub takeover_ms: u64,
+    /// Some events kill the programs. No other event fails.
+    pub has_poison: bool,
+}
+
+impl WorkersPlan {
+    pub fn draw(prng: &mut Prng) -> Self {
+        Self {
+            is_shared: prng.chance(800_000),
+            hosts: prng.between(2, 4) as usize,
+            takeover_ms: 0,
+            has_poison: false,
+        }
+    }
 }

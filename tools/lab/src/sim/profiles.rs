@@ -1,88 +1,14 @@
 //! Profiles: named sets of features and faults. Random faults reach some states only once in thousands of runs, and a profile
 //! reaches them in a few. Each injected bug names a profile that finds it.
 
-use super::cluster::Cluster;
 use super::coverage::rare;
 use super::faults::{Focus, fault};
-use super::plan::{Feature, Plan, generator};
-use super::report::Violation;
+use super::plan::{Feature, Plan};
+pub use super::profile::Profile;
 use super::round_trips::ROUND_TRIPS;
 use super::scenarios::SCENARIOS;
 use tercet::agent::batcher::RetentionSettings;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
-
-pub type Script = fn(&mut Cluster) -> Result<(), Violation>;
-
-#[derive(Debug)]
-pub struct Profile {
-    pub name: &'static str,
-    pub about: &'static str,
-    /// Each run has these.
-    pub features: &'static [Feature],
-    /// Whether runs draw all other features too.
-    pub has_other_features: bool,
-    /// The only random faults. Empty: each run draws its own.
-    pub faults: &'static [&'static str],
-    pub adjust: fn(&mut Plan),
-    /// Replaces the random faults.
-    pub script: Option<Script>,
-    /// Rare states and faults that the profile exists for. A test checks that its runs reach them.
-    pub reaches: &'static [&'static str],
-}
-
-impl Profile {
-    /// Three nodes with publishers and subscribers, under random faults.
-    pub const PLAIN: Self = Self {
-        name: "plain",
-        about: "three nodes without features",
-        features: &[],
-        has_other_features: false,
-        faults: &[],
-        adjust: |_| (),
-        script: None,
-        reaches: &["conflict_truncation", "torn_tail_cut"],
-    };
-
-    pub const DEFAULT: Self = Self {
-        name: "default",
-        about: "each run draws its features and its faults",
-        has_other_features: true,
-        reaches: &["checkpoint", "cold_read", "duplicate", "single_entry"],
-        ..Self::PLAIN
-    };
-
-    /// All profiles and scenarios.
-    pub fn all() -> impl Iterator<Item = &'static Self> {
-        [GENERAL, CONSENSUS, STORAGE, CLIENTS, SCENARIOS, ROUND_TRIPS].into_iter().flatten()
-    }
-
-    #[must_use]
-    pub fn find(name: &str) -> Option<&'static Self> {
-        Self::all().find(|profile| profile.name == name)
-    }
-
-    /// Draws the run of `seed`. `nodes` replaces the drawn number of nodes.
-    #[must_use]
-    pub fn plan(&self, seed: u64, nodes: Option<u16>) -> Plan {
-        let is_drawn = |feature: Feature, rate| generator(seed, &format!("{feature:?}")).chance(rate);
-        let features = Feature::RATES.iter().filter(|(feature, rate)| {
-            self.features.contains(feature) || (self.has_other_features && is_drawn(*feature, *rate))
-        });
-        let mut features: Vec<Feature> = features.map(|(feature, _)| *feature).collect();
-        if features.contains(&Feature::Tables) && !features.contains(&Feature::Service) {
-            features.push(Feature::Service);
-        }
-        let mut plan = Plan::draw(seed, &features, nodes);
-        if self.script.is_some() {
-            plan.calm();
-        }
-        if !self.faults.is_empty() {
-            plan.allow_only(self.faults);
-        }
-        (self.adjust)(&mut plan);
-        plan
-    }
-}
 
 /// Keeps as little as possible.
 const NO_HISTORY: RetentionSettings = RetentionSettings { bytes: Some(0), age_ns: None, slack_bytes: 0 };
@@ -450,3 +376,15 @@ const CLIENTS: &[Profile] = &[
         ..Profile::PLAIN
     },
 ];
+
+impl Profile {
+    /// All profiles and scenarios.
+    pub fn all() -> impl Iterator<Item = &'static Self> {
+        [GENERAL, CONSENSUS, STORAGE, CLIENTS, SCENARIOS, ROUND_TRIPS].into_iter().flatten()
+    }
+
+    #[must_use]
+    pub fn find(name: &str) -> Option<&'static Self> {
+        Self::all().find(|profile| profile.name == name)
+    }
+}

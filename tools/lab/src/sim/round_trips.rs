@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::cluster::Cluster;
 use super::coverage::rare;
 use super::plan::Plan;
-use super::profiles::Profile;
+use super::profile::Profile;
 use super::report::Violation;
 use tercet::base::clock::NS_PER_MS;
 

@@ -11,7 +11,7 @@ use super::faults::{DiskWork, fault};
 use super::invariants::{End, Request, Seen, check_reader};
 use super::node::{DATA_DIR, SimNode};
 use super::plan::{Feature, Plan};
-use super::profiles::Profile;
+use super::profile::Profile;
 use super::report::{Report, Violation};
 use crate::bugs::BUG_VARIABLE;
 use tercet::Error;

@@ -1,34 +1,12 @@
 //! Runs with a service in each node.
 
-use std::sync::Arc;
-
 use super::cluster::Cluster;
-use super::node::{Shape, SimNode};
+use super::node::SimNode;
 use super::report::Violation;
-use super::workload::ServiceKind;
-use tercet::agent::service::ServiceLimits;
-use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{LogIndex, Offset};
-use tercet::base::prng::Prng;
 use tercet::base::service::ServiceCondition;
 use tercet::base::service::ServiceKind as Kind;
 use tercet::entry::SERVICES_SINCE;
-
-/// The limits are small, so that runs reach them.
-pub(super) fn add_service(shape: &mut Shape, kind: ServiceKind, prng: &mut Prng) {
-    shape.service = Some((kind, Arc::default()));
-    shape.names_max = shape.names_max.max(17);
-    shape.batcher.service = ServiceLimits {
-        entries_bytes: prng.between(1 << 10, 256 << 10),
-        read_bytes: prng.between(4 << 10, 64 << 10),
-        kept_bytes: [2 << 10, 64 << 10, 64 << 20][prng.below(3) as usize],
-        part_bytes: prng.between(32, 512) as usize,
-        // The closure runs on the same thread, so it must never wait.
-        parts_ahead: 128,
-        growth_bytes_min: [16 << 10, 128 << 10, 1 << 20][prng.below(3) as usize],
-        save_pause_ns: prng.between(1500, 3000) * NS_PER_MS,
-    };
-}
 
 impl Cluster {
     /// Checks the service of a node after one of its turns.

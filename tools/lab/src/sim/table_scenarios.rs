@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use super::coverage::rare;
 use super::plan::Feature;
-use super::profiles::Profile;
+use super::profile::Profile;
 use super::program::{Errand, Kind, OCCUPIED_BYTES, Program};
 use super::report::Violation;
 use super::workload::Publisher;

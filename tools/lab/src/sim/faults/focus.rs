@@ -6,10 +6,7 @@ use super::corner::isolate;
 use super::{Adversary, Crash, fault};
 use crate::sim::net::SharedWorld;
 use crate::sim::node::SimNode;
-use crate::sim::plan::{Feature, Plan};
-use tercet::agent::batcher::RetentionSettings;
 use tercet::base::clock::NS_PER_MS;
-use tercet::entry::Durability;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Focus {
@@ -28,25 +25,6 @@ pub enum Focus {
 impl Focus {
     pub const ALL: [Self; 5] =
         [Self::NewSegments, Self::CleanStops, Self::Rollbacks, Self::Checkpoints, Self::DeposedLeaders];
-}
-
-impl Plan {
-    /// Replaces the random faults, and makes the cluster one in which this can happen.
-    pub fn focus_on(&mut self, focus: Focus) {
-        let shape = &mut self.shape;
-        (shape.nodes, shape.founders, shape.has_upgrades) = (3, 3, false);
-        shape.durability = if focus == Focus::NewSegments { Durability::Memory } else { Durability::Disk };
-        shape.segment_bytes = 64 << 10;
-        if focus == Focus::Checkpoints {
-            shape.retention = [RetentionSettings { bytes: Some(0), age_ns: None, slack_bytes: 0 }; 2];
-        }
-        // With these small segments, a follower that is behind would need minutes.
-        self.features.retain(|feature| *feature != Feature::SlowDisks);
-        self.allow_only(&[if focus == Focus::Rollbacks { fault::ROLLED_BACK } else { fault::TAIL_ROT }]);
-        if let Some(faults) = &mut self.faults {
-            (faults.focus, faults.stops_nodes) = (Some(focus), focus == Focus::CleanStops);
-        }
-    }
 }
 
 impl Adversary {

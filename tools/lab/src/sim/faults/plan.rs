@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::{Focus, fault};
-use crate::sim::plan::{Feature, Plan};
-use tercet::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet::base::clock::NS_PER_MS;
 use tercet::base::prng::Prng;
-use tercet::entry::Durability;
 
 #[derive(Clone, Debug, Default)]
 pub struct FaultPlan {
@@ -20,7 +18,7 @@ pub struct FaultPlan {
     pub weights: [u64; 4],
     /// Kinds of fault that this run does not inject.
     pub disabled: BTreeSet<&'static str>,
-    /// See [`Feature::CleanStops`].
+    /// The run has the feature `CleanStops`.
     pub stops_nodes: bool,
     pub focus: Option<Focus>,
 }
@@ -35,46 +33,5 @@ impl FaultPlan {
         let disabled =
             fault::INJECTED.iter().copied().filter(|_| !prng.chance(enabled_per_million)).collect();
         Self { every_ns, loss_max, drift_max, weights, disabled, stops_nodes: false, focus: None }
-    }
-}
-
-impl Plan {
-    /// Disables all other faults. Most draws then do nothing, so there are more of them.
-    pub fn allow_only(&mut self, names: &[&str]) {
-        let every_ns = self.generator("rate of few faults").between(10, 40) * NS_PER_MS;
-        // A draw for a node ends as a kill if nothing else applies. With too many, no quorum would ever run.
-        let nodes =
-            if names.contains(&fault::KILL) { self.generator("rate of kills").between(1, 3) } else { 8 };
-        let Some(faults) = &mut self.faults else { return };
-        faults.disabled = fault::INJECTED.iter().copied().filter(|name| !names.contains(name)).collect();
-        (faults.every_ns, faults.weights, faults.focus) = (every_ns, [8, nodes, 8, 8], None);
-    }
-
-    /// Makes this a short run with one fault, and with what that needs.
-    pub fn force(&mut self, name: &'static str) {
-        let cause = match name {
-            fault::LATE_REPORTS => fault::SLOW_DISK,
-            fault::HARD_STATE_HIT | fault::CHECKPOINT_HIT => fault::BIT_ROT,
-            fault::RESTART | fault::NEW_MOUNT => fault::KILL,
-            fault::LATE | fault::LOST | fault::REORDERED | fault::DUPLICATED => fault::WEATHER,
-            fault::CUT => fault::PARTITION_FULL,
-            fault::CLOGGED => fault::CLOG,
-            _ => name,
-        };
-        self.allow_only(&[name, cause]);
-        (self.shape.segment_bytes, self.faults_ns) = (64 << 10, 2 * NS_PER_S);
-        match name {
-            fault::ROLLED_BACK => self.focus_on(Focus::Rollbacks),
-            fault::CLEAN_STOP => self.focus_on(Focus::CleanStops),
-            fault::FOUNDER_LOST => self.shape.founders = 1,
-            fault::UPGRADE => self.shape.has_upgrades = true,
-            fault::NEW_MOUNT => self.shape.durability = Durability::Memory,
-            fault::SLOW_DISKS => {
-                self.features.push(Feature::SlowDisks);
-                (self.shape.segment_bytes, self.shape.batcher.unsettled_bytes_limit) = (512 << 10, 512 << 10);
-            }
-            fault::SLOW_LINKS => self.features.push(Feature::SlowLinks),
-            _ => {}
-        }
     }
 }

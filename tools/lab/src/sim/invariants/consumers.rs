@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{End, Invariant};
-use crate::sim::program::filter_of;
+use crate::sim::workload::filter_of;
 use crate::sim::workload::{Output, has_outputs, partition_of_input};
 use crate::sim::workload::{is_consumer, is_input};
 use tercet::base::ids::{Epoch, Offset, ProducerId};

@@ -25,7 +25,7 @@ mod retention;
 mod service;
 mod state_machine_safety;
 mod subscriptions;
-mod tables;
+pub(super) mod tables;
 mod topics;
 mod votes;
 

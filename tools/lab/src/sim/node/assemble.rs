@@ -3,15 +3,15 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use super::clock::LocalClock;
 use super::running::{CONDUCTOR, Core, DELIVERY, DISPATCHER, RECEIVERS, Running, SENDERS, Serving};
 use super::service::SimService;
-use super::shape::{GROUP, Shape, client_address, peer_address};
+use super::shape::{GROUP, client_address, peer_address};
+use super::site::Site;
 use crate::sim::disk::{SimDisk, SimFile};
-use crate::sim::net::{SharedWorld, SimClock, SimNet, SimStream};
+use crate::sim::net::{SimClock, SimNet, SimStream};
 use tercet::agent::access::Access;
 use tercet::agent::ack_receiver::AckReceiver;
-use tercet::agent::batcher::{Batcher, BatcherSettings, Pins, RetentionSettings};
+use tercet::agent::batcher::{Batcher, BatcherSettings, Pins};
 use tercet::agent::boot::Booted;
 use tercet::agent::conductor::{Conductor, ConductorSettings};
 use tercet::agent::control::Control;
@@ -24,7 +24,7 @@ use tercet::agent::reader::Reader;
 use tercet::agent::repair::{RepairAgent, RepairSettings, members_during_repair};
 use tercet::agent::ring::{WakeHandle, ring};
 use tercet::agent::rings::{BatcherRings, LogWriterRings, NodeRings, ReaderRings, make_rings};
-use tercet::base::ids::{Incarnation, LogIndex, NodeId, StartId};
+use tercet::base::ids::{LogIndex, NodeId, StartId};
 use tercet::entry::Configuration;
 use tercet::log::{KnownAddresses, LogRepair};
 use tercet::metrics::{Counter, Counters};
@@ -33,18 +33,6 @@ use tercet::metrics::{Counter, Counters};
 const REPORTS: usize = 256;
 /// Capacity of the ring between the batcher and the log writer.
 const COMMANDS: usize = 4096;
-
-/// The parameters of one start of a node.
-pub(super) struct Site<'a> {
-    pub(super) id: NodeId,
-    pub(super) incarnation: Incarnation,
-    pub(super) seed: u64,
-    pub(super) shape: &'a Shape,
-    pub(super) world: &'a SharedWorld,
-    pub(super) clock: &'a LocalClock,
-    pub(super) cluster_version_max: u32,
-    pub(super) retention: RetentionSettings,
-}
 
 impl Site<'_> {
     fn peers(&self) -> Vec<NodeId> {

@@ -8,10 +8,11 @@
 //! [`SimNode::start`] decides by the same rules as `node/` whether a damaged disk must be repaired first.
 
 mod assemble;
-mod clock;
+pub(super) mod clock;
 mod running;
 mod service;
-mod shape;
+pub(super) mod shape;
+mod site;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,11 +22,11 @@ pub use clock::LocalClock;
 pub use running::{Core, Running, Serving};
 pub use shape::{CLUSTER, DATA_DIR, GROUP, Shape, client_address, peer_address};
 
-use super::coverage::{rare, recovery_row};
+use super::coverage::{rare, recovery::recovery_row};
 use super::disk::SimDisk;
 use super::net::{Host, Owner, SharedWorld};
 use super::report::Violation;
-use assemble::Site;
+use site::Site;
 use tercet::agent::Agent;
 use tercet::agent::batcher::RetentionSettings;
 use tercet::agent::boot::{BootError, boot_with};

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::assemble::Site;
 use super::clock::LocalClock;
+use super::site::Site;
 use crate::sim::workload::{ServiceRecord, plan_counter};
 use tercet::agent::Agent;
 use tercet::agent::control::{CommitTail, Control};

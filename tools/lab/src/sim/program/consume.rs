@@ -8,6 +8,7 @@ use super::machine::Machine;
 use super::{Kind, Running, release, run_until_stop};
 use crate::sim::workload::is_input;
 use crate::sim::workload::{Output, has_outputs};
+use crate::sim::workload::{filter_of, is_poison};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::Offset;
 use tercet::entry::partition_of;
@@ -17,20 +18,6 @@ use tercet::{Cluster, Consumer, Error, Event, Outputs, Reject, StartAt, StoredEv
 const WAIT: Duration = Duration::from_millis(300);
 /// For at least this long after its start, the client stores an attempt before its event begins.
 const COUNTED_NS: u64 = 50 * NS_PER_S;
-
-/// No later event kills a program.
-pub const POISON_END: Offset = Offset(60);
-
-/// In some runs, such an event of a publisher kills each program that gets it.
-pub const fn is_poison(offset: Offset) -> bool {
-    offset.0 % 5 == 1 && offset.0 > 20 && offset.0 < POISON_END.0
-}
-
-/// The prefix of the topics that a consumer reads.
-#[must_use]
-pub fn filter_of(name: &str) -> &'static str {
-    if name == "c1" { "t/" } else { "" }
-}
 
 pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     let (kind, number) = (machine.record.borrow().kind, machine.record.borrow().number);

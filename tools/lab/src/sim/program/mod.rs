@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use self::gateway::Sockets;
 use self::machine::{Machine, Process};
-use super::invariants::History;
+use super::invariants::tables::History;
 use super::net::{Causes, Host, SharedWorld};
 use super::node::client_address;
 use super::report::Violation;
@@ -26,8 +26,6 @@ use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId, Term};
 use tercet::base::prng::Prng;
 use tercet::{Cluster, Consumer, Error};
-
-pub use self::consume::{POISON_END, filter_of};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A program that has stopped looks this often whether it should start again.

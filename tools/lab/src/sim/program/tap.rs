@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Read, Write};
 use std::rc::Rc;
 
-use super::consume::is_poison;
 use super::machine::{Local, Machine};
 use super::{Kind, Record};
 use crate::sim::net::SimStream;
 use crate::sim::node::GROUP;
 use crate::sim::workload::Fact;
+use crate::sim::workload::is_poison;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId, Term};
 use tercet::base::net::{NetStream, Token};

@@ -25,7 +25,7 @@ pub use publisher::{Publisher, PublisherPlan};
 pub use service::{SERVICE, ServiceKind, ServiceRecord, plan_counter};
 pub use short_subscriber::ShortSubscriber;
 
-use super::invariants::{FILLER, ROWS, STATE};
+use super::invariants::tables::{FILLER, ROWS, STATE};
 use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
@@ -253,3 +253,17 @@ pub fn body_of(producer: u16, sequence: Sequence) -> Vec<u8> {
 pub fn event_hash(producer: &str, sequence: Sequence, body: &[u8]) -> u64 {
     FixedState::with_seed(sequence.0).hash_one((producer, body))
 }
+
+/// The prefix of the topics that a consumer reads.
+#[must_use]
+pub fn filter_of(name: &str) -> &'static str {
+    if name == "c1" { "t/" } else { "" }
+}
+
+/// In some runs, such an event of a publisher kills each program that gets it.
+pub const fn is_poison(offset: Offset) -> bool {
+    offset.0 % 5 == 1 && offset.0 > 20 && offset.0 < POISON_END.0
+}
+
+/// No later event kills a program.
+pub const POISON_END: Offset = Offset(60);

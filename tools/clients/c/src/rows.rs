@@ -1,0 +1,21 @@
+//! Keys, values and rows from the arguments of a C function.
+
+use client::{Error, Event};
+
+use crate::error::{bad_input, bad_text};
+use crate::types::Bytes;
+
+/// Passes the event of a put to `send`, or without a value that of a delete.
+pub fn with_row<T>(
+    table: &Bytes,
+    key: &Bytes,
+    value: Option<&Bytes>,
+    send: impl FnOnce(Event<'_>) -> Result<T, Error>,
+) -> Result<T, Error> {
+    Event::with_row(table.text().ok_or_else(bad_text)?, data(key)?, value.map(data).transpose()?, send)
+}
+
+/// A key, a value or a prefix.
+pub fn data(bytes: &Bytes) -> Result<&[u8], Error> {
+    bytes.get().ok_or_else(|| bad_input("a key, a value or a prefix is NULL or has no valid size"))
+}
