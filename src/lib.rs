@@ -1,10 +1,11 @@
-//! Tercet is a replicated, durable event log. Clients publish events to a cluster of nodes and read them back in order.
+//! Tercet is a durable event log, replicated with Raft. Clients publish events to a cluster of nodes and read them back in order.
 //!
 //! * [`Cluster`] is where everything starts: it opens publishers and subscribers, and administers the nodes.
 //! * A [`Publisher`] writes each event exactly once, also if a node fails meanwhile. A [`SharedPublisher`] does so for several
 //!   threads.
 //! * A [`Subscriber`] reads events from any offset, and waits for new ones.
 //! * A [`Consumer`] is a subscriber that continues where it stopped, and can publish its results exactly once.
+//! * A [`Table`] is a key-value store with compare-and-set.
 //! * [`wait`] lets one thread serve several of them, and [`arm`] adds them to any event loop.
 #![cfg_attr(
     feature = "node",

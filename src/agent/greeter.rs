@@ -36,7 +36,7 @@ impl ClientAddresses {
         addresses.iter().find(|(known, _)| *known == node).map_or_else(String::new, |(_, text)| text.clone())
     }
 
-    /// For messages that say who leads.
+    /// The leader, as messages to clients name it.
     pub(super) fn leader(&self, term: Term, leader: Option<NodeId>) -> Leader<'static> {
         let address = leader.map_or_else(String::new, |leader| self.of(leader)).into();
         Leader { term, leader_id: leader, address }

@@ -201,7 +201,7 @@ pub struct NodeRings<S, F> {
     pub log_writer: LogWriterRings<F>,
     pub reader: ReaderRings<F>,
     pub delivery: DeliveryRings<S>,
-    /// For the senders, in the order of `peers`.
+    /// The rings of the senders, in the order of `peers`.
     pub senders: Vec<SenderRings<S>>,
     /// For the ack receivers, in the order of `peers`.
     pub receivers: Vec<ReceiverRings<S>>,

@@ -11,7 +11,7 @@ pub enum ServiceKind {
 impl ServiceKind {
     pub const ALL: [Self; 2] = [Self::Program, Self::Tables];
 
-    /// For messages.
+    /// The word for this kind in messages.
     pub const fn noun(self) -> &'static str {
         match self {
             Self::Program => "service",

@@ -32,7 +32,7 @@ impl Field {
     }
 }
 
-/// By their keys.
+/// The fields of a section, by their keys.
 pub(super) type Fields = BTreeMap<&'static str, Field>;
 
 #[derive(Clone, Debug)]

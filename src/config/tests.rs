@@ -59,7 +59,7 @@ fn example() -> String {
 }
 
 const NODES: &str = r#"
-[[nodes]]                         # one table for each node of the cluster
+[[nodes]]                         # one section for each node of the cluster
 id = 1
 client = "127.0.0.1:9001"         # for clients: host name or IP address, and port
 peer = "127.0.0.1:9101"           # for the other nodes

@@ -144,7 +144,7 @@ pub fn decode_path(part: &str) -> Result<String, String> {
     percent_decode(&part.replace('+', "%2B")).ok_or_else(|| format!("'{part}' is not percent-encoded UTF-8"))
 }
 
-/// The same for a part that needn't be text.
+/// Decodes a part that needn't be text.
 #[cfg(feature = "cli")]
 pub fn decode_path_bytes(part: &str) -> Result<Vec<u8>, String> {
     decode_bytes(part).ok_or_else(|| format!("'{part}' is not percent-encoded; write % as %25"))

@@ -36,7 +36,7 @@ pub(super) struct Ends {
 }
 
 impl Ends {
-    /// For a log that is durable up to its `end`.
+    /// The ends of a log that is durable up to its `end`.
     pub const fn new(end: Tail, last_event_ns: u64, first_event: Option<(LogIndex, u64)>) -> Self {
         Self {
             staged: Vec::new(),

@@ -209,7 +209,7 @@ pub const HARD_STATE_NAME: &str = "hard_state";
 pub const ADDRESSES_NAME: &str = "addresses";
 /// Shows at which event a service has ended the process.
 pub const SERVICE_NAME: &str = "service";
-/// The same for the tables.
+/// The file in which the tables note the event that they apply.
 pub const TABLES_NAME: &str = "tables";
 
 #[cfg(test)]

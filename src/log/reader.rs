@@ -25,7 +25,7 @@ const SKIP_WINDOW_BYTES: u64 = 4 << 10;
 const HEADER_BYTES: u64 = EntryHeader::BYTES as u64;
 /// Number of segments at the end of the log that are read through the map.
 const WARM_SEGMENTS: usize = 2;
-/// Number of remembered positions. So many sequential readers need no lookup.
+/// The number of remembered positions, and so of sequential readers that need no lookup.
 const CURSORS: usize = 16;
 
 /// Why a read failed.

@@ -39,7 +39,7 @@ impl CheckpointFile {
 }
 
 pub(super) struct Checkpoints<F> {
-    /// By the parity of their numbers.
+    /// The index is the parity of a checkpoint's number.
     intact: [Option<CheckpointFile>; 2],
     stage: Option<Stage<F>>,
     /// The next checkpoint, requested while another one is in progress.

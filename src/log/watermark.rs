@@ -8,7 +8,7 @@ use super::scanner::Tail;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::LogIndex;
 
-/// Every time after this many flushes, the watermark is written too. It costs as much as a small entry.
+/// The number of flushes between two writes of the watermark. It costs as much as a small entry.
 const FLUSHES_PER_WATERMARK: u32 = 8;
 /// The watermark is flushed by itself after this idle time.
 pub const IDLE_WATERMARK_NS: u64 = 5 * NS_PER_MS;

@@ -432,7 +432,7 @@ pub(super) struct Authorities {
     /// The file with the CAs.
     pub(super) file: String,
     roots: RootCertStore,
-    /// Those that no other CA has signed.
+    /// The CAs that no other CA has signed.
     root_cas: Vec<TrustAnchor<'static>>,
     /// One for each of `roots`.
     hashes: BTreeSet<String>,

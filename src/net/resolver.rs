@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::base::address::Address;
 use crate::base::threads::spawn_without_signals;
 
-/// This long a lookup may take before addresses of an earlier process are used.
+/// A lookup may take this long before addresses of an earlier process are used.
 const LOOKUP_FIRST: Duration = Duration::from_millis(200);
 
 /// Finds the addresses of `host:port`. Tests replace it.

@@ -13,7 +13,7 @@ pub enum NodeFailure {
     /// A port is in use, or the address does not belong to this machine.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The same for the HTTP port.
+    /// The HTTP port can't be opened.
     #[error("http.listen: {0}")]
     HttpBind(#[source] BindError),
     /// The data directory cannot be used.

@@ -15,7 +15,7 @@ use crate::log::{Disk, RealDisk};
 
 /// How often the supervisor checks the node.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// The same until the node is ready.
+/// The interval of the checks until the node is ready.
 const START_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Why a node can't start, or has stopped.

@@ -11,7 +11,7 @@ pub(super) struct ServiceNeeds {
     first: Option<LogIndex>,
     /// From the entries: a producer, and the first entry that it needs. A deleted one needs none.
     changes: Vec<(ProducerId, LogIndex)>,
-    /// By the kind of service.
+    /// The index is the kind of service.
     opened: [Option<ProducerId>; 2],
 }
 

@@ -53,7 +53,7 @@ pub struct NodeParts<D: Disk> {
     pub pins: Pins,
     pub store: LogStore<D>,
     pub durability: Durability,
-    /// By their kinds.
+    /// The index is the kind of service.
     pub services: [Option<ServiceThread>; 2],
     pub listeners: Listeners,
     pub threading: ThreadSettings,

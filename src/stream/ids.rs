@@ -214,7 +214,7 @@ impl IdTable {
         self.forgotten_ns
     }
 
-    /// By producer, and then by offset.
+    /// All ids, ordered by producer and then by offset.
     pub(super) fn iter(&self) -> impl Iterator<Item = &IdRow> {
         self.chains.values().flat_map(|chain| {
             let next = |(_, next): &&(IdRow, u32)| self.rows.get(*next as usize);

@@ -276,7 +276,7 @@ impl ProducerTable {
         self.names.range::<str, _>((Bound::Excluded(name), Bound::Unbounded)).map(|(_, id)| *id)
     }
 
-    /// The same, only of consumers.
+    /// The consumers with names after this one.
     pub(super) fn consumers_after(&self, name: &str) -> impl Iterator<Item = ProducerId> {
         self.consumers.range::<str, _>((Bound::Excluded(name), Bound::Unbounded)).map(|(_, id)| *id)
     }

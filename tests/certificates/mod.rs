@@ -47,7 +47,7 @@ impl Authority {
         self.issue_with(dir, file, names, |params| params.not_after = date_time_ymd(year, 1, 1))
     }
 
-    /// The same, with a change.
+    /// Issues a certificate with a change.
     pub fn issue_with(
         &self,
         dir: &Path,

@@ -23,7 +23,7 @@ use crate::files::root;
 const CUSTOMERS: usize = 4;
 /// Number of different disturbances.
 const STEPS: usize = 11;
-/// This long without an event, the worker has nothing to do.
+/// A worker without an event for this long has nothing to do.
 const QUIET: Duration = Duration::from_secs(20);
 const PRODUCTS: [&str; 3] = ["coffee", "cups", "tea"];
 

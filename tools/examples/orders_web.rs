@@ -33,7 +33,7 @@ struct Order {
 
 struct Service {
     publisher: SharedPublisher,
-    /// By the ids of the orders.
+    /// The state of each order, by its id.
     states: Mutex<HashMap<String, String>>,
 }
 

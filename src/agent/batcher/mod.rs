@@ -115,7 +115,7 @@ pub struct Batcher<C> {
     /// When the core last reported a change.
     was_leader: bool,
     transfer: LeadershipTransfer,
-    /// By their kinds.
+    /// The index is the kind of service.
     services: [Services; 2],
     gauges: Gauges,
 }
@@ -361,7 +361,7 @@ pub struct Holdings {
     pub messages_count: usize,
 }
 
-/// For invariants in the simulator.
+/// The invariants of the simulator use these functions.
 impl<C: Clock> Batcher<C> {
     pub const fn raft(&self) -> &Raft {
         &self.cx.raft

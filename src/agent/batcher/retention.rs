@@ -24,7 +24,7 @@ use crate::protocol::peer::RetentionSettings;
 /// How often the settings in force and the age of the log's start are checked.
 const CHECK_EVERY_NS: u64 = NS_PER_S;
 
-/// This often in [`RetentionSettings::age_ns`], a quiet log gets a no-op. Otherwise a restart would forget how old the last
+/// The number of no-ops that a quiet log gets within [`RetentionSettings::age_ns`]. Otherwise a restart would forget how old the last
 /// event is.
 const TIME_ENTRIES_PER_AGE: u64 = 16;
 

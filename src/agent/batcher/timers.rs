@@ -66,12 +66,12 @@ impl Timers {
         }
     }
 
-    /// For the timers that are set from now on.
+    /// Changes the timers that are set from now on.
     pub const fn set_patience(&mut self, patience: Patience) {
         self.patience = patience;
     }
 
-    /// For the next transfer of leadership.
+    /// Sets the time limit of the next leadership transfer.
     pub const fn set_transfer_ns(&mut self, transfer_ns: u64) {
         self.transfer_ns = transfer_ns;
     }

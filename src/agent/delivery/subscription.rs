@@ -130,7 +130,7 @@ impl Subscription {
 #[derive(Default)]
 struct Gathered {
     entries: Vec<Entry>,
-    /// For clients that don't get entries.
+    /// The matching events, for clients that don't get entries.
     events: Vec<u8>,
     bytes: usize,
     has_advanced: bool,

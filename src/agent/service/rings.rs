@@ -111,7 +111,7 @@ pub enum ServiceEvent {
     Saving(StartedSave),
     /// The rows of full tables. The leader accepts puts that make none of them larger.
     Rows(Box<Tables>),
-    /// For good, with the text for the operator.
+    /// The service has stopped for good. The text is for the operator.
     Stopped(String),
 }
 
@@ -188,7 +188,7 @@ impl Progress {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wanted {
     Events,
-    /// Those with events of this producer.
+    /// The entries with events of this producer.
     Outputs(ProducerId),
     StateParts,
 }
@@ -218,7 +218,7 @@ pub struct BatcherServiceRings {
     pub wake: WakeHandle,
     pub assignments: RingSender<Option<ServiceAssignment>>,
     pub queries: RingSender<Query>,
-    /// With the term for which they were sent.
+    /// Each item has the term for which its outputs were sent.
     pub outputs: RingReceiver<(Term, ServiceOutputs)>,
     pub events: RingReceiver<ServiceEvent>,
     pub progress: Arc<Progress>,

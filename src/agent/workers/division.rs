@@ -58,11 +58,11 @@ impl Worker {
 #[derive(Debug)]
 pub struct Division {
     all: u64,
-    /// In the order of their arrival.
+    /// The workers, in the order of their arrival.
     workers: Vec<Worker>,
-    /// Partitions that a worker may have from an earlier leader, without having reported them yet,
+    /// Partitions that a worker may have from an earlier leader, without having reported them yet.
     unknown: u64,
-    /// until this time.
+    /// Workers of an earlier leader can report their partitions until this time.
     unknown_until_ns: u64,
     /// The shares of closed connections, and until when they are kept together.
     left: Vec<(u64, u64)>,

@@ -14,7 +14,7 @@ use crate::base::ids::Offset;
 use crate::entry::{consumer_of, split_partition};
 use crate::protocol::client::{Assignment, WORKER_SILENCE_NS, WORKERS_MAX, Work, WorkerRow};
 
-/// While there are workers, their times are checked so often. So many share one wake-up.
+/// The interval in which the times of workers are checked. It lets many checks share one wake-up.
 const TICK_NS: u64 = 100 * NS_PER_MS;
 /// A reply without a change is sent at the first tick after this time.
 const REPLY_AFTER_NS: u64 = NS_PER_S - TICK_NS;

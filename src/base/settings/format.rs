@@ -51,7 +51,7 @@ pub trait Format<T> {
     /// The error says what is wrong, and which values are valid.
     fn read(&self, value: &RawValue) -> Result<T, String>;
 
-    /// In TOML.
+    /// Writes the value in TOML.
     fn write(&self, value: &T) -> String;
 }
 

@@ -19,16 +19,16 @@ impl fmt::Debug for Token {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeAddresses {
     pub id: NodeId,
-    /// For clients.
+    /// The address for clients.
     pub client: Address,
-    /// For other nodes.
+    /// The address for other nodes.
     pub peer: Address,
 }
 
 /// The format of log messages on stderr.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogFormat {
-    /// For people.
+    /// Lines for people to read.
     Text,
     /// One JSON object a line.
     Json,

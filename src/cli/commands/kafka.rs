@@ -40,7 +40,7 @@ pub struct KafkaOptions {
     /// Also accept events, create topics and delete groups
     #[arg(long)]
     pub allow_publish: bool,
-    /// File with a table for each login, which has a `password` and a `tls_cert`. Clients log in with SASL PLAIN
+    /// File with a section for each login, which has a `password` and a `tls_cert`. Clients log in with SASL PLAIN
     #[arg(long, value_name = "FILE")]
     pub logins: Option<PathBuf>,
     /// File with a key, and a certificate for this gateway's host name. Clients must then use TLS

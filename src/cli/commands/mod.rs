@@ -80,7 +80,7 @@ pub enum Command {
     Publish(PublishOptions),
     /// Print committed events in order
     Subscribe(SubscribeOptions),
-    /// Read and write tables: the last value of each key
+    /// Read and write tables: a key-value store
     Table {
         #[command(subcommand)]
         command: TableCommand,

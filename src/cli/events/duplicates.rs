@@ -146,7 +146,7 @@ type Compared = Result<Result<(), String>, Box<Difference>>;
 
 #[derive(Default)]
 struct Readers {
-    /// By their filters.
+    /// The subscriber of each filter.
     subscribers: HashMap<String, Subscriber>,
     /// Earlier events are deleted.
     log_start: u64,

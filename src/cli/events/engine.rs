@@ -58,7 +58,7 @@ pub struct Engine<'a> {
 /// Why a run has ended early.
 #[derive(Debug)]
 pub enum Stop {
-    /// By a signal.
+    /// A signal has ended the run.
     Interrupted,
     Client(Error),
     /// The input can't be published from here on.

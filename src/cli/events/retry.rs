@@ -31,7 +31,7 @@ const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Retried {
     pub published: usize,
     pub published_before: usize,
-    /// For the user.
+    /// A warning for the user.
     pub warning: Option<String>,
 }
 

@@ -59,7 +59,7 @@ impl Stages {
         STAGES.into_iter().zip(&self.stages).chain([("total", &self.total)])
     }
 
-    /// For each stage, and for their sum.
+    /// An object for each stage, and one for their sum.
     pub fn to_json(&self) -> Map<String, Value> {
         let us = |ns: u64| ns as f64 / 1e3;
         let stages = self.rows().map(|(name, stage)| {

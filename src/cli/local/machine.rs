@@ -138,7 +138,7 @@ pub struct Mount {
     /// Major and minor number, for example `254:0`.
     pub device: String,
     pub kind: String,
-    /// Those of the mount and of the file system.
+    /// The options of the mount and of the file system.
     pub options: String,
 }
 

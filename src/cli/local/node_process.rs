@@ -29,7 +29,7 @@ struct Output {
 /// Dropping it kills the process. The default has none.
 #[derive(Default)]
 pub struct NodeProcess {
-    /// With the thread that reads its stderr.
+    /// The process, and the thread that reads its stderr.
     child: Option<(Child, JoinHandle<()>)>,
     output: Arc<Mutex<Output>>,
 }

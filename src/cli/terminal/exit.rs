@@ -20,7 +20,7 @@ pub struct Failure {
     pub code: u8,
     /// One line that says what happened and what to do.
     pub line: String,
-    /// Of the client's error.
+    /// The kind of the client's error, if that is the cause.
     pub kind: Option<ErrorKind>,
 }
 

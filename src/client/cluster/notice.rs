@@ -24,7 +24,7 @@ pub(in super::super) struct Notice {
 }
 
 impl Notice {
-    /// For a call that begins now.
+    /// The notice of a call that begins now.
     pub(in super::super) fn new(cluster: &Cluster, timeout: Duration) -> Self {
         let mut notice = Self { clock: cluster.start_stopwatch(), due: None, timeout };
         notice.restart();

@@ -48,9 +48,9 @@ struct Partition {
     /// This program knows why the next event has these attempts.
     is_resumed: bool,
     failure: Option<Failure>,
-    /// The attempts when it was opened. They decide how its events are counted,
+    /// The attempts when it was opened. They decide how its events are counted.
     inherited: u32,
-    /// until this time, and up to this event.
+    /// The inherited attempts count until this time, and up to this event.
     counted_until: (u64, Offset),
 }
 
@@ -65,9 +65,9 @@ pub(super) struct Partitions {
     failed: u64,
     /// Those for whose first mark the program has waited.
     marked: u64,
-    /// The partitions of each reader,
+    /// The partitions of each reader.
     read_by: [u64; 2],
-    /// and the next event that it reads.
+    /// The next event of each reader.
     read_at: [Offset; 2],
     /// A reader has lost partitions, or some have no reader.
     needs_plan: bool,
@@ -109,7 +109,7 @@ impl Partitions {
         self.states[state as usize]
     }
 
-    /// Those that no other program may get.
+    /// The partitions that no other program may get.
     pub const fn held(&self) -> u64 {
         !self.all_in(State::Closed) | self.running
     }

@@ -37,12 +37,12 @@ pub(super) struct ConsumerRequests {
     worker: Worker,
     /// One for each partition.
     advances: Vec<Advances>,
-    /// Those that aren't empty.
+    /// The partitions with unanswered requests.
     storing: u64,
     load: Load,
-    /// Partitions to open,
+    /// Partitions to open.
     opening: u64,
-    /// and those of them whose request was sent on this connection.
+    /// The partitions whose request to open was sent on this connection.
     opening_sent: u64,
     /// Answers that the engine hasn't seen yet.
     opened: Vec<(usize, ConsumerOpened)>,

@@ -63,9 +63,9 @@ impl Standby {
 #[derive(Default)]
 pub(in super::super) struct OutputWatch {
     added: u64,
-    /// The name of each one whose outputs it has not returned yet,
+    /// The name of each one whose outputs it has not returned yet.
     unread: Vec<(String, Weak<Standby>)>,
-    /// and the others.
+    /// The consumers whose outputs the subscriber has returned.
     read: Vec<Weak<Standby>>,
 }
 

@@ -42,11 +42,11 @@ pub(super) struct Worker {
     takeover: Takeover,
     /// Why the leader divides no work, and when to ask again.
     refusal: Option<(String, u64)>,
-    /// From the last reply: the end of the log,
+    /// From the last reply: the end of the log.
     last_offset: Offset,
-    /// a number that changes with each reset,
+    /// A number from the last reply that changes with each reset.
     resets: u32,
-    /// and the address and start of a program that has partitions, if this one has none.
+    /// The address and start of a program that has partitions, if this one has none.
     other: Option<(String, u64)>,
 }
 

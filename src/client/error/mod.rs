@@ -732,7 +732,7 @@ fn explain_unknown_consumer(name: &str, is_deleted: bool) -> String {
 }
 
 impl From<EntryError> for Error {
-    /// For errors of encoding an event.
+    /// Converts an error of encoding an event.
     fn from(error: EntryError) -> Self {
         match error {
             EntryError::TooLarge { what, bytes, limit } => Self::EventTooLarge { what, bytes, limit },

@@ -16,7 +16,7 @@ use crate::protocol::client::{
 use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_3, FEATURE_CLUSTER_VERSION_6};
 
 const INBOX_BYTES: usize = 32 << 10;
-/// This many changes are in flight at most.
+/// The maximum number of changes in flight.
 const WINDOW: usize = 128;
 
 /// A consumer that this program has opened.

@@ -95,7 +95,7 @@ impl Handle {
         self.shared.lock().worker.thread.is_some()
     }
 
-    /// For a thread that had the lock before.
+    /// Takes the lock, for a thread that had it before.
     pub(super) fn relock(&self) -> Guard<'_> {
         self.shared.lock()
     }

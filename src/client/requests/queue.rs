@@ -20,7 +20,7 @@ use crate::protocol::client::{ClientHelloAccept, Leader, ServerMessage};
 pub(in super::super) const TURN_MAX: Duration = Duration::from_secs(1);
 /// How long dropping a client waits for the last answers.
 const DROP_LIMIT: Duration = Duration::from_secs(1);
-/// This many times in a row, an old leader may lack events that were acknowledged.
+/// The maximum number of times in a row that an old leader may lack events that were acknowledged.
 const GAPS_MAX: u32 = 3;
 /// Longer pauses between answers are logged.
 const LONG_PAUSE_NS: u64 = 20 * NS_PER_MS;

@@ -168,7 +168,7 @@ pub(super) struct Feed {
     credit_bytes: u32,
     last: Option<Taken>,
     pub(super) passed: Passed,
-    /// Those of the connected node.
+    /// The terms in the log of the connected node.
     terms: Vec<EntryId>,
     /// The log lacks an entry that was passed.
     pub(super) loss: Option<Error>,
@@ -181,9 +181,9 @@ pub(super) struct Feed {
     current: Option<Current>,
     /// The node that sent the frame.
     source: SocketAddr,
-    /// The servers that couldn't continue at `position`, each with the time of its first answer,
+    /// The servers that couldn't continue at `position`, each with the time of its first answer.
     unable: BTreeMap<usize, u64>,
-    /// and the latest error.
+    /// The latest error of such a server.
     error: Option<Error>,
     /// While the node knows no leader: where the subscription is, and since when.
     waiting: Option<((LinkRef, Option<Offset>), u64)>,

@@ -65,7 +65,7 @@ struct OsPoll {
     spin: Duration,
     net: MioNet,
     certificate: Option<CredentialFiles>,
-    /// Those of the latest connection attempt.
+    /// The credentials of the latest connection attempt.
     credentials: Option<Credentials>,
 }
 

@@ -50,7 +50,7 @@ pub struct TableStatus {
     pub bytes: u64,
 }
 
-/// The last value of each key, kept by the cluster. The open tables of a [`Cluster`] share their connections, so keep one open.
+/// A key-value store: the last value of each key, kept by the cluster. The open tables of a [`Cluster`] share their connections, so keep one open.
 ///
 /// ```no_run
 /// use tercet::{Cluster, Error};
@@ -190,7 +190,7 @@ impl Table {
         self.write(key.as_ref(), Some(value.as_ref()), None)
     }
 
-    /// Like [`put`](Self::put), but only if the key's row has exactly this offset. `None`: only if the key has no row.
+    /// Compare-and-set: like [`put`](Self::put), but only if the key's row has exactly this offset. `None`: only if the key has no row.
     ///
     /// # Errors
     /// [`Conflict`](Error::Conflict), and those of `put`.
@@ -300,7 +300,7 @@ impl Publisher {
         })
     }
 
-    /// The same for an event that deletes a row.
+    /// Like [`put`](Self::put), for an event that deletes a row.
     ///
     /// # Errors
     /// As for [`put`](Self::put).

@@ -21,7 +21,7 @@ pub(in super::super) struct OwnerCheck {
     asked: BTreeSet<String>,
     written: BTreeSet<String>,
     until_ns: u64,
-    /// By table.
+    /// The warning about each table.
     warnings: BTreeMap<String, String>,
     /// Each warning is logged once.
     given: BTreeSet<String>,

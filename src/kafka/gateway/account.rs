@@ -63,7 +63,7 @@ impl Account {
         self.ends.check_readable(topic).map_err(|error| read_error(&error))
     }
 
-    /// For the positions of a group.
+    /// Runs `work` with the store of a group's positions.
     pub fn with_positions<T>(
         &self,
         group: &str,
@@ -95,7 +95,7 @@ pub fn read_error(error: &Error) -> Code {
     }
 }
 
-/// The same for a group.
+/// Logs an error of a group's request, and returns Kafka's code for it.
 pub fn group_error(error: &Error) -> Code {
     warn(format_args!("cannot read or store the offsets of a group: {error}"));
     match error {

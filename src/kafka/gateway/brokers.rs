@@ -57,7 +57,7 @@ impl Brokers {
         }
     }
 
-    /// Those that answer, with this one.
+    /// The gateways that answer, including this one.
     pub fn up(&self) -> impl Iterator<Item = &Broker> {
         self.all
             .iter()

@@ -31,7 +31,7 @@ pub type SharedPositions = Arc<Mutex<Positions>>;
 
 struct Entry {
     group: Group,
-    /// That of the member that has joined last.
+    /// The account of the member that has joined last.
     account: Arc<Account>,
     positions: SharedPositions,
     changed: Arc<Condvar>,
@@ -158,7 +158,7 @@ impl Coordinator {
         self.groups.lock().get(name).map(|entry| Arc::clone(&entry.positions))
     }
 
-    /// The members join again, and read the positions. False: there are none.
+    /// The members rebalance, and read the positions. False: there are none.
     pub fn remove_members(&self, name: &GroupName) -> bool {
         self.groups.lock().remove(name).is_some()
     }

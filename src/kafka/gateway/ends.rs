@@ -1,4 +1,4 @@
-//! Where each topic ends. The nodes count only the events that are new since the last update.
+//! The high watermark of each topic: the offset after its last event. The nodes count only the events that are new since the last update.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -24,9 +24,9 @@ pub struct HighWatermarks {
     last_offsets: HashMap<Box<str>, u64>,
     /// Topics with events were left out.
     is_partial: bool,
-    /// The table includes every event from this offset on,
+    /// The table includes every event from this offset on.
     first_counted: u64,
-    /// up to the one before this. Zero: nothing is counted.
+    /// The offset after the last counted event. Zero: nothing is counted.
     pub log_end: u64,
     pub log_start: u64,
 }

@@ -69,7 +69,7 @@ pub struct KnownFacts {
 
 #[derive(Clone, Copy, Default)]
 struct State {
-    /// With the time of the answer.
+    /// The last facts, and the time of that answer.
     known: Option<(Facts, Duration)>,
     retry_at: Duration,
 }

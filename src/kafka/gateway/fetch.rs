@@ -1,7 +1,7 @@
 //! The Fetch requests of one connection.
 //!
 //! A topic has a subscriber while its client continues where it was. If there are too many, quiet topics have none, and wait for
-//! the table of ends.
+//! their high watermarks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 const INTERVAL: Duration = Duration::from_secs(60);
-/// This many different warnings are logged in this interval.
+/// The maximum number of different warnings in one interval.
 const TEXTS_MAX: usize = 256;
 
 pub fn warn(text: impl Display) {

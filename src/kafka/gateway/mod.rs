@@ -103,7 +103,7 @@ pub struct Gateway {
     brokers: Brokers,
     coordinator: Coordinator,
     producers: Producers,
-    /// By connection and partition.
+    /// The subscriber of each connection and partition.
     subscribers: Pool<(u64, PartitionId), Subscriber>,
     /// For large requests, until they are answered.
     requests: Budget,

@@ -115,7 +115,7 @@ impl Groups<'_> {
         }
         if self.gateway.coordinator.remove_members(name) {
             warn(format_args!(
-                "another program has changed a position of group '{}', so its members join again; unless that was a reset, \
+                "another program has changed a position of group '{}', so it must rebalance; unless that was a reset, \
                  give all gateways the same --gateways, and check that they reach each other",
                 shown(name.id())
             ));

@@ -173,7 +173,7 @@ pub enum Request<'a> {
         is_transactional: bool,
     },
     JoinGroup(Join<'a>),
-    /// With the assignment of each member.
+    /// The list has the assignment of each member.
     SyncGroup(Caller<'a>, Vec<(&'a str, &'a [u8])>),
     Heartbeat(Caller<'a>),
     LeaveGroup(Vec<Caller<'a>>),

@@ -4,7 +4,7 @@ use super::api::{Api, Code, Refusal};
 use super::fields::Writer;
 use super::request::{Caller, ConfigQuery, Partition};
 
-/// For fields that list what a client may do.
+/// The value of fields that list what a client may do.
 const OPERATIONS_UNKNOWN: i32 = i32::MIN;
 /// Then clients don't check whether the log was truncated.
 const NO_EPOCH: i32 = -1;

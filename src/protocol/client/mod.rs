@@ -516,7 +516,7 @@ wire_messages! {
         /// The reply to `FindWaiting`.
         WAITING => Waiting {
             request_id: u64,
-            /// In the order of the request.
+            /// The results are in the order of the request.
             results: Vec<Waiting> as list(SEARCHED_MAX),
         },
     }

@@ -9,7 +9,7 @@ wire_enum! {
     ReadKind {
         /// The row with this key.
         Row = 1,
-        /// The same without its value.
+        /// The row of a key, without its value.
         Version = 2,
         /// The rows whose keys begin with this one.
         Page = 3,

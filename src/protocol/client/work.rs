@@ -31,7 +31,7 @@ pub struct Work<'a> {
     pub assigned: u64,
     /// Those, and the ones whose event or position it still has to finish.
     pub held: u64,
-    /// Those whose event the program has now.
+    /// The partitions whose event the program has now.
     pub running: u64,
     /// The event that the program has now, or has had last. Zero: it must not count as slow.
     pub offset: Offset,

@@ -76,9 +76,9 @@ pub struct PeerAddresses<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerAddress<'a> {
     pub node_id: NodeId,
-    /// For clients.
+    /// The address for clients.
     pub client: &'a str,
-    /// For the other nodes.
+    /// The address for the other nodes.
     pub peer: &'a str,
 }
 

@@ -17,7 +17,7 @@ pub const APPEND_ENTRIES_MAX: usize = 4096;
 /// Most bytes of entries in one append.
 pub const APPEND_ENTRY_BYTES_MAX: usize = FRAME_BYTES_MAX - FRAME_HEADER_BYTES - APPEND_FIXED_BYTES;
 
-/// term, prev, prev_chain, commit, flags, entry_count.
+/// The bytes of term, prev, prev_chain, commit, flags and entry_count.
 const APPEND_FIXED_BYTES: usize = 8 + 16 + 8 + 8 + 1 + 4;
 
 wire_variants!(Message {

@@ -21,7 +21,7 @@ wire_messages! {
         SERVICE => Service(report: Box<ServiceReport>),
         TABLES => Tables(report: Box<ServiceReport>),
         DISK_SPACE => DiskSpace(space: DiskSpace),
-        /// For the leader, which appends it.
+        /// A part of a snapshot for the leader, which appends it.
         SERVICE_STATE => StatePart { part: Box<StatePart>, bytes: Vec<u8> as bytes(STATE_PART_BYTES_MAX) },
     }
 }

@@ -25,7 +25,7 @@ use crate::entry::{Configuration, Entry, MemberAddresses};
 use crate::log::StoredHardState;
 use crate::raft::{Membership, MembershipError, Raft};
 
-/// For this long a refused incarnation counts as present. A node dials twice a second.
+/// A refused incarnation counts as present for this long. A node dials twice a second.
 const REFUSED_LIMIT_NS: u64 = 3 * NS_PER_S;
 
 /// How long a node is kept out before it logs that, and how often it repeats it.

@@ -108,7 +108,7 @@ impl Peer {
 /// All peers since the start, also removed ones. A slot stays that of its peer.
 pub struct Peers {
     slots: Vec<Peer>,
-    /// For the gauges of peers that join later.
+    /// Peers that join later register their gauges here.
     registry: Counters,
 }
 

@@ -18,7 +18,7 @@ use crate::stream::{ConsumerState, KnownProducer, OpenError};
 
 /// Most producers that are deleted to make space for one.
 const DELETED_PER_OPEN_MAX: usize = 32;
-/// At most this often a no-op is appended to move the log's time on.
+/// The shortest time between two no-ops that move the log's time on.
 const TIME_ENTRY_INTERVAL_NS: u64 = NS_PER_S;
 
 impl<C: Clock> Publishing<C> {

@@ -11,7 +11,7 @@ const QUERIES_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub enum Query {
-    /// With the query for the tables.
+    /// The bytes are the query for the tables.
     Tables(Vec<u8>),
     Commit,
     Terms,
@@ -21,7 +21,7 @@ pub enum Query {
 
 #[derive(Debug, Default)]
 pub struct Queries {
-    /// With the core's tokens.
+    /// Each query has its token of the Raft core.
     waiting: Vec<(u64, ReplyTo, Query)>,
     next_token: u64,
 }

@@ -56,7 +56,7 @@ impl Target {
         Ok(Self { cluster, tls, own, dir })
     }
 
-    /// For clients that must use this node.
+    /// A cluster whose clients use only this node.
     pub fn cluster_at(&self, node: &Node) -> Result<Cluster, Failure> {
         connect::cluster(&node.server.to_string(), &self.tls, CLIENT_NAME, NO_PROGRESS_TIMEOUT)
     }

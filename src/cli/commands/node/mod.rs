@@ -34,7 +34,7 @@ pub struct RunOptions {
 
 /// How often the main thread checks for signals and for a failed node.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The same until the node is ready.
+/// The interval of the checks until the node is ready.
 const START_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 pub fn run<D: Disk + Clone + 'static>(

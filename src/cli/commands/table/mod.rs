@@ -41,7 +41,7 @@ pub enum TableCommand {
         /// Store the value as it is, also if it is -
         #[arg(long)]
         literal: bool,
-        /// Only if the key's row has exactly this offset
+        /// Only if the key's row has exactly this offset (compare-and-set)
         #[arg(long, value_name = "N")]
         if_offset: Option<u64>,
         /// Only if the key has no row
@@ -64,7 +64,7 @@ pub enum TableCommand {
         /// 1 to 1,024 bytes
         #[arg(allow_negative_numbers = true, required_unless_present = "prefix")]
         key: Option<OsString>,
-        /// Only if the key's row has exactly this offset
+        /// Only if the key's row has exactly this offset (compare-and-set)
         #[arg(long, value_name = "N")]
         if_offset: Option<u64>,
         /// Delete all rows whose keys begin with this, one after the other

@@ -19,7 +19,7 @@ pub const STOPS: &str = "tercet web is stopping";
 #[derive(Debug)]
 pub enum WebError {
     Answer {
-        /// Of HTTP.
+        /// The status line of HTTP.
         status: &'static str,
         /// The name of an [`ErrorKind`].
         kind: String,

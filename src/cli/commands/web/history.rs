@@ -20,7 +20,7 @@ pub struct Record {
     role_changes: VecDeque<(u64, Value)>,
     /// A problem that comes and goes must not push a failover out.
     problem_changes: VecDeque<(u64, Value)>,
-    /// By server.
+    /// The last state of each server.
     nodes: BTreeMap<String, NodeState>,
     problems: Vec<Problem>,
 }
@@ -31,7 +31,7 @@ struct NodeState {
     node_id: Option<u16>,
     /// `None`: it does not answer.
     role: Option<&'static str>,
-    /// Of a leader.
+    /// The term of the last leader.
     term: Option<u64>,
 }
 

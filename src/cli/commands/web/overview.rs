@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Longer than the nodes have for their first answer.
 const FIRST_SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pages that ask within this time get the same answer. The page asks so often, so many cause no more requests than one.
+/// Pages that ask within this time get the same answer. That is the page's own interval, so many pages cause no more requests than one.
 pub const SHARED_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Default)]

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use super::error::WebError;
 use crate::http::Request;
 
-/// Those of the query that were not read yet.
+/// The parameters of the query that were not read yet.
 pub struct Parameters(Vec<(String, String)>);
 
 impl Parameters {

@@ -16,7 +16,7 @@ use crate::client::{Lease, Pool};
 use crate::entry::ID_ATTRIBUTE;
 use crate::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher};
 
-/// This many producers keep their publishers.
+/// The maximum number of producers that keep their publishers.
 const NAMED_MAX: usize = 64;
 /// How long a request waits for an earlier one with the same publisher.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,7 +27,7 @@ pub struct Publishers {
     /// Ends requests with lines.
     pub interrupt: Interrupt,
     pub budget: Arc<Budgets>,
-    /// By producer.
+    /// The publisher of each named producer.
     named: Pool<String, Named>,
     /// For single events without a producer, and how many there were before it.
     shared: Mutex<(u64, Option<SharedPublisher>)>,

@@ -10,7 +10,7 @@ use crate::ServiceClient;
 use crate::base::limits::QUERY_BYTES_MAX;
 use crate::http::Exchange;
 
-/// This many clients keep their connections between requests.
+/// The maximum number of clients that keep their connections between requests.
 const IDLE_MAX: usize = 16;
 
 /// The name in the path of a query, as it was sent.

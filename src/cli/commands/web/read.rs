@@ -127,7 +127,7 @@ pub struct Range {
 }
 
 impl Range {
-    /// For a subscriber that is open already.
+    /// A reading without an end, for a subscriber that is open already.
     pub const fn endless(keeps_alive: bool) -> Self {
         let from = Place::At(StartAt::Latest);
         Self { from, until: None, until_offset: None, count: None, follows: true, keeps_alive }

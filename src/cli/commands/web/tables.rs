@@ -17,7 +17,7 @@ use crate::entry::check_key;
 use crate::http::{Exchange, Request, decode_path, decode_path_bytes};
 use crate::{Cluster, Error, Table};
 
-/// This many puts can wait for the cluster, and this many other requests. Each needs its own connections.
+/// The maximum number of puts that wait for the cluster, and that of other requests. Each needs its own connections.
 const REQUESTS_MAX: usize = 16;
 /// Answers with more than one page of rows. Each keeps all its rows in memory.
 const LARGE_MAX: usize = 4;

@@ -31,7 +31,7 @@ use crate::protocol::client::ConsumerOpened;
 const STORE_INTERVAL_NS: u64 = NS_PER_S;
 /// The same for a shared consumer that has had no event for this long: each partition needs a request.
 const QUIET_INTERVAL_NS: u64 = 5 * NS_PER_S;
-/// And after this many events, so that a caller rarely waits for it.
+/// Positions are also stored after this number of events, so that a caller rarely waits for it.
 const STORE_EVENTS: usize = 500;
 /// Most events that are repeated after a crash.
 const REPEATED_EVENTS_MAX: usize = 1000;

@@ -12,7 +12,7 @@ use crate::client::error::Error;
 use crate::client::requests::queue::TURN_MAX;
 use crate::entry::PARTITIONS;
 
-/// This often a worker asks whether another one has stored the start of a new consumer.
+/// The interval in which a worker asks whether another one has stored the start of a new consumer.
 const CREATION_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Engine {

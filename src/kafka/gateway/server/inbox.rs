@@ -40,7 +40,7 @@ pub enum Received {
 pub struct Inbox {
     length: [u8; 4],
     bytes: Vec<u8>,
-    /// With the bytes of the length.
+    /// The bytes received so far, including those of the length.
     received: usize,
     share: Option<Share>,
     started: Option<Instant>,

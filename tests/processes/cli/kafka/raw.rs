@@ -116,7 +116,7 @@ impl Client {
         decode(&mut Reader::new(&bytes[4..])).expect("a valid response")
     }
 
-    /// For a response that begins with its code.
+    /// Sends a request whose response begins with its code.
     pub fn ask(&mut self, request: &[u8]) -> Result<(), i16> {
         self.send(request);
         result(self.receive(|r| r.i16()), ())

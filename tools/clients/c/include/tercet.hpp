@@ -551,14 +551,14 @@ public:
   std::uint64_t put(std::string_view key, std::string_view value) {
     return write(tercet_table_put, detail::bytes(key), detail::bytes(value));
   }
-  /// Only if the key's row has exactly this offset. `std::nullopt` or 0: only if the key has no row. Otherwise
+  /// Only if the key's row has exactly this offset (compare-and-set). `std::nullopt` or 0: only if the key has no row. Otherwise
   /// the error is `conflict`.
   std::uint64_t put_if(std::string_view key, std::string_view value, std::optional<std::uint64_t> offset) {
     return write(tercet_table_put_if, detail::bytes(key), detail::bytes(value), offset.value_or(0));
   }
   /// Deletes a row. It is no error if the key has none.
   std::uint64_t erase(std::string_view key) { return write(tercet_table_delete, detail::bytes(key)); }
-  /// Only if the key's row has exactly this offset. Otherwise the error is `conflict`.
+  /// Only if the key's row has exactly this offset (compare-and-set). Otherwise the error is `conflict`.
   std::uint64_t erase_if(std::string_view key, std::uint64_t offset) {
     return write(tercet_table_delete_if, detail::bytes(key), offset);
   }

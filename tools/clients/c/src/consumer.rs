@@ -27,7 +27,7 @@ pub struct Worker {
 
 enum Attempt {
     Event(Outputs),
-    /// With its events as C sees them.
+    /// A batch, and its events as C sees them.
     Batch(Batch, Vec<Shown>),
 }
 
@@ -55,7 +55,7 @@ impl Worker {
         outputs.ok_or_else(|| bad_place(place))
     }
 
-    /// For calls that end the attempt.
+    /// The consumer, for a call that ends the attempt.
     fn end_attempt(&mut self) -> Result<&mut client::Consumer, Error> {
         self.attempt = None;
         self.consumer()

@@ -45,7 +45,7 @@ pub fn bad_input(text: impl Into<String>) -> Error {
     Error::BadName(text.into())
 }
 
-/// For a text that isn't UTF-8.
+/// The error for a text that isn't UTF-8.
 pub fn bad_text() -> Error {
     bad_input("a name, a topic or another text is not UTF-8, or has no valid size")
 }

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use client::{Cluster, Error, ServiceClient};
 
-/// This many clients stay open between calls. Each has a connection to every node.
+/// The maximum number of clients that stay open between calls. Each has a connection to every node.
 const IDLE_MAX: usize = 16;
 
 /// The idle clients of one cluster, for any number of threads.

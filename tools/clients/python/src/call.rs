@@ -124,7 +124,7 @@ pub fn arm(client: &mut impl AsClient) -> PyResult<bool> {
     client::arm(client.as_client()).map_err(to_exception)
 }
 
-/// For an event loop, which must close it.
+/// A copy of the descriptor for an event loop, which must close it.
 pub fn copy_descriptor(client: &impl AsFd) -> PyResult<RawFd> {
     let failed =
         |error: std::io::Error| Error::System { what: "wait for this client", text: error.to_string() };

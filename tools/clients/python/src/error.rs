@@ -45,7 +45,7 @@ pub fn class<'py>(py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyType>> {
     Ok(py.import("tercet._errors")?.getattr(name)?.cast_into()?)
 }
 
-/// For arguments that only Python can have.
+/// The error for arguments that only Python can have.
 pub fn bad_input(text: impl Into<String>) -> PyErr {
     to_exception(Error::BadName(text.into()))
 }

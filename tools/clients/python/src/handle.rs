@@ -23,7 +23,7 @@ pub struct Handle<T: Send> {
     turns: AtomicU32,
     /// The process that has opened the client.
     process: u32,
-    /// For errors.
+    /// The name of the client's type in errors.
     kind: &'static str,
 }
 

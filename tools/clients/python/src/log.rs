@@ -32,7 +32,7 @@ fn lock() -> Option<MutexGuard<'static, Option<VecDeque<String>>>> {
     })
 }
 
-/// For the start of the module.
+/// The module calls this at its start.
 pub fn start(py: Python<'_>) -> PyResult<()> {
     tercet_common::send_warnings_to(write);
     if let Some(mut lines) = lock() {

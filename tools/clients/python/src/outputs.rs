@@ -18,7 +18,7 @@ pub struct Outputs(Owner);
 #[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each event")]
 enum Owner {
     Event(Mutex<Option<client::Outputs>>),
-    /// With the place of the event.
+    /// A batch, and the place of the event in it.
     Batch(Arc<Mutex<Option<Batch>>>, usize),
 }
 

@@ -13,9 +13,9 @@ use super::{Args, BUG_VARIABLE, BUGS, find_bug};
 use crate::harness::error::{LabError, LabResult};
 use crate::sim::scenarios::REACHES_ITS_STATE;
 
-/// A profile must find its bug in at least 1 of 20 runs. Then this many runs miss it once in five million searches,
+/// A profile must find its bug in at least 1 of 20 runs. Then this many runs miss it once in five million searches.
 const TRIES_MAX: u64 = 300;
-/// and this many once in 170.
+/// This many runs miss a bug once in 170 searches.
 const TRIES_USUAL: u64 = 100;
 
 /// Simulates a seed and returns the violated invariant. Uses a new process, because a bug belongs to a whole process.

@@ -25,7 +25,7 @@ pub struct Record {
     pub writers: Vec<(History, u64)>,
     pub readers: Vec<Received>,
     pub statuses: Vec<NodeStatus>,
-    /// By term.
+    /// The leaders of each term.
     pub leaders: Leaders,
     pub has_workers: bool,
     pub worker_faults: Vec<WorkerFault>,

@@ -41,7 +41,7 @@ pub struct AckRun {
 /// The acknowledgements of a load. Event `n` (sequence `n`, from 1) was due at `pace.due_ns(n - 1)`.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// In the order of arrival.
+    /// The acknowledgements, in the order of their arrival.
     pub runs: Vec<AckRun>,
     /// Events acknowledged as duplicates although the producer is new.
     pub duplicates_unexplained: u64,

@@ -43,7 +43,7 @@ enum Symmetry {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
-    /// By place; place 0 is node 1.
+    /// The node at place 0 has the id 1.
     pub nodes: Vec<Hashed<Node>>,
     pub wire: Wire,
     pub history: Hashed<History>,

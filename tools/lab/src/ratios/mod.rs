@@ -293,7 +293,7 @@ fn measure_state(args: &Args, cluster: &mut Cluster) -> LabResult<()> {
     let pongs = || client.subscribe(StartAt::Latest, PONG);
     let usual =
         time_events(&mut publisher, PING, pongs()?, |sent| Ok(sent < SAMPLES * usize::from(args.runs)))?;
-    // So much makes a state due.
+    // This amount makes a snapshot due.
     (0..65).try_for_each(|_| publisher.publish(Event::new("load", &vec![0; 1 << 20])).map(drop))?;
     let is_saved = |(name, value): &(String, u64)| name == names::SERVICE_SAVED_BYTES && *value > 0;
     let is_saving = |sent| {

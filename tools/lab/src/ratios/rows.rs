@@ -12,7 +12,7 @@ use crate::harness::interrupt::Interrupt;
 
 const KEYS: u64 = 100_000;
 const TABLE: &str = "rows";
-/// In the leader's log.
+/// The leader logs this when it requests a snapshot.
 const SAVE_LINE: &str = "to save the";
 
 /// Each run of `keys` numbers has each key once, in no order.

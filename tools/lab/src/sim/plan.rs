@@ -335,7 +335,7 @@ fn add_service(shape: &mut Shape, kind: ServiceKind, prng: &mut Prng) {
 pub struct WorkersPlan {
     pub is_shared: bool,
     pub hosts: usize,
-    /// This long a program loads its state at a takeover. If it does, no other event is slow.
+    /// The time in which a program loads its state at a takeover. If it does, no other event is slow.
     pub takeover_ms: u64,
     /// Some events kill the programs. No other event fails.
     pub has_poison: bool,

@@ -4,8 +4,8 @@
 
 use std::path::{Path, PathBuf};
 
-pub const STORED_DUMPS: &str = "../data/stored-dumps.md";
-pub const MESSAGE_DUMPS: &str = "../data/message-dumps.md";
+pub const STORED_DUMPS: &str = "stored-dumps.md";
+pub const MESSAGE_DUMPS: &str = "message-dumps.md";
 
 pub fn path(page: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)

@@ -1,4 +1,4 @@
-//! Compares `docs/PROTOCOL.md` and `data/stored-dumps.md` with the code. With `TERCET_WRITE_DOCS=1`, it writes the tables.
+//! Compares `docs/PROTOCOL.md` and `docs/stored-dumps.md` with the code. With `TERCET_WRITE_DOCS=1`, it writes the tables.
 
 use tercet::base::checksum::fold64;
 use tercet::base::ids::{

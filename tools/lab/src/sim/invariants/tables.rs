@@ -44,7 +44,7 @@ pub struct Operation {
 #[derive(Default)]
 pub struct History {
     known: u64,
-    /// With the times of their ends.
+    /// Each call has the time of its end.
     calls: Vec<(Operation, Request, u64)>,
     /// The acknowledged values of [`LIMIT_KEY`], with their offsets and times.
     limits: BTreeMap<Vec<u8>, (u64, u64)>,

@@ -41,7 +41,7 @@ pub struct Serving {
     pub batcher: Batcher<SimClock>,
     pub writer: LogWriter<SimDisk, SimClock>,
     pub reader: Reader<SimDisk, SimClock>,
-    /// By their kinds.
+    /// The index is the kind of service.
     pub services: [Option<SimService>; 2],
     /// Reports of the log writer that are delayed, and the ring that they go to.
     pub(super) reports: (RingReceiver<LogEvent>, RingSender<LogEvent>),

@@ -69,7 +69,7 @@ pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
 #[derive(Clone, Copy)]
 struct Begun {
     offset: Offset,
-    /// In a shared consumer.
+    /// The event's partition, in a shared consumer.
     partition: usize,
     /// It comes from a publisher.
     is_input: bool,

@@ -35,7 +35,7 @@ const STOPPED_NS: u64 = 100 * NS_PER_MS;
 pub enum Kind {
     #[default]
     Publisher,
-    /// Of the node with the program's number.
+    /// A subscriber of the node with the program's number.
     Subscriber,
     /// Like release 0.2, it takes the consumer from the program that has it. Sometimes one of its requests is lost.
     OldConsumer,
@@ -104,7 +104,7 @@ pub struct Record {
     pub stays_subscribed: bool,
     /// The last event that it has received.
     pub last_read: Offset,
-    /// This long it loads its state at a takeover.
+    /// The time in which it loads its state at a takeover.
     pub takeover_ms: u64,
     /// Its handler never fails, and gives nothing back. A worker dies at some events.
     pub is_reliable: bool,
@@ -120,9 +120,9 @@ pub struct Record {
     news_ns: u64,
     /// The highest term that a node has reported.
     newest_term: Term,
-    /// The partition and offset of the event of `next` that it has not finished,
+    /// The partition and offset of the event of `next` that it has not finished.
     held: Option<(usize, Offset)>,
-    /// and those of all that a crash would repeat.
+    /// The partitions and offsets of all events that a crash would repeat.
     unstored: BTreeSet<(usize, Offset)>,
     /// Each event takes some time.
     pub is_always_busy: bool,
@@ -135,9 +135,9 @@ pub struct Record {
     pub started: Vec<(usize, Offset)>,
     /// While it has its consumer: for each partition, the event after the last one that it has begun.
     pub next: Option<BTreeMap<usize, Offset>>,
-    /// The partitions of the leader's last reply,
+    /// The partitions of the leader's last reply.
     pub assigned: u64,
-    /// and until when the leader gives each one to nobody else.
+    /// Until when the leader gives each partition to nobody else.
     pub leases_ns: BTreeMap<usize, u64>,
     /// Until then the leader counts it as alive, and waits for its event.
     pub alive_until_ns: u64,

@@ -43,9 +43,9 @@ pub struct Workers {
     is_checked: bool,
     /// Retention has deleted events that the workers have not read, so they can't continue.
     is_overtaken: bool,
-    /// For each partition: the highest position that is known to be stored,
+    /// For each partition: the highest position that is known to be stored.
     stored: [Offset; PARTITIONS],
-    /// and since when it has an event that a free worker could begin.
+    /// Since when each partition has an event that a free worker could begin.
     waiting_since_ns: [u64; PARTITIONS],
     checked_ns: u64,
 }

@@ -12,7 +12,7 @@ pub struct Inputs {
     is_input: Vec<Option<bool>>,
     /// All events before it are known.
     known_to: usize,
-    /// Those of publishers, by partition.
+    /// The events of publishers, by partition.
     partitions: BTreeMap<usize, Vec<Offset>>,
 }
 

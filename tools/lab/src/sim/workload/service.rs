@@ -67,7 +67,7 @@ pub fn plan_counter(kind: ServiceKind, record: Arc<ServiceRecord>) -> ServicePla
 struct Counter {
     balances: BTreeMap<u64, u64>,
     offset: u64,
-    /// Of all balances.
+    /// The hash of all balances.
     hash: u64,
     key: Option<u64>,
     record: Arc<ServiceRecord>,
