@@ -2,7 +2,7 @@
 //!
 //! Each works on a batch of 64 events. `tests/instructions.rs` counts their instructions. An argument selects one.
 
-// The sources are included instead of linked. So the gate compiles only what is measured, and can optimize it.
+// The sources are included instead of linked. So CI compiles only what is measured, and can optimize it.
 #![allow(dead_code, missing_docs, unused_imports)]
 
 #[path = "../../src/base/mod.rs"]
