@@ -226,6 +226,9 @@ impl Feed {
         let is_stuck = now_ns >= self.waiting.get_or_insert((place, now_ns)).1 + LEADERLESS_LIMIT_NS;
         let has_all = self.position.is_some_and(|next| next > self.last_offset);
         if (has_all || is_stuck) && links.leaderless_ns(link) >= LEADERLESS_LIMIT_NS {
+            if !has_all {
+                self.unable.entry(link.server()).or_insert(now_ns);
+            }
             links.disconnect(link, "it knows no leader");
         }
     }
