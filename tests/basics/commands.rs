@@ -28,8 +28,7 @@ fn every_node_has_each_event_once() {
     let cluster = TestCluster::start(3);
     let servers = cluster.servers();
     let first = publish(&servers, "quakes", "usgs", EARTHQUAKES);
-    let documented =
-        "acknowledged complete duplicates elapsed_ms first_offset id_conflicts last_offset published";
+    let documented = "acknowledged complete duplicates elapsed_ms first_offset id_conflicts keys last_offset published skipped";
     assert_eq!(fields(&first).join(" "), documented);
     let expected = json!({
         "published": 1707, "acknowledged": 1707, "duplicates": 0, "first_offset": 1, "last_offset": 1707,

@@ -128,9 +128,15 @@ impl Cluster {
     }
 
     /// The name of a table that a reader wants. This is only for a hint, so it doesn't wait for tables that are loading.
-    pub(crate) fn find_table(&self, is_read: impl Fn(&str) -> bool) -> Option<String> {
+    fn find_table(&self, is_read: impl Fn(&str) -> bool) -> Option<String> {
         let tables = self.clone().with_timeout(self.timeout.min(HINT_TIMEOUT)).tables().unwrap_or_default();
         tables.into_iter().map(|table| table.name).find(|name| is_read(name))
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) fn find_read_table(&self, filters: &[&str]) -> Option<String> {
+        let filter = super::subscriber::filter::Filter::parse(filters).ok()?;
+        self.find_table(|name| filter.matches(name))
     }
 
     /// A new consumer begins after deleted events, so it may never see some rows of the tables that it reads.

@@ -63,12 +63,15 @@ fn flags(page: &str) -> BTreeSet<String> {
 }
 
 /// What each command can't do without.
-fn required(page: &str) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
+fn required(page: &str) -> BTreeMap<&str, Vec<String>> {
+    let mut found = BTreeMap::new();
     for (command, help) in examples(part(page, "commands")) {
         let usage = help.lines().find_map(|line| line.strip_prefix("Usage: ")).expect("its usage");
         let words = without_names(usage.strip_prefix(command).expect("the command"));
-        found.extend(words.split_whitespace().map(|word| format!("{command} {word}")));
+        found.insert(
+            command,
+            words.split_whitespace().filter(|word| !word.starts_with('[')).map(str::to_owned).collect(),
+        );
     }
     found
 }
@@ -117,11 +120,16 @@ fn commands_of_earlier_releases_are_kept() {
     for (release, page) in RELEASES {
         assert_kept(release, "flags", &flags(page), &flags(TODAY));
         assert_kept(release, "metrics", &metrics(page), &metrics(TODAY));
-        let (before, now) = (required(page), required(TODAY));
-        let is_known =
-            |word: &&String| before.iter().any(|old| old.split(' ').take(2).eq(word.split(' ').take(2)));
-        let new: Vec<&String> = now.difference(&before).filter(is_known).collect();
-        assert!(new.is_empty(), "scripts for release {release} don't have these arguments: {new:#?}");
+        let today = required(TODAY);
+        for (command, before) in required(page) {
+            let mut new = today[command].clone();
+            for word in before {
+                if let Some(at) = new.iter().position(|known| *known == word) {
+                    new.remove(at);
+                }
+            }
+            assert!(new.is_empty(), "scripts for release {release} don't pass {new:?} to `{command}`");
+        }
     }
 }
 

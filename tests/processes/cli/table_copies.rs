@@ -23,7 +23,7 @@ const IMPORT: &str = "publish --topic t --producer p --key symbol --rows";
 fn repeated_import_compares_all_rows() {
     let cluster = TestCluster::start(1);
     assert!(feed(&cluster, IMPORT, prices(3000)).expect_code(0).text().ends_with("; 3000 different keys\n"));
-    assert_eq!(feed(&cluster, IMPORT, prices(3000)).expect_code(0).stderr, "");
+    feed(&cluster, IMPORT, prices(3000)).expect_code(0).expect_line("duplicates are not put again");
     let changed = prices(3001).replace(":1501}", ":7}");
     feed(&cluster, IMPORT, changed).expect_code(2).expect_line("line 1501 is not the event");
     table(&cluster, "get t s3001").expect_code(1);

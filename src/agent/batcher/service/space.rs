@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn early_save_fits_everywhere_and_frees_space() {
+    fn pitfall_74_early_save_fits_everywhere_and_frees_space() {
         assert!(space(101, [399, 125, 1000]).needs_early_save());
         assert!(!space(100, [399, 125, 1000]).needs_early_save());
         assert!(!space(101, [399, 124, 1000]).needs_early_save());

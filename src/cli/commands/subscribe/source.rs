@@ -6,7 +6,6 @@ use super::SubscribeOptions;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output::print_stderr;
-use crate::stream::TopicFilter;
 use crate::{Cluster, Consumer, Error, StartAt, StoredEvent, Subscriber, Waker};
 
 pub enum Source {
@@ -93,9 +92,7 @@ impl Source {
 
 /// The events may be meant as a copy.
 fn warn_of_deleted_rows(cluster: &Cluster, filters: &[&str]) {
-    let is_read =
-        |name: &str| filters.iter().flat_map(|text| TopicFilter::parse(text)).any(|it| it.matches(name));
-    if let Some(name) = cluster.find_table(is_read) {
+    if let Some(name) = cluster.find_read_table(filters) {
         print_stderr(format_args!(
             "warning: the rows of the table '{name}' whose events retention has deleted are not printed; to copy a table, use \
              `tercet table export`"
