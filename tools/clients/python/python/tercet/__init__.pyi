@@ -489,7 +489,13 @@ class Table:
         With `offset`, it only has to include that event. Any node can answer that, also without a leader.
         """
     def put(
-        self, key: _Data, value: _Data, *, if_offset: int | None = ..., if_absent: bool = False, if_row: Row | None = ...
+        self,
+        key: _Data,
+        value: _Data,
+        *,
+        if_offset: int | None = ...,
+        if_absent: bool = False,
+        if_row: Row | None = ...,
     ) -> int:
         """Stores a row, and returns its offset when it is durable. For many rows, `Publisher.put` is faster.
 
