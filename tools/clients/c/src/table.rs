@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, free, open, put, text, timeout, to_ns};
 use crate::consumer::{Consumer, Worker};
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::Handle;
-use crate::rows::{data, with_row};
+use crate::rows::data;
 use crate::subscriber::{filter_list, start_at};
 use crate::types::{Attribute, Bytes, Out, Row, TableStatus, Text};
 
