@@ -384,7 +384,7 @@ fn pitfall_15_stable_index_above_appended_is_rejected() {
 
 #[test]
 fn client_frames_are_rejected_by_name() {
-    for kind in [kind::PUBLISH, kind::CLIENT_HELLO, 0x2a, 0x00, 0xff] {
+    for kind in [kind::PUBLISH, kind::CLIENT_HELLO, 0x3f, 0x00, 0xff] {
         let bytes = raw_frame(kind, &[0; 8], b"");
         let error = decode(&bytes).unwrap_err();
         let expected = ProtocolError::UnexpectedKind { what: "a node's peer port", kind };

@@ -408,6 +408,8 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         credit_bytes: 1 << 20,
         filter: "quakes*",
     };
+    let latest =
+        Subscribe { from: SubscribeFrom::Latest, credit_bytes: 4 << 20, filter: "prices", ..subscribe };
     let read = TableRead::new(ReadKind::Row, "prices", b"EURUSD");
     vec![
         ("", ClientMessage::Hello(hello)),
@@ -450,18 +452,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::FindWaiting { request_id: 5, names: "mailer" }),
         ("", ClientMessage::SetIdsMax { request_id: 5, ids_max: 300_000 }),
         ("", ClientMessage::Unsubscribe { subscription: 1 }),
-        (
-            "",
-            ClientMessage::SubscribeKeys {
-                subscribe: Subscribe {
-                    subscription: 1,
-                    from: SubscribeFrom::Latest,
-                    credit_bytes: 4 << 20,
-                    filter: "prices",
-                },
-                prefix: b"EUR",
-            },
-        ),
+        ("", ClientMessage::SubscribeKeys { subscribe: latest, prefix: b"EUR" }),
         ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
         (
             "",
