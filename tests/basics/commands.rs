@@ -32,7 +32,7 @@ fn every_node_has_each_event_once() {
     assert_eq!(fields(&first).join(" "), documented);
     let expected = json!({
         "published": 1707, "acknowledged": 1707, "duplicates": 0, "first_offset": 1, "last_offset": 1707,
-        "elapsed_ms": first["elapsed_ms"], "complete": true, "id_conflicts": 0,
+        "elapsed_ms": first["elapsed_ms"], "complete": true, "id_conflicts": 0, "keys": 0, "skipped": 0,
     });
     assert_eq!(first, expected);
 
