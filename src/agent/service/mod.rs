@@ -9,6 +9,7 @@
 
 mod feed;
 mod kept;
+mod map;
 mod marker;
 mod rings;
 mod state;

@@ -6,8 +6,7 @@ use std::io::{self, BufReader, Read, Write};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use imbl::OrdMap as Map;
-
+use super::map::Map;
 use super::{Input, ServicePlan, StateMachine, WriteState};
 use crate::base::bytes::ByteReader;
 use crate::base::heap::release_free_memory;
@@ -118,7 +117,7 @@ impl Table {
     }
 
     fn rows_from<'a>(&'a self, first: Bound<&'a [u8]>) -> impl Iterator<Item = RowRef<'a>> {
-        let rows = self.rows.range::<_, [u8]>((first, Bound::Unbounded));
+        let rows = self.rows.iter_from(first);
         rows.map(|(key, (offset, value))| RowRef { offset: *offset, key: key.borrow(), value })
     }
 }
@@ -155,7 +154,7 @@ impl Tables {
         self.rows = self.rows + table.rows.len() as u64 - rows;
         self.bytes = self.bytes + table.bytes - bytes;
         self.peak_bytes = self.peak_bytes.max(self.bytes);
-        if table.rows.is_empty() {
+        if table.rows.len() == 0 {
             assert_eq!(table.bytes, Table::new(name).bytes, "an empty table counts only its name");
             self.bytes -= table.bytes;
             self.tables.remove(name);
@@ -178,7 +177,7 @@ impl Tables {
         let filters: Vec<_> = read.table.split_whitespace().flat_map(TopicFilter::parse).collect();
         let is_visible =
             |name| str::from_utf8(name).is_ok_and(|name| filters.iter().any(|it| it.matches(name)));
-        let later = self.tables.range::<_, [u8]>((Bound::Excluded(read.after), Bound::Unbounded));
+        let later = self.tables.iter_from(Bound::Excluded(read.after));
         let found: Vec<_> = later
             .filter(|(name, _)| is_visible(name))
             .take(bytes_max / RowRef::HEAD_BYTES + 2)
@@ -193,7 +192,7 @@ impl Tables {
     /// Each table is a row with its name as the key and the number of its rows as the offset. These follow.
     fn write(tables: &Map<Bytes, Table>, out: &mut dyn Write) -> io::Result<()> {
         let mut piece = vec![STATE_VERSION];
-        for (name, table) in tables {
+        for (name, table) in tables.iter_from(Bound::Unbounded) {
             RowRef { offset: table.rows.len() as u64, key: name, value: &[] }.put(&mut piece);
             for row in table.rows_from(Bound::Unbounded) {
                 row.put(&mut piece);
@@ -296,7 +295,7 @@ impl StateMachine for Tables {
             return;
         }
         let old = std::mem::take(self);
-        for (name, table) in &old.tables {
+        for (name, table) in old.tables.iter_from(Bound::Unbounded) {
             table
                 .rows_from(Bound::Unbounded)
                 .for_each(|row| self.set(name, row.key, Some(row.value), row.offset));

@@ -1,0 +1,272 @@
+//! An ordered map whose clones share their memory: a B-tree that copies a shared node before it changes it (decision 0028).
+//!
+//! Each node except the root is at least half full, so the memory follows the number of entries, whichever of them are removed.
+
+use std::borrow::Borrow;
+use std::ops::Bound;
+use std::sync::Arc;
+
+const ENTRIES_MAX: usize = 32;
+
+#[derive(Clone)]
+pub struct Map<K, V> {
+    root: Arc<Node<K, V>>,
+    len: usize,
+}
+
+#[derive(Clone)]
+enum Node<K, V> {
+    Leaf(Vec<(K, V)>),
+    Branch(Children<K, V>),
+}
+
+/// Each child has a key that is above all keys of the children before it, and above none of its own. Searches ignore the first one.
+type Children<K, V> = Vec<(K, Arc<Node<K, V>>)>;
+
+fn find_child<K: Borrow<Q>, V, Q: Ord + ?Sized>(children: &Children<K, V>, key: &Q) -> usize {
+    children[1..].partition_point(|(first, _)| first.borrow() <= key)
+}
+
+fn find_entry<K: Borrow<Q>, V, Q: Ord + ?Sized>(entries: &[(K, V)], key: &Q) -> Result<usize, usize> {
+    entries.binary_search_by(|(other, _)| other.borrow().cmp(key))
+}
+
+/// A `Vec` would double its memory, and never return it.
+fn insert_at<T>(list: &mut Vec<T>, at: usize, item: T) {
+    if list.len() == list.capacity() {
+        list.reserve_exact(list.len().clamp(1, 8));
+    }
+    list.insert(at, item);
+}
+
+fn remove_at<T>(list: &mut Vec<T>, at: usize) -> T {
+    if list.capacity() > 2 * list.len() {
+        list.shrink_to_fit();
+    }
+    list.remove(at)
+}
+
+/// Returns the second half, and its first key.
+fn halve<K: Clone, T>(list: &mut Vec<(K, T)>) -> (K, Vec<(K, T)>) {
+    let second = list.split_off(list.len() / 2);
+    list.shrink_to_fit();
+    (second[0].0.clone(), second)
+}
+
+fn join<T>(first: &mut Vec<T>, second: Vec<T>) {
+    first.reserve_exact(second.len());
+    first.extend(second);
+}
+
+impl<K: Ord + Clone, V: Clone> Node<K, V> {
+    const fn len(&self) -> usize {
+        match self {
+            Self::Leaf(entries) => entries.len(),
+            Self::Branch(children) => children.len(),
+        }
+    }
+
+    fn split_if_full(children: &mut Children<K, V>, at: usize) {
+        if children[at].1.len() <= ENTRIES_MAX {
+            return;
+        }
+        let (key, second) = match Arc::make_mut(&mut children[at].1) {
+            Self::Leaf(entries) => {
+                let (key, second) = halve(entries);
+                (key, Self::Leaf(second))
+            }
+            Self::Branch(children) => {
+                let (key, second) = halve(children);
+                (key, Self::Branch(second))
+            }
+        };
+        insert_at(children, at + 1, (key, Arc::new(second)));
+    }
+
+    fn insert(&mut self, key: K, value: V) {
+        match self {
+            Self::Leaf(entries) => {
+                let at = find_entry(entries, &key).expect_err("the key is new");
+                insert_at(entries, at, (key, value));
+            }
+            Self::Branch(children) => {
+                let at = find_child(children, &key);
+                Arc::make_mut(&mut children[at].1).insert(key, value);
+                Self::split_if_full(children, at);
+            }
+        }
+    }
+
+    fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        let children = match self {
+            Self::Leaf(entries) => return find_entry(entries, key).ok().map(|at| remove_at(entries, at).1),
+            Self::Branch(children) => children,
+        };
+        let at = find_child(children, key);
+        let removed = Arc::make_mut(&mut children[at].1).remove(key);
+        if children[at].1.len() < ENTRIES_MAX / 2 {
+            let first = at.min(children.len() - 2);
+            let second = Arc::unwrap_or_clone(remove_at(children, first + 1).1);
+            match (Arc::make_mut(&mut children[first].1), second) {
+                (Self::Leaf(first), Self::Leaf(second)) => join(first, second),
+                (Self::Branch(first), Self::Branch(second)) => join(first, second),
+                _ => unreachable!("all leaves have the same depth"),
+            }
+            Self::split_if_full(children, first);
+        }
+        removed
+    }
+}
+
+impl<K, V> Default for Map<K, V> {
+    fn default() -> Self {
+        Self { root: Arc::new(Node::Leaf(Vec::new())), len: 0 }
+    }
+}
+
+impl<K: Ord + Clone, V: Clone> Map<K, V> {
+    pub const fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        let mut node = &*self.root;
+        loop {
+            match node {
+                Node::Leaf(entries) => return find_entry(entries, key).ok().map(|at| &entries[at].1),
+                Node::Branch(children) => node = &children[find_child(children, key)].1,
+            }
+        }
+    }
+
+    pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    where
+        K: Borrow<Q>,
+    {
+        let mut node = &mut self.root;
+        loop {
+            match Arc::make_mut(node) {
+                Node::Leaf(entries) => return find_entry(entries, key).ok().map(|at| &mut entries[at].1),
+                Node::Branch(children) => {
+                    let at = find_child(children, key);
+                    node = &mut children[at].1;
+                }
+            }
+        }
+    }
+
+    /// The map must not have this key.
+    pub fn insert(&mut self, key: K, value: V) {
+        let root = Arc::make_mut(&mut self.root);
+        let unused_key = (root.len() == ENTRIES_MAX).then(|| key.clone());
+        root.insert(key, value);
+        self.len += 1;
+        if let Some(key) = unused_key.filter(|_| root.len() > ENTRIES_MAX) {
+            let mut children = vec![(key, Arc::new(std::mem::replace(root, Node::Leaf(Vec::new()))))];
+            Node::split_if_full(&mut children, 0);
+            *root = Node::Branch(children);
+        }
+    }
+
+    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        let removed = Arc::make_mut(&mut self.root).remove(key)?;
+        self.len -= 1;
+        if let Node::Branch(children) = &*self.root
+            && let [(_, only)] = &children[..]
+        {
+            self.root = Arc::clone(only);
+        }
+        Some(removed)
+    }
+
+    /// The entries from this bound on, in order.
+    pub fn iter_from<'a>(&'a self, mut first: Bound<&'a [u8]>) -> impl Iterator<Item = &'a (K, V)>
+    where
+        K: Borrow<[u8]>,
+    {
+        let (mut root, mut branches, mut leaf) = (Some(&*self.root), Vec::new(), [].iter());
+        std::iter::from_fn(move || {
+            loop {
+                if let Some(entry) = leaf.next() {
+                    return Some(entry);
+                }
+                match (root.take().or_else(|| next_child(&mut branches))?, first) {
+                    (Node::Branch(children), Bound::Unbounded) => branches.push(children.iter()),
+                    (Node::Branch(children), Bound::Included(key) | Bound::Excluded(key)) => {
+                        branches.push(children[find_child(children, key)..].iter());
+                    }
+                    (Node::Leaf(entries), _) => {
+                        let at = match std::mem::replace(&mut first, Bound::Unbounded) {
+                            Bound::Unbounded => 0,
+                            Bound::Included(key) => find_entry(entries, key).unwrap_or_else(|at| at),
+                            Bound::Excluded(key) => {
+                                find_entry(entries, key).map_or_else(|at| at, |at| at + 1)
+                            }
+                        };
+                        leaf = entries[at..].iter();
+                    }
+                }
+            }
+        })
+    }
+}
+
+fn next_child<'a, K, T>(branches: &mut Vec<std::slice::Iter<'a, (K, Arc<T>)>>) -> Option<&'a T> {
+    loop {
+        match branches.last_mut()?.next() {
+            Some((_, child)) => return Some(child),
+            None => drop(branches.pop()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::{Bound, Map};
+    use crate::base::prng::Prng;
+
+    fn assert_same(map: &Map<Vec<u8>, u64>, model: &BTreeMap<Vec<u8>, u64>, key: &[u8]) {
+        assert_eq!((map.len(), map.get(key)), (model.len(), model.get(key)));
+        for first in [Bound::Unbounded, Bound::Included(key), Bound::Excluded(key)] {
+            let found = map.iter_from(first).map(|(key, value)| (key, value));
+            assert!(found.eq(model.range::<[u8], _>((first, Bound::Unbounded))), "from {first:?}");
+        }
+    }
+
+    #[test]
+    fn map_and_its_clones_follow_a_model() {
+        let (mut prng, mut map, mut model) = (Prng::new(1), Map::default(), BTreeMap::new());
+        let mut earlier = (map.clone(), model.clone());
+        // It grows to four levels, and becomes empty again.
+        for (round, puts_per_million) in [950_000, 50_000, 0, 700_000].into_iter().enumerate() {
+            for step in 0..120_000 {
+                let number = if round == 2 { step } else { prng.below(40_000) };
+                let key = number.to_be_bytes().to_vec();
+                if !prng.chance(puts_per_million) {
+                    assert_eq!(map.remove(&key[..]), model.remove(&key));
+                } else if model.insert(key.clone(), step).is_none() {
+                    map.insert(key.clone(), step);
+                } else {
+                    *map.get_mut(&key[..]).unwrap() = step;
+                }
+                if step % 5000 == 0 {
+                    assert_same(&earlier.0, &earlier.1, &key);
+                    assert_same(&map, &model, &key);
+                    earlier = (map.clone(), model.clone());
+                }
+            }
+            assert_eq!(map.len() == 0, round == 2);
+        }
+    }
+}
