@@ -51,7 +51,8 @@ impl<N: Net> Agent for AckReceiver<N> {
         let mut work = self.take_streams();
         self.stream.note(readiness);
         work += self.receive();
-        if self.stream.is_lost && self.rings.to_conductor.push(LinkClosed::Inbound(self.rings.peer)).is_ok() {
+        let closed = LinkClosed::Inbound { stream_count: self.stream.count };
+        if self.stream.is_lost && self.rings.to_conductor.push(closed).is_ok() {
             self.stream.is_lost = false;
             work += 1;
         }

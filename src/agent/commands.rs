@@ -90,8 +90,8 @@ impl PeerIdentity {
 pub enum LinkClosed {
     /// The outbound stream closed: dial again.
     Outbound(NodeId),
-    /// The inbound stream closed: the peer will dial.
-    Inbound(NodeId),
+    /// The inbound stream closed: the peer will dial. The receiver has got this many streams, and the next one can be on its way.
+    Inbound { stream_count: u64 },
 }
 
 /// A peer that connected or was connected to.

@@ -129,6 +129,8 @@ pub(super) struct PeerStream<N: Net> {
     pub(super) connection: Option<Connection<N::Stream>>,
     /// The stream closed and the conductor does not know it yet.
     pub(super) is_lost: bool,
+    /// The number of streams so far.
+    pub(super) count: u64,
     /// The peer's incarnation, from the handshake of the last stream. Zero before the first.
     pub(super) incarnation: Incarnation,
     /// The peer's start, from the same handshake.
@@ -141,12 +143,21 @@ impl<N: Net> PeerStream<N> {
     /// `inbox_bytes`: usual and largest size of the inbox.
     pub(super) const fn new(net: N, inbox_bytes: (usize, usize)) -> Self {
         let start = StartId { count: 0, nonce: 0 };
-        Self { net, inbox_bytes, connection: None, is_lost: false, incarnation: Incarnation(0), start }
+        Self {
+            net,
+            inbox_bytes,
+            connection: None,
+            is_lost: false,
+            count: 0,
+            incarnation: Incarnation(0),
+            start,
+        }
     }
 
     /// Replaces the old stream. False if the new one could not be registered; it is then closed.
     pub(super) fn replace(&mut self, new: NewPeer<N::Stream>) -> bool {
         self.close();
+        self.count += 1;
         (self.incarnation, self.start) = (new.identity.incarnation, new.identity.start);
         let mut stream = new.stream;
         self.is_lost = self.net.register(&mut stream, Self::TOKEN).is_err();

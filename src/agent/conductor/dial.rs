@@ -42,6 +42,8 @@ pub(super) struct Dial {
     /// The open streams from the peer and to it.
     inbound: Option<PeerConnection>,
     outbound: Option<PeerConnection>,
+    /// The number of streams that the ack receiver was given.
+    inbound_count: u64,
 }
 
 /// Signs that a peer's process is down. It is down if three things are true: the outbound stream closed, a later dial
@@ -73,6 +75,7 @@ impl Dial {
             is_plaintext: false,
             inbound: None,
             outbound: None,
+            inbound_count: 0,
         }
     }
 
@@ -85,11 +88,15 @@ impl Dial {
     pub(super) fn inbound_opened(&mut self, connection: PeerConnection) {
         self.evidence.inbound = true;
         self.inbound = Some(connection);
+        self.inbound_count += 1;
     }
 
-    pub(super) fn inbound_closed(&mut self) {
-        self.evidence.inbound = false;
-        self.inbound = None;
+    /// Ignores a report about an earlier stream. Otherwise a node that joins would never dial its leader.
+    pub(super) fn inbound_closed(&mut self, stream_count: u64) {
+        if stream_count == self.inbound_count {
+            self.evidence.inbound = false;
+            self.inbound = None;
+        }
     }
 
     /// Whether the streams from the peer and to it must close, because the node no longer accepts the peer's CA.
@@ -314,6 +321,17 @@ mod tests {
     }
 
     #[test]
+    fn late_report_does_not_close_the_next_stream() {
+        let mut dial = dial();
+        dial.is_member = false;
+        dial.inbound_opened(PeerConnection::default());
+        dial.inbound_closed(0);
+        assert_eq!(dial.due_ns(), Some(0), "the peer waits for replies");
+        dial.inbound_closed(1);
+        assert_eq!(dial.due_ns(), None);
+    }
+
+    #[test]
     fn peer_is_down_after_both_streams_close() {
         let fresh = || {
             let mut dial = dial();
@@ -331,7 +349,7 @@ mod tests {
                 dial.dial_was_refused();
             }
             if seen & inbound_closed != 0 {
-                dial.inbound_closed();
+                dial.inbound_closed(1);
             }
             assert_eq!(dial.take_down(), seen == 7, "{seen:03b}");
             assert!(!dial.take_down(), "reported once");
@@ -339,7 +357,7 @@ mod tests {
         let mut dial = fresh();
         dial.dial_was_refused();
         dial.lost(0);
-        dial.inbound_closed();
+        dial.inbound_closed(1);
         assert!(!dial.take_down(), "a refusal from before the loss proves nothing");
         dial.dial_was_refused();
         dial.connected(PeerConnection::default());

@@ -270,7 +270,7 @@ impl<N: Net> Conductor<N> {
                     work += 1;
                     match closed {
                         LinkClosed::Outbound(_) => dial.lost(self.now_ns),
-                        LinkClosed::Inbound(_) => dial.inbound_closed(),
+                        LinkClosed::Inbound { stream_count } => dial.inbound_closed(stream_count),
                     }
                 }
             }

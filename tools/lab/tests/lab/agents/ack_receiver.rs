@@ -76,7 +76,7 @@ fn last_messages_arrive_before_the_end() {
                 break told;
             }
         };
-        assert_eq!(told, LinkClosed::Inbound(n(2)));
+        assert_eq!(told, LinkClosed::Inbound { stream_count: 1 });
         assert_eq!(received, words, "all messages must arrive");
     }
 }
