@@ -92,8 +92,8 @@ pub use base::ids::{ClusterId, Incarnation};
 pub use client::{
     Ack, Batch, Change, Client, Cluster, Consumer, ConsumerStatus, Error, ErrorKind, Event, Member,
     MemberStep, Members, NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher, Readable, Reject,
-    Row, ServiceClient, SharedPublisher, StartAt, StoredEvent, Subscriber, Table, TableStatus, TopicStatus,
-    Waker, Watcher, WorkerStatus, arm, wait,
+    Row, ServiceClient, SharedPublisher, StandbyProgress, StartAt, StoredEvent, Subscriber, Table,
+    TableStatus, TopicStatus, Waker, Watcher, WorkerStatus, arm, wait,
 };
 #[cfg(feature = "node")]
 pub use config::{Settings, SettingsBuilder};

@@ -189,6 +189,7 @@ fn log() -> Vec<Entry> {
         ids_max: 0,
         voters: vec![Member { node_id: NodeId(1), incarnation: Incarnation(0) }],
         learners: Vec::new(),
+        standbys: Default::default(),
         addresses: std::collections::BTreeMap::new(),
     };
     let first = encode_configuration(&context_after(None), &configuration).expect("a valid configuration");

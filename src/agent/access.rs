@@ -256,6 +256,7 @@ impl User {
             ClientMessage::OpenConsumer { name, .. } => format!("reset of consumer '{name}'"),
             ClientMessage::TransferLeadership { .. }
             | ClientMessage::ChangeMember { .. }
+            | ClientMessage::AddStandby { .. }
             | ClientMessage::AddMember { .. } => kind::name(message.kind()).to_owned(),
             _ => return,
         };

@@ -23,17 +23,28 @@ const CLIENT_INBOX_BYTES: (usize, usize) = (16 << 10, FRAME_BYTES_MAX);
 /// The client addresses of the cluster's nodes. The conductor changes them with the configuration. Replies to clients contain
 /// them, but not those on the data path.
 #[derive(Clone, Debug, Default)]
-pub struct ClientAddresses(Arc<Mutex<Vec<(NodeId, String)>>>);
+pub struct ClientAddresses(Arc<Mutex<Vec<ClientAddress>>>);
+
+#[derive(Clone, Debug)]
+pub struct ClientAddress {
+    pub node_id: NodeId,
+    pub address: String,
+    /// Most clients connect to all members that a node names, so it doesn't name those of another site.
+    pub is_standby: bool,
+}
 
 impl ClientAddresses {
-    pub fn set(&self, addresses: Vec<(NodeId, String)>) {
+    pub fn set(&self, addresses: Vec<ClientAddress>) {
         *self.0.lock() = addresses;
     }
 
     /// The address of a node, or an empty text.
     pub fn of(&self, node: NodeId) -> String {
         let addresses = self.0.lock();
-        addresses.iter().find(|(known, _)| *known == node).map_or_else(String::new, |(_, text)| text.clone())
+        addresses
+            .iter()
+            .find(|known| known.node_id == node)
+            .map_or_else(String::new, |known| known.address.clone())
     }
 
     /// The leader, as messages to clients name it.
@@ -200,7 +211,11 @@ impl ClientGreeter {
             return None;
         };
         let addresses = self.addresses.0.lock().clone();
-        let members = addresses.iter().map(|(node_id, address)| MemberAddress { node_id: *node_id, address });
+        let members = addresses
+            .iter()
+            .filter(|member| !member.is_standby || member.node_id == self.server_info.node_id);
+        let members =
+            members.map(|member| MemberAddress { node_id: member.node_id, address: &member.address });
         let accept = ClientHelloAccept {
             protocol: new.protocol,
             features: new.features,

@@ -39,7 +39,7 @@ pub use self::admin::consumers::{ConsumerStatus, WorkerStatus};
 #[cfg(feature = "cli")]
 pub(crate) use self::admin::latency::{Latency, STAGES, SlowEvent};
 pub use self::admin::members::{Member, MemberStep, Members, Producer};
-pub use self::admin::status::{NodeStatus, PeerStatus};
+pub use self::admin::status::{NodeStatus, PeerStatus, StandbyProgress};
 #[cfg(feature = "cli")]
 pub(crate) use self::admin::times::{EndTime, WindowEnd};
 pub use self::admin::topics::TopicStatus;

@@ -140,6 +140,7 @@ impl Settings {
             ids_max: 0,
             voters: self.nodes.iter().map(member).collect(),
             learners: Vec::new(),
+            standbys: Default::default(),
             addresses: BTreeMap::new(),
         }
     }

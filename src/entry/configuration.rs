@@ -1,14 +1,15 @@
 //! The body of a configuration entry: the members and the settings that all nodes of a cluster must share.
 //!
 //! Version 1 has no `producers_names_max`; it counts as zero. Entries have version 3 in cluster version 2, and version 4
-//! from cluster version 3 on, or 5 with `ids_max`. Builds without support for a version halt at such an entry. So they never apply the log with
-//! the wrong rules (decisions 0003 and 0006).
+//! from cluster version 3 on, 5 with `ids_max`, or 6 with standby nodes. Builds without support for a version halt at such an
+//! entry. So they never apply the log with the wrong rules (decisions 0003 and 0006).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::error::EntryError;
 use super::header::{
     ENTRY_VERSION, ENTRY_VERSION_ADDRESSES, ENTRY_VERSION_CONSUMERS, ENTRY_VERSION_IDS, ENTRY_VERSION_NAMES,
+    ENTRY_VERSION_STANDBYS,
 };
 use super::names::{decode_name, validate_name};
 use crate::base::address::Address;
@@ -32,6 +33,8 @@ pub const FILTERS_SINCE: u32 = 6;
 pub const IDS_MAX_SINCE: u32 = 6;
 /// The first cluster version with tables.
 pub const TABLES_SINCE: u32 = 7;
+/// The first cluster version with standby nodes.
+pub const STANDBYS_SINCE: u32 = 8;
 
 layout! {
     pub(super) struct ConfigurationHeader {
@@ -89,6 +92,8 @@ pub struct Configuration {
     pub voters: Vec<Member>,
     /// Nodes that receive the log but don't vote, in ascending order. At most seven nodes together with the voters.
     pub learners: Vec<Member>,
+    /// The learners that stay learners, and for which nothing waits (decision 0031).
+    pub standbys: BTreeSet<NodeId>,
     /// The known addresses of members. Empty before cluster version 2. The settings file of a node wins over them.
     pub addresses: BTreeMap<NodeId, MemberAddresses>,
 }
@@ -121,6 +126,12 @@ impl Configuration {
         if self.learners.iter().any(votes) {
             return Err(EntryError::Malformed("a node is both voter and learner"));
         }
+        if !self.standbys.is_empty() && self.cluster_version < STANDBYS_SINCE {
+            return Err(EntryError::Malformed("this cluster version has no standby nodes"));
+        }
+        if self.standbys.iter().any(|node| self.member(*node).is_none() || self.is_voter(*node)) {
+            return Err(EntryError::Malformed("a standby node is no learner"));
+        }
         if !self.addresses.is_empty() && self.cluster_version < ADDRESSES_SINCE {
             return Err(EntryError::Malformed("this cluster version has no addresses"));
         }
@@ -148,7 +159,12 @@ impl Configuration {
         self.voters.iter().any(|voter| voter.node_id == node)
     }
 
-    /// A copy in which `member` is a voter or a learner. Replaces the existing member with the same id.
+    pub fn is_standby(&self, node: NodeId) -> bool {
+        self.standbys.contains(&node)
+    }
+
+    /// A copy in which `member` is a voter or a learner. Replaces the existing member with the same id. A standby node stays one
+    /// unless it becomes a voter.
     pub fn with_member(&self, member: Member, is_voter: bool) -> Self {
         let mut changed = self.clone();
         for members in [&mut changed.voters, &mut changed.learners] {
@@ -157,6 +173,9 @@ impl Configuration {
         let members = if is_voter { &mut changed.voters } else { &mut changed.learners };
         members.push(member);
         members.sort_unstable();
+        if is_voter {
+            changed.standbys.remove(&member.node_id);
+        }
         changed
     }
 
@@ -165,13 +184,15 @@ impl Configuration {
         for members in [&mut changed.voters, &mut changed.learners] {
             members.retain(|member| member.node_id != node);
         }
+        changed.standbys.remove(&node);
         changed.addresses.remove(&node);
         changed
     }
 
     /// The format version that this configuration needs.
-    pub(super) const fn entry_version(&self) -> u8 {
+    pub(super) fn entry_version(&self) -> u8 {
         match self.producers_names_max {
+            _ if !self.standbys.is_empty() => ENTRY_VERSION_STANDBYS,
             _ if self.ids_max > 0 => ENTRY_VERSION_IDS,
             _ if self.cluster_version >= CONSUMERS_SINCE => ENTRY_VERSION_CONSUMERS,
             _ if self.cluster_version >= ADDRESSES_SINCE => ENTRY_VERSION_ADDRESSES,
@@ -182,7 +203,7 @@ impl Configuration {
 
     /// The size of the encoded body without addresses, at most.
     pub(super) fn body_bytes(&self) -> usize {
-        ConfigurationHeader::BYTES + Member::BYTES * self.members().count() + self.cluster_name.len() + 8
+        ConfigurationHeader::BYTES + Member::BYTES * self.members().count() + self.cluster_name.len() + 9
     }
 
     pub(super) fn encode_body(&self, out: &mut Vec<u8>) {
@@ -206,6 +227,11 @@ impl Configuration {
         if self.entry_version() >= ENTRY_VERSION_IDS {
             out.put_u32(self.ids_max);
         }
+        if self.entry_version() >= ENTRY_VERSION_STANDBYS {
+            let bits =
+                self.learners.iter().enumerate().filter(|(_, learner)| self.is_standby(learner.node_id));
+            out.put_u8(bits.map(|(at, _)| 1 << at).sum());
+        }
         if self.entry_version() >= ENTRY_VERSION_ADDRESSES {
             for member in self.members() {
                 let addresses = self.addresses.get(&member.node_id);
@@ -223,6 +249,10 @@ impl Configuration {
         let cluster_name = decode_name(reader.take(usize::from(header.cluster_name_bytes))?)?.to_owned();
         let producers_names_max = if version == ENTRY_VERSION { 0 } else { reader.u32()? };
         let ids_max = if version >= ENTRY_VERSION_IDS { reader.u32()? } else { 0 };
+        let standby_bits = if version >= ENTRY_VERSION_STANDBYS { reader.u8()? } else { 0 };
+        if standby_bits >> header.learner_count != 0 {
+            return Err(EntryError::Malformed("a standby node is no learner"));
+        }
         let mut addresses = BTreeMap::new();
         if version >= ENTRY_VERSION_ADDRESSES {
             for member in &members {
@@ -239,6 +269,8 @@ impl Configuration {
             return Err(EntryError::Malformed("bytes follow the last field of a configuration"));
         }
         let learners = members.split_off(usize::from(header.voter_count));
+        let standbys = learners.iter().enumerate().filter(|(at, _)| standby_bits >> at & 1 == 1);
+        let standbys = standbys.map(|(_, learner)| learner.node_id).collect();
         let configuration = Self {
             cluster_id: header.cluster_id,
             cluster_version: header.cluster_version,
@@ -250,6 +282,7 @@ impl Configuration {
             ids_max,
             voters: members,
             learners,
+            standbys,
             addresses,
         };
         if configuration.entry_version() != version {

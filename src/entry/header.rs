@@ -22,7 +22,9 @@ pub const ENTRY_VERSION_ADDRESSES: u8 = 3;
 pub const ENTRY_VERSION_CONSUMERS: u8 = 4;
 /// The format version of a configuration with `ids_max`. Older builds halt at it (decision 0023).
 pub const ENTRY_VERSION_IDS: u8 = 5;
-pub const ENTRY_VERSION_MAX: u8 = ENTRY_VERSION_IDS;
+/// The format version of a configuration with standby nodes. Older builds halt at it (decision 0031).
+pub const ENTRY_VERSION_STANDBYS: u8 = 6;
+pub const ENTRY_VERSION_MAX: u8 = ENTRY_VERSION_STANDBYS;
 pub const TRAILER_BYTES: usize = 16;
 /// Smallest entry: header and trailer, no body.
 pub const ENTRY_BYTES_MIN: usize = EntryHeader::BYTES + TRAILER_BYTES;

@@ -43,7 +43,7 @@ pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE};
 pub use batch::BatchAccumulator;
 pub use configuration::{
     CONSUMERS_SINCE, Configuration, FILTERS_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member, MemberAddresses,
-    SERVICES_SINCE, TABLES_SINCE,
+    SERVICES_SINCE, STANDBYS_SINCE, TABLES_SINCE,
 };
 pub use error::EntryError;
 pub use event::{

@@ -67,6 +67,7 @@ pub(super) fn configuration() -> Configuration {
         ids_max: 0,
         voters: vec![member(1), member(2), member(3)],
         learners: vec![member(9)],
+        standbys: Default::default(),
         addresses: std::collections::BTreeMap::new(),
     }
 }
@@ -248,6 +249,9 @@ fn invalid_configurations_are_rejected() {
         Configuration { voters: vec![member(0)], ..good.clone() },
         Configuration { learners: vec![member(3)], ..good.clone() },
         Configuration { learners: (10..15).map(member).collect(), ..good.clone() },
+        Configuration { standbys: [NodeId(9)].into(), cluster_version: 7, ..good.clone() },
+        Configuration { standbys: [NodeId(1)].into(), cluster_version: 8, ..good.clone() },
+        Configuration { standbys: [NodeId(8)].into(), cluster_version: 8, ..good.clone() },
         Configuration { cluster_name: String::new(), ..good.clone() },
         Configuration { cluster_name: "x".repeat(256), ..good.clone() },
         Configuration { producers_window_ns: COUNTER_MAX + 1, ..good.clone() },
@@ -271,6 +275,23 @@ fn invalid_configurations_are_rejected() {
 }
 
 #[test]
+fn only_standby_nodes_need_the_new_version() {
+    let member = |id: u16| Member { node_id: NodeId(id), incarnation: Incarnation::default() };
+    let plain =
+        Configuration { cluster_version: 8, learners: (4..8).map(member).collect(), ..configuration() };
+    assert_eq!(encode_configuration(&context(), &plain).unwrap().header().version, 4);
+    let marked = Configuration { standbys: [NodeId(5), NodeId(7)].into(), ..plain };
+    let entry = encode_configuration(&context(), &marked).unwrap();
+    assert_eq!((entry.header().version, entry.configuration().unwrap()), (6, marked));
+    // The empty addresses of seven members follow.
+    let bits = 80 + entry.header().body_bytes as usize - 7 * 4 - 1;
+    assert_eq!(entry.bytes()[bits], 0b1010);
+    for wrong in [0, 0b1_1010] {
+        assert!(matches!(patched(&entry, bits, &[wrong]), Err(EntryError::Malformed(_))), "{wrong:b}");
+    }
+}
+
+#[test]
 fn largest_configuration_round_trips() {
     let member = |id: u16| Member { node_id: NodeId(id), incarnation: Incarnation(u128::MAX) };
     let most = Configuration {
@@ -278,6 +299,7 @@ fn largest_configuration_round_trips() {
         durability: Durability::Memory,
         voters: (65_529..=65_535).map(member).collect(),
         learners: vec![],
+        standbys: Default::default(),
         ..configuration()
     };
     let entry = encode_configuration(&context(), &most).unwrap();

@@ -185,9 +185,10 @@ proptest! {
             producers_window_ns,
             producers_max,
             producers_names_max,
-ids_max: 0,
+            ids_max: 0,
             voters: voters.to_vec(),
             learners: learners.to_vec(),
+            standbys: Default::default(),
             addresses,
         };
         let entry = encode_configuration(&context, &configuration).unwrap();

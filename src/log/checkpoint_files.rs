@@ -17,6 +17,8 @@ pub(super) fn checkpoint_name(number: u64) -> &'static str {
 pub(super) struct CheckpointFiles {
     /// The intact one with the higher number.
     pub newest: Option<StoredCheckpoint>,
+    /// The other one, if it is intact.
+    pub older: Option<StoredCheckpoint>,
     /// Number and first segment of each intact file, by parity.
     pub intact: [Option<(u64, u64)>; 2],
     pub damaged: Vec<(PathBuf, String)>,
@@ -66,7 +68,9 @@ impl CheckpointFiles {
             }
             files.intact[parity as usize] = Some((stored.number, stored.first_segment.seq));
             if files.newest.as_ref().is_none_or(|newest| newest.number < stored.number) {
-                files.newest = Some(stored);
+                files.older = files.newest.replace(stored);
+            } else {
+                files.older = Some(stored);
             }
         }
         Ok(files)

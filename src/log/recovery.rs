@@ -202,12 +202,14 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
 
     fn open_set(&self, report: &mut RecoveryReport) -> Result<Set<D::File>, LogError> {
         let read = CheckpointFiles::read(self.disk, &self.group_dir, self.cluster_id, self.group);
-        let checkpoints = read.map_err(|error| match error {
+        let mut checkpoints = read.map_err(|error| match error {
             LogError::Disk(error) if error.kind() == DiskErrorKind::NotFound => {
                 self.missing(1, "its directory does not exist")
             }
             error => error,
         })?;
+        // Only a restore uses it, and it can be large.
+        checkpoints.older = None;
         let first_seq = checkpoints.first_seq();
         let (files, obsolete) = self.open_all(first_seq, report)?;
         let (live, superseded) = supersede(files);

@@ -135,14 +135,14 @@ pub fn read_configuration<D: Disk>(disk: &D, data_dir: &Path, options: &LogOptio
     found.newest
 }
 
-/// The newest intact checkpoint of a stopped node.
-pub fn read_checkpoint<D: Disk>(
+/// The intact checkpoints of a stopped node, the older one first.
+pub fn read_checkpoints<D: Disk>(
     disk: &D,
     data_dir: &Path,
     options: &LogOptions,
-) -> Result<Option<Checkpoint>, LogError> {
+) -> Result<Vec<Checkpoint>, LogError> {
     let identity = Identity::read(disk, data_dir)?;
     let group_dir = group_dir(data_dir, options.group());
     let files = CheckpointFiles::read(disk, &group_dir, identity.cluster_id, options.group())?;
-    Ok(files.newest.map(|stored| stored.checkpoint))
+    Ok(files.older.into_iter().chain(files.newest).map(|stored| stored.checkpoint).collect())
 }

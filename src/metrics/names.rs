@@ -7,6 +7,9 @@ pub const CLUSTER_VERSION: &str = "cluster_version";
 pub const DEAD_LETTERS: &str = "dead_letters";
 pub const IS_RECOVERING: &str = "batcher_in_doubt";
 pub const IS_ROLLED_BACK: &str = "batcher_rolled_back";
+pub const IS_STANDBY: &str = "is_standby";
+/// 1 on a standby node whose data directory can't be restored now.
+pub const IS_UNRESTORABLE: &str = "is_unrestorable";
 pub const OTHER_CLUSTER: &str = "batcher_other_cluster";
 pub const RAISED_DETECTION_MS: &str = "batcher_raised_detection_ms";
 pub const REFUSED_BY: &str = "batcher_refused_by";

@@ -6,13 +6,13 @@
 use std::path::Path;
 
 use super::format::{NO_NODE, log_options, random_incarnation};
-use super::service_needs::ServiceNeeds;
+use super::restore_point::{Found, Point, PointSearch, Until};
 use super::{GROUP, NodeFailure};
 use crate::base::checksum::fold64;
 use crate::base::ids::{ClusterId, EntryId, Incarnation, LogIndex, NodeId, Offset, Term};
 use crate::base::limits::SEGMENT_BYTES_MIN;
 use crate::config::Settings;
-use crate::entry::{Configuration, Entry, EntryKind, EntryView, LogBase, SealContext, encode_configuration};
+use crate::entry::{Configuration, Entry, EntryView, LogBase, SealContext, encode_configuration};
 use crate::log::hard_state::HardStateFile;
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, IDENTITY_TEMPORARY, LOCK_NAME, group_dir};
 use crate::log::{
@@ -146,22 +146,22 @@ pub fn remove_copy(dir: &Path) -> Result<(), NodeFailure> {
 pub struct Restored {
     /// The new cluster.
     pub cluster_id: ClusterId,
-    /// The last entry of the copy.
-    pub last: EntryId,
-    /// The last event of the copy. Both clusters have the events up to here.
-    pub last_offset: Offset,
+    /// The last entry that was restored. Both clusters have the events up to here.
+    pub last: Point,
+    /// The copy has no later entries.
+    pub is_whole: bool,
     /// The copy comes from a node and not from a backup, so it may lack acknowledged events.
     pub is_from_node: bool,
     /// The directory was already restored.
     pub was_restored: bool,
 }
 
-/// Makes the data directory of a node of a new cluster that begins with a copy. On all nodes, use the same copy and the same
-/// list of nodes. The call can be repeated, also after it was interrupted or the node was used.
+/// Makes the data directory of a node of a new cluster that begins with a copy. On all nodes, use the same entries and the
+/// same list of nodes. The call can be repeated, also after it was interrupted or the node was used.
 ///
 /// # Errors
-/// The copy is damaged, the data directory is not empty, or the disk fails.
-pub fn restore(settings: &Settings, input: &Path) -> Result<Restored, NodeFailure> {
+/// The copy is damaged or can't end at `until`, the data directory is not empty, or the disk fails.
+pub fn restore(settings: &Settings, input: &Path, until: Until) -> Result<Restored, NodeFailure> {
     let place = NewNode {
         disk: RealDisk,
         dir: &settings.data_dir,
@@ -169,7 +169,7 @@ pub fn restore(settings: &Settings, input: &Path) -> Result<Restored, NodeFailur
         node_id: settings.node_id,
         incarnation: random_incarnation()?,
     };
-    restore_to(place, (&RealDisk, input), settings.first_configuration(settings.cluster_id()))
+    restore_to(place, (&RealDisk, input), until, settings.first_configuration(settings.cluster_id()))
 }
 
 /// The new data directory, and the node that it is for.
@@ -197,20 +197,20 @@ pub struct NewNode<'a, D> {
 pub fn restore_to<D: Disk + Clone>(
     place: NewNode<'_, D>,
     (source, input): (&D, &Path),
+    until: Until,
     wanted: Configuration,
 ) -> Result<Restored, NodeFailure> {
-    let (mut configuration, mut start, mut last) = (None, None, None);
-    let mut needs = ServiceNeeds::default();
-    let report = log::verify(source, input, &place.options, &mut |entry, _| {
-        needs.note(entry);
-        if entry.header().kind == EntryKind::Configuration {
-            configuration = entry.configuration().ok();
-        }
-        start.get_or_insert(entry.header().index);
-        last = Some(*entry.header());
+    let mut start = None;
+    let searched = log::read_checkpoints(source, input, &place.options).and_then(|checkpoints| {
+        let mut search = PointSearch::new(until, checkpoints);
+        let report = log::verify(source, input, &place.options, &mut |entry, _| {
+            search.note(entry);
+            start.get_or_insert(entry.header().index);
+        })?;
+        Ok((report, search))
     });
     let unusable = |what: &str| NodeFailure::Unusable(format!("{} {what}", input.display()));
-    let report = report.map_err(|error| match error {
+    let (report, search) = searched.map_err(|error| match error {
         LogError::Identity(IdentityError::NotFormatted { .. }) => match source.list(input) {
             Ok(_) => unusable("contains no backup"),
             Err(error) => LogError::from(error).into(),
@@ -225,22 +225,14 @@ pub fn restore_to<D: Disk + Clone>(
     if !is_from_node && report.hard_state.term < report.last.term {
         return Err(unusable("is incomplete, because `tercet backup` was interrupted; make a new backup"));
     }
-    let checkpoint = log::read_checkpoint(source, input, &place.options)?;
-    if !needs.are_met(checkpoint.as_ref()) {
-        return Err(unusable(
-            "lacks the state of the service or of the tables; use a backup, or the directory of another node",
-        ));
-    }
-    let configuration = configuration.or_else(|| checkpoint.as_ref()?.configuration().ok());
-    let (Some(configuration), Some(last)) = (configuration, last) else {
-        return Err(unusable("contains no complete log"));
-    };
-    let cluster_id = new_cluster_id(wanted.cluster_id, report.last_chain);
+    let Found { point, configuration, checkpoint } =
+        search.finish().map_err(|why| unusable(&why.to_string()))?;
+    let (cluster_id, last) = (new_cluster_id(wanted.cluster_id, point.chain), point.header);
     let context = SealContext {
         term: last.term,
         index: last.index.next(),
-        prev_chain: report.last_chain,
-        base_offset: report.next_offset,
+        prev_chain: point.chain,
+        base_offset: last.next_offset(),
         log_time_ns: last.log_time_ns,
         timestamp_unix_ns: last.timestamp_unix_ns,
     };
@@ -256,8 +248,13 @@ pub fn restore_to<D: Disk + Clone>(
         log::copy_deleted_lists((source, &from), (&disk, &to), start.unwrap_or_default())
             .map_err(LogError::from)?;
     }
-    let last_offset = report.next_offset.prev();
-    Ok(Restored { cluster_id, last: report.last, last_offset, is_from_node, was_restored })
+    Ok(Restored {
+        cluster_id,
+        last: point,
+        is_whole: last.index == report.last.index,
+        is_from_node,
+        was_restored,
+    })
 }
 
 fn has_started<D: Disk>(place: &NewNode<'_, D>) -> Result<bool, NodeFailure> {
@@ -313,7 +310,7 @@ fn copy_entries<D: Disk + Clone>(
         copy.append(entry)
     };
     log::verify(source, input, &options, &mut |entry, _| {
-        if failure.is_none() {
+        if failure.is_none() && entry.header().index < last.index() {
             failure = add(entry).err();
         }
     })?;
@@ -349,7 +346,7 @@ fn first_configuration(wanted: Configuration, cluster_id: ClusterId, old: &Confi
 mod tests {
     use std::path::Path;
 
-    use super::{LogCopy, encode_configuration, remove_copy, restore};
+    use super::{LogCopy, Until, encode_configuration, remove_copy, restore};
     use crate::base::ids::{NodeId, Term};
     use crate::config::{NodeAddresses, Settings};
     use crate::entry::SealContext;
@@ -387,7 +384,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (settings, copy) = unfinished_backup(dir.path(), "copy");
         copy.finish().unwrap();
-        let restore = || restore(&settings, &dir.path().join("copy")).unwrap();
+        let restore = || restore(&settings, &dir.path().join("copy"), Until::End).unwrap();
         let first = restore();
         let again = restore();
         assert_eq!((first.was_restored, again.was_restored), (false, true));
@@ -411,7 +408,7 @@ mod tests {
             } else {
                 drop(copy);
             }
-            let restored = restore(&settings, &input).map_err(|error| error.to_string());
+            let restored = restore(&settings, &input, Until::End).map_err(|error| error.to_string());
             assert_eq!(restored.is_ok(), is_complete, "{restored:?}");
             assert!(restored.is_ok_and(|restored| !restored.is_from_node) || !is_complete);
             std::fs::write(input.join("notes"), "of the user").unwrap();

@@ -55,7 +55,9 @@ pub fn find_formatted(settings: &Settings) -> Result<Option<Formatted>, NodeFail
         incarnation: identity.incarnation,
         data_dir: data_dir.clone(),
         was_formatted: true,
-        is_alone: configuration.as_ref().is_some_and(|configuration| configuration.members().count() < 2),
+        is_alone: configuration
+            .as_ref()
+            .is_some_and(|configuration| configuration.members().count() - configuration.standbys.len() < 2),
         // A node that joins a restored cluster first receives the configurations of the old one.
         started_id: configuration
             .filter(|found| found.has_started() && found.cluster_id.has_same_origin(identity.cluster_id))

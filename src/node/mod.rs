@@ -14,6 +14,7 @@ mod monitor;
 mod open;
 mod open_files;
 mod repair;
+mod restore_point;
 mod security;
 mod service_needs;
 
@@ -25,6 +26,7 @@ pub use format::{Formatted, find_formatted, format, format_to_join};
 pub use handle::{Node, NodeBuilder, NodeError};
 pub use monitor::{FAMILIES, Family};
 pub(crate) use open_files::raise_file_limit;
+pub use restore_point::{NoPoint, Point, PointSearch, Until};
 pub use security::check_security;
 
 use self::monitor::{HostGauges, Monitor, Phase, start_http};

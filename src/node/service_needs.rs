@@ -6,45 +6,48 @@ use crate::entry::{EntryKind, EntryView, OpenProducer};
 use crate::log::Checkpoint;
 use crate::stream::Producers;
 
-#[derive(Default)]
 pub(super) struct ServiceNeeds {
-    first: Option<LogIndex>,
-    /// From the entries: a producer, and the first entry that it needs. A deleted one needs none.
-    changes: Vec<(ProducerId, LogIndex)>,
-    /// The index is the kind of service.
-    opened: [Option<ProducerId>; 2],
+    first: LogIndex,
+    /// For each kind of service: its producer, and the first entry that it needs. A deleted one needs none.
+    needs: [Option<(ProducerId, LogIndex)>; 2],
 }
 
 impl ServiceNeeds {
-    /// Call this for each entry of the log, in order.
-    pub(super) fn note(&mut self, entry: &EntryView<'_>) {
-        let index = entry.header().index;
-        self.first.get_or_insert(index);
-        if let Ok(OpenProducer { service: Some(start), .. }) = entry.open_producer() {
-            self.changes
-                .push((*self.opened[ServiceKind::Program as usize].insert(ProducerId(index.0)), start.index));
-        }
-        if entry.header().kind == EntryKind::BeginTables {
-            self.changes
-                .push((*self.opened[ServiceKind::Tables as usize].insert(ProducerId(index.0)), index));
-        }
-        let saved = entry.state_part().ok().filter(|(part, _)| part.is_last());
-        self.changes.extend(saved.map(|(part, _)| (part.id, part.next_index)));
-        self.changes.extend(entry.deleted_producer().map(|id| (id, LogIndex(COUNTER_MAX))));
-    }
-
-    pub(super) fn are_met(mut self, checkpoint: Option<&Checkpoint>) -> bool {
+    /// For a log that begins at `first`, with the state of this checkpoint.
+    pub(super) fn new(first: LogIndex, checkpoint: Option<&Checkpoint>) -> Self {
         let producers = checkpoint.and_then(|checkpoint| {
             Producers::decode_state(&checkpoint.producers, &checkpoint.configuration().ok()?).ok()
         });
-        ServiceKind::ALL.into_iter().all(|kind| {
-            let stored = producers.as_ref().and_then(|producers| producers.stored(kind));
-            self.changes.extend(stored.map(|stored| (stored.id, stored.saved.next_index)));
-            let newest = self.opened[kind as usize].max(stored.map(|stored| stored.id));
-            let needed =
-                self.changes.iter().filter(|(id, _)| Some(*id) == newest).map(|(_, index)| *index).max();
-            needed.is_none() || needed >= self.first
-        })
+        let needs = ServiceKind::ALL
+            .map(|kind| producers.as_ref()?.stored(kind).map(|stored| (stored.id, stored.saved.next_index)));
+        Self { first, needs }
+    }
+
+    /// Call this for each entry of the log, in order.
+    pub(super) fn note(&mut self, entry: &EntryView<'_>) {
+        let index = entry.header().index;
+        let mut open = |kind: ServiceKind, start| {
+            let need = &mut self.needs[kind as usize];
+            *need = Some((ProducerId(index.0), start)).max(*need);
+        };
+        if let Ok(OpenProducer { service: Some(start), .. }) = entry.open_producer() {
+            open(ServiceKind::Program, start.index);
+        }
+        if entry.header().kind == EntryKind::BeginTables {
+            open(ServiceKind::Tables, index);
+        }
+        let saved = entry.state_part().ok().filter(|(part, _)| part.is_last());
+        let deleted = entry.deleted_producer().ok().map(|id| (id, LogIndex(COUNTER_MAX)));
+        if let Some((id, index)) = saved.map(|(part, _)| (part.id, part.next_index)).or(deleted) {
+            for (_, needed) in self.needs.iter_mut().flatten().filter(|(known, _)| *known == id) {
+                *needed = index.max(*needed);
+            }
+        }
+    }
+
+    /// Whether the log is complete if it ends after the last entry so far.
+    pub(super) fn are_met(&self) -> bool {
+        self.needs.iter().flatten().all(|(_, needed)| *needed >= self.first)
     }
 }
 
@@ -66,9 +69,9 @@ mod tests {
     fn is_complete(first: u64, later: Option<Entry>) -> bool {
         let service = Some(LogStart { index: LogIndex(first), offset: Offset(1) });
         let open = encode_open_producer(&at(5), OpenProducer { service, .."sum".into() }).unwrap();
-        let mut needs = ServiceNeeds::default();
+        let mut needs = ServiceNeeds::new(LogIndex(5), None);
         std::iter::once(open).chain(later).for_each(|entry| needs.note(&entry.view()));
-        needs.are_met(None)
+        needs.are_met()
     }
 
     #[test]

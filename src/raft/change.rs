@@ -36,6 +36,9 @@ pub enum ChangeError {
     InProgress,
     #[error("more than one voter would change")]
     TooMuch,
+    /// Another change must first make it a plain learner.
+    #[error("the new voter is a standby node")]
+    IsStandby,
     /// The new voter does not have the log yet.
     #[error("the new voter has not caught up")]
     NotCaughtUp,
@@ -57,6 +60,9 @@ impl Raft {
         let now = self.memberships.newest();
         if now.voters_changed(next) > 1 {
             return Err(ChangeError::TooMuch);
+        }
+        if next.voters().iter().any(|&voter| now.is_standby(voter)) {
+            return Err(ChangeError::IsStandby);
         }
         let is_new = |voter: &&NodeId| !now.voters().contains(*voter);
         if next.voters().iter().find(is_new).is_some_and(|&voter| !self.has_caught_up(voter)) {

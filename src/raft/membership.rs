@@ -22,6 +22,8 @@ pub enum MembershipError {
 pub struct Membership {
     voters: Vec<NodeId>,
     learners: Vec<NodeId>,
+    /// See [`Membership::with_standbys`].
+    standbys: Vec<NodeId>,
     /// See [`Membership::with_replaced`].
     replaced: Option<NodeId>,
     /// See [`Membership::waiting_for_voters`].
@@ -44,7 +46,17 @@ impl Membership {
         if let Some(pair) = all.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(MembershipError::Twice(pair[0]));
         }
-        Ok(Self { voters, learners, replaced: None, is_awaiting: false })
+        Ok(Self { voters, learners, standbys: Vec::new(), replaced: None, is_awaiting: false })
+    }
+
+    /// The same members, of which these learners are standby nodes. The next change can't make one a voter, so it has no say
+    /// about an unconfirmed tail.
+    ///
+    /// # Panics
+    /// If one is no learner.
+    pub fn with_standbys(self, standbys: Vec<NodeId>) -> Self {
+        assert!(standbys.iter().all(|node| self.learners.contains(node)), "a standby node is a learner");
+        Self { standbys, ..self }
     }
 
     /// The same members, for the node `node` itself, when the configuration names another incarnation of it. The others
@@ -88,6 +100,10 @@ impl Membership {
         self.voters.contains(&node) && !self.is_replaced(node)
     }
 
+    pub fn is_standby(&self, node: NodeId) -> bool {
+        self.standbys.contains(&node)
+    }
+
     pub fn contains(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.learners.contains(&node)
     }
@@ -106,6 +122,11 @@ impl Membership {
     /// Voters, then learners.
     pub fn members(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.voters.iter().chain(&self.learners).copied()
+    }
+
+    /// The voters, and the learners that the next change can promote.
+    pub fn possible_voters(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.members().filter(|member| !self.is_standby(*member))
     }
 }
 

@@ -308,15 +308,6 @@ impl Raft {
         }
     }
 
-    pub(super) fn send_members(&mut self, message: &Message) {
-        let members: Vec<NodeId> = self.memberships.newest().members().collect();
-        for peer in members {
-            if peer != self.config.id {
-                self.send(peer, message.clone());
-            }
-        }
-    }
-
     pub(super) fn send_voters(&mut self, message: &Message) {
         for at in 0..self.memberships.newest().voters().len() {
             let peer = self.memberships.newest().voters()[at];

@@ -17,6 +17,8 @@
 //!    other members have replied, the tail is lowered to the highest of these. With fewer replies, a silent node may
 //!    have an intact copy. This rule does not apply while one of the others has an unknown tail.
 //!
+//! Standby nodes are not asked, and their replies don't count. Their line can be broken, and their logs far behind.
+//!
 //! # Unknown tails
 //!
 //! In a `memory` cluster, a machine that goes down without a clean stop loses its page cache. No headers remain, so
@@ -43,7 +45,14 @@ use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
 impl Raft {
     pub(super) fn send_tail_queries(&mut self, tail: EntryId) {
         let term = self.term().max(tail.term.next());
-        self.send_members(&Message::TailQuery { term, tail });
+        for witness in self.tail_witnesses() {
+            self.send(witness, Message::TailQuery { term, tail });
+        }
+    }
+
+    /// The other members whose replies count.
+    fn tail_witnesses(&self) -> Vec<NodeId> {
+        self.memberships.newest().possible_voters().filter(|&member| member != self.config.id).collect()
     }
 
     /// Asks the leader how far its log reaches, if this node has an unknown tail.
@@ -85,12 +94,11 @@ impl Raft {
             self.clear_tail_if_stable(self.stable.min(self.matched));
             return;
         }
-        if term <= tail.term || !self.memberships.newest().contains(from) {
+        let witnesses = self.tail_witnesses();
+        if term <= tail.term || !witnesses.contains(&from) {
             return;
         }
-        let id = self.config.id;
-        let others = self.memberships.newest().members().filter(|&member| member != id).count();
-        let needed = self.tail_replies_needed();
+        let (others, needed) = (witnesses.len(), self.tail_replies_needed());
         let replies = &mut self.tail_replies;
         let reply = TailReply { reach, last, node: from };
         match replies.iter_mut().find(|known| known.node == from) {
@@ -118,14 +126,16 @@ impl Raft {
         }
     }
 
-    /// Number of replies that settle the tail. With learners, all other members must reply: the lost entries may
-    /// contain a promotion and entries that the promoted node helped to commit. Without learners, two promotions, or
-    /// the removal of one of an even number of voters, are not covered.
+    /// Number of replies that settle the tail. With plain learners, all witnesses must reply: the lost entries may
+    /// contain a promotion and entries that the promoted node helped to commit. Without them, two lost promotions are not
+    /// covered, nor a lost change of an even number of voters.
     fn tail_replies_needed(&self) -> usize {
         let membership = self.memberships.newest();
-        match membership.learners().len() {
-            0 => blocking_others(membership.voters().len()),
-            _ => membership.members().filter(|&member| member != self.config.id).count(),
+        let voters = membership.voters().len();
+        if membership.possible_voters().count() == voters {
+            blocking_others(voters)
+        } else {
+            self.tail_witnesses().len()
         }
     }
 

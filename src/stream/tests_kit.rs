@@ -76,6 +76,7 @@ impl TestLog {
             producers_names_max: self.names_max,
             voters: vec![Member { node_id: NodeId(1), incarnation: Incarnation::default() }],
             learners: Vec::new(),
+            standbys: Default::default(),
             addresses: std::collections::BTreeMap::new(),
         };
         let entry = encode_configuration(&self.context(), &configuration).unwrap();

@@ -159,7 +159,7 @@ impl DiskWatch {
 pub fn owes_old_entries(raft: &Raft, log: &LogTail, peers: &Peers) -> bool {
     raft.is_leader()
         && raft.commit_index() < log.last().index
-        && peers.iter().any(|peer| peer.catch_up.has_request())
+        && peers.iter().any(|peer| peer.catch_up.has_request() && !raft.membership().is_standby(peer.id()))
 }
 
 #[cfg(test)]

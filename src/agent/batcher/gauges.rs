@@ -124,6 +124,7 @@ impl<C: Clock> Batcher<C> {
             let command = SenderCommand::Report(Report::ClockTime { unix_ns });
             self.peers.send_if_supported(slot, FEATURE_CLOCK_TIME, command, &self.cx);
             self.send_retention(slot);
+            self.send_standby_report(slot);
             if let Some(space) = self.cx.disk_space {
                 let command = SenderCommand::Report(Report::DiskSpace(space));
                 self.peers.send_if_supported(slot, FEATURE_DISK_SPACE, command, &self.cx);
@@ -204,6 +205,7 @@ impl<C: Clock> Batcher<C> {
         counters.clients.set(self.cx.rings.clients.open() as u64);
         counters.updates.increment();
         self.update_id_gauges();
+        self.update_standby_gauges();
         (0..self.peers.len()).for_each(|slot| self.update_peer_gauges(slot));
     }
 

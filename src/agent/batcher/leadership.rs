@@ -80,6 +80,10 @@ impl<C: Clock> Batcher<C> {
         // A node that is kept out logs that instead.
         let is_expected = self.cx.raft.leader().is_some() || self.members.is_kept_out(&self.cx.raft);
         if self.leader_watch.is_report_due(is_expected, self.cx.now_ns) {
+            if self.is_standby() {
+                // A broken line is one problem, however long it lasts.
+                self.leader_watch.report_at(u64::MAX);
+            }
             tracing::warn!("no leader: {}", self.describe_reachable_voters());
         }
     }

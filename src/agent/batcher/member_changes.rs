@@ -13,38 +13,61 @@ use crate::agent::commands::ReplyTo;
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, NodeId};
 use crate::base::limits::IDS_MAX;
-use crate::entry::{Configuration, IDS_MAX_SINCE, MemberAddresses};
-use crate::protocol::client::{ChangeOutcome, MemberChange, ServerMessage};
+use crate::entry::{Configuration, IDS_MAX_SINCE, MemberAddresses, STANDBYS_SINCE};
+use crate::protocol::client::{ChangeKind, ChangeOutcome, MemberChange, RequestErrorCode, ServerMessage};
 
 impl<C: Clock> Batcher<C> {
-    /// Raises the cluster version once that is possible. A leader checks this in every turn.
-    pub(super) fn raise_cluster_version(&mut self) {
+    /// Raises the cluster version, or names the incarnation of a standby node, once that is possible. A leader checks this in
+    /// every turn. If it is too early for a change, the next turn tries again.
+    pub(super) fn complete_configuration(&mut self) {
         if !self.cx.raft.is_leader() {
             return;
         }
-        let Some(next) = self.members.with_next_version(&self.peers, &self.cx) else { return };
-        // Otherwise it is too early, and the next turn tries again.
-        if let Ok(index) = self.propose_configuration(&next) {
-            tracing::info!(
-                "the cluster uses version {} now (configuration at index {index}); releases without it can't read the log",
-                next.cluster_version
-            );
+        if let Some(next) = self.members.with_next_version(&self.peers, &self.cx) {
+            if let Ok(index) = self.propose_configuration(&next) {
+                tracing::info!(
+                    "the cluster uses version {} now (configuration at index {index}); releases without it can't read the log",
+                    next.cluster_version
+                );
+            }
+        } else if let Some(next) = self.members.with_named_standby(&self.peers, &self.cx) {
+            let _ = self.propose_configuration(&next);
         }
     }
 
     /// A client requests a change.
     pub(super) fn change_member(&mut self, reply_to: ReplyTo, change: MemberChange) {
+        let is_standby = self.cx.raft.membership().is_standby(change.node);
+        // `member add` and `member replace` of older releases always end with a promotion.
+        if change.kind == ChangeKind::Promote && is_standby && self.cx.raft.is_leader() {
+            let text = format!(
+                "node {} is a standby node, and stays one; to give it a vote, run `tercet member promote` of release 0.4 or later",
+                change.node
+            );
+            return self.cx.refuse(reply_to, RequestErrorCode::NotAllowed, &text);
+        }
         let next = self.check_may_change();
         let next = next.and_then(|()| self.members.after_change(change, &self.peers, &self.cx));
         self.change_members(reply_to, format_args!("node {}", change.node), next);
     }
 
     /// A client adds a member, or tells new addresses of one.
-    pub(super) fn add_member(&mut self, reply_to: ReplyTo, node: NodeId, (client, peer): (&str, &str)) {
+    pub(super) fn add_member(
+        &mut self,
+        reply_to: ReplyTo,
+        node: NodeId,
+        (client, peer): (&str, &str),
+        is_standby: bool,
+    ) {
+        let obstacle = self.members.obstacle_to("standby nodes", STANDBYS_SINCE, &self.peers, &self.cx);
+        if let Some((code, text)) = obstacle.filter(|_| is_standby && self.cx.raft.is_leader()) {
+            return self.cx.refuse(reply_to, code, &text);
+        }
         let address = |text: &str| text.parse().expect("decoding has checked the address");
         let addresses = MemberAddresses { client: address(client), peer: address(peer) };
         let next = self.check_may_change();
-        let next = next.and_then(|()| self.members.with_member(node, addresses, &self.peers, &self.cx));
+        let next =
+            next.and_then(|()| self.members.with_member(node, addresses, is_standby, &self.peers, &self.cx));
         self.change_members(reply_to, format_args!("node {node}"), next);
     }
 

@@ -46,6 +46,7 @@ mod service;
 mod settings;
 mod shared_retention;
 mod stages;
+mod standby;
 mod start;
 mod tables;
 mod timers;
@@ -118,6 +119,7 @@ pub struct Batcher<C> {
     /// The index is the kind of service.
     services: [Services; 2],
     gauges: Gauges,
+    standby_gauges: standby::StandbyGauges,
 }
 
 impl<C: Clock> Agent for Batcher<C> {
@@ -152,7 +154,7 @@ impl<C: Clock> Agent for Batcher<C> {
         work += self.publishing.seal_batch_if_due(&mut self.cx);
         work += self.trim_if_due();
         self.advance_transfer();
-        self.raise_cluster_version();
+        self.complete_configuration();
         // What the requests caused, before the entries are sent.
         self.handle_ready();
         if self.cx.control.is_stopped() {
@@ -243,6 +245,9 @@ impl<C: Clock> Batcher<C> {
         self.publishing.note_report(self.cx.settings.node_id, u64::MAX, None);
         self.flush_clock.store(self.cx.raft.stable_index(), self.cx.raft.commit_index(), self.cx.now_ns);
         self.set_commit_hint();
+        if self.is_standby() {
+            self.report_to_leader();
+        }
     }
 
     fn fire_timers(&mut self) -> usize {

@@ -91,7 +91,12 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::TransferLeadership { to: node, .. } => self.transfer(to, node),
             ClientMessage::ListMembers { .. } => self.list_members(to),
             ClientMessage::ChangeMember { change, .. } => self.change_member(to, change),
-            ClientMessage::AddMember { node, client, peer, .. } => self.add_member(to, node, (client, peer)),
+            ClientMessage::AddMember { node, client, peer, .. } => {
+                self.add_member(to, node, (client, peer), false)
+            }
+            ClientMessage::AddStandby { node, client, peer, .. } => {
+                self.add_member(to, node, (client, peer), true)
+            }
             ClientMessage::SetIdsMax { ids_max, .. } => self.set_ids_max(to, ids_max),
             ClientMessage::OffsetAt { unix_ns, .. } => self.find_time(to, unix_ns),
             ClientMessage::WindowEnd { unix_ns, .. } => self.find_window_end(to, unix_ns),
@@ -185,6 +190,7 @@ impl<C: Clock> Batcher<C> {
     ) {
         // `tercet publish` reads these gauges right after its last event, before their next regular update.
         self.update_id_gauges();
+        self.update_standby_gauges();
         let role = match self.cx.raft.role() {
             Role::Leader => NodeRole::Leader,
             Role::Candidate | Role::PreCandidate => NodeRole::Candidate,

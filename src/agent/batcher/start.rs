@@ -105,6 +105,7 @@ impl<C: Clock> Batcher<C> {
             transfer: LeadershipTransfer::default(),
             services: ServiceKind::ALL.map(|kind| Services::new(kind, settings.limits.service, counters)),
             gauges: Gauges::new(counters),
+            standby_gauges: super::standby::StandbyGauges::new(counters),
             cx: Context {
                 raft,
                 log,

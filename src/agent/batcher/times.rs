@@ -135,8 +135,8 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// Time since the event at a consumer's position was written. Zero: it isn't behind, or has no position.
-    fn time_behind_ns(&self, position: Offset) -> u64 {
+    /// Time since the event at a reader's position was written. Zero: it isn't behind, or has no position.
+    pub(super) fn time_behind_ns(&self, position: Offset) -> u64 {
         if position == Offset::ZERO || position >= self.cx.log.applied().next_offset {
             return 0;
         }

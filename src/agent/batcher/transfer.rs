@@ -122,8 +122,9 @@ impl LeadershipTransfer {
         let Some(request) = &mut self.request else { return false };
         tracing::info!("transferring leadership to node {}", request.target);
         // The target has to flush the last entry and then its vote, and each of them may wait for another flush. It may have
-        // connected just now, so the slowest peer counts.
-        let ack_ns = peers.iter().map(|peer| peer.ack_clock.last_ns()).max().unwrap_or(0);
+        // connected just now, so the slowest voter counts.
+        let voters = peers.iter().filter(|peer| raft.membership().is_voter(peer.id()));
+        let ack_ns = voters.map(|peer| peer.ack_clock.last_ns()).max().unwrap_or(0);
         timers.set_transfer_ns((4 * ack_ns).min(TIMEOUT_NS));
         request.is_started = raft.transfer_to(request.target).is_ok();
         request.is_started

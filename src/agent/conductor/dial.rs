@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use super::handshake::{Handshake, Stage};
-use super::{Conductor, RecentWarnings};
+use super::{Conductor, ConductorSettings, RecentWarnings};
 use crate::agent::access::{Access, PeerConnection};
 use crate::agent::commands::{ConductorRequest, DialError};
 use crate::base::address::Address;
@@ -36,6 +36,8 @@ pub(super) struct Dial {
     state: State,
     backoff_ns: u64,
     warnings: RecentWarnings,
+    /// The warnings since the last connection, if one end is a standby node.
+    outage_warnings: RecentWarnings,
     evidence: Evidence,
     /// The peer doesn't use TLS, so the next attempt is without it.
     is_plaintext: bool,
@@ -71,6 +73,7 @@ impl Dial {
             state: State::Waiting { until_ns: 0 },
             backoff_ns: BACKOFF_MIN_NS,
             warnings: RecentWarnings::default(),
+            outage_warnings: RecentWarnings::default(),
             evidence: Evidence { lost: false, refused: false, inbound: false },
             is_plaintext: false,
             inbound: None,
@@ -142,6 +145,7 @@ impl Dial {
 
     pub(super) fn connected(&mut self, connection: PeerConnection) {
         self.outbound = Some(connection);
+        self.outage_warnings = RecentWarnings::default();
         self.backoff_ns = BACKOFF_MIN_NS;
         self.state = State::Connected;
         (self.evidence.lost, self.evidence.refused) = (false, false);
@@ -257,13 +261,20 @@ impl<N: Net> Conductor<N> {
         self.warn_dial_failed(peer, error_kind, &text);
     }
 
-    /// Logs why a peer is unreachable or refuses this node, at most once a minute.
+    /// Logs why a peer is unreachable or refuses this node, at most once a minute. A line to a second site can be broken for
+    /// long, so each reason is logged only once there.
     pub(super) fn warn_dial_failed(&mut self, peer: NodeId, error: DialError, text: &str) {
         // May get lost: the next dial sends it again.
         let _ = self.rings.to_batcher.push(ConductorRequest::DialFailed { peer, error });
-        let now_ns = self.now_ns;
+        let ConductorSettings { configuration, node_id, .. } = &self.settings;
+        let (is_far, now_ns) =
+            (configuration.is_standby(peer) || configuration.is_standby(*node_id), self.now_ns);
         if let Some(dial) = self.dial_of(peer)
-            && dial.warnings.should_log(text, now_ns)
+            && if is_far {
+                dial.outage_warnings.should_log(text, 0)
+            } else {
+                dial.warnings.should_log(text, now_ns)
+            }
         {
             tracing::warn!("cannot connect to node {peer} at {}: {text}", dial.resolver.address());
         }

@@ -6,6 +6,7 @@ use std::io;
 use super::dial::Dial;
 use super::{Conductor, ConductorSettings};
 use crate::agent::commands::PeerIdentity;
+use crate::agent::greeter::ClientAddress;
 use crate::agent::rings::ConductorPeerRings;
 use crate::base::ids::NodeId;
 use crate::base::net::Net;
@@ -80,9 +81,12 @@ impl<N: Net> Conductor<N> {
             }
         }
         let members = configuration.members().map(|member| member.node_id);
-        let client = |node: NodeId| Some((node, addresses.get(&node)?.client.to_string()));
+        let client = |node_id: NodeId| {
+            let address = addresses.get(&node_id)?.client.to_string();
+            Some(ClientAddress { node_id, address, is_standby: configuration.is_standby(node_id) })
+        };
         let mut clients: Vec<_> = members.filter_map(client).collect();
-        clients.sort_unstable();
+        clients.sort_unstable_by_key(|client| client.node_id);
         self.rings.client_addresses.set(clients);
     }
 

@@ -553,7 +553,9 @@ impl<D: Disk> RepairAgent<D> {
             ClientMessage::ListMembers { request_id } => {
                 ServerMessage::Members { request_id, answer: Box::new(MembersAnswer::NotLeader(leader)) }
             }
-            ClientMessage::ChangeMember { request_id, .. } | ClientMessage::AddMember { request_id, .. } => {
+            ClientMessage::ChangeMember { request_id, .. }
+            | ClientMessage::AddMember { request_id, .. }
+            | ClientMessage::AddStandby { request_id, .. } => {
                 ServerMessage::ChangeMemberReply { request_id, outcome: ChangeOutcome::NotLeader(leader) }
             }
             ClientMessage::Copy { request_id, .. } => {

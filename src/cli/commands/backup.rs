@@ -12,6 +12,7 @@ use crate::base::ids::{LogIndex, Offset};
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::node::{NodeOptions, check_new_dir};
 use crate::cli::args::parse_timeout;
+use crate::cli::events::place::parse_time;
 use crate::cli::health::checksum_text;
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
@@ -19,7 +20,7 @@ use crate::cli::terminal::output;
 use crate::client::LogSource;
 use crate::entry::Entry;
 use crate::log::{Checkpoint, RealDisk};
-use crate::node::{LogCopy, add_deleted_topics, remove_copy, restore};
+use crate::node::{LogCopy, Restored, Until, add_deleted_topics, remove_copy, restore};
 
 #[derive(Args)]
 pub struct BackupOptions {
@@ -41,14 +42,31 @@ pub struct BackupOptions {
 
 #[derive(Args)]
 pub struct RestoreOptions {
-    /// Directory of the backup. If a majority of the nodes is lost: the data directory of a stopped node
+    /// Directory of the backup. If a majority of the nodes is lost: the data directory of a stopped node or standby node
     #[arg(long)]
     pub input: PathBuf,
+    /// End the log with the last entry up to this offset or time. `tercet log verify` prints the oldest possible point
+    #[arg(long, value_name = "OFFSET|TIME", allow_hyphen_values = true, value_parser = parse_until)]
+    pub until: Option<Until>,
+    /// End the log with the entry that has this index
+    #[arg(long, value_name = "INDEX", conflicts_with = "until")]
+    pub until_index: Option<u64>,
     #[command(flatten)]
     pub node: NodeOptions,
     /// Print one JSON object
     #[arg(long)]
     pub json: bool,
+}
+
+fn parse_until(text: &str) -> Result<Until, String> {
+    match text.parse() {
+        Ok(offset) => Ok(Until::Offset(Offset(offset))),
+        Err(_) => parse_time(text).map(Until::Time).map_err(|advice| {
+            advice.unwrap_or_else(|| {
+                "use an offset, or a time such as 2026-12-17T06:00:00Z or @1797487200".to_owned()
+            })
+        }),
+    }
 }
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -189,23 +207,18 @@ fn read_checkpoint(source: &mut LogSource, first: LogIndex) -> Result<Checkpoint
 pub fn run_restore(options: &RestoreOptions) -> Outcome {
     let settings = crate::cli::args::node::settings(&options.node)?;
     check_new_dir(&settings.data_dir)?;
-    let restored = restore(&settings, &options.input)?;
-    let (offset, dir) = (restored.last_offset, settings.data_dir.display());
-    if restored.is_from_node {
-        output::print_stderr(format_args!(
-            "warning: {} is not a backup, and events that only other nodes had are lost. Of all remaining directories, use the one \
-             whose last entry has the highest term, and among these the highest index. Here it is index {} of term {}. Use \
-             the same directory for all nodes",
-            options.input.display(),
-            restored.last.index,
-            restored.last.term
-        ));
+    let index = options.until_index.map(|index| Until::Index(LogIndex(index)));
+    let until = options.until.or(index).unwrap_or(Until::End);
+    let restored = restore(&settings, &options.input, until)?;
+    let (offset, dir) = (restored.last.last_offset(), settings.data_dir.display());
+    if let Some(warning) = find_warning(&restored, until, &options.input) {
+        output::print_stderr(format_args!("warning: {warning}"));
     }
     if options.json {
         output::print_json(&json!({
             "cluster_id": restored.cluster_id.to_string(),
             "node_id": settings.node_id.0,
-            "last_index": restored.last.index.0,
+            "last_index": restored.last.header.index.0,
             "last_offset": offset.0,
         }))?;
     } else {
@@ -221,4 +234,27 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
         ))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Why the new cluster can have fewer events than the user expects.
+fn find_warning(restored: &Restored, until: Until, input: &Path) -> Option<String> {
+    let (last, input) = (restored.last, input.display());
+    match until {
+        Until::End if restored.is_from_node => Some(format!(
+            "{input} is not a backup, and events that only other nodes had are lost. Of all remaining directories, use the one \
+             whose last entry has the highest term, and among these the highest index. Here it is index {} of term {}. Use \
+             the same directory for all nodes",
+            last.header.index, last.header.term
+        )),
+        Until::Offset(offset) if last.last_offset() < offset => Some(format!(
+            "the entry with offset {offset} also has later events, so the log ends before it, at offset {}. To include that entry, \
+             restore into an empty directory with --until-index {}",
+            last.last_offset(),
+            last.header.index.next()
+        )),
+        Until::Time(time) if restored.is_whole && last.time() < time => Some(format!(
+            "{input} ends before that time, at {last}. If the cluster wrote more events until then, they are missing"
+        )),
+        _ => None,
+    }
 }

@@ -11,6 +11,7 @@ use crate::base::limits::NODE_ID_MAX;
 use crate::base::units::counted;
 use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
 use crate::cli::args::parse_timeout;
+use crate::cli::health::standbys::{describe_standby, describe_time, progress_to_json};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
@@ -20,13 +21,13 @@ use crate::{Error, Incarnation, Member, MemberStep, Members};
 pub enum MemberCommand {
     /// Show all members and their replication state
     List(ClusterOptions),
-    /// Add a node. It gets a vote once it has caught up. Prepare it with `tercet format --join`
+    /// Add a node. It gets a vote once it has caught up, unless it is a standby node. Prepare it with `tercet format --join`
     Add(MemberAddOptions),
     /// Remove a node. If it leads, another one takes over first
     Remove(MemberPromoteOptions),
-    /// Promote a learner (non-voting node) to voter once it has caught up
+    /// Promote a learner (non-voting node) or a standby node to voter once it has caught up
     Promote(MemberPromoteOptions),
-    /// Accept a node whose data directory was lost and formatted again. It gets a vote once it has caught up
+    /// Accept a node whose data directory was lost and formatted again. It gets a vote once it has caught up, unless it is a standby node
     Replace(MemberReplaceOptions),
 }
 
@@ -58,6 +59,9 @@ pub struct MemberAddOptions {
     /// Address for the other nodes, as host:port
     #[arg(long)]
     pub peer: String,
+    /// Add a standby node, for a second site: it copies the log, but never votes or leads, and nothing waits for it
+    #[arg(long)]
+    pub standby: bool,
 }
 
 #[derive(Args)]
@@ -107,8 +111,14 @@ fn add(options: &MemberAddOptions) -> Outcome {
     let begun = Instant::now();
     let (client, peer) = (&options.client, &options.peer);
     let on_step = |step| print_progress(promote.node, step);
-    let members = cluster.add_member(promote.node, client, peer, on_step).map_err(explain)?;
-    warn_if_even(&members);
+    let members = match options.standby {
+        true => cluster.add_standby(promote.node, client, peer, on_step),
+        false => cluster.add_member(promote.node, client, peer, on_step),
+    };
+    let members = members.map_err(explain)?;
+    if members.member(promote.node).is_some_and(|member| member.is_voter) {
+        warn_if_even(&members);
+    }
     report(promote, &members, begun)
 }
 
@@ -194,17 +204,20 @@ fn print_progress(node: u16, step: MemberStep) {
 
 fn report(options: &MemberPromoteOptions, members: &Members, begun: Instant) -> Outcome {
     let incarnation = members.member(options.node).and_then(|member| member.incarnation);
+    let is_standby = members.member(options.node).is_some_and(|member| member.is_standby);
     if options.json {
         let elapsed_ms = (begun.elapsed().as_secs_f64() * 1e6).round() / 1e3;
         output::print_json(&json!({
             "node_id": options.node,
-            "role": "voter",
+            "role": if is_standby { "standby" } else { "voter" },
             "incarnation": incarnation.map(|incarnation| incarnation.to_string()),
             "leader_id": members.leader_id,
             "term": members.term,
             "configuration_index": members.configuration_index,
             "elapsed_ms": elapsed_ms,
         }))?;
+    } else if is_standby {
+        output::print_stdout(format_args!("node {} is a standby node, and has caught up\n", options.node))?;
     } else {
         output::print_stdout(format_args!("node {} is now a voter\n", options.node))?;
     }
@@ -212,7 +225,11 @@ fn report(options: &MemberPromoteOptions, members: &Members, begun: Instant) -> 
 }
 
 const fn role(member: &Member) -> &'static str {
-    if member.is_voter { "voter" } else { "learner" }
+    match member {
+        Member { is_voter: true, .. } => "voter",
+        Member { is_standby: true, .. } => "standby",
+        _ => "learner",
+    }
 }
 
 fn to_json(members: &Members) -> Value {
@@ -232,6 +249,7 @@ fn to_json(members: &Members) -> Value {
                 "missing_entries": member.missing_entries,
                 "new_incarnation": text(member.new_incarnation),
                 "address": member.address,
+                "progress": member.standby_progress.map(progress_to_json),
             })
         })
         .collect();
@@ -245,22 +263,30 @@ fn to_json(members: &Members) -> Value {
     })
 }
 
+fn describe_state(member: &Member, leader_id: u16) -> String {
+    let state = match member {
+        _ if member.node_id == leader_id => "leader",
+        Member { is_connected: false, .. } => "disconnected",
+        Member { standby_progress: Some(progress), .. } => return describe_time(progress),
+        Member { is_caught_up: true, .. } => "caught up",
+        _ => "behind",
+    };
+    state.to_owned()
+}
+
 fn to_table(members: &Members) -> String {
+    let states: Vec<String> =
+        members.members.iter().map(|member| describe_state(member, members.leader_id)).collect();
+    let width = states.iter().map(String::len).fold(12, usize::max);
     let mut table = format!(
-        "{:<5} {:<8} {:<12} {:>12} {:>10}  {:<32} {}\n",
+        "{:<5} {:<8} {:<width$} {:>12} {:>10}  {:<32} {}\n",
         "NODE", "ROLE", "STATE", "STABLE", "MISSING", "INCARNATION", "ADDRESS"
     );
-    for member in &members.members {
-        let state = match member {
-            _ if member.node_id == members.leader_id => "leader",
-            Member { is_connected: false, .. } => "disconnected",
-            Member { is_caught_up: true, .. } => "caught up",
-            _ => "behind",
-        };
+    for (member, state) in members.members.iter().zip(states) {
         let incarnation = member.incarnation.map_or_else(|| "-".to_owned(), |known| known.to_string());
         let _ = writeln!(
             table,
-            "{:<5} {:<8} {:<12} {:>12} {:>10}  {:<32} {}",
+            "{:<5} {:<8} {:<width$} {:>12} {:>10}  {:<32} {}",
             member.node_id,
             role(member),
             state,
@@ -277,6 +303,13 @@ fn to_table(members: &Members) -> String {
                 member.node_id, member.node_id
             );
         }
+    }
+    for member in members.members.iter().filter(|member| member.is_standby) {
+        let _ = writeln!(
+            table,
+            "{}",
+            describe_standby(member.node_id, member.is_connected, member.standby_progress)
+        );
     }
     let committed = if members.is_committed { "committed" } else { "not committed yet" };
     let _ =

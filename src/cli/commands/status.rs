@@ -11,6 +11,7 @@ use crate::cli::health::consumers::ConsumerSummary;
 use crate::cli::health::problems::{Problem, find_problems, storage, write_problem};
 use crate::cli::health::report::status_json;
 use crate::cli::health::service::{describe_services, require_service};
+use crate::cli::health::standbys::{describe_standbys, role_of};
 use crate::cli::health::tables::require_tables;
 use crate::cli::health::{ANSWER_TIMEOUT, Row, checksum_text, counter, no_answer, slowest};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
@@ -55,9 +56,13 @@ pub fn run(options: &StatusOptions) -> Outcome {
             let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
             output::print_stdout(format_args!("\n{}\n", lines.join("\n")))?;
         }
-        let lines =
-            [Vec::from_iter(describe_versions(&rows)), describe_services(&rows), consumers.to_lines()]
-                .concat();
+        let lines = [
+            Vec::from_iter(describe_versions(&rows)),
+            describe_standbys(&rows),
+            describe_services(&rows),
+            consumers.to_lines(),
+        ]
+        .concat();
         if !lines.is_empty() {
             output::print_stdout(format_args!("\n{}\n", lines.join("\n")))?;
         }
@@ -199,7 +204,7 @@ fn to_cells(server: &str, status: &NodeStatus) -> Vec<String> {
     vec![
         status.node_id.to_string(),
         server.to_owned(),
-        status.role.to_string(),
+        role_of(status).to_owned(),
         status.term.to_string(),
         status.leader_id.map_or_else(|| "?".to_owned(), |leader| leader.to_string()),
         status.commit_index.to_string(),

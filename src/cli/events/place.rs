@@ -64,7 +64,7 @@ pub fn parse_end_time(text: &str) -> Result<SystemTime, String> {
 
 /// A time in RFC 3339 or as `date` prints it, a Unix time after `@`, or how long ago it was. If only a part is wrong, the error
 /// says which one.
-fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
+pub fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
     if let Some(ago) = text.strip_prefix('-') {
         return SystemTime::now().checked_sub(parse_ago(ago)?).ok_or(None);
     }

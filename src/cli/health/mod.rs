@@ -9,6 +9,7 @@ pub mod security;
 pub mod service;
 pub mod slowest;
 pub mod stages;
+pub mod standbys;
 pub mod tables;
 
 use std::time::Duration;

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use super::consumers::ConsumerSummary;
 use super::problems::{Problem, entries_to_repair, find_problems, is_recovering, is_rolled_back, storage};
 use super::service::service_to_json;
+use super::standbys::{role_of, standbys_to_json};
 use super::tables::tables_to_json;
 use super::{Row, checksum_text, counter, slowest};
 use crate::client::SlowEvent;
@@ -21,7 +22,7 @@ pub fn status_json(rows: &[Row], slowest: Option<Option<&[SlowEvent]>>) -> Value
     let nodes: Vec<Value> = rows.iter().map(node_to_json).collect();
     let problems: Vec<Value> = find_problems(rows).iter().map(Problem::to_json).collect();
     let consumers = ConsumerSummary::new(rows).to_json();
-    let mut object = json!({ "nodes": nodes, "problems": problems, "consumers": consumers });
+    let mut object = json!({ "nodes": nodes, "problems": problems, "consumers": consumers, "standbys": standbys_to_json(rows) });
     if let Some(slowest) = slowest {
         object["slowest"] = slowest.map_or(Value::Null, slowest::to_json);
     }
@@ -54,7 +55,7 @@ fn node_to_json((server, row): &Row) -> Value {
         "server": server,
         "cluster_id": status.cluster_id.to_string(),
         "node_id": status.node_id,
-        "role": status.role.as_str(),
+        "role": role_of(status),
         "term": status.term,
         "leader_id": status.leader_id,
         "commit_index": status.commit_index,

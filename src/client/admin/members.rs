@@ -6,9 +6,9 @@
 use std::time::{Duration, Instant};
 
 use crate::base::address::{Address, AddressError};
-use crate::base::ids::{Incarnation, NodeId};
+use crate::base::ids::{ClusterId, Incarnation, NodeId};
 use crate::base::limits::IDS_MAX;
-use crate::client::admin::status::NodeStatus;
+use crate::client::admin::status::{NodeStatus, StandbyProgress};
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
@@ -16,7 +16,7 @@ use crate::client::publisher::check_name;
 use crate::entry::IDS_MAX_SINCE;
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, ClientMessage, LeaderMembers, MemberChange, MemberRow, MembersAnswer,
-    ProducerRow, RequestErrorCode, ServerMessage,
+    NodeRole, ProducerRow, RequestErrorCode, ServerMessage,
 };
 
 /// A learner that is disconnected for this long gives way to another incarnation that tries to connect. Longer than the
@@ -50,6 +50,10 @@ pub struct Member {
     pub new_incarnation: Option<Incarnation>,
     /// Its client address.
     pub address: Option<String>,
+    /// Whether it is a [standby node](Cluster::add_standby).
+    pub is_standby: bool,
+    /// How far a standby node is. `None` for other members, and until it has reported to the leader.
+    pub standby_progress: Option<StandbyProgress>,
 }
 
 /// The members of the cluster, as the leader knows them.
@@ -146,7 +150,7 @@ impl Cluster {
 
     /// Adds a node as a learner, and makes it a voter once it has caught up. Other nodes and clients reach it at these
     /// addresses (`host:port`). Prepare its data directory with `tercet format --join`. Can be repeated after an error: it
-    /// continues where it stopped. For a member, it changes the addresses.
+    /// continues where it stopped. For a member, it changes the addresses. A standby node stays one.
     ///
     /// # Errors
     /// The cluster is full, or a node is too old; or the new node doesn't connect or catch up.
@@ -155,6 +159,32 @@ impl Cluster {
         node: u16,
         client: &str,
         peer: &str,
+        on_step: impl FnMut(MemberStep),
+    ) -> Result<Members, Error> {
+        self.add(node, (client, peer), false, on_step)
+    }
+
+    /// Like [`add_member`](Self::add_member), but the node stays a learner: a *standby node*, usually at a second site. Nothing
+    /// waits for it, and the other nodes send no clients to it. If the first site is lost, `tercet restore` makes a new cluster
+    /// of its data directory. Returns once it has caught up.
+    ///
+    /// # Errors
+    /// Like `add_member`; or the node is a voter.
+    pub fn add_standby(
+        &self,
+        node: u16,
+        client: &str,
+        peer: &str,
+        on_step: impl FnMut(MemberStep),
+    ) -> Result<Members, Error> {
+        self.add(node, (client, peer), true, on_step)
+    }
+
+    fn add(
+        &self,
+        node: u16,
+        (client, peer): (&str, &str),
+        is_standby: bool,
         mut on_step: impl FnMut(MemberStep),
     ) -> Result<Members, Error> {
         let (mut admin, node) = (Admin::new(self)?, NodeId(node));
@@ -182,7 +212,10 @@ impl Cluster {
         admin.check_cluster(node.0, client)?;
         let (is_new, is_voter) = (known.is_none(), known.is_some_and(|member| member.is_voter));
         admin.ask(
-            |request_id, _| ClientMessage::AddMember { request_id, node, client, peer },
+            |request_id, _| match is_standby {
+                true => ClientMessage::AddStandby { request_id, node, client, peer },
+                false => ClientMessage::AddMember { request_id, node, client, peer },
+            },
             |answer| judge_answer((node, Incarnation(0)), answer),
         )?;
         if is_voter {
@@ -192,7 +225,7 @@ impl Cluster {
         if is_new {
             on_step(MemberStep::Added);
         }
-        admin.promote(node, on_step)
+        admin.finish_joining(node, &mut on_step)
     }
 
     /// Removes a node. If it leads, another one takes over first. Stop the node afterwards.
@@ -223,7 +256,7 @@ impl Cluster {
 
     /// Lets a node with a reformatted data directory take the place of its lost predecessor, and makes it a voter once
     /// it has caught up. `incarnation` selects one `tercet format` of the node; `None` selects the one that tries to
-    /// connect. Can be repeated after an error: it continues where it stopped.
+    /// connect. A standby node stays one. Can be repeated after an error: it continues where it stopped.
     ///
     /// # Errors
     /// The node is unknown, is the leader, or still works with its old directory; or it doesn't connect or catch up.
@@ -261,12 +294,19 @@ impl Cluster {
         }
     }
 
-    /// Makes a learner a voter once it has caught up.
+    /// Makes a learner or a standby node a voter once it has caught up.
     ///
     /// # Errors
     /// The node is unknown, or it doesn't catch up.
-    pub fn promote_member(&self, node: u16, on_step: impl FnMut(MemberStep)) -> Result<Members, Error> {
-        Admin::new(self)?.promote(NodeId(node), on_step)
+    pub fn promote_member(&self, node: u16, mut on_step: impl FnMut(MemberStep)) -> Result<Members, Error> {
+        let (mut admin, node) = (Admin::new(self)?, NodeId(node));
+        let members = admin.finish_joining(node, &mut on_step)?;
+        if members.member(node.0).is_some_and(|member| member.is_voter) {
+            return Ok(members);
+        }
+        // Only now, so that a standby node that doesn't catch up stays one.
+        admin.change(MemberChange { kind: ChangeKind::EndStandby, node, incarnation: Incarnation(0) })?;
+        admin.finish_joining(node, &mut on_step)
     }
 
     /// All producers that the cluster remembers, sorted by name.
@@ -316,7 +356,7 @@ impl Admin {
     }
 
     pub(in super::super) fn members(&mut self) -> Result<Members, Error> {
-        self.ask(
+        let mut members = self.ask(
             |request_id, _| ClientMessage::ListMembers { request_id },
             |answer| match answer {
                 ServerMessage::Members { answer, .. } => match &**answer {
@@ -325,19 +365,48 @@ impl Admin {
                 },
                 _ => None,
             },
+        )?;
+        // The list has no place for standby nodes, because older clients read it too.
+        if members.members.iter().any(|member| !member.is_voter) {
+            for (node, progress) in self.leader_status()?.standbys() {
+                for member in
+                    members.members.iter_mut().filter(|member| member.node_id == node && !member.is_voter)
+                {
+                    (member.is_standby, member.standby_progress) = (true, progress);
+                }
+            }
+        }
+        Ok(members)
+    }
+
+    fn leader_status(&mut self) -> Result<NodeStatus, Error> {
+        let formatted_id = self.cluster_id().unwrap_or(ClusterId(0));
+        self.ask(
+            |request_id, _| ClientMessage::StatusQuery { request_id },
+            |answer| match answer {
+                ServerMessage::Status(status) if status.role == NodeRole::Leader => {
+                    Some(Verdict::Done(NodeStatus::of(formatted_id, status)))
+                }
+                ServerMessage::Status(_) => Some(Verdict::Retry(None)),
+                _ => None,
+            },
         )
     }
 
-    fn promote(&mut self, node: NodeId, mut on_step: impl FnMut(MemberStep)) -> Result<Members, Error> {
+    fn finish_joining(
+        &mut self,
+        node: NodeId,
+        on_step: &mut impl FnMut(MemberStep),
+    ) -> Result<Members, Error> {
         loop {
-            if let Some(members) = self.catch_up(node, None, &mut on_step)? {
+            if let Some(members) = self.catch_up(node, None, on_step)? {
                 return Ok(members);
             }
         }
     }
 
-    /// Waits until a learner has caught up, and makes it a voter. `None`: `replaceable` is disconnected, and the node tries
-    /// to connect with another incarnation.
+    /// Waits until a learner has caught up, and makes it a voter unless it is a standby node. `None`: `replaceable` is
+    /// disconnected, and the node tries to connect with another incarnation.
     fn catch_up(
         &mut self,
         node: NodeId,
@@ -352,6 +421,10 @@ impl Admin {
             let member = members.member(node.0).ok_or(Error::UnknownMember { node: node.0 })?;
             if member.is_voter && members.is_committed {
                 on_step(MemberStep::Promoted);
+                return Ok(Some(members));
+            }
+            // Its first report shows that it knows what it is.
+            if member.is_caught_up && member.standby_progress.is_some() && members.is_committed {
                 return Ok(Some(members));
             }
             if member.is_connected {
@@ -369,7 +442,7 @@ impl Admin {
                 let (missing_entries, is_connected) = (member.missing_entries, member.is_connected);
                 on_step(MemberStep::CatchingUp { missing_entries, is_connected });
             }
-            if member.is_caught_up || member.is_voter {
+            if (member.is_caught_up && !member.is_standby) || member.is_voter {
                 let incarnation = Incarnation(0);
                 match self.change(MemberChange { kind: ChangeKind::Promote, node, incarnation }) {
                     Ok(()) => continue,
@@ -470,12 +543,6 @@ impl Cluster {
         let set = Admin::new(self)?.ask(
             |request_id, _| ClientMessage::SetIdsMax { request_id, ids_max: max },
             |answer| match *answer {
-                ServerMessage::RequestError { code: RequestErrorCode::NeedsUpgrade, text, .. } => {
-                    Some(Verdict::Failed(Error::NeedsUpgrade { text: text.to_owned() }))
-                }
-                ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {
-                    Some(Verdict::Retry(Some(Error::NotReady { text: text.to_owned() })))
-                }
                 ServerMessage::ChangeMemberReply { outcome: ChangeOutcome::NoQuorum, .. } => {
                     Some(Verdict::Retry(None))
                 }
@@ -497,6 +564,12 @@ impl Cluster {
 fn judge_answer(member: (NodeId, Incarnation), answer: &ServerMessage<'_>) -> Option<Verdict<()>> {
     match answer {
         ServerMessage::ChangeMemberReply { outcome, .. } => Some(judge_change(member, outcome)),
+        ServerMessage::RequestError { code: RequestErrorCode::NeedsUpgrade, text, .. } => {
+            Some(Verdict::Failed(Error::NeedsUpgrade { text: (*text).to_owned() }))
+        }
+        ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {
+            Some(Verdict::Retry(Some(Error::NotReady { text: (*text).to_owned() })))
+        }
         _ => None,
     }
 }
@@ -519,6 +592,7 @@ fn judge_change((node, incarnation): (NodeId, Incarnation), outcome: &ChangeOutc
         ChangeOutcome::NotCaughtUp => Error::NotCaughtUp { node },
         ChangeOutcome::OldClusterVersion => Error::OldClusterVersion,
         ChangeOutcome::TooManyMembers => Error::TooManyMembers,
+        ChangeOutcome::IsVoter => Error::MemberVotes { node },
     })
 }
 
@@ -546,6 +620,8 @@ impl From<&LeaderMembers<'_>> for Members {
             missing_entries: last_index.0.saturating_sub(row.stable_index.0),
             new_incarnation: known(row.new_incarnation),
             address: (!row.address.is_empty()).then(|| row.address.to_string()),
+            is_standby: false,
+            standby_progress: None,
         };
         Self {
             leader_id: members.leader_id.0,

@@ -20,14 +20,15 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
 use crate::client::cluster::notice::Notice;
 use crate::client::requests::question::Question;
-use crate::entry::{CONSUMERS_SINCE, TABLES_SINCE};
+use crate::entry::{CONSUMERS_SINCE, STANDBYS_SINCE, TABLES_SINCE};
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, ClientHelloAccept, ClientMessage, CommitAnswer, Leader, MembersAnswer,
     Purpose, RequestErrorCode, ServerMessage, TransferOutcome,
 };
 use crate::protocol::frame::{
     FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3, FEATURE_CLUSTER_VERSION_6,
-    FEATURE_CLUSTER_VERSION_7, FEATURE_CONSUMER_DETAILS, FEATURE_FILTERS, FEATURE_TOPICS, FEATURE_WORKERS,
+    FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8, FEATURE_CONSUMER_DETAILS, FEATURE_FILTERS,
+    FEATURE_TOPICS, FEATURE_WORKERS,
 };
 
 const INBOX_BYTES: usize = 32 << 10;
@@ -333,6 +334,7 @@ fn check_features(links: &Links, link: LinkRef, message: &ClientMessage<'_>) -> 
         }
         (FEATURE_CLUSTER_VERSION_3, _) => explain_old_node("consumers", CONSUMERS_SINCE, node),
         (FEATURE_CLUSTER_VERSION_7, _) => explain_old_node("tables", TABLES_SINCE, node),
+        (FEATURE_CLUSTER_VERSION_8, _) => explain_old_node("standby nodes", STANDBYS_SINCE, node),
         (FEATURE_TOPICS, _) => format!("a list of topics needs a newer release on node {node}; upgrade it"),
         _ => return Err(Error::OldClusterVersion),
     };
@@ -353,6 +355,10 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
         ClientMessage::WindowEnd { .. } | ClientMessage::DescribeConsumers { .. } => FEATURE_CONSUMER_DETAILS,
         ClientMessage::FindWaiting { .. } | ClientMessage::SetIdsMax { .. } => FEATURE_CLUSTER_VERSION_6,
         ClientMessage::ReadTable { .. } => FEATURE_CLUSTER_VERSION_7,
+        ClientMessage::AddStandby { .. } => FEATURE_CLUSTER_VERSION_8,
+        ClientMessage::ChangeMember { change, .. } if change.kind == ChangeKind::EndStandby => {
+            FEATURE_CLUSTER_VERSION_8
+        }
         ClientMessage::ListWorkers { .. } => FEATURE_WORKERS,
         ClientMessage::Topics { filter, .. } if filter.contains(' ') => FEATURE_FILTERS,
         ClientMessage::Topics { .. } => FEATURE_TOPICS,

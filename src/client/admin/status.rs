@@ -12,7 +12,7 @@ use crate::client::links::{Flow, Handler, LinkRef, Links};
 use crate::client::requests::question::Question;
 use crate::entry::Durability;
 use crate::protocol::client::{
-    ClientHelloAccept, ClientMessage, NodeRole, Purpose, ServerMessage, StatusReply,
+    ClientHelloAccept, ClientMessage, NodeRole, Purpose, ServerMessage, StatusReply, standby_counters,
 };
 
 const INBOX_BYTES: usize = 32 << 10;
@@ -92,8 +92,37 @@ pub struct PeerStatus {
     pub state: &'static str,
 }
 
+/// What a restore from a standby node would lose, as the leader knows it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct StandbyProgress {
+    /// Number of committed events that it has not stored.
+    pub events_behind: u64,
+    /// Time since the first of them was written.
+    pub time_behind: Duration,
+    /// False while it catches up after retention has replaced its log.
+    pub can_be_restored: bool,
+}
+
 impl NodeStatus {
-    fn of(formatted_id: ClusterId, reply: &StatusReply<'_>) -> Self {
+    /// The other members that are standby nodes. Only the leader knows their progress.
+    pub(crate) fn standbys(&self) -> impl Iterator<Item = (u16, Option<StandbyProgress>)> {
+        self.peers.iter().filter_map(|peer| {
+            let value = |name: &str| {
+                let name = format!("{name}.{}", peer.node_id);
+                self.counters.iter().find(|(known, _)| *known == name).map_or(0, |(_, value)| *value)
+            };
+            let progress = StandbyProgress {
+                events_behind: value(standby_counters::EVENTS_BEHIND),
+                time_behind: Duration::from_micros(value(standby_counters::BEHIND_US)),
+                can_be_restored: value(standby_counters::CAN_BE_RESTORED) > 0,
+            };
+            let progress = (value(standby_counters::IS_KNOWN) > 0).then_some(progress);
+            (value(standby_counters::IS_STANDBY) > 0).then_some((peer.node_id, progress))
+        })
+    }
+
+    pub(super) fn of(formatted_id: ClusterId, reply: &StatusReply<'_>) -> Self {
         let random = reply.counters.iter().find(|counter| counter.name == "cluster_id_low");
         let random = random.map(|counter| counter.value).filter(|random| *random != 0);
         let peers = reply.peers.iter().map(|peer| PeerStatus {

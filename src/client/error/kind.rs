@@ -103,6 +103,7 @@ impl Error {
             | Self::TransferInProgress
             | Self::MemberReformatted { .. }
             | Self::MemberLeads { .. }
+            | Self::MemberVotes { .. }
             | Self::NoNewIncarnation { .. }
             | Self::IncarnationNotSeen { .. }
             | Self::MemberWorks { .. }

@@ -473,7 +473,7 @@ pub enum Error {
     )]
     OldClusterVersion,
     /// A cluster has at most 7 members.
-    #[error("the cluster already has 7 members; remove one first")]
+    #[error("the cluster already has 7 members, standby nodes included; remove one first")]
     TooManyMembers,
     /// The cluster has no such member.
     #[error("node {node} is no member of this cluster; `tercet member list` shows all")]
@@ -583,6 +583,14 @@ pub enum Error {
         /// The system's reason.
         text: String,
     },
+    /// A voter can't become a standby node.
+    #[error(
+        "node {node} is a voter, so it can't be a standby node; remove it with `tercet member remove`, and add it again"
+    )]
+    MemberVotes {
+        /// The node.
+        node: u16,
+    },
 }
 
 impl Error {
@@ -678,6 +686,7 @@ impl Error {
             | Self::MemberReformatted { .. }
             | Self::UsedDirectory { .. }
             | Self::MemberLeads { .. }
+            | Self::MemberVotes { .. }
             | Self::Forked
             | Self::System { .. } => 1,
         }

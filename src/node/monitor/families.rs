@@ -12,6 +12,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::Monitor;
 use crate::metrics::{ConsumerGauges, CounterKey, names};
+use crate::protocol::client::standby_counters;
 
 /// The first upper bound of a histogram's buckets. Each further one is twice as high.
 const BUCKET_NS_MIN: u64 = 50_000;
@@ -61,6 +62,8 @@ enum Source {
     RingStalls,
     /// A signed counter of each peer.
     Peers(&'static str, f64),
+    /// A counter of each standby node whose progress is known.
+    Standbys(&'static str, f64),
     /// A value of each consumer that is behind or fails.
     Consumers(fn(&ConsumerGauges) -> Option<f64>),
     Histogram(&'static str),
@@ -253,6 +256,30 @@ pub static FAMILIES: &[Family] = &[
             Source::Peers("peer_clock_offset_us", 1e6),
         ),
     ),
+    gauge("is_standby", "1 if the node is a standby node", Source::Counter(names::IS_STANDBY, 1.0)),
+    gauge(
+        "peer_is_standby",
+        "1 if the peer is a standby node",
+        Source::Peers(standby_counters::IS_STANDBY, 1.0),
+    ),
+    gauge(
+        "standby_behind_events",
+        "Committed events that the standby node has not stored, at the leader. Missing until it has reported to this node",
+        Source::Standbys(standby_counters::EVENTS_BEHIND, 1.0),
+    ),
+    in_unit(
+        BaseUnit::Seconds,
+        gauge(
+            "standby_behind",
+            "Time since the first of these events was written",
+            Source::Standbys(standby_counters::BEHIND_US, 1e6),
+        ),
+    ),
+    gauge(
+        "standby_restorable",
+        "1 if a new cluster can be restored from the standby node, by its last report",
+        Source::Standbys(standby_counters::CAN_BE_RESTORED, 1.0),
+    ),
     gauge("clients", "Open client connections", Source::Counter("clients", 1.0)),
     gauge("clients_max", "Limit of client connections", Source::Counter("clients_max", 1.0)),
     gauge("producers", "Producers that the cluster remembers", Source::Counter("producers", 1.0)),
@@ -362,7 +389,7 @@ impl Family {
             Source::Version => Some("version"),
             Source::Counters(label, _) | Source::Histograms(label, _) => Some(label),
             Source::RingStalls => Some("ring"),
-            Source::Peers(..) | Source::PeerHistograms(_) => Some("peer"),
+            Source::Peers(..) | Source::Standbys(..) | Source::PeerHistograms(_) => Some("peer"),
             Source::Consumers(_) => Some("consumer"),
             _ => None,
         }
@@ -475,11 +502,16 @@ impl Reading {
             Source::RingStalls => self.ring_stalls().into_iter().try_for_each(|(ring, stalls)| {
                 one(&mut out.encode_family(&[("ring", ring)])?, stalls as f64)
             }),
-            Source::Peers(name, per_unit) => self.peers().try_for_each(|peer| {
-                let value = self.value(name, Some(peer)) as i64 as f64 / per_unit;
-                let label = [("peer", peer.to_string())];
-                one(&mut out.encode_family(&label)?, value)
-            }),
+            Source::Peers(name, per_unit) | Source::Standbys(name, per_unit) => {
+                let is_for_all = matches!(family.source, Source::Peers(..));
+                let has_value =
+                    |peer: &u16| is_for_all || self.value(standby_counters::IS_KNOWN, Some(*peer)) > 0;
+                self.peers().filter(has_value).try_for_each(|peer| {
+                    let value = self.value(name, Some(peer)) as i64 as f64 / per_unit;
+                    let label = [("peer", peer.to_string())];
+                    one(&mut out.encode_family(&label)?, value)
+                })
+            }
             Source::Consumers(value) => self.consumers.iter().try_for_each(|consumer| {
                 let Some(value) = value(consumer) else { return Ok(()) };
                 one(&mut out.encode_family(&[("consumer", escape(&consumer.name))])?, value)

@@ -8,6 +8,17 @@ use crate::base::limits::NODES_MAX;
 use super::super::frame::{wire_choice, wire_enum, wire_struct};
 use super::{ADDRESS_BYTES_MAX, Leader};
 
+/// The counters of a status that describe a standby node. Their names end in a dot and its id.
+pub mod standby_counters {
+    /// 1 on all nodes. Only the leader has the other values.
+    pub const IS_STANDBY: &str = "peer_is_standby";
+    /// 1 once the standby node has reported how far it is.
+    pub const IS_KNOWN: &str = "standby_is_known";
+    pub const CAN_BE_RESTORED: &str = "standby_can_be_restored";
+    pub const EVENTS_BEHIND: &str = "standby_events_behind";
+    pub const BEHIND_US: &str = "standby_behind_us";
+}
+
 wire_enum! {
     /// The kind of a change.
     ChangeKind {
@@ -17,6 +28,8 @@ wire_enum! {
         Promote = 2,
         /// Removes a member.
         Remove = 3,
+        /// Makes a standby node a plain learner, which can be promoted. Requires the feature `FEATURE_CLUSTER_VERSION_8`.
+        EndStandby = 4,
     }
 }
 
@@ -56,6 +69,8 @@ pub enum ChangeOutcome<'a> {
     OldClusterVersion,
     /// The cluster already has as many members as possible.
     TooManyMembers,
+    /// A voter can't become a standby node.
+    IsVoter,
 }
 
 wire_choice!(ChangeOutcome<'a> {
@@ -71,6 +86,7 @@ wire_choice!(ChangeOutcome<'a> {
     10 => StillConnected,
     11 => OldClusterVersion,
     12 => TooManyMembers,
+    13 => IsVoter,
 });
 
 wire_struct!(MemberChange { kind, node, incarnation });

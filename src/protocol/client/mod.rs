@@ -33,7 +33,9 @@ pub use latency::{
 };
 pub use leader::{Leader, TransferOutcome};
 pub use list::{List, WireItem};
-pub use members::{ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow, MembersAnswer};
+pub use members::{
+    ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow, MembersAnswer, standby_counters,
+};
 pub use producers::{PRODUCERS_PAGE_MAX, ProducerRow};
 pub use publish::{
     AckKind, AckRun, EventsError, ProducerOpened, Publish, PublishAck, PublishError, PublishErrorCode,
@@ -330,6 +332,13 @@ wire_messages! {
         /// Like `Subscribe`, for the events whose attribute `key` begins with `prefix`. They come in [`ServerMessage::Events`].
         /// Requires the feature `FEATURE_KEY_PREFIX`.
         SUBSCRIBE_KEYS => SubscribeKeys { subscribe: Subscribe<'a>, prefix: &'a [u8] as bytes(KEY_BYTES_MAX) },
+        /// Like `AddMember`, and the learner is a standby node. Requires the feature `FEATURE_CLUSTER_VERSION_8`.
+        ADD_STANDBY => AddStandby {
+            request_id: u64,
+            node: NodeId,
+            client: &'a str as address(ADDRESS_BYTES_MAX),
+            peer: &'a str as address(ADDRESS_BYTES_MAX),
+        },
     }
 }
 
@@ -587,6 +596,7 @@ impl<'a> ClientMessage<'a> {
             | Self::TransferLeadership { .. }
             | Self::ChangeMember { .. }
             | Self::SetIdsMax { .. }
+            | Self::AddStandby { .. }
             | Self::AddMember { .. } => (&[Control], Permission::Administer),
         }
     }
@@ -604,6 +614,7 @@ impl<'a> ClientMessage<'a> {
             | Self::ListMembers { request_id }
             | Self::ChangeMember { request_id, .. }
             | Self::AddMember { request_id, .. }
+            | Self::AddStandby { request_id, .. }
             | Self::Copy { request_id, .. }
             | Self::OpenConsumer { request_id, .. }
             | Self::ListConsumers { request_id, .. }

@@ -96,7 +96,10 @@ fn client_message() -> impl Strategy<Value = ClientMessage<'static>> {
             .prop_map(|(request_id, what, from)| ClientMessage::Copy { request_id, what, from }),
         (any::<u64>(), node(), 1..=u16::MAX).prop_map(|(request_id, node, port)| {
             let (client, peer) = (format!("node-{port}:{port}").leak(), format!("[::1]:{port}").leak());
-            ClientMessage::AddMember { request_id, node, client, peer }
+            match port % 2 {
+                0 => ClientMessage::AddMember { request_id, node, client, peer },
+                _ => ClientMessage::AddStandby { request_id, node, client, peer },
+            }
         }),
         (counter(), any::<u32>(), 1..=PUBLISH_EVENTS_MAX as u16, vec(any::<u8>(), 0..99)).prop_map(
             |(producer_id, epoch, event_count, bytes)| ClientMessage::Publish(Publish {
@@ -508,6 +511,7 @@ fn member_message() -> impl Strategy<Value = ServerMessage<'static>> {
             ChangeOutcome::StillConnected,
             ChangeOutcome::OldClusterVersion,
             ChangeOutcome::TooManyMembers,
+            ChangeOutcome::IsVoter,
         ]),
         leader().prop_map(ChangeOutcome::NotLeader),
     ];

@@ -86,6 +86,8 @@ kinds! {
     TABLES = 0x29, "tables";
     /// The space on the sender's disk, once a second.
     DISK_SPACE = 0x2a, "disk_space";
+    /// How far a standby node is.
+    STANDBY = 0x2b, "standby";
 
     // See `ClientMessage` and `ServerMessage`.
     CLIENT_HELLO = 0x40, "client_hello";
@@ -126,6 +128,7 @@ kinds! {
     PUBLISH_IF = 0x72, "publish_if";
     OPEN_WITH_STATE = 0x73, "open_with_state";
     SUBSCRIBE_KEYS = 0x74, "subscribe_keys";
+    ADD_STANDBY = 0x75, "add_standby";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";
@@ -170,7 +173,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x2a | 0x40..=0x57 | 0x60..=0x74 | 0x80..=0xa5), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x2b | 0x40..=0x57 | 0x60..=0x75 | 0x80..=0xa5), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

@@ -20,7 +20,7 @@ pub use hello::{
 };
 pub use raft::{APPEND_ENTRIES_MAX, APPEND_ENTRY_BYTES_MAX, encode_append_header, encode_message};
 pub use repair::{CopyState, RepairMessage, encode_repair_header};
-pub use report::{DiskSpace, Report, RetentionSettings, ServiceReport};
+pub use report::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport};
 
 use thiserror::Error;
 

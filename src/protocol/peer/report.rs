@@ -21,6 +21,7 @@ wire_messages! {
         SERVICE => Service(report: Box<ServiceReport>),
         TABLES => Tables(report: Box<ServiceReport>),
         DISK_SPACE => DiskSpace(space: DiskSpace),
+        STANDBY => Standby(report: StandbyReport),
         /// A part of a snapshot for the leader, which appends it.
         SERVICE_STATE => StatePart { part: Box<StatePart>, bytes: Vec<u8> as bytes(STATE_PART_BYTES_MAX) },
     }
@@ -35,6 +36,17 @@ pub struct DiskSpace {
 }
 
 wire_struct!(DiskSpace { free_bytes, segment_bytes });
+
+/// What a restore from the data directory of a standby node would give.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StandbyReport {
+    /// The first event that it has not stored.
+    pub next_offset: Offset,
+    /// Its log reaches its checkpoint, and has the snapshots of the service and the tables.
+    pub can_be_restored: bool,
+}
+
+wire_struct!(StandbyReport { next_offset, can_be_restored });
 
 /// How far the sender's service is.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

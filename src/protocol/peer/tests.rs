@@ -169,6 +169,7 @@ fn reports_round_trip() {
         Report::Retention(RetentionSettings { bytes: Some(0), age_ns: Some(7), slack_bytes: u64::MAX }),
         Report::Service(Box::default()),
         Report::Tables(Box::default()),
+        Report::Standby(super::StandbyReport { next_offset: Offset(7), can_be_restored: true }),
         Report::DiskSpace(super::DiskSpace { free_bytes: 1 << 30, segment_bytes: 1 << 20 }),
         Report::Service(Box::new(super::ServiceReport {
             name: "n".repeat(255),

@@ -232,6 +232,26 @@ fn even_clusters_need_fewer_replies() {
     assert_eq!(raft.unconfirmed_tail(), None);
 }
 
+#[test]
+fn pitfall_75_standby_has_no_say_about_a_tail() {
+    let hard = HardState { term: t(2), voted_for: None, unconfirmed_tail: Some(id(2, 5)) };
+    let mut raft = restored(1, members(3, &[4]).with_standbys(vec![n(4)]), &[1, 1, 1], hard);
+    raft.timer_fired(TimerKind::Election);
+    let asked: Vec<_> = drain(&mut raft).messages.into_iter().map(|(to, _)| to).collect();
+    assert_eq!(asked, [n(2), n(3)]);
+    raft.step(n(4), reply(3, id(1, 3)));
+    raft.step(n(2), reply(3, id(1, 3)));
+    drain(&mut raft);
+    assert_eq!(raft.unconfirmed_tail(), Some(id(2, 5)), "node 3 may have the entry");
+
+    let mut raft = restored(1, members(3, &[4]).with_standbys(vec![n(4)]), &[1, 1, 1], hard);
+    for voter in [2, 3] {
+        raft.step(n(voter), reply_with_tail(3, id(2, 5), id(1, 3)));
+        drain(&mut raft);
+    }
+    assert_eq!(raft.unconfirmed_tail(), None, "no voter has it intact");
+}
+
 /// The lost entries may start with the promotion of a learner, and later ones may be committed by the promoted node.
 /// Example: voters 1 and 2, learner 3. Nodes 1 and 3 commit an entry that leader 2 has not flushed and loses in a
 /// crash. The old voters truly lack it, and together they would elect a leader without it.

@@ -119,12 +119,24 @@ impl Members {
         self.may_raise_version(newest, peers, cx).then(|| self.complete(newest.clone(), peers, cx))
     }
 
+    /// The configuration that names the incarnation of a standby node, once that has connected. Until then it has a pin, and a
+    /// node that repairs its log takes each peer with a pin for a voter.
+    pub fn with_named_standby(&self, peers: &Peers, cx: &Context) -> Option<Configuration> {
+        let newest = self.configurations.newest();
+        let can_name = |learner: &Member| {
+            let node = learner.node_id;
+            learner.incarnation == Incarnation(0) && newest.is_standby(node) && self.accepted(node).is_some()
+        };
+        newest.learners.iter().any(can_name).then(|| self.complete(newest.clone(), peers, cx))
+    }
+
     /// With a new learner, or new addresses of a member. The learner has no incarnation: the first data directory that
-    /// connects is accepted, and named when it becomes a voter.
+    /// connects is accepted, and named when it becomes a voter. A standby node stays one, also without `is_standby`.
     pub fn with_member(
         &self,
         node: NodeId,
         addresses: MemberAddresses,
+        is_standby: bool,
         peers: &Peers,
         cx: &Context,
     ) -> NextConfiguration {
@@ -132,8 +144,12 @@ impl Members {
         if newest.cluster_version < 2 {
             return Err(ChangeOutcome::OldClusterVersion);
         }
-        let is_member = newest.member(node).is_some();
-        if is_member && newest.addresses.get(&node) == Some(&addresses) {
+        if is_standby && newest.is_voter(node) {
+            return Err(ChangeOutcome::IsVoter);
+        }
+        let (is_member, becomes_standby) =
+            (newest.member(node).is_some(), is_standby && !newest.is_standby(node));
+        if is_member && !becomes_standby && newest.addresses.get(&node) == Some(&addresses) {
             return Ok(None);
         }
         if !is_member && newest.members().count() == NODES_MAX {
@@ -147,7 +163,8 @@ impl Members {
         };
         let mut next = self.complete(next, peers, cx);
         next.addresses.insert(node, addresses);
-        Ok(Some((next, what)))
+        next.standbys.extend(becomes_standby.then_some(node));
+        Ok(Some((next, if becomes_standby { "is a standby node now" } else { what })))
     }
 
     /// The configuration after an operator's change.
@@ -163,6 +180,12 @@ impl Members {
             ChangeKind::Remove => (newest.without_member(node), "was removed"),
             ChangeKind::Promote if newest.is_voter(node) => return Ok(None),
             ChangeKind::Promote => (newest.with_member(member, true), "is a voter now"),
+            ChangeKind::EndStandby if !newest.is_standby(node) => return Ok(None),
+            ChangeKind::EndStandby => {
+                let mut changed = newest.clone();
+                changed.standbys.remove(&node);
+                (changed, "is a plain learner now")
+            }
             ChangeKind::Replace => {
                 let requested = (incarnation != Incarnation(0)).then_some(incarnation);
                 if requested.is_some() && requested == self.accepted(node) {
@@ -178,7 +201,9 @@ impl Members {
                 };
                 let found = requested.or_else(|| self.find_replacement(node, peers, cx.now_ns));
                 let incarnation = found.ok_or(refusal)?;
-                (newest.with_member(Member { node_id: node, incarnation }, false), "is a learner now")
+                let what =
+                    if newest.is_standby(node) { "has a new data directory" } else { "is a learner now" };
+                (newest.with_member(Member { node_id: node, incarnation }, false), what)
             }
         };
         let next = self.complete(changed, peers, cx);
@@ -202,7 +227,7 @@ impl Members {
             // Only a leader gets this far.
             Err(ChangeError::NotLeader | ChangeError::NotReady) => Err(ChangeOutcome::NotReady),
             Err(ChangeError::InProgress | ChangeError::TooMuch) => Err(ChangeOutcome::InProgress),
-            Err(ChangeError::NotCaughtUp) => Err(ChangeOutcome::NotCaughtUp),
+            Err(ChangeError::NotCaughtUp | ChangeError::IsStandby) => Err(ChangeOutcome::NotCaughtUp),
             Err(ChangeError::NoQuorum) => Err(ChangeOutcome::NoQuorum),
         }
     }

@@ -97,7 +97,8 @@ pub fn missing_voters(configuration: &Configuration, own: &Own) -> Vec<NodeId> {
 /// The configuration is invalid. No decoder returns such a one.
 pub fn membership_of(configuration: &Configuration, own: &Own) -> Result<Membership, MembershipError> {
     let ids = |members: &[Member]| members.iter().map(|member| member.node_id).collect();
-    let mut membership = Membership::new(ids(&configuration.voters), ids(&configuration.learners))?;
+    let mut membership = Membership::new(ids(&configuration.voters), ids(&configuration.learners))?
+        .with_standbys(configuration.standbys.iter().copied().collect());
     if !missing_voters(configuration, own).is_empty() {
         membership = membership.waiting_for_voters();
     }
@@ -114,9 +115,14 @@ pub fn memberships_of(
     configurations.try_map(|configuration| membership_of(configuration, own))
 }
 
+/// Whether the other members can be a quorum without this node.
+fn can_replace(configuration: &Configuration, node: NodeId) -> bool {
+    configuration.is_standby(node) || configuration.members().count() - configuration.standbys.len() > 2
+}
+
 /// How to bring back a node whose incarnation the cluster refuses.
 pub fn recovery_advice(configuration: &Configuration, node: NodeId) -> String {
-    if configuration.members().count() <= 2 {
+    if !can_replace(configuration, node) {
         // One of two nodes is no quorum, so it cannot change the configuration.
         return "a cluster of two cannot replace a data directory: put the old one back".to_owned();
     }
@@ -129,11 +135,11 @@ pub fn recovery_advice(configuration: &Configuration, node: NodeId) -> String {
     )
 }
 
-/// How to bring back a node whose data directory was rolled back, in a cluster of `members` nodes.
-pub fn recovery_after_rollback(members: usize, node: NodeId) -> String {
+/// How to bring back a node whose data directory was rolled back.
+pub fn recovery_after_rollback(configuration: &Configuration, node: NodeId) -> String {
     let accept_loss =
         "start it once with --accept-loss, which discards acknowledged events that no other node has";
-    if members <= 2 {
+    if !can_replace(configuration, node) {
         return format!("then {accept_loss}");
     }
     format!(
@@ -173,6 +179,7 @@ pub mod tests {
             ids_max: 0,
             voters: members(voters),
             learners: members(learners),
+            standbys: Default::default(),
             addresses: std::collections::BTreeMap::new(),
         }
     }

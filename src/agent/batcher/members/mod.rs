@@ -325,7 +325,6 @@ impl Members {
     fn describe_exclusion(&self, missing: &[NodeId], cx: &Context) -> String {
         let id = self.own;
         let configurations = &self.configurations;
-        let members = configurations.newest().members().count();
         let list = |nodes: &mut dyn Iterator<Item = &NodeId>| {
             nodes.map(ToString::to_string).collect::<Vec<_>>().join(", ")
         };
@@ -335,7 +334,7 @@ impl Members {
             format!(
                 "node {id} takes no part: its data directory was rolled back to an older copy, so events that it \
                  acknowledged may be missing; start all other nodes first; {}",
-                recovery_after_rollback(members, id)
+                recovery_after_rollback(configurations.newest(), id)
             )
         } else if self.refused_by.values().any(|is_unknown| !is_unknown) {
             // A node that has just joined does not know the members.
@@ -355,7 +354,7 @@ impl Members {
             };
             format!(
                 "node {id} waits to be added to the cluster: run `tercet member add --servers LIST --node {id} --client {} \
-                 --peer {}`",
+                 --peer {}`; for a standby node, add --standby",
                 address(|own| &own.client),
                 address(|own| &own.peer)
             )

@@ -19,7 +19,7 @@ use crate::entry::Entry;
 use crate::log::ReadError;
 use crate::metrics::Counters;
 use crate::protocol::frame::{FEATURE_SUBSCRIBERS, FEATURE_WORKERS};
-use crate::protocol::peer::{DiskSpace, Report, RetentionSettings, ServiceReport};
+use crate::protocol::peer::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport};
 
 /// What a peer has sent last.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +52,7 @@ pub struct Peer {
     reported_subscribers: Option<bool>,
     pub retention: Option<PeerRetention>,
     pub disk_space: Option<DiskSpace>,
+    pub standby: Option<StandbyReport>,
     /// Its last report of each kind of service, and when that came.
     pub services: [Option<(Box<ServiceReport>, u64)>; 2],
     pub ack_clock: AckClock,
@@ -84,6 +85,7 @@ impl Peer {
             reported_subscribers: None,
             retention: None,
             disk_space: None,
+            standby: None,
             services: [None, None],
             ack_clock: AckClock::default(),
             is_closing: false,
@@ -231,6 +233,7 @@ impl Peers {
             Report::Service(report) => peer.services[ServiceKind::Program as usize] = Some((report, now_ns)),
             Report::Tables(report) => peer.services[ServiceKind::Tables as usize] = Some((report, now_ns)),
             Report::DiskSpace(space) => peer.disk_space = Some(space),
+            Report::Standby(report) => peer.standby = Some(report),
             // The batcher takes it before.
             Report::StatePart { .. } => {}
             Report::Retention(settings) => {
@@ -259,6 +262,7 @@ impl Peers {
 
     /// Another incarnation of the peer is accepted now.
     pub fn replaced(&mut self, slot: usize) {
+        self.slots[slot].standby = None;
         self.slots[slot].catch_up.clear();
     }
 

@@ -103,8 +103,14 @@ impl Services {
         let is_free = |name: &str| view.producers.find(name).is_none();
         let waits =
             |report: &ServiceReport| report.condition == ServiceCondition::Waiting && is_free(&report.name);
-        let found = self.reports(view).find(|(_, report)| is_possible && waits(report));
+        let found = self.reports_of_savers(view).find(|(_, report)| is_possible && waits(report));
         found.map(|(_, report)| report.name.clone())
+    }
+
+    /// The snapshot of a standby node would cross its line twice, and retention would wait for that line.
+    fn reports_of_savers<'a>(&'a self, view: &View<'a>) -> impl Iterator<Item = (NodeId, &'a ServiceReport)> {
+        let membership = view.cx.raft.membership();
+        self.reports(view).filter(|(node, _)| !membership.is_standby(*node))
     }
 
     fn choose_saver(&mut self, other: Option<LogClaim>, view: &View<'_>) {
@@ -125,8 +131,9 @@ impl Services {
             self.saves.pause_end_ns = now_ns + self.limits.save_pause_ns;
             return;
         }
-        let able =
-            self.reports(view).filter(|(_, report)| matches!(report.condition, Running | Paused | Behind));
+        let able = self
+            .reports_of_savers(view)
+            .filter(|(_, report)| matches!(report.condition, Running | Paused | Behind));
         let asked = &self.saves.asked;
         // A follower, so that the leader's outputs don't wait for the copy.
         let rank = |(node, report): &(NodeId, &ServiceReport)| {

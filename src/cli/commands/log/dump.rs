@@ -172,6 +172,7 @@ fn configuration_json(configuration: &Configuration) -> Value {
         "ids_max": configuration.ids_max,
         "voters": ids(&configuration.voters),
         "learners": ids(&configuration.learners),
+        "standbys": configuration.standbys.iter().map(|node| node.0).collect::<Vec<_>>(),
     })
 }
 

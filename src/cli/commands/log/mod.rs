@@ -18,7 +18,8 @@ use crate::cli::local::verify::{CheckError, check, read_options};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::output::{self, is_broken_pipe};
 use crate::log::layout::HARD_STATE_NAME;
-use crate::log::{LogError, LostRun, RealDisk, VerifyReport};
+use crate::log::{LogError, LostRun, RealDisk, VerifyReport, read_checkpoints};
+use crate::node::{PointSearch, Until};
 
 #[derive(Subcommand)]
 pub enum LogCommand {
@@ -54,13 +55,19 @@ pub struct ExportOptions {
 }
 
 pub fn verify(options: &LogOptions) -> Outcome {
-    let checked = check(&options.data_dir, &mut |_, _| {});
+    // The check reports what is wrong with these files.
+    let checkpoints = read_checkpoints(&RealDisk, &options.data_dir, &read_options()).unwrap_or_default();
+    let mut search = PointSearch::new(Until::End, checkpoints);
+    let checked = check(&options.data_dir, &mut |entry, _| search.note(entry));
     match checked.and_then(|report| check_hard_state(&options.data_dir, report)) {
         Ok(report) => {
             if options.json {
-                output::print_json(&to_json(&report))?;
+                let mut object = to_json(&report);
+                object["oldest_restore_point"] =
+                    search.oldest().ok().as_ref().map(report::point_to_json).into();
+                output::print_json(&object)?;
             } else {
-                crate::cli::terminal::output::print_stdout(report::to_text(&options.data_dir, &report))?;
+                output::print_stdout(report::to_text(&options.data_dir, &report, &search.oldest()))?;
             }
             Ok(ExitCode::SUCCESS)
         }

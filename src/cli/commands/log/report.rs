@@ -10,9 +10,14 @@ use crate::base::ids::EntryId;
 use crate::base::limits::NODE_ID_MAX;
 use crate::cli::health::checksum_text;
 use crate::cli::local::verify::CheckError;
+use crate::node::{NoPoint, Point};
 
 fn id_json(id: EntryId) -> Value {
     json!({ "term": id.term.0, "index": id.index.0 })
+}
+
+pub fn point_to_json(point: &Point) -> Value {
+    json!({ "index": point.header.index.0, "offset": point.last_offset().0, "time": point.time_text() })
 }
 
 pub fn to_json(report: &VerifyReport) -> Value {
@@ -102,11 +107,14 @@ fn first_to_json(error: &CheckError) -> Value {
     }
 }
 
-pub fn to_text(data_dir: &Path, report: &VerifyReport) -> String {
+pub fn to_text(data_dir: &Path, report: &VerifyReport, oldest: &Result<Point, NoPoint>) -> String {
     let mut out = String::new();
     // Writing to a String cannot fail.
     let _ = write_text(&mut out, data_dir, report);
-    out
+    out + &match oldest {
+        Ok(point) => format!("  can be restored to any point from {point} on\n"),
+        Err(why) => format!("  cannot be restored: it {why}\n"),
+    }
 }
 
 fn write_text(out: &mut String, data_dir: &Path, report: &VerifyReport) -> std::fmt::Result {

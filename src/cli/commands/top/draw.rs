@@ -12,6 +12,7 @@ use crate::NodeStatus;
 use crate::cli::health::consumers::ConsumerSummary;
 use crate::cli::health::sample::{History, Sample};
 use crate::cli::health::stages::Stages;
+use crate::cli::health::standbys::role_of;
 use crate::cli::health::{Row, counter, peer_counter, slowest};
 use crate::cli::terminal::{output, show};
 use crate::metrics::names;
@@ -159,7 +160,7 @@ fn describe_node(sample: &Sample, (server, row): &Row) -> Vec<String> {
     vec![
         status.node_id.to_string(),
         server.clone(),
-        status.role.to_string(),
+        role_of(status).to_owned(),
         show::count(status.commit_index as f64),
         show::count(sample.leader().map_or(0, lag) as f64),
         time_or_dash(counter(status, names::FLUSH_MEAN_US) as f64 * 1e3),

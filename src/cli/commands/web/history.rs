@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use crate::cli::health::Row;
 use crate::cli::health::problems::Problem;
 use crate::cli::health::sample::History;
+use crate::cli::health::standbys::role_of;
 
 /// An hour, with a sample each second.
 const SAMPLES_MAX: usize = 3_600;
@@ -76,7 +77,7 @@ impl Record {
         let old = self.nodes.get(server);
         let new = match answer {
             Ok(status) => {
-                let role = status.role.as_str();
+                let role = role_of(status);
                 let term = (role == "leader").then_some(status.term);
                 NodeState { node_id: Some(status.node_id), role: Some(role), term }
             }

@@ -74,7 +74,13 @@ const showService = ({ nodes }) => {
   for (const table of ["service-rows", "service-nodes"]) showTable($(table), columns, running.map(row));
 };
 
-const showNodes = ({ nodes, problems }, leader) => {
+const describeLag = ({ connected, progress }) => {
+  if (!progress) return mark("late", "unknown");
+  const text = `${count(progress.events_behind)} events, ${progress.behind_ms < 1e4 ? `${Math.ceil(progress.behind_ms)} ms` : duration(progress.behind_ms)}`;
+  return mark(connected && progress.restorable ? "" : "late", text);
+};
+
+const showNodes = ({ nodes, problems, standbys }, leader) => {
   const columns = [
     ["Node"], ["Server", "server rare"], ["Role"], ["Behind", "n"], ["Flush", "n"], ["Log", "n rare"], ["Disk free"],
     ["Clients", "n rare"], ["Uptime", "n rare"],
@@ -85,16 +91,20 @@ const showNodes = ({ nodes, problems }, leader) => {
     }
     const { counters } = node, free = counters.disk_free_bytes ?? 0, size = counters.disk_size_bytes || 1;
     const isFull = problems.some(problem => problem.server === node.server && problem.playbook === "disk-full.md");
+    const standby = standbys.find(standby => standby.node_id === node.node_id);
     return [
       String(node.node_id), named(node.server), mark(node === leader ? "leader" : "", node.role),
-      leader ? count(leader.counters[`peer_lag_entries.${node.node_id}`] ?? 0) : "–",
+      standby ? describeLag(standby) : leader ? count(leader.counters[`peer_lag_entries.${node.node_id}`] ?? 0) : "–",
       counters.flush_mean_us ? latency(counters.flush_mean_us) : "–",
       bytes(counters.log_writer_log_bytes ?? 0),
       mark(isFull ? "late" : "", make("progress", { value: free / size, "aria-hidden": true }), bytes(free)),
       count(counters.clients ?? 0), duration(node.uptime_ms),
     ];
   };
-  showTable($("node-rows"), columns, nodes.map(row));
+  // The list of servers often has only those of the first site.
+  const unlisted = standbys.filter(standby => !nodes.some(node => node.node_id === standby.node_id));
+  const standbyRow = standby => [String(standby.node_id), "", "standby", describeLag(standby), "", "", "", "", ""];
+  showTable($("node-rows"), columns, [...nodes.map(row), ...unlisted.map(standbyRow)]);
 };
 
 const showSlowest = events => {

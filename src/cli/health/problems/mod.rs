@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::security::check_security;
 use super::service::check_service;
+use super::standbys::{self, check_standbys, count_first_site, is_standby};
 use super::tables::check_tables;
 use super::{Finding, Row, counter, finding, peer_counter, peer_counters};
 use crate::base::document::Document;
@@ -135,7 +136,7 @@ impl<'a> ClusterView<'a> {
         let leaders = answers.iter().copied().filter(|status| status.role == NodeRole::Leader);
         let leader = leaders.max_by_key(|status| status.peers.len());
         let refused = answers.iter().filter(|status| is_refused(status) && !is_unknown(status)).count();
-        let members = answers.iter().map(|status| status.peers.len() + 1).max().unwrap_or(0);
+        let members = answers.iter().map(|status| count_first_site(status)).max().unwrap_or(0);
         Self {
             leader,
             is_quorum_lost: leader.is_none() && refused > members / 2,
@@ -173,6 +174,7 @@ impl<'a> ClusterView<'a> {
         found.extend(self.check_lag(status));
         found.extend(self.check_clock(status.node_id));
         found.extend(self.check_connections(status));
+        found.extend(self.check_standbys(status));
         let (bytes, age) = (names::RETENTION_BYTES, names::RETENTION_AGE_NS);
         found.extend(self.check_retention(status, ("log.retention_bytes", bytes), size_text));
         found.extend(self.check_retention(status, ("log.retention_age", age), duration_text));
@@ -201,7 +203,7 @@ impl<'a> ClusterView<'a> {
             } else if !is_member {
                 let advice = "If it was removed, stop it. Otherwise add it with `tercet member add`";
                 finding("no member of the cluster", advice, "add-and-remove-nodes.md")
-            } else if status.peers.len() < 2 {
+            } else if count_first_site(status) < 3 && !self.is_standby(id) {
                 let advice = "Put its old data directory back: a cluster of two nodes cannot replace it";
                 finding("excluded: another data directory than before", advice, lost_disk)
             } else {
@@ -237,13 +239,34 @@ impl<'a> ClusterView<'a> {
     }
 
     fn check_lag(&self, status: &NodeStatus) -> Option<Finding> {
-        let leader = self.leader.filter(|leader| leader.node_id != status.node_id)?;
+        let leader = self.leader.filter(|leader| leader.node_id != status.node_id && !is_standby(status))?;
         let lag = peer_counter(leader, names::PEER_LAG_ENTRIES, status.node_id);
         let lag = lag.max(counter(status, names::MISSING_ENTRIES));
         (lag >= LAG_ENTRIES_MAX).then(|| {
             let advice = "It catches up by itself, unless its disk or its network is too slow";
             finding(format!("{lag} entries behind the leader"), advice, "a-node-is-slow.md")
         })
+    }
+
+    fn is_standby(&self, id: u16) -> bool {
+        let knows_it = |other: &&NodeStatus| {
+            if other.node_id == id { is_standby(other) } else { other.standbys().any(|(node, _)| node == id) }
+        };
+        self.answers.iter().any(knows_it)
+    }
+
+    /// Whether the node is a standby node whose line can be broken. That is one problem, and not one for each pair of nodes.
+    fn is_cut_off_standby(&self, id: u16) -> bool {
+        self.is_standby(id) && !self.leader.is_some_and(|leader| standbys::is_connected(leader, id))
+    }
+
+    fn check_standbys(&self, status: &NodeStatus) -> Vec<Finding> {
+        let Some(leader) = self.leader else { return Vec::from_iter(standbys::check_without_leader(status)) };
+        let answers = |id| self.answers.iter().any(|other| other.node_id == id);
+        let do_others_answer =
+            leader.peers.iter().all(|peer| answers(peer.node_id) || self.is_standby(peer.node_id));
+        let has_silent_row = |id| !self.is_complete && do_others_answer && !answers(id);
+        if leader.node_id == status.node_id { check_standbys(leader, has_silent_row) } else { Vec::new() }
     }
 
     fn check_clock(&self, id: u16) -> Option<Finding> {
@@ -268,7 +291,8 @@ impl<'a> ClusterView<'a> {
             let answer = self.answers.iter().find(|other| other.node_id == peer);
             // If a node does not answer, its own row says why.
             let may_run = answer.map_or(self.is_complete, |other| self.explain_exclusion(other).is_none());
-            (is_member > 0 && of_peer(names::PEER_IS_CONNECTED) == 0 && may_run).then(|| {
+            let is_reported = self.is_cut_off_standby(peer) || self.is_cut_off_standby(status.node_id);
+            (is_member > 0 && of_peer(names::PEER_IS_CONNECTED) == 0 && may_run && !is_reported).then(|| {
                 let reason = describe_dial_error(of_peer(names::PEER_DIAL_ERROR));
                 let is_insecure = of_peer(names::PEER_DIAL_ERROR) == INSECURE;
                 let advice = if is_insecure || of_peer(names::PEER_DIAL_ERROR) == REFUSED {
@@ -285,14 +309,15 @@ impl<'a> ClusterView<'a> {
         cut.collect()
     }
 
-    /// The cluster uses the largest value of all nodes. Older releases don't have these counters.
+    /// The cluster uses the largest value of all voters. Older releases don't have these counters.
     fn check_retention(
         &self,
         status: &NodeStatus,
         (setting, name): (&str, &str),
         show: fn(u64) -> String,
     ) -> Option<Finding> {
-        let other = self.answers.iter().max_by_key(|other| counter(other, name))?;
+        let voters = self.answers.iter().filter(|other| !is_standby(other));
+        let other = voters.max_by_key(|other| counter(other, name))?;
         let (own, largest) = (counter(status, name), counter(other, name));
         (0 < own && own < largest).then(|| {
             let largest = if largest == u64::MAX { "not set".to_owned() } else { show(largest) };
@@ -520,228 +545,4 @@ fn explain_silence(error: &Error) -> Finding {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use std::time::{Duration, SystemTime};
-
-    use super::{Problem, Row, find_problems};
-    use crate::{ClusterId, Durability, Error, NodeRole, NodeStatus, PeerStatus};
-
-    pub fn status(node_id: u16, role: NodeRole, counters: &[(&str, i64)]) -> NodeStatus {
-        let peer = |node_id| PeerStatus {
-            node_id,
-            is_connected: true,
-            next_index: 6,
-            match_appended: 5,
-            match_stable: 5,
-            state: "replicate",
-        };
-        NodeStatus {
-            cluster_id: ClusterId(1),
-            formatted_id: ClusterId(1),
-            node_id,
-            role,
-            term: 1,
-            leader_id: Some(1),
-            commit_index: 5,
-            last_index: 5,
-            flushed_index: 5,
-            first_offset: None,
-            last_offset: None,
-            log_checksum_index: 5,
-            log_checksum: 7,
-            producers: 0,
-            producers_checksum: 0,
-            durability: Durability::Disk,
-            uptime: Duration::from_secs(9),
-            version: String::new(),
-            peers: (1..=3).filter(|peer| *peer != node_id).map(peer).collect(),
-            counters: counters.iter().map(|(name, value)| ((*name).to_owned(), *value as u64)).collect(),
-        }
-    }
-
-    fn rows(nodes: Vec<NodeStatus>) -> Vec<Row> {
-        nodes.into_iter().map(|status| (format!("127.0.0.1:{}", status.node_id), Ok(status))).collect()
-    }
-
-    /// A healthy leader, and these counters of the leader and of a follower.
-    fn problems_of(leader: &[(&str, i64)], follower: &[(&str, i64)]) -> Vec<Problem> {
-        let nodes = vec![
-            status(1, NodeRole::Leader, leader),
-            status(2, NodeRole::Follower, follower),
-            status(3, NodeRole::Follower, &[]),
-        ];
-        find_problems(&rows(nodes))
-    }
-
-    #[test]
-    fn healthy_cluster_has_no_problems() {
-        assert_eq!(problems_of(&[("clients_max", 9), ("clients", 7)], &[("disk_size_bytes", 0)]), []);
-    }
-
-    #[test]
-    fn limits_are_named_before_they_are_reached() {
-        let notes = |leader: &[(&str, i64)], follower: &[(&str, i64)]| {
-            problems_of(leader, follower).into_iter().map(|problem| problem.note).collect::<Vec<_>>()
-        };
-        let clients = [("clients", 8), ("clients_max", 10)];
-        assert_eq!(notes(&[], &clients), ["8 client connections, and it accepts only 10"]);
-        let full = [("clients", 10), ("clients_max", 10)];
-        assert_eq!(notes(&[], &full), ["10 client connections: it accepts no more"]);
-        let active = [("producers_active", 85), ("producers_unused", 5), ("producers_max", 100)];
-        assert_eq!(notes(&active, &active), ["80 active producers, and the limit is 100 (`producers.max`)"]);
-        let names = |unneeded| {
-            let counters =
-                [("producers", 99), ("producers_names_max", 100), ("producers_unneeded", unneeded)];
-            notes(&counters, &[])
-        };
-        assert_eq!(names(19), ["80 producer names, and the limit is 100 (`producers.names_max`)"]);
-        assert_eq!(names(20), [""; 0], "the others make space");
-    }
-
-    #[test]
-    fn different_authorities_are_named() {
-        let found = problems_of(&[("authorities_checksum", 5)], &[("authorities_checksum", 7)]);
-        let notes: Vec<_> = found.iter().map(|problem| &problem.note[..]).collect();
-        assert_eq!(notes, ["accepts other CAs than node 2", "accepts other CAs than node 1"]);
-        assert_eq!(problems_of(&[("authorities_checksum", 5)], &[]), []);
-    }
-
-    #[test]
-    fn different_clients_files_are_named() {
-        assert_eq!(problems_of(&[("clients_checksum", 5)], &[("clients_checksum", 5)]), []);
-        let found = problems_of(&[("clients_checksum", 5)], &[("clients_checksum", 7)]);
-        let notes: Vec<_> = found.iter().map(|problem| &problem.note[..]).collect();
-        assert_eq!(notes, ["another clients file than on node 2", "another clients file than on node 1"]);
-    }
-
-    #[test]
-    fn certificate_is_renewed_in_time() {
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() as i64;
-        // Times are relative to now.
-        let notes = |counters: &[(&'static str, i64)]| {
-            let at = |(name, value): &(&'static str, i64)| {
-                (*name, if *name == "client_refusal" { *value } else { value + now })
-            };
-            let counters: Vec<_> = counters.iter().map(at).collect();
-            problems_of(&counters, &[]).into_iter().map(|problem| problem.note).collect::<Vec<_>>()
-        };
-        let (day, none) = (86_400, [""; 0]);
-        let expires = |end, renewal| notes(&[("certificate_end", end), ("certificate_renewal", renewal)]);
-        assert_eq!(expires(day, day / 2), none);
-        assert_eq!(expires(day + 3_610, -day), ["its certificate expires in 1d 1h"]);
-        // Older nodes.
-        assert_eq!(notes(&[("certificate_end", 31 * day)]), none);
-        assert_eq!(notes(&[("certificate_end", 29 * day + 10)]), ["its certificate expires in 29d 0h"]);
-        assert_eq!(notes(&[("certificate_end", -day)]), ["its certificate has expired"]);
-        let refuses = "refuses new clients: its certificate is not valid now";
-        assert_eq!(notes(&[("client_refusal", 1), ("certificate_end", -day)]), [refuses]);
-    }
-
-    #[test]
-    fn consumers_that_are_only_behind_are_no_problem() {
-        assert_eq!(problems_of(&[("consumer_behind_ms", 1 << 40), ("consumer_attempts", 2)], &[]), []);
-        let stuck = [("consumers_failing", 1), ("consumer_attempts", 7), ("consumers_deleted_unread", 2)];
-        let found = problems_of(&stuck, &[]);
-        let notes: Vec<_> = found.iter().map(|problem| &problem.note[..]).collect();
-        assert_eq!(
-            notes,
-            [
-                "consumers that fail at an event again and again: 1 (up to 7 attempts)",
-                "consumers whose unread events were deleted: 2"
-            ]
-        );
-    }
-
-    #[test]
-    fn slow_disk_is_named_without_a_leader() {
-        let found = problems_of(&[], &[("flush_mean_us", 49_000), ("election_timeout_us", 150_000)]);
-        assert_eq!(found, []);
-        let counters = [("flush_mean_us", 20_000), ("election_timeout_us", 40_000)];
-        let mut node = status(2, NodeRole::Follower, &counters);
-        node.leader_id = None;
-        let found = find_problems(&rows(vec![node]));
-        assert_eq!(found[0].note, "slow disk: a flush takes 20.00ms");
-        assert!(found[0].advice.starts_with("Elections wait"), "{}", found[0].advice);
-    }
-
-    #[test]
-    fn refused_node_is_replaced() {
-        let found = problems_of(&[], &[("batcher_refused_by", 1)]);
-        assert_eq!((found.len(), found[0].node_id, found[0].playbook), (1, Some(2), "node-lost-its-disk.md"));
-        assert!(found[0].advice.contains("`tercet member replace --servers LIST --node 2`"));
-    }
-
-    /// The notes and advices for nodes that others refuse, when no leader answers.
-    fn excluded(nodes: &[(u16, i64)]) -> Vec<(String, String)> {
-        let status = |(id, unknown_to): &(u16, i64)| NodeStatus {
-            leader_id: None,
-            ..status(
-                *id,
-                NodeRole::Follower,
-                &[("batcher_refused_by", 2), ("batcher_unknown_to", *unknown_to)],
-            )
-        };
-        let found = find_problems(&rows(nodes.iter().map(status).collect()));
-        found.into_iter().map(|problem| (problem.note, problem.advice)).collect()
-    }
-
-    #[test]
-    fn removed_node_is_no_lost_quorum() {
-        let found = excluded(&[(1, 2)]);
-        assert_eq!(found[0].0, "no member of the cluster");
-        assert!(found[0].1.starts_with("If it was removed, stop it."), "{found:?}");
-        let found = excluded(&[(1, 0)]);
-        assert!(found[0].1.contains("`tercet member replace"), "one of three is no majority: {found:?}");
-        let found = excluded(&[(1, 0), (2, 0)]);
-        assert!(found.len() == 2 && found[0].1.contains("Delete and format nothing"), "{found:?}");
-    }
-
-    #[test]
-    fn clock_that_differs_from_most_is_wrong() {
-        let offsets = |second, third| {
-            let of_peer = |peer, offset| {
-                [(format!("peer_clock_offset_us.{peer}"), offset), (format!("peer_is_connected.{peer}"), 1)]
-            };
-            let counters = [of_peer(2, second), of_peer(3, third)].concat();
-            let counters: Vec<(&str, i64)> =
-                counters.iter().map(|(name, value)| (name.as_str(), *value)).collect();
-            let found = problems_of(&counters, &[]);
-            found.into_iter().map(|problem| (problem.node_id.unwrap(), problem.note)).collect::<Vec<_>>()
-        };
-        assert_eq!(offsets(400_000, -400_000), []);
-        assert_eq!(offsets(0, -2_000_000), [(3, "the clock is 2.00s behind".to_owned())]);
-        assert_eq!(offsets(2_000_000, 2_000_000), [(1, "the clock is 2.00s behind".to_owned())]);
-    }
-
-    #[test]
-    fn missing_connection_is_reported_only_between_running_nodes() {
-        let cut = [("peer_is_member.3", 1), ("peer_is_connected.3", 0), ("peer_dial_error.3", 1)];
-        let found = problems_of(&[], &cut);
-        assert_eq!(found[0].note, "no connection to node 3: connection refused");
-        let mut rows = rows(vec![status(1, NodeRole::Leader, &[]), status(2, NodeRole::Follower, &cut)]);
-        let (server, text) = ("127.0.0.1:3".parse().unwrap(), "connection refused".to_owned());
-        rows.push(("node-3:3".to_owned(), Err(Error::Unreachable { server, text })));
-        let found = find_problems(&rows);
-        assert_eq!((found.len(), found[0].server.as_str()), (1, "node-3:3"));
-        assert_eq!(found[0].playbook, "a-node-died.md");
-    }
-
-    #[test]
-    fn smaller_retention_is_reported_with_the_node_that_keeps_more() {
-        let found = problems_of(&[("retention_bytes", -1)], &[("retention_bytes", 1 << 30)]);
-        let notes: Vec<_> = found.iter().map(|problem| (problem.node_id, problem.note.as_str())).collect();
-        assert_eq!(notes, [(Some(2), "log.retention_bytes is 1GiB here, but not set on node 1")]);
-        let day = 24 * 3600 * 1_000_000_000;
-        assert_eq!(problems_of(&[("retention_age_ns", day)], &[("retention_age_ns", day)]), []);
-    }
-
-    #[test]
-    fn different_logs_are_found() {
-        let mut nodes = vec![status(1, NodeRole::Leader, &[]), status(2, NodeRole::Follower, &[])];
-        nodes[1].log_checksum = 8;
-        let found = find_problems(&rows(nodes.clone()));
-        assert!(found.iter().all(|problem| problem.playbook == "corruption-reported.md") && found.len() == 2);
-        nodes[1].log_checksum_index = 4;
-        assert_eq!(find_problems(&rows(nodes)), []);
-    }
-}
+pub(crate) mod tests;

@@ -1,0 +1,102 @@
+//! How far standby nodes are (decision 0031). Each reports what it has stored, and the leader compares that with its own log.
+
+use std::collections::BTreeMap;
+
+use super::Batcher;
+use crate::agent::commands::SenderCommand;
+use crate::base::clock::Clock;
+use crate::base::ids::NodeId;
+use crate::base::service::ServiceKind;
+use crate::metrics::{Counter, Counters, names};
+use crate::protocol::client::standby_counters::{
+    BEHIND_US, CAN_BE_RESTORED, EVENTS_BEHIND, IS_KNOWN, IS_STANDBY,
+};
+use crate::protocol::frame::FEATURE_CLUSTER_VERSION_8;
+use crate::protocol::peer::{Report, StandbyReport};
+
+const PEER_COUNTERS: [&str; 5] = [IS_STANDBY, IS_KNOWN, CAN_BE_RESTORED, EVENTS_BEHIND, BEHIND_US];
+
+pub(super) struct StandbyGauges {
+    is_standby: Counter,
+    is_unrestorable: Counter,
+    /// The [`PEER_COUNTERS`] of each peer that has been a standby node since the start.
+    peers: BTreeMap<NodeId, [Counter; 5]>,
+}
+
+impl StandbyGauges {
+    pub(super) fn new(counters: &Counters) -> Self {
+        Self {
+            is_standby: counters.register(names::IS_STANDBY),
+            is_unrestorable: counters.register(names::IS_UNRESTORABLE),
+            peers: BTreeMap::new(),
+        }
+    }
+}
+
+impl<C: Clock> Batcher<C> {
+    pub(super) fn is_standby(&self) -> bool {
+        self.cx.raft.membership().is_standby(self.cx.settings.node_id)
+    }
+
+    /// `None` unless this is a standby node.
+    pub fn standby_report(&self) -> Option<StandbyReport> {
+        self.is_standby().then(|| {
+            let (log, stable) = (&self.cx.log, self.cx.raft.stable_index());
+            // An entry that has left the memory is readable.
+            let next_offset = log
+                .entries()
+                .get(stable)
+                .map_or(log.readable().1.next(), |entry| entry.header().next_offset());
+            let can_be_restored = stable >= self.retention.log_start().index
+                && !self.publishing.is_ahead()
+                && !ServiceKind::ALL.into_iter().any(|kind| self.lacks_state(kind));
+            StandbyReport { next_offset, can_be_restored }
+        })
+    }
+
+    /// The leader gets a report with each acknowledgement. The other voters get one each second, because they can lead next.
+    pub(super) fn report_to_leader(&mut self) {
+        if let Some(slot) = self.cx.raft.leader().and_then(|leader| self.peers.slot_of(leader)) {
+            self.send_standby_report(slot);
+        }
+    }
+
+    pub(super) fn send_standby_report(&mut self, slot: usize) {
+        if let Some(report) = self.standby_report() {
+            let command = SenderCommand::Report(Report::Standby(report));
+            self.peers.send_if_supported(slot, FEATURE_CLUSTER_VERSION_8, command, &self.cx);
+        }
+    }
+
+    pub(super) fn update_standby_gauges(&mut self) {
+        let own = self.standby_report();
+        let gauges = &mut self.standby_gauges;
+        gauges.is_standby.set(own.is_some().into());
+        gauges.is_unrestorable.set(own.is_some_and(|own| !own.can_be_restored).into());
+        for node in self
+            .members
+            .configurations()
+            .newest()
+            .standbys
+            .iter()
+            .filter(|node| **node != self.cx.settings.node_id)
+        {
+            let register = || PEER_COUNTERS.map(|name| self.cx.registry.register_instance(name, node.0));
+            gauges.peers.entry(*node).or_insert_with(register);
+        }
+        for (node, counters) in &self.standby_gauges.peers {
+            counters.iter().zip(self.measure_standby(*node)).for_each(|(counter, value)| counter.set(value));
+        }
+    }
+
+    /// The values of the [`PEER_COUNTERS`].
+    fn measure_standby(&self, node: NodeId) -> [u64; 5] {
+        let is_standby = self.cx.raft.membership().is_standby(node);
+        let report = self.peers.find(node).and_then(|peer| peer.standby);
+        let Some(report) = report.filter(|_| is_standby && self.cx.raft.is_leader()) else {
+            return [is_standby.into(), 0, 0, 0, 0];
+        };
+        let events = self.cx.log.applied().next_offset.0.saturating_sub(report.next_offset.0);
+        [1, 1, report.can_be_restored.into(), events, self.time_behind_ns(report.next_offset).div_ceil(1_000)]
+    }
+}

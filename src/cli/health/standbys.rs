@@ -1,0 +1,173 @@
+//! Standby nodes: how far behind they are, and what is wrong with them. Only the leader knows both.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{Finding, Row, counter, finding, peer_counter};
+use crate::base::units::{age_text, counted};
+use crate::metrics::names;
+use crate::{NodeRole, NodeStatus, StandbyProgress};
+
+const PAGE: &str = "second-site.md";
+const BEHIND_MAX: Duration = Duration::from_secs(10);
+
+pub fn is_standby(status: &NodeStatus) -> bool {
+    counter(status, names::IS_STANDBY) > 0
+}
+
+/// For Raft, a standby node is a learner.
+pub fn role_of(status: &NodeStatus) -> &'static str {
+    if is_standby(status) { "standby" } else { status.role.as_str() }
+}
+
+/// The members that this node knows, without standby nodes.
+pub fn count_first_site(status: &NodeStatus) -> usize {
+    status.peers.len() + usize::from(!is_standby(status)) - status.standbys().count()
+}
+
+pub fn is_connected(leader: &NodeStatus, standby: u16) -> bool {
+    peer_counter(leader, names::PEER_IS_CONNECTED, standby) > 0
+}
+
+/// The leader reports at most one problem for each standby node. `has_silent_row`: a server that does not answer can be that node,
+/// and has a problem of its own.
+pub(super) fn check_standbys(leader: &NodeStatus, has_silent_row: impl Fn(u16) -> bool) -> Vec<Finding> {
+    let check = |(node, progress): (u16, Option<StandbyProgress>)| match progress {
+        _ if !is_connected(leader, node) => {
+            let advice = format!(
+                "The cluster works without it. Check that it runs, and the line to its site; the log of node {} has the error",
+                leader.node_id
+            );
+            (!has_silent_row(node))
+                .then(|| finding(format!("no connection to standby node {node}"), advice, PAGE))
+        }
+        Some(progress) if !progress.can_be_restored => {
+            Some(finding(format!("standby node {node} cannot be restored now"), UNRESTORABLE, PAGE))
+        }
+        Some(progress) if progress.time_behind > BEHIND_MAX => {
+            let advice = "It catches up by itself, unless its disk or its line is too slow";
+            Some(finding(
+                format!("standby node {node} is over {} behind", age_text(BEHIND_MAX)),
+                advice,
+                PAGE,
+            ))
+        }
+        _ => None,
+    };
+    leader.standbys().filter_map(check).collect()
+}
+
+const UNRESTORABLE: &str =
+    "Retention has replaced its log, and it lacks entries or a snapshot. This ends once it has caught up";
+
+/// What a standby node says of itself, for a user who can't ask the leader.
+pub(super) fn check_without_leader(status: &NodeStatus) -> Option<Finding> {
+    if counter(status, names::IS_UNRESTORABLE) > 0 {
+        return Some(finding("this standby node cannot be restored now", UNRESTORABLE, PAGE));
+    }
+    let advice =
+        "Either its line is broken, or the first site has no leader. Find out which before you take over";
+    (is_standby(status) && status.leader_id.is_none())
+        .then(|| finding("this standby node has no leader", advice, PAGE))
+}
+
+fn find_leader(rows: &[Row]) -> Option<&NodeStatus> {
+    let nodes = rows.iter().filter_map(|(_, row)| row.as_ref().ok());
+    nodes.filter(|status| status.role == NodeRole::Leader).max_by_key(|status| status.term)
+}
+
+/// For example `31 ms behind`.
+pub fn describe_time(progress: &StandbyProgress) -> String {
+    match progress.time_behind {
+        time if time < BEHIND_MAX => format!("{} ms behind", time.as_micros().div_ceil(1_000)),
+        time => format!("{} behind", age_text(time)),
+    }
+}
+
+/// For example `standby node 4: 31 ms behind, lacks 2015 events`.
+pub fn describe_standby(node: u16, is_connected: bool, progress: Option<StandbyProgress>) -> String {
+    let state = if is_connected { "" } else { "disconnected, " };
+    let Some(progress) = progress else {
+        return format!("standby node {node}: {state}has not reported to the leader how far it is");
+    };
+    let events = counted(progress.events_behind, "event", "events");
+    let warning = if progress.can_be_restored { "" } else { ", cannot be restored now" };
+    format!("standby node {node}: {state}{}, lacks {events}{warning}", describe_time(&progress))
+}
+
+pub fn describe_standbys(rows: &[Row]) -> Vec<String> {
+    let Some(leader) = find_leader(rows) else { return Vec::new() };
+    leader
+        .standbys()
+        .map(|(node, progress)| describe_standby(node, is_connected(leader, node), progress))
+        .collect()
+}
+
+pub fn progress_to_json(progress: StandbyProgress) -> Value {
+    json!({
+        "events_behind": progress.events_behind,
+        "behind_ms": progress.time_behind.as_micros() as f64 / 1e3,
+        "restorable": progress.can_be_restored,
+    })
+}
+
+pub(super) fn standbys_to_json(rows: &[Row]) -> Vec<Value> {
+    let Some(leader) = find_leader(rows) else { return Vec::new() };
+    let to_json = |(node, progress): (u16, Option<StandbyProgress>)| json!({ "node_id": node, "connected": is_connected(leader, node), "progress": progress.map(progress_to_json) });
+    leader.standbys().map(to_json).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::describe_standbys;
+    use crate::cli::health::Row;
+    use crate::cli::health::problems::find_problems;
+    use crate::cli::health::problems::tests::status;
+    use crate::{Error, NodeRole};
+
+    /// Node 3 is a standby node. The first counters are those of the leader.
+    fn rows(counters: &[(&str, i64)]) -> Vec<Row> {
+        let voter = [("peer_is_member.3", 1), ("peer_is_standby.3", 1)];
+        let standby = [("is_standby", 1), ("peer_is_member.1", 1), ("peer_is_member.2", 1)];
+        let nodes = [
+            status(1, NodeRole::Leader, &[counters, &voter, &[("standby_is_known.3", 1)]].concat()),
+            status(2, NodeRole::Follower, &voter),
+            status(3, NodeRole::Learner, &standby),
+        ];
+        nodes.map(|node| (node.node_id.to_string(), Ok(node))).into()
+    }
+
+    fn notes(rows: &[Row]) -> Vec<String> {
+        find_problems(rows).into_iter().map(|problem| problem.note).collect()
+    }
+
+    #[test]
+    fn broken_line_is_one_problem() {
+        let mut rows = rows(&[
+            ("standby_can_be_restored.3", 1),
+            ("standby_events_behind.3", 7),
+            ("standby_behind_us.3", 61_000_000),
+        ]);
+        assert_eq!(notes(&rows), ["no connection to standby node 3"]);
+        assert_eq!(notes(&rows[..2]), ["no connection to standby node 3"]);
+        assert_eq!(describe_standbys(&rows), ["standby node 3: disconnected, 1m 1s behind, lacks 7 events"]);
+        rows[2].1.as_mut().unwrap().leader_id = None;
+        assert_eq!(notes(&rows[2..]), ["this standby node has no leader"]);
+        rows[2].1 =
+            Err(Error::Unreachable { server: "127.0.0.1:3".parse().unwrap(), text: "no answer".to_owned() });
+        assert_eq!(notes(&rows), ["no answer"]);
+    }
+
+    #[test]
+    fn leader_names_a_standby_that_is_of_no_use() {
+        let notes = |can_be_restored, behind_us| {
+            let progress =
+                [("standby_can_be_restored.3", can_be_restored), ("standby_behind_us.3", behind_us)];
+            notes(&rows(&[&progress[..], &[("peer_is_connected.3", 1)]].concat())[..1])
+        };
+        assert_eq!(notes(1, 10_000_000), [""; 0]);
+        assert_eq!(notes(1, 10_000_001), ["standby node 3 is over 10s behind"]);
+        assert_eq!(notes(0, 0), ["standby node 3 cannot be restored now"]);
+    }
+}

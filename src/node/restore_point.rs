@@ -1,0 +1,172 @@
+//! The entries at which a restored log can end, and the one that the user has asked for.
+//!
+//! A log that was never trimmed can end anywhere. Any other needs a checkpoint, and can't end before it, because the state contains
+//! the entries up to there. The log must also contain the snapshots that its service and its tables need at that point.
+
+use std::fmt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::service_needs::ServiceNeeds;
+use crate::base::clock::NS_PER_S;
+use crate::base::ids::{LogIndex, Offset, Term};
+use crate::base::units::utc_text;
+use crate::entry::{Configuration, EntryHeader, EntryKind, EntryView};
+use crate::log::Checkpoint;
+
+/// Where a restored log ends: after the last whole entry up to here.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Until {
+    End,
+    Index(LogIndex),
+    Offset(Offset),
+    /// By the clock of the leaders.
+    Time(SystemTime),
+}
+
+impl Until {
+    fn includes(self, point: &Point) -> bool {
+        match self {
+            Self::End => true,
+            Self::Index(index) => point.header.index <= index,
+            Self::Offset(offset) => point.last_offset() <= offset,
+            Self::Time(time) => point.time() <= time,
+        }
+    }
+}
+
+/// The end of an entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Point {
+    pub header: EntryHeader,
+    pub chain: u64,
+}
+
+impl Point {
+    /// Zero if there was no event yet.
+    pub fn last_offset(&self) -> Offset {
+        self.header.next_offset().prev()
+    }
+
+    pub fn time(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_nanos(self.header.timestamp_unix_ns)
+    }
+
+    /// Rounded up to a second, so that a restore to this time includes the entry.
+    pub fn time_text(&self) -> String {
+        utc_text(UNIX_EPOCH + Duration::from_secs(self.header.timestamp_unix_ns.div_ceil(NS_PER_S)))
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "index {} (offset {}, {})", self.header.index, self.last_offset(), self.time_text())
+    }
+}
+
+/// Why a log can't be restored. Each text follows the name of the directory.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum NoPoint {
+    #[error("contains no complete log")]
+    Empty,
+    #[error(
+        "has a checkpoint at index {checkpoint}, but its log ends at {last}; let its node catch up, or use a backup or the \
+         directory of another node"
+    )]
+    Ahead { checkpoint: LogIndex, last: LogIndex },
+    #[error(
+        "lacks the state of the service or of the tables; use a backup, or the directory of another node"
+    )]
+    LacksState,
+    #[error("does not reach back to that point; the oldest possible one is {0}")]
+    TooOld(Box<Point>),
+    #[error("ends before that point; the newest possible one is {0}")]
+    TooNew(Box<Point>),
+}
+
+/// What a restore needs besides the entries.
+pub struct Found {
+    pub point: Point,
+    /// The one in force at the point.
+    pub configuration: Configuration,
+    /// `None` if the log was never trimmed.
+    pub checkpoint: Option<Checkpoint>,
+}
+
+/// Gets all entries of a log, in order.
+pub struct PointSearch {
+    until: Until,
+    /// The older one first. From the first entry on, only the one that a restore uses.
+    checkpoints: Vec<Checkpoint>,
+    needs: Option<ServiceNeeds>,
+    /// The log can end here and at each later entry.
+    oldest: Option<Point>,
+    last: Option<Point>,
+    /// The last entry that `until` includes, and whether the log can end there.
+    chosen: Option<(Point, bool)>,
+    /// An entry was not included. Later ones aren't either, even if a wrong clock has given them an earlier time.
+    is_past: bool,
+    configuration: Option<Configuration>,
+}
+
+impl PointSearch {
+    pub const fn new(until: Until, checkpoints: Vec<Checkpoint>) -> Self {
+        Self {
+            until,
+            checkpoints,
+            needs: None,
+            oldest: None,
+            last: None,
+            chosen: None,
+            is_past: false,
+            configuration: None,
+        }
+    }
+
+    pub fn note(&mut self, entry: &EntryView<'_>) {
+        let point = Point { header: *entry.header(), chain: entry.chain() };
+        let (index, checkpoints) = (point.header.index, &mut self.checkpoints);
+        let needs = self.needs.get_or_insert_with(|| {
+            checkpoints.retain(|checkpoint| index > LogIndex(1) && checkpoint.id.index.next() >= index);
+            checkpoints.truncate(1);
+            ServiceNeeds::new(index, checkpoints.first())
+        });
+        needs.note(entry);
+        let is_complete =
+            needs.are_met() && checkpoints.iter().all(|checkpoint| checkpoint.id.index <= index);
+        // `tercet format` has written the entry of term 0, without a time.
+        let is_possible = is_complete && point.header.term > Term::ZERO;
+        (self.oldest, self.last) = (self.oldest.or(Some(point)).filter(|_| is_possible), Some(point));
+        self.is_past |= !self.until.includes(&point);
+        if !self.is_past {
+            self.chosen = Some((point, is_possible || (is_complete && self.until == Until::End)));
+            if point.header.kind == EntryKind::Configuration {
+                self.configuration = entry.configuration().ok();
+            }
+        }
+    }
+
+    /// The oldest point from which on all are possible.
+    pub fn oldest(&self) -> Result<Point, NoPoint> {
+        let last = self.last.filter(|last| last.header.term > Term::ZERO).ok_or(NoPoint::Empty)?.header.index;
+        self.oldest.ok_or(match self.checkpoints.first().map(|checkpoint| checkpoint.id.index) {
+            Some(checkpoint) if checkpoint > last => NoPoint::Ahead { checkpoint, last },
+            _ => NoPoint::LacksState,
+        })
+    }
+
+    /// A time after the last entry is no error, because the cluster may have been quiet.
+    pub fn finish(mut self) -> Result<Found, NoPoint> {
+        let Some((point, true)) = self.chosen else { return Err(NoPoint::TooOld(Box::new(self.oldest()?))) };
+        let is_missing = match self.until {
+            Until::Index(index) => point.header.index < index,
+            Until::Offset(offset) => point.last_offset() < offset && !self.is_past,
+            Until::End | Until::Time(_) => false,
+        };
+        if is_missing {
+            return Err(NoPoint::TooNew(Box::new(point)));
+        }
+        let checkpoint = self.checkpoints.pop();
+        let configuration = self.configuration.or_else(|| checkpoint.as_ref()?.configuration().ok());
+        Ok(Found { point, configuration: configuration.ok_or(NoPoint::Empty)?, checkpoint })
+    }
+}
