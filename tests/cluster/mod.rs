@@ -283,6 +283,12 @@ impl TestNode {
         self.config.to_str().expect("UTF-8")
     }
 
+    /// For clients and for peers.
+    pub fn addresses(&self) -> [String; 2] {
+        let settings = Settings::from_file(&self.config).expect("valid settings");
+        [settings.own().client.to_string(), settings.own().peer.to_string()]
+    }
+
     /// Starts the node and waits until it is ready.
     pub fn start(&mut self) {
         self.launch();
@@ -461,14 +467,23 @@ impl TestCluster {
 
     /// Like [`TestCluster::add_node`], with settings changed by `change`.
     pub fn add_node_with(&mut self, change: impl Fn(&mut Settings)) -> usize {
-        let (mut node, own) = self.new_node(true, &change);
+        self.join(&change, &[])
+    }
+
+    /// Like [`TestCluster::add_node`], for a standby node.
+    pub fn add_standby(&mut self) -> usize {
+        self.join(&|_| (), &["--standby"])
+    }
+
+    fn join(&mut self, change: &impl Fn(&mut Settings), options: &[&str]) -> usize {
+        let (mut node, own) = self.new_node(true, change);
         run(&["format", "--join", "--config", node.config()]).expect_code(0);
         node.start();
         let (client, peer) = (own.client.to_string(), own.peer.to_string());
         let (servers, id) = (self.servers(), own.id.to_string());
         let add =
             ["member", "add", "--servers", &servers, "--node", &id, "--client", &client, "--peer", &peer];
-        run(&add).expect_code(0);
+        run(&[&add, options].concat()).expect_code(0);
         self.nodes.push(node);
         self.nodes.len() - 1
     }

@@ -93,13 +93,13 @@ impl Drop for Program {
 }
 
 /// The directory with the programs of this build.
-fn target() -> PathBuf {
+pub fn target() -> PathBuf {
     let test = std::env::current_exe().expect("a path");
     test.ancestors().nth(2).expect("a directory").to_owned()
 }
 
 /// `cargo test` has built the examples already, but `cargo test --test processes` hasn't.
-fn build_examples() {
+pub fn build_examples() {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--locked", "--examples"]).current_dir(root());
     if !cfg!(debug_assertions) {

@@ -11,5 +11,6 @@ mod files;
 #[path = "../needs/mod.rs"]
 mod needs;
 mod programs;
+mod second_site;
 mod services;
 mod workers;

@@ -29,7 +29,8 @@ groups:
           playbook: docs/playbooks/a-node-died.md
 
       - alert: TercetNodeNotReady
-        expr: tercet_ready == 0
+        # A standby node has an alert of its own.
+        expr: tercet_ready == 0 unless tercet_is_standby == 1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -54,7 +55,9 @@ groups:
 
       - alert: TercetNodesCannotConnect
         # While a node is down, its peers are not the problem.
-        expr: tercet_peer_connected == 0 unless on (job) (up{job="tercet"} == 0)
+        expr: >-
+          tercet_peer_connected == 0 unless on (job) (up{job="tercet"} == 0)
+          unless tercet_peer_is_standby == 1 unless on (job, instance) tercet_is_standby == 1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -62,12 +65,23 @@ groups:
           playbook: docs/playbooks/nodes-cannot-connect.md
 
       - alert: TercetFollowerBehind
-        expr: tercet_peer_lag_entries > 1000
+        expr: tercet_peer_lag_entries > 1000 unless tercet_peer_is_standby == 1
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "Node {{ $labels.peer }} is {{ $value }} log entries behind"
           playbook: docs/playbooks/a-node-is-slow.md
+
+      - alert: TercetStandbyBehind
+        # Only the leader reports it. The alert continues if another node leads.
+        expr: >-
+          count by (job, peer) (tercet_standby_behind_seconds > 10 or tercet_standby_restorable == 0
+          or (tercet_peer_connected == 0 and tercet_peer_is_standby == 1 and on (job, instance) tercet_is_leader == 1))
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Standby node {{ $labels.peer }} is disconnected, over 10 s behind, or can't be restored; `tercet status` says which"
+          playbook: docs/playbooks/second-site.md
 
       - alert: TercetSlowDisk
         expr: histogram_quantile(0.5, rate(tercet_disk_flush_duration_seconds_bucket[5m])) > 0.05

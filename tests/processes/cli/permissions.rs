@@ -138,6 +138,7 @@ fn forbidden_messages_change_nothing() {
         ClientMessage::TransferLeadership { request_id, to: NodeId(1) },
         ClientMessage::ChangeMember { request_id, change },
         ClientMessage::AddMember { request_id, node: NodeId(2), client: "a:1", peer: "a:2" },
+        ClientMessage::AddStandby { request_id, node: NodeId(2), client: "a:1", peer: "a:2" },
         ClientMessage::Copy { request_id, what: CopyKind::Log, from: 1 },
         ClientMessage::OpenConsumer { request_id, name: "other", reset_to: Offset(1) },
         ClientMessage::DeleteConsumer { request_id, name: "other" },

@@ -78,6 +78,7 @@ fn first_entry() -> Result<Entry, Failure> {
         ids_max: 0,
         voters: vec![Member { node_id: NodeId(1), incarnation: Incarnation(0) }],
         learners: Vec::new(),
+        standbys: Default::default(),
         addresses: std::collections::BTreeMap::new(),
     };
     Ok(encode_configuration(&context_after(None), &configuration)?)

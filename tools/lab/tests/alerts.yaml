@@ -167,3 +167,28 @@ tests:
             exp_annotations:
               summary: b refuses new clients; /readyz says why
               playbook: docs/playbooks/certificates.md
+  - name: a broken line to a standby node is one alert, also while the leader changes
+    interval: 15s
+    input_series:
+      - { series: 'tercet_is_leader{job="tercet", instance="a"}', values: 1x4 0x30 }
+      - { series: 'tercet_is_leader{job="tercet", instance="b"}', values: 0x4 1x30 }
+      - { series: 'tercet_peer_is_standby{job="tercet", instance="a", peer="4"}', values: 1x35 }
+      - { series: 'tercet_peer_is_standby{job="tercet", instance="b", peer="4"}', values: 1x35 }
+      - { series: 'tercet_peer_connected{job="tercet", instance="a", peer="4"}', values: 0x35 }
+      - { series: 'tercet_peer_connected{job="tercet", instance="b", peer="4"}', values: 0x35 }
+      - { series: 'tercet_peer_lag_entries{job="tercet", instance="b", peer="4"}', values: 5000x35 }
+      - { series: 'tercet_standby_behind_seconds{job="tercet", instance="b", peer="4"}', values: _x4 60+15x30 }
+      - { series: 'tercet_is_standby{job="tercet", instance="far"}', values: 1x35 }
+      - { series: 'tercet_ready{job="tercet", instance="far"}', values: 0x35 }
+      - { series: 'tercet_peer_connected{job="tercet", instance="far", peer="1"}', values: 0x35 }
+    alert_rule_test:
+      - eval_time: 2m15s
+        alertname: TercetStandbyBehind
+        exp_alerts:
+          - exp_labels: { job: tercet, peer: "4", severity: warning }
+            exp_annotations:
+              summary: "Standby node 4 is disconnected, over 10 s behind, or can't be restored; `tercet status` says which"
+              playbook: docs/playbooks/second-site.md
+      - { eval_time: 8m, alertname: TercetNodesCannotConnect, exp_alerts: [] }
+      - { eval_time: 8m, alertname: TercetFollowerBehind, exp_alerts: [] }
+      - { eval_time: 8m, alertname: TercetNodeNotReady, exp_alerts: [] }

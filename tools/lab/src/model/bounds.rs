@@ -22,6 +22,8 @@ pub struct Bounds {
     pub voters: u16,
     /// Initial number of learners, with the next ids.
     pub learners: u16,
+    /// Whether these are standby nodes. Without `changes` they get no entries, so they lag as much as possible.
+    pub are_standbys: bool,
     /// Election timeouts. Questions about an unconfirmed tail count too.
     pub elections: u8,
     /// Proposed entries, without the first entry of each leader.
@@ -52,6 +54,7 @@ impl Bounds {
     pub const MINIMAL: Self = Self {
         voters: 3,
         learners: 0,
+        are_standbys: false,
         elections: 1,
         proposals: 0,
         crashes: 0,
@@ -67,21 +70,35 @@ impl Bounds {
     };
 
     pub fn membership(&self) -> Membership {
+        let plain = self.plain_membership();
+        let standbys = plain.learners().iter().copied().filter(|_| self.are_standbys).collect();
+        plain.with_standbys(standbys)
+    }
+
+    fn plain_membership(&self) -> Membership {
         let voters = (1..=self.voters).map(NodeId).collect();
         let learners = (self.voters + 1..=self.voters + self.learners).map(NodeId).collect();
         Membership::new(voters, learners).expect("the membership is valid")
     }
 
-    /// The membership that change 0 or 1 proposes.
+    /// The membership that change 0 or 1 proposes. With standby nodes, the first change makes them plain learners.
     pub fn next_membership(&self, change: u8) -> Membership {
+        let Some(change) = change.checked_sub(self.are_standbys.into()) else {
+            return self.plain_membership();
+        };
         let all = (1..=self.voters + self.learners).map(NodeId);
         let voters = all.filter(|node| change == 0 || *node != NodeId(1)).collect();
         Membership::new(voters, Vec::new()).expect("the membership is valid")
     }
 
+    /// Whether the node at this place gets no entries.
+    pub fn lags(&self, place: usize) -> bool {
+        self.are_standbys && self.changes == 0 && place >= usize::from(self.voters)
+    }
+
     /// Whether nodes differ only in their ids, so that states which differ only in the order of nodes are equivalent.
     pub fn is_symmetric(&self) -> bool {
         // In a pre-vote campaign the lower id has priority, and change 1 removes voter 1.
-        self.learners == 0 && self.changes == 0 && !self.pre_votes && self.voters == 3
+        (self.learners == 0 || self.are_standbys) && self.changes == 0 && !self.pre_votes && self.voters == 3
     }
 }

@@ -219,6 +219,13 @@ impl State {
                 let next = bounds.next_membership(change);
                 self.budget.changes -= 1;
                 self.act(bounds, place, |node, history| {
+                    if bounds.are_standbys
+                        && change == 0
+                        && node.raft.may_change(&bounds.next_membership(1)).is_ok()
+                    {
+                        history.record_violation("a standby node can be promoted in one step".to_owned());
+                        return true;
+                    }
                     let entry = node.raft.propose_membership(next.clone());
                     entry.is_ok_and(|entry| {
                         history.note_configuration(entry.term, entry.index, next);
@@ -386,7 +393,7 @@ impl State {
     }
 
     fn replicate(&mut self, bounds: &Bounds, place: usize, node: &mut Node) {
-        for peer in (0..self.nodes.len()).filter(|peer| *peer != place) {
+        for peer in (0..self.nodes.len()).filter(|peer| *peer != place && !bounds.lags(*peer)) {
             while let Some(plan) = node.raft.next_send(id(peer)) {
                 let last = plan.last.max(plan.prev.index);
                 let indexes = plan.prev.index.next().get()..=last.get();

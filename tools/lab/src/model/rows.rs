@@ -51,6 +51,12 @@ pub const ROWS: &[Row] = &[
         4_807_049,
         Bounds { elections: 2, tears: 1, crashes: 1, ..MINIMAL },
     ),
+    long(
+        "torn log, two elections, standby",
+        0,
+        Bounds { elections: 2, tears: 1, learners: 1, are_standbys: true, ..MINIMAL },
+    ),
+    long("standby, learner, voter", 0, Bounds { are_standbys: true, ..CHANGING }),
     short("transfer", 29_623, Bounds { transfers: 1, ..MINIMAL }),
     long("transfer, entry", 590_667, Bounds { transfers: 1, proposals: 1, ..MINIMAL }),
     long("transfer, crash", 152_032, Bounds { transfers: 1, crashes: 1, ..MINIMAL }),

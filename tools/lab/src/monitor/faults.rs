@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use tercet::base::settings::SecuritySettings;
+use tercet::cli::local::ports::free_addresses;
 use tercet::log::layout::ENTRIES_POSITION;
 use tercet::{Cluster as Client, Reject, StartAt, Subscriber};
 
@@ -91,6 +92,21 @@ pub const FAULTS: &[Fault] = &[
             let other = lab.cluster.others(lab.victim)[0];
             lab.cluster.network()?.set_pair(lab.victim, other, Traffic::Cut)?;
             heal(|lab| Ok(lab.cluster.network()?.heal()?))
+        },
+    ),
+    fault(
+        "lost standby",
+        ("no connection to standby node 4", "second-site.md", &["TercetStandbyBehind"]),
+        |lab| {
+            // Nobody listens there, so the call ends with an error after it has added the node.
+            let [client, peer] = [0, 1].map(|_| free_addresses(1).map(|found| found[0].to_string()));
+            let _ = lab.cluster.client()?.with_timeout(Duration::from_secs(1)).add_standby(
+                4,
+                &client?,
+                &peer?,
+                |_| (),
+            );
+            heal(|lab| Ok(lab.cluster.client()?.remove_member(4).map(drop)?))
         },
     ),
     fault("frozen follower", ("no answer", "a-node-died.md", &["TercetNodeDown"]), |lab| {

@@ -421,6 +421,7 @@ impl Cluster {
         if self.has_ids && serving.batcher.configurations().committed().cluster_version >= IDS_SINCE {
             self.publishers.iter_mut().for_each(Publisher::begin_ids);
         }
+        self.check_standby(place)?;
         self.check_service(place)
     }
 
@@ -611,10 +612,17 @@ impl Cluster {
             return Vec::new();
         };
         let committed = newest.committed();
-        let add = self.shape.ids().filter(|node| committed.member(*node).is_none()).map(Job::Add);
+        let add =
+            |node| if self.shape.standby == Some(node) { Job::AddStandby(node) } else { Job::Add(node) };
+        let add = self.shape.ids().filter(|node| committed.member(*node).is_none()).map(add);
         let change = |kind, node| Job::Change(MemberChange { kind, node, incarnation: Incarnation(0) });
-        let promote = committed.learners.iter().map(|learner| change(ChangeKind::Promote, learner.node_id));
-        let mut jobs: Vec<Job> = add.chain(promote).collect();
+        // The cluster must refuse to promote a standby node.
+        let learners = committed.learners.iter().map(|learner| learner.node_id);
+        let learners = learners.filter(|node| !committed.is_standby(*node) || !self.adversary.has_ended());
+        let mut jobs: Vec<Job> = add.chain(learners.map(|node| change(ChangeKind::Promote, node))).collect();
+        if self.adversary.promotes_standby(self.now_ns()) {
+            jobs.extend(committed.standbys.iter().map(|node| change(ChangeKind::EndStandby, *node)));
+        }
         let may_shrink =
             configurations().all(|known| known.newest().voters.len() > usize::from(self.shape.founders));
         if !self.adversary.has_ended() && may_shrink {
@@ -693,14 +701,15 @@ impl Cluster {
     /// Whether one node began the cluster, and this many were added that it can lose any disk.
     #[must_use]
     pub const fn has_grown_from_one(&self) -> bool {
-        self.shape.founders == 1 && self.shape.nodes > 2
+        self.shape.founders == 1 && self.shape.nodes > 2 + self.shape.standby.is_some() as u16
     }
 
     /// Whether the cluster can lose a disk. A node that is still recovering would be a second one that may lack entries.
     #[must_use]
     pub fn all_nodes_vote(&self) -> bool {
         let votes = |serving: &Serving| {
-            serving.batcher.configurations().committed().voters.len() == self.nodes.len()
+            let committed = serving.batcher.configurations().committed();
+            committed.voters.len() + committed.standbys.len() == self.nodes.len()
                 && serving.batcher.raft().unconfirmed_tail().is_none()
         };
         self.nodes.iter().all(|node| node.serving().is_some_and(votes))

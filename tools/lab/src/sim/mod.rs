@@ -28,6 +28,7 @@ mod round_trips;
 mod run;
 pub mod scenarios;
 mod services;
+mod standby;
 mod table_scenarios;
 mod totals;
 pub mod workers;

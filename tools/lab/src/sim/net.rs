@@ -146,6 +146,8 @@ pub struct World {
     pub faults: NetFaults,
     /// Additional delay of everything between nodes.
     pub peer_delay_ns: u64,
+    /// A node at a second site, and the further delay between it and the other nodes.
+    pub far_host: Option<(Host, u64)>,
     /// See [`SimNet::client_timeout_ns`].
     pub client_timeout_ns: u64,
     pub causes: Causes,
@@ -178,6 +180,7 @@ impl World {
             former_ids: Vec::new(),
             faults: NetFaults::default(),
             peer_delay_ns: 0,
+            far_host: None,
             client_timeout_ns: 700 * NS_PER_MS,
             causes: Causes::default(),
             counts: NetCounts::default(),
@@ -392,6 +395,8 @@ impl World {
         if let Some(pair) = self.pairs.get(&id) {
             at_ns += if pair.peer_port { self.peer_delay_ns } else { 0 };
             let way = (pair.halves[1 - side].host, pair.halves[side].host);
+            let line = self.far_host.filter(|(far, _)| pair.peer_port && [way.0, way.1].contains(far));
+            at_ns += line.map_or(0, |(_, delay_ns)| delay_ns);
             if let Some(until_ns) = self.clogs.get(&way).copied().filter(|until_ns| *until_ns > self.now_ns) {
                 at_ns += until_ns - self.now_ns;
                 self.counts.clogged += 1;

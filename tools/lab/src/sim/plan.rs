@@ -17,6 +17,7 @@ use tercet::agent::delivery::DeliveryLimits;
 use tercet::agent::dispatcher::DispatcherLimits;
 use tercet::base::checksum::hash64;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet::base::ids::NodeId;
 use tercet::base::prng::Prng;
 use tercet::base::settings::ElectionSettings;
 use tercet::entry::{BatchLimits, Durability, PARTITIONS};
@@ -29,6 +30,8 @@ pub enum Feature {
     OtherSize,
     /// Fewer nodes begin the cluster. The operator adds and removes others.
     MemberChanges,
+    /// One more node is a standby node. If the cluster is restored, then from that node.
+    Standby,
     /// The nodes start with an older build.
     Upgrades,
     /// The durability is `memory`.
@@ -70,6 +73,7 @@ impl Feature {
     pub const RATES: &[(Self, u64)] = &[
         (Self::OtherSize, 400_000),
         (Self::MemberChanges, 200_000),
+        (Self::Standby, 150_000),
         (Self::Upgrades, 300_000),
         (Self::Memory, 200_000),
         (Self::Names, 500_000),
@@ -207,6 +211,10 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
         Feature::MemberChanges => {
             shape.founders = if shape.nodes > 3 && prng.chance(500_000) { 3 } else { 1 };
         }
+        Feature::Standby => {
+            shape.nodes += 1;
+            shape.standby = Some(NodeId(shape.nodes));
+        }
         Feature::Upgrades => shape.has_upgrades = true,
         Feature::Memory => shape.durability = Durability::Memory,
         // Publishers cannot continue after their producer expires, unless the log keeps the producers' names.
@@ -251,6 +259,7 @@ fn draw_shape(prng: &mut Prng) -> Shape {
         cluster_id: CLUSTER,
         nodes: 3,
         founders: 3,
+        standby: None,
         has_upgrades: false,
         durability: Durability::Disk,
         segment_bytes: [64 << 10, 128 << 10, 512 << 10][prng.below(3) as usize],

@@ -7,6 +7,7 @@ use super::plan::{Feature, Plan};
 pub use super::profile::Profile;
 use super::round_trips::ROUND_TRIPS;
 use super::scenarios::SCENARIOS;
+use super::standby::STANDBY;
 use tercet::agent::batcher::RetentionSettings;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 
@@ -380,7 +381,7 @@ const CLIENTS: &[Profile] = &[
 impl Profile {
     /// All profiles and scenarios.
     pub fn all() -> impl Iterator<Item = &'static Self> {
-        [GENERAL, CONSENSUS, STORAGE, CLIENTS, SCENARIOS, ROUND_TRIPS].into_iter().flatten()
+        [GENERAL, CONSENSUS, STORAGE, CLIENTS, SCENARIOS, ROUND_TRIPS, STANDBY].into_iter().flatten()
     }
 
     #[must_use]

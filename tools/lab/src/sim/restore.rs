@@ -1,32 +1,47 @@
-//! Some runs lose the whole cluster at the end, and restore it from the backup that was made during the run. The restored
-//! cluster has faults too. All invariants go on: it has every event that the old one acknowledged.
+//! Some runs lose the whole cluster at the end, and restore it from its standby node, or from the backup that was made during the
+//! run. The restored cluster has faults too. All invariants go on: it has every event that the old one acknowledged.
 
 use super::cluster::Cluster;
 use super::coverage::rare;
+use super::disk::SimDisk;
 use super::report::Violation;
 use super::run::advance_until;
 use super::workload::Publisher;
 use tercet::base::clock::NS_PER_MS;
-use tercet::node::NodeFailure;
+use tercet::node::{NodeFailure, Point, Until};
 
 /// Simulated time with faults after a restore.
 const SAFETY_NS: u64 = 1_500 * NS_PER_MS;
 
+pub(super) fn as_violation(error: NodeFailure) -> Violation {
+    Violation::new("backups and standby nodes can be restored", error.to_string())
+}
+
 impl Cluster {
+    /// All nodes become the voters of a new cluster. Returns the last entry that it has of the copy.
+    pub(super) fn restore_all(&mut self, copy: &SimDisk, until: Until) -> Result<Point, Violation> {
+        (self.shape.founders, self.shape.standby, self.shape.has_upgrades) = (self.shape.nodes, None, false);
+        let (shape, mut last) = (self.shape.clone(), None);
+        for node in &mut self.nodes {
+            let restored = node.restore(copy, until, &shape).map_err(as_violation)?;
+            (self.shape.cluster_id, last) = (restored.cluster_id, Some(restored.last));
+        }
+        self.world.borrow_mut().replace_cluster();
+        self.world.borrow_mut().far_host = None;
+        self.coverage.count(rare::RESTORED);
+        Ok(last.expect("a cluster has a node"))
+    }
+
     /// Replaces all disks, and begins again with what the backup contains.
     pub(super) fn lose_and_restore(&mut self) -> Result<(), Violation> {
         let Some(backup) = self.backup.take() else { return Ok(()) };
-        let broken = |error: NodeFailure| Violation::new("backups can be restored", error.to_string());
-        let copy = backup.write(self.shape.cluster_id).map_err(broken)?;
-        (self.shape.founders, self.shape.has_upgrades) = (self.shape.nodes, false);
-        let (shape, now_ns) = (self.shape.clone(), self.now_ns());
-        for node in &mut self.nodes {
-            let restored = node.restore(&copy, &shape).map_err(broken)?;
-            self.shape.cluster_id = restored.cluster_id;
-        }
-        self.world.borrow_mut().replace_cluster();
-        self.coverage.count(rare::RESTORED);
+        let copy = match self.copy_standby() {
+            Some(copy) => copy,
+            None => backup.write(self.shape.cluster_id).map_err(as_violation)?,
+        };
+        self.restore_all(&copy, Until::End)?;
         self.invariants.note_restored();
+        let now_ns = self.now_ns();
         self.adversary.begin_again(now_ns, &self.shape);
         self.publishers.iter_mut().for_each(Publisher::resume);
         self.programs.iter().for_each(|program| program.record_mut().is_stopping = false);

@@ -163,7 +163,7 @@ pub(super) fn advance_until(
     is_done: impl Fn(&Cluster) -> bool,
 ) -> Result<(), Violation> {
     // On slow links, a new node needs long for a large log.
-    let is_slow = cluster.world.borrow().peer_delay_ns > 0;
+    let is_slow = cluster.world.borrow().peer_delay_ns > 0 || cluster.world.borrow().far_host.is_some();
     let limit_ns = LIVENESS_LIMIT_NS * if is_slow { 3 } else { 1 };
     let (mut reached, mut end, mut is_catching_up) = (cluster.find_service_progress().0, None, true);
     let mut last_index = None;

@@ -23,7 +23,7 @@ use tercet::raft::Raft;
 /// The invariant that fails if a script does not reach its state.
 pub const REACHES_ITS_STATE: &str = "a scenario reaches its state";
 /// How often a script repeats steps whose result depends on delays.
-const ROUNDS_MAX: usize = 40;
+pub(super) const ROUNDS_MAX: usize = 40;
 
 pub(super) const SCENARIOS: &[Profile] = &[
     Profile {
@@ -255,20 +255,20 @@ fn publish_slowly(plan: &mut Plan) {
     plan.publishers.iter_mut().for_each(|publisher| publisher.pause_ns = 200 * NS_PER_MS);
 }
 
-fn raft(cluster: &Cluster, place: usize) -> Option<&Raft> {
+pub(super) fn raft(cluster: &Cluster, place: usize) -> Option<&Raft> {
     cluster.nodes[place].serving().map(|serving| serving.batcher.raft())
 }
 
-fn last_index(cluster: &Cluster, place: usize) -> LogIndex {
+pub(super) fn last_index(cluster: &Cluster, place: usize) -> LogIndex {
     raft(cluster, place).map_or(LogIndex::ZERO, |raft| raft.last_id().index)
 }
 
-fn commit_index(cluster: &Cluster, place: usize) -> LogIndex {
+pub(super) fn commit_index(cluster: &Cluster, place: usize) -> LogIndex {
     raft(cluster, place).map_or(LogIndex::ZERO, Raft::commit_index)
 }
 
 /// The committed voters and learners.
-fn count_members(cluster: &Cluster, place: usize) -> Option<(usize, usize)> {
+pub(super) fn count_members(cluster: &Cluster, place: usize) -> Option<(usize, usize)> {
     let committed = cluster.nodes[place].serving()?.batcher.configurations().committed();
     Some((committed.voters.len(), committed.learners.len()))
 }
@@ -301,7 +301,7 @@ impl Cluster {
     }
 
     /// Ends all cuts, and then cuts this node off from the other nodes.
-    fn isolate_only(&self, place: usize) {
+    pub(super) fn isolate_only(&self, place: usize) {
         self.world.borrow_mut().heal_all();
         isolate(&self.world, &self.nodes, &[place]);
     }
@@ -337,7 +337,7 @@ impl Cluster {
     }
 
     /// Damages a flushed entry above the watermark of this node, and restarts it. Returns whether there was one.
-    fn tear_tail(&mut self, place: usize) -> Result<bool, Violation> {
+    pub(super) fn tear_tail(&mut self, place: usize) -> Result<bool, Violation> {
         let now_ns = self.now_ns();
         self.adversary.damaged_disks.refresh(&self.nodes, &self.shape);
         self.adversary.rot_tail(now_ns, &mut self.nodes, place);

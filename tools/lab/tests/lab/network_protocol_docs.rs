@@ -32,8 +32,8 @@ use tercet::protocol::frame::{
 };
 use tercet::protocol::peer::{
     APPEND_ENTRIES_MAX, CheckpointChunk, CopyState, DiskSpace, PeerAddress, PeerAddresses, PeerFrame,
-    PeerHello, PeerHelloReply, RepairMessage, Report, RetentionSettings, ServiceReport, decode_peer_frame,
-    encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
+    PeerHello, PeerHelloReply, RepairMessage, Report, RetentionSettings, ServiceReport, StandbyReport,
+    decode_peer_frame, encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
 };
 use tercet::raft::{AppendOutcome, Message};
 
@@ -290,7 +290,7 @@ fn append_frame(entries: Vec<Entry>) -> PeerFrame<'static> {
 const NODE_4: PeerAddress<'_> =
     PeerAddress { node_id: NodeId(4), client: "node-4.example:9001", peer: "node-4.example:9101" };
 
-fn reports() -> [Report; 8] {
+fn reports() -> [Report; 9] {
     let settings = RetentionSettings { bytes: Some(10 << 30), age_ns: None, slack_bytes: 256 << 20 };
     let part = StatePart {
         id: ProducerId(3),
@@ -307,6 +307,7 @@ fn reports() -> [Report; 8] {
         Report::Subscribers { has_subscribers: true },
         Report::Retention(settings),
         Report::DiskSpace(DiskSpace { free_bytes: 10 << 30, segment_bytes: 64 << 20 }),
+        Report::Standby(StandbyReport { next_offset: Offset(1708), can_be_restored: true }),
         Report::Service(Box::new(ServiceReport {
             name: "ledger".to_owned(),
             condition: ServiceCondition::Running,
@@ -453,6 +454,15 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::SetIdsMax { request_id: 5, ids_max: 300_000 }),
         ("", ClientMessage::Unsubscribe { subscription: 1 }),
         ("", ClientMessage::SubscribeKeys { subscribe: latest, prefix: b"EUR" }),
+        (
+            "",
+            ClientMessage::AddStandby {
+                request_id: 5,
+                node: NodeId(4),
+                client: "far-1:9001",
+                peer: "far-1:9101",
+            },
+        ),
         ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
         (
             "",

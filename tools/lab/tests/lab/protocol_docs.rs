@@ -54,6 +54,7 @@ fn configuration() -> Configuration {
         ids_max: 0,
         voters: vec![member(1), member(2), member(3)],
         learners: vec![],
+        standbys: Default::default(),
         addresses: std::collections::BTreeMap::new(),
     }
 }

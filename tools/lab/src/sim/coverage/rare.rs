@@ -29,6 +29,8 @@ pub const MINORITY_ILL: &str = "minority_stayed_ill";
 pub const MINORITY_NEEDED: &str = "minority_needed";
 /// All disks were lost, and a new cluster began with the backup.
 pub const RESTORED: &str = "cluster_restored";
+/// The new cluster began with the data directory of the standby node.
+pub const RESTORED_FROM_STANDBY: &str = "restored_from_standby";
 pub const RECYCLED: &str = "segment_recycled";
 /// A consumer's name was opened again, and continues at a stored position.
 pub const CONSUMER_CONTINUED: &str = "consumer_continued";
@@ -63,6 +65,9 @@ pub const LEARNER_ADDED_AGAIN: &str = "learner_added_again";
 pub const LED_WITH_SECOND_DISK: &str = "led_with_second_disk";
 pub const TERM_LOST: &str = "term_lost";
 pub const REPORT_LOST: &str = "report_lost";
+pub const TAKEN_OVER: &str = "taken_over";
+pub const SETTLED_WITHOUT_STANDBY: &str = "settled_without_standby";
+pub const TORN_BESIDE_STANDBY: &str = "torn_beside_standby";
 
 /// All states that must occur with the default profile. One row of recovery's table is left out: `row_durable_no_room` needs a forged
 /// watermark, so `tests/lab/log/recovery_rules.rs` covers it.

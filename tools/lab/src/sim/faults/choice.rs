@@ -49,7 +49,7 @@ impl Plan {
     /// Replaces the random faults, and makes the cluster one in which this can happen.
     pub fn focus_on(&mut self, focus: Focus) {
         let shape = &mut self.shape;
-        (shape.nodes, shape.founders, shape.has_upgrades) = (3, 3, false);
+        (shape.nodes, shape.founders, shape.standby, shape.has_upgrades) = (3, 3, None, false);
         shape.durability = if focus == Focus::NewSegments { Durability::Memory } else { Durability::Disk };
         shape.segment_bytes = 64 << 10;
         if focus == Focus::Checkpoints {

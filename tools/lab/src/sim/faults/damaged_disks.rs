@@ -100,7 +100,7 @@ impl DamagedDisks {
 
     /// Removes the nodes whose disks are intact again.
     pub fn refresh(&mut self, nodes: &[SimNode], shape: &Shape) {
-        self.lost.retain(|place, incarnation| !is_voter(nodes, nodes[*place].id, *incarnation));
+        self.lost.retain(|place, incarnation| !has_joined(nodes, nodes[*place].id, *incarnation));
         self.damaged.retain(|place, damage| !is_repaired(&nodes[*place], damage, shape));
     }
 
@@ -118,11 +118,12 @@ impl DamagedDisks {
     }
 }
 
-/// Whether a committed configuration has this incarnation of the node as a voter.
-fn is_voter(nodes: &[SimNode], node: NodeId, incarnation: Incarnation) -> bool {
+/// Whether a committed configuration has this incarnation of the node as a voter or a standby node.
+fn has_joined(nodes: &[SimNode], node: NodeId, incarnation: Incarnation) -> bool {
     nodes.iter().filter_map(SimNode::serving).any(|serving| {
         let committed = serving.batcher.configurations().committed();
-        committed.voters.iter().any(|voter| voter.node_id == node && voter.incarnation == incarnation)
+        let is_named = committed.member(node).is_some_and(|member| member.incarnation == incarnation);
+        is_named && (committed.is_voter(node) || committed.is_standby(node))
     })
 }
 

@@ -48,6 +48,8 @@ pub struct Adversary {
     heal_at_ns: Option<u64>,
     /// The first step of [`fault::CORNERED`] is done.
     corner: Option<corner::Corner>,
+    /// From then on, the operator gives the standby node a vote.
+    promotion_ns: u64,
     pub counts: BTreeMap<&'static str, u64>,
 }
 
@@ -63,6 +65,7 @@ impl Adversary {
             next_ns: if plan.faults.is_some() { 300 * NS_PER_MS } else { u64::MAX },
             heal_at_ns: None,
             corner: None,
+            promotion_ns: plan.generator("promotion").below(3 * plan.faults_ns + 1),
             counts: BTreeMap::new(),
         }
     }
@@ -81,6 +84,11 @@ impl Adversary {
     #[must_use]
     pub const fn has_ended(&self) -> bool {
         self.next_ns == u64::MAX
+    }
+
+    #[must_use]
+    pub const fn promotes_standby(&self, now_ns: u64) -> bool {
+        !self.has_ended() && now_ns >= self.promotion_ns
     }
 
     #[must_use]

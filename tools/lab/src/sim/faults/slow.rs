@@ -58,6 +58,10 @@ impl Cluster {
                 .collect();
             self.slow_disks(&flushes_ns);
         }
+        if let Some(standby) = plan.shape.standby {
+            self.world.borrow_mut().far_host =
+                Some((standby.0, plan.generator("line").between(1, 20) * NS_PER_MS));
+        }
         if plan.has(Feature::SlowLinks) {
             self.slow_links(plan.generator("slow links").between(20 * NS_PER_MS, LINK_MAX_NS));
         }

@@ -55,6 +55,10 @@ impl Invariant for LeaderCompleteness {
         "leader completeness"
     }
 
+    fn begin_after(&mut self, terms: &[Term]) {
+        self.known = terms.iter().map(|term| (*term, *term)).collect();
+    }
+
     fn observe(&mut self, view: &View<'_>) -> Result<(), String> {
         self.note_committed(view);
         if view.raft.role() != Role::Leader {

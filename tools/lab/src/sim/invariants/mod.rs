@@ -197,6 +197,9 @@ trait Invariant {
     /// All disks were replaced. The new ones have the same committed log, and one more entry.
     fn note_restored(&mut self) {}
 
+    /// The cluster begins with entries of these terms, which count as committed, and one more entry.
+    fn begin_after(&mut self, _terms: &[Term]) {}
+
     /// All logs at the end.
     fn finish(&mut self, _end: &End) -> Result<(), String> {
         Ok(())
@@ -337,6 +340,11 @@ impl Invariants {
     /// The cluster was restored from a backup.
     pub fn note_restored(&mut self) {
         self.all.iter_mut().for_each(|invariant| invariant.note_restored());
+    }
+
+    /// For new invariants of a cluster that was restored with entries of these terms, and has lost later ones.
+    pub fn begin_after(&mut self, terms: &[Term]) {
+        self.all.iter_mut().for_each(|invariant| invariant.begin_after(terms));
     }
 
     /// Checks all logs at the end.

@@ -1,15 +1,15 @@
-//! A leader changes the members only after the last change is committed.
+//! A leader changes the members only after the last change is committed, and no single change gives a standby node a vote.
 
 use std::collections::BTreeMap;
 
 use super::{Invariant, View};
 use tercet::base::ids::{LogIndex, NodeId, Term};
-use tercet::raft::Role;
+use tercet::raft::{Membership, Role};
 
 #[derive(Default)]
 pub(super) struct OneChange {
-    /// The leaders' terms, and the indexes of their configurations.
-    leaders: BTreeMap<NodeId, (Term, LogIndex)>,
+    /// The leaders' terms, and their configurations with the indexes.
+    leaders: BTreeMap<NodeId, (Term, LogIndex, Membership)>,
 }
 
 impl Invariant for OneChange {
@@ -24,10 +24,18 @@ impl Invariant for OneChange {
             return Ok(());
         }
         let (term, index, commit) = (raft.term(), raft.membership_index(), raft.commit_index());
-        match self.leaders.insert(node, (term, index)) {
-            Some((before, last)) if before == term && index > last && last > commit => Err(format!(
+        if self.leaders.get(&node).is_some_and(|(before, last, _)| (*before, *last) == (term, index)) {
+            return Ok(());
+        }
+        let promotes_standby =
+            |old: &Membership| raft.membership().voters().iter().any(|voter| old.is_standby(*voter));
+        match self.leaders.insert(node, (term, index, raft.membership().clone())) {
+            Some((before, last, _)) if before == term && index > last && last > commit => Err(format!(
                 "leader {node} changed the members at index {index}, but the change at {last} is not committed"
             )),
+            Some((before, _, old)) if before == term && promotes_standby(&old) => {
+                Err(format!("leader {node} has promoted a standby node in one step, at index {index}"))
+            }
             _ => Ok(()),
         }
     }

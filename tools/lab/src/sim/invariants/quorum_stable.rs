@@ -140,6 +140,10 @@ impl Invariant for QuorumStable {
         self.checked = self.checked.next();
     }
 
+    fn begin_after(&mut self, terms: &[Term]) {
+        self.checked = LogIndex(terms.len() as u64).next();
+    }
+
     fn check_reply(&mut self, reply: &Reply<'_>) -> Result<(), String> {
         let (term, stable) = match reply.message {
             Message::AppendReply { term, outcome: AppendOutcome::Accepted { stable, .. } }

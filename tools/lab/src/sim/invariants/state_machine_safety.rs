@@ -49,6 +49,10 @@ impl Invariant for StateMachineSafety {
         Ok(())
     }
 
+    fn begin_after(&mut self, terms: &[Term]) {
+        self.known = terms.to_vec();
+    }
+
     fn check_copy(&mut self, newest: EntryId) -> Result<(), String> {
         let committed = self.known.get(newest.index.0 as usize - 1);
         if committed == Some(&newest.term) {

@@ -38,7 +38,7 @@ use tercet::base::tls::ClientRefusal;
 use tercet::entry::{CLUSTER_VERSION_FIRST, CLUSTER_VERSION_MAX, Entry, Member};
 use tercet::log::layout::{HEADER_BYTES, HeaderFound, SegmentHeader};
 use tercet::log::{self, Identity, LogError, LogRepair, LogStore, StoredHardState};
-use tercet::node::{NewNode, NodeFailure, Restored, restore_to};
+use tercet::node::{NewNode, NodeFailure, Restored, Until, restore_to};
 use tercet::raft::is_unknown_tail;
 
 /// Small, so that some writes of the thread `node` leave entries for the log writer.
@@ -464,7 +464,7 @@ impl SimNode {
     ///
     /// # Errors
     /// The copy is not valid.
-    pub fn restore(&mut self, copy: &SimDisk, shape: &Shape) -> Result<Restored, NodeFailure> {
+    pub fn restore(&mut self, copy: &SimDisk, until: Until, shape: &Shape) -> Result<Restored, NodeFailure> {
         self.replace_disk(shape);
         self.disk = SimDisk::new(self.prng.next_u64());
         let (dir, options) = (Path::new(DATA_DIR), shape.log_options());
@@ -475,10 +475,10 @@ impl SimNode {
             node_id: self.id,
             incarnation: self.incarnation,
         };
-        let restored = restore_to(place, (copy, dir), shape.first_configuration())?;
+        let restored = restore_to(place, (copy, dir), until, shape.first_configuration())?;
         // Retention may delete the new configuration later.
-        log::verify(&self.disk, dir, &options, &mut |entry, index| {
-            if index > restored.last.index {
+        log::verify(&self.disk, dir, &options, &mut |entry, _| {
+            if entry.header().index > restored.last.header.index {
                 let entry = Entry::decode(entry.bytes()).expect("it was just written");
                 self.archive.insert(entry.chain(), entry);
             }

@@ -27,6 +27,8 @@ pub struct Shape {
     pub nodes: u16,
     /// The nodes of the first configuration. The operator adds the others, and removes nodes, but never below this number.
     pub founders: u16,
+    /// The last node, which the operator adds as a standby node. It has a slow line.
+    pub standby: Option<NodeId>,
     /// The nodes start with an older build and are upgraded one by one.
     pub has_upgrades: bool,
     pub durability: Durability,
@@ -113,6 +115,7 @@ impl Shape {
             ids_max: 0,
             voters,
             learners: Vec::new(),
+            standbys: Default::default(),
             addresses: BTreeMap::new(),
         }
     }

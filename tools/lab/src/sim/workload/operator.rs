@@ -21,6 +21,7 @@ const TIMEOUT_NS: u64 = 1_500 * NS_PER_MS;
 pub enum Job {
     Transfer(NodeId),
     Add(NodeId),
+    AddStandby(NodeId),
     Change(MemberChange),
     SetIdsMax(u32),
 }
@@ -206,9 +207,12 @@ impl Operator {
             }
             Job::Change(change) => link.send(&ClientMessage::ChangeMember { request_id, change }),
             Job::SetIdsMax(ids_max) => link.send(&ClientMessage::SetIdsMax { request_id, ids_max }),
-            Job::Add(node) => {
-                let (client, peer) = (client_address(node).to_string(), peer_address(node).to_string());
-                link.send(&ClientMessage::AddMember { request_id, node, client: &client, peer: &peer });
+            Job::Add(node) | Job::AddStandby(node) => {
+                let (client, peer) = (&client_address(node).to_string(), &peer_address(node).to_string());
+                link.send(&match job {
+                    Job::Add(_) => ClientMessage::AddMember { request_id, node, client, peer },
+                    _ => ClientMessage::AddStandby { request_id, node, client, peer },
+                });
             }
         }
     }
@@ -241,6 +245,7 @@ impl Operator {
                     Some(ChangeKind::Promote) => self.counts.promoted += 1,
                     Some(ChangeKind::Replace) => self.counts.replaced += 1,
                     Some(ChangeKind::Remove) => self.counts.removed += 1,
+                    Some(ChangeKind::EndStandby) => {}
                 }
                 Step::Leave
             }

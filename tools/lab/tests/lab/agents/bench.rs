@@ -116,6 +116,7 @@ pub fn configuration(voters: u16) -> Configuration {
         ids_max: 0,
         voters,
         learners: Vec::new(),
+        standbys: Default::default(),
         addresses: std::collections::BTreeMap::new(),
     }
 }

@@ -57,6 +57,7 @@ pub fn first_entry() -> Entry {
         ids_max: 0,
         voters: vec![Member { node_id: NodeId(1), incarnation: Incarnation(0) }],
         learners: Vec::new(),
+        standbys: Default::default(),
         addresses: std::collections::BTreeMap::new(),
     };
     encode_configuration(&context_after(None, 0), &configuration).unwrap()

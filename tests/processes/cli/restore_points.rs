@@ -1,0 +1,124 @@
+//! `tercet restore --until` and `--until-index`.
+
+use std::fs;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use crate::cluster::{CommandOutput, TestCluster, run};
+
+fn command(cluster: &TestCluster, words: &str) -> CommandOutput {
+    run(&[&words.split(' ').collect::<Vec<_>>()[..], &["--servers", &cluster.servers()]].concat())
+}
+
+/// All that a restore must bring back.
+fn describe(cluster: &TestCluster) -> Value {
+    json!({
+        "events": command(cluster, "subscribe --until-end --json").expect_code(0).json_lines(),
+        "rows": command(cluster, "table export prices").expect_code(0).text(),
+        "position": command(cluster, "consumer show mailer --json").expect_code(0).json()["position"].as_u64().expect("an offset"),
+    })
+}
+
+/// Replaces the data directory of the only node, without starting it.
+fn restore(cluster: &mut TestCluster, input: &str, until: [&str; 2]) -> CommandOutput {
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    let _ = fs::remove_dir_all(&node.data_dir);
+    run(&["restore", "--input", input, "--config", node.config(), "--json", until[0], until[1]])
+}
+
+fn read_files(dir: &Path) -> Vec<(std::path::PathBuf, u32)> {
+    let paths = fs::read_dir(dir).expect("a directory").map(|file| file.expect("a file").path());
+    let read = |path: std::path::PathBuf| match path.is_dir() {
+        true => read_files(&path),
+        false => vec![(path.clone(), crc32fast::hash(&fs::read(path).expect("a file")))],
+    };
+    let mut files: Vec<_> = paths.flat_map(read).collect();
+    files.sort();
+    files
+}
+
+#[test]
+fn backup_is_restored_to_an_index_offset_or_time() {
+    let mut cluster = TestCluster::start(1);
+    let mut points = Vec::new();
+    for price in 1..=3 {
+        cluster.publish("order\n");
+        command(&cluster, &format!("table put prices EURUSD {price}")).expect_code(0);
+        command(&cluster, "subscribe --consumer mailer --topic t --until-end").expect_code(0);
+        let (status, now) =
+            (&cluster.wait_in_sync()[0], SystemTime::now().duration_since(UNIX_EPOCH).unwrap());
+        let time = format!("@{}.{:09}", now.as_secs(), now.subsec_nanos());
+        points.push((
+            status["last_index"].to_string(),
+            status["last_offset"].to_string(),
+            time,
+            describe(&cluster),
+        ));
+    }
+    cluster.publish("one\nentry\n");
+    let backup = cluster.path("backup").display().to_string();
+    command(&cluster, &format!("backup --output {backup}")).expect_code(0);
+    let files = read_files(Path::new(&backup));
+
+    for (until, (.., expected)) in
+        [["--until-index", &points[0].0], ["--until", &points[1].1], ["--until", &points[2].2]]
+            .into_iter()
+            .zip(&points)
+    {
+        assert_eq!(restore(&mut cluster, &backup, until).expect_code(0).stderr, "");
+        cluster.nodes[0].start();
+        assert_eq!(describe(&cluster), *expected, "{until:?}");
+    }
+    let within = restore(&mut cluster, &backup, ["--until", "7"]).expect_code(0);
+    assert_eq!(within.expect_line("the entry with offset 7 also has later events").json()["last_offset"], 6);
+    let late = restore(&mut cluster, &backup, ["--until", "2200-01-01T00:00:00Z"]).expect_code(0);
+    assert_eq!(late.expect_line("ends before that time").json()["last_offset"], 8);
+    for (until, line) in [
+        (["--until", "9"], "ends before that point; the newest possible one is index "),
+        (["--until-index", "999"], "ends before that point"),
+        (["--until-index", "1"], "the oldest possible one is index 2 (offset 0, "),
+        (["--until", "2020-01-01T00:00:00Z"], "the oldest possible one is index 2 "),
+        (["--until", "yesterday"], "use an offset, or a time"),
+    ] {
+        restore(&mut cluster, &backup, until).expect_code(2).expect_line(line);
+        assert!(!cluster.nodes[0].data_dir.exists(), "{until:?}");
+    }
+    assert_eq!(read_files(Path::new(&backup)), files);
+}
+
+#[test]
+fn trimmed_log_reaches_back_to_its_older_checkpoint() {
+    let mut cluster = TestCluster::start_trimmed();
+    command(&cluster, "table put prices EURUSD 1").expect_code(0);
+    command(&cluster, "subscribe --consumer mailer --topic other --until-end").expect_code(0);
+    let (index, before) = (cluster.wait_log_start()[0]["last_index"].to_string(), describe(&cluster));
+    command(&cluster, "table put prices EURUSD 2").expect_code(0);
+    assert_eq!(cluster.nodes[0].stop(), Some(0));
+    let old = cluster.path("old").display().to_string();
+    fs::rename(&cluster.nodes[0].data_dir, &old).unwrap();
+
+    let oldest =
+        &run(&["log", "verify", "--data-dir", &old, "--json"]).expect_code(0).json()["oldest_restore_point"];
+    let first = oldest["index"].as_u64().unwrap();
+    let line = format!(
+        "the oldest possible one is index {first} (offset {}, {})",
+        oldest["offset"],
+        oldest["time"].as_str().unwrap()
+    );
+    restore(&mut cluster, &old, ["--until-index", &(first - 1).to_string()])
+        .expect_code(2)
+        .expect_line(&line);
+    let restored = restore(&mut cluster, &old, ["--until-index", &first.to_string()]).expect_code(0).json();
+    cluster.nodes[0].start();
+    assert_eq!(
+        (&restored["last_offset"], &cluster.wait_in_sync()[0]["last_offset"]),
+        (&oldest["offset"], &oldest["offset"])
+    );
+    restore(&mut cluster, &old, ["--until-index", &index]).expect_code(0);
+    cluster.nodes[0].start();
+    let after = describe(&cluster);
+    assert_eq!((&after["rows"], &after["position"]), (&before["rows"], &before["position"]));
+}

@@ -1,0 +1,125 @@
+//! Standby nodes.
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tercet::Cluster;
+
+use crate::cluster::{CommandOutput, TestCluster, http_get, run, unused_address, wait_for};
+
+fn member(cluster: &TestCluster, words: &[&str]) -> CommandOutput {
+    run(&[&["member"], words, &["--servers", &cluster.server(0)]].concat())
+}
+
+fn row(cluster: &TestCluster, place: usize) -> Value {
+    member(cluster, &["list", "--json"]).expect_code(0).json()["members"][place].clone()
+}
+
+fn notes(status: &Value) -> Vec<&str> {
+    status["problems"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .filter_map(|problem| problem["note"].as_str())
+        .collect()
+}
+
+#[test]
+fn standby_node_reads_and_shows_its_lag() {
+    let mut cluster =
+        TestCluster::start_with(1, |settings| settings.http.listen = unused_address().parse().ok());
+    let far = cluster.add_standby();
+    cluster.publish("a\nb\n");
+    assert_eq!(cluster.read(far, "t"), b"a\nb\n");
+    assert_eq!(cluster.status()[far]["role"], "standby");
+    let even = json!({ "events_behind": 0, "behind_ms": 0.0, "restorable": true });
+    wait_for("no lag", || (row(&cluster, far)["progress"] == even).then_some(()));
+    assert!(member(&cluster, &["list"]).text().contains("\n2     standby  0 ms behind "));
+
+    // A client that follows the members would wait for this node's hello.
+    let connections = || cluster.status()[far]["counters"]["conductor_accepted"].as_u64().expect("a number");
+    let before = connections();
+    drop(Cluster::new(&cluster.server(0)).unwrap().publisher("near").unwrap());
+    assert_eq!(connections(), before + 1, "only `status` connects to it");
+
+    cluster.nodes[far].kill();
+    cluster.publish("c\nd\ne\n");
+    let status = wait_for("a problem", || {
+        let status = run(&["status", "--servers", &cluster.server(0), "--json"]).expect_code(0).json();
+        (status["standbys"][0]["connected"] == false).then_some(status)
+    });
+    assert_eq!(notes(&status), ["no connection to standby node 2"]);
+    let progress = &status["standbys"][0]["progress"];
+    assert!(progress["events_behind"] == 3 && progress["behind_ms"].as_f64() > Some(0.0), "{progress}");
+    let (_, metrics) = http_get(cluster.nodes[0].http.unwrap(), "/metrics").unwrap();
+    assert!(metrics.contains("tercet_standby_behind_events{peer=\"2\"} 3"), "{metrics}");
+    cluster.nodes[far].start();
+    cluster.assert_events(b"a\nb\nc\nd\ne\n");
+
+    cluster.nodes[0].signal(Signal::STOP);
+    let status = wait_for("no leader", || {
+        let ended = run(&["status", "--servers", &cluster.server(far), "--json"]);
+        Some(ended.json()).filter(|status| status["nodes"][0]["leader_id"].is_null())
+    });
+    assert_eq!(notes(&status), ["this standby node has no leader"]);
+}
+
+#[test]
+fn only_promote_gives_a_standby_node_a_vote() {
+    let mut cluster = TestCluster::start(1);
+    let far = cluster.add_standby();
+    let own = cluster.nodes[far].addresses();
+    let add = ["add", "--node", "2", "--client", &own[0], "--peer", &own[1]];
+    assert_eq!(member(&cluster, &add).expect_code(0).text(), "node 2 is a standby node, and has caught up\n");
+    run(&["transfer", "--to", "2", "--servers", &cluster.server(0)]).expect_code(1);
+
+    cluster.nodes[far].kill();
+    member(&cluster, &["promote", "--node", "2", "--timeout", "300ms"]).expect_code(3);
+    std::fs::remove_dir_all(&cluster.nodes[far].data_dir).unwrap();
+    run(&["format", "--join", "--config", cluster.nodes[far].config()]).expect_code(0);
+    cluster.nodes[far].start();
+    assert_eq!(
+        member(&cluster, &["replace", "--node", "2", "--json"]).expect_code(0).json()["role"],
+        "standby"
+    );
+    assert_eq!(row(&cluster, far)["role"], "standby");
+
+    member(&cluster, &["promote", "--node", "2"]).expect_code(0);
+    assert_eq!(
+        (&row(&cluster, far)["role"], &row(&cluster, far)["progress"]),
+        (&json!("voter"), &Value::Null)
+    );
+    member(&cluster, &[&add[..], &["--standby"]].concat()).expect_code(1).expect_line("node 2 is a voter");
+}
+
+#[test]
+fn impossible_standby_node_changes_nothing() {
+    let add = |cluster: &TestCluster, id: u16, timeout| {
+        let (client, peer) = (unused_address(), unused_address());
+        let id = id.to_string();
+        member(
+            cluster,
+            &["add", "--standby", "--node", &id, "--client", &client, "--peer", &peer, "--timeout", timeout],
+        )
+    };
+    let count = |cluster: &TestCluster| {
+        member(cluster, &["list", "--json"]).json()["members"].as_array().map(Vec::len)
+    };
+    let old = TestCluster::start_with(1, |settings| settings.cluster_version_max = 7);
+    add(&old, 2, "30s")
+        .expect_code(1)
+        .expect_line("standby nodes need cluster version 8, which node 1 does not support");
+    assert_eq!(count(&old), Some(1));
+
+    let full = TestCluster::start(1);
+    for id in 2..=7 {
+        // These nodes don't run.
+        wait_for("a member", || {
+            (add(&full, id, "100ms").code == Some(3) && count(&full) == Some(id.into())).then_some(())
+        });
+    }
+    add(&full, 8, "30s").expect_code(1).expect_line("already has 7 members");
+    assert_eq!(count(&full), Some(7));
+    full.publish("a\n");
+    let status = run(&["status", "--servers", &full.server(0), "--json"]).expect_code(0).json();
+    assert_eq!(status["standbys"][5], json!({ "node_id": 7, "connected": false, "progress": null }));
+}
