@@ -1,8 +1,13 @@
 //! Standby nodes.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tercet::Cluster;
+use tercet::base::ids::{ClusterId, GroupId};
+use tercet::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Purpose, ServerMessage};
+use tercet::protocol::frame::{ProtocolOffer, split_frame};
 
 use crate::cluster::{CommandOutput, TestCluster, http_get, run, unused_address, wait_for};
 
@@ -23,6 +28,29 @@ fn notes(status: &Value) -> Vec<&str> {
         .collect()
 }
 
+/// The nodes that a server names in its hello.
+fn members_for_clients(server: &str) -> Vec<u16> {
+    let (offer, purpose, mut bytes) = (ProtocolOffer::OURS, Purpose::Publisher, Vec::new());
+    ClientMessage::Hello(ClientHello { offer, purpose, cluster_id: ClusterId(0), name: "near" })
+        .encode(GroupId(0), &mut bytes);
+    let mut stream = TcpStream::connect(server).expect("a node");
+    stream.write_all(&bytes).expect("a node");
+    bytes.clear();
+    loop {
+        if let Some((frame, _)) = split_frame(&bytes).expect("a frame") {
+            let Ok(ServerMessage::HelloReply(ClientHelloReply::Accept(accept))) =
+                ServerMessage::decode(frame)
+            else {
+                panic!("the node has refused the hello");
+            };
+            return accept.members.iter().map(|member| member.node_id.0).collect();
+        }
+        let mut byte = [0];
+        stream.read_exact(&mut byte).expect("an open stream");
+        bytes.extend(byte);
+    }
+}
+
 #[test]
 fn standby_node_reads_and_shows_its_lag() {
     let mut cluster =
@@ -35,11 +63,7 @@ fn standby_node_reads_and_shows_its_lag() {
     wait_for("no lag", || (row(&cluster, far)["progress"] == even).then_some(()));
     assert!(member(&cluster, &["list"]).text().contains("\n2     standby  0 ms behind "));
 
-    // A client that follows the members would wait for this node's hello.
-    let connections = || cluster.status()[far]["counters"]["conductor_accepted"].as_u64().expect("a number");
-    let before = connections();
-    drop(Cluster::new(&cluster.server(0)).unwrap().publisher("near").unwrap());
-    assert_eq!(connections(), before + 1, "only `status` connects to it");
+    assert_eq!(members_for_clients(&cluster.server(0)), [1]);
 
     cluster.nodes[far].kill();
     cluster.publish("c\nd\ne\n");

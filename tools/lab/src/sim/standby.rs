@@ -17,7 +17,7 @@ use super::scenarios::{REACHES_ITS_STATE, ROUNDS_MAX, commit_index, count_member
 use super::workload::Publisher;
 use tercet::agent::batcher::RetentionSettings;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
-use tercet::base::ids::LogIndex;
+use tercet::base::ids::{LogIndex, Offset};
 use tercet::base::prng::Prng;
 use tercet::base::service::ServiceKind;
 use tercet::log;
@@ -178,10 +178,10 @@ fn take_over(cluster: &mut Cluster) -> Result<(), Violation> {
             Until::Index(LogIndex(prng.between(oldest.0.midpoint(report.last.index.0), report.last.index.0)))
         }
     };
-    // Publishers and subscribers would have to go back.
+    // Publishers would have to go back. Subscribers read the new log from its start.
     cluster.publishers.clear();
-    cluster.subscribers.clear();
-    cluster.programs.iter().for_each(Program::crash);
+    cluster.subscribers.iter().for_each(|subscriber| subscriber.record_mut().last_read = Offset::ZERO);
+    cluster.programs.iter().chain(&cluster.subscribers).for_each(Program::crash);
     let (mut chain, mut terms) = (cluster.restore_all(&copy, until)?.chain, Vec::new());
     while chain != 0 {
         let entry = cluster.nodes[leader].archive.get(&chain).ok_or_else(|| {
@@ -211,19 +211,21 @@ fn tear_without_standby(cluster: &mut Cluster) -> Result<(), Violation> {
             cluster.world.borrow_mut().set_cut(node.host(), cluster.nodes[leader].host(), true);
         }
         cluster.run_for(20 * NS_PER_MS)?;
-        let publishers = std::mem::take(&mut cluster.publishers);
-        cluster.run_for(20 * NS_PER_MS)?;
-        cluster.publishers = publishers;
-        let (now_ns, has_uncommitted) =
-            (cluster.now_ns(), commit_index(cluster, leader) < last_index(cluster, leader));
+        let find_tail = |cluster: &Cluster, place: usize| {
+            let store = cluster.nodes[place].serving()?.writer.store();
+            let is_flushed = store.flushed_index() == last_index(cluster, place);
+            store
+                .range_above_watermark()
+                .filter(|_| is_flushed && store.flushed_index() > commit_index(cluster, leader))
+        };
+        cluster.watch(60 * NS_PER_MS, |cluster| (0..FAR).all(|place| find_tail(cluster, place).is_some()))?;
         for place in 0..FAR {
-            let is_last = has_uncommitted && last_index(cluster, place) > commit_index(cluster, leader);
-            let node = &cluster.nodes[place];
-            let written = node.serving().and_then(|at| at.writer.store().range_above_watermark());
-            if let Some((path, range)) = written.filter(|_| is_last) {
-                node.disk.flip_bit(&path, range.end - 1, 0);
+            if let Some((path, range)) = find_tail(cluster, place) {
+                let disk = &cluster.nodes[place].disk;
+                disk.corrupt(&path, range.end - 1, &[!disk.peek(&path, range.end - 1, 1)[0]]);
             }
         }
+        let now_ns = cluster.now_ns();
         for node in &mut cluster.nodes[..FAR] {
             node.crash(Crash::PowerLost);
             node.restart_at_ns = Some(now_ns);
