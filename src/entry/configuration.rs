@@ -99,6 +99,12 @@ pub struct Configuration {
 }
 
 impl Configuration {
+    /// The id for clients, if the cluster has started whose data directories have the id `formatted`. A node that joins a restored
+    /// cluster first receives the configurations of the old one.
+    pub(crate) fn id_for_clients(&self, formatted: ClusterId) -> Option<ClusterId> {
+        Some(self.cluster_id).filter(|id| self.has_started() && id.has_same_origin(formatted))
+    }
+
     /// Checks the rules that every stored configuration follows.
     pub fn check(&self) -> Result<(), EntryError> {
         validate_name(&self.cluster_name)?;

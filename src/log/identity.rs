@@ -81,8 +81,8 @@ pub enum FormatError {
     NotEmpty { dir: PathBuf, names: Vec<String> },
     /// An interrupted call has begun to fill the directory for another cluster.
     #[error(
-        "{} contains an unfinished `tercet restore`, or a `tercet format` with other settings: repeat that command, or choose \
-         another directory",
+        "{} contains an unfinished `tercet restore`, or a `tercet format` with other settings: repeat that command, or delete \
+         the directory",
         dir.display()
     )]
     OtherUnfinished { dir: PathBuf },

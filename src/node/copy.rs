@@ -154,6 +154,8 @@ pub struct Restored {
     pub is_from_node: bool,
     /// The directory was already restored.
     pub was_restored: bool,
+    /// A standby node of the old cluster that is a voter beside the old voters.
+    pub promoted: Option<NodeId>,
 }
 
 /// Makes the data directory of a node of a new cluster that begins with a copy. On all nodes, use the same entries and the
@@ -162,6 +164,16 @@ pub struct Restored {
 /// # Errors
 /// The copy is damaged or can't end at `until`, the data directory is not empty, or the disk fails.
 pub fn restore(settings: &Settings, input: &Path, until: Until) -> Result<Restored, NodeFailure> {
+    // The nearest directory that exists tells where the new one will be.
+    let parent = std::path::absolute(&settings.data_dir)
+        .ok()
+        .and_then(|dir| dir.ancestors().find_map(|dir| dir.canonicalize().ok()));
+    if parent.zip(input.canonicalize().ok()).is_some_and(|(parent, input)| parent.starts_with(input)) {
+        return Err(NodeFailure::Unusable(format!(
+            "a restore never changes {}, but the data directory is there; move the input away, or choose another data directory",
+            input.display()
+        )));
+    }
     let place = NewNode {
         disk: RealDisk,
         dir: &settings.data_dir,
@@ -200,33 +212,8 @@ pub fn restore_to<D: Disk + Clone>(
     until: Until,
     wanted: Configuration,
 ) -> Result<Restored, NodeFailure> {
-    let mut start = None;
-    let searched = log::read_checkpoints(source, input, &place.options).and_then(|checkpoints| {
-        let mut search = PointSearch::new(until, checkpoints);
-        let report = log::verify(source, input, &place.options, &mut |entry, _| {
-            search.note(entry);
-            start.get_or_insert(entry.header().index);
-        })?;
-        Ok((report, search))
-    });
-    let unusable = |what: &str| NodeFailure::Unusable(format!("{} {what}", input.display()));
-    let (report, search) = searched.map_err(|error| match error {
-        LogError::Identity(IdentityError::NotFormatted { .. }) => match source.list(input) {
-            Ok(_) => unusable("contains no backup"),
-            Err(error) => LogError::from(error).into(),
-        },
-        LogError::Disk(error) if error.kind() == DiskErrorKind::Locked => {
-            unusable("is in use; stop the node first")
-        }
-        error => error.into(),
-    })?;
-    let is_from_node = report.identity.node_id != NO_NODE;
-    // A backup gets its hard state at the end.
-    if !is_from_node && report.hard_state.term < report.last.term {
-        return Err(unusable("is incomplete, because `tercet backup` was interrupted; make a new backup"));
-    }
-    let Found { point, configuration, checkpoint } =
-        search.finish().map_err(|why| unusable(&why.to_string()))?;
+    let (Found { point, configuration, checkpoint }, read) =
+        find_point(source, input, &place.options, until)?;
     let (cluster_id, last) = (new_cluster_id(wanted.cluster_id, point.chain), point.header);
     let context = SealContext {
         term: last.term,
@@ -236,6 +223,10 @@ pub fn restore_to<D: Disk + Clone>(
         log_time_ns: last.log_time_ns,
         timestamp_unix_ns: last.timestamp_unix_ns,
     };
+    let new_voters = || wanted.voters.iter().map(|voter| voter.node_id);
+    // A takeover has none of the old voters.
+    let has_old_voter = new_voters().any(|node| configuration.is_voter(node));
+    let promoted = new_voters().find(|node| has_old_voter && configuration.is_standby(*node));
     let first = encode_configuration(&context, &first_configuration(wanted, cluster_id, &configuration))
         .map_err(|error| NodeFailure::Unusable(format!("the settings cannot be used: {error}")))?;
     let was_restored = is_restored(&place, cluster_id, last.term)?;
@@ -245,16 +236,71 @@ pub fn restore_to<D: Disk + Clone>(
         copy_entries(place, (source, input), (cluster_id, checkpoint), first)?;
     }
     if !is_used {
-        log::copy_deleted_lists((source, &from), (&disk, &to), start.unwrap_or_default())
-            .map_err(LogError::from)?;
+        log::copy_deleted_lists((source, &from), (&disk, &to), read.first).map_err(LogError::from)?;
     }
+    let is_whole = read.last == Some(last.index);
     Ok(Restored {
         cluster_id,
         last: point,
-        is_whole: last.index == report.last.index,
-        is_from_node,
+        is_whole,
+        is_from_node: read.is_from_node,
         was_restored,
+        promoted,
     })
+}
+
+/// What a restore has read of its input.
+struct Read {
+    first: LogIndex,
+    /// `None` if the log is damaged after the point.
+    last: Option<LogIndex>,
+    is_from_node: bool,
+}
+
+fn find_point<D: Disk>(
+    source: &D,
+    input: &Path,
+    options: &LogOptions,
+    until: Until,
+) -> Result<(Found, Read), NodeFailure> {
+    let unusable = |what: &str| NodeFailure::Unusable(format!("{} {what}", input.display()));
+    let explain = |error| match error {
+        LogError::Identity(IdentityError::NotFormatted { .. }) => match source.list(input) {
+            Ok(_) => unusable("contains no backup"),
+            Err(error) => LogError::from(error).into(),
+        },
+        LogError::Disk(error) if error.kind() == DiskErrorKind::Locked => {
+            unusable("is in use; stop the node first")
+        }
+        error => error.into(),
+    };
+    let is_from_node =
+        Identity::read(source, input).map_err(|error| explain(error.into()))?.node_id != NO_NODE;
+    let mut search = PointSearch::new(until, log::read_checkpoints(source, input, options).map_err(explain)?);
+    let mut first = None;
+    let verified = log::verify(source, input, options, &mut |entry, _| {
+        search.note(entry);
+        first.get_or_insert(entry.header().index);
+    });
+    let last = match (verified, search.newest()) {
+        // A backup gets its hard state at the end.
+        (Ok(report), _) if !is_from_node && report.hard_state.term < report.last.term => {
+            return Err(unusable(
+                "is incomplete, because `tercet backup` was interrupted; make a new backup",
+            ));
+        }
+        (Ok(report), _) => Some(report.last.index),
+        (Err(_), _) if search.is_decided() => None,
+        (Err(damage @ (LogError::Corrupt(_) | LogError::MissingSegment { .. })), Some(intact)) => {
+            return Err(NodeFailure::Damaged(format!(
+                "{damage}. Use another copy, or give up the entries after {intact} with --until-index {}",
+                intact.header.index
+            )));
+        }
+        (Err(error), _) => return Err(explain(error)),
+    };
+    let found = search.finish().map_err(|why| unusable(&why.to_string()))?;
+    Ok((found, Read { first: first.unwrap_or_default(), last, is_from_node }))
 }
 
 fn has_started<D: Disk>(place: &NewNode<'_, D>) -> Result<bool, NodeFailure> {
@@ -309,13 +355,17 @@ fn copy_entries<D: Disk + Clone>(
         };
         copy.append(entry)
     };
-    log::verify(source, input, &options, &mut |entry, _| {
+    let mut next = LogIndex::ZERO;
+    let verified = log::verify(source, input, &options, &mut |entry, _| {
         if failure.is_none() && entry.header().index < last.index() {
-            failure = add(entry).err();
+            (failure, next) = (add(entry).err(), entry.header().index.next());
         }
-    })?;
+    });
     if let Some(failure) = failure {
         return Err(failure);
+    }
+    if next < last.index() {
+        verified?;
     }
     let mut copy = copy.ok_or_else(|| NodeFailure::Unusable("the log is empty".to_owned()))?;
     copy.append(last)?;

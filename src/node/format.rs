@@ -58,10 +58,7 @@ pub fn find_formatted(settings: &Settings) -> Result<Option<Formatted>, NodeFail
         is_alone: configuration
             .as_ref()
             .is_some_and(|configuration| configuration.members().count() - configuration.standbys.len() < 2),
-        // A node that joins a restored cluster first receives the configurations of the old one.
-        started_id: configuration
-            .filter(|found| found.has_started() && found.cluster_id.has_same_origin(identity.cluster_id))
-            .map(|found| found.cluster_id),
+        started_id: configuration.and_then(|found| found.id_for_clients(identity.cluster_id)),
     }))
 }
 

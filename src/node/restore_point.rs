@@ -136,13 +136,29 @@ impl PointSearch {
         // `tercet format` has written the entry of term 0, without a time.
         let is_possible = is_complete && point.header.term > Term::ZERO;
         (self.oldest, self.last) = (self.oldest.or(Some(point)).filter(|_| is_possible), Some(point));
-        self.is_past |= !self.until.includes(&point);
+        self.is_past |= self.is_exact() || !self.until.includes(&point);
         if !self.is_past {
             self.chosen = Some((point, is_possible || (is_complete && self.until == Until::End)));
             if point.header.kind == EntryKind::Configuration {
                 self.configuration = entry.configuration().ok();
             }
         }
+    }
+
+    /// An entry without events keeps the offset, but can reset a consumer. So the first entry that reaches an offset counts.
+    fn is_exact(&self) -> bool {
+        let Some((point, true)) = self.chosen else { return false };
+        self.until == Until::Offset(point.last_offset()) || self.until == Until::Index(point.header.index)
+    }
+
+    /// Whether later entries can't change the result, so that their damage does no harm.
+    pub fn is_decided(&self) -> bool {
+        self.is_past || self.is_exact()
+    }
+
+    /// The last entry so far, if the log can end there.
+    pub fn newest(&self) -> Option<Point> {
+        self.oldest.and(self.last)
     }
 
     /// The oldest point from which on all are possible.

@@ -27,6 +27,7 @@ impl<C: Clock> Batcher<C> {
                 }
                 ConductorRequest::Refused { peer, incarnation } => {
                     self.members.note_refused(peer, incarnation, self.cx.now_ns);
+                    self.peers.forget_standby_report(peer);
                 }
                 ConductorRequest::RefusedBy { peer, is_unknown } => {
                     self.members.note_refused_by(peer, is_unknown);

@@ -68,6 +68,18 @@ impl<C: Clock> Batcher<C> {
             Ok(checked) => checked,
             Err(reason) => return tracing::warn!("refused a checkpoint from node {from}: {reason}"),
         };
+        let formatted = self.cx.settings.cluster_id;
+        if let Some(own) = self.members.configurations().id_for_clients(formatted)
+            && let Some(other) =
+                received.configuration.id_for_clients(formatted).filter(|other| *other != own)
+        {
+            return self.cx.stop_for_divergence(format!(
+                "node {} belongs to the cluster {own}, but its leader, node {from}, to the cluster {other} with the same settings; \
+                 this node may have the only copy of its events, so keep its data directory; to join, format a new one with \
+                 `tercet format --join`",
+                self.cx.settings.node_id
+            ));
+        }
         let Checkpoint { id, chain, .. } = received.checkpoint;
         let ends = [(id, chain), (chunk.base.id, chunk.base.chain)];
         if let Some((id, _)) = ends.into_iter().find(|(id, chain)| self.is_different(*id, *chain)) {

@@ -45,7 +45,7 @@ pub struct RestoreOptions {
     /// Directory of the backup. If a majority of the nodes is lost: the data directory of a stopped node or standby node
     #[arg(long)]
     pub input: PathBuf,
-    /// End the log with the last entry up to this offset or time. `tercet log verify` prints the oldest possible point
+    /// End the log with the entry of this offset, or with the last one up to this time. `tercet log verify` prints the oldest possible point
     #[arg(long, value_name = "OFFSET|TIME", allow_hyphen_values = true, value_parser = parse_until)]
     pub until: Option<Until>,
     /// End the log with the entry that has this index
@@ -213,6 +213,12 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
     let (offset, dir) = (restored.last.last_offset(), settings.data_dir.display());
     if let Some(warning) = find_warning(&restored, until, &options.input) {
         output::print_stderr(format_args!("warning: {warning}"));
+    }
+    if let Some(node) = restored.promoted {
+        output::print_stderr(format_args!(
+            "warning: node {node} was a standby node. The settings list it, so it is a voter now, and the new cluster waits for it. \
+             To keep it a standby node, restore into an empty directory without it in the settings, and add it again"
+        ));
     }
     if options.json {
         output::print_json(&json!({

@@ -82,7 +82,8 @@ pub fn run(options: &FormatOptions) -> Outcome {
     } else if options.join {
         let own = settings.own();
         output::print_stderr(format_args!(
-            "start the node, then run `tercet member add --servers LIST --node {} --client {} --peer {}`",
+            "start the node, then run `tercet member add --servers LIST --node {} --client {} --peer {}`; for a standby node, \
+             add --standby",
             own.id, own.client, own.peer
         ));
     }

@@ -110,7 +110,12 @@ fn add(options: &MemberAddOptions) -> Outcome {
     let cluster = connect::cluster(&promote.servers, &promote.tls, CLIENT_NAME, promote.timeout)?;
     let begun = Instant::now();
     let (client, peer) = (&options.client, &options.peer);
-    let on_step = |step| print_progress(promote.node, step);
+    let on_step = |step| match step {
+        MemberStep::Added if options.standby => {
+            output::print_stderr(format_args!("node {}: added as standby node", promote.node))
+        }
+        step => print_progress(promote.node, step),
+    };
     let members = match options.standby {
         true => cluster.add_standby(promote.node, client, peer, on_step),
         false => cluster.add_member(promote.node, client, peer, on_step),

@@ -35,9 +35,16 @@ pub fn is_connected(leader: &NodeStatus, standby: u16) -> bool {
 pub(super) fn check_standbys(leader: &NodeStatus, has_silent_row: impl Fn(u16) -> bool) -> Vec<Finding> {
     let check = |(node, progress): (u16, Option<StandbyProgress>)| match progress {
         _ if !is_connected(leader, node) => {
+            let kept = leader
+                .first_offset
+                .zip(leader.last_offset)
+                .map_or(0, |(first, last)| (last + 1).saturating_sub(first));
+            let is_passed = progress.is_some_and(|progress| progress.events_behind > kept);
             let advice = format!(
-                "The cluster works without it. Check that it runs, and the line to its site; the log of node {} has the error",
-                leader.node_id
+                "The cluster works without it. Check that it runs, and the line to its site; the log of node {} has the error. If the \
+                 second site has taken over, stop this cluster{}",
+                leader.node_id,
+                if is_passed { PASSED } else { "" }
             );
             (!has_silent_row(node))
                 .then(|| finding(format!("no connection to standby node {node}"), advice, PAGE))
@@ -58,6 +65,8 @@ pub(super) fn check_standbys(leader: &NodeStatus, has_silent_row: impl Fn(u16) -
     leader.standbys().filter_map(check).collect()
 }
 
+const PASSED: &str = ". Retention has deleted events that the node lacks, so its log is replaced when it connects. Until it has caught \
+                      up, it can't be restored; copy its data directory first";
 const UNRESTORABLE: &str =
     "Retention has replaced its log, and it lacks entries or a snapshot. This ends once it has caught up";
 
@@ -91,6 +100,7 @@ pub fn describe_standby(node: u16, is_connected: bool, progress: Option<StandbyP
     let Some(progress) = progress else {
         return format!("standby node {node}: {state}has not reported to the leader how far it is");
     };
+    let state = if is_connected { "" } else { "disconnected; by its last report " };
     let events = counted(progress.events_behind, "event", "events");
     let warning = if progress.can_be_restored { "" } else { ", cannot be restored now" };
     format!("standby node {node}: {state}{}, lacks {events}{warning}", describe_time(&progress))
@@ -151,7 +161,15 @@ mod tests {
         ]);
         assert_eq!(notes(&rows), ["no connection to standby node 3"]);
         assert_eq!(notes(&rows[..2]), ["no connection to standby node 3"]);
-        assert_eq!(describe_standbys(&rows), ["standby node 3: disconnected, 1m 1s behind, lacks 7 events"]);
+        assert_eq!(
+            describe_standbys(&rows),
+            ["standby node 3: disconnected; by its last report 1m 1s behind, lacks 7 events"]
+        );
+        for (first_offset, is_passed) in [(4, false), (5, true)] {
+            let leader = rows[0].1.as_mut().unwrap();
+            (leader.first_offset, leader.last_offset) = (Some(first_offset), Some(10));
+            assert_eq!(find_problems(&rows)[0].advice.contains("its log is replaced"), is_passed);
+        }
         rows[2].1.as_mut().unwrap().leader_id = None;
         assert_eq!(notes(&rows[2..]), ["this standby node has no leader"]);
         rows[2].1 =

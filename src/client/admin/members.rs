@@ -297,7 +297,7 @@ impl Cluster {
     /// Makes a learner or a standby node a voter once it has caught up.
     ///
     /// # Errors
-    /// The node is unknown, or it doesn't catch up.
+    /// The node is unknown, or it doesn't catch up. A standby node then stays one, unless the leader has failed too.
     pub fn promote_member(&self, node: u16, mut on_step: impl FnMut(MemberStep)) -> Result<Members, Error> {
         let (mut admin, node) = (Admin::new(self)?, NodeId(node));
         let members = admin.finish_joining(node, &mut on_step)?;
@@ -305,8 +305,12 @@ impl Cluster {
             return Ok(members);
         }
         // Only now, so that a standby node that doesn't catch up stays one.
-        admin.change(MemberChange { kind: ChangeKind::EndStandby, node, incarnation: Incarnation(0) })?;
-        admin.finish_joining(node, &mut on_step)
+        let change = |kind| MemberChange { kind, node, incarnation: Incarnation(0) };
+        admin.change(change(ChangeKind::EndStandby))?;
+        admin.finish_joining(node, &mut on_step).inspect_err(|_| {
+            // Without a leader, this fails too. The first error tells the user to try again.
+            let _ = Admin::new(self).and_then(|mut admin| admin.change(change(ChangeKind::BeginStandby)));
+        })
     }
 
     /// All producers that the cluster remembers, sorted by name.
@@ -497,7 +501,7 @@ impl Admin {
 
     /// Refuses a node whose data directory was used before, here or in another cluster: its events would be lost. The cluster
     /// doesn't remember replaced directories, so this asks the node itself, if its address is known and it answers.
-    fn check_directory(&self, member: &Member) -> Result<(), Error> {
+    fn check_directory(&mut self, member: &Member) -> Result<(), Error> {
         let status = self.check_cluster(member.node_id, member.address.as_deref().unwrap_or_default())?;
         match status {
             Some(status) if member.new_incarnation.is_some() && status.last_index > FIRST_INDEX => {
@@ -509,18 +513,21 @@ impl Admin {
     }
 
     /// Refuses a node that belongs to another cluster. Returns its status if it answers.
-    fn check_cluster(&self, node: u16, address: &str) -> Result<Option<NodeStatus>, Error> {
+    fn check_cluster(&mut self, node: u16, address: &str) -> Result<Option<NodeStatus>, Error> {
         let Ok(cluster) = Cluster::new(address) else { return Ok(None) };
         let answers = cluster.with_timeout(STATUS_TIMEOUT).status()?.into_iter();
         // The address can belong to another node by now.
         let status = answers.filter_map(|(_, answer)| answer.ok()).find(|status| status.node_id == node);
-        if let Some(status) = &status
-            && self.cluster_id().is_some_and(|own| own != status.formatted_id)
+        let Some(status) = status else { return Ok(None) };
+        // Clusters with equal settings have the same id in their data directories, and differ once they have started.
+        let has_started = status.cluster_id != status.formatted_id;
+        if self.cluster_id().is_some_and(|own| own != status.formatted_id)
+            || (has_started && status.cluster_id != self.leader_status()?.cluster_id)
         {
             let text = format!("belongs to another cluster ({})", status.cluster_id);
             return Err(Error::UsedDirectory { node, text });
         }
-        Ok(status)
+        Ok(Some(status))
     }
 
     fn change(&mut self, change: MemberChange) -> Result<(), Error> {

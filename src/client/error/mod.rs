@@ -124,8 +124,8 @@ pub enum Error {
     },
     /// The position is not from this cluster.
     #[error(
-        "position {position} belongs to another cluster than {server}; if this cluster was restored from a backup, start at an \
-         offset up to the one that `tercet restore` printed"
+        "position {position} belongs to another cluster than {server}; if this cluster was restored from it, start at the \
+         position's offset, but not later than one after the offset that `tercet restore` printed"
     )]
     WrongPosition {
         /// The node.

@@ -30,6 +30,8 @@ wire_enum! {
         Remove = 3,
         /// Makes a standby node a plain learner, which can be promoted. Requires the feature `FEATURE_CLUSTER_VERSION_8`.
         EndStandby = 4,
+        /// Makes a learner a standby node. Requires the same feature.
+        BeginStandby = 5,
     }
 }
 

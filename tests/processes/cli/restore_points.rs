@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
+use tercet::{Cluster, Event, StartAt};
 
 use crate::cluster::{CommandOutput, TestCluster, run};
 
@@ -58,11 +59,24 @@ fn backup_is_restored_to_an_index_offset_or_time() {
             describe(&cluster),
         ));
     }
-    cluster.publish("one\nentry\n");
+    // The outputs for an event share an entry.
+    let mut consumer =
+        Cluster::new(&cluster.servers()).unwrap().consumer("pair", StartAt::Offset(5), "t").unwrap();
+    let waker = consumer.waker();
+    consumer
+        .run(|_, outputs| {
+            outputs.send(Event::new("pairs", "one"))?;
+            outputs.send(Event::new("pairs", "entry"))?;
+            Ok(waker.wake()?)
+        })
+        .unwrap();
+    drop(consumer);
     let backup = cluster.path("backup").display().to_string();
     command(&cluster, &format!("backup --output {backup}")).expect_code(0);
     let files = read_files(Path::new(&backup));
 
+    // The consumer has moved only after the event of that offset.
+    points[1].3["position"] = points[0].3["position"].clone();
     for (until, (.., expected)) in
         [["--until-index", &points[0].0], ["--until", &points[1].1], ["--until", &points[2].2]]
             .into_iter()
@@ -86,7 +100,33 @@ fn backup_is_restored_to_an_index_offset_or_time() {
         restore(&mut cluster, &backup, until).expect_code(2).expect_line(line);
         assert!(!cluster.nodes[0].data_dir.exists(), "{until:?}");
     }
+    let within = format!("{backup}/new/data");
+    run(&["restore", "--input", &backup, "--config", cluster.nodes[0].config(), "--data-dir", &within])
+        .expect_code(2)
+        .expect_line("a restore never changes");
     assert_eq!(read_files(Path::new(&backup)), files);
+}
+
+#[test]
+fn log_is_restored_up_to_its_damage() {
+    let mut cluster = TestCluster::start(1);
+    ["first\n", "damaged\n", "last\n"].into_iter().for_each(|line| cluster.publish(line));
+    let backup = cluster.path("backup").display().to_string();
+    command(&cluster, &format!("backup --output {backup}")).expect_code(0);
+    for (path, _) in read_files(Path::new(&backup)) {
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(7).position(|found| found == b"damaged") {
+            bytes[at] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+    }
+    let refused = restore(&mut cluster, &backup, ["--until", "3"]).expect_code(4).expect_line("(offset 1, ");
+    let index = refused.stderr.trim().rsplit_once("--until-index ").expect("a way out").1;
+    for until in [["--until-index", index], ["--until", "1"]] {
+        restore(&mut cluster, &backup, until).expect_code(0);
+        cluster.nodes[0].start();
+        cluster.assert_events(b"first\n");
+    }
 }
 
 #[test]
@@ -121,4 +161,18 @@ fn trimmed_log_reaches_back_to_its_older_checkpoint() {
     cluster.nodes[0].start();
     let after = describe(&cluster);
     assert_eq!((&after["rows"], &after["position"]), (&before["rows"], &before["position"]));
+}
+
+#[test]
+fn acknowledged_events_of_a_killed_node_can_be_exported() {
+    let mut cluster = TestCluster::start(1);
+    let mut publisher = Cluster::new(&cluster.servers()).unwrap().publisher("last").unwrap();
+    publisher.publish(Event::new("t", "order")).unwrap();
+    // The node notes the commit on its disk only after some milliseconds.
+    cluster.nodes[0].kill();
+    let dir = cluster.nodes[0].data_dir.to_str().unwrap();
+    assert_eq!(
+        run(&["log", "export", "--uncommitted", "--data-dir", dir]).expect_code(0).json()["body"],
+        "order"
+    );
 }

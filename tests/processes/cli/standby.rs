@@ -147,3 +147,53 @@ fn impossible_standby_node_changes_nothing() {
     let status = run(&["status", "--servers", &full.server(0), "--json"]).expect_code(0).json();
     assert_eq!(status["standbys"][5], json!({ "node_id": 7, "connected": false, "progress": null }));
 }
+
+#[test]
+fn failed_promotion_leaves_a_standby_node() {
+    let mut cluster = TestCluster::start(1);
+    let far = cluster.add_standby();
+    // For a moment, the leader takes it for a node that has caught up.
+    cluster.nodes[far].signal(Signal::STOP);
+    member(&cluster, &["promote", "--node", "2", "--timeout", "2s"]).expect_code(3);
+    assert_eq!(row(&cluster, far)["role"], "standby");
+}
+
+#[test]
+fn new_cluster_with_the_same_settings_does_not_erase_a_standby_node() {
+    let mut cluster = TestCluster::start_trimmed();
+    let far = cluster.add_standby();
+    cluster.publish("precious\n");
+    cluster.wait_in_sync();
+    let mut standby = cluster.nodes.remove(far);
+    standby.stop();
+    cluster.format_again();
+    cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat().repeat(35));
+    (0..100).for_each(|_| cluster.publish("tick\n"));
+    cluster.wait_deleted(1);
+    let own = standby.addresses();
+    let add = |client: &str| {
+        member(
+            &cluster,
+            &["add", "--standby", "--node", "2", "--client", client, "--peer", &own[1], "--timeout", "2s"],
+        )
+    };
+    standby.start();
+    add(&own[0]).expect_code(1).expect_line("belongs to another cluster");
+    // At this address, the command can't ask the node.
+    add(&unused_address()).expect_code(3);
+    assert_eq!(standby.wait_end(), Some(4), "{}", standby.stderr());
+    let events = run(&["log", "export", "--uncommitted", "--data-dir", standby.data_dir.to_str().unwrap()]);
+    assert!(events.expect_code(0).text().contains("precious"));
+}
+
+#[test]
+fn restore_warns_if_a_standby_node_gets_a_vote() {
+    let mut cluster = TestCluster::start(1);
+    let far = cluster.add_standby();
+    let (backup, dir) =
+        (cluster.path("backup").display().to_string(), cluster.path("new").display().to_string());
+    run(&["backup", "--output", &backup, "--servers", &cluster.server(0)]).expect_code(0);
+    run(&["restore", "--input", &backup, "--config", cluster.nodes[far].config(), "--data-dir", &dir])
+        .expect_code(0)
+        .expect_line("node 2 was a standby node");
+}

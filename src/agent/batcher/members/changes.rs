@@ -6,8 +6,8 @@ use crate::agent::batcher::peers::Peers;
 use crate::base::ids::{Incarnation, LogIndex, NodeId};
 use crate::base::limits::NODES_MAX;
 use crate::entry::{
-    CLUSTER_VERSION_MAX, Configuration, Entry, Member, MemberAddresses, SealContext, encode_configuration,
-    encode_noop,
+    CLUSTER_VERSION_MAX, Configuration, Entry, Member, MemberAddresses, STANDBYS_SINCE, SealContext,
+    encode_configuration, encode_noop,
 };
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow, RequestErrorCode,
@@ -185,6 +185,16 @@ impl Members {
                 let mut changed = newest.clone();
                 changed.standbys.remove(&node);
                 (changed, "is a plain learner now")
+            }
+            ChangeKind::BeginStandby if newest.cluster_version < STANDBYS_SINCE => {
+                return Err(ChangeOutcome::OldClusterVersion);
+            }
+            ChangeKind::BeginStandby if newest.is_voter(node) => return Err(ChangeOutcome::IsVoter),
+            ChangeKind::BeginStandby if newest.is_standby(node) => return Ok(None),
+            ChangeKind::BeginStandby => {
+                let mut changed = newest.clone();
+                changed.standbys.insert(node);
+                (changed, "is a standby node now")
             }
             ChangeKind::Replace => {
                 let requested = (incarnation != Incarnation(0)).then_some(incarnation);

@@ -55,10 +55,7 @@ impl Configurations {
 
     /// The id for clients. `None` before this node has committed it. `formatted` is the id in the data directory.
     pub fn id_for_clients(&self, formatted: ClusterId) -> Option<ClusterId> {
-        let committed = self.committed();
-        // A node that joins a restored cluster first receives the configurations of the old one.
-        let is_known = committed.has_started() && committed.cluster_id.has_same_origin(formatted);
-        is_known.then_some(committed.cluster_id)
+        self.committed().id_for_clients(formatted)
     }
 
     pub const fn committed_entry(&self) -> &Entry {

@@ -148,6 +148,13 @@ impl Peers {
         }
     }
 
+    /// The peer has another data directory than the one of its last report.
+    pub fn forget_standby_report(&mut self, node: NodeId) {
+        if let Some(slot) = self.slot_of(node) {
+            self.slots[slot].standby = None;
+        }
+    }
+
     /// The peer has closed its connections and refuses others.
     pub fn went_down(&mut self, node: NodeId) {
         if let Some(slot) = self.slot_of(node) {

@@ -4,7 +4,6 @@ use std::io::{self, Write};
 use std::ops::RangeInclusive;
 
 use crate::StoredEvent;
-use crate::base::ids::LogIndex;
 use crate::cli::events::print::Printer;
 use crate::entry::EntryView;
 
@@ -23,14 +22,15 @@ impl<W: Write> Export<W> {
         Self { out, offsets, uncommitted: 0, failure: None }
     }
 
-    pub fn entry(&mut self, entry: &EntryView<'_>, commit_hint: LogIndex) {
+    /// Only counts the events of an entry that is not wanted.
+    pub fn entry(&mut self, entry: &EntryView<'_>, is_wanted: bool) {
         let Ok(events) = entry.events() else { return };
         let (index, written_unix_ns) = (entry.header().index, entry.header().timestamp_unix_ns);
         for (offset, event) in &events {
             if !self.offsets.contains(&offset.0) || self.failure.is_some() {
                 continue;
             }
-            if index > commit_hint {
+            if !is_wanted {
                 self.uncommitted += 1;
                 continue;
             }

@@ -52,6 +52,9 @@ pub struct ExportOptions {
     /// Last offset [default: the last committed event]
     #[arg(long, value_name = "OFFSET")]
     pub to: Option<u64>,
+    /// Also print the last events, of which this node doesn't know whether they are committed. Some can be acknowledged
+    #[arg(long)]
+    pub uncommitted: bool,
 }
 
 pub fn verify(options: &LogOptions) -> Outcome {
@@ -111,11 +114,13 @@ pub fn dump(options: &LogOptions) -> Outcome {
 pub fn export(options: &ExportOptions) -> Outcome {
     let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
     let mut export = Export::new(stdout(), offsets);
-    let checked = check(&options.data_dir, &mut |entry, hint| export.entry(entry, hint));
+    let checked = check(&options.data_dir, &mut |entry, hint| {
+        export.entry(entry, options.uncommitted || entry.header().index <= hint)
+    });
     let exported = export.finish().map(|uncommitted| {
         if uncommitted > 0 {
             output::print_stderr(format_args!(
-                "tercet: left out {} at the end, because this node does not know whether they are committed",
+                "tercet: left out {} at the end, because this node does not know whether they are committed; --uncommitted prints them",
                 counted(uncommitted, "event", "events")
             ));
         }

@@ -12,7 +12,7 @@ use crate::NodeStatus;
 use crate::cli::health::consumers::ConsumerSummary;
 use crate::cli::health::sample::{History, Sample};
 use crate::cli::health::stages::Stages;
-use crate::cli::health::standbys::role_of;
+use crate::cli::health::standbys::{describe_standbys, role_of};
 use crate::cli::health::{Row, counter, peer_counter, slowest};
 use crate::cli::terminal::{output, show};
 use crate::metrics::names;
@@ -56,7 +56,8 @@ pub fn draw(frame: &mut Frame<'_>, history: &History) {
 fn list_notes(history: &History, sample: &Sample, width: usize) -> Text<'static> {
     let problems = history.problems.iter().map(|problem| (problem.to_string(), PROBLEM));
     let consumers = ConsumerSummary::new(&sample.rows).to_lines();
-    let notes = problems.chain(consumers.into_iter().map(|line| (line, Style::new())));
+    let facts = describe_standbys(&sample.rows).into_iter().chain(consumers);
+    let notes = problems.chain(facts.map(|line| (line, Style::new())));
     let to_lines = |(text, style): (String, Style)| {
         wrap(&text, width).into_iter().map(move |line| Line::styled(line, style))
     };

@@ -245,7 +245,7 @@ impl Operator {
                     Some(ChangeKind::Promote) => self.counts.promoted += 1,
                     Some(ChangeKind::Replace) => self.counts.replaced += 1,
                     Some(ChangeKind::Remove) => self.counts.removed += 1,
-                    Some(ChangeKind::EndStandby) => {}
+                    Some(ChangeKind::EndStandby | ChangeKind::BeginStandby) => {}
                 }
                 Step::Leave
             }
