@@ -51,12 +51,13 @@ pub const ROWS: &[Row] = &[
         4_807_049,
         Bounds { elections: 2, tears: 1, crashes: 1, ..MINIMAL },
     ),
+    // It has as many states as the row without the standby node, which changes nothing.
     long(
         "torn log, two elections, standby",
-        0,
+        885_988,
         Bounds { elections: 2, tears: 1, learners: 1, are_standbys: true, ..MINIMAL },
     ),
-    long("standby, learner, voter", 0, Bounds { are_standbys: true, ..CHANGING }),
+    long("standby, learner, voter", 347_179, Bounds { are_standbys: true, ..CHANGING }),
     short("transfer", 29_623, Bounds { transfers: 1, ..MINIMAL }),
     long("transfer, entry", 590_667, Bounds { transfers: 1, proposals: 1, ..MINIMAL }),
     long("transfer, crash", 152_032, Bounds { transfers: 1, crashes: 1, ..MINIMAL }),
