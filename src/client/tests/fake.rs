@@ -471,7 +471,7 @@ fn change_member(node: u16, state: &mut State, change: MemberChange) -> ChangeOu
         ChangeKind::Remove if change.node.0 == node => return ChangeOutcome::IsLeader,
         ChangeKind::Remove => state.rows.retain(|row| row.node_id != change.node),
         ChangeKind::Promote => row.is_voter = true,
-        ChangeKind::EndStandby => {}
+        ChangeKind::EndStandby | ChangeKind::BeginStandby => {}
         ChangeKind::Replace => {
             (row.is_voter, row.incarnation, row.new_incarnation) =
                 (false, change.incarnation, Incarnation(0));
