@@ -576,8 +576,8 @@ mod tests {
             );
         }
         // 30 for every node, three for its certificate and its clients file, five for consumers, four for the service, three for the
-        // tables, one for ids.
-        assert!(FAMILIES.len() <= 46, "{} metrics are too many to find the right one", FAMILIES.len());
+        // tables, one for ids, five for standby nodes.
+        assert!(FAMILIES.len() <= 51, "{} metrics are too many to find the right one", FAMILIES.len());
         assert!(text.ends_with("# EOF\n"));
     }
 

@@ -397,6 +397,7 @@ fn peer_samples() -> Vec<PeerFrame<'static>> {
 }
 
 fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
+    let (node, client, peer) = (NodeId(4), "far-1:9001", "far-1:9101");
     let hello = ClientHello {
         offer: ProtocolOffer::OURS,
         purpose: Purpose::Publisher,
@@ -454,15 +455,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::SetIdsMax { request_id: 5, ids_max: 300_000 }),
         ("", ClientMessage::Unsubscribe { subscription: 1 }),
         ("", ClientMessage::SubscribeKeys { subscribe: latest, prefix: b"EUR" }),
-        (
-            "",
-            ClientMessage::AddStandby {
-                request_id: 5,
-                node: NodeId(4),
-                client: "far-1:9001",
-                peer: "far-1:9101",
-            },
-        ),
+        ("", ClientMessage::AddStandby { request_id: 5, node, client, peer }),
         ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
         (
             "",
