@@ -201,7 +201,8 @@ fn encode_peer(read: &PeerFrame<'_>, frame: &Frame<'_>) -> Vec<u8> {
 /// A frame from a client, with its events. Decoding copies nothing, except host names while it checks addresses.
 pub fn client_message(bytes: &[u8]) {
     each_frame(bytes, |frame, bytes| {
-        let limit = if frame.header.kind == kind::ADD_MEMBER { ADDRESS_BYTES_MAX } else { 0 };
+        let has_addresses = matches!(frame.header.kind, kind::ADD_MEMBER | kind::ADD_STANDBY);
+        let limit = if has_addresses { ADDRESS_BYTES_MAX } else { 0 };
         let decoded = with_memory_limit("a client's frame", limit, || ClientMessage::decode(frame));
         let Ok(message) = decoded else { return };
         let mut again = Vec::new();
