@@ -76,8 +76,8 @@ const showService = ({ nodes }) => {
 
 const describeLag = ({ connected, progress }) => {
   if (!progress) return mark("late", "unknown");
-  const text = `${count(progress.events_behind)} events, ${progress.behind_ms < 1e4 ? `${Math.ceil(progress.behind_ms)} ms` : duration(progress.behind_ms)}`;
-  return mark(connected && progress.restorable ? "" : "late", text);
+  const time = progress.behind_ms < 1e4 ? `${Math.ceil(progress.behind_ms)} ms` : duration(progress.behind_ms);
+  return mark(connected && progress.restorable ? "" : "late", time, make("br", {}), `${count(progress.events_behind)} events`);
 };
 
 const showNodes = ({ nodes, problems, standbys }, leader) => {
