@@ -262,6 +262,8 @@ impl Group<'_> {
         note(self.machine, group, Seen::Unread(self.offset..committed));
         note(self.machine, group, Seen::Repeated(committed..self.committed));
         if found.is_some_and(|committed| committed < earliest) {
+            // Retention can have deleted the unread record between the two requests.
+            let earliest = self.list_offset(EARLIEST)?;
             note(self.machine, group, Seen::Lost(committed..earliest));
         }
         Some(())
