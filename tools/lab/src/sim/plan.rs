@@ -334,7 +334,7 @@ fn add_service(shape: &mut Shape, kind: ServiceKind, prng: &mut Prng) {
         kept_bytes: [2 << 10, 64 << 10, 64 << 20][prng.below(3) as usize],
         part_bytes: prng.between(32, 512) as usize,
         // The closure runs on the same thread, so it must never wait.
-        parts_ahead: 128,
+        parts_ahead: 4096,
         growth_bytes_min: [16 << 10, 128 << 10, 1 << 20][prng.below(3) as usize],
         save_pause_ns: prng.between(1500, 3000) * NS_PER_MS,
     };
