@@ -131,6 +131,8 @@ impl Cluster {
         let last = |cluster: &Self| {
             cluster.nodes.iter().filter_map(|node| Some(node.serving()?.batcher.raft().last_id().index)).max()
         };
+        // A service that may keep only a few outputs can still work off its backlog.
+        self.advance(self.now_ns() + 60 * NS_PER_S, |cluster| cluster.find_unfinished_service().is_none())?;
         let before = last(self);
         self.run_for(8 * NS_PER_S)?;
         if last(self) != before {
