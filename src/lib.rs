@@ -90,10 +90,10 @@ use modules::*;
 
 pub use base::ids::{ClusterId, Incarnation};
 pub use client::{
-    Ack, Batch, Change, Client, Cluster, Consumer, ConsumerStatus, Error, ErrorKind, Event, Member,
-    MemberStep, Members, NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher, Readable, Reject,
-    Row, ServiceClient, SharedPublisher, StandbyProgress, StartAt, StoredEvent, Subscriber, Table,
-    TableStatus, TopicStatus, Waker, Watcher, WorkerStatus, arm, wait,
+    Ack, Batch, Change, Client, Cluster, Consumer, ConsumerStatus, Due, DueTime, Error, ErrorKind, Event,
+    Lock, Member, MemberStep, Members, NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher,
+    Readable, Reject, Row, ServiceClient, SharedPublisher, StandbyProgress, StartAt, StoredEvent, Subscriber,
+    Table, TableStatus, Timer, Timers, Timing, TopicStatus, Waker, Watcher, WorkerStatus, arm, wait,
 };
 #[cfg(feature = "node")]
 pub use config::{Settings, SettingsBuilder};

@@ -99,19 +99,23 @@ pub fn plan_service<S: Service + 'static>(
     name: &str,
     create: impl Fn() -> S + Send + Sync + 'static,
 ) -> ServicePlan {
-    let own = name.to_owned();
-    let create = move || Box::new(Adapter { name: own.clone(), service: create() }) as Box<dyn StateMachine>;
+    let own = Arc::<str>::from(name);
+    let create =
+        move || Box::new(Adapter { name: Arc::clone(&own), service: create() }) as Box<dyn StateMachine>;
     ServicePlan { kind: ServiceKind::Program, name: name.to_owned(), create: Arc::new(create) }
 }
 
 struct Adapter<S> {
-    name: String,
+    name: Arc<str>,
     service: S,
 }
 
 impl<S: Service> StateMachine for Adapter<S> {
     fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> (u16, Vec<u8>) {
         let Input { entry, offset, producer, ref event } = *input;
+        if event.is_timer_row() {
+            return (0, Vec::new());
+        }
         let event = StoredEvent {
             offset: offset.0,
             index: entry.index.0,
@@ -124,10 +128,10 @@ impl<S: Service> StateMachine for Adapter<S> {
             body: event.body,
             attributes: event.attributes,
         };
-        let mut outputs = Outputs::of_service(&event, next_output);
+        let mut outputs = Outputs::of_service(&self.name, &event, next_output);
         let applied = self.service.apply(event, &mut outputs).and_then(|()| Ok(outputs.check()?));
         if let Err(error) = applied {
-            outputs = Outputs::of_service(&event, next_output);
+            outputs = Outputs::of_service(&self.name, &event, next_output);
             let sent = outputs.send_dead_letter(&self.name, &event, &error.to_string());
             sent.expect("an event fits into a dead letter without its attributes");
         }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::base::ids::NodeId;
 use crate::base::net::NetStream;
 use crate::base::tls::Certificate;
-use crate::entry::{EventView, ID_ATTRIBUTE, split_partition};
+use crate::entry::{EventView, ID_ATTRIBUTE, split_partition, strip_later};
 use crate::metrics::names;
 use crate::net::{Credentials, SharedCredentials};
 use crate::protocol::client::{ClientMessage, Permission, Purpose};
@@ -53,7 +53,7 @@ impl LimitedClient {
                 return publish.events().map_while(Result::ok).find_map(
                     |EventView { topic, attributes, .. }| {
                         if !may.may_publish(topic) && !is_dead_letter(topic) {
-                            return Some(self.refuse(&format!("publish to '{topic}'")));
+                            return Some(self.refuse(&format!("publish to '{}'", strip_later(topic))));
                         }
                         attributes
                             .get(ID_ATTRIBUTE)
@@ -97,7 +97,7 @@ impl LimitedClient {
     }
 
     pub fn may_read(&self, topic: &str) -> bool {
-        self.permissions.read.iter().any(|allowed| allowed.matches(topic))
+        self.permissions.read.iter().any(|allowed| allowed.matches(strip_later(topic)))
     }
 
     /// Its filters, with a space between them.

@@ -225,13 +225,23 @@ pub struct PublishFrame {
 pub enum Rows {
     None,
     Valid,
+    /// They are valid, and one has an attribute with the name of a due time.
+    Timed,
     BadKey,
 }
 
 impl Rows {
     pub fn of(event: &EventView<'_>) -> Self {
         let row = RowChange::find(event.topic, event.attributes, event.body);
-        row.map_or(Self::None, |row| check_key(row.key).map_or(Self::BadKey, |()| Self::Valid))
+        match row {
+            None => Self::None,
+            Some(row) if check_key(row.key).is_err() => Self::BadKey,
+            Some(row) => row.time.map_or(Self::Valid, |_| Self::Timed),
+        }
+    }
+
+    pub const fn are_valid(self) -> bool {
+        matches!(self, Self::Valid | Self::Timed)
     }
 }
 

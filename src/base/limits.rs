@@ -47,10 +47,12 @@ pub const ID_BYTES_MAX: usize = 255;
 pub const QUERY_BYTES_MAX: usize = 1 << 20;
 /// Longest key of a row.
 pub const KEY_BYTES_MAX: usize = 1024;
-/// Longest answer to a read of a table: it has space for the largest row.
-pub const PAGE_BYTES_MAX: usize = EVENT_BODY_BYTES_MAX + 2 * KEY_BYTES_MAX;
+/// Longest answer to a read of a table: it has space for the largest row, also that of a delayed event.
+pub const PAGE_BYTES_MAX: usize = EVENT_BYTES_MAX + 2 * KEY_BYTES_MAX;
 /// For `tables.bytes_max`, a row counts as its key, its value and this many bytes.
 pub const ROW_OVERHEAD_BYTES: u64 = 100;
+/// A row with a due time counts this many bytes more, and the topic and attributes of its delayed event.
+pub const TIME_OVERHEAD_BYTES: u64 = 130;
 /// Recent runs (sequences and their offsets) that are kept for each producer.
 pub const PRODUCER_RUNS_MAX: usize = 32;
 
@@ -58,6 +60,10 @@ const _: () = assert!(EVENT_BYTES_MAX < ENTRY_BYTES_MAX, "an event fits into a b
 const _: () = assert!(
     BATCH_EVENTS_MAX * (PRODUCER_NAME_BYTES_MAX + 32) + 4096 < ENTRY_BYTES_MAX - EVENT_BYTES_MAX,
     "64 producers and the largest event fit into a batch"
+);
+const _: () = assert!(
+    EVENT_BYTES_MAX + KEY_BYTES_MAX + 4096 < ENTRY_BYTES_MAX,
+    "a delayed event and the delete of its row fit into a batch"
 );
 const _: () = assert!(ENTRY_BYTES_MAX < FRAME_BYTES_MAX, "a batch fits into a frame");
 const _: () = assert!((FRAME_BYTES_MAX as u64) < SEGMENT_BYTES_MIN / 4, "four frames fit into a segment");

@@ -21,6 +21,7 @@
 mod admin;
 mod cluster;
 mod consumer;
+mod due;
 mod error;
 #[cfg(feature = "cli")]
 mod gateway;
@@ -45,6 +46,9 @@ pub(crate) use self::admin::times::{EndTime, WindowEnd};
 pub use self::admin::topics::TopicStatus;
 pub use self::cluster::Cluster;
 pub use self::consumer::{Batch, Consumer, Outputs, Reject};
+pub use self::due::{Due, DueTime, Timing};
+#[cfg(feature = "cli")]
+pub(crate) use self::due::{UNNAMED_PREFIX, check_timer_name, later_table};
 pub use self::error::Error;
 pub use self::error::kind::ErrorKind;
 #[cfg(feature = "cli")]
@@ -64,7 +68,7 @@ pub use self::subscriber::position::Position;
 pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
 #[cfg(feature = "cli")]
 pub(crate) use self::table::check_table_name;
-pub use self::table::{Change, Row, Table, TableStatus, Watcher};
+pub use self::table::{Change, Lock, Row, Table, TableStatus, Timer, Timers, Watcher};
 pub use self::wait::{Client, Readable, arm, wait};
 
 #[cfg(test)]

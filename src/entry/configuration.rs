@@ -35,6 +35,8 @@ pub const IDS_MAX_SINCE: u32 = 6;
 pub const TABLES_SINCE: u32 = 7;
 /// The first cluster version with standby nodes.
 pub const STANDBYS_SINCE: u32 = 8;
+/// The first cluster version in which rows can have a due time.
+pub const TIMES_SINCE: u32 = 8;
 
 layout! {
     pub(super) struct ConfigurationHeader {

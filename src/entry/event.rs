@@ -73,6 +73,14 @@ pub struct EventParts<'a> {
     pub body: &'a [u8],
 }
 
+impl<'a> EventView<'a> {
+    /// The same event with these attributes.
+    pub const fn to_parts(self, attributes: &'a [(&'a str, &'a [u8])]) -> EventParts<'a> {
+        let Self { sequence, timestamp_unix_ns, priority, topic, body, .. } = self;
+        EventParts { sequence, timestamp_unix_ns, priority, topic, attributes, body }
+    }
+}
+
 /// Checks an event and computes its encoded size.
 pub fn encoded_event_bytes(event: &EventParts<'_>) -> Result<usize, EntryError> {
     check_sequence(event.sequence)?;
@@ -172,6 +180,16 @@ pub fn raw_events(mut bytes: &[u8]) -> impl Iterator<Item = (&RawEvent, &[u8])> 
         let rest = bytes.get(raw.event_bytes()..)?;
         Some((raw, std::mem::replace(&mut bytes, rest)))
     })
+}
+
+/// Gives consecutive sequences to the events of `bytes`, which [`parse_event`] accepted. Returns their number.
+pub fn set_sequences(bytes: &mut [u8], first: Sequence) -> usize {
+    let (mut at, mut count) = (0, 0);
+    while let Ok((raw, _)) = RawEvent::mut_from_prefix(&mut bytes[at..]) {
+        raw.sequence = U64::new(first.0 + count as u64);
+        (at, count) = (at + raw.event_bytes(), count + 1);
+    }
+    count
 }
 
 /// The size in an event's first field, if there are enough bytes for the fixed part.

@@ -22,6 +22,7 @@ mod advance;
 mod attributes;
 mod batch;
 mod configuration;
+mod due;
 mod error;
 mod event;
 mod events;
@@ -43,12 +44,16 @@ pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE};
 pub use batch::BatchAccumulator;
 pub use configuration::{
     CONSUMERS_SINCE, Configuration, FILTERS_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member, MemberAddresses,
-    SERVICES_SINCE, STANDBYS_SINCE, TABLES_SINCE,
+    SERVICES_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE,
+};
+pub use due::{
+    DueClock, EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, delayed_attributes, encode_delayed,
+    find_target, is_time_attribute, matches_prefix, strip_later,
 };
 pub use error::EntryError;
 pub use event::{
     EVENT_BYTES_MIN, EventParts, EventView, check_event, checked_events, encode_event, encoded_event_bytes,
-    next_checked, parse_event, raw_events,
+    next_checked, parse_event, raw_events, set_sequences,
 };
 pub use events::{Events, EventsView, ProducerRef, ProducersView};
 pub use header::{

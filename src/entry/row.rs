@@ -1,5 +1,6 @@
 //! Which events change a row of a table (decision 0028).
 
+use super::due::{AFTER_ATTRIBUTE, AT_ATTRIBUTE, DueClock};
 use super::event::EventView;
 use super::partition::KEY_ATTRIBUTE;
 use crate::base::limits::KEY_BYTES_MAX;
@@ -17,20 +18,28 @@ pub struct RowChange<'a> {
     pub key: &'a [u8],
     /// `None` for a delete.
     pub value: Option<&'a [u8]>,
+    /// The first attribute with the name of a due time. [`time_of`](Self::time_of) decides whether it counts.
+    pub time: Option<(DueClock, &'a [u8])>,
 }
 
 impl<'a> RowChange<'a> {
+    pub const fn new(table: &'a str, key: &'a [u8], value: Option<&'a [u8]>) -> Self {
+        Self { table, key, value, time: None }
+    }
+
     /// The change that an event asks for. Its key may be invalid. Of several attributes with one name, the first counts.
     pub fn find(
         topic: &'a str,
         attributes: impl IntoIterator<Item = (&'a str, &'a [u8])>,
         body: &'a [u8],
     ) -> Option<Self> {
-        let (mut mark, mut key) = (None, None);
+        let (mut mark, mut key, mut time) = (None, None, None);
         for (name, value) in attributes {
             match name {
                 ROW_ATTRIBUTE => mark = mark.or(Some(value)),
                 KEY_ATTRIBUTE => key = key.or(Some(value)),
+                AFTER_ATTRIBUTE => time = time.or(Some((DueClock::Log, value))),
+                AT_ATTRIBUTE => time = time.or(Some((DueClock::Unix, value))),
                 DEAD_LETTER_ATTRIBUTE => return None,
                 _ => {}
             }
@@ -40,7 +49,7 @@ impl<'a> RowChange<'a> {
             b"delete " => None,
             _ => return None,
         };
-        Some(Self { table: topic, key: key.unwrap_or_default(), value })
+        Some(Self { table: topic, key: key.unwrap_or_default(), value, time })
     }
 
     /// The value of its attribute [`ROW_ATTRIBUTE`].

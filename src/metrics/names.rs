@@ -97,3 +97,5 @@ pub const TABLES_OFFSET: &str = "tables_offset";
 pub const TABLES_PROBLEM: &str = "tables_problem";
 pub const TABLES_ROWS: &str = "tables_rows";
 pub const TABLES_SAVED_OFFSET: &str = "tables_saved_offset";
+pub const TIMERS: &str = "timers";
+pub const TIMERS_LATE_MS: &str = "timers_late_ms";

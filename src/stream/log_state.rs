@@ -4,7 +4,7 @@ use super::ids::IdLimits;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId};
 use crate::base::layout::layout;
 use crate::entry::{
-    Configuration, EntryHeader, EntryKind, IDS_MAX_SINCE, IDS_SINCE, StatePart, TABLES_SINCE,
+    Configuration, EntryHeader, EntryKind, IDS_MAX_SINCE, IDS_SINCE, StatePart, TABLES_SINCE, TIMES_SINCE,
 };
 
 layout! {
@@ -56,6 +56,8 @@ pub(super) struct LogState {
     pub(super) ids_max: Option<u32>,
     /// The cluster version has tables.
     pub(super) may_have_tables: bool,
+    /// The cluster version has rows with a due time.
+    pub(super) may_have_times: bool,
     /// `None` before the entry that begins them.
     pub(super) tables: Option<TablesRow>,
 }
@@ -73,6 +75,7 @@ impl LogState {
         has_ids: false,
         ids_max: None,
         may_have_tables: false,
+        may_have_times: false,
         tables: None,
     };
 
@@ -108,6 +111,7 @@ impl LogState {
         self.window_ns = configuration.producers_window_ns;
         self.has_ids |= configuration.cluster_version >= IDS_SINCE;
         self.may_have_tables |= configuration.cluster_version >= TABLES_SINCE;
+        self.may_have_times |= configuration.cluster_version >= TIMES_SINCE;
         self.producers_max = configuration.producers_max;
         if configuration.producers_names_max > 0 {
             self.names_max = configuration.producers_names_max;
@@ -116,6 +120,11 @@ impl LogState {
             self.ids_max =
                 Some(if configuration.ids_max > 0 { configuration.ids_max } else { self.names_max });
         }
+    }
+
+    /// Whether this is the producer of the leader's own events. It has no row, because nobody repeats its events.
+    pub(super) fn is_timers(&self, id: ProducerId) -> bool {
+        self.tables.is_some_and(|tables| tables.id == id)
     }
 
     pub(super) const fn id_limits(&self) -> IdLimits {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::topics::TopicFilter;
-use crate::entry::consumer_of;
+use crate::entry::{consumer_of, strip_later};
 
 /// What the clients file says about one client.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -24,13 +24,14 @@ pub struct ClientPermissions {
 pub type Clients = BTreeMap<String, ClientPermissions>;
 
 impl ClientPermissions {
+    /// The table with the timers of a topic has the permissions of that topic.
     pub fn may_publish(&self, topic: &str) -> bool {
-        self.publish.iter().any(|allowed| allowed.matches(topic))
+        self.publish.iter().any(|allowed| allowed.matches(strip_later(topic)))
     }
 
     /// Whether one of the patterns covers the whole filter.
     pub fn may_read(&self, filter: &TopicFilter) -> bool {
-        self.read.iter().any(|allowed| allowed.covers(filter))
+        self.read.iter().any(|allowed| allowed.covers(&filter.without_later()))
     }
 
     /// Whether the client `name` may use this producer: its own name, names that start with it and `/`, and listed ones. A

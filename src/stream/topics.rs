@@ -6,7 +6,7 @@ use std::str::FromStr;
 use thiserror::Error;
 
 use crate::base::limits::FILTERS_MAX;
-use crate::entry::{EntryError, validate_topic};
+use crate::entry::{EntryError, matches_prefix, strip_later, validate_topic};
 
 /// Selects one topic, all topics with a prefix, or all topics.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -73,6 +73,15 @@ impl TopicFilter {
         if let Self::Any(list) = self { list } else { std::slice::from_ref(self) }
     }
 
+    /// For the tables of timers: the filter of their topics. Otherwise this one.
+    pub fn without_later(&self) -> Self {
+        match self {
+            Self::Exact(topic) => Self::Exact(strip_later(topic).into()),
+            Self::Prefix(prefix) => Self::Prefix(strip_later(prefix).into()),
+            other => other.clone(),
+        }
+    }
+
     /// Whether each topic that matches `other` also matches this filter.
     pub fn covers(&self, other: &Self) -> bool {
         match (self, other) {
@@ -88,7 +97,7 @@ impl TopicFilter {
         match self {
             Self::All => true,
             Self::Exact(wanted) => **wanted == *topic,
-            Self::Prefix(prefix) => topic.starts_with(&**prefix),
+            Self::Prefix(prefix) => matches_prefix(topic, prefix),
             Self::Any(list) => Self::matches_any(list, topic),
         }
     }

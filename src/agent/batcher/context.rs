@@ -9,7 +9,7 @@ use crate::agent::control::{Control, Fatal};
 use crate::agent::rings::BatcherRings;
 use crate::agent::service::Tables;
 use crate::base::ids::{NodeId, Offset, Term};
-use crate::entry::checked_events;
+use crate::entry::{EventView, checked_events};
 use crate::metrics::Counters;
 use crate::protocol::client::{Leader, PublishErrorCode, RequestErrorCode, ServerMessage};
 use crate::protocol::peer::DiskSpace;
@@ -86,8 +86,11 @@ impl Context {
     pub fn find_refusal_of_rows(&self, events: &[u8]) -> Option<&(PublishErrorCode, String)> {
         let refusal = self.refusal_of_puts.as_ref()?;
         let full = self.full_rows.as_ref().filter(|_| refusal.0 == PublishErrorCode::TablesFull);
-        let mut rows = checked_events(events).filter_map(|event| event.row());
-        rows.any(|row| full.map_or(row.value.is_some(), |full| full.is_grown_by(&row))).then_some(refusal)
+        let is_refused = |event: EventView<'_>| match full {
+            Some(full) => full.is_grown_by(&event),
+            None => event.row().is_some_and(|row| row.value.is_some()),
+        };
+        checked_events(events).any(is_refused).then_some(refusal)
     }
 
     /// The position of a consumer, as users see it. A service is further than its saved state.

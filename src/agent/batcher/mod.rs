@@ -24,6 +24,7 @@ mod commit;
 mod context;
 mod disk_watch;
 mod divergence;
+mod due;
 mod gauges;
 mod leader_watch;
 mod leadership;
@@ -118,6 +119,8 @@ pub struct Batcher<C> {
     transfer: LeadershipTransfer,
     /// The index is the kind of service.
     services: [Services; 2],
+    /// As leader: when the next row is due.
+    next_due_ns: Option<u64>,
     gauges: Gauges,
     standby_gauges: standby::StandbyGauges,
 }
@@ -149,6 +152,7 @@ impl<C: Clock> Agent for Batcher<C> {
             return work;
         }
         work += self.run_service();
+        work += self.expire_rows();
         work += self.take_requests();
         work += self.check_conditions();
         work += self.publishing.seal_batch_if_due(&mut self.cx);
@@ -178,6 +182,7 @@ impl<C: Clock> Agent for Batcher<C> {
             self.timers.next_deadline_ns(),
             self.publishing.deadline_ns(),
             self.disk_watch.deadline_ns(),
+            self.next_due_ns,
             self.services.iter().filter_map(Services::deadline_ns).min(),
             self.transfer.deadline_ns().filter(|_| !self.cx.raft.is_transferring()),
             self.retention
@@ -293,7 +298,7 @@ impl<C: Clock> Batcher<C> {
             return 1;
         }
         let is_due = !self.publishing.has_open_batch()
-            && self.retention.is_time_entry_due(&self.cx.log, self.cx.now_ns);
+            && (self.retention.is_time_entry_due(&self.cx.log, self.cx.now_ns) || self.needs_time_for_rows());
         usize::from(is_due && self.publishing.append_request(&mut self.cx, encode_noop).is_some())
     }
 

@@ -3,7 +3,7 @@
 use super::publishing::Query;
 use super::{Batcher, Peer, Publishing};
 use crate::agent::access::LimitedClient;
-use crate::agent::commands::{BatcherReply, BatcherRequest, ConnectionId, ReplyTo, Rows};
+use crate::agent::commands::{BatcherReply, BatcherRequest, ConnectionId, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::Offset;
 use crate::base::limits::ID_BYTES_MAX;
@@ -48,8 +48,7 @@ impl<C: Clock> Batcher<C> {
             }
             BatcherRequest::PublishIf(frame, if_offset) => self.take_condition(frame, if_offset),
             BatcherRequest::Advance(frame) => {
-                let obstacle =
-                    (frame.outputs.rows == Rows::Valid).then(|| self.obstacle_to_tables()).flatten();
+                let obstacle = self.obstacle_to_valid_rows(&frame.outputs);
                 self.publishing.advance_consumer(frame, obstacle, &mut self.cx);
             }
             BatcherRequest::ConsumerClosed { connection, consumer } => {

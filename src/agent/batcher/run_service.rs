@@ -4,7 +4,7 @@ use super::Batcher;
 use super::service::{Services, View, service_start};
 use crate::agent::commands::ReplyTo;
 use crate::agent::service::BatcherServiceRings;
-use crate::base::clock::Clock;
+use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::{LogIndex, NodeId, Offset};
 use crate::base::service::ServiceKind::{self, Program, Tables};
 use crate::protocol::peer::ServiceReport;
@@ -84,6 +84,8 @@ impl<C: Clock> Batcher<C> {
                 let is_full = services.is_full_leader(view.cx);
                 self.cx.refusal_of_puts = services.find_refusal_of_puts(&view);
                 self.cx.full_rows.take_if(|_| !is_full);
+                let late_ns = self.measure_lateness_ns().and_then(|ns| u64::try_from(ns).ok());
+                self.cx.counters.timers_late_ms.set(late_ns.unwrap_or(0) / NS_PER_MS);
             }
         }
     }

@@ -95,6 +95,8 @@ counter_set!(BatcherCounters {
     refused_rows = names::REFUSED_ROWS,
     conflicts = "batcher_conflicts",
     conditions_asked_again = "batcher_conditions_asked_again",
+    rows_expired = "batcher_rows_expired",
+    timers_late_ms = names::TIMERS_LATE_MS,
     elections_won = "batcher_elections_won",
     leaderships_lost = "batcher_leaderships_lost",
     // Messages dropped because a peer sender's ring was full.

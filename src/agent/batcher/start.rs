@@ -95,6 +95,7 @@ impl<C: Clock> Batcher<C> {
             checkpoint_receiver: CheckpointReceiver::default(),
             backup_checkpoint: None,
             encoder: Default::default(),
+            next_due_ns: None,
             window_ends: VecDeque::new(),
             write_times: start.write_times,
             waiting_times: super::waiting::WaitingTimes::default(),

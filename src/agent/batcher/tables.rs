@@ -20,15 +20,23 @@ impl<C: Clock> Batcher<C> {
         obstacle.filter(|_| self.cx.raft.is_leader())
     }
 
+    pub(super) fn obstacle_to_valid_rows(
+        &mut self,
+        frame: &PublishFrame,
+    ) -> Option<(RequestErrorCode, String)> {
+        frame.rows.are_valid().then(|| self.obstacle_to_times(frame).or_else(|| self.obstacle_to_tables()))?
+    }
+
     /// Why this leader refuses the rows of a frame.
-    pub(super) fn obstacle_to_rows(&self, frame: &PublishFrame) -> Option<(PublishErrorCode, String)> {
+    pub(super) fn obstacle_to_rows(&mut self, frame: &PublishFrame) -> Option<(PublishErrorCode, String)> {
         match frame.rows {
             Rows::None => None,
             Rows::BadKey => Some((
                 PublishErrorCode::Malformed,
                 format!("a row needs the attribute `key` with 1 to {KEY_BYTES_MAX} bytes"),
             )),
-            Rows::Valid => self.obstacle_to_tables().map(|(code, text)| match code {
+            Rows::Valid | Rows::Timed => self.obstacle_to_valid_rows(frame).map(|(code, text)| match code {
+                RequestErrorCode::NotAllowed => (PublishErrorCode::Malformed, text),
                 RequestErrorCode::NeedsUpgrade => (PublishErrorCode::NeedsUpgrade, text),
                 _ => (PublishErrorCode::TablesBehind, text),
             }),
@@ -79,7 +87,7 @@ impl<C: Clock> Batcher<C> {
                 read.to_query()
             }
             ReadKind::Owners => return self.list_owners(reply_to, &read, limited, false),
-            ReadKind::Tables => {
+            ReadKind::Tables | ReadKind::Timers => {
                 let filters = limited.map_or_else(|| "*".to_owned(), LimitedClient::readable_topics);
                 TableRead { table: &filters, ..read }.to_query()
             }
@@ -102,6 +110,7 @@ impl<C: Clock> Batcher<C> {
     fn query_tables(&mut self, reply_to: ReplyTo, offset: Offset, query: &[u8]) {
         let (producers, applied) = (self.publishing.producers(), self.cx.log.applied().last_offset());
         if let Some(stored) = producers.stored(Tables) {
+            let query = &[query, &self.cx.log.log_time_ns(self.cx.now_ns).to_le_bytes()].concat();
             return self.services[Tables as usize].query(
                 reply_to,
                 (stored.name, offset, query),

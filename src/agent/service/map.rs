@@ -189,9 +189,12 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
     }
 
     /// The entries from this bound on, in order.
-    pub fn iter_from<'a>(&'a self, mut first: Bound<&'a [u8]>) -> impl Iterator<Item = &'a (K, V)>
+    pub fn iter_from<'a, Q: Ord + ?Sized>(
+        &'a self,
+        mut first: Bound<&'a Q>,
+    ) -> impl Iterator<Item = &'a (K, V)>
     where
-        K: Borrow<[u8]>,
+        K: Borrow<Q>,
     {
         let (mut root, mut branches, mut leaf) = (Some(&*self.root), Vec::new(), [].iter());
         std::iter::from_fn(move || {

@@ -7,6 +7,7 @@
 //!
 //! The program's code may be slow, hang or panic. So this is no [`Agent`](super::Agent), and no agent ever waits for it.
 
+mod due;
 mod feed;
 mod kept;
 mod map;
@@ -15,6 +16,7 @@ mod rings;
 mod state;
 mod tables;
 
+pub use due::DueQuestion;
 pub use marker::Marker;
 pub use rings::{
     BatcherServiceRings, Claim, FeedRings, Phase, QUERIES_MAX, Query, ReadReply, ReadRequest,
@@ -72,6 +74,11 @@ pub trait StateMachine {
     /// The rows and bytes of tables.
     fn size(&self) -> (u64, u64) {
         (0, 0)
+    }
+
+    /// The number of rows with a due time, and the earliest time of each clock.
+    fn due_times(&self) -> (u64, [Option<u64>; 2]) {
+        (0, [None; 2])
     }
 
     /// The rows of tables, as they are now.
@@ -364,7 +371,8 @@ impl ServiceRunner {
                 last = events.producers().get(event.producer_slot).map(|found| (event.producer_slot, found));
             }
             let (_, producer) = last.expect("an entry contains the producers of its events");
-            if producer.id == running.id {
+            // The leader deletes due rows with the id of the tables, but those are no outputs.
+            if producer.id == running.id && self.plan.kind == ServiceKind::Program {
                 self.kept.compare(offset, &event)?;
             } else {
                 self.marker.set(offset);
@@ -452,6 +460,9 @@ impl ServiceRunner {
             Some(running) => {
                 let phase = if self.is_paused() { Phase::Paused } else { Phase::Running };
                 progress.set_size(running.machine.size());
+                if progress.set_due_times(running.machine.due_times()) {
+                    self.rings.wake_batcher.notify();
+                }
                 progress.set_next_output(self.kept.next_output());
                 progress.set(phase, running.next_index(), running.next_offset.prev());
             }

@@ -8,7 +8,7 @@ use super::tables::Tables;
 use crate::agent::control::CommitTail;
 use crate::agent::ring::{RingReceiver, RingSender, WakeHandle, ring};
 use crate::base::ids::{GroupId, LogIndex, Offset, ProducerId, Sequence, Term};
-use crate::entry::{Entry, StatePart};
+use crate::entry::{Entry, StatePart, checked_events};
 use crate::log::ReadError;
 use crate::metrics::Counter;
 use crate::protocol::client::{QueryOutcome, ServerMessage};
@@ -82,6 +82,11 @@ pub struct ServiceOutputs {
 }
 
 impl ServiceOutputs {
+    /// Whether one of them has a due time.
+    pub fn has_times(&self, service: &str) -> bool {
+        checked_events(&self.bytes).any(|event| event.row().is_some_and(|row| row.time_of(service).is_some()))
+    }
+
     pub(super) fn end(&self) -> Sequence {
         self.first.plus(self.count.into())
     }
@@ -134,6 +139,9 @@ pub struct Progress {
     next_output: AtomicU64,
     taken_bytes: AtomicU64,
     size: [AtomicU64; 2],
+    due_rows: AtomicU64,
+    /// For each clock: the earliest due time and 1, or zero.
+    first_due: [AtomicU64; 2],
 }
 
 impl Progress {
@@ -164,6 +172,31 @@ impl Progress {
     /// The rows and bytes of tables.
     pub fn size(&self) -> (u64, u64) {
         self.size.each_ref().map(|part| part.load(Ordering::Relaxed)).into()
+    }
+
+    /// Returns whether a row is due earlier than before.
+    pub(super) fn set_due_times(&self, (rows, first_ns): (u64, [Option<u64>; 2])) -> bool {
+        if rows == 0 && self.due_rows() == 0 {
+            return false;
+        }
+        let is_earlier =
+            |(old, new): (&Option<u64>, _)| matches!(new, Some(new) if old.is_none_or(|old| new < old));
+        let is_earlier = self.first_due_ns().iter().zip(first_ns).any(is_earlier);
+        self.due_rows.store(rows, Ordering::Relaxed);
+        for (shown, ns) in self.first_due.iter().zip(first_ns) {
+            shown.store(ns.map_or(0, |ns| ns.saturating_add(1)), Ordering::Relaxed);
+        }
+        is_earlier
+    }
+
+    /// The number of rows with a due time.
+    pub fn due_rows(&self) -> u64 {
+        self.due_rows.load(Ordering::Relaxed)
+    }
+
+    /// The earliest due time of each clock.
+    pub fn first_due_ns(&self) -> [Option<u64>; 2] {
+        self.first_due.each_ref().map(|shown| shown.load(Ordering::Relaxed).checked_sub(1))
     }
 
     pub(super) fn note_taken(&self, entry: &Entry) {

@@ -6,19 +6,26 @@ use std::io::{self, BufReader, Read, Write};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::due::{DueQuestion, DueRow, DueRows, Found};
 use super::map::Map;
 use super::{Input, ServicePlan, StateMachine, WriteState};
 use crate::base::bytes::ByteReader;
 use crate::base::heap::release_free_memory;
 use crate::base::ids::Sequence;
-use crate::base::limits::{EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, ROW_OVERHEAD_BYTES};
+use crate::base::limits::{
+    EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, ROW_OVERHEAD_BYTES, TIME_OVERHEAD_BYTES,
+};
 use crate::base::service::ServiceKind;
-use crate::entry::RowChange;
-use crate::protocol::client::{ReadKind, RowRef, TableRead, encode_page};
+use crate::entry::{DueClock, EventView, RowChange, RowTime, encode_delayed, parse_event, strip_later};
+use crate::protocol::client::{ReadKind, RowDue, RowRef, TableRead, encode_page, encode_timed_page};
 use crate::stream::{TABLES_NAME, TopicFilter};
 
 /// The first byte of a saved state.
 const STATE_VERSION: u8 = 1;
+/// That of a state in which rows have due times. Release 0.3.1 can't load it.
+const TIMED_STATE_VERSION: u8 = 2;
+/// The maximum number of rows that the leader deletes for one commit.
+const DUE_ROWS_MAX: usize = 1024;
 /// A table counts as this many bytes, besides its name and its rows.
 const TABLE_OVERHEAD_BYTES: u64 = 1024;
 /// Tables that have lost less than this keep their memory.
@@ -27,11 +34,11 @@ const FREED_BYTES_MIN: u64 = 8 << 20;
 /// With its length and its variant, such a key is as large as a long one.
 const SHORT_KEY_BYTES: usize = 22;
 
-type Bytes = Arc<[u8]>;
+pub(super) type Bytes = Arc<[u8]>;
 
 /// Short keys are inside the map's nodes. So a search reads no other memory, which would take most of its time.
 #[derive(Clone)]
-enum Key {
+pub(super) enum Key {
     Short(u8, [u8; SHORT_KEY_BYTES]),
     Long(Bytes),
 }
@@ -81,8 +88,9 @@ impl PartialEq for Key {
 
 impl Eq for Key {}
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct Table {
+    name: Bytes,
     /// The offset and the value of each key. A clone shares them, so a save copies only what changes meanwhile.
     rows: Map<Key, (u64, Bytes)>,
     bytes: u64,
@@ -92,28 +100,45 @@ fn size_of_row(key: &[u8], value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64 + ROW_OVERHEAD_BYTES
 }
 
+fn find_delayed(row: &EventView<'_>) -> Option<Bytes> {
+    encode_delayed(row.topic, row.attributes, (row.priority, row.timestamp_unix_ns)).map(Bytes::from)
+}
+
+/// The batcher has put the filters of the client's readable topics into the place of the table.
+fn find_readable(read: &TableRead<'_>) -> impl Fn(&[u8]) -> bool + use<> {
+    let filters: Vec<_> = read.table.split_whitespace().flat_map(TopicFilter::parse).collect();
+    move |name| str::from_utf8(name).is_ok_and(|name| filters.iter().any(|it| it.matches(strip_later(name))))
+}
+
 impl Table {
     fn new(name: &[u8]) -> Self {
-        Self { bytes: name.len() as u64 + TABLE_OVERHEAD_BYTES, ..Self::default() }
+        Self { name: name.into(), rows: Map::default(), bytes: Self::empty_bytes(name) }
     }
 
-    fn change(&mut self, key: Key, value: Option<&[u8]>, offset: u64) {
+    const fn empty_bytes(name: &[u8]) -> u64 {
+        name.len() as u64 + TABLE_OVERHEAD_BYTES
+    }
+
+    /// Returns the offset of the key's earlier row.
+    fn change(&mut self, key: Key, value: Option<&[u8]>, offset: u64) -> Option<u64> {
         let size = |value: &[u8]| size_of_row(key.borrow(), value);
         let Some(value) = value else {
-            self.bytes -= self.rows.remove(&key).map_or(0, |(_, old)| size(&old));
-            return;
+            let (version, old) = self.rows.remove(&key)?;
+            self.bytes -= size(&old);
+            return Some(version);
         };
         self.bytes += size(value);
         let Some((version, old)) = self.rows.get_mut(&key) else {
             self.rows.insert(key, (offset, value.into()));
-            return;
+            return None;
         };
-        (*version, self.bytes) = (offset, self.bytes - size(old));
+        self.bytes -= size(old);
         // A save may share the old value.
         match Arc::get_mut(old).filter(|old| old.len() == value.len()) {
             Some(old) => old.copy_from_slice(value),
             None => *old = value.into(),
         }
+        Some(std::mem::replace(version, offset))
     }
 
     fn rows_from<'a>(&'a self, first: Bound<&'a [u8]>) -> impl Iterator<Item = RowRef<'a>> {
@@ -126,6 +151,7 @@ impl Table {
 #[derive(Clone, Default)]
 pub struct Tables {
     tables: Map<Bytes, Table>,
+    due: DueRows,
     rows: u64,
     bytes: u64,
     /// The largest size since the last compaction.
@@ -138,6 +164,20 @@ impl Tables {
         ServicePlan { kind: ServiceKind::Tables, name: TABLES_NAME.to_owned(), create }
     }
 
+    /// Applies an event of an entry with this log time. Only rows have an effect.
+    #[inline]
+    pub fn apply_event(&mut self, event: &EventView<'_>, producer: &str, offset: u64, log_time_ns: u64) {
+        let Some(row) = event.row() else { return };
+        self.change(row, offset);
+        if let Some(mut time) = row.time.and_then(|_| row.time_of(producer)) {
+            if time.clock == DueClock::Log {
+                time.ns = time.ns.saturating_add(log_time_ns);
+            }
+            let event = find_delayed(event);
+            self.set_time(row.table.as_bytes(), row.key, time, event).expect("the row was just put");
+        }
+    }
+
     /// Applies a put or a delete.
     pub fn change(&mut self, row: RowChange<'_>, offset: u64) {
         self.set(row.table.as_bytes(), row.key, row.value, offset);
@@ -145,26 +185,45 @@ impl Tables {
 
     fn set(&mut self, name: &[u8], key: &[u8], value: Option<&[u8]>, offset: u64) {
         let Some(table) = self.tables.get_mut(name) else {
-            self.bytes += Table::new(name).bytes;
-            self.tables.insert(name.into(), Table::new(name));
+            let table = Table::new(name);
+            self.bytes += table.bytes;
+            self.tables.insert(Arc::clone(&table.name), table);
             return self.set(name, key, value, offset);
         };
         let (rows, bytes) = (table.rows.len() as u64, table.bytes);
-        table.change(key.into(), value, offset);
+        if let Some(version) = table.change(key.into(), value, offset) {
+            table.bytes -= self.due.remove(version);
+        }
         self.rows = self.rows + table.rows.len() as u64 - rows;
         self.bytes = self.bytes + table.bytes - bytes;
         self.peak_bytes = self.peak_bytes.max(self.bytes);
         if table.rows.len() == 0 {
-            assert_eq!(table.bytes, Table::new(name).bytes, "an empty table counts only its name");
+            assert_eq!(table.bytes, Table::empty_bytes(name), "an empty table counts only its name");
             self.bytes -= table.bytes;
             self.tables.remove(name);
         }
     }
 
-    /// Whether these tables would be larger after this change.
-    pub fn is_grown_by(&self, row: &RowChange<'_>) -> bool {
-        let old = || self.tables.get(row.table.as_bytes())?.rows.get(row.key);
-        row.value.is_some_and(|value| old().is_none_or(|(_, old)| value.len() > old.len()))
+    /// Gives a row its due time. Returns `None` if there is no such row, or if it has a time.
+    fn set_time(&mut self, name: &[u8], key: &[u8], time: RowTime, event: Option<Bytes>) -> Option<()> {
+        let table = self.tables.get_mut(name)?;
+        let (offset, _) = table.rows.get(key).filter(|(offset, _)| self.due.find(*offset).is_none())?;
+        let row = DueRow { table: Arc::clone(&table.name), key: key.into(), event };
+        (table.bytes, self.bytes) = (table.bytes + row.size(), self.bytes + row.size());
+        self.peak_bytes = self.peak_bytes.max(self.bytes);
+        self.due.insert(*offset, time, row);
+        Some(())
+    }
+
+    /// Whether these tables could be larger after this event.
+    pub fn is_grown_by(&self, event: &EventView<'_>) -> bool {
+        let Some((row, value)) = event.row().and_then(|row| Some((row, row.value?))) else { return false };
+        let old = self.tables.get(row.table.as_bytes()).and_then(|table| table.rows.get(row.key));
+        let Some((offset, old)) = old else { return true };
+        let event_bytes = || find_delayed(event).map_or(0, |event| event.len() as u64);
+        let time_bytes = row.time.map_or(0, |_| TIME_OVERHEAD_BYTES + event_bytes());
+        let old_time_bytes = self.due.find(*offset).map_or(0, |(.., due)| due.size());
+        value.len() as u64 + time_bytes > old.len() as u64 + old_time_bytes
     }
 
     /// The approximate size of the saved state of tables with this [size](StateMachine::size).
@@ -172,11 +231,44 @@ impl Tables {
         bytes.saturating_sub(rows * (ROW_OVERHEAD_BYTES - RowRef::HEAD_BYTES as u64))
     }
 
-    /// The batcher has put the filters of the client's readable topics into the place of the table.
+    fn row_of<'a>(&'a self, (time, offset, due): Found<'a>) -> (RowRef<'a>, Option<RowDue<'a>>) {
+        let key: &[u8] = due.key.borrow();
+        let row = self.tables.get(&*due.table).and_then(|table| table.rows.get(key));
+        let (_, value) = row.filter(|(version, _)| *version == offset).expect("a time ends with its row");
+        (RowRef { offset, key, value }, Some(due.to_due(time)))
+    }
+
+    fn with_time<'a>(&'a self, row: RowRef<'a>) -> (RowRef<'a>, Option<RowDue<'a>>) {
+        (row, self.due.find(row.offset).map(|(time, _, due)| due.to_due(time)))
+    }
+
+    fn list_timers(&self, read: &TableRead<'_>, log_time_ns: u64, bytes_max: usize) -> Option<Vec<u8>> {
+        let ((clock, filter), mut after) = (read.key.split_first()?, ByteReader::new(read.after));
+        let (filter, is_readable) =
+            (TopicFilter::parse_list(str::from_utf8(filter).ok()?)?, find_readable(read));
+        let after = (after.u64().unwrap_or(0), after.u64().unwrap_or(0));
+        let is_wanted = |(.., due): &Found<'_>| {
+            let topic = || strip_later(str::from_utf8(&due.table).unwrap_or_default());
+            due.event.is_some() && filter.matches(topic()) && is_readable(&due.table)
+        };
+        let timers = self.due.iter_after(DueClock::from_code(*clock)?, &after).filter(is_wanted);
+        Some(encode_timed_page(timers.map(|found| self.row_of(found)), Some(log_time_ns), bytes_max))
+    }
+
+    fn list_due_rows(&self, question: DueQuestion) -> Vec<u8> {
+        let mut page = encode_page([], 0);
+        for found @ (time, offset, due) in self.due.due_at(question.now_ns).take(DUE_ROWS_MAX) {
+            let events = due.encode_events(offset, self.row_of(found).0.value, question.timestamp_unix_ns);
+            RowRef { offset: time.ns, key: &[time.clock as u8], value: &events }.put(&mut page);
+            if page.len() >= QUERY_BYTES_MAX {
+                break;
+            }
+        }
+        page
+    }
+
     fn list_tables(&self, read: &TableRead<'_>, bytes_max: usize) -> Vec<u8> {
-        let filters: Vec<_> = read.table.split_whitespace().flat_map(TopicFilter::parse).collect();
-        let is_visible =
-            |name| str::from_utf8(name).is_ok_and(|name| filters.iter().any(|it| it.matches(name)));
+        let is_visible = find_readable(read);
         let later = self.tables.iter_from(Bound::Excluded(read.after));
         let found: Vec<_> = later
             .filter(|(name, _)| is_visible(name))
@@ -189,40 +281,58 @@ impl Tables {
         )
     }
 
-    /// Each table is a row with its name as the key and the number of its rows as the offset. These follow.
-    fn write(tables: &Map<Bytes, Table>, out: &mut dyn Write) -> io::Result<()> {
-        let mut piece = vec![STATE_VERSION];
-        for (name, table) in tables.iter_from(Bound::Unbounded) {
-            RowRef { offset: table.rows.len() as u64, key: name, value: &[] }.put(&mut piece);
-            for row in table.rows_from(Bound::Unbounded) {
-                row.put(&mut piece);
-                if piece.len() >= 64 << 10 {
-                    out.write_all(&piece)?;
-                    piece.clear();
-                }
-            }
+    /// Each table is a row with its name as the key and the number of its rows as the offset. These follow. In the second version,
+    /// a row for each due time comes last: it has the key of its row, and as its value a [`RowDue`] and the name of the table.
+    fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        let mut piece = vec![if self.due.len() > 0 { TIMED_STATE_VERSION } else { STATE_VERSION }];
+        let mut put = |row: RowRef<'_>| {
+            row.put(&mut piece);
+            if piece.len() < 64 << 10 { Ok(()) } else { out.write_all(&piece).map(|()| piece.clear()) }
+        };
+        for (name, table) in self.tables.iter_from::<[u8]>(Bound::Unbounded) {
+            put(RowRef { offset: table.rows.len() as u64, key: name, value: &[] })?;
+            table.rows_from(Bound::Unbounded).try_for_each(&mut put)?;
         }
-        // An empty name is the end.
-        RowRef { offset: 0, key: &[], value: &[] }.put(&mut piece);
+        // An empty key ends each part.
+        let (end, mut value) = (RowRef { offset: 0, key: &[], value: &[] }, Vec::new());
+        put(end)?;
+        for (time, offset, due) in self.due.iter() {
+            value.clear();
+            RowDue::put(Some(due.to_due(time)), &mut value);
+            value.extend_from_slice(&due.table);
+            put(RowRef { offset, key: due.key.borrow(), value: &value })?;
+        }
+        if self.due.len() > 0 {
+            put(end)?;
+        }
         out.write_all(&piece)
     }
 
     fn read(&mut self, state: &mut impl Read) -> io::Result<()> {
         let (mut version, mut name, mut buffer) = ([0], Vec::new(), Vec::new());
         state.read_exact(&mut version)?;
-        if version != [STATE_VERSION] {
+        if !matches!(version, [STATE_VERSION | TIMED_STATE_VERSION]) {
             return Err(io::Error::other("a newer release has saved it"));
         }
-        loop {
-            let RowRef { key: name, offset: count, .. } = read_row(state, &mut name)?;
-            if name.is_empty() {
-                return Ok(());
-            }
+        while let RowRef { key: name @ [_, ..], offset: count, .. } = read_row(state, &mut name)? {
             for _ in 0..count {
                 let row = read_row(state, &mut buffer)?;
                 self.set(name, row.key, Some(row.value), row.offset);
             }
         }
+        while version == [TIMED_STATE_VERSION]
+            && let row @ RowRef { key: [_, ..], .. } = read_row(state, &mut buffer)?
+        {
+            self.read_time(row).ok_or_else(|| io::Error::other("a due time is not valid"))?;
+        }
+        Ok(())
+    }
+
+    fn read_time(&mut self, row: RowRef<'_>) -> Option<()> {
+        let mut reader = ByteReader::new(row.value);
+        let RowDue { time, event } = RowDue::read(&mut reader)??;
+        let event = if event.is_empty() { None } else { Some(parse_event(event).ok()?.0.encoded.into()) };
+        self.set_time(reader.take(reader.left()).ok()?, row.key, time, event)
     }
 }
 
@@ -240,32 +350,40 @@ fn read_row<'a>(state: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Result<Ro
 
 impl StateMachine for Tables {
     fn apply(&mut self, input: &Input<'_>, _: Sequence) -> (u16, Vec<u8>) {
-        if let Some(change) = input.event.row() {
-            self.change(change, input.offset.0);
-        }
+        self.apply_event(&input.event, input.producer, input.offset.0, input.entry.log_time_ns);
         (0, Vec::new())
     }
 
+    /// A read is followed by the log time, which matters only to reads of times.
     fn query(&self, request: &[u8]) -> Vec<u8> {
+        if let Some(question) = DueQuestion::from_query(request) {
+            return self.list_due_rows(question);
+        }
         let read = TableRead::from_query(request).expect("the batcher has encoded it");
         let bytes_max = QUERY_BYTES_MAX.min(read.bytes_max as usize);
+        let now_ns = request.last_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+        let log_time_ns = (read.kind != read.kind.without_times() && self.due.len() > 0).then_some(now_ns);
         let table = self.tables.get(read.table.as_bytes());
         match read.kind {
-            ReadKind::Row | ReadKind::Version => {
+            ReadKind::Row | ReadKind::TimedRow | ReadKind::Version => {
                 let row = table.and_then(|table| table.rows.get(read.key)).map(|(offset, value)| {
-                    let value = if read.kind == ReadKind::Row { &value[..] } else { &[] };
-                    RowRef { offset: *offset, key: read.key, value }
+                    let value = if read.kind == ReadKind::Version { &[] } else { &value[..] };
+                    self.with_time(RowRef { offset: *offset, key: read.key, value })
                 });
-                encode_page(row, bytes_max)
+                encode_timed_page(row, log_time_ns, bytes_max)
             }
-            ReadKind::Page => {
+            ReadKind::Page | ReadKind::TimedPage => {
                 let first = if read.after < read.key {
                     Bound::Included(read.key)
                 } else {
                     Bound::Excluded(read.after)
                 };
                 let rows = table.into_iter().flat_map(|table| table.rows_from(first));
-                encode_page(rows.take_while(|row| row.key.starts_with(read.key)), bytes_max)
+                let rows = rows.take_while(|row| row.key.starts_with(read.key));
+                encode_timed_page(rows.map(|row| self.with_time(row)), log_time_ns, bytes_max)
+            }
+            ReadKind::Timers => {
+                self.list_timers(&read, now_ns, bytes_max).unwrap_or_else(|| encode_page([], 0))
             }
             ReadKind::Tables => self.list_tables(&read, bytes_max),
             ReadKind::Owners => encode_page([], 0),
@@ -273,8 +391,8 @@ impl StateMachine for Tables {
     }
 
     fn save(&self) -> WriteState {
-        let tables = self.tables.clone();
-        Box::new(move |out| Self::write(&tables, out))
+        let tables = self.clone();
+        Box::new(move |out| tables.write(out))
     }
 
     fn load(&mut self, state: &mut dyn Read) -> Result<(), String> {
@@ -283,6 +401,10 @@ impl StateMachine for Tables {
 
     fn size(&self) -> (u64, u64) {
         (self.rows, self.bytes)
+    }
+
+    fn due_times(&self) -> (u64, [Option<u64>; 2]) {
+        (self.due.len() as u64, self.due.first_ns())
     }
 
     fn share_rows(&self) -> Option<Tables> {
@@ -295,10 +417,13 @@ impl StateMachine for Tables {
             return;
         }
         let old = std::mem::take(self);
-        for (name, table) in old.tables.iter_from(Bound::Unbounded) {
+        for (name, table) in old.tables.iter_from::<[u8]>(Bound::Unbounded) {
             table
                 .rows_from(Bound::Unbounded)
                 .for_each(|row| self.set(name, row.key, Some(row.value), row.offset));
+        }
+        for (time, _, due) in old.due.iter() {
+            self.set_time(&due.table, due.key.borrow(), time, due.event.as_deref().map(Bytes::from));
         }
         assert_eq!(self.size(), old.size(), "a compaction keeps all rows");
         drop(old);
@@ -310,8 +435,9 @@ impl StateMachine for Tables {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{ReadKind, RowChange, StateMachine, TableRead, Tables};
+    use super::{DueQuestion, ReadKind, RowRef, Sequence, StateMachine, TableRead, Tables};
     use crate::base::prng::Prng;
+    use crate::entry::{DueClock, EventParts, EventView, RowChange, RowTime, encode_event, parse_event};
     use crate::protocol::client::decode_page;
 
     fn list(tables: &Tables, prefix: &[u8]) -> BTreeMap<Vec<u8>, u64> {
@@ -339,8 +465,7 @@ mod tests {
             let mut key = prng.below(500).to_string().into_bytes();
             key.resize(key.len() + [0, 1, 14, 19, 20, 30][prng.below(6) as usize], 0);
             let value = offset.to_string();
-            let change =
-                RowChange { table: "t", key: &key, value: prng.chance(700_000).then_some(value.as_bytes()) };
+            let change = RowChange::new("t", &key, prng.chance(700_000).then_some(value.as_bytes()));
             tables.change(change, offset);
             match change.value {
                 Some(_) => model.insert(key, offset),
@@ -360,36 +485,100 @@ mod tests {
         assert_eq!(list(&loaded, b"12"), then);
         assert!(Tables::default().load(&mut &state[..state.len() - 1]).is_err());
         for key in model.keys() {
-            tables.change(RowChange { table: "t", key, value: None }, 0);
+            tables.change(RowChange::new("t", key, None), 0);
         }
         assert_eq!(tables.size(), (0, 0));
     }
 
-    #[test]
-    fn only_new_keys_and_longer_values_grow_tables() {
-        let row = |table, key: &'static str, value: Option<&'static str>| RowChange {
-            table,
-            key: key.as_bytes(),
-            value: value.map(str::as_bytes),
-        };
-        let mut tables = Tables::default();
-        tables.change(row("t", "k", Some("12")), 1);
-        let values = [None, Some(""), Some("34"), Some("345")];
-        assert_eq!(
-            values.map(|value| tables.is_grown_by(&row("t", "k", value))),
-            [false, false, false, true]
+    /// Calls `then` with the put or delete of the producer `p`.
+    fn with_event<T>(row: RowChange<'_>, time: Option<RowTime>, then: impl FnOnce(&EventView<'_>) -> T) -> T {
+        let (mark, time) = (row.mark(), time.map(|time| (time.clock.attribute(), time.to_value("p"))));
+        let mut attributes = vec![("key", row.key), ("tercet.row", mark.as_bytes())];
+        attributes.extend(time.iter().map(|(name, value)| (*name, value.as_bytes())));
+        let (topic, attributes, body) = (row.table, &attributes[..], row.value.unwrap_or_default());
+        let parts =
+            EventParts { sequence: Sequence(1), timestamp_unix_ns: 0, priority: 0, topic, attributes, body };
+        let mut bytes = Vec::new();
+        encode_event(&mut bytes, &parts).unwrap();
+        then(&parse_event(&bytes).unwrap().0)
+    }
+
+    /// The put is in an entry with the log time 100.
+    fn put(tables: &mut Tables, (table, key): (&str, &str), time: Option<(DueClock, u64)>, offset: u64) {
+        let (row, time) = (
+            RowChange::new(table, key.as_bytes(), Some(b"12")),
+            time.map(|(clock, ns)| RowTime { clock, ns }),
         );
-        assert!(tables.is_grown_by(&row("t", "l", Some(""))) && tables.is_grown_by(&row("u", "k", Some(""))));
+        with_event(row, time, |event| tables.apply_event(event, "p", offset, 100));
+    }
+
+    /// The topics of the leader's events for the rows that are due.
+    fn find_due(tables: &Tables, now_ns: [Option<u64>; 2]) -> Vec<String> {
+        let page = tables.query(&DueQuestion { now_ns, timestamp_unix_ns: 0 }.to_query());
+        let mut topics = Vec::new();
+        for RowRef { value: mut events, .. } in decode_page(&page).unwrap().0 {
+            while let Ok((event, bytes)) = parse_event(events) {
+                topics.push(event.topic.to_owned());
+                events = &events[bytes..];
+            }
+        }
+        topics
     }
 
     #[test]
-    fn compaction_keeps_rows_and_offsets() {
+    fn only_new_keys_longer_values_and_new_times_grow_tables() {
         let mut tables = Tables::default();
-        tables.change(RowChange { table: "t", key: b"kept", value: Some(b"7") }, 7);
+        put(&mut tables, ("t", "k"), None, 1);
+        put(&mut tables, ("t", "timed"), Some((DueClock::Log, 5)), 2);
+        let grows = |table, key: &str, value: Option<&str>, time| {
+            let row = RowChange::new(table, key.as_bytes(), value.map(str::as_bytes));
+            with_event(row, time, |event| tables.is_grown_by(event))
+        };
+        let values = [None, Some(""), Some("34"), Some("345")];
+        assert_eq!(values.map(|value| grows("t", "k", value, None)), [false, false, false, true]);
+        assert!(grows("t", "l", Some(""), None) && grows("u", "k", Some(""), None));
+        // So a lock can be renewed while the tables are full.
+        let time = Some(RowTime { clock: DueClock::Log, ns: 1 << 40 });
+        assert_eq!(["k", "timed"].map(|key| grows("t", key, Some("34"), time)), [true, false]);
+    }
+
+    #[test]
+    fn rows_are_due_on_their_own_clock_also_after_a_load() {
+        let mut tables = Tables::default();
+        put(&mut tables, ("a", "k"), Some((DueClock::Log, 20)), 1);
+        put(&mut tables, ("tercet.later.b", "k"), Some((DueClock::Unix, 7)), 2);
+        put(&mut tables, ("moved", "k"), Some((DueClock::Log, 0)), 3);
+        put(&mut tables, ("moved", "k"), Some((DueClock::Log, 50)), 4);
+        put(&mut tables, ("kept", "k"), Some((DueClock::Log, 0)), 5);
+        put(&mut tables, ("kept", "k"), None, 6);
+        let (mut state, mut loaded) = (Vec::new(), Tables::default());
+        tables.save()(&mut state).unwrap();
+        loaded.load(&mut &state[..]).unwrap();
+        assert_eq!((state[0], loaded.size()), (2, tables.size()));
+        for tables in [&tables, &loaded] {
+            assert_eq!(tables.due_times(), (3, [Some(120), Some(7)]));
+            assert_eq!(find_due(tables, [Some(119), Some(6)]), [""; 0]);
+            assert_eq!(find_due(tables, [Some(120), None]), ["a"]);
+            assert_eq!(find_due(tables, [Some(150), Some(27)]), ["a", "tercet.later.b", "b", "moved"]);
+        }
+        // Without times, the state is one that release 0.3.1 loads.
+        for table in ["a", "tercet.later.b", "moved"] {
+            tables.change(RowChange::new(table, b"k", None), 7);
+        }
+        state.clear();
+        tables.save()(&mut state).unwrap();
+        assert_eq!((state[0], tables.due_times().0, tables.size().0), (1, 0, 1));
+    }
+
+    #[test]
+    fn compaction_keeps_rows_offsets_and_times() {
+        let mut tables = Tables::default();
+        put(&mut tables, ("t", "kept"), Some((DueClock::Unix, 5)), 12);
         for value in [Some(&vec![0; 9 << 20][..]), None] {
-            tables.change(RowChange { table: "large", key: b"k", value }, 8);
+            tables.change(RowChange::new("large", b"k", value), 13);
         }
         tables.compact();
-        assert_eq!((tables.peak_bytes, list(&tables, b"")), (tables.bytes, [(b"kept".to_vec(), 7)].into()));
+        assert_eq!((tables.peak_bytes, list(&tables, b"")), (tables.bytes, [(b"kept".to_vec(), 12)].into()));
+        assert_eq!(find_due(&tables, [None, Some(5)]), ["t"]);
     }
 }

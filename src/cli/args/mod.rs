@@ -5,10 +5,20 @@ pub mod node;
 
 use std::time::Duration;
 
+use crate::DueTime;
 use crate::base::units::{parse_duration_ns, parse_size_bytes};
 
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     parse_duration_ns(text).map(Duration::from_nanos).map_err(|error| error.to_string())
+}
+
+/// The time until something is due.
+pub fn parse_delay(text: &str) -> Result<Duration, String> {
+    if text.starts_with('-') {
+        return Err("a duration can't be negative; use one such as 30s".to_owned());
+    }
+    let delay = parse_duration(text)?;
+    DueTime::After(delay).check(0).map(|_| delay).map_err(|error| error.to_string())
 }
 
 pub fn parse_timeout(text: &str) -> Result<Duration, String> {

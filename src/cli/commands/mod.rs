@@ -11,6 +11,7 @@ mod doctor;
 mod format;
 mod ids;
 mod kafka;
+mod lock;
 mod log;
 mod manual;
 mod member;
@@ -21,6 +22,7 @@ mod query;
 mod status;
 mod subscribe;
 mod table;
+mod timer;
 mod top;
 mod topic;
 mod transfer;
@@ -41,6 +43,8 @@ use self::doctor::DoctorOptions;
 use self::format::FormatOptions;
 use self::ids::IdsOptions;
 use self::kafka::KafkaOptions;
+use self::lock::LockOptions;
+use self::lock::guard::GuardOptions;
 use self::log::LogCommand;
 use self::member::MemberCommand;
 use self::node::RunOptions;
@@ -50,6 +54,7 @@ use self::query::QueryOptions;
 use self::status::StatusOptions;
 use self::subscribe::SubscribeOptions;
 use self::table::TableCommand;
+use self::timer::TimerCommand;
 use self::top::TopOptions;
 use self::topic::TopicCommand;
 use self::transfer::TransferOptions;
@@ -85,6 +90,16 @@ pub enum Command {
         #[command(subcommand)]
         command: TableCommand,
     },
+    /// Show the delayed events, or cancel one
+    Timer {
+        #[command(subcommand)]
+        command: TimerCommand,
+    },
+    /// Run a command while holding a lock that ends with its holder
+    Lock(LockOptions),
+    /// Run the command of `tercet lock`, and end it if the lock is not renewed
+    #[command(hide = true)]
+    LockGuard(GuardOptions),
     /// Ask the service that runs in the nodes, and print its answer
     Query(QueryOptions),
     /// Show the state of each node (exit code 3 if the cluster cannot store events)
@@ -161,6 +176,9 @@ pub fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, comm
         Command::Publish(options) => publish::run(&options),
         Command::Subscribe(options) => subscribe::run(&options),
         Command::Table { command } => table::run(&command),
+        Command::Timer { command } => timer::run(&command),
+        Command::Lock(options) => lock::run(&options),
+        Command::LockGuard(options) => lock::guard::run(&options),
         Command::Query(options) => query::run(&options),
         Command::Ids(options) => ids::run(&options),
         Command::Status(options) => status::run(&options),

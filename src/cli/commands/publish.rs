@@ -1,27 +1,32 @@
 //! `tercet publish`.
 
+use std::ffi::OsString;
+use std::io::{Cursor, Read};
+use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap::{Args, ValueEnum};
 
-use crate::Cluster;
 use crate::base::clock::NS_PER_S;
 use crate::base::units::duration_text;
 use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::args::{parse_rate, parse_timeout};
+use crate::cli::args::{parse_delay, parse_rate, parse_timeout};
 use crate::cli::events::ack_log::AckLog;
 use crate::cli::events::duplicates::Duplicates;
 use crate::cli::events::engine::{Engine, Job};
 use crate::cli::events::event::{Fields, id_prefix};
 use crate::cli::events::input::{Input, Rules, open_input};
+use crate::cli::events::place::parse_due_time;
 use crate::cli::health::{ANSWER_TIMEOUT, counter};
 use crate::cli::local::pace::Pace;
 use crate::cli::terminal::exit::{Failure, Outcome, USAGE};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output;
+use crate::client::{check_timer_name, later_table};
 use crate::metrics::names;
+use crate::{Cluster, Due};
 
 /// The sequence number of the first line that `publish` sends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,6 +84,21 @@ pub struct PublishOptions {
     /// Take the id from this field, as for --key. An event is not stored if a recent one has the same topic and id
     #[arg(long, value_name = "FIELD")]
     pub id: Option<String>,
+    /// Delay each event by this time. Readers get it exactly once, and never early
+    #[arg(long, value_name = "DURATION", group = "delay", conflicts_with = "rows", allow_hyphen_values = true, value_parser = parse_delay)]
+    pub after: Option<Duration>,
+    /// Delay each event until this time, such as 2027-01-04T16:30:00Z
+    #[arg(long, value_name = "TIME", group = "delay", conflicts_with = "rows", value_parser = parse_due_time)]
+    pub at: Option<SystemTime>,
+    /// Name of the timer of one delayed event, for `tercet timer cancel`. It replaces a waiting timer with the same topic and name
+    #[arg(long, requires = "delay", allow_negative_numbers = true)]
+    pub name: Option<OsString>,
+    /// Delete each row after this time
+    #[arg(long, value_name = "DURATION", requires = "rows", allow_hyphen_values = true, value_parser = parse_delay)]
+    pub expire: Option<Duration>,
+    /// Delete each row at this time
+    #[arg(long, value_name = "TIME", requires = "rows", conflicts_with = "expire", value_parser = parse_due_time)]
+    pub expire_at: Option<SystemTime>,
     /// If a known id comes with another body, keep the first event, count the line, and continue. Otherwise that is an error
     #[arg(long)]
     pub keep_first: bool,
@@ -132,6 +152,10 @@ fn check_options(options: &PublishOptions) -> Result<(), Failure> {
         None if !options.is_json() => return Err(Failure::usage("plain lines need a --topic")),
         None => {}
     }
+    if options.after.is_some() || options.at.is_some() {
+        options.topic.iter().try_for_each(|topic| later_table(topic).map(drop))?;
+        options.name.iter().try_for_each(|name| check_timer_name(name.as_bytes()))?;
+    }
     if options.raw && options.is_json() {
         return Err(Failure::usage("--raw is only for plain lines; in JSON, use body_base64"));
     }
@@ -141,7 +165,9 @@ fn check_options(options: &PublishOptions) -> Result<(), Failure> {
 pub fn run(options: &PublishOptions) -> Outcome {
     check_options(options)?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet publish", options.timeout)?;
+    let (fields, rules) = options.describe_lines(&cluster);
     let source = open_input(&options.input)?;
+    let source = if options.name.is_some() { read_only_line(source, rules)? } else { source };
     let ack_log = AckLog::create(options.ack_log.as_deref())?;
     let interrupt = Interrupt::install(GRACE)?;
 
@@ -161,26 +187,12 @@ pub fn run(options: &PublishOptions) -> Outcome {
     };
     publisher.set_next_sequence(first_sequence);
     interrupt.add_waker(publisher.waker());
-    let fields = Fields {
-        key: options.key.clone(),
-        id: options.id.clone(),
-        id_prefix: id_prefix(&cluster),
-        are_rows: options.rows,
-        are_exported: false,
-        skips_bad_keys: options.skip_bad_keys,
-    };
-    let rules = Rules {
-        is_raw: options.raw,
-        is_json: options.is_json(),
-        needs_objects: options.is_json() || fields.are_used(),
-        needs_newline: options.complete_lines,
-    };
     let input = Input::spawn_for(source, rules, &publisher);
     let (topic, producer) = (options.topic.as_deref().unwrap_or_default(), options.producer.as_deref());
     let (name, sequences) = (producer.unwrap_or_default(), (first_sequence, expected));
     let mut duplicates = Duplicates::new(cluster.clone(), topic, name, sequences)
         .with_input(&options.input, options.is_json());
-    duplicates.fields = fields;
+    duplicates.fields = fields.into();
     duplicates.keeps_first = options.keep_first;
     let bar = output::progress_bar("acknowledged");
     let job =
@@ -221,7 +233,40 @@ fn warn_of_forgotten_ids(cluster: Cluster) {
     }
 }
 
+/// With one name, each further line would replace the timer of the line before.
+fn read_only_line(source: impl Read, rules: Rules) -> Result<Box<dyn Read + Send>, Failure> {
+    let mut line = Vec::new();
+    let read = source.take(rules.line_bytes_max() as u64 + 8).read_to_end(&mut line);
+    read.map_err(|error| Failure::usage(format!("cannot read the input: {error}")))?;
+    if line.is_empty() || line[..line.len() - 1].contains(&b'\n') {
+        return Err(Failure::usage(
+            "--name needs exactly one line; no line was published. For several lines, leave it out",
+        ));
+    }
+    Ok(Box::new(Cursor::new(line)))
+}
+
 impl PublishOptions {
+    fn describe_lines(&self, cluster: &Cluster) -> (Fields, Rules) {
+        let due = self.after.or(self.expire).map(Due::after).or(self.at.or(self.expire_at).map(Due::at));
+        let fields = Fields {
+            key: self.key.clone(),
+            id: self.id.clone(),
+            id_prefix: id_prefix(cluster),
+            are_rows: self.rows,
+            are_exported: false,
+            skips_bad_keys: self.skip_bad_keys,
+            due: due.map(|due| Due { name: self.name.as_ref().map(|name| name.as_bytes().to_vec()), ..due }),
+        };
+        let rules = Rules {
+            is_raw: self.raw,
+            is_json: self.is_json(),
+            needs_objects: self.is_json() || fields.are_used(),
+            needs_newline: self.complete_lines,
+        };
+        (fields, rules)
+    }
+
     /// Whether each line is an event in JSON. Without a topic, the input of `--json` has the format of its counterpart,
     /// `subscribe --json`.
     pub fn is_json(&self) -> bool {

@@ -10,13 +10,18 @@ use std::collections::{HashMap, VecDeque};
 use std::fmt::Write;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::rc::Rc;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use super::event::Fields;
 use super::input::trim_line;
+use crate::base::units::duration_text;
 use crate::cli::terminal::exit::Failure;
-use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, RowChange};
-use crate::{Ack, Cluster, Error, Event, StartAt, StoredEvent, Subscriber};
+use crate::client::UNNAMED_PREFIX;
+use crate::entry::{
+    ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, RowChange, find_target, is_time_attribute,
+};
+use crate::{Ack, Cluster, Due, DueTime, Error, Event, StartAt, StoredEvent, Subscriber, Timing};
 
 /// How many of the first duplicates are compared.
 const FIRST: usize = 1000;
@@ -162,7 +167,7 @@ pub struct Duplicates {
     file: String,
     /// The lines contain all parts of an event.
     is_json: bool,
-    pub fields: Fields,
+    pub fields: Rc<Fields>,
     /// A line whose id belongs to another event is only counted.
     pub keeps_first: bool,
     pub conflicts: u64,
@@ -197,7 +202,7 @@ impl Duplicates {
             producer: producer.to_owned(),
             file: "FILE".to_owned(),
             is_json: false,
-            fields: Fields::default(),
+            fields: Rc::default(),
             keeps_first: false,
             conflicts: 0,
             skipped: Vec::new(),
@@ -246,11 +251,22 @@ impl Duplicates {
     }
 
     fn field_flags(&self) -> String {
-        let Fields { key, id, are_rows, skips_bad_keys, .. } = &self.fields;
+        let Fields { key, id, are_rows, skips_bad_keys, due, .. } = &*self.fields;
         let fields = [("key", key), ("id", id)].into_iter();
         let fields = fields.filter_map(|(flag, field)| Some(format!(" --{flag} {}", quote(field.as_ref()?))));
         let switches = [(" --rows", *are_rows), (" --skip-bad-keys", *skips_bad_keys)].into_iter();
-        fields.chain(switches.filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned())).collect()
+        let [after, at] = if *are_rows { ["expire", "expire-at"] } else { ["after", "at"] };
+        let time = due.iter().map(|Due { time, .. }| match time {
+            DueTime::After(delay) => format!(" --{after} {}", duration_text(delay.as_nanos() as u64)),
+            DueTime::At(time) => {
+                let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+                format!(" --{at} @{}.{:09}", since.as_secs(), since.subsec_nanos())
+            }
+        });
+        fields
+            .chain(switches.filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()))
+            .chain(time)
+            .collect()
     }
 
     /// True if earlier lines must be compared before this one is sent.
@@ -263,7 +279,16 @@ impl Duplicates {
         (is_new && self.last.is_some()) || self.first.first().is_some_and(is_due)
     }
 
-    pub fn record_sent(&mut self, sequence: u64, event: &Event<'_>) {
+    pub fn record_sent(&mut self, sequence: u64, event: &Event<'_>, timing: Timing<'_>) {
+        let record = |stored: Event<'_>| {
+            self.record_stored(sequence, &stored);
+            Ok(())
+        };
+        // The publisher has checked the time.
+        timing.apply(*event, ("", u64::MAX), String::new, record).expect("the event was sent");
+    }
+
+    fn record_stored(&mut self, sequence: u64, event: &Event<'_>) {
         let id = event.attributes.iter().find(|(name, _)| *name == ID_ATTRIBUTE);
         let is_new = sequence >= self.end;
         if is_new && id.is_none() {
@@ -283,8 +308,11 @@ impl Duplicates {
         if is_new {
             return self.with_ids.push_back(line);
         }
-        line.hash =
-            self.hash(line.trim(event.body), event.attributes.iter().copied(), event.timestamp_unix_ns);
+        line.hash = self.hash(
+            (event.topic, line.trim(event.body)),
+            event.attributes.iter().copied(),
+            event.timestamp_unix_ns,
+        );
         line.text.extend(Some(event.body).filter(|body| body.len() <= TEXT_BYTES_MAX).unwrap_or_default());
         if self.first_left > 0 || (line.role.is_row && !self.is_unreadable) {
             // The lines must be compared in order, and this one is the last now.
@@ -521,7 +549,9 @@ impl Duplicates {
         let id = event.attributes().find(|(name, _)| is_by_id && *name == ID_ATTRIBUTE);
         let is_same = match id {
             Some(_) => line.id.as_ref().is_some_and(|(_, hash)| *hash == self.hash_body(event.body)),
-            None => self.hash(line.trim(event.body), event.attributes(), timestamp) == line.hash,
+            None => {
+                self.hash((event.topic, line.trim(event.body)), event.attributes(), timestamp) == line.hash
+            }
         };
         let role = self.find_role(event.topic, event.attributes());
         let has_other_role = is_same_topic && line.lacks_role(role, is_same);
@@ -574,9 +604,10 @@ impl Duplicates {
                 self.field_flags(),
             ));
         }
+        let time = if self.fields.due.is_some() { ", or it has another time" } else { "" };
         Failure::usage(format!(
             "line {number} is not the event that producer '{producer}' has stored under its sequence ({sequence}, topic \
-             '{stored_topic}', offset {offset}), so it would be ignored as a duplicate; no new line was published. To publish this \
+             '{stored_topic}', offset {offset}){time}, so it would be ignored as a duplicate; no new line was published. To publish this \
              input as new events, use --first-sequence next"
         ))
     }
@@ -589,9 +620,10 @@ impl Duplicates {
 
     fn find_role<'e>(&self, topic: &'e str, attributes: impl Iterator<Item = (&'e str, &'e [u8])>) -> Role {
         let mut key = None;
-        let attributes = attributes.inspect(|(name, value)| {
-            key = key.or_else(|| (*name == KEY_ATTRIBUTE).then(|| self.hasher.hash_one(value)));
-        });
+        let attributes =
+            attributes.filter(|attribute| !is_generated(topic, *attribute)).inspect(|(name, value)| {
+                key = key.or_else(|| (*name == KEY_ATTRIBUTE).then(|| self.hasher.hash_one(value)));
+            });
         let is_row = RowChange::find(topic, attributes, &[]).is_some();
         Role { key, is_row }
     }
@@ -605,17 +637,28 @@ impl Duplicates {
     /// the attributes of their [`Role`], and the position of a consumer is not copied.
     fn hash<'e>(
         &self,
-        body: &[u8],
+        (topic, body): (&str, &[u8]),
         attributes: impl Iterator<Item = (&'e str, &'e [u8])>,
         timestamp: Option<u64>,
     ) -> u64 {
         let (from, to) = trim_line(body, 0, body.len());
         let mut hasher = self.hasher.build_hasher();
         (&body[from..to], timestamp).hash(&mut hasher);
-        let is_compared = |(name, _): &(&str, _)| self.is_json && *name != POSITION_ATTRIBUTE;
-        attributes.filter(is_compared).for_each(|attribute| attribute.hash(&mut hasher));
+        for (name, value) in attributes {
+            if is_time_attribute(name) {
+                // The rest of the value depends on the producer.
+                (name, value.split(|byte| *byte == b' ').next()).hash(&mut hasher);
+            } else if self.is_json && name != POSITION_ATTRIBUTE && !is_generated(topic, (name, value)) {
+                (name, value).hash(&mut hasher);
+            }
+        }
         hasher.finish()
     }
+}
+
+/// Whether this is the name of a timer that has got none. Each run makes another one.
+fn is_generated(topic: &str, (name, value): (&str, &[u8])) -> bool {
+    name == KEY_ATTRIBUTE && value.starts_with(UNNAMED_PREFIX.as_bytes()) && find_target(topic).is_some()
 }
 
 /// A text as one word of a shell command.

@@ -1,5 +1,6 @@
 //! The main loop of `publish`: sends lines and receives acknowledgements.
 
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
@@ -312,15 +313,15 @@ impl<'a> Engine<'a> {
             if event.body.len() > EVENT_BODY_BYTES_MAX {
                 return Ok(Pause::End(InputEnd::TooLong { line: number }));
             }
-            let attributes = event.attributes();
-            let event = event.to_event(&attributes);
-            let sent = self.publisher.try_send(event);
+            let (attributes, fields) = (event.attributes(), Rc::clone(&self.duplicates.fields));
+            let (event, timing) = (event.to_event(&attributes), event.timing(&fields));
+            let sent = self.publisher.try_send_timed(event, timing);
             self.is_fenced = matches!(sent, Err(Error::Fenced { .. }));
             if let Err(error @ (Error::BadName(_) | Error::EventTooLarge { .. })) = sent {
                 return bad(error.to_string());
             }
             let Some(sequence) = sent? else { return Ok(Pause::Full) };
-            self.duplicates.record_sent(sequence, &event);
+            self.duplicates.record_sent(sequence, &event, timing);
             if let Some(row) = RowChange::find(event.topic, attributes.iter().copied(), event.body) {
                 self.tally.record_row(&row);
             }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::time::{Duration, UNIX_EPOCH};
 
 use data_encoding::BASE64;
 use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
@@ -11,9 +12,9 @@ use super::field::{find_field, to_text};
 use crate::base::limits::{self, ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
 use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, ROW_ATTRIBUTE, RowChange,
-    check_key,
+    check_key, find_target,
 };
-use crate::{Cluster, Event};
+use crate::{Cluster, Due, DueTime, Event, Timing};
 
 /// Other attributes need space too.
 pub const KEY_BYTES_MAX: usize = limits::ATTRIBUTES_BYTES_MAX / 2;
@@ -30,6 +31,8 @@ pub struct Fields {
     pub are_exported: bool,
     /// A line without a valid key is only counted.
     pub skips_bad_keys: bool,
+    /// When each row expires, or when each other event is due.
+    pub due: Option<Due>,
 }
 
 impl Fields {
@@ -56,6 +59,8 @@ pub struct InputEvent<'a> {
     pub attributes: Vec<(String, Vec<u8>)>,
     pub priority: u8,
     pub timestamp_unix_ns: Option<u64>,
+    /// The expiry of an exported row, or the timer of an exported event.
+    pub due: Option<Due>,
 }
 
 /// One object. An unknown field is an error, because its contents would be lost.
@@ -91,9 +96,22 @@ struct RowLine {
     key_base64: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
+    expires_in_ms: Option<u64>,
+    expires_at_unix_ms: Option<u64>,
+    /// Only the row of a timer has it.
+    event: Option<DelayedLine>,
     // It gets another version.
     #[serde(default, rename = "offset")]
     _offset: IgnoredAny,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DelayedLine {
+    #[serde(deserialize_with = "read_attributes")]
+    attributes: Vec<(String, Value)>,
+    priority: u8,
+    timestamp_unix_ns: u64,
 }
 
 #[derive(Deserialize)]
@@ -141,6 +159,7 @@ impl<'a> InputEvent<'a> {
             attributes: Vec::new(),
             priority: 0,
             timestamp_unix_ns: None,
+            due: None,
         }
     }
 
@@ -152,23 +171,14 @@ impl<'a> InputEvent<'a> {
             topic => Cow::Borrowed(topic),
         };
         let body = choose_bytes("body", line.body, line.body_base64)?;
-        let mut attributes = Vec::new();
-        for (name, value) in line.attributes {
-            let value = match value {
-                Value::Text(text) => text.into_bytes(),
-                Value::Base64(text) => decode(&name, &text)?,
-            };
-            // It belongs to the consumer that has published the original.
-            if name != POSITION_ATTRIBUTE {
-                attributes.push((name, value));
-            }
-        }
+        let attributes = decode_attributes(line.attributes)?;
         Ok(Self {
             topic,
             body: Cow::Owned(body),
             attributes,
             priority: line.priority,
             timestamp_unix_ns: line.timestamp_unix_ns,
+            due: None,
         })
     }
 
@@ -176,18 +186,55 @@ impl<'a> InputEvent<'a> {
     pub fn parse_row(table: &'a str, line: &[u8]) -> Result<Result<Self, String>, String> {
         let line: RowLine = serde_json::from_slice(line).map_err(|error| explain(&error))?;
         let body = Cow::Owned(choose_bytes("value", line.value, line.value_base64)?);
-        Ok(choose_bytes("key", line.key, line.key_base64).and_then(|key| {
-            check_key(&key)
-                .map_err(|_| format!("it has {} bytes; use 1 to {}", key.len(), limits::KEY_BYTES_MAX))?;
-            let mut event = Self { body, ..Self::plain(table, &[]) };
-            event.attributes.push((KEY_ATTRIBUTE.to_owned(), key));
-            event.mark_as_put();
-            Ok(event)
-        }))
+        let time = match (
+            line.expires_in_ms.map(Duration::from_millis),
+            line.expires_at_unix_ms.map(Duration::from_millis),
+        ) {
+            (Some(_), Some(_)) => {
+                return Err("it has both `expires_in_ms` and `expires_at_unix_ms`".to_owned());
+            }
+            (delay, since) => {
+                delay.map(DueTime::After).or(since.map(|since| DueTime::At(UNIX_EPOCH + since)))
+            }
+        };
+        let key = match choose_bytes("key", line.key, line.key_base64) {
+            Ok(key) if check_key(&key).is_ok() => key,
+            Ok(key) => {
+                return Ok(Err(format!("it has {} bytes; use 1 to {}", key.len(), limits::KEY_BYTES_MAX)));
+            }
+            Err(reason) => return Ok(Err(reason)),
+        };
+        let mut event = Self { body, due: time.map(Due::from), ..Self::plain(table, &[]) };
+        match (line.event, find_target(table).zip(time)) {
+            (None, _) => {
+                event.attributes.push((KEY_ATTRIBUTE.to_owned(), key));
+                event.mark_as_put();
+            }
+            (Some(DelayedLine { attributes, priority, timestamp_unix_ns }), Some((topic, time))) => {
+                (event.topic, event.due) = (topic.into(), Some(Due::from(time).named(key)));
+                (event.priority, event.timestamp_unix_ns) = (priority, Some(timestamp_unix_ns));
+                event.attributes = decode_attributes(attributes)?;
+            }
+            (Some(_), None) => {
+                return Err("it is a timer, so it needs a time, the table tercet.later.TOPIC, and --timers"
+                    .to_owned());
+            }
+        }
+        Ok(Ok(event))
+    }
+
+    /// An exported row has its own time, and an exported timer also a name.
+    pub fn timing<'e>(&'e self, fields: &'e Fields) -> Timing<'e> {
+        match (&self.due, &fields.due) {
+            (Some(Due { time, name: None }), _) => Timing::Expiring(*time),
+            (None, Some(due)) if fields.are_rows => Timing::Expiring(due.time),
+            (Some(due), _) | (None, Some(due)) => Timing::Later(due),
+            (None, None) => Timing::Now,
+        }
     }
 
     fn mark_as_put(&mut self) {
-        let mark = RowChange { table: &self.topic, key: &[], value: Some(&[]) }.mark();
+        let mark = RowChange::new(&self.topic, &[], Some(&[])).mark();
         self.attributes.retain(|(name, _)| name != DEAD_LETTER_ATTRIBUTE);
         self.set(ROW_ATTRIBUTE, mark);
     }
@@ -255,6 +302,21 @@ impl<'a> InputEvent<'a> {
     pub fn attributes(&self) -> Vec<(&str, &[u8])> {
         self.attributes.iter().map(|(name, value)| (name.as_str(), value.as_slice())).collect()
     }
+}
+
+fn decode_attributes(given: Vec<(String, Value)>) -> Result<Vec<(String, Vec<u8>)>, String> {
+    let mut attributes = Vec::new();
+    for (name, value) in given {
+        let value = match value {
+            Value::Text(text) => text.into_bytes(),
+            Value::Base64(text) => decode(&name, &text)?,
+        };
+        // It belongs to the consumer that has published the original.
+        if name != POSITION_ATTRIBUTE {
+            attributes.push((name, value));
+        }
+    }
+    Ok(attributes)
 }
 
 /// The bytes of a field that has either a text or Base64.

@@ -62,6 +62,16 @@ pub fn parse_end_time(text: &str) -> Result<SystemTime, String> {
     })
 }
 
+/// The time at which something is due.
+pub fn parse_due_time(text: &str) -> Result<SystemTime, String> {
+    let general = || "use a time such as 2027-01-04T16:30:00Z or @1799080200".to_owned();
+    // `-10m` would be due at once, which nobody means.
+    let time = if text.starts_with('-') { Err(None) } else { parse_time(text) };
+    let time = time.map_err(|advice| advice.unwrap_or_else(general))?;
+    let now_ns = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
+    crate::DueTime::At(time).check(now_ns).map(|_| time).map_err(|error| error.to_string())
+}
+
 /// A time in RFC 3339 or as `date` prints it, a Unix time after `@`, or how long ago it was. If only a part is wrong, the error
 /// says which one.
 pub fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {

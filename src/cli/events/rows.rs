@@ -1,10 +1,15 @@
-//! Rows of tables as JSON.
+//! Rows of tables and timers, as JSON and as text.
 
 use data_encoding::BASE64;
 use serde::Serialize;
+use serde_json::{Value, json};
+use std::io::{self, Write};
+use std::time::{Duration, UNIX_EPOCH};
 
+use super::print::attributes_json;
 use crate::cli::terminal::json::write_json_line;
-use crate::{Change, Row};
+use crate::entry::parse_event;
+use crate::{Change, DueTime, Row, Timer};
 
 /// Bytes that are not UTF-8 are in the field with `_base64`.
 #[derive(Serialize, Default)]
@@ -20,6 +25,28 @@ pub struct RowJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
     offset: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_in_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at_unix_ms: Option<u64>,
+    /// The other parts of a delayed event.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    event: Option<Value>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    expired: bool,
+}
+
+/// It rounds up, so that a copy is never early.
+pub fn to_ms(time: Duration) -> u64 {
+    time.as_nanos().div_ceil(1_000_000) as u64
+}
+
+/// The milliseconds of a delay, or those since 1970.
+pub fn split_time(time: DueTime) -> (Option<u64>, Option<u64>) {
+    match time {
+        DueTime::After(delay) => (Some(to_ms(delay)), None),
+        DueTime::At(time) => (None, Some(to_ms(time.duration_since(UNIX_EPOCH).unwrap_or_default()))),
+    }
 }
 
 fn text_or_base64(bytes: &[u8]) -> (Option<&str>, Option<String>) {
@@ -30,7 +57,22 @@ impl<'a> From<&'a Row> for RowJson<'a> {
     fn from(row: &'a Row) -> Self {
         let ((key, key_base64), (value, value_base64)) =
             (text_or_base64(&row.key), text_or_base64(&row.value));
-        Self { change: None, key, key_base64, value, value_base64, offset: row.offset }
+        let (expires_in_ms, expires_at_unix_ms) = row.expiry.map(split_time).unwrap_or_default();
+        let event = parse_event(&row.delayed).ok().map(|(event, _)| {
+            let attributes = attributes_json(event.attributes.iter());
+            json!({ "attributes": attributes, "priority": event.priority, "timestamp_unix_ns": event.timestamp_unix_ns })
+        });
+        Self {
+            key,
+            key_base64,
+            value,
+            value_base64,
+            offset: row.offset,
+            expires_in_ms,
+            expires_at_unix_ms,
+            event,
+            ..Self::default()
+        }
     }
 }
 
@@ -39,16 +81,62 @@ pub fn write_row(out: &mut Vec<u8>, row: &Row) {
     let _ = write_json_line(out, &RowJson::from(row));
 }
 
-pub fn write_change(out: &mut Vec<u8>, change: &Change) {
+pub fn write_change(out: &mut Vec<u8>, change: &Change, is_expiry: bool) {
     let line = match change {
         Change::Put(row) => RowJson { change: Some("put"), ..row.into() },
         Change::Delete { key, offset } => {
             let (key, key_base64) = text_or_base64(key);
-            RowJson { change: Some("delete"), key, key_base64, offset: *offset, ..RowJson::default() }
+            RowJson {
+                change: Some("delete"),
+                key,
+                key_base64,
+                offset: *offset,
+                expired: is_expiry,
+                ..RowJson::default()
+            }
         }
         Change::CaughtUp { offset } => {
             RowJson { change: Some("caught_up"), offset: *offset, ..RowJson::default() }
         }
     };
     let _ = write_json_line(out, &line);
+}
+
+/// The first `count` timers, and whether there are more.
+pub fn timers_json(timers: &[Timer], count: usize) -> Value {
+    let each = |timer: &Timer| {
+        let (due_in_ms, at) = (to_ms(timer.due.remaining()), split_time(timer.due).1);
+        let mut object =
+            json!({ "topic": timer.topic, "due_in_ms": due_in_ms, "at_unix_ms": at, "offset": timer.offset });
+        for (field, bytes) in [("name", &timer.name), ("body", &timer.body)] {
+            match text_or_base64(bytes) {
+                (Some(text), _) => object[field] = text.into(),
+                (None, base64) => object[format!("{field}_base64")] = base64.into(),
+            }
+        }
+        object
+    };
+    json!({ "timers": timers.iter().take(count).map(each).collect::<Vec<_>>(), "has_more": timers.len() > count })
+}
+
+/// See [`write_escaped`].
+pub fn escape(bytes: &[u8]) -> String {
+    let mut shown = Vec::new();
+    // Writing to memory cannot fail.
+    let _ = write_escaped(&mut shown, bytes);
+    String::from_utf8_lossy(&shown).into_owned()
+}
+
+/// The result is one column of one line, and can't control a terminal.
+pub fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) -> io::Result<()> {
+    for chunk in bytes.utf8_chunks() {
+        for letter in chunk.valid().chars() {
+            match letter.is_control() || matches!(letter, '\\' | '\u{2028}' | '\u{2029}') {
+                true => write!(out, "{}", letter.escape_debug())?,
+                false => out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes()),
+            }
+        }
+        chunk.invalid().iter().try_for_each(|byte| write!(out, "\\x{byte:02x}"))?;
+    }
+    Ok(())
 }

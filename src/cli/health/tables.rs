@@ -1,6 +1,7 @@
 //! The tables in the answers of the nodes, for `tercet status` and the list of tables.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -8,7 +9,7 @@ use super::service::FREE_STATES_MIN;
 use super::{ANSWER_TIMEOUT, Finding, Row, counter, finding};
 use crate::base::document::Document;
 use crate::base::service::ServiceCondition;
-use crate::base::units::{counted, size_text};
+use crate::base::units::{age_text, counted, size_text};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::metrics::{join_text, names};
 use crate::{Cluster, Error, NodeRole, NodeStatus, TableStatus};
@@ -16,6 +17,8 @@ use crate::{Cluster, Error, NodeRole, NodeStatus, TableStatus};
 const PAGE: &str = "tables-are-full.md";
 /// From this part of the limit on, `status` warns.
 const FULL_PERCENT: u64 = 80;
+/// From this delay of the timers on, `status` warns.
+const LATE_MIN: Duration = Duration::from_secs(10);
 
 fn condition_of(status: &NodeStatus) -> ServiceCondition {
     ServiceCondition::from_code(counter(status, names::TABLES_CONDITION)).unwrap_or_default()
@@ -69,9 +72,15 @@ pub(super) fn check_tables(
     status: &NodeStatus,
     all: &[&NodeStatus],
 ) -> impl Iterator<Item = Finding> + use<> {
-    [check_size(status), check_limit(status, all), check_space(status), check_work(status)]
-        .into_iter()
-        .flatten()
+    [
+        check_size(status),
+        check_limit(status, all),
+        check_space(status),
+        check_work(status),
+        check_timers(status),
+    ]
+    .into_iter()
+    .flatten()
 }
 
 /// A follower's limit applies as soon as it leads. If the leader has the same one, its note is enough.
@@ -94,6 +103,15 @@ fn check_size(status: &NodeStatus) -> Option<Finding> {
         100.. => "the tables are full, so puts that add bytes are refused".to_owned(),
     };
     Some(finding(note, "Delete rows, or raise tables.bytes_max on all nodes", PAGE))
+}
+
+fn check_timers(status: &NodeStatus) -> Option<Finding> {
+    let late = Duration::from_millis(counter(status, names::TIMERS_LATE_MS));
+    (late >= LATE_MIN).then(|| {
+        let advice =
+            "Check the clocks, the tables and the disks of the nodes, or spread the timers over more time";
+        finding(format!("timers are {} late", age_text(late)), advice, "timers-are-late.md")
+    })
 }
 
 fn check_space(status: &NodeStatus) -> Option<Finding> {

@@ -70,6 +70,19 @@ impl Failure {
     }
 }
 
+/// Scripts take the exit code 1 of `get`, a condition or a lock for its answer, so other failures get another one.
+pub fn reserve_code_1(failure: Failure) -> Failure {
+    let code = match (failure.code, failure.kind) {
+        (FAILED, Some(ErrorKind::Conflict)) => FAILED,
+        (FAILED, Some(ErrorKind::LimitReached | ErrorKind::NotAcknowledged | ErrorKind::PublisherEnded)) => {
+            UNAVAILABLE
+        }
+        (FAILED, _) => USAGE,
+        (code, _) => code,
+    };
+    Failure { code, ..failure }
+}
+
 impl From<crate::node::NodeFailure> for Failure {
     fn from(error: crate::node::NodeFailure) -> Self {
         crate::NodeError::from(error).into()

@@ -20,10 +20,10 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
 use crate::client::cluster::notice::Notice;
 use crate::client::requests::question::Question;
-use crate::entry::{CONSUMERS_SINCE, STANDBYS_SINCE, TABLES_SINCE};
+use crate::entry::{CONSUMERS_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE};
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, ClientHelloAccept, ClientMessage, CommitAnswer, Leader, MembersAnswer,
-    Purpose, RequestErrorCode, ServerMessage, TransferOutcome,
+    Purpose, ReadKind, RequestErrorCode, ServerMessage, TransferOutcome,
 };
 use crate::protocol::frame::{
     FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3, FEATURE_CLUSTER_VERSION_6,
@@ -160,8 +160,13 @@ where
             return;
         }
         let (leader, request_id) = (links.leader().0.unwrap_or(NodeId(0)), links.next_request_id());
-        let message = (self.request)(request_id, leader);
+        let mut message = (self.request)(request_id, leader);
         let Some(link) = self.choose_link(links, &message) else { return };
+        if let ClientMessage::ReadTable { read, .. } = &mut message
+            && links.credit_of(link).features & FEATURE_CLUSTER_VERSION_8 == 0
+        {
+            read.kind = read.kind.without_times();
+        }
         if let Err(error) = check_features(links, link, &message) {
             self.result = Some(Err(error));
             return;
@@ -334,6 +339,9 @@ fn check_features(links: &Links, link: LinkRef, message: &ClientMessage<'_>) -> 
         }
         (FEATURE_CLUSTER_VERSION_3, _) => explain_old_node("consumers", CONSUMERS_SINCE, node),
         (FEATURE_CLUSTER_VERSION_7, _) => explain_old_node("tables", TABLES_SINCE, node),
+        (FEATURE_CLUSTER_VERSION_8, ClientMessage::ReadTable { .. }) => {
+            explain_old_node("timers", TIMES_SINCE, node)
+        }
         (FEATURE_CLUSTER_VERSION_8, _) => explain_old_node("standby nodes", STANDBYS_SINCE, node),
         (FEATURE_TOPICS, _) => format!("a list of topics needs a newer release on node {node}; upgrade it"),
         _ => return Err(Error::OldClusterVersion),
@@ -354,6 +362,7 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
         | ClientMessage::OffsetAt { .. } => FEATURE_CLUSTER_VERSION_3,
         ClientMessage::WindowEnd { .. } | ClientMessage::DescribeConsumers { .. } => FEATURE_CONSUMER_DETAILS,
         ClientMessage::FindWaiting { .. } | ClientMessage::SetIdsMax { .. } => FEATURE_CLUSTER_VERSION_6,
+        ClientMessage::ReadTable { read, .. } if read.kind == ReadKind::Timers => FEATURE_CLUSTER_VERSION_8,
         ClientMessage::ReadTable { .. } => FEATURE_CLUSTER_VERSION_7,
         ClientMessage::AddStandby { .. } => FEATURE_CLUSTER_VERSION_8,
         ClientMessage::ChangeMember { change, .. } if change.kind == ChangeKind::EndStandby => {

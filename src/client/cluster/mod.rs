@@ -282,6 +282,10 @@ impl Cluster {
         self.leave_pool()
     }
 
+    pub(super) fn without_check(self) -> Self {
+        Self { check: None, ..self }.leave_pool()
+    }
+
     /// The name of this client in the logs of the nodes.
     #[must_use]
     pub fn with_client_name(mut self, name: &str) -> Self {

@@ -120,7 +120,13 @@ impl LeaderQueue {
 
     /// The outputs of an event, of which there are none yet. It was tried `attempts` times before.
     pub(super) fn outputs_of(&self, partition: usize, event: Offset, attempts: u32) -> Outputs {
-        Outputs::new(event, attempts, self.queue.requests.advances()[partition].next_sequence())
+        let requests = &self.queue.requests;
+        Outputs::new(
+            requests.worker().share_name(),
+            event,
+            attempts,
+            requests.advances()[partition].next_sequence(),
+        )
     }
 
     /// Adds requests that open these partitions.

@@ -1,12 +1,16 @@
 //! The events that a consumer or a service publishes for one event.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
 
 use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
+use crate::client::due::{Due, DueTime, Timing, disarm_copy};
 use crate::client::error::Error;
 use crate::client::publisher::Event;
 use crate::client::subscriber::StoredEvent;
+use crate::client::system::unix_ns;
 use crate::client::table::{StateOfEvent, check_key, send_change};
 use crate::entry::{
     EventParts, EventView, KEY_ATTRIBUTE, RowChange, checked_events, encode_event, next_checked,
@@ -24,6 +28,8 @@ const ERROR_BYTES_MAX: usize = 1024;
 /// The cluster writes them together with the consumer's position, or not at all. Those of a service stay together too.
 #[derive(Debug)]
 pub struct Outputs {
+    /// The name of the consumer or the service.
+    writer: Arc<str>,
     event: Offset,
     /// How often the event was tried before.
     attempts: u32,
@@ -43,12 +49,17 @@ pub struct Outputs {
     /// The program has asked for that.
     was_asked: AtomicBool,
     has_rows: bool,
+    has_times: bool,
     state: Option<StateOfEvent>,
 }
 
 impl Outputs {
-    pub(super) fn new(event: Offset, attempts: u32, first_sequence: Sequence) -> Self {
-        Self { attempts, position: Some(event.next().to_string()), ..Self::empty(event, first_sequence) }
+    pub(super) fn new(writer: Arc<str>, event: Offset, attempts: u32, first_sequence: Sequence) -> Self {
+        Self {
+            attempts,
+            position: Some(event.next().to_string()),
+            ..Self::empty(writer, event, first_sequence)
+        }
     }
 
     pub(super) fn of_attempt(self, number: u64, is_takeover: bool, state: Option<StateOfEvent>) -> Self {
@@ -60,15 +71,16 @@ impl Outputs {
     }
 
     #[cfg(feature = "node")]
-    pub(crate) fn of_service(event: &StoredEvent<'_>, first_sequence: Sequence) -> Self {
+    pub(crate) fn of_service(writer: &Arc<str>, event: &StoredEvent<'_>, first_sequence: Sequence) -> Self {
         Self {
             written_unix_ns: Some(event.written_unix_ns),
-            ..Self::empty(Offset(event.offset), first_sequence)
+            ..Self::empty(Arc::clone(writer), Offset(event.offset), first_sequence)
         }
     }
 
-    const fn empty(event: Offset, first_sequence: Sequence) -> Self {
+    const fn empty(writer: Arc<str>, event: Offset, first_sequence: Sequence) -> Self {
         Self {
+            writer,
             event,
             attempts: 0,
             number: 0,
@@ -82,6 +94,7 @@ impl Outputs {
             is_takeover: false,
             was_asked: AtomicBool::new(false),
             has_rows: false,
+            has_times: false,
             state: None,
         }
     }
@@ -110,7 +123,38 @@ impl Outputs {
     /// The event is too large, its topic is not allowed, or all outputs together exceed 64 events or 1 MiB. The attempt has then
     /// failed, whatever the program does next.
     pub fn send(&mut self, event: Event<'_>) -> Result<(), Error> {
-        let added = self.add(event);
+        let added = self.add(event, false);
+        self.note_error(added)
+    }
+
+    /// Adds an event that readers get when it is [due](Due). Its timer is set together with the other outputs. The time is no clock of
+    /// this program, so a service can use it.
+    ///
+    /// # Errors
+    /// The event is a row, its topic has over 242 bytes, the time is over 100 years ahead, and those of [`send`](Self::send).
+    pub fn send_later(&mut self, event: Event<'_>, due: Due) -> Result<(), Error> {
+        self.send_timed(event, Timing::Later(&due))
+    }
+
+    #[doc(hidden)]
+    pub fn send_timed(&mut self, event: Event<'_>, timing: Timing<'_>) -> Result<(), Error> {
+        if matches!(timing, Timing::Now) {
+            return self.send(event);
+        }
+        let (writer, offset, number) = (Arc::clone(&self.writer), self.event, self.count);
+        let now_unix_ns = self.written_unix_ns.unwrap_or_else(|| unix_ns(SystemTime::now()));
+        let unnamed = || format!("{writer}-{offset}-{number}");
+        let added = timing.apply(event, (&writer, now_unix_ns), unnamed, |event| self.add(event, true));
+        self.note_error(added)
+    }
+
+    /// Cancels the [timer](Due::named) with this name. It may have fired after the event that the program handles, so the handler of
+    /// the delayed event must check its state.
+    ///
+    /// # Errors
+    /// The name is not valid, and those of [`send`](Self::send).
+    pub fn cancel(&mut self, topic: &str, name: impl AsRef<[u8]>) -> Result<(), Error> {
+        let added = Event::with_cancel(topic, name.as_ref(), |event| self.add(event, false)).flatten();
         self.note_error(added)
     }
 
@@ -123,8 +167,22 @@ impl Outputs {
     /// # Errors
     /// The key is not valid, and those of [`send`](Self::send).
     pub fn put(&mut self, table: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
-        send_change(RowChange { table, key: key.as_ref(), value: Some(value.as_ref()) }, |event| {
-            self.send(event)
+        send_change(RowChange::new(table, key.as_ref(), Some(value.as_ref())), |event| self.send(event))
+    }
+
+    /// Like [`put`](Self::put), for a row that [expires](crate::Table::put_expiring).
+    ///
+    /// # Errors
+    /// The table is the consumer's state, the time is over 100 years ahead, and those of `put`.
+    pub fn put_expiring(
+        &mut self,
+        table: &str,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        expiry: impl Into<DueTime>,
+    ) -> Result<(), Error> {
+        Event::with_row(table, key.as_ref(), Some(value.as_ref()), |event| {
+            self.send_timed(event, Timing::Expiring(expiry.into()))
         })
     }
 
@@ -133,7 +191,7 @@ impl Outputs {
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn delete(&mut self, table: &str, key: impl AsRef<[u8]>) -> Result<(), Error> {
-        send_change(RowChange { table, key: key.as_ref(), value: None }, |event| self.send(event))
+        send_change(RowChange::new(table, key.as_ref(), None), |event| self.send(event))
     }
 
     /// The value of a key in the consumer's [state](crate::Table::consumer). It includes all earlier puts, also those that aren't
@@ -172,15 +230,29 @@ impl Outputs {
         checked_events(bytes).filter_map(|event| event.row()).map(|row| row.table)
     }
 
-    fn add(&mut self, event: Event<'_>) -> Result<(), Error> {
+    pub(super) const fn has_times(&self) -> bool {
+        self.has_times
+    }
+
+    fn add(&mut self, event: Event<'_>, has_time: bool) -> Result<(), Error> {
         let exceeded = Error::TooManyOutputs { offset: self.event.0 };
         if usize::from(self.count) == BATCH_EVENTS_MAX {
             return Err(exceeded);
         }
         if let Some(row) = RowChange::find(event.topic, event.attributes.iter().copied(), event.body) {
             check_key(row.key)?;
-            self.state.iter().filter(|own| own.table() == row.table).try_for_each(|own| own.put(row))?;
-            self.has_rows = true;
+            if let Some(attributes) = disarm_copy(&event, &row, &self.writer).filter(|_| !has_time) {
+                return self.add(event.with_attributes(&attributes), false);
+            }
+            let state = self.state.as_ref().filter(|own| own.table() == row.table);
+            if has_time && state.is_some() {
+                return Err(Error::BadName(format!(
+                    "rows of '{}' can't expire, because it is this consumer's state; delay an event whose handler deletes the row",
+                    row.table
+                )));
+            }
+            state.map_or(Ok(()), |own| own.put(row))?;
+            (self.has_rows, self.has_times) = (true, self.has_times || has_time);
         }
         if self.position.is_some() {
             self.unmark_last();
@@ -210,9 +282,7 @@ impl Outputs {
     /// Adds an earlier output, without its first `skipped` attributes.
     fn add_again(&mut self, event: &EventView<'_>, sequence: Sequence, skipped: usize) {
         let attributes: Vec<_> = event.attributes.iter().skip(skipped).collect();
-        let EventView { timestamp_unix_ns, priority, topic, body, .. } = *event;
-        let parts =
-            EventParts { sequence, timestamp_unix_ns, priority, topic, attributes: &attributes, body };
+        let parts = EventParts { sequence, ..event.to_parts(&attributes) };
         encode_event(&mut self.bytes, &parts).expect("it was valid before");
     }
 
@@ -244,8 +314,10 @@ impl Outputs {
                 ("tercet.offset", offset.as_bytes()),
                 ("tercet.error", &text.as_bytes()[..text.floor_char_boundary(ERROR_BYTES_MAX)]),
             ];
-            let added =
-                self.add(letter.with_priority(event.priority).with_attributes(&[&own[..], &kept].concat()));
+            let added = self.add(
+                letter.with_priority(event.priority).with_attributes(&[&own[..], &kept].concat()),
+                false,
+            );
             let largest = (0..kept.len()).max_by_key(|at| (kept[*at].0 != KEY_ATTRIBUTE, kept[*at].1.len()));
             let (Err(_), Some(largest)) = (&added, largest) else { return added.map(|()| text) };
             (self.bytes, self.count, self.last_at) = (Vec::new(), 0, 0);

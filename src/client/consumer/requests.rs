@@ -14,11 +14,13 @@ use crate::client::links::{LinkRef, Links};
 use crate::client::requests::queue::{Answer, Requests};
 use crate::client::subscriber::Passed;
 use crate::client::table::owners::OwnerCheck;
-use crate::entry::{PARTITIONS, TABLES_SINCE, partition_name, partitions_in};
+use crate::entry::{PARTITIONS, TABLES_SINCE, TIMES_SINCE, partition_name, partitions_in};
 use crate::protocol::client::{
     AdvanceOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
 };
-use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_6, FEATURE_CLUSTER_VERSION_7, FEATURE_TERMS};
+use crate::protocol::frame::{
+    FEATURE_CLUSTER_VERSION_6, FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8, FEATURE_TERMS,
+};
 
 /// Marks the ids of requests that open a partition.
 const OPEN_ID: u64 = 1 << 62;
@@ -61,6 +63,8 @@ pub(super) struct ConsumerRequests {
     is_checking: bool,
     /// An output was a row.
     has_rows: bool,
+    /// An output had a due time.
+    has_times: bool,
     owners: OwnerCheck,
 }
 
@@ -107,9 +111,15 @@ impl Requests for ConsumerRequests {
             }
             self.opening_sent |= unsent;
         }
-        if self.has_rows && links.credit_of(link).features & FEATURE_CLUSTER_VERSION_7 == 0 {
-            // It would store rows that don't count.
-            let text = explain_old_node("tables", TABLES_SINCE, links.node_of(link).unwrap_or(NodeId(0)));
+        let lacks = |feature| links.credit_of(link).features & feature == 0;
+        let missing = match () {
+            () if self.has_times && lacks(FEATURE_CLUSTER_VERSION_8) => Some(("timers", TIMES_SINCE)),
+            () if self.has_rows && lacks(FEATURE_CLUSTER_VERSION_7) => Some(("tables", TABLES_SINCE)),
+            () => None,
+        };
+        if let Some((what, version)) = missing {
+            // It would store rows or times that don't count.
+            let text = explain_old_node(what, version, links.node_of(link).unwrap_or(NodeId(0)));
             self.obstacle = Some(Error::NeedsUpgrade { text });
         } else if self.storing != 0 && self.has_checked_log(links, link) {
             partitions_in(self.storing)
@@ -188,6 +198,7 @@ impl ConsumerRequests {
             checked_term: Term::ZERO,
             is_checking: false,
             has_rows: false,
+            has_times: false,
             owners: OwnerCheck::default(),
         }
     }
@@ -294,6 +305,7 @@ impl ConsumerRequests {
             self.has_rows = true;
             self.owners.note_row(table);
         }
+        self.has_times |= outputs.as_ref().is_some_and(Outputs::has_times);
         self.advances[partition].add(to, done, outputs, &mut self.load);
         self.storing |= 1 << partition;
     }

@@ -1,5 +1,6 @@
 //! The `work` requests: this program reports what it works on, and the leader replies what it should work on.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::lease::Lease;
@@ -22,7 +23,7 @@ const FREE_NS: u64 = 2 * NS_PER_S;
 const BUSY_AFTER_NS: u64 = 20 * NS_PER_MS;
 
 pub(super) struct Worker {
-    name: String,
+    name: Arc<str>,
     is_shared: bool,
     /// The consumer may lack positions.
     is_new: bool,
@@ -53,7 +54,7 @@ pub(super) struct Worker {
 impl Worker {
     pub fn new(name: &str, filter: &str, is_shared: bool, is_new: bool, system: &dyn System) -> Self {
         Self {
-            name: name.to_owned(),
+            name: name.into(),
             is_shared,
             is_new,
             id: system.random(),
@@ -86,6 +87,10 @@ impl Worker {
     /// The table with its state, or empty.
     pub fn table(&self) -> &str {
         &self.table
+    }
+
+    pub fn share_name(&self) -> Arc<str> {
+        Arc::clone(&self.name)
     }
 
     pub fn name(&self) -> &str {

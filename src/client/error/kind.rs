@@ -111,6 +111,7 @@ impl Error {
             | Self::NotCaughtUp { .. }
             | Self::NoQuorumWithout { .. }
             | Self::Conflict { .. }
+            | Self::LockLost { .. }
             | Self::ChangeInProgress => ErrorKind::Conflict,
             Self::Interrupted => ErrorKind::Interrupted,
             Self::Forked | Self::System { .. } => ErrorKind::System,

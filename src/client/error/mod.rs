@@ -39,6 +39,14 @@ pub enum Error {
         /// The table and the key.
         text: String,
     },
+    /// A [lock](crate::Lock) has ended before its release.
+    #[error(
+        "{text} was lost before its release, so another program may have had it; check its work, and use a longer expiry"
+    )]
+    LockLost {
+        /// The key and the table.
+        text: String,
+    },
     /// The tables have reached `tables.bytes_max`, and the leader has refused a put until the time was over.
     #[error("{text}")]
     TablesFull {
@@ -661,6 +669,7 @@ impl Error {
             | Self::EventsLost { .. } => 4,
             Self::Refused { .. }
             | Self::Conflict { .. }
+            | Self::LockLost { .. }
             | Self::Fenced { .. }
             | Self::IdentityExpired { .. }
             | Self::TooManyProducers { .. }

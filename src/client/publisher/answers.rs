@@ -21,7 +21,7 @@ impl Core {
         let next_sequence = opened.next_sequence.max(Sequence(1));
         let is_first_time = self.first_new_sequence == Sequence::ZERO;
         if is_first_time {
-            self.first_new_sequence = next_sequence;
+            (self.first_id, self.first_new_sequence) = (opened.producer_id, next_sequence);
             self.outbox.start_at(next_sequence);
             self.first_sequence = next_sequence;
         } else if next_sequence > Sequence(1) {

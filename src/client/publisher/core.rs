@@ -4,6 +4,7 @@
 //! cluster has forgotten before its first event.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::event::{AckRange, Event};
 use super::outbox::{Frame, Outbox};
@@ -13,15 +14,18 @@ use crate::base::limits::ID_BYTES_MAX;
 use crate::client::admin::explain_old_node;
 use crate::client::cluster::Cluster;
 use crate::client::cluster::notice::Notice;
+use crate::client::due::{Timing, disarm_copy};
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::client::links::{LinkRef, Links, PUBLISHES_MAX};
 use crate::client::requests::queue::{Answer, Requests};
+use crate::client::system::System;
 use crate::client::table::owners::OwnerCheck;
-use crate::entry::{ID_ATTRIBUTE, IDS_SINCE, RowChange, TABLES_SINCE, check_key};
+use crate::entry::{ID_ATTRIBUTE, IDS_SINCE, RowChange, TABLES_SINCE, TIMES_SINCE, check_key};
 use crate::protocol::client::{ClientMessage, Publish, ServerMessage};
 use crate::protocol::frame::{
-    FEATURE_CLUSTER_VERSION_5, FEATURE_CLUSTER_VERSION_7, FEATURE_PRODUCER_NAMES, FEATURE_USE_PRODUCER,
+    FEATURE_CLUSTER_VERSION_5, FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8, FEATURE_PRODUCER_NAMES,
+    FEATURE_USE_PRODUCER,
 };
 
 /// A write takes no more frames after this many bytes. Those that the socket doesn't accept are copied.
@@ -68,6 +72,11 @@ pub(super) struct Core {
     last_with_id: Sequence,
     /// The last one that is a row.
     last_row: Sequence,
+    /// The last one with a due time.
+    last_with_time: Sequence,
+    /// The id of the producer when this publisher has opened it first.
+    pub(super) first_id: ProducerId,
+    system: Arc<dyn System>,
     leader: NodeId,
     /// The features that the leader lacks. It would store duplicates, or rows that don't count.
     missing_features: u64,
@@ -103,6 +112,9 @@ impl Core {
             event_bytes_max: usize::MAX,
             last_with_id: Sequence::ZERO,
             last_row: Sequence::ZERO,
+            last_with_time: Sequence::ZERO,
+            first_id: ProducerId(0),
+            system: Arc::clone(&cluster.system),
             leader: NodeId(0),
             missing_features: 0,
             condition: None,
@@ -115,28 +127,58 @@ impl Core {
     }
 
     /// Adds an event to the outbox. After an error, nothing has changed.
-    pub(super) fn push(&mut self, event: &Event<'_>) -> Result<Sequence, Error> {
+    #[inline]
+    pub(super) fn push(&mut self, event: &Event<'_>, timing: Timing<'_>) -> Result<Sequence, Error> {
+        if matches!(timing, Timing::Now) {
+            self.push_as_it_is(event, false)
+        } else {
+            self.push_timed(event, timing)
+        }
+    }
+
+    fn push_timed(&mut self, event: &Event<'_>, timing: Timing<'_>) -> Result<Sequence, Error> {
+        let (name, sequence) = (self.name.clone(), self.outbox.next_sequence());
+        // A name can be deleted, and begin its sequences again. An id can't.
+        let id = self.first_id;
+        timing.apply(
+            *event,
+            (&name, self.system.unix_ns()),
+            || format!("{id}-{sequence}"),
+            |event| self.push_as_it_is(&event, true),
+        )
+    }
+
+    fn push_as_it_is(&mut self, event: &Event<'_>, has_time: bool) -> Result<Sequence, Error> {
         let id = event.attributes.iter().find(|(name, _)| *name == ID_ATTRIBUTE);
         if let Some(bytes) = id.map(|(_, id)| id.len()).filter(|bytes| !(1..=ID_BYTES_MAX).contains(bytes)) {
             return Err(Error::BadName(format!("bad id: it has {bytes} bytes; use 1 to {ID_BYTES_MAX}")));
         }
         let row = RowChange::find(event.topic, event.attributes.iter().copied(), event.body);
         row.map_or(Ok(()), |row| check_key(row.key)).map_err(Error::BadName)?;
-        self.check_leader(id.is_some(), row.is_some())?;
+        if let Some(attributes) =
+            row.filter(|_| !has_time).and_then(|row| disarm_copy(event, &row, &self.name))
+        {
+            return self.push_as_it_is(&event.with_attributes(&attributes), false);
+        }
+        self.check_leader(id.is_some(), row.is_some(), has_time)?;
         let sequence = self.outbox.push(&event.to_parts(Sequence(1)), self.event_bytes_max)?;
         self.last_with_id = id.map_or(self.last_with_id, |_| sequence);
         if let Some(row) = row {
             self.last_row = sequence;
+            self.last_with_time = if has_time { sequence } else { self.last_with_time };
             self.owners.note_row(row.table);
         }
         Ok(sequence)
     }
 
-    fn check_leader(&self, has_id: bool, has_row: bool) -> Result<(), Error> {
+    fn check_leader(&self, has_id: bool, has_row: bool, has_time: bool) -> Result<(), Error> {
         let (node, missing) = (self.leader, self.missing_features);
         let text = match () {
             () if has_id && missing & FEATURE_CLUSTER_VERSION_5 != 0 => {
                 explain_old_node("event ids", IDS_SINCE, node)
+            }
+            () if has_time && missing & FEATURE_CLUSTER_VERSION_8 != 0 => {
+                explain_old_node("timers", TIMES_SINCE, node)
             }
             () if has_row && missing & FEATURE_CLUSTER_VERSION_7 != 0 => {
                 explain_old_node("tables", TABLES_SINCE, node)
@@ -149,7 +191,11 @@ impl Core {
     /// An error if the events must wait for a newer leader.
     fn check_leader_for_outbox(&self) -> Result<(), Error> {
         let is_waiting = |last: Sequence| last >= self.outbox.first() && !self.outbox.is_empty();
-        self.check_leader(is_waiting(self.last_with_id), is_waiting(self.last_row))
+        self.check_leader(
+            is_waiting(self.last_with_id),
+            is_waiting(self.last_row),
+            is_waiting(self.last_with_time),
+        )
     }
 
     /// Whether a copy of an unacknowledged event may be in the log, or on its way.

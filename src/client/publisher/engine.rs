@@ -11,6 +11,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Sequence;
 use crate::client::cluster::Cluster;
 use crate::client::cluster::notice::Notice;
+use crate::client::due::Timing;
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::client::links::Links;
@@ -83,7 +84,12 @@ impl Engine {
 
     /// Takes an event, and sends it if that is worthwhile. `None`: the window is full. `held`: runs of acknowledgements that the
     /// caller already has.
-    pub(super) fn try_send(&mut self, event: &Event<'_>, held: usize) -> Result<Option<Sequence>, Error> {
+    pub(super) fn try_send(
+        &mut self,
+        event: &Event<'_>,
+        timing: Timing<'_>,
+        held: usize,
+    ) -> Result<Option<Sequence>, Error> {
         self.receive_if_overdue()?;
         self.queue.check()?;
         let core = self.queue.for_adding();
@@ -101,11 +107,11 @@ impl Engine {
         if core.outbox.is_empty() {
             core.notice.restart();
         }
-        let sequence = match core.push(event) {
+        let sequence = match core.push(event, timing) {
             // That leader may be gone, or upgraded.
             Err(Error::NeedsUpgrade { .. }) => {
                 self.turn(Duration::ZERO)?;
-                self.queue.for_adding().push(event)?
+                self.queue.for_adding().push(event, timing)?
             }
             pushed => pushed?,
         };
@@ -145,9 +151,14 @@ impl Engine {
     }
 
     /// Like [`try_send`](Self::try_send), but waits while the window is full.
-    pub(super) fn send(&mut self, event: &Event<'_>, held: usize) -> Result<Sequence, Error> {
+    pub(super) fn send(
+        &mut self,
+        event: &Event<'_>,
+        timing: Timing<'_>,
+        held: usize,
+    ) -> Result<Sequence, Error> {
         loop {
-            if let Some(sequence) = self.try_send(event, held)? {
+            if let Some(sequence) = self.try_send(event, timing, held)? {
                 return Ok(sequence);
             }
             self.wait(Duration::MAX)?;

@@ -25,6 +25,7 @@ use self::event::AckRange;
 pub use self::event::{Ack, Event};
 pub use self::shared::SharedPublisher;
 use super::cluster::Cluster;
+use super::due::{Due, Timing};
 use super::error::Error;
 use super::links::Waker;
 use super::wait::{Client, sealed::Wait};
@@ -134,8 +135,13 @@ impl Publisher {
     /// [`NotAcknowledged`](Error::NotAcknowledged): the publisher has taken the event, but only this process has it for sure. Don't
     /// publish it again, but call [`flush`](Self::flush). Any other error: it was not taken, as for [`send`](Self::send).
     pub fn publish(&mut self, event: Event<'_>) -> Result<Ack, Error> {
+        self.publish_timed(event, Timing::Now)
+    }
+
+    #[doc(hidden)]
+    pub fn publish_timed(&mut self, event: Event<'_>, timing: Timing<'_>) -> Result<Ack, Error> {
         let mut engine = self.handle.lock()?;
-        let sequence = engine.send(&event, self.acks.len())?;
+        let sequence = engine.send(&event, timing, self.acks.len())?;
         if let Err(reason) = engine.wait_for_acks_before(sequence.next()) {
             self.handle.hand_over(&mut engine);
             return Err(Error::NotAcknowledged { sequence: sequence.0, reason: Box::new(reason) });
@@ -157,8 +163,13 @@ impl Publisher {
     /// The event was not taken: it is too large, its topic is not allowed, nothing was acknowledged for the cluster's timeout while
     /// the window was full, or this publisher has ended. See [After an error](#after-an-error).
     pub fn send(&mut self, event: Event<'_>) -> Result<u64, Error> {
+        self.send_timed(event, Timing::Now)
+    }
+
+    #[doc(hidden)]
+    pub fn send_timed(&mut self, event: Event<'_>, timing: Timing<'_>) -> Result<u64, Error> {
         let mut engine = self.handle.lock()?;
-        let sequence = engine.send(&event, self.acks.len())?;
+        let sequence = engine.send(&event, timing, self.acks.len())?;
         self.handle.hand_over(&mut engine);
         Ok(sequence.0)
     }
@@ -168,10 +179,33 @@ impl Publisher {
     /// # Errors
     /// Those of [`send`](Self::send).
     pub fn try_send(&mut self, event: Event<'_>) -> Result<Option<u64>, Error> {
+        self.try_send_timed(event, Timing::Now)
+    }
+
+    #[doc(hidden)]
+    pub fn try_send_timed(&mut self, event: Event<'_>, timing: Timing<'_>) -> Result<Option<u64>, Error> {
         let mut engine = self.handle.lock()?;
-        let sequence = engine.try_send(&event, self.acks.len())?;
+        let sequence = engine.try_send(&event, timing, self.acks.len())?;
         self.handle.hand_over(&mut engine);
         Ok(sequence.map(|sequence| sequence.0))
+    }
+
+    /// Like [`publish`](Self::publish), but readers get the event when it is [due](Due). The acknowledgement is that of its timer.
+    /// The event keeps its timestamp, and loses its id: that only makes sure that it is delayed once.
+    ///
+    /// # Errors
+    /// The event is a row, its topic has over 242 bytes, the time is over 100 years ahead, a node is too old, the tables stay
+    /// [full](Error::TablesFull), and those of `publish`.
+    pub fn publish_later(&mut self, event: Event<'_>, due: Due) -> Result<Ack, Error> {
+        self.publish_timed(event, Timing::Later(&due))
+    }
+
+    /// Like [`publish_later`](Self::publish_later), but it doesn't wait for the acknowledgement. Returns the sequence.
+    ///
+    /// # Errors
+    /// Those of `publish_later` and [`send`](Self::send).
+    pub fn send_later(&mut self, event: Event<'_>, due: Due) -> Result<u64, Error> {
+        self.send_timed(event, Timing::Later(&due))
     }
 
     /// Returns the acknowledgements that have arrived, in order of sequence. If there are none, it waits for the first one,
@@ -340,12 +374,13 @@ impl Publisher {
     pub(super) fn publish_alone(
         &self,
         event: Event<'_>,
+        timing: Timing<'_>,
         condition: Option<Offset>,
     ) -> Result<Option<u64>, Error> {
         let mut engine = self.handle.lock()?;
         let core = &mut engine.queue.requests;
         (core.condition, core.was_interrupted) = (condition, false);
-        let sequence = engine.send(&event, 0)?;
+        let sequence = engine.send(&event, timing, 0)?;
         let waited = engine.wait_for_acks_before(sequence.next());
         let core = &mut engine.queue.requests;
         let (offset, is_conflict) =

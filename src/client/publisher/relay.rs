@@ -3,6 +3,7 @@
 use super::outbox::{FRAME_BYTES, FRAME_EVENTS};
 use super::{Event, Publisher};
 use crate::client::cluster::Cluster;
+use crate::client::due::Timing;
 use crate::client::error::Error;
 
 impl Cluster {
@@ -25,14 +26,14 @@ impl Publisher {
     pub(crate) fn add(&mut self, event: Event<'_>) -> Result<u64, Error> {
         let mut engine = self.handle.lock()?;
         if engine.outbox().len() + 1 >= FRAME_EVENTS || engine.outbox().len_bytes() >= FRAME_BYTES {
-            return Ok(engine.send(&event, self.acks.len())?.0);
+            return Ok(engine.send(&event, Timing::Now, self.acks.len())?.0);
         }
         engine.queue.check()?;
         let core = engine.queue.for_adding();
         if core.outbox.is_empty() {
             core.notice.restart();
         }
-        let sequence = core.push(&event)?;
+        let sequence = core.push(&event, Timing::Now)?;
         core.note_pending();
         Ok(sequence.0)
     }

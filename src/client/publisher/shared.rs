@@ -12,6 +12,7 @@ use super::waiters::Waiters;
 use super::worker::State;
 use crate::base::ids::Sequence;
 use crate::client::cluster::check::{CHECK_INTERVAL, Check};
+use crate::client::due::{Due, Timing};
 use crate::client::error::Error;
 use crate::client::system::spin_until;
 
@@ -63,7 +64,12 @@ impl SharedPublisher {
     /// # Errors
     /// Those of [`Publisher::publish`](super::Publisher::publish).
     pub fn publish(&self, event: Event<'_>) -> Result<Ack, Error> {
-        let (engine, sequence) = self.take(&event)?;
+        self.publish_timed(event, Timing::Now)
+    }
+
+    #[doc(hidden)]
+    pub fn publish_timed(&self, event: Event<'_>, timing: Timing<'_>) -> Result<Ack, Error> {
+        let (engine, sequence) = self.take(&event, timing)?;
         let (engine, acked) = self.wait_for_acks_before(engine, sequence.next());
         acked.map_err(|reason| Error::NotAcknowledged { sequence: sequence.0, reason: Box::new(reason) })?;
         let acks = &engine.queue.requests.acks;
@@ -77,7 +83,12 @@ impl SharedPublisher {
     /// # Errors
     /// Those of [`Publisher::send`](super::Publisher::send).
     pub fn send(&self, event: Event<'_>) -> Result<u64, Error> {
-        let (mut engine, sequence) = self.take(&event)?;
+        self.send_timed(event, Timing::Now)
+    }
+
+    #[doc(hidden)]
+    pub fn send_timed(&self, event: Event<'_>, timing: Timing<'_>) -> Result<u64, Error> {
+        let (mut engine, sequence) = self.take(&event, timing)?;
         self.0.hand_over(&mut engine);
         Ok(sequence.0)
     }
@@ -87,10 +98,31 @@ impl SharedPublisher {
     /// # Errors
     /// Those of [`Publisher::try_send`](super::Publisher::try_send).
     pub fn try_send(&self, event: Event<'_>) -> Result<Option<u64>, Error> {
+        self.try_send_timed(event, Timing::Now)
+    }
+
+    #[doc(hidden)]
+    pub fn try_send_timed(&self, event: Event<'_>, timing: Timing<'_>) -> Result<Option<u64>, Error> {
         let mut engine = self.0.lock()?;
-        let sequence = engine.try_send(&event, 0)?;
+        let sequence = engine.try_send(&event, timing, 0)?;
         self.0.hand_over(&mut engine);
         Ok(sequence.map(|sequence| sequence.0))
+    }
+
+    /// Like [`Publisher::publish_later`](super::Publisher::publish_later).
+    ///
+    /// # Errors
+    /// The same.
+    pub fn publish_later(&self, event: Event<'_>, due: Due) -> Result<Ack, Error> {
+        self.publish_timed(event, Timing::Later(&due))
+    }
+
+    /// Like [`Publisher::send_later`](super::Publisher::send_later).
+    ///
+    /// # Errors
+    /// The same.
+    pub fn send_later(&self, event: Event<'_>, due: Due) -> Result<u64, Error> {
+        self.send_timed(event, Timing::Later(&due))
     }
 
     /// Waits until every event that was sent before this call is acknowledged, also those of other threads.
@@ -123,10 +155,10 @@ impl SharedPublisher {
         self.0.next_sequence()
     }
 
-    fn take(&self, event: &Event<'_>) -> Result<(Guard<'_>, Sequence), Error> {
+    fn take(&self, event: &Event<'_>, timing: Timing<'_>) -> Result<(Guard<'_>, Sequence), Error> {
         let mut engine = self.0.lock()?;
         loop {
-            if let Some(sequence) = engine.try_send(event, 0)? {
+            if let Some(sequence) = engine.try_send(event, timing, 0)? {
                 return Ok((engine, sequence));
             }
             let first = engine.outbox().first();

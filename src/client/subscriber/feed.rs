@@ -150,7 +150,7 @@ impl KeptEvent {
 /// A subscription, across connections.
 pub(super) struct Feed {
     pub(super) filter: Filter,
-    /// A consumer, whose outputs don't match. A shared one has no id.
+    /// A consumer, for which its outputs and the rows of timers don't match. A shared one has no id.
     pub(super) excluded: Option<(String, Option<ProducerId>)>,
     /// Where the first connection starts.
     from: SubscribeFrom,
@@ -312,6 +312,7 @@ impl Feed {
                 while let Some((event, rest)) = next_checked(&self.frame[current.at..current.end]) {
                     if current.next_offset >= self.position.unwrap_or(Offset(1)) {
                         let is_excluded = self.excluded.as_ref().is_some_and(|(name, id)| match id {
+                            _ if event.is_timer_row() && !self.filter.names_timers(event.topic) => true,
                             Some(id) => {
                                 name == current.producer(&event) && current.is_output(*id, &event, rest)
                             }

@@ -3,13 +3,15 @@
 use crate::base::limits::FILTERS_MAX;
 use crate::client::error::Error;
 use crate::client::error::warn::{take_filter_warning, take_once, warn};
-use crate::entry::validate_topic;
+use crate::entry::{LATER_PREFIX, matches_prefix, validate_topic};
 
 /// One or more topics, or prefixes that end in `*`. An empty one selects everything.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Filter {
     /// Sorted, so that copies of a program have the same list.
     parts: Vec<String>,
+    /// Those that name tables of timers, also if another one selects everything.
+    of_timers: Vec<String>,
     /// As in a request. No topic contains a space.
     text: String,
     /// Nodes can leave out events whose keys don't begin with this. Those of release 0.3.1 send them.
@@ -42,10 +44,11 @@ impl Filter {
         let mut parts: Vec<String> = list.iter().map(|text| (*text).to_owned()).collect();
         parts.sort_unstable();
         parts.dedup();
+        let of_timers = parts.iter().filter(|part| part.starts_with(LATER_PREFIX)).cloned().collect();
         if let Some(all) = parts.iter().position(|part| matches!(&**part, "" | "*")) {
             parts = vec![parts.swap_remove(all)];
         }
-        Ok(Self { text: parts.join(" "), parts, key_prefix: Vec::new() })
+        Ok(Self { text: parts.join(" "), parts, of_timers, key_prefix: Vec::new() })
     }
 
     pub fn error(text: &str) -> Error {
@@ -71,9 +74,18 @@ impl Filter {
     }
 
     pub fn matches(&self, topic: &str) -> bool {
-        self.parts.iter().any(|part| match part.strip_suffix('*') {
-            Some(prefix) => topic.starts_with(prefix),
-            None => part.is_empty() || part == topic,
-        })
+        matches_any(&self.parts, topic)
     }
+
+    /// Whether it asks for this table of timers, and not just for all topics.
+    pub fn names_timers(&self, table: &str) -> bool {
+        matches_any(&self.of_timers, table)
+    }
+}
+
+fn matches_any(parts: &[String], topic: &str) -> bool {
+    parts.iter().any(|part| match part.strip_suffix('*') {
+        Some(prefix) => matches_prefix(topic, prefix),
+        None => part.is_empty() || part == topic,
+    })
 }

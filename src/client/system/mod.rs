@@ -15,6 +15,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) use self::os::Os;
+#[cfg(feature = "cli")]
+pub(crate) use self::os::boot_ns;
 pub(super) use self::spin::{spin_until, wait_for_any};
 use crate::base::clock::Clock;
 use crate::base::net::{NetStream, Readiness, Token};
@@ -24,6 +26,16 @@ pub type Stream = Box<dyn NetStream + Send + Sync>;
 
 pub trait System: Clock + Debug + Send + Sync + RefUnwindSafe {
     fn random(&self) -> u64;
+
+    /// Like [`Clock::now_ns`], but it also counts while the machine is suspended.
+    fn boot_ns(&self) -> u64 {
+        self.now_ns()
+    }
+
+    /// The machine and the process, for people.
+    fn describe_process(&self) -> String {
+        String::new()
+    }
 
     /// False: clients start no threads, and the program does their work.
     fn has_threads(&self) -> bool;

@@ -26,6 +26,12 @@ const OTHER_SLOT: u32 = 3;
 #[derive(Debug)]
 pub(in super::super) struct Os(pub Instant);
 
+/// All processes of a machine have the same boot time.
+pub(crate) fn boot_ns() -> u64 {
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    ns(now.try_into().unwrap_or_default())
+}
+
 impl Clock for Os {
     fn now_ns(&self) -> u64 {
         ns(self.0.elapsed())
@@ -40,6 +46,15 @@ impl System for Os {
     /// The standard library gets it from the system. Forked processes have the same state, but another id.
     fn random(&self) -> u64 {
         RandomState::new().hash_one((std::process::id(), Instant::now()))
+    }
+
+    fn boot_ns(&self) -> u64 {
+        boot_ns()
+    }
+
+    fn describe_process(&self) -> String {
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        format!("{} {}", host.trim(), std::process::id())
     }
 
     fn has_threads(&self) -> bool {

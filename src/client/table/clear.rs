@@ -58,7 +58,7 @@ impl Table {
             let Some(last) = rows.last() else { return Ok(deleted) };
             let time = self.cluster().system.unix_ns();
             for row in &rows {
-                let delete = RowChange { table: &self.name, key: &row.key, value: None };
+                let delete = RowChange::new(&self.name, &row.key, None);
                 send_change(delete, |event| publisher.send(event.with_timestamp_unix_ns(time)))?;
             }
             publisher.flush()?;

@@ -1,21 +1,26 @@
 //! Tables: the last value of each key (decision 0028).
 
 mod clear;
+mod lock;
 pub(super) mod owners;
 mod pool;
 mod read;
 mod state;
+mod timers;
 mod watch;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::lock::Lock;
 use self::pool::TablePool;
 use self::read::RowReader;
 pub(super) use self::state::{State, StateOfEvent};
+pub use self::timers::{Timer, Timers};
 pub use self::watch::{Change, Watcher};
 use super::cluster::Cluster;
+use super::due::{DueTime, Timing, check_timer_name, later_table};
 use super::error::{Error, ROW_VALUE};
 use super::publisher::{Event, Publisher, SharedPublisher};
 use crate::base::ids::{COUNTER_MAX, Offset};
@@ -36,6 +41,10 @@ pub struct Row {
     pub value: Vec<u8>,
     /// The offset of the event that has put it. This is the row's version.
     pub offset: u64,
+    /// When the cluster deletes it. In a change that a reader of the log gets, a delay counts from that event.
+    pub expiry: Option<DueTime>,
+    /// In a table of timers: the encoded delayed event, without its body. Otherwise it is empty.
+    pub(crate) delayed: Vec<u8>,
 }
 
 /// The size of a table.
@@ -105,12 +114,7 @@ impl Cluster {
     /// The name is no valid topic.
     pub fn table(&self, name: &str) -> Result<Table, Error> {
         check_table_name(name)?;
-        Ok(Table {
-            pool: TablePool::of(self),
-            name: name.to_owned(),
-            page_bytes: u32::MAX,
-            owner_warning: None,
-        })
+        Ok(Table::new(TablePool::of(self), name.to_owned()))
     }
 
     /// All tables that have rows and that this client may read, ordered by name.
@@ -118,8 +122,9 @@ impl Cluster {
     /// # Errors
     /// There is no leader in time, or the cluster has no tables yet because a node is too old.
     pub fn tables(&self) -> Result<Vec<TableStatus>, Error> {
-        let pages = RowReader::new(self)?.read_pages(TableRead::new(ReadKind::Tables, "", &[]))?;
-        let status = |Row { key, value, offset }| TableStatus {
+        let pages =
+            RowReader::new(self)?.read_pages(TableRead::new(ReadKind::Tables, "", &[]), usize::MAX)?;
+        let status = |Row { key, value, offset, .. }| TableStatus {
             name: String::from_utf8_lossy(&key).into_owned(),
             rows: offset,
             bytes: value.try_into().map_or(0, u64::from_le_bytes),
@@ -159,6 +164,10 @@ impl Cluster {
 }
 
 impl Table {
+    const fn new(pool: Arc<TablePool>, name: String) -> Self {
+        Self { pool, name, page_bytes: u32::MAX, owner_warning: None }
+    }
+
     /// Its name.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -209,6 +218,35 @@ impl Table {
         self.write(key.as_ref(), Some(value.as_ref()), Some(offset.map_or(Offset::ZERO, version_of)))
     }
 
+    /// Like [`put`](Self::put), but the cluster deletes the row after a `Duration`, or at a `SystemTime`. A later put replaces that
+    /// time, or removes it. Reads return the row until its delete is in the log.
+    ///
+    /// # Errors
+    /// The time is over 100 years ahead, the table is the state of a consumer, a node is too old, and those of `put`.
+    pub fn put_expiring(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        expiry: impl Into<DueTime>,
+    ) -> Result<u64, Error> {
+        self.write_timed(key.as_ref(), Some(value.as_ref()), None, Timing::Expiring(expiry.into()))
+    }
+
+    /// Like [`put_expiring`](Self::put_expiring), with the condition of [`put_if`](Self::put_if).
+    ///
+    /// # Errors
+    /// Those of both.
+    pub fn put_expiring_if(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        expiry: impl Into<DueTime>,
+        offset: Option<u64>,
+    ) -> Result<u64, Error> {
+        let if_offset = Some(offset.map_or(Offset::ZERO, version_of));
+        self.write_timed(key.as_ref(), Some(value.as_ref()), if_offset, Timing::Expiring(expiry.into()))
+    }
+
     /// Deletes a row, and returns the offset of that event. It is no error if the key has no row.
     ///
     /// # Errors
@@ -232,15 +270,25 @@ impl Table {
     }
 
     fn write(&mut self, key: &[u8], value: Option<&[u8]>, if_offset: Option<Offset>) -> Result<u64, Error> {
+        self.write_timed(key, value, if_offset, Timing::Now)
+    }
+
+    fn write_timed(
+        &mut self,
+        key: &[u8],
+        value: Option<&[u8]>,
+        if_offset: Option<Offset>,
+        timing: Timing<'_>,
+    ) -> Result<u64, Error> {
         check_key(key)?;
         if let Some(bytes) = value.map(<[u8]>::len).filter(|bytes| *bytes > EVENT_BODY_BYTES_MAX) {
             return Err(Error::EventTooLarge { what: ROW_VALUE, bytes, limit: EVENT_BODY_BYTES_MAX });
         }
-        let (change, time) = (RowChange { table: &self.name, key, value }, self.cluster().system.unix_ns());
+        let (change, time) = (RowChange::new(&self.name, key, value), self.cluster().system.unix_ns());
         let stored;
         (stored, self.owner_warning) = self.pool.write(&self.name, |publisher| {
             let stored = send_change(change, |event| {
-                publisher.publish_alone(event.with_timestamp_unix_ns(time), if_offset)
+                publisher.publish_alone(event.with_timestamp_unix_ns(time), timing, if_offset)
             })?;
             Ok((stored, publisher.owner_warning(change.table)))
         })?;
@@ -252,7 +300,7 @@ impl Table {
         match prefix.len() {
             ..=KEY_BYTES_MAX => Ok(TableRead {
                 bytes_max: self.page_bytes,
-                ..TableRead::new(ReadKind::Page, &self.name, prefix)
+                ..TableRead::new(ReadKind::TimedPage, &self.name, prefix)
             }),
             bytes => {
                 Err(Error::BadName(format!("bad prefix: it has {bytes} bytes; use up to {KEY_BYTES_MAX}")))
@@ -301,9 +349,7 @@ impl Publisher {
     /// # Errors
     /// The key is not valid, and those of `send`.
     pub fn put(&mut self, table: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<u64, Error> {
-        send_change(RowChange { table, key: key.as_ref(), value: Some(value.as_ref()) }, |event| {
-            self.send(event)
-        })
+        send_change(RowChange::new(table, key.as_ref(), Some(value.as_ref())), |event| self.send(event))
     }
 
     /// Like [`put`](Self::put), for an event that deletes a row.
@@ -311,7 +357,33 @@ impl Publisher {
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn delete(&mut self, table: &str, key: impl AsRef<[u8]>) -> Result<u64, Error> {
-        send_change(RowChange { table, key: key.as_ref(), value: None }, |event| self.send(event))
+        send_change(RowChange::new(table, key.as_ref(), None), |event| self.send(event))
+    }
+
+    /// Like [`put`](Self::put), for a row that [expires](Table::put_expiring).
+    ///
+    /// # Errors
+    /// The time is over 100 years ahead, a node is too old, and those of `put`. The publisher ends if the table is the state of a
+    /// consumer.
+    pub fn put_expiring(
+        &mut self,
+        table: &str,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        expiry: impl Into<DueTime>,
+    ) -> Result<u64, Error> {
+        Event::with_row(table, key.as_ref(), Some(value.as_ref()), |event| {
+            self.send_timed(event, Timing::Expiring(expiry.into()))
+        })
+    }
+
+    /// Like [`send`](Self::send), for an event that cancels the [timer](crate::Due::named) with this name. It is no error if there is
+    /// none. [`Timers::cancel`] also says whether that was in time.
+    ///
+    /// # Errors
+    /// The name is not valid, and those of `send`.
+    pub fn cancel(&mut self, topic: &str, name: impl AsRef<[u8]>) -> Result<u64, Error> {
+        Event::with_cancel(topic, name.as_ref(), |event| self.send(event))?
     }
 }
 
@@ -331,9 +403,40 @@ impl SharedPublisher {
     pub fn delete(&self, table: &str, key: impl AsRef<[u8]>) -> Result<u64, Error> {
         Event::with_row(table, key.as_ref(), None, |event| self.send(event))
     }
+
+    /// Like [`Publisher::put_expiring`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn put_expiring(
+        &self,
+        table: &str,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        expiry: impl Into<DueTime>,
+    ) -> Result<u64, Error> {
+        Event::with_row(table, key.as_ref(), Some(value.as_ref()), |event| {
+            self.send_timed(event, Timing::Expiring(expiry.into()))
+        })
+    }
+
+    /// Like [`Publisher::cancel`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn cancel(&self, topic: &str, name: impl AsRef<[u8]>) -> Result<u64, Error> {
+        Event::with_cancel(topic, name.as_ref(), |event| self.send(event))?
+    }
 }
 
 impl Event<'_> {
+    /// Passes the event that cancels a timer to `send`. For clients in other languages.
+    #[doc(hidden)]
+    pub fn with_cancel<T>(topic: &str, name: &[u8], send: impl FnOnce(Event<'_>) -> T) -> Result<T, Error> {
+        check_timer_name(name)?;
+        Ok(Self::with_row(&later_table(topic)?, name, None, send))
+    }
+
     /// Passes the event of a put to `send`, or without a value that of a delete. For clients in other languages.
     #[doc(hidden)]
     pub fn with_row<T>(
@@ -342,7 +445,7 @@ impl Event<'_> {
         value: Option<&[u8]>,
         send: impl FnOnce(Event<'_>) -> T,
     ) -> T {
-        send_change(RowChange { table, key, value }, send)
+        send_change(RowChange::new(table, key, value), send)
     }
 }
 

@@ -4,9 +4,10 @@ use super::{Row, check_key};
 use crate::base::ids::Offset;
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
+use crate::client::due::DueTime;
 use crate::client::error::Error;
 use crate::protocol::client::{
-    ClientMessage, QueryOutcome, ReadKind, RequestErrorCode, RowRef, ServerMessage, TableRead, decode_page,
+    ClientMessage, Page, QueryOutcome, ReadKind, RequestErrorCode, RowDue, RowRef, ServerMessage, TableRead,
 };
 
 pub(super) struct RowReader {
@@ -19,6 +20,8 @@ pub(super) struct Pages {
     /// The last event that the first answer includes, and the same for the last answer.
     pub offsets: (Offset, Offset),
     pub has_more: bool,
+    /// The time and the offset of the last row. The next page of timers begins there.
+    last_due: Vec<u8>,
 }
 
 impl RowReader {
@@ -34,7 +37,7 @@ impl RowReader {
         offset: Option<Offset>,
     ) -> Result<(Option<Row>, Offset), Error> {
         check_key(key)?;
-        let mut page = self.read(TableRead::new(ReadKind::Row, table, key), offset)?;
+        let mut page = self.read(TableRead::new(ReadKind::TimedRow, table, key), offset)?;
         Ok((page.rows.pop(), page.offsets.0))
     }
 
@@ -50,13 +53,14 @@ impl RowReader {
         Ok((Offset(page.rows.first().map_or(0, |row| row.offset)), page.offsets.0))
     }
 
-    /// The first page is current, and each further one is at least as new as the one before.
-    pub(super) fn read_pages(&mut self, read: TableRead<'_>) -> Result<Pages, Error> {
+    /// The first page is current, and each further one is at least as new as the one before. It stops when it has `rows_max`.
+    pub(super) fn read_pages(&mut self, read: TableRead<'_>, rows_max: usize) -> Result<Pages, Error> {
         let mut all = self.read(read, None)?;
-        while let Some(last) = all.rows.last().filter(|_| all.has_more) {
-            let mut next = self.read(TableRead { after: &last.key, ..read }, Some(all.offsets.1))?;
+        while let Some(last) = all.rows.last().filter(|_| all.has_more && all.rows.len() < rows_max) {
+            let after = if read.kind == ReadKind::Timers { &all.last_due } else { &last.key };
+            let mut next = self.read(TableRead { after, ..read }, Some(all.offsets.1))?;
             all.rows.append(&mut next.rows);
-            (all.offsets.1, all.has_more) = (next.offsets.1, next.has_more);
+            (all.offsets.1, all.has_more, all.last_due) = (next.offsets.1, next.has_more, next.last_due);
         }
         Ok(all)
     }
@@ -74,10 +78,17 @@ fn judge(answer: &ServerMessage<'_>, wanted: Offset) -> Option<Verdict<Pages>> {
     Some(match *answer {
         ServerMessage::QueryReply { outcome, .. } => match outcome {
             QueryOutcome::Answered { offset, answer } => {
-                let (rows, has_more) = decode_page(answer)?;
-                let own =
-                    |RowRef { offset, key, value }| Row { key: key.to_vec(), value: value.to_vec(), offset };
+                let Page { rows, has_more, log_time_ns } = Page::decode(answer)?;
+                let own = |(RowRef { offset, key, value }, due): (_, Option<RowDue<'_>>)| Row {
+                    key: key.to_vec(),
+                    value: value.to_vec(),
+                    offset,
+                    expiry: due.map(|due| DueTime::of_row(due.time, log_time_ns)),
+                    delayed: due.map_or_else(Vec::new, |due| due.event.to_vec()),
+                };
+                let last_due = rows.last().and_then(|(row, due)| Some([due.as_ref()?.time.ns, row.offset]));
                 Verdict::Done(Pages {
+                    last_due: last_due.into_iter().flatten().flat_map(u64::to_le_bytes).collect(),
                     rows: rows.into_iter().map(own).collect(),
                     offsets: (offset, offset),
                     has_more,

@@ -8,11 +8,12 @@ use std::time::Duration;
 use super::read::Pages;
 use super::{Row, Table};
 use crate::base::ids::Offset;
+use crate::client::due::DueTime;
 use crate::client::error::Error;
 use crate::client::links::Waker;
 use crate::client::subscriber::{StartAt, StoredEvent, Subscriber};
 use crate::client::wait::{Client, sealed::Wait};
-use crate::entry::{KEY_ATTRIBUTE, RowChange, check_key};
+use crate::entry::{KEY_ATTRIBUTE, RowChange, TIMERS_PRODUCER, check_key, encode_delayed};
 
 /// A [`Watcher`] returns all rows as `Put`, then `CaughtUp` once, and then each change.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,6 +41,7 @@ pub struct Watcher {
     mark: Option<Offset>,
     prefix: Vec<u8>,
     log: Subscriber,
+    was_expiry: bool,
 }
 
 impl StoredEvent<'_> {
@@ -61,24 +63,44 @@ impl StoredEvent<'_> {
     /// ```
     #[must_use]
     pub fn change(&self) -> Option<Change> {
-        Change::from_parts((self.topic, self.offset), self.attributes(), self.body)
+        let mut change =
+            Change::from_parts((self.topic, self.producer, self.offset), self.attributes(), self.body)?;
+        if let Change::Put(Row { expiry: Some(_), delayed, .. }) = &mut change {
+            *delayed = encode_delayed(self.topic, self.attributes, (self.priority, self.timestamp_unix_ns))
+                .unwrap_or_default();
+        }
+        Some(change)
+    }
+
+    /// Whether the cluster has written this delete, because its row was [due](Table::put_expiring).
+    #[must_use]
+    pub fn is_expiry(&self) -> bool {
+        self.producer == TIMERS_PRODUCER && matches!(self.change(), Some(Change::Delete { .. }))
     }
 }
 
 impl Change {
-    /// The same from the parts of an event. For clients in other languages.
+    /// The same from the topic, the producer, the offset and the other parts of an event. For clients in other languages.
     #[doc(hidden)]
     pub fn from_parts<'a>(
-        (topic, offset): (&'a str, u64),
+        (topic, producer, offset): (&'a str, &str, u64),
         attributes: impl IntoIterator<Item = (&'a str, &'a [u8])>,
         body: &'a [u8],
     ) -> Option<Self> {
-        let RowChange { key, value, .. } = RowChange::find(topic, attributes, body)?;
-        let key = check_key(key).is_ok().then(|| key.to_vec())?;
-        Some(match value {
-            Some(value) => Self::Put(Row { key, value: value.to_vec(), offset }),
+        let row = RowChange::find(topic, attributes, body)?;
+        let key = check_key(row.key).is_ok().then(|| row.key.to_vec())?;
+        let expiry = row.time_of(producer).map(|time| DueTime::of_row(time, 0));
+        Some(match row.value {
+            Some(value) => Self::Put(Row { key, value: value.to_vec(), offset, expiry, delayed: Vec::new() }),
             None => Self::Delete { key, offset },
         })
+    }
+
+    /// [`StoredEvent::is_expiry`] for clients in other languages. A delayed event is never a row.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_expiry(producer: &str, is_delete: bool) -> bool {
+        is_delete && producer == TIMERS_PRODUCER
     }
 }
 
@@ -134,14 +156,14 @@ impl Table {
     pub fn watch(&mut self, prefix: impl AsRef<[u8]>) -> Result<Watcher, Error> {
         let (pages, log) = self.collect(prefix.as_ref(), true)?;
         let (rows, mark, prefix) = (pages.rows.into_iter(), Some(pages.offsets.1), prefix.as_ref().to_vec());
-        Ok(Watcher { rows, mark, prefix, log: log.expect("it was requested") })
+        Ok(Watcher { rows, mark, prefix, log: log.expect("it was requested"), was_expiry: false })
     }
 
     /// The rows at the offset of their last page. The subscriber continues there.
     fn collect(&self, prefix: &[u8], needs_log: bool) -> Result<(Pages, Option<Subscriber>), Error> {
         let (read, started) = (self.first_page(prefix)?, self.cluster().start_stopwatch());
         loop {
-            let mut pages = self.pool.read(|reader| reader.read_pages(read))?;
+            let mut pages = self.pool.read(|reader| reader.read_pages(read, usize::MAX))?;
             if pages.offsets.0 == pages.offsets.1 && !needs_log {
                 return Ok((pages, None));
             }
@@ -200,13 +222,23 @@ impl Watcher {
         let started_ns = self.log.links().now_ns();
         loop {
             let waited = Duration::from_nanos(self.log.links().now_ns() - started_ns);
+            self.was_expiry = false;
             let Some(event) = self.log.next(timeout.saturating_sub(waited))? else { return Ok(None) };
             // Events that never end must not keep the caller from its other work.
             match change_of(&event, &self.prefix) {
                 None if waited <= timeout.max(Duration::from_millis(1)) => {}
-                change => return Ok(change),
+                change => {
+                    self.was_expiry = change.is_some() && event.is_expiry();
+                    return Ok(change);
+                }
             }
         }
+    }
+
+    /// Whether the change that [`next`](Self::next) has just returned is the delete of a row that was [due](Table::put_expiring).
+    #[must_use]
+    pub const fn was_expiry(&self) -> bool {
+        self.was_expiry
     }
 
     /// Ends a wait from another thread.

@@ -361,6 +361,19 @@ pub static FAMILIES: &[Family] = &[
         BaseUnit::Bytes,
         gauge("tables_limit", "The setting tables.bytes_max", Source::Counter(names::TABLES_BYTES_MAX, 1.0)),
     ),
+    gauge(
+        "timers",
+        "Delayed events that wait, and rows that will expire",
+        Source::Counter(names::TIMERS, 1.0),
+    ),
+    in_unit(
+        BaseUnit::Seconds,
+        gauge(
+            "timers_late",
+            "On the leader: for how long the next timer has been due",
+            Source::Counter(names::TIMERS_LATE_MS, 1e3),
+        ),
+    ),
 ];
 
 impl Family {
@@ -576,8 +589,8 @@ mod tests {
             );
         }
         // 30 for every node, three for its certificate and its clients file, five for consumers, four for the service, three for the
-        // tables, one for ids, five for standby nodes.
-        assert!(FAMILIES.len() <= 51, "{} metrics are too many to find the right one", FAMILIES.len());
+        // tables, one for ids, five for standby nodes, two for timers.
+        assert!(FAMILIES.len() <= 53, "{} metrics are too many to find the right one", FAMILIES.len());
         assert!(text.ends_with("# EOF\n"));
     }
 

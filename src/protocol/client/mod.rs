@@ -46,7 +46,7 @@ pub use subscribe::{
     Entries, EntriesError, EventRun, Events, Subscribe, SubscribeFrom, SubscriptionError,
     SubscriptionErrorCode,
 };
-pub use tables::{ReadKind, RowRef, TableRead, decode_page, encode_page};
+pub use tables::{Page, ReadKind, RowDue, RowRef, TableRead, decode_page, encode_page, encode_timed_page};
 pub use work::{Assignment, WORKER_SILENCE_NS, WORKERS_MAX, Work, WorkerRow};
 
 use std::borrow::Cow;
@@ -573,7 +573,7 @@ impl<'a> ClientMessage<'a> {
             Self::PublishIf { publish, .. } => (&[Publisher], Permission::PublishIf(*publish)),
             Self::ReadTable { read, .. } => match read.kind {
                 // Other tables are left out.
-                ReadKind::Tables => (&[Control], Permission::None),
+                ReadKind::Tables | ReadKind::Timers => (&[Control], Permission::None),
                 ReadKind::Owners => (&[Control, Publisher], Permission::None),
                 _ => (&[Control], Permission::ReadTable(read.table)),
             },

@@ -58,7 +58,7 @@ pub const FEATURE_STATE_WRITERS: u64 = 1 << 20;
 pub const FEATURE_DISK_SPACE: u64 = 1 << 21;
 /// Clients may send the node `subscribe_keys`.
 pub const FEATURE_KEY_PREFIX: u64 = 1 << 22;
-/// The node supports cluster version 8, which standby nodes need, and its settings allow it.
+/// The node supports cluster version 8, which standby nodes and due times need, and its settings allow it.
 pub const FEATURE_CLUSTER_VERSION_8: u64 = 1 << 23;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {

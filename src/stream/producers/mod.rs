@@ -154,6 +154,9 @@ impl Producers {
     ) -> Result<(), ApplyError> {
         let mut positions = None;
         for (slot, producer, runs) in Groups::new(events).by_producer() {
+            if self.table.log_state.is_timers(producer.id) {
+                continue;
+            }
             let position = || positions.get_or_insert_with(|| last_positions(events))[usize::from(slot)];
             let advanced = self.table.advance(producer.id, producer.epoch, runs.clone(), position, now_ns);
             advanced.map_err(|(offset, rule)| {
@@ -249,6 +252,9 @@ impl Producers {
         let mut groups = Groups::new(events);
         self.overlay.end_staging(groups.in_log_order());
         for (_, producer, runs) in groups.by_producer() {
+            if self.tail().is_timers(producer.id) {
+                continue;
+            }
             assert!(self.tail_view(producer.id).is_some(), "producer {} is unknown or expired", producer.id);
             let committed = self.table.get(producer.id);
             self.overlay.advance(producer.id, producer.epoch, runs, at, committed);

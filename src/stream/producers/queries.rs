@@ -149,6 +149,11 @@ impl Producers {
         self.table.log_state.may_have_tables
     }
 
+    /// Whether the cluster version at the end of the log has rows with a due time.
+    pub fn may_have_times(&self) -> bool {
+        self.tail().may_have_times
+    }
+
     /// Whether the tables could begin at the end of the log, and haven't.
     pub fn can_begin_tables(&self) -> bool {
         self.tail().may_have_tables && self.tail().tables.is_none()

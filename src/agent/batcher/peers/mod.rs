@@ -50,6 +50,8 @@ pub struct Peer {
     has_subscribers: bool,
     /// Whether this node has subscribers, as the peer knows on this stream.
     reported_subscribers: Option<bool>,
+    /// Its wall clock, and when that report came.
+    pub clock: Option<(u64, u64)>,
     pub retention: Option<PeerRetention>,
     pub disk_space: Option<DiskSpace>,
     pub standby: Option<StandbyReport>,
@@ -83,6 +85,7 @@ impl Peer {
             round_trip_min_ns: None,
             has_subscribers: false,
             reported_subscribers: None,
+            clock: None,
             retention: None,
             disk_space: None,
             standby: None,
@@ -235,7 +238,11 @@ impl Peers {
         let peer = &mut self.slots[slot];
         match report {
             Report::FlushTime { flush_ns } => peer.flush_ns = flush_ns,
-            Report::ClockTime { unix_ns } => peer.gauges.note_clock(unix_ns, clock.unix_ns()),
+            Report::ClockTime { unix_ns } => {
+                // The time of this turn can be from before a pause, and would let the peer's clock look ahead.
+                peer.clock = Some((unix_ns, clock.now_ns()));
+                peer.gauges.note_clock(unix_ns, clock.unix_ns());
+            }
             Report::Subscribers { has_subscribers } => peer.has_subscribers = has_subscribers,
             Report::Service(report) => peer.services[ServiceKind::Program as usize] = Some((report, now_ns)),
             Report::Tables(report) => peer.services[ServiceKind::Tables as usize] = Some((report, now_ns)),

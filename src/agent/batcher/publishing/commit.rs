@@ -6,7 +6,7 @@ use crate::agent::batcher::log_tail::{LogPosition, LogTail};
 use crate::agent::commands::{BatcherReply, ConnectionId, ReplyTo};
 use crate::agent::control::Fatal;
 use crate::base::ids::LogIndex;
-use crate::entry::Entry;
+use crate::entry::{Entry, EntryKind};
 use crate::protocol::client::{
     AdvanceOutcome, ChangeOutcome, ConsumerOpened, ProducerOpened, RequestErrorCode, ServerMessage,
 };
@@ -31,6 +31,9 @@ impl<C> Publishing<C> {
 
     /// Applies a committed entry. False if that is impossible, and the node stops.
     pub fn apply(&mut self, entry: &Entry, cx: &Context) -> bool {
+        if matches!(entry.header().kind, EntryKind::OpenProducer | EntryKind::DeleteProducer) {
+            self.due.states = None;
+        }
         match self.producers.apply(&entry.view()) {
             Ok(Applied::Opened(producer)) => self.opened.push(producer),
             Ok(_) => {}
@@ -70,7 +73,7 @@ impl<C> Publishing<C> {
     /// The state of a checkpoint replaces this one. The log continues after `base`.
     pub fn install(&mut self, producers: Producers, state: LogPosition, base: LogIndex) {
         self.ahead = (state.index != base).then_some(state);
-        self.producers = producers;
+        (self.producers, self.due.states) = (producers, None);
         self.waiters = Waiters::new(base);
     }
 

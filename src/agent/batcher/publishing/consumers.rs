@@ -202,7 +202,7 @@ impl<C: Clock> Publishing<C> {
     ) -> Option<AdvanceOutcome> {
         let PublishFrame { producer_id: id, epoch, last_sequence, ref events, received_ns, rows, .. } =
             frame.outputs;
-        if rows == Rows::Valid
+        if rows.are_valid()
             && let Some((code, text)) = cx.find_refusal_of_rows(events).cloned()
         {
             self.programs.note_refusal(reply_to.connection, cx.now_ns);

@@ -3,6 +3,7 @@
 
 mod commit;
 mod consumers;
+mod due;
 mod ids;
 mod positions;
 mod producers;
@@ -18,6 +19,7 @@ use std::collections::BTreeMap;
 pub use queries::Query;
 pub use waiters::WaitingRequest;
 
+use self::due::DueRows;
 use self::positions::OpenPositions;
 use self::programs::Programs;
 use self::queries::Queries;
@@ -108,6 +110,7 @@ pub struct Publishing<C> {
     queries: Queries,
     conditions: Conditions,
     states: States,
+    due: DueRows,
     /// When a no-op may next move the log's time on, to let producers expire.
     next_time_entry_ns: u64,
     /// The producer that each open connection uses.
@@ -142,6 +145,7 @@ impl<C: Clock> Publishing<C> {
             queries: Queries::default(),
             conditions: Conditions::default(),
             states: States::default(),
+            due: DueRows::default(),
             next_time_entry_ns: 0,
             connected: BTreeMap::new(),
             elected_ns: 0,
@@ -457,6 +461,7 @@ impl<C: Clock> Publishing<C> {
     pub fn stop_leading(&mut self, cx: &mut Context) {
         self.producers.drop_overlay();
         (self.programs, self.states) = Default::default();
+        self.due.close();
         self.batch_clock.clear();
         self.pipeline = Pipeline::default();
         let mut connections = self.batch.clear();

@@ -8,7 +8,7 @@ use crate::agent::commands::{ConnectionId, PublishFrame};
 use crate::base::checksum::hash64;
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{Offset, ProducerId};
-use crate::entry::{RowChange, checked_events, consumer_of, encode_begin_tables};
+use crate::entry::{RowChange, TIMERS_PRODUCER, checked_events, consumer_of, encode_begin_tables};
 use crate::protocol::client::{AckKind, PublishErrorCode, ReadKind, TableRead, decode_page};
 use crate::stream::Admit;
 
@@ -44,7 +44,7 @@ pub(super) struct Conditions {
     answered: VecDeque<(u64, Offset)>,
 }
 
-fn hash_of(row: &RowChange<'_>) -> u64 {
+pub(super) fn hash_of(row: &RowChange<'_>) -> u64 {
     hash64(hash64(0, row.table.as_bytes()), row.key)
 }
 
@@ -106,8 +106,10 @@ impl<C: Clock> Publishing<C> {
     /// These events were added to the open batch, and some of them are rows.
     pub(super) fn note_rows(&mut self, producer: ProducerId, events: &[u8], cx: &Context) {
         self.conditions.note_taken(events);
+        self.due.note_taken(events);
         if !self.states.is_empty() {
-            let (writer, last) = (self.producers.name_of(producer).unwrap_or_default(), self.last_taken());
+            let (writer, last) =
+                (self.producers.name_of(producer).unwrap_or(TIMERS_PRODUCER), self.last_taken());
             self.states.note_taken(events, consumer_of(writer), last, cx.now_ns);
         }
     }
@@ -119,7 +121,7 @@ impl<C: Clock> Publishing<C> {
     }
 
     /// The offset of the last event in the log or in the open batch.
-    fn last_taken(&self) -> Offset {
+    pub(super) fn last_taken(&self) -> Offset {
         self.producers.tail_next_offset().plus(self.batch.events.event_count() as u64).prev()
     }
 

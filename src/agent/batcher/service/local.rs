@@ -9,12 +9,14 @@ use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
 use crate::agent::batcher::publishing::Publishing;
 use crate::agent::commands::{ReplyTo, SenderCommand};
-use crate::agent::service::{BatcherServiceRings, Phase, ServiceAssignment, ServiceEvent, Tables};
+use crate::agent::service::{
+    BatcherServiceRings, DueQuestion, Phase, ServiceAssignment, ServiceEvent, Tables,
+};
 use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::base::service::{ServiceCondition, ServiceKind};
-use crate::entry::{Entry, SERVICES_SINCE, StatePart};
+use crate::entry::{Entry, SERVICES_SINCE, StatePart, TIMES_SINCE};
 use crate::protocol::client::PublishErrorCode;
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
 use crate::protocol::peer::{Report, ServiceReport};
@@ -52,6 +54,7 @@ pub(super) struct LocalService {
     lag: Lag,
     /// The output that the log must reach, and since when.
     awaited_output: (Sequence, u64),
+    has_warned_of_upgrade: bool,
     queries: WaitingQueries,
     /// The number of the leader's last request to save.
     last_request: u64,
@@ -104,6 +107,7 @@ impl LocalService {
             is_ready: ready_at.is_none(),
             lag: Lag::default(),
             awaited_output: (Sequence::ZERO, 0),
+            has_warned_of_upgrade: false,
             queries: WaitingQueries::default(),
             last_request: 0,
             save_at: None,
@@ -114,6 +118,24 @@ impl LocalService {
 
     const fn takes_entries(&self) -> bool {
         self.assignment.is_some() && self.defect.is_none()
+    }
+
+    /// Whether the next outputs have a due time, which nodes of an older cluster version would ignore.
+    fn awaits_upgrade(&mut self, producers: &Producers, cx: &Context) -> bool {
+        let awaits = !producers.may_have_times()
+            && self
+                .rings
+                .outputs
+                .peek()
+                .is_some_and(|(term, it)| *term == cx.raft.term() && it.has_times(&self.name));
+        if awaits && !self.has_warned_of_upgrade {
+            self.has_warned_of_upgrade = true;
+            tracing::warn!(
+                "the outputs of the service wait: timers need cluster version {TIMES_SINCE}; upgrade all nodes, and remove \
+                 cluster_version_max from their settings"
+            );
+        }
+        awaits
     }
 
     fn is_full_leader(&self, cx: &Context) -> bool {
@@ -136,8 +158,9 @@ impl LocalService {
             self.sent_bytes += bytes;
         }
         // Other entries can wait until the next update, or the next read.
-        self.needs_wake |=
-            self.kind == ServiceKind::Program || entry.events().is_ok_and(|it| it.may_have_rows());
+        self.needs_wake |= self.kind == ServiceKind::Program
+            || !self.queries.is_empty()
+            || entry.events().is_ok_and(|it| it.may_have_rows());
         if self.kind == ServiceKind::Tables && part.is_none() {
             let (marks, since) = &mut self.backlog;
             *since += bytes;
@@ -202,6 +225,7 @@ impl Services {
         let mut work = 0;
         while work < cx.settings.limits.requests_limit
             && publishing.has_capacity(cx)
+            && !local.awaits_upgrade(publishing.producers(), cx)
             && let Some((term, outputs)) = local.rings.outputs.pop()
         {
             work += 1;
@@ -261,13 +285,28 @@ impl Services {
 
     /// Asks for the version of a row. False: try again later.
     pub fn ask_version(&mut self, number: u64, offset: Offset, query: &[u8], cx: &Context) -> bool {
-        let local = self.local.as_mut().filter(|local| local.problem.is_none());
-        local.is_some_and(|it| {
-            it.queries.add(Asker::Condition(number), offset, query, &mut it.rings, cx.now_ns)
-        })
+        self.ask(Asker::Condition(number), offset, query, cx)
     }
 
-    /// The answers to these questions. `None`: ask again.
+    pub fn ask_due_rows(&mut self, number: u64, offset: Offset, question: DueQuestion, cx: &Context) -> bool {
+        self.ask(Asker::Due(number), offset, &question.to_query(), cx)
+    }
+
+    fn ask(&mut self, asker: Asker, offset: Offset, query: &[u8], cx: &Context) -> bool {
+        let local = self.local.as_mut().filter(|local| local.problem.is_none());
+        local.is_some_and(|it| it.queries.add(asker, offset, query, &mut it.rings, cx.now_ns))
+    }
+
+    pub fn take_due_rows(&mut self) -> impl Iterator<Item = (u64, Option<Vec<u8>>)> {
+        self.local.iter_mut().flat_map(|local| local.queries.take_due_rows())
+    }
+
+    /// The earliest due time of each clock, as far as these tables have applied the log.
+    pub fn first_due_ns(&self) -> [Option<u64>; 2] {
+        self.local.as_ref().map_or([None; 2], |local| local.rings.progress.first_due_ns())
+    }
+
+    /// The answers about versions. `None`: ask again.
     pub fn take_versions(&mut self) -> impl Iterator<Item = (u64, Option<Vec<u8>>)> {
         self.local.iter_mut().flat_map(|local| local.queries.take_versions())
     }
@@ -356,7 +395,7 @@ impl Services {
         counters.condition.set(report.condition as u64);
         counters.offset.set(report.offset.0);
         let (rows, bytes) = local.rings.progress.size();
-        let size = [rows, bytes, view.cx.settings.limits.tables_bytes_max];
+        let size = [rows, bytes, view.cx.settings.limits.tables_bytes_max, local.rings.progress.due_rows()];
         counters.size.iter().zip(size).for_each(|(counter, value)| counter.set(value));
         counters.is_starting.set((!local.is_ready).into());
         counters.has_later_state.set(stored.is_some_and(|stored| has_later_state(report, &stored)).into());

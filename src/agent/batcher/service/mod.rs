@@ -61,8 +61,8 @@ struct ServiceCounters {
     states_saved: Counter,
     parts_sent_again: Counter,
     transfers: Counter,
-    /// Rows, bytes, and the limit of bytes.
-    size: [Counter; 3],
+    /// Rows, bytes, the limit of bytes, and rows with a due time.
+    size: [Counter; 4],
 }
 
 impl ServiceCounters {
@@ -84,7 +84,7 @@ impl ServiceCounters {
             states_saved: add(["service_states_saved", "tables_states_saved"]),
             parts_sent_again: add(["service_parts_sent_again", "tables_parts_sent_again"]),
             transfers: add(["service_transfers", "tables_transfers"]),
-            size: [names::TABLES_ROWS, names::TABLES_BYTES, names::TABLES_BYTES_MAX]
+            size: [names::TABLES_ROWS, names::TABLES_BYTES, names::TABLES_BYTES_MAX, names::TIMERS]
                 .map(|name| add(["", name])),
         }
     }

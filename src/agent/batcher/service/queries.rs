@@ -19,6 +19,8 @@ pub(super) enum Asker {
     Client(ReplyTo),
     /// This leader, for the condition with this number.
     Condition(u64),
+    /// This leader, for its question about due rows with this number.
+    Due(u64),
 }
 
 struct Waiting {
@@ -35,6 +37,7 @@ pub(super) struct WaitingQueries {
     bytes: usize,
     last_number: u64,
     versions: Vec<(u64, Option<Vec<u8>>)>,
+    due_rows: Vec<(u64, Option<Vec<u8>>)>,
 }
 
 impl WaitingQueries {
@@ -78,12 +81,21 @@ impl WaitingQueries {
             }
             (Some(Asker::Client(reply_to)), None) => answer_not_yet(reply_to, applied, cx),
             (Some(Asker::Condition(number)), page) => self.versions.push((number, page)),
+            (Some(Asker::Due(number)), page) => self.due_rows.push((number, page)),
             (None, _) => {}
         }
     }
 
     pub(super) fn take_versions(&mut self) -> impl Iterator<Item = (u64, Option<Vec<u8>>)> {
         self.versions.drain(..)
+    }
+
+    pub(super) fn take_due_rows(&mut self) -> impl Iterator<Item = (u64, Option<Vec<u8>>)> {
+        self.due_rows.drain(..)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
     }
 
     /// Whether the service has neither answered a query nor given it up for this long.
@@ -99,6 +111,7 @@ impl WaitingQueries {
             match query.asker.take() {
                 Some(Asker::Client(reply_to)) => answer_not_yet(reply_to, applied, cx),
                 Some(Asker::Condition(number)) => self.versions.push((number, None)),
+                Some(Asker::Due(number)) => self.due_rows.push((number, None)),
                 None => {}
             }
         }

@@ -16,6 +16,7 @@ use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
 use crate::client::check_table_name;
+use crate::entry::{LATER_PREFIX, find_target};
 use crate::{Cluster, Table};
 
 /// `export` prints its lines in pieces of about this size.
@@ -31,6 +32,9 @@ pub struct ImportOptions {
     /// Count and skip lines without a valid key. Otherwise such a line is an error
     #[arg(long)]
     skip_bad_keys: bool,
+    /// Set the timers of an export of tercet.later.TOPIC. They also fire in the original, unless you drop that table
+    #[arg(long)]
+    timers: bool,
     #[command(flatten)]
     pub cluster: ClusterOptions,
 }
@@ -66,6 +70,19 @@ pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
 pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt) -> Result<(), Failure> {
     let ImportOptions { table, .. } = options;
     check_table_name(table)?;
+    match (find_target(table), options.timers) {
+        (Some(topic), false) => {
+            return Err(Failure::usage(format!(
+                "'{table}' has the timers of '{topic}', so each imported one would fire here and in the original; to move them, add --timers"
+            )));
+        }
+        (None, true) => {
+            return Err(Failure::usage(format!(
+                "--timers needs the table {LATER_PREFIX}TOPIC, and not '{table}'"
+            )));
+        }
+        _ => {}
+    }
     let source = open_input(&options.input)?;
     let mut publisher = cluster.publisher_for_tables()?;
     interrupt.add_waker(publisher.waker());
@@ -73,7 +90,7 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     let input = Input::spawn_for(source, rules, &publisher);
     let mut duplicates = Duplicates::new(cluster.clone(), table, "", (1, 1));
     duplicates.fields =
-        Fields { are_exported: true, skips_bad_keys: options.skip_bad_keys, ..Fields::default() };
+        Fields { are_exported: true, skips_bad_keys: options.skip_bad_keys, ..Fields::default() }.into();
     let job = Job { topic: table, producer: None, first_sequence: 1, pace: None, interrupt };
     let bar = output::progress_bar("lines");
     let (tally, outcome) = Engine::new(&mut publisher, input, duplicates, job)

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -15,14 +15,15 @@ use serde_json::json;
 use self::bulk::ImportOptions;
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
-use crate::cli::args::parse_timeout;
-use crate::cli::events::rows::{RowJson, write_change, write_row};
+use crate::cli::args::{parse_delay, parse_timeout};
+use crate::cli::events::place::parse_due_time;
+use crate::cli::events::rows::{RowJson, escape, write_change, write_escaped, write_row};
 use crate::cli::health::tables::TableList;
-use crate::cli::terminal::exit::{FAILED, Failure, Outcome, UNAVAILABLE, USAGE};
+use crate::cli::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::json::write_json_line;
 use crate::cli::terminal::output;
-use crate::{Change, Cluster, ErrorKind};
+use crate::{Change, Cluster, DueTime};
 
 /// `watch` prints when it has this much, or no further change.
 const STDOUT_BYTES: usize = 64 << 10;
@@ -47,6 +48,12 @@ pub enum TableCommand {
         /// Only if the key has no row
         #[arg(long, conflicts_with = "if_offset")]
         if_absent: bool,
+        /// Delete the row after this time. A later put replaces the time, or removes it
+        #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = parse_delay)]
+        expire: Option<Duration>,
+        /// Delete the row at this time, such as 2027-01-04T16:30:00Z
+        #[arg(long, value_name = "TIME", conflicts_with = "expire", value_parser = parse_due_time)]
+        expire_at: Option<SystemTime>,
     },
     /// Print the value of a key (exit code 1 if it has no row)
     #[command(after_help = "The value is printed as it is. Only a terminal gets a newline after it.")]
@@ -89,7 +96,7 @@ pub enum TableCommand {
     /// Print the rows as lines of JSON, for `import`
     #[command(
         after_help = "The rows are exactly the table at one offset. Each line has `key`, `value` and `offset`. Bytes that are not UTF-8 \
-are in `key_base64` and `value_base64`."
+are in `key_base64` and `value_base64`. A row that expires has its remaining time in `expires_in_ms`, or `expires_at_unix_ms`."
     )]
     Export {
         /// Name of the table
@@ -123,7 +130,7 @@ bytes that are not UTF-8 are escaped."
     /// Print all rows, then `caught_up`, then each change
     #[command(
         after_help = "Each line has `put`, `delete` or `caught_up`, and then the columns of `list`. With --json, each line is \
-an object."
+an object, and the delete of a row that was due has `expired`."
     )]
     Watch(WatchOptions),
 }
@@ -173,14 +180,27 @@ pub fn run(command: &TableCommand) -> Outcome {
         Get { .. } | List { .. } | Export { .. } => Interrupt::install_with(Duration::ZERO, "interrupted")?,
     };
     match command {
-        Put { row: RowOptions { table, key, cluster }, value, literal, if_offset, if_absent } => {
+        Put {
+            row: RowOptions { table, key, cluster },
+            value,
+            literal,
+            if_offset,
+            if_absent,
+            expire,
+            expire_at,
+        } => {
             let value = if value == "-" && !literal { read_value()? } else { value.as_bytes().to_vec() };
             interrupt.check()?;
-            match if_offset.is_some() || *if_absent {
-                true => write(table, cluster, |it| it.put_if(key.as_bytes(), value, *if_offset))
-                    .map_err(reserve_code_1),
-                false => write(table, cluster, |it| it.put(key.as_bytes(), value)),
-            }
+            let (key, has_condition) = (key.as_bytes(), if_offset.is_some() || *if_absent);
+            let written = write(table, cluster, |it| {
+                match (expire.map(DueTime::from).or(expire_at.map(DueTime::from)), has_condition) {
+                    (None, false) => it.put(key, value),
+                    (None, true) => it.put_if(key, value, *if_offset),
+                    (Some(expiry), false) => it.put_expiring(key, value, expiry),
+                    (Some(expiry), true) => it.put_expiring_if(key, value, expiry, *if_offset),
+                }
+            });
+            if has_condition { written.map_err(reserve_code_1) } else { written }
         }
         Delete { table, key: Some(key), if_offset, cluster, .. } => match if_offset {
             Some(offset) => {
@@ -201,26 +221,13 @@ pub fn run(command: &TableCommand) -> Outcome {
         Import(options) => bulk::import(&connect(&options.cluster)?, options, &interrupt),
         Get { row, offset } => match get(row, *offset).map_err(reserve_code_1)? {
             true => Ok(()),
-            false => Err(explain_missing_row(row)?),
+            false => Err(explain_missing_row(row)),
         },
         List { table: None, cluster, .. } => list_tables(cluster),
         List { table: Some(table), prefix, cluster } => list_rows(table, bytes_of(prefix), cluster),
         Watch(options) => watch(options, &interrupt),
     }
     .map(|()| ExitCode::SUCCESS)
-}
-
-/// Scripts take the exit code 1 of `get` and of a condition for its answer, so other failures get another one.
-fn reserve_code_1(failure: Failure) -> Failure {
-    let code = match (failure.code, failure.kind) {
-        (FAILED, Some(ErrorKind::Conflict)) => FAILED,
-        (FAILED, Some(ErrorKind::LimitReached | ErrorKind::NotAcknowledged | ErrorKind::PublisherEnded)) => {
-            UNAVAILABLE
-        }
-        (FAILED, _) => USAGE,
-        (code, _) => code,
-    };
-    Failure { code, ..failure }
 }
 
 fn bytes_of(prefix: &Option<OsString>) -> &[u8] {
@@ -274,10 +281,8 @@ fn get(options: &RowOptions, offset: Option<u64>) -> Result<bool, Failure> {
     Ok(true)
 }
 
-fn explain_missing_row(RowOptions { table, key, .. }: &RowOptions) -> io::Result<Failure> {
-    let mut shown = Vec::new();
-    write_escaped(&mut shown, key.as_bytes())?;
-    Ok(Failure::new(FAILED, format!("the table '{table}' has no key '{}'", String::from_utf8_lossy(&shown))))
+fn explain_missing_row(RowOptions { table, key, .. }: &RowOptions) -> Failure {
+    Failure::new(FAILED, format!("the table '{table}' has no key '{}'", escape(key.as_bytes())))
 }
 
 fn list_tables(options: &ClusterOptions) -> Result<(), Failure> {
@@ -328,7 +333,7 @@ fn watch(options: &WatchOptions, interrupt: &Interrupt) -> Result<(), Failure> {
     loop {
         let change = watcher.next(if out.is_empty() { Duration::MAX } else { Duration::ZERO });
         match &change {
-            Ok(Some(change)) if options.json => write_change(&mut out, change),
+            Ok(Some(change)) if options.json => write_change(&mut out, change, watcher.was_expiry()),
             Ok(Some(change)) => write_line(&mut out, change)?,
             _ => {}
         }
@@ -370,18 +375,4 @@ fn write_columns(out: &mut Vec<u8>, key: &[u8], value: &[u8], offset: u64) -> io
         out.push(b'\t');
     }
     writeln!(out, "{offset}")
-}
-
-/// The result is one column of one line, and can't control a terminal.
-fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) -> io::Result<()> {
-    for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            match letter.is_control() || matches!(letter, '\\' | '\u{2028}' | '\u{2029}') {
-                true => write!(out, "{}", letter.escape_debug())?,
-                false => out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes()),
-            }
-        }
-        chunk.invalid().iter().try_for_each(|byte| write!(out, "\\x{byte:02x}"))?;
-    }
-    Ok(())
 }

@@ -15,6 +15,7 @@ mod search;
 mod selection;
 mod source;
 mod tables;
+mod timers;
 mod topics;
 mod upload;
 
@@ -179,6 +180,7 @@ impl Web {
             "/v1/status" | "/v1/history" | "/v1/consumers" | "/v1/consumers/show" | "/v1/producers"
             | "/v1/tables" | "/v1/topics" => &["GET", "HEAD"],
             "/v1/events" => &["GET", "HEAD", "POST"],
+            "/v1/timers" => &["GET", "HEAD", "DELETE"],
             "/v1/consumers/retry" => &["POST"],
             _ if find_service(&path).is_some() => &["POST"],
             _ if page.is_some() => &["GET", "HEAD"],
@@ -189,6 +191,15 @@ impl Web {
         }
         if let Some((_, kind, content)) = page {
             return Ok(exchange.answer("200 OK", kind, content.as_bytes())?);
+        }
+        if path == "/v1/timers" {
+            let answer = match method.as_str() {
+                "DELETE" => self
+                    .check_allows_publish()
+                    .and_then(|()| timers::cancel(&mut exchange.request, &self.tables)),
+                _ => timers::list(&exchange.request, &self.tables),
+            };
+            return Ok(exchange.answer("200 OK", JSON, &to_json_line(&answer?))?);
         }
         let parameters = Parameters::of(&exchange.request)?;
         if let Some(name) = find_service(&path) {

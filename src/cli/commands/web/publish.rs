@@ -9,6 +9,7 @@ use super::error::{STOPS, TOO_LARGE, WebError};
 use super::parameters::Parameters;
 use super::publishers::{Named, Publishers};
 use super::source::{OTHER_EVENT, Source, explain_known_key, explain_other_role};
+use super::timers::take_time;
 use super::upload::{Lines, check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
 use crate::cli::events::duplicates::Duplicates;
@@ -18,7 +19,7 @@ use crate::cli::events::input::{Input, InputEnd, Rules};
 use crate::cli::events::tally::Tally;
 use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, validate_topic};
 use crate::http::{Body, Exchange};
-use crate::{Ack, Error, Event, Publisher};
+use crate::{Ack, Due, Error, Event, Publisher, Timing};
 
 /// A name is a path, and each of its parts needs space on the stack.
 const FIELD_BYTES_MAX: usize = 255;
@@ -35,6 +36,8 @@ struct Options {
     keeps_first: bool,
     are_rows: bool,
     skips_bad_keys: bool,
+    /// When each row expires, or when each other event is due.
+    due: Option<Due>,
 }
 
 impl Options {
@@ -45,6 +48,7 @@ impl Options {
         let keeps_first = has_lines && parameters.take_flag("keep_first")?;
         let (are_rows, skips_bad_keys) =
             (parameters.take_flag("rows")?, parameters.take_flag("skip_bad_keys")?);
+        let due = take_due(&mut parameters, (are_rows, has_lines))?;
         parameters.finish()?;
         if (are_rows || skips_bad_keys) && !(has_lines && key.is_some()) {
             return Err(WebError::bad_input(
@@ -67,8 +71,28 @@ impl Options {
                 return Err(WebError::bad_input(format!("bad {name}: use 1 to {limit} bytes")));
             }
         }
-        Ok(Self { topic, source, has_lines, key, id, keeps_first, are_rows, skips_bad_keys })
+        Ok(Self { topic, source, has_lines, key, id, keeps_first, are_rows, skips_bad_keys, due })
     }
+}
+
+fn take_due(
+    parameters: &mut Parameters,
+    (are_rows, has_lines): (bool, bool),
+) -> Result<Option<Due>, WebError> {
+    let (delay, expiry) =
+        (take_time(parameters, ["after", "at"])?, take_time(parameters, ["expire", "expire_at"])?);
+    let name = parameters.take("name").map(String::into_bytes);
+    let problem = match () {
+        () if are_rows && delay.is_some() => {
+            "a row can't be delayed; delay an event whose consumer writes the row"
+        }
+        () if !are_rows && expiry.is_some() => "only rows expire; add rows=true, or use after",
+        () if name.is_some() && (has_lines || delay.is_none()) => {
+            "name needs one event without lines=true, and after or at"
+        }
+        () => return Ok(delay.or(expiry).map(|time| Due { time, name })),
+    };
+    Err(WebError::bad_input(problem))
 }
 
 /// The answer has the fields of `tercet publish --json`, and comes when all events are durable.
@@ -114,15 +138,16 @@ fn publish_one(
     let attributes = [(KEY_ATTRIBUTE, options.key.as_deref()), (ID_ATTRIBUTE, id)].into_iter();
     let attributes = Vec::from_iter(attributes.filter_map(|(name, value)| Some((name, value?.as_bytes()))));
     let event = Event::new(&options.topic, body).with_attributes(&attributes);
+    let timing = options.due.as_ref().map_or(Timing::Now, Timing::Later);
     let (mut tally, started) = (Tally::default(), Instant::now());
     let (ack, warning) = match &options.source {
-        Some(source) => publishers.publish_named(source, event)?,
-        None => (publishers.publish(event)?, None),
+        Some(source) => publishers.publish_named(source, event, timing)?,
+        None => (publishers.publish(event, timing)?, None),
     };
     tally.warning = match (&options.source, ack.offset) {
         _ if !ack.is_duplicate || id.is_none() => warning,
         (Some(source), None) if warning.is_some() => return Err(source.explain_unknown_key()),
-        _ => compare_by_id(&event, &ack, publishers)?.or(warning),
+        _ => compare_by_id(&event, timing, &ack, publishers)?.or(warning),
     };
     tally.record_sent(started);
     tally.record_ack(&ack, Instant::now());
@@ -149,9 +174,14 @@ fn find_id(exchange: &Exchange, publishers: &Publishers) -> Result<Option<String
 }
 
 /// If the stored event can't be read, the id alone decides.
-fn compare_by_id(event: &Event<'_>, ack: &Ack, publishers: &Publishers) -> Result<Option<String>, WebError> {
+fn compare_by_id(
+    event: &Event<'_>,
+    timing: Timing<'_>,
+    ack: &Ack,
+    publishers: &Publishers,
+) -> Result<Option<String>, WebError> {
     let mut duplicates = Duplicates::new(publishers.cluster.clone(), event.topic, "", (ack.sequence, 1));
-    duplicates.record_sent(ack.sequence, event);
+    duplicates.record_sent(ack.sequence, event, timing);
     duplicates.record_ack(ack);
     duplicates.compare(true).map_err(|difference| explain_known_key(&difference))
 }
@@ -204,6 +234,7 @@ fn run_engine(
         are_rows: options.are_rows,
         are_exported: false,
         skips_bad_keys: options.skips_bad_keys,
+        due: options.due.clone(),
     };
     let is_json = topic.is_empty();
     let rules = Rules { is_json, needs_objects: is_json || fields.are_used(), ..Rules::default() };
@@ -211,7 +242,7 @@ fn run_engine(
     let input = Input::spawn_for(lines, rules, publisher);
     let mut duplicates = Duplicates::new(cluster.clone(), topic, name, (first_sequence, next))
         .with_input(Path::new("-"), is_json);
-    duplicates.fields = fields;
+    duplicates.fields = fields.into();
     duplicates.keeps_first = options.keeps_first;
     let job = Job { topic, producer, first_sequence, pace: None, interrupt: &publishers.interrupt };
     let engine = Engine::new(publisher, input, duplicates, job);

@@ -14,13 +14,16 @@ use crate::cli::events::duplicates::Duplicates;
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::client::{Lease, Pool};
 use crate::entry::ID_ATTRIBUTE;
-use crate::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher};
+use crate::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher, Timing};
 
 /// The maximum number of producers that keep their publishers.
 const NAMED_MAX: usize = 64;
 /// How long a request waits for an earlier one with the same publisher.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPTED_MAX: usize = 10_000;
+
+/// The number of earlier publishers, and the current one.
+type Shared = Mutex<(u64, Option<SharedPublisher>)>;
 
 pub struct Publishers {
     pub cluster: Cluster,
@@ -29,8 +32,8 @@ pub struct Publishers {
     pub budget: Arc<Budgets>,
     /// The publisher of each named producer.
     named: Pool<String, Named>,
-    /// For single events without a producer, and how many there were before it.
-    shared: Mutex<(u64, Option<SharedPublisher>)>,
+    /// For single events without a producer. Delayed ones have the second publisher, because full tables let it wait.
+    shared: [Shared; 2],
     /// Topics to which this client has published, and whether with an id.
     accepted: Mutex<BTreeSet<(String, bool)>>,
 }
@@ -60,7 +63,7 @@ impl Publishers {
             cluster,
             interrupt,
             budget: Arc::default(),
-            shared: Mutex::default(),
+            shared: Default::default(),
             accepted: Mutex::default(),
         }
     }
@@ -79,6 +82,7 @@ impl Publishers {
         &self,
         source: &Source,
         event: Event<'_>,
+        timing: Timing<'_>,
     ) -> Result<(Ack, Option<String>), WebError> {
         let mut lease = self.lease(&source.name)?;
         let slot = &mut lease.client;
@@ -99,13 +103,16 @@ impl Publishers {
                 continue;
             }
             named.publisher.set_next_sequence(source.sequence);
-            let published = named.publisher.publish(event);
+            let published = named.publisher.publish_timed(event, timing);
             named.publisher.free_memory();
             match published {
                 Ok(ack) => {
                     let is_known = source.sequence < named.next;
-                    let compared =
-                        if is_known { compare(&named, source, &event, &ack, self) } else { Ok(None) };
+                    let compared = if is_known {
+                        compare(&named, source, (&event, timing), &ack, self)
+                    } else {
+                        Ok(None)
+                    };
                     named.next = named.next.max(source.sequence + 1);
                     *slot = Some(named);
                     return compared.map(|warning| (ack, warning));
@@ -125,20 +132,21 @@ impl Publishers {
     }
 
     /// Publishes one event without a producer. Parallel requests share packets.
-    pub fn publish(&self, event: Event<'_>) -> Result<Ack, WebError> {
+    pub fn publish(&self, event: Event<'_>, timing: Timing<'_>) -> Result<Ack, WebError> {
+        let shared = &self.shared[usize::from(!matches!(timing, Timing::Now))];
         let may_be_refused = self.cluster.certificate_name.is_some() || has_id(&event);
         if may_be_refused && !self.accepted.lock().contains(&kind_of(&event)) {
-            return self.publish_first(event);
+            return self.publish_first(event, timing);
         }
         loop {
-            let ((number, publisher), started) = (self.shared()?, Instant::now());
-            let error = match publisher.publish(event) {
+            let ((number, publisher), started) = (self.open_shared(shared)?, Instant::now());
+            let error = match publisher.publish_timed(event, timing) {
                 Ok(ack) => return Ok(ack),
                 Err(error) => error,
             };
             let is_usable = is_refused_here(&error) || is_temporary(&error);
             if !is_usable {
-                let mut shared = self.shared.lock();
+                let mut shared = shared.lock();
                 if shared.0 == number {
                     *shared = (number + 1, None);
                 }
@@ -151,10 +159,9 @@ impl Publishers {
         }
     }
 
-    fn shared(&self) -> Result<(u64, SharedPublisher), WebError> {
+    fn open_shared(&self, shared: &Shared) -> Result<(u64, SharedPublisher), WebError> {
         // Without a leader, each request would wait for the attempts of all earlier ones.
-        let mut shared = self
-            .shared
+        let mut shared = shared
             .try_lock_for(BUSY_TIMEOUT)
             .ok_or_else(|| WebError::unavailable("no leader has answered in time; check the cluster"))?;
         let publisher = match &shared.1 {
@@ -165,9 +172,9 @@ impl Publishers {
     }
 
     /// A node that refuses a topic or an id ends the publisher. So the first event of a topic has its own one, and doesn't end that of others.
-    fn publish_first(&self, event: Event<'_>) -> Result<Ack, WebError> {
+    fn publish_first(&self, event: Event<'_>, timing: Timing<'_>) -> Result<Ack, WebError> {
         let mut publisher = self.cluster.anonymous_publisher()?;
-        let published = publisher.publish(event).map_err(|error| explain(&publisher, error));
+        let published = publisher.publish_timed(event, timing).map_err(|error| explain(&publisher, error));
         publisher.abandon();
         if published.is_ok() {
             let mut accepted = self.accepted.lock();
@@ -225,13 +232,13 @@ fn to_web_error(error: Error) -> WebError {
 pub fn compare(
     named: &Named,
     source: &Source,
-    event: &Event<'_>,
+    (event, timing): (&Event<'_>, Timing<'_>),
     ack: &Ack,
     publishers: &Publishers,
 ) -> Result<Option<String>, WebError> {
     let sequences = (source.sequence, named.next);
     let mut duplicates = Duplicates::new(publishers.cluster.clone(), event.topic, &source.name, sequences);
-    duplicates.record_sent(source.sequence, event);
+    duplicates.record_sent(source.sequence, event, timing);
     duplicates.record_ack(ack);
     duplicates.record_not_stored(named.publisher.take_not_stored());
     // If the stored event can't be read, for example because retention has deleted it, the sequence alone decides.

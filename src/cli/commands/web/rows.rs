@@ -223,7 +223,7 @@ fn send_changes(output: &mut Output<'_>, cluster: &Cluster, start: &mut Start<'_
             }
             line.clear();
             line.extend(before.as_bytes());
-            write_change(&mut line, &change);
+            write_change(&mut line, &change, false);
             line.extend(after.as_bytes());
             output.stream.write_all(&line)?;
         }

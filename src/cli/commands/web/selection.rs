@@ -81,7 +81,7 @@ impl Selection {
             return self.printer.print(out, event);
         };
         let mut line = Vec::new();
-        write_change(&mut line, &change);
+        write_change(&mut line, &change, event.is_expiry());
         out.write_all(&line)
     }
 }

@@ -8,14 +8,16 @@ use super::conditions::Conditions;
 use super::error::WebError;
 use super::parameters::Parameters;
 use super::read::{Count, Opened};
+use super::timers::take_time;
 use super::upload::{Budgets, read_body};
 use super::{JSON, TIMEOUT};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
+use crate::cli::events::rows::to_ms;
 use crate::cli::terminal::json::to_json_line;
 use crate::client::check_table_name;
 use crate::entry::check_key;
 use crate::http::{Exchange, Request, decode_path, decode_path_bytes};
-use crate::{Cluster, Error, Table};
+use crate::{Cluster, DueTime, Error, Table};
 
 /// The maximum number of puts that wait for the cluster, and that of other requests. Each needs its own connections.
 const REQUESTS_MAX: usize = 16;
@@ -61,6 +63,9 @@ pub struct Tables {
     large: Count,
 }
 
+/// The value of a put, and its expiry.
+type Value<'a> = (&'a [u8], Option<DueTime>);
+
 /// What a write has done.
 struct Written {
     /// `None`: there was nothing to delete.
@@ -90,11 +95,15 @@ impl Tables {
         is_put: bool,
         call: impl FnOnce(&mut Table) -> Result<T, Error>,
     ) -> Result<T, WebError> {
+        self.take_turn(is_put, || call(&mut self.cluster.table(name)?))
+    }
+
+    pub fn take_turn<T>(&self, is_put: bool, call: impl FnOnce() -> Result<T, Error>) -> Result<T, WebError> {
         let count = if is_put { &self.puts } else { &self.others };
         let _turn = count.open(REQUESTS_MAX, "", TIMEOUT).map_err(|_| {
             WebError::limit_reached("other requests wait for the tables; see `tercet status`, and try again")
         })?;
-        call(&mut self.cluster.table(name)?).map_err(|error| match error {
+        call().map_err(|error| match error {
             Error::TooManyProducers { .. } => WebError::limit_reached(error),
             _ => error.into(),
         })
@@ -107,6 +116,9 @@ impl Tables {
         let row = row.ok_or_else(|| WebError::new("404 Not Found", "NotFound", describe(name, key, None)))?;
         let offset = Some(row.offset);
         add_tag(exchange, row.offset);
+        row.expiry.iter().for_each(|time| {
+            exchange.add_header("Tercet-Expires-In-Ms", &to_ms(time.remaining()).to_string())
+        });
         if !conditions.passes_if_match(offset) {
             return Err(Error::Conflict { text: describe(name, key, offset) }.into());
         }
@@ -123,8 +135,10 @@ impl Tables {
         key: &[u8],
         budget: &Budgets,
     ) -> Result<(), WebError> {
-        Parameters::of(&exchange.request)?.finish()?;
-        let (conditions, is_put) = (Conditions::of(&exchange.request)?, exchange.request.method == "PUT");
+        let (mut parameters, is_put) = (Parameters::of(&exchange.request)?, exchange.request.method == "PUT");
+        let expiry = if is_put { take_time(&mut parameters, ["expire", "expire_at"])? } else { None };
+        parameters.finish()?;
+        let conditions = Conditions::of(&exchange.request)?;
         if exchange.request.header("content-range").is_some() {
             return Err(WebError::bad_input("a part of a value can't be changed; remove Content-Range"));
         }
@@ -134,7 +148,7 @@ impl Tables {
             ));
         }
         let body = is_put.then(|| read_body(exchange, budget, "value", EVENT_BODY_BYTES_MAX)).transpose()?;
-        let value = body.as_ref().map(|(value, _share)| value.as_slice());
+        let value = body.as_ref().map(|(value, _share)| (value.as_slice(), expiry));
         let (Written { offset, is_new }, warning) = self.lend(name, is_put, |table| {
             Ok((write(table, key, value, &conditions)?, table.owner_warning.take()))
         })?;
@@ -155,11 +169,15 @@ impl Tables {
 fn write(
     table: &mut Table,
     key: &[u8],
-    value: Option<&[u8]>,
+    value: Option<Value<'_>>,
     conditions: &Conditions,
 ) -> Result<Written, Error> {
     if conditions.is_empty() {
-        let offset = if let Some(value) = value { table.put(key, value) } else { table.delete(key) };
+        let offset = match value {
+            Some((value, Some(expiry))) => table.put_expiring(key, value, expiry),
+            Some((value, None)) => table.put(key, value),
+            None => table.delete(key),
+        };
         return Ok(Written { offset: Some(offset?), is_new: false });
     }
     if let Some(version) =
@@ -186,11 +204,12 @@ fn write(
 fn write_if(
     table: &mut Table,
     key: &[u8],
-    value: Option<&[u8]>,
+    value: Option<Value<'_>>,
     version: Option<u64>,
 ) -> Result<Written, Error> {
     let offset = match value {
-        Some(value) => Some(table.put_if(key, value, version)?),
+        Some((value, Some(expiry))) => Some(table.put_expiring_if(key, value, expiry, version)?),
+        Some((value, None)) => Some(table.put_if(key, value, version)?),
         None => version.map(|offset| table.delete_if(key, offset)).transpose()?,
     };
     Ok(Written { offset, is_new: version.is_none() })

@@ -8,7 +8,7 @@ use super::coverage::{Coverage, rare};
 use super::faults::{Adversary, fault};
 use super::invariants::History;
 use super::invariants::{Invariants, View};
-use super::net::{Host, SharedWorld, SimNet, World};
+use super::net::{Host, SharedWorld, SimNet, WallClocks, World};
 use super::node::{Crash, Outcome, Serving, Shape, SimNode, client_owner};
 use super::plan::{Feature, Plan};
 use super::program::{Kind, Program};
@@ -48,6 +48,7 @@ const READERS: Host = 550;
 const FIRST_READER: u16 = 20;
 const TABLES: Host = 700;
 const KAFKA: Host = 750;
+const TIMERS: Host = 800;
 
 fn draw_consumers(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
     let names = plan.generator("consumers").between(1, 2) as u16;
@@ -64,6 +65,25 @@ fn draw_table_programs(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)>
         .zip(TABLES..)
         .map(|(kind, host)| ((kind, host), host))
         .filter(|_| plan.has(Feature::Tables))
+}
+
+fn draw_time_programs(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
+    let kinds = [Kind::Timers, Kind::Timers, Kind::Reminder, Kind::Lock, Kind::Lock, Kind::Lock];
+    kinds
+        .into_iter()
+        .zip(TIMERS..)
+        .map(|(kind, host)| ((kind, host), host))
+        .filter(|_| plan.has(Feature::Timers))
+}
+
+/// One wrong clock is a minority only of three voters or more.
+fn draw_wall_clocks(plan: &Plan) -> WallClocks {
+    let wrong = plan.generator("wrong clock").between(1, plan.shape.nodes.into()) as Host;
+    if plan.has(Feature::Timers) {
+        WallClocks::Right((plan.shape.founders >= 3).then_some(wrong))
+    } else {
+        WallClocks::Wrong
+    }
 }
 
 fn draw_kafka_programs(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
@@ -139,7 +159,10 @@ impl Cluster {
         let library =
             plan.has(Feature::Library).then_some(((Kind::Publisher, LIBRARY), PUBLISHERS + LIBRARY));
         let history = Rc::<RefCell<History>>::default();
-        let programs = draw_consumers(plan).chain(library).chain(draw_table_programs(plan));
+        let programs = draw_consumers(plan)
+            .chain(library)
+            .chain(draw_table_programs(plan))
+            .chain(draw_time_programs(plan));
         let sockets = Rc::default();
         let programs = programs.chain(draw_kafka_programs(plan)).map(program).inspect(|program| {
             let mut record = program.record_mut();
@@ -149,6 +172,7 @@ impl Cluster {
             || Workers::new(Rc::clone(&world), shape.nodes, plan.workers, plan.generator("workers"));
         let adversary = Adversary::new(plan);
         world.borrow_mut().causes = plan.causes(|name| adversary.is_enabled(name));
+        world.borrow_mut().wall_clocks = draw_wall_clocks(plan);
         let transfers_leadership = plan.faults.is_some() && adversary.is_enabled(fault::TRANSFER);
         let is_durable = shape.durability == Durability::Disk;
         let mut cluster = Self {

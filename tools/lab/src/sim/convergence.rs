@@ -1,6 +1,7 @@
 //! Whether a cluster has finished its work after the faults.
 
 use super::cluster::Cluster;
+use super::invariants::FAR_NS;
 use super::node::Serving;
 use super::program::Program;
 use super::workload::Backup;
@@ -87,6 +88,10 @@ impl Cluster {
         let leader = leader.and_then(|leader| self.nodes.iter().find(|node| node.id == leader)?.serving());
         if let Some(peer) = leader.and_then(|leader| self.find_unknown_subscribers(leader)) {
             return Some(format!("the leader does not know whether node {peer} has subscribers"));
+        }
+        let late_ns = leader.and_then(|leader| leader.batcher.measure_lateness_ns());
+        if let Some(late_ns) = late_ns.filter(|late_ns| *late_ns > -i128::from(FAR_NS / 2)) {
+            return Some(format!("the next row has been due for {late_ns} ns"));
         }
         if let Some(unfinished) = self.find_unfinished_service() {
             return Some(unfinished);

@@ -18,9 +18,8 @@ use std::rc::Rc;
 
 use foldhash::quality::FixedState;
 
-use crate::sim::node::clock::LocalClock;
-use tercet::base::checksum::{fold64, mix64};
-use tercet::base::clock::{Clock, NS_PER_MS, NS_PER_S};
+use tercet::base::checksum::fold64;
+use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::ClusterId;
 use tercet::base::net::{Net, NetStream, Readiness, Token};
 use tercet::base::prng::Prng;
@@ -58,7 +57,8 @@ const SOCKET_BYTES: usize = 64 << 10;
 /// Checkpoint frames are duplicated at this multiple of the normal rate, because there are so few of them.
 const RARE_COPIES: u64 = 20;
 const LATE_COPY_MAX_NS: u64 = 2 * NS_PER_S;
-const YEAR_NS: u64 = 365 * 24 * 3600 * NS_PER_S;
+/// The Unix time at which a run begins.
+pub const EPOCH_NS: u64 = 1_700_000_000 * NS_PER_S;
 /// A stream breaks after a time in this range once a cut or a dead host has dropped its bytes.
 const BREAK_AFTER_NS: (u64, u64) = (200 * NS_PER_MS, 3 * NS_PER_S);
 
@@ -136,6 +136,13 @@ pub struct Causes {
 }
 
 /// The network and the time of the simulation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WallClocks {
+    Wrong,
+    /// This node has the only wrong one.
+    Right(Option<Host>),
+}
+
 pub struct World {
     now_ns: u64,
     prng: Prng,
@@ -151,6 +158,7 @@ pub struct World {
     /// See [`SimNet::client_timeout_ns`].
     pub client_timeout_ns: u64,
     pub causes: Causes,
+    pub wall_clocks: WallClocks,
     pub counts: NetCounts,
     pairs: BTreeMap<u64, Pair>,
     next_pair: u64,
@@ -181,6 +189,7 @@ impl World {
             faults: NetFaults::default(),
             peer_delay_ns: 0,
             far_host: None,
+            wall_clocks: WallClocks::Wrong,
             client_timeout_ns: 700 * NS_PER_MS,
             causes: Causes::default(),
             counts: NetCounts::default(),
@@ -729,32 +738,5 @@ impl Net for SimNet {
             listening.owner = Some((self.owner, token));
         }
         Ok(())
-    }
-}
-
-#[derive(Clone)]
-pub struct SimClock {
-    world: SharedWorld,
-    local: LocalClock,
-}
-
-impl SimClock {
-    #[must_use]
-    pub const fn new(world: SharedWorld, local: LocalClock) -> Self {
-        Self { world, local }
-    }
-}
-
-impl Clock for SimClock {
-    fn now_ns(&self) -> u64 {
-        self.local.at(self.world.borrow().now_ns)
-    }
-
-    /// The wall clock jumps by up to a year in both directions every 300 ms. It must affect only displayed times
-    /// (PITFALLS 46).
-    fn unix_ns(&self) -> u64 {
-        let now_ns = self.now_ns();
-        let jump_ns = mix64(now_ns / (300 * NS_PER_MS)) % (2 * YEAR_NS);
-        1_700_000_000 * NS_PER_S - YEAR_NS + jump_ns + now_ns
     }
 }

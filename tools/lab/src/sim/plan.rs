@@ -50,6 +50,8 @@ pub enum Feature {
     Ids,
     /// Programs that use tables. The run also has a service.
     Tables,
+    /// Rows expire, programs delay events and take a lock. All wall clocks except one are right. The run also has a service.
+    Timers,
     /// Two gateways for Kafka, with producers and groups.
     Kafka,
     /// Nodes are asked to stop, and not killed. After a disk error, their file system is read-only.
@@ -85,6 +87,7 @@ impl Feature {
         (Self::Service, 100_000),
         (Self::Ids, 100_000),
         (Self::Tables, 50_000),
+        (Self::Timers, 50_000),
         (Self::Kafka, 50_000),
         (Self::CleanStops, 100_000),
         (Self::SlowDisks, 90_000),
@@ -141,6 +144,10 @@ impl Plan {
         let publishers = draw_publishers(&mut generator(seed, "publishers"), &shape);
         let mut faults = FaultPlan::draw(&mut generator(seed, "rates of faults"));
         faults.stops_nodes = has(Feature::CleanStops);
+        if has(Feature::Timers) {
+            // A lock allows for clocks that differ by a tenth.
+            faults.drift_max = faults.drift_max.min(50_000);
+        }
         let (features, faults_ns) = (features.to_vec(), 6 * NS_PER_S);
         let workers = WorkersPlan::draw(&mut generator(seed, "kind of workers"));
         let mut plan = Self { seed, features, shape, publishers, workers, faults: Some(faults), faults_ns };
@@ -230,6 +237,8 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
             (shape.names_max, shape.batcher.tables_bytes_max) =
                 (1000, [3_300, u64::MAX, u64::MAX][prng.below(3) as usize]);
         }
+        // Timers that never fire would keep small tables full.
+        Feature::Timers => (shape.names_max, shape.batcher.tables_bytes_max) = (1000, u64::MAX),
         // Each epoch has a name. If it expired, its last batches could be stored twice.
         Feature::Kafka => (shape.names_max, shape.producers_window_ns) = (1000, 3600 * NS_PER_S),
         // With less in flight, or smaller segments, a follower that is behind would need minutes.

@@ -52,7 +52,8 @@ impl Profile {
             self.features.contains(feature) || (self.has_other_features && is_drawn(*feature, *rate))
         });
         let mut features: Vec<Feature> = features.map(|(feature, _)| *feature).collect();
-        if features.contains(&Feature::Tables) && !features.contains(&Feature::Service) {
+        let has_tables = features.contains(&Feature::Tables) || features.contains(&Feature::Timers);
+        if has_tables && !features.contains(&Feature::Service) {
             features.push(Feature::Service);
         }
         let mut plan = Plan::draw(seed, &features, nodes);

@@ -338,6 +338,28 @@ const CLIENTS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "timers",
+        about: "rows expire, events are delayed and programs take a lock, with other features and all faults; then the cluster is restored",
+        features: &[Feature::Timers, Feature::Restore],
+        has_other_features: true,
+        adjust: publish_little,
+        reaches: &["row_expired", "lock_passed_on", rare::RESTORED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "saved-timers",
+        about: "tables with timers save their state while leaders change, and one wall clock is wrong",
+        features: &[Feature::Timers],
+        faults: &[fault::KILL, fault::TRANSFER, fault::PARTITION_FULL, fault::STREAM_RESET],
+        adjust: |plan| {
+            delete_soon(plan);
+            plan.publishers.truncate(1);
+            plan.shape.batcher.service.growth_bytes_min = 16 << 10;
+        },
+        reaches: &["row_expired", "tables_state_saved", "trim"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "kafka",
         about: "gateways for Kafka freeze and crash, with all faults of the nodes and short retention",
         features: &[Feature::Kafka],

@@ -93,6 +93,12 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
     cluster.invariants.finish(&end)?;
     check_reader(end.log(), &cluster.history.borrow().done)
         .map_err(|what| Violation::new("positions pass only events that are done", what))?;
+    cluster
+        .history
+        .borrow()
+        .time
+        .check(&end)
+        .map_err(|what| Violation::new("timers fire once, and never early", what))?;
     cluster.history.borrow().kafka.check(end.log())?;
     cluster.history.borrow().check(end.log()).map_err(|what| Violation::new("tables are linearizable", what))
 }
@@ -109,6 +115,7 @@ fn count_rare_states(report: &mut Report, cluster: &Cluster) {
         "watcher_caught_up",
         history.count(|it| matches!(it, Request::Watch(_, seen) if seen.len() > 1)),
     );
+    report.rare.insert("lock_passed_on", history.time.holders.saturating_sub(1));
     report.rare.insert("kafka_batch_refused", history.kafka.count(|it| matches!(it, Seen::Refused)));
     let is_gap = |it: &Seen| matches!(it, Seen::Fetched(range, all) if all.is_empty() && !range.is_empty());
     report.rare.insert("kafka_gap_passed", history.kafka.count(is_gap));
@@ -214,11 +221,10 @@ fn fill_report(report: &mut Report, cluster: &Cluster) {
 fn stop_and_read(cluster: &mut Cluster) -> Result<End, Violation> {
     let options = cluster.shape.log_options();
     let mut logs = Vec::new();
-    let is_state_lost = cluster
-        .nodes
-        .iter()
-        .filter_map(SimNode::serving)
-        .all(|serving| serving.batcher.lacks_state(ServiceKind::Program));
+    let is_lost = |kind| {
+        cluster.nodes.iter().filter_map(SimNode::serving).all(|serving| serving.batcher.lacks_state(kind))
+    };
+    let [is_state_lost, are_tables_lost] = ServiceKind::ALL.map(is_lost);
     cluster.nodes[0].count_rare("service_state_lost", is_state_lost.into());
     let archives: Vec<BTreeMap<u64, Entry>> =
         cluster.nodes.iter_mut().map(|node| std::mem::take(&mut node.archive)).collect();
@@ -256,5 +262,5 @@ fn stop_and_read(cluster: &mut Cluster) -> Result<End, Violation> {
         before.append(&mut entries);
         logs.push((node.id, before));
     }
-    Ok(End { logs, is_state_lost })
+    Ok(End { logs, is_state_lost, are_tables_lost })
 }

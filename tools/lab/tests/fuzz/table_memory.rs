@@ -1,16 +1,30 @@
 //! The size that `tables.bytes_max` limits, beside the memory that the tables take.
 
 use tercet::agent::service::{StateMachine, Tables};
+use tercet::base::ids::Sequence;
 use tercet::base::prng::Prng;
-use tercet::entry::RowChange;
+use tercet::entry::{DueClock, EventParts, RowChange, RowTime, encode_event, parse_event};
 
 use crate::alloc::held_bytes;
 
 const ROWS: u64 = 20_000;
 const CONSTANT_BYTES: isize = 8 << 10;
 
+fn set_timer(tables: &mut Tables, row: RowChange<'_>, number: u64) {
+    let topic = &format!("tercet.later.{}", row.table);
+    let mark = RowChange::new(topic, row.key, row.value).mark();
+    let time = RowTime { clock: DueClock::Log, ns: number }.to_value("p");
+    let attributes = &[("key", row.key), ("tercet.row", mark.as_bytes()), ("tercet.after", time.as_bytes())];
+    let (body, mut bytes) = (row.value.unwrap_or_default(), Vec::new());
+    let parts =
+        EventParts { sequence: Sequence(1), timestamp_unix_ns: 0, priority: 0, topic, attributes, body };
+    encode_event(&mut bytes, &parts).unwrap();
+    tables.apply_event(&parse_event(&bytes).unwrap().0, "p", number, 0);
+    assert_eq!(tables.due_times().0, tables.size().0);
+}
+
 /// Puts rows in order or at random, and deletes more and more of them.
-fn check(prng: &mut Prng, table_count: u64) {
+fn check(prng: &mut Prng, table_count: u64, has_times: bool) {
     // The shortest keys and values have the most overhead. A key of 23 bytes is the shortest one with a block of its own.
     let (key_bytes, value_bytes) =
         ([3, 23, 200][prng.below(3) as usize], [0, 9, 300][prng.below(3) as usize]);
@@ -20,7 +34,12 @@ fn check(prng: &mut Prng, table_count: u64) {
         let mut key = number.to_be_bytes()[5..].to_vec();
         key.resize(key_bytes, 0);
         let (table, value) = ((number % table_count).to_string(), vec![0; value_bytes]);
-        tables.change(RowChange { table: &table, key: &key, value: is_put.then_some(&value) }, 1);
+        let row = RowChange::new(&table, &key, is_put.then_some(&value));
+        if has_times {
+            set_timer(&mut tables, row, number);
+        } else {
+            tables.change(row, 1);
+        }
         drop((table, key, value));
         let (taken, counted) = (held_bytes() - before, tables.size().1 as isize);
         assert!(
@@ -38,6 +57,6 @@ fn check(prng: &mut Prng, table_count: u64) {
 fn tables_take_at_most_twice_their_count() {
     let mut prng = Prng::new(1);
     for table_count in [1, 3, 1_111, ROWS] {
-        (0..5).for_each(|_| check(&mut prng, table_count));
+        (0..6).for_each(|round| check(&mut prng, table_count, round % 3 == 2));
     }
 }

@@ -1,4 +1,4 @@
-// The rows of one table
+// The rows of one table, and the timers
 
 const ROW_COLUMNS = [["Key", "name"], ["Value", "name value"], ["Size", "n rare"], ["Offset", "n"]];
 let pageStarts = []; // For each page up to the shown one, except the first: the key before it.
@@ -19,6 +19,21 @@ const rowCells = (table, row) => {
   ];
 };
 
+const EXPIRY_COLUMN = ["Expires in", "n"];
+const msLeft = row => row.expires_in_ms ?? Math.max(row.expires_at_unix_ms - Date.now(), 0);
+const expiryCell = row => Number.isNaN(msLeft(row)) ? "" : duration(msLeft(row));
+
+const TIMER_COLUMNS = [["Due in", "n"], ["Topic", "name"], ["Name", "name"], ["Body", "name value rare"], ["Offset", "n rare"]];
+const showTimers = ({ timers, has_more: hasMore }) => {
+  const [, table, note] = $("timers").children;
+  showTable(table, TIMER_COLUMNS, timers.map(timer => [
+    duration(timer.due_in_ms), link({ topic: timer.topic }, timer.topic), mark("mono", previewOf(timer, "name", 1024)),
+    mark("mono", previewOf(timer, "body", PREVIEW)), offsetLink(timer.offset),
+  ]));
+  const all = `${count(timers.length)} delayed event${timers.length === 1 ? "" : "s"}`;
+  show(note, mark("dim", hasMore ? `the next ${ROWS_MAX} are shown` : all));
+};
+
 const tableView = {
   interval: 2000,
   isShown: () => view === "table",
@@ -29,7 +44,8 @@ const tableView = {
     const answer = await ask("tables", parameters, { signal });
     const rows = (await answer.text()).split("\n").filter(Boolean).map(line => JSON.parse(line));
     if (signal.aborted) return;
-    showTable($("rows"), ROW_COLUMNS, rows.map(row => rowCells(table, row)));
+    const expires = rows.some(expiryCell), cells = row => [...rowCells(table, row), ...(expires ? [expiryCell(row)] : [])];
+    showTable($("rows"), expires ? [...ROW_COLUMNS, EXPIRY_COLUMN] : ROW_COLUMNS, rows.map(cells));
     lastKey = answer.headers.get("Tercet-Has-More") === "true" ? bytesOf(rows.at(-1), "key") : null;
     [$("previous-rows").hidden, $("next-rows").hidden] = [pageStarts.length === 0, !lastKey];
     const page = lastKey || pageStarts.length > 0 ? `page ${count(pageStarts.length + 1)}, ` : "";

@@ -2,18 +2,22 @@
 
 let view = "";
 const failIn = name => error => show($(name).lastElementChild, mark("error", error.message));
-const topicList = {
-  interval: 5000,
-  isShown: () => view === "topics",
-  run: async signal => {
-    const topic = $("topics").firstElementChild.value.trim().replace(/\*$/, "") + "*";
-    showTopics(await json("topics", { topic, count: ROWS_MAX }, signal));
-  },
-  fail: failIn("topics"),
-};
-$("topics").firstElementChild.oninput = () => {
-  clearTimeout(topicList.timer);
-  topicList.timer = setTimeout(poll, 200, topicList);
+// A list of the topics that begin with the text in its search field.
+const listByTopic = (name, interval, showAnswer) => {
+  const task = {
+    interval,
+    isShown: () => view === name,
+    run: async signal => {
+      const topic = $(name).firstElementChild.value.trim().replace(/\*$/, "") + "*";
+      showAnswer(await json(name, { topic, count: ROWS_MAX }, signal));
+    },
+    fail: failIn(name),
+  };
+  $(name).firstElementChild.oninput = () => {
+    clearTimeout(task.timer);
+    task.timer = setTimeout(poll, 200, task);
+  };
+  return task;
 };
 const consumerView = {
   interval: 2000,
@@ -25,7 +29,8 @@ const consumerView = {
   },
 };
 const tasks = [
-  topicList,
+  listByTopic("topics", 5000, showTopics),
+  listByTopic("timers", 1000, showTimers),
   {
     interval: 2000,
     isInTitle: true,
@@ -86,7 +91,7 @@ const tasks = [
 
 const showView = () => {
   const [name, query] = location.hash.slice(1).split("?"), before = view;
-  view = ["events", "topics", "tables", "table", "consumers", "consumer", "producers"].includes(name) ? name : "overview";
+  view = ["events", "topics", "tables", "table", "timers", "consumers", "consumer", "producers"].includes(name) ? name : "overview";
   for (const main of document.querySelectorAll("main")) main.hidden = main.id !== view;
   for (const entry of document.querySelectorAll("nav a")) {
     if (entry.hash === "#" + view.replace(/^(consumer|table)$/, "$1s")) entry.setAttribute("aria-current", "page");

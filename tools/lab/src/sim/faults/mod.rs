@@ -26,7 +26,7 @@ pub use plan::FaultPlan;
 pub use slow::DiskWork;
 
 use super::disk::Fault;
-use super::net::{Host, NetFaults, SharedWorld};
+use super::net::{Host, NetFaults, SharedWorld, WallClocks};
 use super::node::{Crash, Shape, SimNode};
 use super::plan::Plan;
 use tercet::base::clock::NS_PER_MS;
@@ -147,6 +147,9 @@ impl Adversary {
         self.damaged_disks.end_faults();
         world.borrow_mut().heal_all();
         world.borrow_mut().faults = NetFaults::default();
+        if let WallClocks::Right(wrong) = &mut world.borrow_mut().wall_clocks {
+            *wrong = None;
+        }
         for (place, node) in nodes.iter_mut().enumerate() {
             let is_old = node.cluster_version_max < CLUSTER_VERSION_MAX;
             if is_old || (!self.damaged_disks.is_whole(place) && node.serving().is_some()) {

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use super::ids::find_skipped;
 use super::{End, Invariant, KAFKA_TOPICS};
-use crate::sim::workload::{body_of, is_consumer};
+use crate::sim::workload::{body_of, is_input};
 use tercet::base::ids::Offset;
+use tercet::entry::TIMERS_PRODUCER;
 
 pub(super) struct ExactlyOnce;
 
@@ -28,6 +29,9 @@ impl Invariant for ExactlyOnce {
                 }
                 next_offset = next_offset.next();
                 let due = next.entry(producer.name.to_owned()).or_insert(1);
+                if producer.name == TIMERS_PRODUCER {
+                    *due = offset.0;
+                }
                 while !skipped.is_empty() && skipped.contains(&(producer.name.to_owned(), *due)) {
                     *due += 1;
                 }
@@ -38,7 +42,9 @@ impl Invariant for ExactlyOnce {
                     ));
                 }
                 *due += 1;
-                if is_consumer(producer.name) || event.row().is_some() || KAFKA_TOPICS.contains(&event.topic)
+                if !is_input(producer.name, event.topic)
+                    || event.row().is_some()
+                    || KAFKA_TOPICS.contains(&event.topic)
                 {
                     continue;
                 }

@@ -26,12 +26,14 @@ mod service;
 mod state_machine_safety;
 mod subscriptions;
 pub(super) mod tables;
+mod time;
 mod topics;
 mod votes;
 
 pub use self::consumers::{READER, READER_TOPICS, check_reader};
 pub use self::kafka::{IDEMPOTENT_TOPIC, KAFKA_TOPICS, KafkaHistory, Seen};
 pub use self::tables::{FILLER, History, LIMIT_KEY, Operation, ROWS, Request, STATE};
+pub use self::time::{ALARMS, FAR_NS, LEASES, REMINDERS, TimeHistory};
 use super::report::Violation;
 use super::workload::{Ack, Delivered, Fact, SubscriptionStart, TopicsCounted};
 use tercet::agent::batcher::{BatcherLimits, Configurations, Holdings, RetentionSettings};
@@ -106,6 +108,7 @@ pub struct End {
     pub logs: Vec<(NodeId, Vec<Entry>)>,
     /// All nodes lacked the state of the service.
     pub is_state_lost: bool,
+    pub are_tables_lost: bool,
 }
 
 impl End {

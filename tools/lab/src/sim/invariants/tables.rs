@@ -51,6 +51,7 @@ pub struct History {
     /// The events that programs with `next` have finished.
     pub done: BTreeSet<Offset>,
     pub kafka: super::KafkaHistory,
+    pub time: super::TimeHistory,
 }
 
 /// The changes of one table, by their offsets.
@@ -214,7 +215,8 @@ fn read_changes(log: &[Entry]) -> Result<Changes, String> {
     let (mut changes, mut counts) = (Changes::default(), BTreeMap::new());
     for (offset, event) in log.iter().filter_map(|entry| entry.events().ok()).flat_map(|events| events.iter())
     {
-        let Some(row) = event.row().filter(|row| row.table != FILLER && row.key != LIMIT_KEY) else {
+        let Some(row) = event.row().filter(|row| [ROWS, STATE].contains(&row.table) && row.key != LIMIT_KEY)
+        else {
             continue;
         };
         if row.table == ROWS {

@@ -3,12 +3,13 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use super::clock::SimClock;
 use super::running::{CONDUCTOR, Core, DELIVERY, DISPATCHER, RECEIVERS, Running, SENDERS, Serving};
 use super::service::SimService;
 use super::shape::{GROUP, client_address, peer_address};
 use super::site::Site;
 use crate::sim::disk::{SimDisk, SimFile};
-use crate::sim::net::{SimClock, SimNet, SimStream};
+use crate::sim::net::{SimNet, SimStream};
 use tercet::agent::access::Access;
 use tercet::agent::ack_receiver::AckReceiver;
 use tercet::agent::batcher::{Batcher, BatcherSettings, Pins};
@@ -159,7 +160,7 @@ impl Site<'_> {
             let commands_in = std::mem::replace(&mut writer.from_batcher, commands_out);
             let (to_answers, answers_in) = ring(REPORTS, WakeHandle::none(), Counter::detached());
             let answers_out = std::mem::replace(&mut reader.to_delivery, to_answers);
-            let clock = SimClock::new(Rc::clone(self.world), self.clock.clone());
+            let clock = SimClock::new(Rc::clone(self.world), self.id.0, self.clock.clone());
             let lists = booted.store.topic_lists(self.shape.lists);
             let (services, of_batcher, of_reader) =
                 SimService::start_all(self, &batcher.commit_tail, control);

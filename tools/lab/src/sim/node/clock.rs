@@ -1,8 +1,13 @@
-//! The monotonic clock of a node. It starts at any value and may run faster or slower than simulated time.
+//! The clocks of a node. The monotonic one starts at any value and may run faster or slower than simulated time.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
+use crate::sim::net::{EPOCH_NS, Host, SharedWorld, WallClocks};
+use tercet::base::checksum::mix64;
+use tercet::base::clock::{Clock, NS_PER_MS, NS_PER_S};
+
+const YEAR_NS: u64 = 365 * 24 * 3600 * NS_PER_S;
 const MILLION: i128 = 1_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,6 +50,36 @@ impl LocalClock {
         let pace = MILLION + i128::from(drift_ppm);
         let wait = (wait * MILLION + pace - 1) / pace;
         world.saturating_add(u64::try_from(wait).unwrap_or(u64::MAX))
+    }
+}
+
+#[derive(Clone)]
+pub struct SimClock {
+    world: SharedWorld,
+    host: Host,
+    local: LocalClock,
+}
+
+impl SimClock {
+    #[must_use]
+    pub const fn new(world: SharedWorld, host: Host, local: LocalClock) -> Self {
+        Self { world, host, local }
+    }
+}
+
+impl Clock for SimClock {
+    fn now_ns(&self) -> u64 {
+        self.local.at(self.world.borrow().now_ns())
+    }
+
+    /// A wrong wall clock jumps by up to a year in both directions every 300 ms. Even if all are wrong, that must affect only displayed
+    /// times and timers for a time of day (PITFALLS 46).
+    fn unix_ns(&self) -> u64 {
+        let (world, now_ns) = (self.world.borrow(), self.now_ns());
+        match world.wall_clocks {
+            WallClocks::Right(wrong) if wrong != Some(self.host) => EPOCH_NS + world.now_ns(),
+            _ => EPOCH_NS - YEAR_NS + mix64(now_ns / (300 * NS_PER_MS)) % (2 * YEAR_NS) + now_ns,
+        }
     }
 }
 

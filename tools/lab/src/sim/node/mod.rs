@@ -45,7 +45,7 @@ use tercet::raft::is_unknown_tail;
 const INLINE_BYTES_MAX: usize = 16 << 10;
 
 /// Rare states, with the agents' counters that count them.
-const COUNTED: [(&str, &str); 32] = [
+const COUNTED: [(&str, &str); 33] = [
     ("sealed_early", "batcher_batches_sealed_early"),
     ("trim", "batcher_trims"),
     ("single_entry", "log_writer_single_entries"),
@@ -75,6 +75,7 @@ const COUNTED: [(&str, &str); 32] = [
     ("transfer_for_service", "service_transfers"),
     ("tables_state_saved", "tables_states_saved"),
     ("conflict", "batcher_conflicts"),
+    ("row_expired", "batcher_rows_expired"),
     ("condition_asked_again", "batcher_conditions_asked_again"),
     ("put_refused", "batcher_refused_rows"),
     ("rollback_noticed", "batcher_rolled_back"),

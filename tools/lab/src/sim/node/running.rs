@@ -4,10 +4,11 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use super::clock::LocalClock;
+use super::clock::SimClock;
 use super::service::SimService;
 use super::shape::Shape;
 use crate::sim::disk::SimDisk;
-use crate::sim::net::{SharedWorld, SimClock, SimNet};
+use crate::sim::net::{SharedWorld, SimNet};
 use crate::sim::report::Violation;
 use tercet::agent::Agent;
 use tercet::agent::ack_receiver::AckReceiver;

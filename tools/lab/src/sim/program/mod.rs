@@ -9,6 +9,7 @@ mod read;
 mod subscribe;
 mod table;
 mod tap;
+mod time;
 
 use std::cell::{Ref, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +54,11 @@ pub enum Kind {
     State {
         is_shared: bool,
     },
+    /// It lets rows expire, and delays and cancels events.
+    Timers,
+    /// A consumer that delays events.
+    Reminder,
+    Lock,
     /// The numbers of these three are their places: of the gateway, or of the topic.
     Gateway,
     KafkaProducer,
@@ -289,6 +295,9 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             Kind::Subscriber => (subscribe::run(machine, &cluster), 50),
             Kind::Table => (table::write_and_read(machine, &cluster, nodes), 100),
             Kind::Reader { is_shared } => (read::run(machine, &cluster, is_shared), 600),
+            Kind::Timers => (time::set_timers(machine, &cluster), 100),
+            Kind::Reminder => (time::remind(machine, &cluster), 600),
+            Kind::Lock => (time::take_turns(machine, &cluster), 100),
             Kind::Watcher => (table::watch(machine, &cluster), 50),
             Kind::State { is_shared } => (table::count_changes(machine, &cluster, is_shared), 600),
             _ => (consume::run(machine, &cluster), 600),

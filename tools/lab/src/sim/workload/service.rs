@@ -6,15 +6,17 @@ use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::is_consumer;
-use crate::sim::invariants::ROWS;
+use crate::sim::invariants::{ALARMS, REMINDERS, ROWS};
 use tercet::agent::service::ServicePlan;
 use tercet::base::checksum::{fold64, hash64};
+use tercet::entry::LATER_PREFIX;
 use tercet::service::plan_service;
-use tercet::{Event, Outputs, Service, StoredEvent};
+use tercet::{Due, Event, Outputs, Service, StoredEvent};
 
 /// Consumers leave its outputs alone, as those of other consumers.
 pub const SERVICE: &str = "counter";
@@ -102,6 +104,16 @@ impl Service for Counter {
         // It competes with the conditions of programs.
         if event.topic == ROWS && draw.is_multiple_of(4) {
             outputs.put(ROWS, "k0", format!("for {}", event.offset))?;
+        }
+        assert!(!event.topic.starts_with(LATER_PREFIX), "a service gets no event that waits");
+        let (due, name) = (Due::after(Duration::from_millis(account)), [draw as u8 % 4]);
+        match draw % 16 {
+            0 if event.topic == ALARMS => outputs.send_later(Event::new(REMINDERS, event.body), due)?,
+            1 if event.topic == ALARMS => {
+                outputs.send_later(Event::new(REMINDERS, event.body), due.named(name))?
+            }
+            2 if event.topic == ALARMS => outputs.cancel(REMINDERS, name)?,
+            _ => {}
         }
         if count > 0 && account == 0 { Err("this account is closed".into()) } else { Ok(()) }
     }

@@ -1,0 +1,145 @@
+//! The leader deletes the rows that are due, and adds their delayed events (decision 0032).
+
+use std::collections::BTreeSet;
+
+use super::rows::hash_of;
+use super::{Publishing, accepts_events};
+use crate::agent::batcher::context::Context;
+use crate::agent::commands::PublishFrame;
+use crate::base::clock::Clock;
+use crate::base::ids::{Epoch, Offset, Sequence};
+use crate::base::service::ServiceKind;
+use crate::entry::{
+    EntryError, EventView, ProducerRef, RowChange, TIMERS_PRODUCER, checked_events, consumer_of,
+    delayed_attributes, find_target, set_sequences,
+};
+use crate::protocol::client::decode_page;
+
+/// The question of this leader to its tables. At most one is open.
+#[derive(Default)]
+pub(super) struct DueRows {
+    /// The tables can still answer earlier numbers.
+    number: u64,
+    is_open: bool,
+    answer: Option<Vec<u8>>,
+    /// The hashes of the rows that the leader has taken since the question. The answer may have older versions of them.
+    changed: BTreeSet<u64>,
+    /// The tables that consumers use as their state, each with one consumer. `None`: they may have changed.
+    pub(super) states: Option<BTreeSet<(Box<str>, Box<str>)>>,
+}
+
+impl DueRows {
+    pub(super) fn close(&mut self) {
+        (self.is_open, self.answer) = (false, None);
+        self.changed.clear();
+    }
+
+    pub(super) fn note_taken(&mut self, events: &[u8]) {
+        if self.is_open {
+            self.changed
+                .extend(checked_events(events).filter_map(|event| event.row()).map(|row| hash_of(&row)));
+        }
+    }
+
+    fn has_changed(&self, events: &[u8]) -> bool {
+        let row = || checked_events(events).next().and_then(|delete| delete.row());
+        !self.changed.is_empty() && self.changed.contains(&hash_of(&row().expect("it begins with a delete")))
+    }
+}
+
+impl<C: Clock> Publishing<C> {
+    pub const fn awaits_due_rows(&self) -> bool {
+        self.due.is_open
+    }
+
+    /// `ask` gets a number, and the last event that the answer must include. It returns false if the tables can't take a question now.
+    pub fn ask_due_rows(&mut self, ask: impl FnOnce(u64, Offset) -> bool, cx: &Context) {
+        if !self.due.is_open && accepts_events(cx) && self.has_capacity(cx) {
+            self.due.number += 1;
+            self.due.is_open = ask(self.due.number, self.last_taken());
+        }
+    }
+
+    /// Without a page, the tables have given up the question.
+    pub fn note_due_rows(&mut self, number: u64, page: Option<Vec<u8>>) {
+        match page {
+            _ if number != self.due.number || !self.due.is_open => {}
+            None => self.due.close(),
+            page => self.due.answer = page,
+        }
+    }
+
+    /// Appends the events of the answer's rows that are due at these times. The next question finds those that are left out.
+    pub fn expire_rows(&mut self, now_ns: [Option<u64>; 2], cx: &mut Context) -> usize {
+        if self.due.answer.is_none() || !accepts_events(cx) || !self.has_capacity(cx) {
+            return 0;
+        }
+        let page = self.due.answer.take().unwrap_or_default();
+        let (mut rows, _) = decode_page(&page).expect("the tables have encoded it");
+        rows.retain(|row| {
+            Some(row.offset) <= now_ns[usize::from(row.key[0])] && !self.due.has_changed(row.value)
+        });
+        self.due.close();
+        if rows.is_empty() {
+            return 1;
+        }
+        // Their producer has no sequences to check, so they share no entry with staged events.
+        self.seal_batch(cx);
+        for row in rows {
+            let mut events = row.value.to_vec();
+            if self.push_expiry(&mut events, cx).is_err() {
+                self.seal_batch(cx);
+                if !self.has_capacity(cx) {
+                    break;
+                }
+                self.push_expiry(&mut events, cx).expect("a delete and its event fit into an entry");
+            }
+            cx.counters.rows_expired.increment();
+        }
+        self.seal_batch(cx);
+        1
+    }
+
+    /// Adds a delete and its delayed event to one batch.
+    fn push_expiry(&mut self, events: &mut [u8], cx: &Context) -> Result<(), EntryError> {
+        let id = self.producers.stored(ServiceKind::Tables).expect("the tables have answered").id;
+        let producer = ProducerRef { id, epoch: Epoch(1), name: TIMERS_PRODUCER };
+        let (count, was_empty) =
+            (set_sequences(events, Sequence(self.last_taken().next().0)), self.batch.events.is_empty());
+        self.batch.events.push_together(cx.now_ns, producer, events, count)?;
+        if was_empty {
+            self.batch_clock.open(cx.now_ns, cx.now_ns);
+        }
+        self.note_rows(id, events, cx);
+        Ok(())
+    }
+
+    /// The events of the frame that put a row with a due time.
+    pub fn find_timed_rows<'a>(&self, frame: &'a PublishFrame) -> Vec<(EventView<'a>, RowChange<'a>)> {
+        let producer = self.producers.name_of(frame.producer_id).unwrap_or_default();
+        let rows = checked_events(&frame.events).filter_map(|event| Some((event, event.row()?)));
+        rows.filter(|(_, row)| row.time_of(producer).is_some()).collect()
+    }
+
+    /// Why this row can't have a due time.
+    pub fn check_timed_row(&mut self, event: &EventView<'_>, row: &RowChange<'_>) -> Result<(), String> {
+        if find_target(row.table)
+            .is_some_and(|topic| RowChange::find(topic, delayed_attributes(event.attributes), &[]).is_some())
+        {
+            return Err("a row can't be delayed; delay an event whose consumer writes the row".to_owned());
+        }
+        let Self { due, producers, .. } = self;
+        let states = due.states.get_or_insert_with(|| {
+            let consumers = producers.consumers_after("");
+            consumers
+                .filter_map(|it| Some((producers.state_of(it.id)?.into(), consumer_of(it.name).into())))
+                .collect()
+        });
+        match states.iter().find(|(table, _)| **table == *row.table) {
+            Some((table, consumer)) => Err(format!(
+                "rows of '{table}' can't expire, because it is the state of the consumer '{consumer}'; use another table"
+            )),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Due times, and the rows that carry them (decision 0032).
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::error::Error;
+use super::publisher::Event;
+use super::system::{ns, unix_ns};
+use crate::base::limits::{ATTRIBUTES_COUNT_MAX, KEY_BYTES_MAX, TOPIC_BYTES_MAX};
+use crate::entry::{
+    DEAD_LETTER_ATTRIBUTE, DueClock, KEY_ATTRIBUTE, LATER_PREFIX, ROW_ATTRIBUTE, RowChange, RowTime,
+    validate_topic,
+};
+
+/// A later time is a mistake, such as milliseconds in the place of seconds.
+const AHEAD_MAX: Duration = Duration::from_secs(36_525 * 86_400);
+/// The names that the client gives to timers without one begin with this.
+pub(crate) const UNNAMED_PREFIX: &str = "~";
+
+/// When a row expires, or when a delayed event is due. A `Duration` and a `SystemTime` convert to it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum DueTime {
+    /// This long after the cluster has got the request. In the result of a read, it is the time that is left. No change of a wall
+    /// clock affects it, and it stands still while all nodes are down.
+    After(Duration),
+    /// When the wall clocks of a majority of the nodes have reached this time. A time in the past is due at once.
+    At(SystemTime),
+}
+
+impl From<Duration> for DueTime {
+    fn from(delay: Duration) -> Self {
+        Self::After(delay)
+    }
+}
+
+impl From<SystemTime> for DueTime {
+    fn from(time: SystemTime) -> Self {
+        Self::At(time)
+    }
+}
+
+impl DueTime {
+    /// The time that is left, by this machine's clock. It is zero for a time in the past.
+    #[must_use]
+    pub fn remaining(self) -> Duration {
+        self.remaining_at(unix_ns(SystemTime::now()))
+    }
+
+    pub(super) fn remaining_at(self, now_unix_ns: u64) -> Duration {
+        match self {
+            Self::After(delay) => delay,
+            Self::At(time) => Duration::from_nanos(unix_ns(time).saturating_sub(now_unix_ns)),
+        }
+    }
+
+    /// A time on the log's clock counts from `log_time_ns`.
+    pub(super) fn of_row(time: RowTime, log_time_ns: u64) -> Self {
+        match time.clock {
+            DueClock::Log => Self::After(Duration::from_nanos(time.ns.saturating_sub(log_time_ns))),
+            DueClock::Unix => Self::At(UNIX_EPOCH + Duration::from_nanos(time.ns)),
+        }
+    }
+
+    pub(crate) fn check(self, now_unix_ns: u64) -> Result<RowTime, Error> {
+        match self {
+            _ if self.remaining_at(now_unix_ns) > AHEAD_MAX => {
+                Err(Error::BadName("bad time: it is over 100 years ahead; check its unit".to_owned()))
+            }
+            Self::After(delay) => Ok(RowTime { clock: DueClock::Log, ns: ns(delay) }),
+            Self::At(time) => Ok(RowTime { clock: DueClock::Unix, ns: unix_ns(time) }),
+        }
+    }
+}
+
+/// The timer of a delayed event: its time, and perhaps its name.
+///
+/// ```no_run
+/// use std::time::Duration;
+/// use tercet::{Cluster, Due, Event};
+///
+/// let mut publisher = Cluster::new("127.0.0.1:9001")?.publisher("orders")?;
+/// let due = Due::after(Duration::from_secs(30)).named("o17");
+/// publisher.publish_later(Event::new("orders.expired", "o17"), due)?;
+/// # Ok::<(), tercet::Error>(())
+/// ```
+///
+/// A timer fires exactly once and never early, unless it was cancelled or replaced before.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Due {
+    pub(crate) time: DueTime,
+    pub(crate) name: Option<Vec<u8>>,
+}
+
+impl From<DueTime> for Due {
+    fn from(time: DueTime) -> Self {
+        Self { time, name: None }
+    }
+}
+
+impl Due {
+    /// See [`DueTime::After`].
+    #[must_use]
+    pub fn after(delay: Duration) -> Self {
+        DueTime::After(delay).into()
+    }
+
+    /// See [`DueTime::At`].
+    #[must_use]
+    pub fn at(time: SystemTime) -> Self {
+        DueTime::At(time).into()
+    }
+
+    /// With a name of 1 to 1,024 bytes, programs can cancel the timer. It replaces a waiting timer with the same topic and name.
+    #[must_use]
+    pub fn named(self, name: impl AsRef<[u8]>) -> Self {
+        Self { name: Some(name.as_ref().to_vec()), ..self }
+    }
+}
+
+/// The time of an event that is sent. For clients in other languages.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub enum Timing<'a> {
+    Now,
+    /// The event puts a row.
+    Expiring(DueTime),
+    Later(&'a Due),
+}
+
+/// The table with the timers of a topic.
+pub(crate) fn later_table(topic: &str) -> Result<String, Error> {
+    const BYTES_MAX: usize = TOPIC_BYTES_MAX - LATER_PREFIX.len();
+    validate_topic(topic)?;
+    let problem = match () {
+        () if topic.len() > BYTES_MAX => format!("use at most {BYTES_MAX} bytes"),
+        () if topic.starts_with(LATER_PREFIX) => format!("leave out '{LATER_PREFIX}'"),
+        () => return Ok([LATER_PREFIX, topic].concat()),
+    };
+    Err(Error::BadName(format!("bad topic '{topic}' for a timer: {problem}")))
+}
+
+pub(crate) fn check_timer_name(name: &[u8]) -> Result<(), Error> {
+    match name.len() {
+        1..=KEY_BYTES_MAX => Ok(()),
+        bytes => Err(Error::BadName(format!(
+            "bad name of a timer: it has {bytes} bytes; use 1 to {KEY_BYTES_MAX}"
+        ))),
+    }
+}
+
+impl Timing<'_> {
+    /// Passes the event to `send` as this producer must write it. `unnamed` returns a text that no other timer of the topic has.
+    pub(crate) fn apply<T>(
+        self,
+        event: Event<'_>,
+        (producer, now_unix_ns): (&str, u64),
+        unnamed: impl FnOnce() -> String,
+        send: impl FnOnce(Event<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let time = match self {
+            Self::Now => return send(event),
+            Self::Expiring(time) | Self::Later(&Due { time, .. }) => time.check(now_unix_ns)?,
+        };
+        let value = time.to_value(producer);
+        let time = (time.clock.attribute(), value.as_bytes());
+        let Self::Later(Due { name, .. }) = self else {
+            return send(event.with_attributes(&[&[time], event.attributes].concat()));
+        };
+        let table = later_table(event.topic)?;
+        let name = name.clone().unwrap_or_else(|| (UNNAMED_PREFIX.to_owned() + &unnamed()).into_bytes());
+        check_timer_name(&name)?;
+        // With the mark of a repeated dead letter, the timer would be no row.
+        let given = event.attributes.iter().copied().filter(|(name, _)| *name != DEAD_LETTER_ATTRIBUTE);
+        if RowChange::find(event.topic, given.clone(), &[]).is_some() {
+            return Err(Error::BadName(
+                "a row can't be delayed; delay an event whose consumer writes the row".to_owned(),
+            ));
+        }
+        let mark = RowChange::new(&table, &[], Some(&[])).mark();
+        let own = [(KEY_ATTRIBUTE, &name[..]), (ROW_ATTRIBUTE, mark.as_bytes()), time];
+        let attributes: Vec<_> = own.into_iter().chain(given).collect();
+        if attributes.len() >= ATTRIBUTES_COUNT_MAX {
+            let limit = ATTRIBUTES_COUNT_MAX - own.len() - 1;
+            return Err(Error::BadName(format!(
+                "a delayed event has too many attributes; use at most {limit}"
+            )));
+        }
+        send(Event { topic: &table, attributes: &attributes, ..event })
+    }
+}
+
+/// The attributes for a copy of a row, if its time would count: a mirror can have the name of the original's producer. That copy must
+/// not fire, because the copy of the delayed event will follow.
+pub(super) fn disarm_copy<'a>(
+    event: &Event<'a>,
+    row: &RowChange<'a>,
+    producer: &str,
+) -> Option<Vec<(&'a str, &'a [u8])>> {
+    let attribute = row.time_of(producer)?.clock.attribute();
+    let mut attributes = event.attributes.to_vec();
+    let (_, value) = attributes.iter_mut().find(|(name, _)| *name == attribute)?;
+    *value = value.split(|byte| *byte == b' ').next()?;
+    Some(attributes)
+}

@@ -1,0 +1,401 @@
+//! A lock: a row that expires unless its holder renews it (decision 0032).
+
+use std::fmt;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use super::{Table, check_key};
+use crate::base::ids::Offset;
+use crate::base::threads::spawn_without_signals;
+use crate::client::cluster::check::CHECK_INTERVAL;
+use crate::client::error::Error;
+use crate::client::error::warn::warn;
+use crate::client::subscriber::StartAt;
+use crate::client::system::process::Process;
+use crate::client::system::{Stopwatch, System, ns};
+use crate::entry::KEY_ATTRIBUTE;
+
+const EXPIRY_MIN: Duration = Duration::from_millis(100);
+/// The pause after an error.
+const RETRY: Duration = Duration::from_millis(20);
+/// Dropping a lock waits this long for the delete. The row expires anyway.
+const DROP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A lock that this program holds. A thread renews it, and dropping it releases it. See [`Table::lock`].
+///
+/// ```no_run
+/// use std::time::Duration;
+///
+/// let mut locks = tercet::Cluster::new("127.0.0.1:9001")?.table("locks")?;
+/// if let Some(lock) = locks.lock("report", Duration::from_secs(10), Duration::MAX)? {
+///     for page in (1..=100).take_while(|_| lock.is_held()) {
+///         println!("writing page {page} with token {}", lock.token());
+///     }
+///     lock.release()?;
+/// }
+/// # Ok::<(), tercet::Error>(())
+/// ```
+pub struct Lock {
+    token: u64,
+    lease: Arc<Lease>,
+    process: Process,
+    /// Only on a system without threads.
+    holder: Mutex<Option<Holder>>,
+}
+
+/// What the program and the thread know of the lock.
+struct Lease {
+    name: String,
+    system: Arc<dyn System>,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    /// The lock is held before this [boot time](System::boot_ns). Once that has passed, it never rises.
+    until_ns: u64,
+    is_released: bool,
+    /// The thread has deleted the row, or given that up.
+    has_ended: bool,
+}
+
+/// Writes the lock's row.
+struct Holder {
+    table: Table,
+    key: Vec<u8>,
+    /// No other holder has this value.
+    value: String,
+    expiry: Duration,
+    /// The offset of its row, as far as it knows.
+    version: Option<u64>,
+    /// The boot time before the last stored put was requested. The row's time counts from a later moment.
+    started_ns: u64,
+}
+
+/// The result of a conditional write.
+enum Written {
+    Stored,
+    /// Another holder has the row, after the event at this offset.
+    Taken(Offset),
+    Free,
+}
+
+impl Holder {
+    fn boot_ns(&self) -> u64 {
+        self.table.cluster().system.boot_ns()
+    }
+
+    /// The last tenth covers clocks that differ in speed, and lets the program stop.
+    fn until_ns(&self) -> u64 {
+        self.started_ns + ns(self.expiry) / 10 * 9
+    }
+
+    /// Puts the row, or deletes it, if it is the one that this holder knows or has written.
+    fn write(&mut self, is_put: bool) -> Result<Written, Error> {
+        loop {
+            let started_ns = self.boot_ns();
+            let written = match is_put {
+                true => self.table.put_expiring_if(&self.key, &self.value, self.expiry, self.version),
+                false => self.table.delete_if(&self.key, self.version.unwrap_or(0)),
+            };
+            match written {
+                Err(Error::Conflict { .. }) => {}
+                written => {
+                    (self.version, self.started_ns) = (Some(written?), started_ns);
+                    return Ok(Written::Stored);
+                }
+            }
+            // An earlier put without a result may be stored.
+            let (row, offset) =
+                self.table.pool.read(|reader| reader.get(&self.table.name, &self.key, None))?;
+            self.version =
+                row.as_ref().filter(|row| row.value == self.value.as_bytes()).map(|row| row.offset);
+            if self.version.is_none() {
+                return Ok(row.map_or(Written::Free, |_| Written::Taken(offset)));
+            }
+        }
+    }
+
+    /// Returns whether it has the lock. It waits until `left` returns zero. `has_answer` becomes true when the cluster has answered.
+    fn acquire(&mut self, left: impl Fn() -> Duration, has_answer: &mut bool) -> Result<bool, Error> {
+        let mut slow_puts = 0;
+        loop {
+            let written = self.write(true)?;
+            *has_answer = true;
+            match written {
+                Written::Stored if self.boot_ns() < self.started_ns + ns(self.expiry) / 2 => return Ok(true),
+                Written::Stored if slow_puts < 3 => slow_puts += 1,
+                Written::Stored => {
+                    let text =
+                        "the cluster needs over half of the lock's expiry for a write; use a longer expiry";
+                    return Err(Error::NotReady { text: text.to_owned() });
+                }
+                Written::Taken(offset) if !self.wait_for_delete(offset, &left)? => return Ok(false),
+                Written::Taken(_) | Written::Free => {}
+            }
+        }
+    }
+
+    /// Follows the log after this offset. False: the time is over.
+    fn wait_for_delete(&self, offset: Offset, left: impl Fn() -> Duration) -> Result<bool, Error> {
+        if left().is_zero() {
+            return Ok(false);
+        }
+        let (cluster, from) = (self.table.cluster(), StartAt::Offset(offset.next().0));
+        let mut log = match cluster.subscribe_to_keys(from, &self.table.name, &self.key) {
+            Err(Error::Trimmed { .. }) => return Ok(true),
+            log => log?,
+        };
+        while !left().is_zero() {
+            cluster.check.iter().try_for_each(|check| check.run())?;
+            let event = match log
+                .next(left().min(cluster.check.as_ref().map_or(Duration::MAX, |_| CHECK_INTERVAL)))
+            {
+                // The row shows what the deleted events have done.
+                Err(Error::Trimmed { .. } | Error::EventsLost { .. }) => return Ok(true),
+                event => event?.filter(|event| event.attributes.get(KEY_ATTRIBUTE) == Some(&self.key)),
+            };
+            if event
+                .and_then(|event| event.change())
+                .is_some_and(|it| matches!(it, super::Change::Delete { .. }))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Renews the lock if that is due. Returns the time until the next renewal, or `None` if the lock is lost or released.
+    fn renew(&mut self, lease: &Lease) -> Option<Duration> {
+        let due_ns = self.started_ns + ns(self.expiry) / 3;
+        if let Some(wait_ns @ 1..) = due_ns.checked_sub(self.boot_ns()) {
+            return lease.is_held().then_some(Duration::from_nanos(wait_ns));
+        }
+        let reason = match lease.is_held().then(|| self.write(true)) {
+            Some(Ok(Written::Stored)) if lease.extend(self.until_ns()) => return Some(Duration::ZERO),
+            Some(Err(error)) if is_passing(&error) && lease.is_held() => return Some(RETRY),
+            Some(Err(error)) => error.to_string(),
+            Some(Ok(Written::Taken(_) | Written::Free)) => "its row was deleted or replaced".to_owned(),
+            _ => "it was not renewed in time".to_owned(),
+        };
+        let is_released = lease.change(|state| {
+            state.until_ns = 0;
+            state.is_released
+        });
+        if !is_released {
+            warn(format_args!("warning: {} is lost: {reason}", lease.name));
+        }
+        None
+    }
+
+    /// After a loss, the row stays until the program has stopped its work, or until it expires.
+    fn run(mut self, lease: &Lease) {
+        while let Some(pause) = self.renew(lease) {
+            lease.wait(pause, |state| state.is_released);
+        }
+        lease.wait(Duration::MAX, |state| state.is_released);
+        self.end(lease);
+    }
+
+    fn end(mut self, lease: &Lease) {
+        if self.version.is_some() {
+            // The row expires if this fails.
+            let _ = self.write(false);
+        }
+        drop(self);
+        lease.change(|state| state.has_ended = true);
+    }
+}
+
+/// Whether a later attempt can succeed.
+fn is_passing(error: &Error) -> bool {
+    error.is_temporary() || matches!(error, Error::UnknownResult { reason } if reason.is_temporary())
+}
+
+impl Lease {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let result = change(&mut self.lock());
+        self.changed.notify_all();
+        result
+    }
+
+    fn remaining(&self, state: &State) -> Duration {
+        Duration::from_nanos(if state.is_released {
+            0
+        } else {
+            state.until_ns.saturating_sub(self.system.boot_ns())
+        })
+    }
+
+    fn is_held(&self) -> bool {
+        !self.remaining(&self.lock()).is_zero()
+    }
+
+    /// False: the program may have seen the loss already.
+    fn extend(&self, until_ns: u64) -> bool {
+        self.change(|state| {
+            let is_held = !self.remaining(state).is_zero();
+            state.until_ns = if is_held { until_ns } else { 0 };
+            is_held
+        })
+    }
+
+    /// Returns whether the state has occurred. It looks at least once a second, because a wait doesn't count while the machine is
+    /// suspended.
+    fn wait(&self, timeout: Duration, is_reached: impl Fn(&State) -> bool) -> bool {
+        let (started_ns, mut state) = (self.system.boot_ns(), self.lock());
+        while !is_reached(&state) {
+            let left = timeout.saturating_sub(Duration::from_nanos(self.system.boot_ns() - started_ns));
+            if left.is_zero() || !self.system.has_threads() {
+                return false;
+            }
+            let held = Some(self.remaining(&state)).filter(|left| !left.is_zero()).unwrap_or(Duration::MAX);
+            let limit = left.min(held).min(Duration::from_secs(1));
+            state = self.changed.wait_timeout(state, limit).unwrap_or_else(PoisonError::into_inner).0;
+        }
+        true
+    }
+}
+
+impl Table {
+    /// Takes the lock with this key. If another program has it, this waits until it is free, for at most `wait`. `None`: it wasn't.
+    ///
+    /// The lock is a row that expires after `expiry`, which is at least 100 ms. A thread renews it after a third of that time. So it
+    /// ends with its program, and survives an outage of about half of `expiry`. Waiting programs get it in no particular order.
+    ///
+    /// # Errors
+    /// Those of [`put_expiring`](Self::put_expiring) and [`get`](Self::get). Once the cluster has answered, an outage doesn't end the
+    /// wait early.
+    pub fn lock(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        expiry: Duration,
+        wait: Duration,
+    ) -> Result<Option<Lock>, Error> {
+        let (key, cluster) = (key.as_ref().to_vec(), self.cluster().clone());
+        check_key(&key)?;
+        if expiry < EXPIRY_MIN {
+            return Err(Error::BadName(format!(
+                "bad expiry {expiry:?} for a lock: use at least {EXPIRY_MIN:?}"
+            )));
+        }
+        let name = format!(
+            "the lock '{}' of the table '{}'",
+            String::from_utf8_lossy(&key).escape_debug(),
+            self.name
+        );
+        let value = format!("{} {:016x}", cluster.system.describe_process(), cluster.system.random());
+        let table = Self::new(Arc::clone(&self.pool), self.name.clone());
+        let mut holder = Holder { table, key, value, expiry, version: None, started_ns: 0 };
+        let (started, mut has_answer, mut has_warned) =
+            (Stopwatch::start(&cluster.system), cluster.retries_forever, false);
+        let left = || wait.saturating_sub(started.elapsed());
+        loop {
+            match holder.acquire(left, &mut has_answer) {
+                Ok(true) => return Lock::start(holder, name).map(Some),
+                Ok(false) => return Ok(None),
+                Err(error) if !is_passing(&error) || !has_answer || left().is_zero() => return Err(error),
+                Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                    warn(format_args!("warning: {error}; still waiting for {name}"));
+                }
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+impl Lock {
+    fn start(mut holder: Holder, name: String) -> Result<Self, Error> {
+        // The program's check belongs to its own threads.
+        if holder.table.cluster().check.is_some() {
+            holder.table = holder.table.cluster().clone().without_check().table(&holder.table.name)?;
+        }
+        let (system, token) =
+            (Arc::clone(&holder.table.cluster().system), holder.version.expect("it has put the row"));
+        let state = Mutex::new(State { until_ns: holder.until_ns(), ..State::default() });
+        let lease = Arc::new(Lease { name, system, state, changed: Condvar::new() });
+        let mut holder = Some(holder);
+        if let Some(holder) = holder.take_if(|_| lease.system.has_threads()) {
+            let lease = Arc::clone(&lease);
+            spawn_without_signals("lock", move || holder.run(&lease))
+                .map_err(Error::system("start a thread"))?;
+        }
+        Ok(Self { token, lease, process: Process::current(), holder: Mutex::new(holder) })
+    }
+
+    /// The fencing token: each later holder has a higher one. A frozen program can continue after its lock has expired. So pass the
+    /// token to whatever the lock protects, and refuse lower ones there.
+    #[must_use]
+    pub const fn token(&self) -> u64 {
+        self.token
+    }
+
+    /// For how long it is held without a further renewal. That ends a tenth of the expiry before the cluster can delete it. Zero: it is
+    /// lost or released, and stays so.
+    #[must_use]
+    pub fn remaining(&self) -> Duration {
+        if self.process.is_current() { self.lease.remaining(&self.lease.lock()) } else { Duration::ZERO }
+    }
+
+    /// Whether this program still has the lock. It doesn't ask the cluster, so call it before each step of the work.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        !self.remaining().is_zero()
+    }
+
+    /// Waits until the lock is lost or released. False: it is still held after `timeout`. Any thread can call this.
+    #[must_use]
+    pub fn wait_until_lost(&self, timeout: Duration) -> bool {
+        !self.process.is_current() || self.lease.wait(timeout, |state| self.lease.remaining(state).is_zero())
+    }
+
+    /// Waits until the boot time at which the lock ends differs from `known_ns`, and returns it. Zero: it is lost or released.
+    #[cfg(feature = "cli")]
+    pub(crate) fn wait_for_renewal(&self, known_ns: u64) -> u64 {
+        let find = |state: &State| if self.lease.remaining(state).is_zero() { 0 } else { state.until_ns };
+        self.lease.wait(Duration::MAX, |state| find(state) != known_ns);
+        find(&self.lease.lock())
+    }
+
+    /// Lets the next program have the lock. It waits for at most a second; without an answer, the lock expires.
+    ///
+    /// # Errors
+    /// [`LockLost`](Error::LockLost): it was lost before this call, so another program may have worked at the same time.
+    pub fn release(&self) -> Result<(), Error> {
+        self.process.check()?;
+        let was_lost = self.lease.change(|state| {
+            let was_lost = !state.is_released && self.lease.remaining(state).is_zero();
+            state.is_released = true;
+            was_lost
+        });
+        let holder = self.holder.lock().unwrap_or_else(PoisonError::into_inner).take();
+        holder.into_iter().for_each(|holder| holder.end(&self.lease));
+        self.lease.wait(DROP_TIMEOUT, |state| state.has_ended);
+        if was_lost { Err(Error::LockLost { text: self.lease.name.clone() }) } else { Ok(()) }
+    }
+
+    /// The simulator has no threads. Returns the time until the next call, or `None` if the lock is lost.
+    #[cfg(feature = "internals")]
+    #[doc(hidden)]
+    pub fn turn_as_thread(&mut self) -> Option<Duration> {
+        self.holder.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut()?.renew(&self.lease)
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // A loss was logged already.
+        let _ = self.release();
+    }
+}
+
+impl fmt::Debug for Lock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Lock({}, token {})", self.lease.name, self.token)
+    }
+}

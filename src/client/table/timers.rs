@@ -1,0 +1,98 @@
+//! Lists and cancels delayed events.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::pool::TablePool;
+use super::{Row, Table};
+use crate::client::cluster::Cluster;
+use crate::client::due::{DueTime, check_timer_name, later_table};
+use crate::client::error::Error;
+use crate::client::subscriber::filter::Filter;
+use crate::entry::{DueClock, parse_event};
+use crate::protocol::client::{ReadKind, TableRead};
+
+/// A delayed event that waits.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Timer {
+    /// The topic of the event.
+    pub topic: String,
+    /// A timer without a name has one that begins with `~`.
+    pub name: Vec<u8>,
+    /// The body of the event.
+    pub body: Vec<u8>,
+    /// When it fires.
+    pub due: DueTime,
+    /// The offset of the event that has set the timer.
+    pub offset: u64,
+}
+
+impl Timer {
+    fn of(row: Row) -> Option<Self> {
+        let topic = parse_event(&row.delayed).ok()?.0.topic.to_owned();
+        Some(Self { topic, name: row.key, body: row.value, due: row.expiry?, offset: row.offset })
+    }
+}
+
+/// The delayed events of a cluster. It shares its connections with the open [tables](Table), so keep it open.
+///
+/// To set a timer, use [`Publisher::send_later`](crate::Publisher::send_later) or [`Outputs::send_later`](crate::Outputs::send_later).
+pub struct Timers(Arc<TablePool>);
+
+impl Cluster {
+    /// It connects at its first call.
+    #[must_use]
+    pub fn timers(&self) -> Timers {
+        Timers(TablePool::of(self))
+    }
+}
+
+impl Timers {
+    /// The next `count_max` timers, the earliest first. `filter` is a topic, or a prefix that ends in `*`. Topics that this client
+    /// may not read are left out. A long list is read in parts, so it can lack a timer that is moved meanwhile.
+    ///
+    /// # Errors
+    /// The filter is not valid, a node is too old, or there is no leader in time.
+    pub fn list(&self, filter: &str, count_max: usize) -> Result<Vec<Timer>, Error> {
+        let filter = Filter::parse(&[filter])?;
+        let read = |clock: DueClock| {
+            let key = [&[clock as u8], filter.text().as_bytes()].concat();
+            let bytes_max = u32::try_from(count_max.saturating_mul(256)).unwrap_or(u32::MAX);
+            let read = TableRead { bytes_max, ..TableRead::new(ReadKind::Timers, "", &key) };
+            let pages = self.0.read(|reader| reader.read_pages(read, count_max))?;
+            Ok::<_, Error>(pages.rows.into_iter().filter_map(Timer::of).peekable())
+        };
+        let (mut lists, now_unix_ns) =
+            ([read(DueClock::Log)?, read(DueClock::Unix)?], self.0.cluster.system.unix_ns());
+        let merged = std::iter::from_fn(|| {
+            let left = |timer: &Timer| timer.due.remaining_at(now_unix_ns);
+            let [log, unix] = lists.each_mut().map(|list| list.peek().map_or(Duration::MAX, left));
+            lists[usize::from(unix < log)].next()
+        });
+        Ok(merged.take(count_max).collect())
+    }
+
+    /// Cancels a timer. True: its event is never published. False: there is no such timer, for example because it has fired.
+    ///
+    /// # Errors
+    /// As for [`Table::delete_if`]. After [`UnknownResult`](Error::UnknownResult), it may be cancelled or not.
+    pub fn cancel(&self, topic: &str, name: impl AsRef<[u8]>) -> Result<bool, Error> {
+        let (mut table, name) = (Table::new(Arc::clone(&self.0), later_table(topic)?), name.as_ref());
+        check_timer_name(name)?;
+        while let Some(row) = table.get(name)?.filter(|row| row.expiry.is_some()) {
+            match table.delete_if(name, row.offset) {
+                Err(Error::Conflict { .. }) => {}
+                deleted => return deleted.map(|_| true),
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl fmt::Debug for Timers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Timers")
+    }
+}

@@ -1,0 +1,142 @@
+//! Rows with a due time, and delayed events, which wait as such rows (decision 0032).
+
+use super::advance::POSITION_ATTRIBUTE;
+use super::attributes::{AttributesView, ID_ATTRIBUTE};
+use super::event::{EventParts, EventView, encode_event};
+use super::partition::{KEY_ATTRIBUTE, consumer_of};
+use super::row::{ROW_ATTRIBUTE, RowChange};
+use crate::base::ids::Sequence;
+
+/// The delete of a due row has this attribute: the offset of that row, in decimal digits.
+pub const EXPIRED_ATTRIBUTE: &str = "tercet.expired";
+/// The delayed events of a topic wait in the table whose name is this prefix and the topic.
+pub const LATER_PREFIX: &str = "tercet.later.";
+/// The producer of the leader's deletes and delayed events. It has the id of the tables, and its sequences are its offsets.
+pub const TIMERS_PRODUCER: &str = "tercet*timers";
+
+pub(super) const AFTER_ATTRIBUTE: &str = "tercet.after";
+pub(super) const AT_ATTRIBUTE: &str = "tercet.at";
+
+/// The clock on which a row is due. As a number, it is an index.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DueClock {
+    /// The log time. In an event, the time counts from its entry.
+    Log,
+    /// The Unix time that the clocks of a majority of the voters have reached.
+    Unix,
+}
+
+impl DueClock {
+    pub const ALL: [Self; 2] = [Self::Log, Self::Unix];
+
+    pub fn from_code(code: u8) -> Option<Self> {
+        Self::ALL.get(usize::from(code)).copied()
+    }
+
+    /// The attribute with a time on this clock.
+    pub const fn attribute(self) -> &'static str {
+        match self {
+            Self::Log => AFTER_ATTRIBUTE,
+            Self::Unix => AT_ATTRIBUTE,
+        }
+    }
+}
+
+/// When a row is due.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RowTime {
+    pub clock: DueClock,
+    pub ns: u64,
+}
+
+impl RowTime {
+    /// The value of its attribute: the nanoseconds, a space, and a checksum of the writer's name. So the time doesn't count in a copy
+    /// by another producer, and neither does any value that a program has chosen itself.
+    pub fn to_value(self, producer: &str) -> String {
+        format!("{} {:08x}", self.ns, crc32fast::hash(consumer_of(producer).as_bytes()))
+    }
+}
+
+pub fn is_time_attribute(name: &str) -> bool {
+    matches!(name, AFTER_ATTRIBUTE | AT_ATTRIBUTE)
+}
+
+/// The topic whose permissions apply to this one.
+pub fn strip_later(topic: &str) -> &str {
+    topic.trim_start_matches(LATER_PREFIX)
+}
+
+/// Whether a filter with this prefix selects the topic. `t*` selects no table of timers, because it would show their events early, and
+/// to clients that may not read them.
+#[inline]
+pub fn matches_prefix(topic: &str, prefix: &str) -> bool {
+    topic.starts_with(prefix)
+        && (!(1..LATER_PREFIX.len()).contains(&prefix.len()) || !topic.starts_with(LATER_PREFIX))
+}
+
+/// The topic of the delayed events that wait in this table.
+pub fn find_target(table: &str) -> Option<&str> {
+    table.strip_prefix(LATER_PREFIX).filter(|topic| !topic.is_empty())
+}
+
+impl RowChange<'_> {
+    /// The due time of a put that this producer has written.
+    pub fn time_of(&self, producer: &str) -> Option<RowTime> {
+        let (clock, value) = self.time.filter(|_| self.value.is_some())?;
+        let (ns, _) = str::from_utf8(value).ok()?.split_once(' ')?;
+        let time = RowTime { clock, ns: ns.parse().ok()? };
+        (time.to_value(producer).as_bytes() == value).then_some(time)
+    }
+}
+
+impl EventView<'_> {
+    /// Whether it sets, cancels or ends a timer. Consumers and services get only the delayed event.
+    pub fn is_timer_row(&self) -> bool {
+        self.topic.starts_with(LATER_PREFIX) && self.row().is_some()
+    }
+}
+
+/// The attributes of the delayed event that waits in a row with these.
+pub fn delayed_attributes(of_row: AttributesView<'_>) -> Vec<(&str, &[u8])> {
+    let mut own = [Some(KEY_ATTRIBUTE), Some(ROW_ATTRIBUTE), Some(AFTER_ATTRIBUTE)];
+    let is_kept = |(name, _): &(&str, &[u8])| {
+        let name = if *name == AT_ATTRIBUTE { AFTER_ATTRIBUTE } else { name };
+        let is_own = own.iter_mut().any(|first| first.take_if(|first| *first == name).is_some());
+        !is_own && !matches!(name, ID_ATTRIBUTE | POSITION_ATTRIBUTE)
+    };
+    of_row.iter().filter(is_kept).collect()
+}
+
+/// The delayed event that waits in a row, without its body. `None`: this is no table of timers.
+pub fn encode_delayed(
+    table: &str,
+    of_row: AttributesView<'_>,
+    (priority, timestamp_unix_ns): (u8, u64),
+) -> Option<Vec<u8>> {
+    let (topic, attributes, mut out) = (find_target(table)?, &delayed_attributes(of_row), Vec::new());
+    let parts =
+        EventParts { sequence: Sequence(1), timestamp_unix_ns, priority, topic, attributes, body: &[] };
+    encode_event(&mut out, &parts).expect("it is a part of a valid event");
+    Some(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DueClock, RowChange, RowTime};
+
+    #[test]
+    fn time_counts_only_for_its_writer() {
+        let time = RowTime { clock: DueClock::Unix, ns: 7 };
+        let find = |mark: &str, value: &str, producer| {
+            let attributes = [("tercet.row", mark.as_bytes()), ("tercet.at", value.as_bytes())];
+            RowChange::find("t", attributes, b"").unwrap().time_of(producer)
+        };
+        // Stored rows depend on this value. It is that of Python's `zlib.crc32`.
+        assert_eq!(time.to_value("alice"), "7 278ebc47");
+        assert_eq!(["alice", "alice*3"].map(|it| find("put t", "7 278ebc47", it)), [Some(time); 2]);
+        assert_eq!([find("put t", "7 278ebc47", "bob"), find("delete t", "7 278ebc47", "alice")], [None; 2]);
+        for value in ["7", "7 ", "+7 278ebc47", "07 278ebc47", "7 278EBC47", "tomorrow"] {
+            assert_eq!(find("put t", value, "alice"), None, "{value}");
+        }
+    }
+}
