@@ -679,6 +679,38 @@ class Tables(unittest.TestCase):
         self.assertEqual(asyncio.run(main()), [b"", b"1", b"3", b"6"])
 
 
+class Time(unittest.TestCase):
+    def test_rows_expire(self) -> None:
+        table = CLUSTER.table("timed-rows")
+        table.put("long", "1", expire=datetime.timedelta(hours=1), if_absent=True)
+        self.assertTrue(all(0 < (row.expires_in or 0) <= 3600 for row in table.list()))
+        changes = table.watch(prefix="short")
+        with CLUSTER.publisher() as publisher:
+            publisher.put("timed-rows", "short", "2", expire=datetime.datetime(2001, 1, 1, tzinfo=datetime.UTC))
+        found = [(change.kind, change.is_expiry) for _, change in zip(range(3), changes, strict=False)]
+        self.assertEqual(found, [("caught_up", False), ("put", False), ("delete", True)])
+
+    def test_timers_are_listed_and_cancelled(self) -> None:
+        with CLUSTER.publisher() as publisher:
+            for name, hours in ("a", 3), ("b", 2), ("c", 1):
+                publisher.send_later("timed", name, after=hours * 3600, name=name)
+            publisher.cancel("timed", "b")
+            now = datetime.datetime.now(datetime.UTC)
+            for bad in {}, {"after": -1}, {"after": float("nan")}, {"after": 1e10}, {"after": 1, "at": now}:
+                self.assertRaises(tercet.BadInput, publisher.publish_later, "timed", "", **bad)
+        self.assertEqual([timer.name for timer in CLUSTER.timers("timed")], [b"c", b"a"])
+        self.assertEqual([CLUSTER.cancel_timer("timed", name) for name in "abc"], [True, False, True])
+
+    def test_lost_lock_raises_at_its_end(self) -> None:
+        locks = CLUSTER.table("timed-locks")
+        with locks.lock("job", expire=600) as first:
+            self.assertRaises(tercet.Conflict, locks.lock, "job", wait=0)
+        with self.assertRaises(tercet.Conflict), locks.lock("job", expire=1) as second:
+            locks.put("job", "thief")
+            self.assertTrue(second.wait_until_lost())
+        self.assertLess(first.token, second.token)
+
+
 class Values(unittest.TestCase):
     def test_values_can_be_pickled_and_copied(self) -> None:
         with CLUSTER.publisher() as publisher:

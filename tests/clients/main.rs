@@ -85,6 +85,7 @@ mod python;
 mod python_programs;
 mod rust;
 mod services;
+mod time;
 
 use std::process::Command;
 

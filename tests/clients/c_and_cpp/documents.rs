@@ -169,6 +169,9 @@ fn programs_with_tables_work() {
     let start = |file| spawn_program(&mut command(installed, &compile(installed, dir.path(), file), &nodes));
     assert_eq!(start("prices.cpp").wait().expect_code(0).text(), "EURUSD 1.0843\n");
     assert_eq!(start("price.c").wait().expect_code(0).text(), "1.0843\n");
+    assert!(
+        start("time.cpp").wait().expect_code(0).text().starts_with("cancelled in time\nwriting with token ")
+    );
     let client = Cluster::new(&nodes.servers()).expect("addresses");
     let (_running, mut publisher) = (start("risk.cpp"), client.publisher("desk").expect("a leader"));
     for quantity in ["700", "400", "-50"] {

@@ -309,6 +309,42 @@ static void check_broken_stderr(const char *address) {
   expect(kind == tercet::error_kind::interrupted, "the check ends the call");
 }
 
+static void check_time(const char *servers) {
+  tercet::cluster cluster(servers);
+  auto quotes = cluster.table("timed");
+  auto watcher = quotes.watch("short");
+  quotes.put_expiring_if("long", "1", tercet::due::after(1h), std::nullopt);
+  expect(quotes.get("long") && quotes.expiry()->remaining() <= 1h, "the row has its time");
+  auto publisher = cluster.anonymous_publisher();
+  publisher.put_expiring("timed", "short", "2", tercet::due::at(std::chrono::system_clock::now() - 1h));
+  publisher.send_later({"timed-far", "3"}, tercet::due::after(1h).named("a"));
+  publisher.send_later({"timed-far", "4"}, tercet::due::after(2h).named("b"));
+  publisher.cancel("timed-far", "a");
+  publisher.publish_later({"timed-in", "5"}, tercet::due::after(0s));
+  while (watcher.next(tercet::no_timeout)->kind != tercet::change_kind::put) {
+  }
+  expect(watcher.expiry().has_value() && !watcher.was_expiry(), "the put has a time");
+  expect(watcher.next(tercet::no_timeout) && watcher.was_expiry(), "the delete is an expiry");
+  auto timers = cluster.timers().list("timed-far");
+  expect(timers.size() == 1 && timers[0].body == "4" && timers[0].due.name() == "b", "one timer is left");
+  expect(kind_of([&] { publisher.send_later({"t", ""}, tercet::due::after(-1s)); }) == tercet::error_kind::bad_input,
+         "a negative delay is taken");
+
+  auto consumer = cluster.consumer("timed", tercet::earliest, "timed-in");
+  consumer.run([&](const tercet::stored_event &event, tercet::outputs &outputs) {
+    if (event.body == "6") return consumer.wake();
+    outputs.cancel("timed-far", "b");
+    outputs.put_expiring("timed", "output", "", tercet::due::after(1h));
+    outputs.send_later({"timed-in", "6"}, tercet::due::after(1ms));
+  });
+  expect(!cluster.timers().cancel("timed-far", "b") && quotes.get("output") && quotes.expiry(), "outputs have times");
+
+  auto lock = quotes.lock("lock", 1h);
+  expect(lock && lock->is_held() && !lock->wait_until_lost(1ms) && !quotes.lock("lock", 1h, 0ms), "it has the lock");
+  lock->release();
+  expect(!lock->is_held() && quotes.lock("lock", 1h, 0ms)->token() > lock->token(), "the next token is higher");
+}
+
 int main(int, char **arguments) {
   // As a daemon. The client must not use their numbers.
   close(0);
@@ -327,6 +363,7 @@ int main(int, char **arguments) {
   check_queries(arguments[3]);
   check_table_arguments(arguments[1]);
   check_watcher_in_event_loop(cluster);
+  check_time(arguments[1]);
 
   // Another thread can't use the subscriber, but it can end the call.
   auto subscriber = cluster.subscribe(tercet::latest, "nothing");

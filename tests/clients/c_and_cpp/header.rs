@@ -16,7 +16,7 @@ use crate::files::{files, root, rust_files};
 #[path = "../../../tools/clients/c/src/types.rs"]
 mod types;
 
-use types::{Ack, Attribute, Bytes, Options, Row, StoredEvent, TableStatus};
+use types::{Ack, Attribute, Bytes, Due, Options, Row, StoredEvent, TableStatus, Timer};
 
 const HEADER: &str = include_str!("../../../tools/clients/c/include/tercet.h");
 
@@ -83,6 +83,8 @@ fn layouts() -> Vec<Layout> {
         ),
         layout!(Row, "tercet_row", false, key, value, offset),
         layout!(TableStatus, "tercet_table_status", false, name, rows, bytes),
+        layout!(Due, "tercet_due", false, kind, ns, name),
+        layout!(Timer, "tercet_timer", false, topic, body, due, offset),
     ]
 }
 

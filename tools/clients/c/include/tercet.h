@@ -5,9 +5,9 @@
  * - Texts: a `const char *` is UTF-8 and ends with a zero. tercet_bytes has a size, and can contain any bytes.
  * - Memory: functions copy what they get. What a function returns through a `const` pointer is valid until the next
  *   call with the same handle. Free each handle once. Freeing NULL does nothing.
- * - Threads: any number of threads can use a tercet_cluster and a tercet_shared_publisher. The other handles are for
- *   one thread at a time; only their `wake` is for any thread, and for signal handlers. The library never calls your
- *   program from a thread of its own.
+ * - Threads: any number of threads can use a tercet_cluster, a tercet_shared_publisher and a tercet_lock. The other
+ *   handles are for one thread at a time; only their `wake` is for any thread, and for signal handlers. The library
+ *   never calls your program from a thread of its own.
  * - Time: timeouts are milliseconds, or nanoseconds in the functions that end in _ns. 0 doesn't wait, and a negative
  *   one waits for ever.
  */
@@ -105,6 +105,25 @@ typedef struct tercet_table_status {
   uint64_t bytes; /* its part of the setting tables.bytes_max */
 } tercet_table_status;
 
+/* When a row expires, or when a delayed event is due. Start with `tercet_due due = {0};`. */
+typedef struct tercet_due {
+  int kind; /* TERCET_AFTER or TERCET_AT */
+  int64_t ns;
+  /* Only for a delayed event: 1 to 1,024 bytes, or NULL. It replaces a waiting timer with the same topic and name. */
+  tercet_bytes name;
+} tercet_due;
+enum {
+  TERCET_AFTER = 1, /* `ns` is a delay. In the result of a read, it is the time that is left */
+  TERCET_AT = 2     /* `ns` is a Unix time. A time in the past is due at once */
+};
+
+/* A delayed event that waits. */
+typedef struct tercet_timer {
+  tercet_bytes topic, body;
+  tercet_due due;  /* without a name, it has one that begins with '~' */
+  uint64_t offset; /* of the event that has set the timer */
+} tercet_timer;
+
 typedef struct tercet_cluster tercet_cluster;
 typedef struct tercet_publisher tercet_publisher;
 typedef struct tercet_shared_publisher tercet_shared_publisher;
@@ -112,6 +131,8 @@ typedef struct tercet_subscriber tercet_subscriber;
 typedef struct tercet_consumer tercet_consumer;
 typedef struct tercet_table tercet_table;
 typedef struct tercet_watcher tercet_watcher;
+typedef struct tercet_timers tercet_timers;
+typedef struct tercet_lock tercet_lock;
 
 /* Cluster: where the nodes are. `servers` is a list such as "10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001". This
  * connects to nothing. Clients copy the settings when you open them, so you can free the cluster first. */
@@ -368,6 +389,68 @@ int tercet_consumer_get_for(tercet_consumer *consumer, size_t place, tercet_byte
 int tercet_consumer_put(tercet_consumer *consumer, size_t place, tercet_bytes table, tercet_bytes key,
                         tercet_bytes value);
 int tercet_consumer_delete(tercet_consumer *consumer, size_t place, tercet_bytes table, tercet_bytes key);
+
+/* Time (docs/TIME.md). A timer fires exactly once and never early, unless it was cancelled or replaced before.
+ * These are like `send` and `publish`, but readers get the event when it is due. */
+int tercet_publisher_send_later(tercet_publisher *publisher, tercet_bytes topic, tercet_bytes body,
+                                const tercet_options *options, tercet_due due, uint64_t *sequence);
+int tercet_publisher_publish_later(tercet_publisher *publisher, tercet_bytes topic, tercet_bytes body,
+                                   const tercet_options *options, tercet_due due, tercet_ack *ack);
+int tercet_shared_publisher_send_later(tercet_shared_publisher *publisher, tercet_bytes topic, tercet_bytes body,
+                                       const tercet_options *options, tercet_due due, uint64_t *sequence);
+int tercet_shared_publisher_publish_later(tercet_shared_publisher *publisher, tercet_bytes topic, tercet_bytes body,
+                                          const tercet_options *options, tercet_due due, tercet_ack *ack);
+int tercet_consumer_send_later(tercet_consumer *consumer, size_t place, tercet_bytes topic, tercet_bytes body,
+                               const tercet_options *options, tercet_due due);
+/* Like `send`, for an event that cancels the timer with this name. It may have fired before. */
+int tercet_publisher_cancel(tercet_publisher *publisher, tercet_bytes topic, tercet_bytes name, uint64_t *sequence);
+int tercet_shared_publisher_cancel(tercet_shared_publisher *publisher, tercet_bytes topic, tercet_bytes name,
+                                   uint64_t *sequence);
+int tercet_consumer_cancel(tercet_consumer *consumer, size_t place, tercet_bytes topic, tercet_bytes name);
+
+/* Timers: the delayed events that wait. It shares the connections of the open tables. */
+int tercet_timers_open(tercet_cluster *cluster, tercet_timers **timers);
+/* The next `count_max` timers, the earliest first. `filter` is a topic, or a prefix that ends in '*'. */
+int tercet_timers_list(tercet_timers *timers, const char *filter, size_t count_max, const tercet_timer **found,
+                       size_t *count);
+/* 1: its event is never published. 0: there is no such timer, for example because it has fired. */
+int tercet_timers_cancel(tercet_timers *timers, tercet_bytes topic, tercet_bytes name);
+void tercet_timers_free(tercet_timers *timers);
+
+/* Like `put` and `put_if`, but the cluster deletes the row when it is due. A later put replaces that time, or removes
+ * it. The state of a consumer can't have such rows. */
+int tercet_table_put_expiring(tercet_table *table, tercet_bytes key, tercet_bytes value, tercet_due expiry,
+                              uint64_t *offset);
+int tercet_table_put_expiring_if(tercet_table *table, tercet_bytes key, tercet_bytes value, tercet_due expiry,
+                                 uint64_t if_offset, uint64_t *offset);
+int tercet_publisher_put_expiring(tercet_publisher *publisher, tercet_bytes table, tercet_bytes key,
+                                  tercet_bytes value, tercet_due expiry, uint64_t *sequence);
+int tercet_shared_publisher_put_expiring(tercet_shared_publisher *publisher, tercet_bytes table, tercet_bytes key,
+                                         tercet_bytes value, tercet_due expiry, uint64_t *sequence);
+int tercet_consumer_put_expiring(tercet_consumer *consumer, size_t place, tercet_bytes table, tercet_bytes key,
+                                 tercet_bytes value, tercet_due expiry);
+/* The expiry of the row at this place of the last `get` or `list`, from 0, or of the watcher's last TERCET_PUT. They
+ * return its kind, or 0 if the row doesn't expire. */
+int tercet_table_expiry(tercet_table *table, size_t place, tercet_due *expiry);
+int tercet_watcher_expiry(tercet_watcher *watcher, tercet_due *expiry);
+/* 1: the cluster has written the watcher's last TERCET_DELETE, because its row was due. */
+int tercet_watcher_was_expiry(tercet_watcher *watcher);
+/* The same for a stored event, with the result of tercet_event_change(). */
+int tercet_event_is_expiry(tercet_bytes producer, int change);
+
+/* Lock: a row that expires after `expiry_ms`, which is at least 100, and that a thread renews. 1: this program has it.
+ * 0: another one has had it for `wait_ms`. */
+int tercet_table_lock(tercet_table *table, tercet_bytes key, int64_t expiry_ms, int64_t wait_ms, tercet_lock **lock);
+/* The fencing token: each later holder has a higher one. Pass it to whatever the lock protects. */
+int tercet_lock_token(tercet_lock *lock, uint64_t *token);
+/* 1 or 0. It turns 0 before the lock can have expired, and stays so. Call it before each step of the work. */
+int tercet_lock_is_held(tercet_lock *lock);
+/* 1: it is lost or released. 0: it is still held after this time. */
+int tercet_lock_wait_until_lost(tercet_lock *lock, int64_t timeout_ms);
+/* TERCET_CONFLICT: it was lost before, so another program may have worked at the same time. */
+int tercet_lock_release(tercet_lock *lock);
+/* Releases it too. */
+void tercet_lock_free(tercet_lock *lock);
 
 /* The next line of the library's log, or NULL. Until the first call, warnings go to standard error. */
 const char *tercet_next_log_line(void);

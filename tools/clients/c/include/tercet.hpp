@@ -53,6 +53,31 @@ public:
         tercet_shared_publisher_delete(handle_.get(), detail::bytes(table), detail::bytes(key), &sequence));
     return sequence;
   }
+  /// Like `send` and `publish`, but readers get the event when it is due.
+  std::uint64_t send_later(const event &event, const due &time) const {
+    std::uint64_t sequence = 0;
+    event.apply([&](auto... parts) { return tercet_shared_publisher_send_later(handle_.get(), parts..., time.get(), &sequence); });
+    return sequence;
+  }
+  ack publish_later(const event &event, const due &time) const {
+    tercet_ack found{};
+    event.apply([&](auto... parts) { return tercet_shared_publisher_publish_later(handle_.get(), parts..., time.get(), &found); });
+    return detail::ack_of(found);
+  }
+  /// Like `send`, for an event that cancels the timer with this name. It may have fired before.
+  std::uint64_t cancel(std::string_view topic, std::string_view name) const {
+    std::uint64_t sequence = 0;
+    detail::check(tercet_shared_publisher_cancel(handle_.get(), detail::bytes(topic), detail::bytes(name), &sequence));
+    return sequence;
+  }
+  /// Like `put`, for a row that expires.
+  std::uint64_t put_expiring(std::string_view table, std::string_view key, std::string_view value,
+                             const due &expiry) const {
+    std::uint64_t sequence = 0;
+    detail::check(tercet_shared_publisher_put_expiring(handle_.get(), detail::bytes(table), detail::bytes(key),
+                                                detail::bytes(value), expiry.get(), &sequence));
+    return sequence;
+  }
   /// Returns when all events are durable that were sent before.
   void flush() const { detail::check(tercet_shared_publisher_flush(handle_.get())); }
 
@@ -111,6 +136,31 @@ public:
     std::uint64_t sequence = 0;
     detail::check(
         tercet_publisher_delete(handle_.get(), detail::bytes(table), detail::bytes(key), &sequence));
+    return sequence;
+  }
+  /// Like `send` and `publish`, but readers get the event when it is due.
+  std::uint64_t send_later(const event &event, const due &time) {
+    std::uint64_t sequence = 0;
+    event.apply([&](auto... parts) { return tercet_publisher_send_later(handle_.get(), parts..., time.get(), &sequence); });
+    return sequence;
+  }
+  ack publish_later(const event &event, const due &time) {
+    tercet_ack found{};
+    event.apply([&](auto... parts) { return tercet_publisher_publish_later(handle_.get(), parts..., time.get(), &found); });
+    return detail::ack_of(found);
+  }
+  /// Like `send`, for an event that cancels the timer with this name. It may have fired before.
+  std::uint64_t cancel(std::string_view topic, std::string_view name) {
+    std::uint64_t sequence = 0;
+    detail::check(tercet_publisher_cancel(handle_.get(), detail::bytes(topic), detail::bytes(name), &sequence));
+    return sequence;
+  }
+  /// Like `put`, for a row that expires.
+  std::uint64_t put_expiring(std::string_view table, std::string_view key, std::string_view value,
+                             const due &expiry) {
+    std::uint64_t sequence = 0;
+    detail::check(tercet_publisher_put_expiring(handle_.get(), detail::bytes(table), detail::bytes(key),
+                                                detail::bytes(value), expiry.get(), &sequence));
     return sequence;
   }
 
@@ -259,6 +309,19 @@ public:
   /// Adds an event that deletes a row.
   void erase(std::string_view table, std::string_view key) {
     detail::check(tercet_consumer_delete(consumer_, place_, detail::bytes(table), detail::bytes(key)));
+  }
+  /// Like `put`, for a row that expires. The consumer's state can't have one.
+  void put_expiring(std::string_view table, std::string_view key, std::string_view value, const due &expiry) {
+    detail::check(tercet_consumer_put_expiring(consumer_, place_, detail::bytes(table), detail::bytes(key),
+                                               detail::bytes(value), expiry.get()));
+  }
+  /// Adds an event that readers get when it is due.
+  void send_later(const event &event, const due &time) {
+    event.apply([&](auto... parts) { return tercet_consumer_send_later(consumer_, place_, parts..., time.get()); });
+  }
+  /// Cancels the timer with this name. It may have fired already, so the handler of its event must check its state.
+  void cancel(std::string_view topic, std::string_view name) {
+    detail::check(tercet_consumer_cancel(consumer_, place_, detail::bytes(topic), detail::bytes(name)));
   }
 
   /// Other programs may have handled events since the last one that this program has finished, or before its
@@ -505,6 +568,15 @@ public:
     return change{detail::row_of(*found), static_cast<change_kind>(kind)};
   }
 
+  /// Whether the cluster has written the last `erase`, because its row was due.
+  bool was_expiry() { return detail::check(tercet_watcher_was_expiry(handle_.get())) > 0; }
+  /// The expiry of the last `put`.
+  std::optional<due> expiry() {
+    tercet_due found{};
+    if (detail::check(tercet_watcher_expiry(handle_.get(), &found)) == 0) return std::nullopt;
+    return due(found);
+  }
+
   /// These three are as for a subscriber.
   int fd() { return detail::check(tercet_watcher_fd(handle_.get())); }
   bool arm() { return detail::check(tercet_watcher_arm(handle_.get())) > 0; }
@@ -555,6 +627,31 @@ public:
   /// the error is `conflict`.
   std::uint64_t put_if(std::string_view key, std::string_view value, std::optional<std::uint64_t> offset) {
     return write(tercet_table_put_if, detail::bytes(key), detail::bytes(value), offset.value_or(0));
+  }
+  /// Like `put` and `put_if`, but the cluster deletes the row when it is due. A later put replaces that time, or
+  /// removes it.
+  std::uint64_t put_expiring(std::string_view key, std::string_view value, const due &time) {
+    return write(tercet_table_put_expiring, detail::bytes(key), detail::bytes(value), time.get());
+  }
+  std::uint64_t put_expiring_if(std::string_view key, std::string_view value, const due &time,
+                                std::optional<std::uint64_t> offset) {
+    return write(tercet_table_put_expiring_if, detail::bytes(key), detail::bytes(value), time.get(),
+                 offset.value_or(0));
+  }
+  /// The expiry of the row at this place of the last `get` or `list`, from 0.
+  std::optional<due> expiry(std::size_t place = 0) {
+    tercet_due found{};
+    if (detail::check(tercet_table_expiry(handle_.get(), place, &found)) == 0) return std::nullopt;
+    return due(found);
+  }
+  /// Takes the lock with this key. It ends with this program, after at most `expires_after`. Empty: another program
+  /// has had it for `wait`.
+  std::optional<table_lock> lock(std::string_view key, std::chrono::milliseconds expires_after,
+                                 std::chrono::milliseconds wait = no_timeout) {
+    tercet_lock *held = nullptr;
+    detail::check(
+        tercet_table_lock(handle_.get(), detail::bytes(key), expires_after.count(), detail::to_timeout(wait), &held));
+    return held ? std::optional<table_lock>(std::in_place, held) : std::nullopt;
   }
   /// Deletes a row. It is no error if the key has none.
   std::uint64_t erase(std::string_view key) { return write(tercet_table_delete, detail::bytes(key)); }
@@ -684,6 +781,12 @@ public:
     tercet_table *opened = nullptr;
     detail::check(tercet_table_open(handle_.get(), name.c_str(), &opened));
     return tercet::table(opened);
+  }
+  /// Lists and cancels delayed events. It connects at its first call.
+  tercet::timers timers() const {
+    tercet_timers *opened = nullptr;
+    detail::check(tercet_timers_open(handle_.get(), &opened));
+    return tercet::timers(opened);
   }
   /// All tables that have rows and that this client may read, sorted by name.
   std::vector<table_status> tables() const {

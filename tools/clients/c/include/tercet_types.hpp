@@ -1,8 +1,9 @@
-// A part of tercet.hpp: errors, events and rows. Include that file instead.
+// A part of tercet.hpp: errors, events, rows and times. Include that file instead.
 #ifndef TERCET_TYPES_HPP
 #define TERCET_TYPES_HPP
 
 #include <chrono>
+#include <cmath>
 #include <cstddef>
 #include <cstdint>
 #include <exception>
@@ -188,6 +189,10 @@ struct stored_event {
     if (kind == 0) return std::nullopt;
     return static_cast<change_kind>(kind);
   }
+  /// Whether the cluster has written this delete, because its row was due.
+  bool is_expiry() const {
+    return change() == change_kind::erase && tercet_event_is_expiry(detail::bytes(producer), TERCET_DELETE) > 0;
+  }
 };
 
 /// An event to publish. It borrows its texts, so use it in the same expression:
@@ -243,6 +248,99 @@ struct row {
 /// The result of a watcher.
 struct change : row {
   change_kind kind;
+};
+
+/// When a row expires, or when a delayed event is due: `tercet::due::after(30s).named("o17")`.
+class due {
+public:
+  explicit due(const tercet_due &time) : kind_(time.kind), ns_(time.ns) {
+    if (time.name.data) name_ = detail::view(time.name);
+  }
+  /// This long after the cluster has got the request.
+  static due after(duration delay) {
+    const double ns = std::ceil(delay.count());
+    return due({TERCET_AFTER, ns >= 9e18 ? INT64_MAX : ns >= 0 ? static_cast<std::int64_t>(ns) : -1, {}});
+  }
+  /// When the clocks of a majority of the nodes have reached this time. A time in the past is due at once.
+  static due at(std::chrono::system_clock::time_point time) {
+    return due({TERCET_AT, static_cast<std::int64_t>(detail::unix_ns(time)), {}});
+  }
+  /// With a name, programs can cancel the timer. It replaces a waiting timer with the same topic and name.
+  due named(std::string_view name) const {
+    due copy = *this;
+    copy.name_ = name;
+    return copy;
+  }
+
+  const std::optional<std::string> &name() const noexcept { return name_; }
+  /// The time that is left. A delay counts from the read that has returned it.
+  std::chrono::nanoseconds remaining() const {
+    const auto now = kind_ == TERCET_AT ? detail::unix_ns(std::chrono::system_clock::now()) : 0;
+    const std::int64_t left = ns_ - static_cast<std::int64_t>(now);
+    return std::chrono::nanoseconds(left > 0 ? left : 0);
+  }
+  /// For a C function. It borrows the name.
+  tercet_due get() const { return {kind_, ns_, name_ ? detail::bytes(*name_) : tercet_bytes{}}; }
+
+private:
+  int kind_;
+  std::int64_t ns_;
+  std::optional<std::string> name_;
+};
+
+/// A delayed event that waits. It is a copy.
+struct timer {
+  std::string topic, body;
+  tercet::due due;      ///< Without a name, it has one that begins with '~'.
+  std::uint64_t offset; ///< Of the event that has set the timer.
+};
+
+/// The delayed events that wait. For one thread at a time.
+class timers {
+public:
+  explicit timers(tercet_timers *handle) : handle_(handle) {}
+
+  /// The next ones, the earliest first. `filter` is a topic, or a prefix that ends in '*'.
+  std::vector<timer> list(const std::string &filter = "*", std::size_t count_max = SIZE_MAX) {
+    const tercet_timer *found = nullptr;
+    std::size_t count = 0;
+    detail::check(tercet_timers_list(handle_.get(), filter.c_str(), count_max, &found, &count));
+    std::vector<timer> all;
+    for (const tercet_timer *it = found; it != found + count; it++)
+      all.push_back({std::string(detail::view(it->topic)), std::string(detail::view(it->body)), due(it->due), it->offset});
+    return all;
+  }
+  /// True: its event is never published. False: there is no such timer, for example because it has fired.
+  bool cancel(std::string_view topic, std::string_view name) {
+    return detail::check(tercet_timers_cancel(handle_.get(), detail::bytes(topic), detail::bytes(name))) > 0;
+  }
+
+private:
+  detail::owned<tercet_timers, tercet_timers_free> handle_;
+};
+
+/// A lock that this program holds. A thread renews it, and the destructor releases it. For any number of threads.
+class table_lock {
+public:
+  explicit table_lock(tercet_lock *handle) : handle_(handle) {}
+
+  /// The fencing token: each later holder has a higher one. Pass it to whatever the lock protects.
+  std::uint64_t token() const {
+    std::uint64_t found = 0;
+    detail::check(tercet_lock_token(handle_.get(), &found));
+    return found;
+  }
+  /// It turns false before the lock can have expired, and stays so. Call it before each step of the work.
+  bool is_held() const noexcept { return tercet_lock_is_held(handle_.get()) > 0; }
+  /// True: it is lost or released. False: it is still held after this time.
+  bool wait_until_lost(std::chrono::milliseconds timeout) const {
+    return detail::check(tercet_lock_wait_until_lost(handle_.get(), detail::to_timeout(timeout))) > 0;
+  }
+  /// The error `conflict`: it was lost before, so another program may have worked at the same time.
+  void release() const { detail::check(tercet_lock_release(handle_.get())); }
+
+private:
+  detail::owned<tercet_lock, tercet_lock_free> handle_;
 };
 
 struct table_status {

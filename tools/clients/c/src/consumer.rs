@@ -12,7 +12,8 @@ use crate::handle::{Handle, none};
 use crate::publisher::with_event;
 use crate::rows::{data, with_row};
 use crate::subscriber::{Shown, filter_list, start_at};
-use crate::types::{Bytes, Options, Out, StoredEvent, Text};
+use crate::time::{due_of, time_of};
+use crate::types::{Bytes, Due, Options, Out, StoredEvent, Text};
 
 pub type Consumer = Handle<Worker>;
 
@@ -307,6 +308,56 @@ extern "C" fn tercet_consumer_put(
     guard(|| {
         with_row(&table, &key, Some(&value), |event| Handle::lock(consumer)?.outputs(place)?.send(event))
             .map(|()| 0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_send_later(
+    consumer: Option<&Consumer>,
+    place: usize,
+    topic: Bytes,
+    body: Bytes,
+    options: Option<&Options>,
+    due: Due,
+) -> c_int {
+    guard(|| {
+        with_event(&topic, &body, options, |event| {
+            Handle::lock(consumer)?.outputs(place)?.send_later(event, due_of(&due)?)
+        })
+        .map(|()| 0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_cancel(
+    consumer: Option<&Consumer>,
+    place: usize,
+    topic: Bytes,
+    name: Bytes,
+) -> c_int {
+    guard(|| {
+        Handle::lock(consumer)?
+            .outputs(place)?
+            .cancel(topic.text().ok_or_else(bad_text)?, data(&name)?)
+            .map(|()| 0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_put_expiring(
+    consumer: Option<&Consumer>,
+    place: usize,
+    table: Bytes,
+    key: Bytes,
+    value: Bytes,
+    expiry: Due,
+) -> c_int {
+    guard(|| {
+        let timing = client::Timing::Expiring(time_of(&expiry)?);
+        with_row(&table, &key, Some(&value), |event| {
+            Handle::lock(consumer)?.outputs(place)?.send_timed(event, timing)
+        })
+        .map(|()| 0)
     })
 }
 

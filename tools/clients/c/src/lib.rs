@@ -11,4 +11,5 @@ mod publisher;
 mod rows;
 mod subscriber;
 mod table;
+mod time;
 mod types;

@@ -5,13 +5,14 @@ use std::mem::MaybeUninit;
 use std::os::fd::AsRawFd;
 use std::slice;
 
-use client::{Error, Event, SharedPublisher as Shared};
+use client::{Error, Event, SharedPublisher as Shared, Timing};
 
 use crate::cluster::{Cluster, free, open, put, text, timeout, to_ns};
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::{Handle, none};
-use crate::rows::with_row;
-use crate::types::{Ack, Bytes, Options, Out, Text};
+use crate::rows::{with_cancel, with_row};
+use crate::time::{due_of, time_of};
+use crate::types::{Ack, Bytes, Due, Options, Out, Text};
 
 pub type Publisher = Handle<client::Publisher>;
 pub struct SharedPublisher(Shared);
@@ -126,6 +127,78 @@ extern "C" fn tercet_publisher_delete(
 ) -> c_int {
     guard(|| {
         put(sequence, with_row(&table, &key, None, |event| Handle::lock(publisher)?.send(event))?);
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_publisher_send_later(
+    publisher: Option<&Publisher>,
+    topic: Bytes,
+    body: Bytes,
+    options: Option<&Options>,
+    due: Due,
+    sequence: Out<u64>,
+) -> c_int {
+    guard(|| {
+        put(
+            sequence,
+            with_event(&topic, &body, options, |event| {
+                Handle::lock(publisher)?.send_later(event, due_of(&due)?)
+            })?,
+        );
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_publisher_publish_later(
+    publisher: Option<&Publisher>,
+    topic: Bytes,
+    body: Bytes,
+    options: Option<&Options>,
+    due: Due,
+    ack: Out<Ack>,
+) -> c_int {
+    guard(|| {
+        put(
+            ack,
+            ack_of(with_event(&topic, &body, options, |event| {
+                Handle::lock(publisher)?.publish_later(event, due_of(&due)?)
+            })?),
+        );
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_publisher_cancel(
+    publisher: Option<&Publisher>,
+    topic: Bytes,
+    name: Bytes,
+    sequence: Out<u64>,
+) -> c_int {
+    guard(|| {
+        put(sequence, with_cancel(&topic, &name, |event| Handle::lock(publisher)?.send(event))?);
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_publisher_put_expiring(
+    publisher: Option<&Publisher>,
+    table: Bytes,
+    key: Bytes,
+    value: Bytes,
+    expiry: Due,
+    sequence: Out<u64>,
+) -> c_int {
+    guard(|| {
+        let timing = Timing::Expiring(time_of(&expiry)?);
+        put(
+            sequence,
+            with_row(&table, &key, Some(&value), |event| Handle::lock(publisher)?.send_timed(event, timing))?,
+        );
         Ok(0)
     })
 }
@@ -289,6 +362,80 @@ extern "C" fn tercet_shared_publisher_delete(
 ) -> c_int {
     guard(|| {
         put(sequence, with_row(&table, &key, None, |event| publisher.ok_or_else(none)?.0.send(event))?);
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_shared_publisher_send_later(
+    publisher: Option<&SharedPublisher>,
+    topic: Bytes,
+    body: Bytes,
+    options: Option<&Options>,
+    due: Due,
+    sequence: Out<u64>,
+) -> c_int {
+    guard(|| {
+        put(
+            sequence,
+            with_event(&topic, &body, options, |event| {
+                publisher.ok_or_else(none)?.0.send_later(event, due_of(&due)?)
+            })?,
+        );
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_shared_publisher_publish_later(
+    publisher: Option<&SharedPublisher>,
+    topic: Bytes,
+    body: Bytes,
+    options: Option<&Options>,
+    due: Due,
+    ack: Out<Ack>,
+) -> c_int {
+    guard(|| {
+        put(
+            ack,
+            ack_of(with_event(&topic, &body, options, |event| {
+                publisher.ok_or_else(none)?.0.publish_later(event, due_of(&due)?)
+            })?),
+        );
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_shared_publisher_cancel(
+    publisher: Option<&SharedPublisher>,
+    topic: Bytes,
+    name: Bytes,
+    sequence: Out<u64>,
+) -> c_int {
+    guard(|| {
+        put(sequence, with_cancel(&topic, &name, |event| publisher.ok_or_else(none)?.0.send(event))?);
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_shared_publisher_put_expiring(
+    publisher: Option<&SharedPublisher>,
+    table: Bytes,
+    key: Bytes,
+    value: Bytes,
+    expiry: Due,
+    sequence: Out<u64>,
+) -> c_int {
+    guard(|| {
+        let timing = Timing::Expiring(time_of(&expiry)?);
+        put(
+            sequence,
+            with_row(&table, &key, Some(&value), |event| {
+                publisher.ok_or_else(none)?.0.send_timed(event, timing)
+            })?,
+        );
         Ok(0)
     })
 }

@@ -15,6 +15,15 @@ pub fn with_row<T>(
     Event::with_row(table.text().ok_or_else(bad_text)?, data(key)?, value.map(data).transpose()?, send)
 }
 
+/// Passes the event that cancels a timer to `send`.
+pub fn with_cancel<T>(
+    topic: &Bytes,
+    name: &Bytes,
+    send: impl FnOnce(Event<'_>) -> Result<T, Error>,
+) -> Result<T, Error> {
+    Event::with_cancel(topic.text().ok_or_else(bad_text)?, data(name)?, send)?
+}
+
 /// A key, a value or a prefix.
 pub fn data(bytes: &Bytes) -> Result<&[u8], Error> {
     bytes.get().ok_or_else(|| bad_input("a key, a value or a prefix is NULL or has no valid size"))

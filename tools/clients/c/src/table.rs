@@ -3,6 +3,7 @@
 use std::ffi::c_int;
 use std::os::fd::AsRawFd;
 use std::ptr;
+use std::time::Duration;
 
 use client::{Change, Error};
 
@@ -12,7 +13,8 @@ use crate::error::{bad_input, bad_text, guard};
 use crate::handle::Handle;
 use crate::rows::data;
 use crate::subscriber::{filter_list, start_at};
-use crate::types::{Attribute, Bytes, Out, Row, TableStatus, Text};
+use crate::time::{Lock, put_time, time_of};
+use crate::types::{Attribute, Bytes, Due, Out, Row, TableStatus, Text};
 
 /// The results of `tercet_watcher_next`.
 const PUT: c_int = 1;
@@ -144,6 +146,65 @@ extern "C" fn tercet_table_put_if(
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn tercet_table_put_expiring(
+    table: Option<&Table>,
+    key: Bytes,
+    value: Bytes,
+    expiry: Due,
+    offset: Out<u64>,
+) -> c_int {
+    write(table, offset, |table| table.put_expiring(data(&key)?, data(&value)?, time_of(&expiry)?))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_put_expiring_if(
+    table: Option<&Table>,
+    key: Bytes,
+    value: Bytes,
+    expiry: Due,
+    if_offset: u64,
+    offset: Out<u64>,
+) -> c_int {
+    write(table, offset, |table| {
+        table.put_expiring_if(
+            data(&key)?,
+            data(&value)?,
+            time_of(&expiry)?,
+            (if_offset > 0).then_some(if_offset),
+        )
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_expiry(table: Option<&Table>, place: usize, expiry: Out<Due>) -> c_int {
+    guard(|| {
+        let reader = Handle::lock(table)?;
+        let row = reader
+            .rows
+            .get(place)
+            .ok_or_else(|| bad_input(format!("the last `get` or `list` has no row at place {place}")))?;
+        Ok(put_time(expiry, row.expiry))
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_table_lock(
+    table: Option<&Table>,
+    key: Bytes,
+    expiry_ms: i64,
+    wait_ms: i64,
+    lock: Out<Option<Box<Lock>>>,
+) -> c_int {
+    guard(|| {
+        let lock = lock.ok_or_else(|| bad_input("the place for the handle is NULL"))?.write(None);
+        let (expiry, wait) =
+            (Duration::from_millis(expiry_ms.try_into().unwrap_or(0)), timeout(to_ns(wait_ms)));
+        *lock = Handle::lock(table)?.table.lock(data(&key)?, expiry, wait)?.map(|held| Box::new(Lock(held)));
+        Ok(lock.is_some().into())
+    })
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn tercet_table_delete(table: Option<&Table>, key: Bytes, offset: Out<u64>) -> c_int {
     write(table, offset, |table| table.delete(data(&key)?))
 }
@@ -253,8 +314,27 @@ extern "C" fn tercet_event_change(topic: Bytes, attributes: *const Attribute, co
         // SAFETY: they are those of an event, which the caller keeps until the function returns.
         let attributes = unsafe { std::slice::from_raw_parts(attributes, count) };
         let pairs = attributes.iter().filter_map(|it| Some((it.name.text()?, it.value.get()?)));
-        let change = Change::from_parts((topic.text().ok_or_else(bad_text)?, 0), pairs, &[]);
+        let change = Change::from_parts((topic.text().ok_or_else(bad_text)?, "", 0), pairs, &[]);
         Ok(change.map_or(0, |change| if matches!(change, Change::Put(_)) { PUT } else { DELETE }))
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_event_is_expiry(producer: Bytes, change: c_int) -> c_int {
+    Change::is_expiry(producer.text().unwrap_or_default(), change == DELETE).into()
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_watcher_was_expiry(watcher: Option<&Watcher>) -> c_int {
+    guard(|| Ok(Handle::lock(watcher)?.watcher.was_expiry().into()))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_watcher_expiry(watcher: Option<&Watcher>, expiry: Out<Due>) -> c_int {
+    guard(|| {
+        let time =
+            if let Some(Change::Put(row)) = &Handle::lock(watcher)?.change { row.expiry } else { None };
+        Ok(put_time(expiry, time))
     })
 }
 

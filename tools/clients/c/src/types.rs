@@ -4,7 +4,7 @@
 //! The caller of a C function passes valid pointers, or null. So the functions take references: `Option<&T>` has the layout of a
 //! pointer.
 
-use std::ffi::{CStr, c_char, c_void};
+use std::ffi::{CStr, c_char, c_int, c_void};
 use std::mem::MaybeUninit;
 use std::{slice, str};
 
@@ -139,4 +139,20 @@ pub struct TableStatus {
     pub name: [u8; 256],
     pub rows: u64,
     pub bytes: u64,
+}
+
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct Due {
+    pub kind: c_int,
+    pub ns: i64,
+    pub name: Bytes,
+}
+
+#[repr(C)]
+pub struct Timer {
+    pub topic: Bytes,
+    pub body: Bytes,
+    pub due: Due,
+    pub offset: u64,
 }

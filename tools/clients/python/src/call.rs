@@ -11,7 +11,7 @@ use crate::error::{bad_input, to_exception};
 use crate::log::pass_on;
 
 /// How long a signal can wait for its handler, if it arrives right before the network is awaited.
-const SIGNALS_INTERVAL: Duration = Duration::from_millis(200);
+pub const SIGNALS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What this thread does.
 enum Running {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
-use tercet_common::Services;
+use tercet_common::{Pool, Services};
 
 use crate::call::{Timeout, call, check_signals};
 use crate::consumer::Consumer;
@@ -15,6 +15,7 @@ use crate::selection::{Filters, Start, Time, Until};
 use crate::status::{ConsumerStatus, NodeStatus};
 use crate::subscriber::Subscriber;
 use crate::table::{Table, TableStatus};
+use crate::time::Timer;
 
 /// A cluster: where its nodes are, and how long to wait for them. Creating it connects to nothing.
 ///
@@ -30,6 +31,7 @@ pub struct Cluster {
     cluster: client::Cluster,
     settings: Settings,
     services: Services,
+    timers: Pool<client::Timers>,
 }
 
 /// The arguments, for other processes.
@@ -46,6 +48,16 @@ struct Settings {
 /// A variable of the environment, unless it is empty.
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+impl Cluster {
+    fn with_timers<T: Send>(
+        &self,
+        py: Python<'_>,
+        work: impl Fn(&mut client::Timers) -> Result<T, client::Error> + Send,
+    ) -> PyResult<T> {
+        call(py, || self.timers.with("", || Ok(self.cluster.timers()), work))
+    }
 }
 
 #[pymethods]
@@ -85,7 +97,7 @@ impl Cluster {
             }
         })?;
         let settings = Settings { servers, tls_cert, timeout, client_name, spin, retry_forever };
-        Ok(Self { cluster, settings, services: Services::default() })
+        Ok(Self { cluster, settings, services: Services::default(), timers: Pool::default() })
     }
 
     /// Opens a publisher. Open it once, and keep it: any number of threads can use it.
@@ -220,6 +232,20 @@ impl Cluster {
     /// All tables that have rows and that this client may read, sorted by name.
     fn tables(&self, py: Python<'_>) -> PyResult<Vec<TableStatus>> {
         Ok(call(py, || self.cluster.tables())?.into_iter().map(TableStatus::from).collect())
+    }
+
+    /// The delayed events that wait, the earliest first, and at most `count`. `topic` can be a prefix that ends
+    /// in "*".
+    #[pyo3(signature = (topic="*", *, count=None))]
+    fn timers(&self, py: Python<'_>, topic: &str, count: Option<usize>) -> PyResult<Vec<Timer>> {
+        let found = self.with_timers(py, |timers| timers.list(topic, count.unwrap_or(usize::MAX)))?;
+        Ok(found.into_iter().map(Timer::from).collect())
+    }
+
+    /// Cancels a timer. `True`: its event is never published. `False`: there is no such timer, for example because
+    /// it has fired.
+    fn cancel_timer(&self, py: Python<'_>, topic: &str, name: Data<'_>) -> PyResult<bool> {
+        self.with_timers(py, |timers| timers.cancel(topic, &name.0))
     }
 
     /// Asks the service that runs in the nodes, and returns its answer.

@@ -102,8 +102,12 @@ impl Event {
     fn change(&self, py: Python<'_>) -> PyResult<Option<Change>> {
         let pairs: Vec<(String, Vec<u8>)> = self.attributes(py).extract()?;
         let attributes = pairs.iter().map(|(name, value)| (&name[..], &value[..]));
-        let place = (self.topic.to_str(py)?, self.offset);
-        Ok(client::Change::from_parts(place, attributes, self.body.as_bytes(py)).map(Change::from))
+        let (topic, producer) = (self.topic.to_str(py)?, self.producer.to_str(py)?);
+        let change =
+            client::Change::from_parts((topic, producer, self.offset), attributes, self.body.as_bytes(py));
+        let is_expiry =
+            client::Change::is_expiry(producer, matches!(change, Some(client::Change::Delete { .. })));
+        Ok(change.map(|change| Change::new(change, is_expiry)))
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {

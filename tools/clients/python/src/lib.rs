@@ -15,6 +15,7 @@ mod selection;
 mod status;
 mod subscriber;
 mod table;
+mod time;
 mod watcher;
 
 /// The part of the package `tercet` that is written in Rust.
@@ -36,6 +37,8 @@ mod module {
     use crate::subscriber::Subscriber;
     #[pymodule_export]
     use crate::table::{Row, Table, TableStatus};
+    #[pymodule_export]
+    use crate::time::{Lock, Timer};
     #[pymodule_export]
     use crate::watcher::{Change, Watcher};
     use pyo3::prelude::*;

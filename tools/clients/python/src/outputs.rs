@@ -8,6 +8,8 @@ use pyo3::prelude::*;
 use crate::call::call;
 use crate::error::to_exception;
 use crate::event::{Data, Options};
+use crate::selection::Time;
+use crate::time::{Delay, Expiry, due_of, timing_of};
 
 /// The events that a consumer publishes for one event. They are written together with its position, or not at
 /// all.
@@ -101,9 +103,39 @@ impl Outputs {
         call(py, || self.with(|outputs| outputs.get(table, &key.0)))
     }
 
-    /// Adds an event that puts a row into a table.
-    fn put(&self, table: &str, key: Data<'_>, value: Data<'_>) -> PyResult<()> {
-        self.with(|outputs| outputs.put(table, key.0, value.0)).map_err(to_exception)
+    /// Adds an event that readers get when it is due. Its timer is set together with the other outputs. The
+    /// arguments are those of `Publisher.publish_later`.
+    #[pyo3(signature = (topic, body, *, after=None, at=None, name=None, attributes=None, priority=0, timestamp_ns=None))]
+    #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
+    fn send_later(
+        &self,
+        topic: &str,
+        body: Data<'_>,
+        after: Option<Delay>,
+        at: Option<Time>,
+        name: Option<Data<'_>>,
+        attributes: Option<&Bound<'_, PyAny>>,
+        priority: u8,
+        timestamp_ns: Option<u64>,
+    ) -> PyResult<()> {
+        let (options, due) = (Options { attributes, priority, timestamp_ns }, due_of(after, at, name)?);
+        options.with_event(topic, &body, |event| {
+            self.with(|outputs| outputs.send_later(event, due)).map_err(to_exception)
+        })
+    }
+
+    /// Cancels the timer with this name. It may have fired after the event that the program handles, so the
+    /// handler of the delayed event must check its state.
+    fn cancel(&self, topic: &str, name: Data<'_>) -> PyResult<()> {
+        self.with(|outputs| outputs.cancel(topic, name.0)).map_err(to_exception)
+    }
+
+    /// Adds an event that puts a row into a table. `expire` is as for `Table.put`, and not for the `state`.
+    #[pyo3(signature = (table, key, value, *, expire=None))]
+    fn put(&self, table: &str, key: Data<'_>, value: Data<'_>, expire: Option<Expiry>) -> PyResult<()> {
+        let send =
+            |event: client::Event<'_>| self.with(|outputs| outputs.send_timed(event, timing_of(expire)));
+        client::Event::with_row(table, &key.0, Some(&value.0), send).map_err(to_exception)
     }
 
     /// Adds an event that deletes a row.

@@ -2,13 +2,15 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use client::SharedPublisher;
+use client::{SharedPublisher, Timing};
 use pyo3::prelude::*;
 
 use crate::call::{call, release};
 use crate::error::{bad_input, to_exception};
 use crate::event::{Ack, Data, Options};
 use crate::log::pass_on;
+use crate::selection::Time;
+use crate::time::{Delay, Expiry, due_of, timing_of};
 
 /// `send_many` takes this many events from Python at a time.
 const EVENTS_AT_A_TIME: usize = 256;
@@ -30,13 +32,13 @@ impl Publisher {
         publisher.clone().ok_or_else(|| bad_input("this publisher is closed"))
     }
 
-    fn send_event(&self, py: Python<'_>, event: client::Event<'_>) -> PyResult<u64> {
+    fn send_event(&self, py: Python<'_>, event: client::Event<'_>, timing: Timing<'_>) -> PyResult<u64> {
         let publisher = self.get()?;
         pass_on(py, None)?;
         // Beside a busy thread, it takes milliseconds to get the global lock again. So only a call that waits releases it.
-        match publisher.try_send(event).map_err(to_exception)? {
+        match publisher.try_send_timed(event, timing).map_err(to_exception)? {
             Some(sequence) => Ok(sequence),
-            None => call(py, || publisher.send(event)),
+            None => call(py, || publisher.send_timed(event, timing)),
         }
     }
 
@@ -82,17 +84,77 @@ impl Publisher {
         timestamp_ns: Option<u64>,
     ) -> PyResult<u64> {
         let options = Options { attributes, priority, timestamp_ns };
-        options.with_event(topic, &body, |event| self.send_event(py, event))
+        options.with_event(topic, &body, |event| self.send_event(py, event, Timing::Now))
     }
 
-    /// Like `send`, for an event that puts a row into a table.
-    fn put(&self, py: Python<'_>, table: &str, key: Data<'_>, value: Data<'_>) -> PyResult<u64> {
-        client::Event::with_row(table, &key.0, Some(&value.0), |event| self.send_event(py, event))
+    /// Like `publish`, but readers get the event when it is due: `after` seconds or a `timedelta`, or `at` a
+    /// `datetime`. The acknowledgement is that of its timer.
+    ///
+    /// The timer fires exactly once and never early, unless it was cancelled or replaced before. It replaces a
+    /// waiting timer with the same topic and `name`.
+    #[pyo3(signature = (topic, body, *, after=None, at=None, name=None, attributes=None, priority=0, timestamp_ns=None))]
+    #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
+    fn publish_later(
+        &self,
+        py: Python<'_>,
+        topic: &str,
+        body: Data<'_>,
+        after: Option<Delay>,
+        at: Option<Time>,
+        name: Option<Data<'_>>,
+        attributes: Option<&Bound<'_, PyAny>>,
+        priority: u8,
+        timestamp_ns: Option<u64>,
+    ) -> PyResult<Ack> {
+        let (options, due) = (Options { attributes, priority, timestamp_ns }, due_of(after, at, name)?);
+        let publisher = self.get()?;
+        options.with_event(topic, &body, |event| Ok(call(py, || publisher.publish_later(event, due))?.into()))
+    }
+
+    /// Like `publish_later`, but it doesn't wait for the acknowledgement. Returns the sequence.
+    #[pyo3(signature = (topic, body, *, after=None, at=None, name=None, attributes=None, priority=0, timestamp_ns=None))]
+    #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
+    fn send_later(
+        &self,
+        py: Python<'_>,
+        topic: &str,
+        body: Data<'_>,
+        after: Option<Delay>,
+        at: Option<Time>,
+        name: Option<Data<'_>>,
+        attributes: Option<&Bound<'_, PyAny>>,
+        priority: u8,
+        timestamp_ns: Option<u64>,
+    ) -> PyResult<u64> {
+        let (options, due) = (Options { attributes, priority, timestamp_ns }, due_of(after, at, name)?);
+        options.with_event(topic, &body, |event| self.send_event(py, event, Timing::Later(&due)))
+    }
+
+    /// Like `send`, for an event that cancels the timer with this name. It is no error if there is none.
+    /// `Cluster.cancel_timer` also says whether that was in time.
+    fn cancel(&self, py: Python<'_>, topic: &str, name: Data<'_>) -> PyResult<u64> {
+        client::Event::with_cancel(topic, &name.0, |event| self.send_event(py, event, Timing::Now))
+            .map_err(to_exception)?
+    }
+
+    /// Like `send`, for an event that puts a row into a table. `expire` is as for `Table.put`.
+    #[pyo3(signature = (table, key, value, *, expire=None))]
+    fn put(
+        &self,
+        py: Python<'_>,
+        table: &str,
+        key: Data<'_>,
+        value: Data<'_>,
+        expire: Option<Expiry>,
+    ) -> PyResult<u64> {
+        client::Event::with_row(table, &key.0, Some(&value.0), |event| {
+            self.send_event(py, event, timing_of(expire))
+        })
     }
 
     /// Like `send`, for an event that deletes a row.
     fn delete(&self, py: Python<'_>, table: &str, key: Data<'_>) -> PyResult<u64> {
-        client::Event::with_row(table, &key.0, None, |event| self.send_event(py, event))
+        client::Event::with_row(table, &key.0, None, |event| self.send_event(py, event, Timing::Now))
     }
 
     /// `send_many` for a list or a tuple. `_loops.py` has the rest.

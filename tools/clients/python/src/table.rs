@@ -1,20 +1,24 @@
 //! `tercet.Table`.
 
 use std::borrow::Cow;
+use std::hash::{Hash, Hasher};
+use std::time::Duration;
 
 use client::Error;
 use pyo3::exceptions::PyUserWarning;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyType};
+use pyo3::types::{PyBytes, PyTuple, PyType};
 use tercet_common::Pool;
 
-use crate::call::{call, release};
-use crate::error::bad_input;
+use crate::call::{Timeout, call, release};
+use crate::error::{bad_input, to_exception};
 use crate::event::Data;
-use crate::pickle::{Reduced, reduce};
+use crate::pickle::{Reduced, reduce, split_fields};
+use crate::time::{Delay, Expiry, Lock, to_seconds};
 use crate::watcher::Watcher;
 
 const ALL_KEYS: Data<'static> = Data(Cow::Borrowed(&[]));
+const LOCK_EXPIRY: Delay = Delay(Duration::from_secs(10));
 
 /// The last value of each key, kept by the cluster. Open it once, and keep it: any number of threads can use it,
 /// and a forked child opens its own connections.
@@ -107,7 +111,11 @@ impl Table {
     /// With `if_row`, the key must still have this result of `get`, which can be `None`. With `if_offset`, the
     /// key's row must have exactly this offset. With `if_absent`, the key must have no row. Otherwise this stores
     /// nothing, and raises `Conflict`.
-    #[pyo3(signature = (key, value, *, if_offset=Given::No, if_absent=false, if_row=Given::No))]
+    ///
+    /// With `expire`, the cluster deletes the row after these seconds or this `timedelta`, or at this `datetime`. A
+    /// later put replaces that time, or removes it.
+    #[pyo3(signature = (key, value, *, if_offset=Given::No, if_absent=false, if_row=Given::No, expire=None))]
+    #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn put(
         &self,
         py: Python<'_>,
@@ -116,15 +124,32 @@ impl Table {
         if_offset: Given<u64>,
         if_absent: bool,
         if_row: Given<Py<Row>>,
+        expire: Option<Expiry>,
     ) -> PyResult<u64> {
-        match find_condition(py, &key.0, if_offset, if_absent, if_row)? {
-            Given::No => self.call(py, |table| table.put(&key.0, &value.0)),
-            // A loop that retries after a conflict would never end.
-            Given::Yes(Some(0)) => {
-                Err(bad_input("no row has the offset 0; for a new key, use `if_absent=True`"))
-            }
-            Given::Yes(offset) => self.call(py, |table| table.put_if(&key.0, &value.0, offset)),
+        let condition = find_condition(py, &key.0, if_offset, if_absent, if_row)?;
+        // A loop that retries after a conflict would never end.
+        if matches!(condition, Given::Yes(Some(0))) {
+            return Err(bad_input("no row has the offset 0; for a new key, use `if_absent=True`"));
         }
+        self.call(py, |table| match (condition, expire) {
+            (Given::No, None) => table.put(&key.0, &value.0),
+            (Given::No, Some(Expiry(time))) => table.put_expiring(&key.0, &value.0, time),
+            (Given::Yes(offset), None) => table.put_if(&key.0, &value.0, offset),
+            (Given::Yes(offset), Some(Expiry(time))) => table.put_expiring_if(&key.0, &value.0, time, offset),
+        })
+    }
+
+    /// Takes the lock with this key, and waits until it is free. After `wait` seconds, it raises `Conflict`.
+    ///
+    /// The lock is a row that expires after `expire` seconds, and that a thread renews. So it ends with its
+    /// program, and survives an outage of about half of that time.
+    #[pyo3(signature = (key, *, expire=LOCK_EXPIRY, wait=Timeout::FOREVER), text_signature = "($self, key, *, expire=10.0, wait=None)")]
+    fn lock(&self, py: Python<'_>, key: Data<'_>, expire: Delay, wait: Timeout) -> PyResult<Lock> {
+        let lock = self.call(py, |table| table.lock(&key.0, expire.0, wait.get()))?;
+        let key = String::from_utf8_lossy(&key.0);
+        let text =
+            format!("another program has the lock '{}' of the table '{}'", key.escape_debug(), self.name);
+        lock.map(Lock::new).ok_or_else(|| to_exception(Error::Conflict { text }))
     }
 
     /// Deletes a row, and returns the offset of that event. It is no error if the key has no row.
@@ -184,7 +209,6 @@ impl Drop for Table {
 
 /// A key and its last value.
 #[pyclass(frozen, get_all, eq, hash, module = "tercet")]
-#[derive(PartialEq, Eq, Hash)]
 pub struct Row {
     /// Its key.
     key: Vec<u8>,
@@ -192,20 +216,35 @@ pub struct Row {
     value: Vec<u8>,
     /// The offset of the event that has put it. This is the row's version.
     offset: u64,
+    /// The seconds until it expires, as of the read. `None`: it doesn't expire.
+    expires_in: Option<f64>,
 }
 
-type RowFields = (Vec<u8>, Vec<u8>, u64);
+/// Two reads of one row are equal, although its time runs.
+impl PartialEq for Row {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.key, &self.value, self.offset) == (&other.key, &other.value, other.offset)
+    }
+}
+
+impl Hash for Row {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.key, &self.value, self.offset).hash(state);
+    }
+}
+
+type RowFields = (Vec<u8>, Vec<u8>, u64, Option<f64>);
 
 #[pymethods]
 impl Row {
     fn __reduce__<'py>(&self, py: Python<'py>) -> Reduced<'py, RowFields> {
-        reduce::<Self, _>(py, (self.key.clone(), self.value.clone(), self.offset))
+        reduce::<Self, _>(py, (self.key.clone(), self.value.clone(), self.offset, self.expires_in))
     }
 
     #[classmethod]
-    fn _restore(_class: &Bound<'_, PyType>, fields: RowFields) -> Self {
-        let (key, value, offset) = fields;
-        Self { key, value, offset }
+    fn _restore(_class: &Bound<'_, PyType>, fields: &Bound<'_, PyTuple>) -> PyResult<Self> {
+        let ((key, value, offset), (expires_in,)) = split_fields(fields, 3)?;
+        Ok(Self { key, value, offset, expires_in })
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
@@ -216,7 +255,7 @@ impl Row {
 
 impl From<client::Row> for Row {
     fn from(row: client::Row) -> Self {
-        Self { key: row.key, value: row.value, offset: row.offset }
+        Self { key: row.key, value: row.value, offset: row.offset, expires_in: row.expiry.map(to_seconds) }
     }
 }
 

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use client::Client;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyType};
+use pyo3::types::{PyBytes, PyTuple, PyType};
 
 use crate::call::{AsClient, Found, Timeout, arm, copy_descriptor, wait_for};
 use crate::error::to_exception;
 use crate::handle::Handle;
-use crate::pickle::{Reduced, reduce};
+use crate::pickle::{Reduced, reduce, split_fields};
+use crate::time::to_seconds;
 
 /// Follows a table: an iterator of changes, for one thread at a time.
 ///
@@ -35,7 +36,7 @@ impl Watcher {
             return Ok(Found::End);
         }
         let change = watcher.next(Duration::ZERO).map_err(|error| to_exception(error.for_watcher()))?;
-        Ok(change.map_or(Found::Later, |change| Found::Some(change.into())))
+        Ok(change.map_or(Found::Later, |change| Found::Some(Change::new(change, watcher.was_expiry()))))
     }
 }
 
@@ -93,20 +94,34 @@ pub struct Change {
     value: Vec<u8>,
     /// The offset of the event. For the mark: the last event that the rows include, or 0.
     offset: u64,
+    /// For a put that expires: the seconds that are left, or for a later change those from its event on.
+    expires_in: Option<f64>,
+    /// Whether the cluster has written this delete, because its row was due.
+    is_expiry: bool,
 }
 
-type ChangeFields = (String, Vec<u8>, Vec<u8>, u64);
+type ChangeFields = (String, Vec<u8>, Vec<u8>, u64, Option<f64>, bool);
 
 #[pymethods]
 impl Change {
     fn __reduce__<'py>(&self, py: Python<'py>) -> Reduced<'py, ChangeFields> {
-        reduce::<Self, _>(py, (self.kind.clone(), self.key.clone(), self.value.clone(), self.offset))
+        reduce::<Self, _>(
+            py,
+            (
+                self.kind.clone(),
+                self.key.clone(),
+                self.value.clone(),
+                self.offset,
+                self.expires_in,
+                self.is_expiry,
+            ),
+        )
     }
 
     #[classmethod]
-    fn _restore(_class: &Bound<'_, PyType>, fields: ChangeFields) -> Self {
-        let (kind, key, value, offset) = fields;
-        Self { kind, key, value, offset }
+    fn _restore(_class: &Bound<'_, PyType>, fields: &Bound<'_, PyTuple>) -> PyResult<Self> {
+        let ((kind, key, value, offset), (expires_in, is_expiry)) = split_fields(fields, 4)?;
+        Ok(Self { kind, key, value, offset, expires_in, is_expiry })
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
@@ -115,13 +130,15 @@ impl Change {
     }
 }
 
-impl From<client::Change> for Change {
-    fn from(change: client::Change) -> Self {
+impl Change {
+    pub fn new(change: client::Change, is_expiry: bool) -> Self {
+        let expires_in =
+            if let client::Change::Put(row) = &change { row.expiry.map(to_seconds) } else { None };
         let (kind, key, value, offset) = match change {
             client::Change::Put(row) => ("put", row.key, row.value, row.offset),
             client::Change::Delete { key, offset } => ("delete", key, Vec::new(), offset),
             client::Change::CaughtUp { offset } => ("caught_up", Vec::new(), Vec::new(), offset),
         };
-        Self { kind: kind.to_owned(), key, value, offset }
+        Self { kind: kind.to_owned(), key, value, offset, expires_in, is_expiry }
     }
 }

@@ -22,6 +22,7 @@ from ._tercet import (
     Consumer,
     ConsumerStatus,
     Event,
+    Lock,
     NodeStatus,
     Outputs,
     Publisher,
@@ -29,6 +30,7 @@ from ._tercet import (
     Subscriber,
     Table,
     TableStatus,
+    Timer,
     Watcher,
 )
 
@@ -48,6 +50,7 @@ __all__ = [
     "Error",
     "Event",
     "LimitReached",
+    "Lock",
     "NodeStatus",
     "NotAcknowledged",
     "NotFound",
@@ -61,6 +64,7 @@ __all__ = [
     "SystemFailure",
     "Table",
     "TableStatus",
+    "Timer",
     "Unavailable",
     "Watcher",
 ]

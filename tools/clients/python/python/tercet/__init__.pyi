@@ -21,6 +21,7 @@ __all__ = [
     "Error",
     "Event",
     "LimitReached",
+    "Lock",
     "NodeStatus",
     "NotAcknowledged",
     "NotFound",
@@ -34,6 +35,7 @@ __all__ = [
     "SystemFailure",
     "Table",
     "TableStatus",
+    "Timer",
     "Unavailable",
     "Watcher",
 ]
@@ -41,6 +43,7 @@ __all__ = [
 _Filter: TypeAlias = str | Iterable[str]
 _Start: TypeAlias = str | SupportsIndex | datetime
 _Data: TypeAlias = bytes | bytearray | memoryview | str
+_Delay: TypeAlias = float | timedelta
 _Attributes: TypeAlias = Mapping[str, _Data] | Iterable[tuple[str, _Data]]
 
 class Error(Exception):
@@ -233,6 +236,14 @@ class Cluster:
         """
     def tables(self) -> list[TableStatus]:
         """All tables that have rows and that this client may read, sorted by name."""
+    def timers(self, topic: str = "*", *, count: int | None = None) -> list[Timer]:
+        """The delayed events that wait, the earliest first, and at most `count`. `topic` can be a prefix that ends
+        in "*".
+        """
+    def cancel_timer(self, topic: str, name: _Data) -> bool:
+        """Cancels a timer. `True`: its event is never published. `False`: there is no such timer, for example because
+        it has fired.
+        """
     def query(self, service: str, request: _Data, offset: int | None = None) -> bytes:
         """Asks the service that runs in the nodes, and returns its answer.
 
@@ -299,8 +310,43 @@ class Publisher:
         The event is lost if the process ends before it is acknowledged, so call `flush` or `close` later, or
         use `with`. Waits while too many events aren't acknowledged.
         """
-    def put(self, table: str, key: _Data, value: _Data) -> int:
-        """Like `send`, for an event that puts a row into a table."""
+    def publish_later(
+        self,
+        topic: str,
+        body: _Data,
+        *,
+        after: _Delay | None = None,
+        at: datetime | None = None,
+        name: _Data | None = None,
+        attributes: _Attributes | None = None,
+        priority: int = 0,
+        timestamp_ns: int | None = None,
+    ) -> Ack:
+        """Like `publish`, but readers get the event when it is due: `after` seconds or a `timedelta`, or `at` a
+        `datetime`. The acknowledgement is that of its timer.
+
+        The timer fires exactly once and never early, unless it was cancelled or replaced before. It replaces a
+        waiting timer with the same topic and `name`.
+        """
+    def send_later(
+        self,
+        topic: str,
+        body: _Data,
+        *,
+        after: _Delay | None = None,
+        at: datetime | None = None,
+        name: _Data | None = None,
+        attributes: _Attributes | None = None,
+        priority: int = 0,
+        timestamp_ns: int | None = None,
+    ) -> int:
+        """Like `publish_later`, but it doesn't wait for the acknowledgement. Returns the sequence."""
+    def cancel(self, topic: str, name: _Data) -> int:
+        """Like `send`, for an event that cancels the timer with this name. It is no error if there is none.
+        `Cluster.cancel_timer` also says whether that was in time.
+        """
+    def put(self, table: str, key: _Data, value: _Data, *, expire: _Delay | datetime | None = None) -> int:
+        """Like `send`, for an event that puts a row into a table. `expire` is as for `Table.put`."""
     def delete(self, table: str, key: _Data) -> int:
         """Like `send`, for an event that deletes a row."""
     def send_many(self, topic: str, bodies: Iterable[_Data]) -> int:
@@ -386,8 +432,27 @@ class Outputs:
 
         If the cluster doesn't answer, the attempt stores nothing and doesn't count, even if you catch the error.
         """
-    def put(self, table: str, key: _Data, value: _Data) -> None:
-        """Adds an event that puts a row into a table."""
+    def send_later(
+        self,
+        topic: str,
+        body: _Data,
+        *,
+        after: _Delay | None = None,
+        at: datetime | None = None,
+        name: _Data | None = None,
+        attributes: _Attributes | None = None,
+        priority: int = 0,
+        timestamp_ns: int | None = None,
+    ) -> None:
+        """Adds an event that readers get when it is due. Its timer is set together with the other outputs. The
+        arguments are those of `Publisher.publish_later`.
+        """
+    def cancel(self, topic: str, name: _Data) -> None:
+        """Cancels the timer with this name. It may have fired after the event that the program handles, so the
+        handler of the delayed event must check its state.
+        """
+    def put(self, table: str, key: _Data, value: _Data, *, expire: _Delay | datetime | None = None) -> None:
+        """Adds an event that puts a row into a table. `expire` is as for `Table.put`, and not for the `state`."""
     def delete(self, table: str, key: _Data) -> None:
         """Adds an event that deletes a row."""
 
@@ -496,12 +561,22 @@ class Table:
         if_offset: int | None = ...,
         if_absent: bool = False,
         if_row: Row | None = ...,
+        expire: _Delay | datetime | None = None,
     ) -> int:
         """Stores a row, and returns its offset when it is durable. For many rows, `Publisher.put` is faster.
 
         With `if_row`, the key must still have this result of `get`, which can be `None`. With `if_offset`, the
         key's row must have exactly this offset. With `if_absent`, the key must have no row. Otherwise this stores
         nothing, and raises `Conflict`.
+
+        With `expire`, the cluster deletes the row after these seconds or this `timedelta`, or at this `datetime`. A
+        later put replaces that time, or removes it.
+        """
+    def lock(self, key: _Data, *, expire: _Delay = 10.0, wait: float | None = None) -> Lock:
+        """Takes the lock with this key, and waits until it is free. After `wait` seconds, it raises `Conflict`.
+
+        The lock is a row that expires after `expire` seconds, and that a thread renews. So it ends with its
+        program, and survives an outage of about half of that time.
         """
     def delete(self, key: _Data, *, if_offset: int | None = ..., if_row: Row | None = ...) -> int:
         """Deletes a row, and returns the offset of that event. It is no error if the key has no row.
@@ -534,6 +609,9 @@ class Row:
     @property
     def offset(self) -> int:
         """The offset of the event that has put it. This is the row's version."""
+    @property
+    def expires_in(self) -> float | None:
+        """The seconds until it expires, as of the read. `None`: it doesn't expire."""
 
 @final
 class Watcher(Iterator[Change], AsyncIterator[Change]):
@@ -569,6 +647,58 @@ class Change:
     @property
     def offset(self) -> int:
         """The offset of the event. For the mark: the last event that the rows include, or 0."""
+    @property
+    def expires_in(self) -> float | None:
+        """For a put that expires: the seconds that are left, or for a later change those from its event on."""
+    @property
+    def is_expiry(self) -> bool:
+        """Whether the cluster has written this delete, because its row was due."""
+
+@final
+class Timer:
+    """A delayed event that waits."""
+    @property
+    def topic(self) -> str:
+        """The topic of the event."""
+    @property
+    def name(self) -> bytes:
+        """A timer without a name has one that begins with "~"."""
+    @property
+    def body(self) -> bytes:
+        """The body of the event."""
+    @property
+    def due_in(self) -> float:
+        """The seconds that were left when it was read."""
+    @property
+    def offset(self) -> int:
+        """The offset of the event that has set the timer."""
+
+@final
+class Lock:
+    """A lock that this program holds. A thread renews it, also while Python is busy. For any number of threads.
+
+    A `with` block releases it at its end, and raises `Conflict` if it was lost before.
+    """
+    @property
+    def token(self) -> int:
+        """The fencing token: each later holder has a higher one. A frozen program can continue after its lock has
+        expired. So pass the token to whatever the lock protects, and refuse lower ones there.
+        """
+    @property
+    def is_held(self) -> bool:
+        """Whether this program still has the lock. It turns false before the lock can have expired, and stays so.
+        It doesn't ask the cluster, so check it before each step of the work.
+        """
+    def wait_until_lost(self, timeout: float | None = None) -> bool:
+        """Waits until the lock is lost or released. `False`: it is still held after `timeout` seconds."""
+    def release(self) -> None:
+        """Lets the next program have the lock. Raises `Conflict` if it was lost before, because another program may
+        then have worked at the same time.
+        """
+    def __enter__(self) -> Self: ...
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None: ...
 
 @final
 class TableStatus:
