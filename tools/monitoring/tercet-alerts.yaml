@@ -164,6 +164,15 @@ groups:
           summary: "The tables on {{ $labels.instance }} do not work; `tercet status` says why"
           playbook: docs/playbooks/tables-are-full.md
 
+      - alert: TercetTimersLate
+        # Only the leader measures it.
+        expr: max without (instance) (tercet_timers_late_seconds) >= 10
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Timers are {{ $value | humanizeDuration }} late"
+          playbook: docs/playbooks/timers-are-late.md
+
       - alert: TercetNoSpaceForTables
         expr: tercet_disk_free_bytes < 3 * tercet_tables_bytes
         for: 1m

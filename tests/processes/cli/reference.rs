@@ -176,13 +176,18 @@ fn every_json_field_is_documented() {
     let publish = ["publish", "--servers", &servers, "--topic", "greetings", "--producer", "me", "--json"];
     let mut outputs = vec![("publish", run_with(&publish, b"hello\n"))];
     let leader = (cluster.leader() + 1).to_string();
+    let delay =
+        ["publish", "--servers", &servers, "--topic", "orders.expired", "--after", "1h", "--name", "o17"];
+    run_with(&delay, b"o17\n").expect_code(0);
     for (title, command) in [
         ("subscribe", "subscribe --count 1 --consumer mailer"),
         ("status", "status --slowest"),
         ("transfer", &format!("transfer --to {leader}")),
         ("member list", "member list"),
         ("member promote", &format!("member promote --node {leader}")),
-        ("table put", "table put prices EURUSD 1.0842"),
+        ("timer list", "timer list"),
+        ("timer cancel", "timer cancel orders.expired o17"),
+        ("table put", "table put prices EURUSD 1.0842 --expire 1h"),
         ("table get", "table get prices EURUSD"),
         ("table list", "table list"),
         ("table list TABLE", "table list prices"),

@@ -192,3 +192,17 @@ tests:
       - { eval_time: 8m, alertname: TercetNodesCannotConnect, exp_alerts: [] }
       - { eval_time: 8m, alertname: TercetFollowerBehind, exp_alerts: [] }
       - { eval_time: 8m, alertname: TercetNodeNotReady, exp_alerts: [] }
+  - name: late timers are one alert, also while the leader changes
+    interval: 15s
+    input_series:
+      - { series: 'tercet_timers_late_seconds{job="tercet", instance="a"}', values: 9 9 20 20 0x8 }
+      - { series: 'tercet_timers_late_seconds{job="tercet", instance="b"}', values: 0x3 30x8 }
+    alert_rule_test:
+      - { eval_time: 1m15s, alertname: TercetTimersLate, exp_alerts: [] }
+      - eval_time: 1m30s
+        alertname: TercetTimersLate
+        exp_alerts:
+          - exp_labels: { job: tercet, severity: warning }
+            exp_annotations:
+              summary: Timers are 30s late
+              playbook: docs/playbooks/timers-are-late.md

@@ -437,3 +437,21 @@ mod deep {
         assert!(status == 504 && text.contains("may be stored or not"), "{status} {text}");
     }
 }
+
+#[test]
+fn rows_and_events_take_times() {
+    let (_cluster, web) = start();
+    web.put("/v1/tables/t/k?expire=1h", "v");
+    let left = web.send("GET", ROW, &[], b"").headers()["tercet-expires-in-ms"].clone();
+    assert!(matches!(left.to_str().map(str::parse), Ok(Ok(1..=3_600_000_u64))), "{left:?}");
+    for query in ["after=1h&name=a", "at=2001-01-01T00:00:00Z&producer=p&sequence=1"].repeat(2) {
+        assert_eq!(web.post(&format!("/v1/events?topic=due&{query}"), &query[..2]).0, 200);
+    }
+    wait_for("the event", || (web.bodies("/v1/events?topic=due") == ["at"]).then_some(()));
+    for query in ["after=-1s", "after=1s&at=@1", "name=a", "after=1s&name=a&lines=true", "expire=1s"] {
+        assert_eq!(web.post(&format!("/v1/events?topic=due&{query}"), "x").0, 400, "{query}");
+    }
+    let timers = web.get_json("/v1/timers?topic=d*")["timers"].clone();
+    assert_eq!((timers.as_array().map(Vec::len), &timers[0]["name"]), (Some(1), &json!("a")));
+    assert_eq!([(); 2].map(|()| web.ask("DELETE", "/v1/timers?topic=due&name=a", &[], "").0), [200, 404]);
+}

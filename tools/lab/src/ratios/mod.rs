@@ -1,6 +1,7 @@
-//! `tercet-lab ratios` measures what a service, ids and tables cost. The variants run in turns, each on a new cluster of three nodes.
+//! `tercet-lab ratios` measures what a service, ids, tables and timers cost. The variants run in turns, each on a new cluster of three nodes.
 
 mod rows;
+mod timers;
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -27,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(1);
 const TABLE_RATE: u32 = 10_000;
 const SAMPLES: usize = 500;
 
-/// Measures rates and latencies with and without a service, ids or tables
+/// Measures rates and latencies with and without a service, ids, tables or timers
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// What to measure
@@ -69,6 +70,10 @@ enum Subject {
     Rows,
     /// Memory, watching, saving and starting with 100,000 and a million rows
     ManyRows,
+    /// How late timers fire, and how long 500,000 for one moment take
+    Timers,
+    /// Timers and locks through elections, and through 20 kills of the leader
+    TimerFailovers,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -93,6 +98,8 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
         Subject::Table => measure_table(args, &interrupt)?,
         Subject::Rows => rows::measure_rows(args, &interrupt)?,
         Subject::ManyRows => rows::measure_many(args, &interrupt)?,
+        Subject::Timers => timers::measure_timers(args, &interrupt)?,
+        Subject::TimerFailovers => timers::check_failovers(args, &interrupt)?,
         Subject::State => measure_state(args, &mut start(args, Variant::EmptyService, &interrupt)?)?,
     }
     Ok(ExitCode::SUCCESS)

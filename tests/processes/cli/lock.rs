@@ -1,0 +1,91 @@
+//! `tercet lock`, and the lock of the library.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tercet::Error;
+
+use super::tables::{client, printed};
+use crate::cluster::{LIMIT, Running, TestCluster, spawn, wait_for};
+
+/// `$0` of the script is the file `out` beside the nodes.
+fn lock(cluster: &TestCluster, options: &[&str], script: &str) -> Running {
+    let (servers, file) = (cluster.servers(), cluster.path("out").display().to_string());
+    let first = ["lock", "job", "--servers", &servers, "--timeout", "60s"];
+    spawn(&[&first[..], options, &["--", "sh", "-c", script, &file]].concat())
+}
+
+/// Starts a command with a child that ignores SIGTERM. Returns the id of that child too.
+fn start_stubborn(cluster: &TestCluster, expiry: &str) -> (Running, String) {
+    let _ = fs::remove_file(cluster.path("out"));
+    let script = "trap '' TERM; setsid sleep 600 & echo $! > $0; wait";
+    let running = lock(cluster, &["--expire", expiry], script);
+    let read = || fs::read_to_string(cluster.path("out")).ok()?.strip_suffix('\n').map(str::to_owned);
+    (running, wait_for("the command", read))
+}
+
+fn wait_ended(pid: &str) {
+    let stat = Path::new("/proc").join(pid).join("stat");
+    wait_for("the end of the command", || {
+        (!fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z "))).then_some(())
+    });
+}
+
+#[test]
+fn commands_take_turns_with_rising_tokens() {
+    let cluster = TestCluster::start(1);
+    let script = "echo $TERCET_LOCK_TOKEN >> $0; sleep 0.05; echo $TERCET_LOCK_TOKEN >> $0; exit 7";
+    // Without a release, the next one would wait for an hour.
+    for running in [(); 4].map(|()| lock(&cluster, &["--expire", "1h"], script)) {
+        running.wait().expect_code(7);
+    }
+    let lines = fs::read_to_string(cluster.path("out")).expect("a file");
+    let mut tokens: Vec<u64> = lines.lines().map(|line| line.parse().expect("a token")).collect();
+    assert!(tokens.is_sorted(), "{tokens:?}");
+    tokens.dedup();
+    assert_eq!((tokens.len(), printed(&cluster, "list locks")), (4, String::new()));
+}
+
+#[test]
+fn taken_lock_runs_no_command() {
+    let cluster = TestCluster::start(1);
+    let mut locks = client(&cluster).table("locks").expect("a name");
+    let held = locks.lock("job", 10 * LIMIT, Duration::ZERO).expect("a leader").expect("a free lock");
+    lock(&cluster, &["--wait", "0"], "echo ran").wait().expect_code(1).expect_line("another program has");
+    assert!(locks.lock("job", LIMIT, Duration::from_millis(10)).expect("a leader").is_none());
+    assert!(matches!(locks.lock("job", Duration::from_millis(99), LIMIT), Err(Error::BadName(_))));
+    let waiting = lock(&cluster, &[], "echo ran");
+    assert!(held.is_held() && held.release().is_ok() && !held.is_held());
+    assert_eq!(waiting.wait().expect_code(0).text(), "ran\n");
+}
+
+#[test]
+fn command_ends_with_its_lock() {
+    let cluster = TestCluster::start(1);
+    for signal in [Signal::KILL, Signal::STOP] {
+        let (running, pid) = start_stubborn(&cluster, "2s");
+        running.signal(signal);
+        wait_ended(&pid);
+        running.signal(Signal::KILL);
+    }
+    let (running, pid) = start_stubborn(&cluster, "2s");
+    printed(&cluster, "put locks job thief");
+    running.wait().expect_code(3);
+    wait_ended(&pid);
+    assert_eq!(printed(&cluster, "get locks job"), "thief");
+}
+
+#[test]
+fn holder_learns_of_a_loss_without_the_cluster() {
+    let mut cluster = TestCluster::start(1);
+    let mut locks = client(&cluster).table("locks").expect("a name");
+    let held = locks.lock("job", Duration::from_secs(1), LIMIT).expect("a leader").expect("a free lock");
+    cluster.nodes[0].kill();
+    assert!(held.wait_until_lost(LIMIT));
+    cluster.nodes[0].start();
+    assert!(matches!(held.release(), Err(Error::LockLost { .. })));
+    let next = locks.lock("job", LIMIT, LIMIT).expect("a leader").expect("it has expired");
+    assert!(next.token() > held.token() && !held.is_held());
+}

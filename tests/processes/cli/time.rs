@@ -1,0 +1,267 @@
+//! Rows that expire and delayed events, with real nodes. The simulator checks that no timer is early.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tercet::{Change, Due, Error, Event, StartAt};
+
+use super::permissions;
+use super::tables::{client, printed, table};
+use crate::cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, use_certificate, wait_for};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// `words` are separated by spaces.
+fn command(cluster: &TestCluster, words: &str, input: impl AsRef<[u8]>) -> CommandOutput {
+    let servers = cluster.servers();
+    let timeout: &[&str] = if words.contains("--timeout") || words.starts_with("subscribe") {
+        &[]
+    } else {
+        &["--timeout", "60s"]
+    };
+    let words: Vec<_> = words.split(' ').collect();
+    run_with(&[&words[..], &["--servers", &servers], timeout].concat(), input.as_ref())
+}
+
+/// The names of the timers that wait.
+fn list(cluster: &TestCluster) -> Vec<String> {
+    let timers = client(cluster).timers().list("*", usize::MAX).expect("a leader");
+    timers.into_iter().map(|timer| String::from_utf8(timer.name).expect("text")).collect()
+}
+
+fn read(cluster: &TestCluster, topic: &str) -> Vec<Value> {
+    command(cluster, &format!("subscribe --topic {topic} --until-end --json"), "").expect_code(0).json_lines()
+}
+
+/// Returns the bodies of the topic when only these timers are left.
+fn wait_fired(cluster: &TestCluster, topic: &str, left: &[&str]) -> Vec<Value> {
+    wait_for("the timers", || (list(cluster) == left).then_some(()));
+    read(cluster, topic).iter().map(|event| event["body"].clone()).collect()
+}
+
+#[test]
+fn rows_expire_unless_they_are_put_again() {
+    let cluster = TestCluster::start(1);
+    printed(&cluster, "put quotes kept 1 --expire 1h");
+    let left = table(&cluster, "get quotes kept --json").json()["expires_in_ms"].as_u64();
+    assert!(matches!(left, Some(1..=3_600_000)), "{left:?}");
+    printed(&cluster, "put quotes kept 2");
+    printed(&cluster, "put quotes later 3 --expire-at 2090-01-01T00:00:00Z");
+    let mut quotes = client(&cluster).table("quotes").expect("a name");
+    let mut watcher = quotes.watch("short").expect("a leader");
+    let mut next = || (watcher.next(LIMIT).expect("a node").expect("a change"), watcher.was_expiry());
+    assert_eq!(next(), (Change::CaughtUp { offset: 3 }, false));
+    let deleted = |offset| Change::Delete { key: b"short".to_vec(), offset };
+    for (time, offset) in [("--expire 1ms", 5), ("--expire-at 2001-01-01T00:00:00Z", 7)] {
+        printed(&cluster, &format!("put quotes short 4 --if-absent {time}"));
+        assert!(matches!(next(), (Change::Put(row), false) if row.expiry.is_some()));
+        assert_eq!(next(), (deleted(offset), true));
+    }
+    quotes.delete("short").expect("a leader");
+    assert_eq!(next(), (deleted(8), false));
+    assert_eq!(
+        table(&cluster, "list quotes --json").json()["rows"],
+        json!([
+            { "key": "kept", "value": "2", "offset": 2 },
+            { "key": "later", "value": "3", "offset": 3, "expires_at_unix_ms": 3_786_912_000_000_u64 },
+        ])
+    );
+}
+
+#[test]
+fn timers_fire_once_unless_cancelled_or_moved() {
+    let cluster = TestCluster::start(1);
+    for (name, time) in [("a", "--after 3h"), ("b", "--at 2090-01-01T00:00:00Z"), ("c", "--after 1h")] {
+        command(&cluster, &format!("publish --topic due {time} --name {name}"), name).expect_code(0);
+    }
+    assert_eq!(wait_fired(&cluster, "due", &["c", "a", "b"]), [""; 0]);
+    assert!(command(&cluster, "timer list", "").text().contains("2090-01-01"));
+    command(&cluster, "timer cancel due c", "").expect_code(0);
+    command(&cluster, "timer cancel due c", "").expect_code(1).expect_line("has no timer 'c'");
+    command(&cluster, "publish --topic due --after 0s --name a", "moved").expect_code(0);
+    assert_eq!(wait_fired(&cluster, "due", &["b"]), ["moved"]);
+    command(&cluster, "timer cancel due a", "").expect_code(1).expect_line("may have fired");
+    // A repeated run and a repeated id each delay an event once.
+    for words in ["--producer p", "--producer p", "--id id", "--id id"] {
+        command(&cluster, &format!("publish --topic twice --after 1ms {words}"), "{\"id\":1}\n")
+            .expect_code(0);
+    }
+    assert_eq!(wait_fired(&cluster, "twice", &["b"]).len(), 2);
+    command(&cluster, "publish --topic twice --after 2ms --producer p", "{\"id\":1}\n")
+        .expect_code(2)
+        .expect_line("another time");
+}
+
+#[test]
+fn bad_times_store_nothing() {
+    let cluster = TestCluster::start(1);
+    let long = format!("publish --after 1s --topic {}", "t".repeat(243));
+    for (words, reason) in [
+        ("publish --topic t --after -1s", "negative"),
+        ("publish --topic t --after 1s --at 2090-01-01T00:00:00Z", "cannot be used with"),
+        ("publish --topic t --at 2200-01-01T00:00:00Z", "100 years"),
+        ("publish --topic t --after 40000d", "100 years"),
+        ("publish --topic t --after 1s --rows --key k", "cannot be used with"),
+        ("publish --topic t --after 1s --name n", "exactly one line"),
+        ("publish --topic t --name n", "--after"),
+        ("publish --topic tercet.later.t --after 1s", "leave out"),
+        (&long, "at most 242 bytes"),
+        ("table put t k v --expire -1s", "negative"),
+        ("table import tercet.later.t", "--timers"),
+    ] {
+        command(&cluster, words, "{\"k\":1}\n{\"k\":2}\n").expect_code(2).expect_line(reason);
+    }
+    let row = Event::new("t", "v").with_attributes(&[("key", b"k"), ("tercet.row", b"put t")]);
+    let refused = client(&cluster).publisher("p").expect("a leader").publish_later(row, Due::after(HOUR));
+    assert!(matches!(refused, Err(Error::BadName(text)) if text.contains("a row can't be delayed")));
+    let totals = client(&cluster).table("totals").expect("a name");
+    let _consumer = totals.consumer("sums", StartAt::Earliest, &["orders"]).expect("a leader");
+    table(&cluster, "put totals k v --expire 1s").expect_code(2).expect_line("state of the consumer 'sums'");
+    cluster.assert_events(b"");
+}
+
+#[test]
+fn old_cluster_refuses_times() {
+    let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 7);
+    for words in ["publish --topic t --after 1s", "table put t k v --expire 1s"] {
+        let output = command(&cluster, words, "a\n");
+        assert_ne!(output.code, Some(0), "{words}");
+        output.expect_line("timers need cluster version 8");
+    }
+    cluster.assert_events(b"");
+    printed(&cluster, "put t k v");
+    assert_eq!(printed(&cluster, "list t"), "k\tv\t1\n");
+}
+
+#[test]
+fn full_tables_fire_timers_and_renew_locks() {
+    let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 4000);
+    let mut rows = client(&cluster).table("t").expect("a name");
+    let lease = rows.put_expiring("lease", "me", HOUR).expect("a leader");
+    command(&cluster, "publish --topic due --after 1h --name n", "later").expect_code(0);
+    rows.put("large", [0; 2000]).expect("a leader");
+    // The leader compares the size with the limit at intervals.
+    let refused = wait_for("a refusal", || {
+        let output = command(&cluster, "publish --topic other --after 1h --timeout 1s", "x");
+        Some(output).filter(|output| output.code != Some(0))
+    });
+    refused.expect_code(3).expect_line("tables.bytes_max");
+    rows.put_expiring_if("lease", "me", HOUR, Some(lease)).expect("the same size");
+    command(&cluster, "publish --topic due --after 1ms --name n", "now").expect_code(0);
+    wait_for("the event", || (read(&cluster, "due").len() == 1).then_some(()));
+}
+
+#[test]
+fn timers_have_the_permissions_of_their_topic() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster =
+        permissions::start(dir.path(), &["shop"], "[shop]\npublish = ['own', 't*']\nread = ['own', 't*']\n");
+    command(&cluster, "publish --topic secret --after 1h --name hidden", "x").expect_code(0);
+    use_certificate(Some(dir.path().join("shop.pem")));
+    command(&cluster, "publish --topic own --after 1h --name mine", "x").expect_code(0);
+    for words in [
+        "publish --topic secret --after 0s",
+        "table put tercet.later.secret k v --expire 0s",
+        "timer cancel secret hidden",
+        "table list tercet.later.secret",
+    ] {
+        let output = command(&cluster, words, "x");
+        assert!(output.code != Some(0) && !output.text().contains("hidden"), "{words}");
+        output.expect_line("may not");
+    }
+    assert_eq!(list(&cluster), ["mine"]);
+    assert!(read(&cluster, "t*").is_empty());
+    command(&cluster, "timer cancel own mine", "").expect_code(0);
+    use_certificate(Some(dir.path().join("admin.pem")));
+    assert_eq!(list(&cluster), ["hidden"]);
+}
+
+#[test]
+fn timers_survive_retention_restarts_and_restores() {
+    let mut cluster = TestCluster::start_trimmed();
+    let offset =
+        command(&cluster, "publish --topic due --after 1h --name far --json", "far").json()["last_offset"]
+            .as_u64();
+    wait_for("retention", || {
+        cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat());
+        (cluster.status()[0]["first_offset"].as_u64() > Some(offset.expect("an offset"))).then_some(())
+    });
+    let mut publisher = client(&cluster).publisher("p").expect("a leader");
+    let mut delay =
+        |body| publisher.publish_later(Event::new("due", body), Due::after(Duration::from_millis(500)));
+    delay("restart").expect("a leader");
+    cluster.kill_and_restart();
+    delay("restore").expect("a leader");
+    let backup = cluster.path("backup").to_string_lossy().into_owned();
+    run(&["backup", "--servers", &cluster.servers(), "--output", &backup]).expect_code(0);
+    cluster.restore(&backup);
+    assert_eq!(wait_fired(&cluster, "due", &["far"]), ["restart", "restore"]);
+}
+
+#[test]
+fn timers_fire_after_a_takeover() {
+    let mut cluster = TestCluster::start(1);
+    let standby = cluster.add_standby();
+    command(&cluster, "publish --topic due --after 1h --name far", "far").expect_code(0);
+    command(&cluster, "publish --topic due --after 1s", "near").expect_code(0);
+    wait_for("the copy", || {
+        (cluster.read(standby, "tercet.later.due").starts_with(b"far\nnear\n")).then_some(())
+    });
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    let copy = cluster.nodes.pop().expect("the standby node").data_dir.display().to_string();
+    cluster.restore(&copy);
+    assert_eq!(wait_fired(&cluster, "due", &["far"]), ["near"]);
+}
+
+#[test]
+fn copies_fire_no_timer_twice() {
+    let (original, copy) = (TestCluster::start(1), TestCluster::start(1));
+    command(&original, "publish --topic due --after 0s --producer p", "once").expect_code(0);
+    assert_eq!(wait_fired(&original, "due", &[]), ["once"]);
+    command(&original, "publish --topic due --after 1h --name far", "far").expect_code(0);
+    printed(&original, "put quotes k v --expire 1h");
+    // A mirror can even have the name of the first producer.
+    let events = command(&original, "subscribe --until-end --json", "").stdout;
+    command(&copy, "publish --producer p", events).expect_code(0);
+    command(&copy, "publish --topic due --after 0s", "last").expect_code(0);
+    assert_eq!(wait_fired(&copy, "due", &[]), ["once", "last"]);
+    for (table, option) in [("quotes", ""), ("tercet.later.due", " --timers")] {
+        let rows = printed(&original, &format!("export {table}"));
+        assert!(rows.contains("\"expires_in_ms\":"), "{rows}");
+        command(&copy, &format!("table import {table}{option}"), rows).expect_code(0);
+    }
+    assert_eq!(list(&copy), ["far"]);
+    assert!(table(&copy, "get quotes k --json").json()["expires_in_ms"].as_u64() <= Some(3_600_000));
+    assert_eq!(copy.status()[0]["counters"]["timers"], 2);
+}
+
+#[test]
+fn attributes_of_older_programs_set_no_timer() {
+    let cluster = TestCluster::start(1);
+    let mut publisher = client(&cluster).publisher("old").expect("a leader");
+    for name in ["tercet.after", "tercet.at", "tercet.expired"] {
+        let attributes = [("key", name.as_bytes()), ("tercet.row", b"put t"), (name, b"1")];
+        publisher.publish(Event::new("t", "v").with_attributes(&attributes)).expect("a leader");
+    }
+    command(&cluster, "publish --topic due --after 0s", "later").expect_code(0);
+    assert_eq!(wait_fired(&cluster, "due", &[]), ["later"]);
+    assert_eq!(printed(&cluster, "list t"), "tercet.after\tv\t1\ntercet.at\tv\t2\ntercet.expired\tv\t3\n");
+    assert_eq!(read(&cluster, "t")[0]["attributes"]["tercet.after"], "1");
+}
+
+#[test]
+fn consumers_get_only_the_delayed_event() {
+    let cluster = TestCluster::start(1);
+    command(&cluster, "publish --topic orders --after 0s", "first").expect_code(0);
+    let mut consumer = client(&cluster).consumer("c", StartAt::Earliest, "*").expect("a leader");
+    let (event, mut outputs) = consumer.begin(LIMIT).expect("a node").expect("the event");
+    assert_eq!((event.topic, event.body, event.offset), ("orders", &b"first"[..], 3));
+    outputs.send_later(Event::new("orders", "cancelled"), Due::after(HOUR).named("n")).expect("a timer");
+    outputs.cancel("orders", "n").expect("a name");
+    let second = Event::new("orders", "second").with_attributes(&[("key", b"alice")]);
+    outputs.send_later(second, Due::after(Duration::ZERO)).expect("a timer");
+    consumer.commit(outputs).expect("a leader");
+    let (event, _) = consumer.begin(LIMIT).expect("a node").expect("its own timer");
+    assert_eq!((event.body, event.attributes().collect()), (&b"second"[..], vec![("key", &b"alice"[..])]));
+    assert_eq!(list(&cluster), [""; 0]);
+}
