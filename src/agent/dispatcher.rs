@@ -31,7 +31,8 @@ use crate::protocol::client::{
     PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, TimeCount, TimeHistogram, Work,
 };
 use crate::protocol::frame::{
-    FEATURE_CLUSTER_VERSION_5, FEATURE_CLUSTER_VERSION_7, FEATURE_NOT_STORED, Frame,
+    FEATURE_CLUSTER_VERSION_5, FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8, FEATURE_NOT_STORED,
+    Frame,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -680,11 +681,12 @@ enum Handled {
     Answer(ServerMessage<'static>),
 }
 
-/// Older clients don't know the codes for ids and tables.
+/// Older clients don't know the codes for ids, tables and times.
 const fn error_code_for(code: PublishErrorCode, features: u64) -> PublishErrorCode {
     let needed = match code {
         PublishErrorCode::NeedsUpgrade => FEATURE_CLUSTER_VERSION_5,
         PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => FEATURE_CLUSTER_VERSION_7,
+        PublishErrorCode::BadTime => FEATURE_CLUSTER_VERSION_8,
         _ => 0,
     };
     if features & needed == needed { code } else { PublishErrorCode::Malformed }
@@ -751,6 +753,7 @@ fn publish_error_text(code: PublishErrorCode) -> String {
         PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => {
             "the tables take no rows now; try again".to_owned()
         }
+        PublishErrorCode::BadTime => "this row can't have a time; leave it out".to_owned(),
         PublishErrorCode::Malformed => "invalid encoding of the event; update the client".to_owned(),
         PublishErrorCode::NotAllowed => {
             "it may not use this producer; change the clients file of the nodes".to_owned()

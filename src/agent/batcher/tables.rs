@@ -36,7 +36,7 @@ impl<C: Clock> Batcher<C> {
                 format!("a row needs the attribute `key` with 1 to {KEY_BYTES_MAX} bytes"),
             )),
             Rows::Valid | Rows::Timed => self.obstacle_to_valid_rows(frame).map(|(code, text)| match code {
-                RequestErrorCode::NotAllowed => (PublishErrorCode::Malformed, text),
+                RequestErrorCode::NotAllowed => (PublishErrorCode::BadTime, text),
                 RequestErrorCode::NeedsUpgrade => (PublishErrorCode::NeedsUpgrade, text),
                 _ => (PublishErrorCode::TablesBehind, text),
             }),

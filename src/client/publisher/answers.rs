@@ -121,6 +121,11 @@ impl Core {
                 Error::EventTooLarge { what: "an event", bytes, limit }
             }
             PublishErrorCode::NeedsUpgrade => Error::NeedsUpgrade { text: refusal.text.to_owned() },
+            PublishErrorCode::BadTime => {
+                // Events before this one may be written.
+                self.may_reopen = false;
+                Error::BadName(refusal.text.to_owned())
+            }
             PublishErrorCode::Malformed | PublishErrorCode::NotAllowed => {
                 // Events before a malformed one may be written.
                 self.may_reopen &= refusal.code == PublishErrorCode::NotAllowed;

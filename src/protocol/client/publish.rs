@@ -105,6 +105,8 @@ pub enum PublishErrorCode {
     TablesFull,
     /// The same, but the leader's tables are behind or don't work.
     TablesBehind,
+    /// This row can't have a due time. Only for clients with the feature `FEATURE_CLUSTER_VERSION_8`.
+    BadTime,
 }
 
 /// Rejects the events of a frame from `sequence` on. Earlier events of the frame get their own reply.
@@ -257,6 +259,7 @@ impl PublishErrorCode {
             Self::NeedsUpgrade => (10, 0),
             Self::TablesFull => (11, 0),
             Self::TablesBehind => (12, 0),
+            Self::BadTime => (13, 0),
         }
     }
 
@@ -271,6 +274,7 @@ impl PublishErrorCode {
             10 => Self::NeedsUpgrade,
             11 => Self::TablesFull,
             12 => Self::TablesBehind,
+            13 => Self::BadTime,
             _ => return None,
         };
         (read.parts() == (code, detail)).then_some(read)

@@ -304,6 +304,7 @@ fn publish_message() -> impl Strategy<Value = ServerMessage<'static>> {
         Just(PublishErrorCode::UnknownProducer),
         any::<u32>().prop_map(|limit_bytes| PublishErrorCode::EventTooLarge { limit_bytes }),
         Just(PublishErrorCode::Malformed),
+        Just(PublishErrorCode::BadTime),
         Just(PublishErrorCode::NotAllowed),
         Just(PublishErrorCode::NeedsUpgrade),
     ];

@@ -69,7 +69,7 @@ fn rows_expire_unless_they_are_put_again() {
 }
 
 #[test]
-fn timers_fire_once_unless_cancelled_or_moved() {
+fn pitfall_76_timers_fire_once_unless_cancelled() {
     let cluster = TestCluster::start(1);
     for (name, time) in [("a", "--after 3h"), ("b", "--at 2090-01-01T00:00:00Z"), ("c", "--after 1h")] {
         command(&cluster, &format!("publish --topic due {time} --name {name}"), name).expect_code(0);

@@ -505,6 +505,7 @@ fn refuse_events(
         PublishErrorCode::UnknownProducer | PublishErrorCode::NotAllowed => &counters.refused_producer,
         PublishErrorCode::EventTooLarge { .. }
         | PublishErrorCode::Malformed
+        | PublishErrorCode::BadTime
         | PublishErrorCode::NeedsUpgrade => &counters.refused_event,
         PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => &counters.refused_rows,
     };

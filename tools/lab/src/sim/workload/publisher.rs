@@ -484,6 +484,7 @@ impl Publisher {
             | PublishErrorCode::NotAllowed
             | PublishErrorCode::TablesFull
             | PublishErrorCode::TablesBehind
+            | PublishErrorCode::BadTime
             | PublishErrorCode::EventTooLarge { .. } => Step::Fail(Violation::new(
                 "acknowledged events are durable",
                 format!("p{} with identity {:?} was refused: {code:?}", self.producer, self.identity),
