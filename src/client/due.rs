@@ -148,7 +148,7 @@ pub(crate) fn check_timer_name(name: &[u8]) -> Result<(), Error> {
 }
 
 impl Timing<'_> {
-    /// Passes the event to `send` as this producer must write it. `unnamed` returns a text that no other timer of the topic has.
+    /// Passes the event to `send` as this producer must write it. `unnamed` returns a text that no other timer of this writer has.
     pub(crate) fn apply<T>(
         self,
         event: Event<'_>,
@@ -166,7 +166,9 @@ impl Timing<'_> {
             return send(event.with_attributes(&[&[time], event.attributes].concat()));
         };
         let table = later_table(event.topic)?;
-        let name = name.clone().unwrap_or_else(|| (UNNAMED_PREFIX.to_owned() + &unnamed()).into_bytes());
+        // The time tells it from the timers of another cluster, and from those that a consumer has set before a reset.
+        let generate = || format!("{UNNAMED_PREFIX}{}-{now_unix_ns:x}", unnamed()).into_bytes();
+        let name = name.clone().unwrap_or_else(generate);
         check_timer_name(&name)?;
         // With the mark of a repeated dead letter, the timer would be no row.
         let given = event.attributes.iter().copied().filter(|(name, _)| *name != DEAD_LETTER_ATTRIBUTE);

@@ -87,7 +87,7 @@ impl TopicFilter {
         match (self, other) {
             (Self::All, _) => true,
             (_, Self::Exact(topic)) => self.matches(topic),
-            (Self::Prefix(prefix), Self::Prefix(longer)) => longer.starts_with(&**prefix),
+            (Self::Prefix(prefix), Self::Prefix(longer)) => matches_prefix(longer, prefix),
             _ => false,
         }
     }

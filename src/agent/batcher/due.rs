@@ -1,6 +1,6 @@
 //! Connects the due times of rows with the leader's clocks (decision 0032).
 
-use super::Batcher;
+use super::{Batcher, Peer};
 use crate::agent::commands::{PublishFrame, Rows};
 use crate::agent::service::DueQuestion;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
@@ -28,8 +28,13 @@ impl<C: Clock> Batcher<C> {
         if tables.is_used() && self.cx.raft.is_leader() { tables.first_due_ns() } else { [None; 2] }
     }
 
-    /// The time of each clock on which a row waits. One wrong wall clock changes nothing.
-    fn read_due_clocks(&self, [_, first_unix_ns]: [Option<u64>; 2]) -> [Option<u64>; 2] {
+    /// The time of each clock on which a row waits. One wrong wall clock changes nothing. `missing_ns` stands for each voter whose
+    /// clock is not known.
+    fn read_due_clocks(
+        &self,
+        [_, first_unix_ns]: [Option<u64>; 2],
+        missing_ns: Option<u64>,
+    ) -> [Option<u64>; 2] {
         let (membership, now_ns) = (self.cx.raft.membership(), self.cx.now_ns);
         let read = |node| {
             if node == self.cx.settings.node_id {
@@ -39,7 +44,7 @@ impl<C: Clock> Batcher<C> {
             let age_ns = now_ns.saturating_sub(received_ns);
             (age_ns <= CLOCK_AGE_NS_MAX).then(|| unix_ns.saturating_add(age_ns))
         };
-        let clocks_ns = || membership.voters().iter().copied().filter_map(read).collect();
+        let clocks_ns = || membership.voters().iter().filter_map(|node| read(*node).or(missing_ns)).collect();
         let unix_ns = first_unix_ns.and_then(|_| find_majority_time(clocks_ns(), membership.quorum()));
         [Some(self.cx.log.log_time_ns(now_ns)), unix_ns]
     }
@@ -51,7 +56,7 @@ impl<C: Clock> Batcher<C> {
         if first_ns == [None; 2] && !self.publishing.awaits_due_rows() {
             return 0;
         }
-        let now_ns = self.read_due_clocks(first_ns);
+        let now_ns = self.read_due_clocks(first_ns, None);
         let Self { services, publishing, cx, .. } = self;
         let tables = &mut services[Tables as usize];
         tables.take_due_rows().for_each(|(number, page)| publishing.note_due_rows(number, page));
@@ -72,13 +77,14 @@ impl<C: Clock> Batcher<C> {
         work
     }
 
-    /// As leader: for how long the next row has been due. It is negative while that row waits. Without the clocks of a majority, this
-    /// node's clock shows the delay.
+    /// As leader: for how long the next row has been due. It is negative while that row waits. The voters whose clocks are missing
+    /// count as ahead, so a clock that holds timers back doesn't hide that.
     pub fn measure_lateness_ns(&self) -> Option<i128> {
         let first_ns = self.first_due_ns();
+        let is_known = |now_ns: &u64| *now_ns < u64::MAX;
         let now_ns = self
-            .read_due_clocks(first_ns)
-            .map(|now_ns| now_ns.unwrap_or_else(|| self.publishing.clock().unix_ns()));
+            .read_due_clocks(first_ns, Some(u64::MAX))
+            .map(|now_ns| now_ns.filter(is_known).unwrap_or_else(|| self.publishing.clock().unix_ns()));
         first_ns
             .iter()
             .zip(now_ns)
@@ -88,7 +94,10 @@ impl<C: Clock> Batcher<C> {
 
     /// Whether the log needs an entry that only moves its time on.
     pub(super) fn needs_time_for_rows(&self) -> bool {
-        self.cx.log.quiet_ns(self.cx.now_ns) > QUIET_NS_MAX
+        let quiet_ns = self.cx.log.quiet_ns(self.cx.now_ns);
+        // A node that has just started knows only the time of the last entry.
+        let is_new = |peer: &Peer| peer.link.is_some() && peer.linked_ns + quiet_ns > self.cx.now_ns;
+        (quiet_ns > QUIET_NS_MAX || self.peers.iter().any(is_new))
             && self.first_due_ns()[DueClock::Log as usize].is_some()
             && self.publishing.has_capacity(&self.cx)
     }
@@ -98,6 +107,8 @@ impl<C: Clock> Batcher<C> {
         if frame.rows != Rows::Timed || !self.cx.raft.is_leader() {
             return None;
         }
+        // A delay counts from its entry, and the request may have arrived during a pause after this turn began.
+        self.cx.now_ns = self.publishing.clock().now_ns().max(self.cx.now_ns);
         let rows = self.publishing.find_timed_rows(frame);
         let old = self.members.obstacle_to("timers", TIMES_SINCE, &self.peers, &self.cx);
         let invalid = rows.iter().find_map(|(event, row)| self.publishing.check_timed_row(event, row).err());

@@ -91,7 +91,8 @@ impl<C: Clock> Batcher<C> {
 
     /// Appends one entry and passes it to the log writer.
     pub(super) fn append(&mut self, entry: Entry) {
-        self.cx.log.append(entry.clone(), self.cx.now_ns);
+        // The time of this turn can be from before a pause. The log time would then run ahead here, and make timers early.
+        self.cx.log.append(entry.clone(), self.publishing.clock().now_ns().max(self.cx.now_ns));
         // An installed checkpoint may already contain this configuration, or a later one.
         if entry.header().kind == EntryKind::Configuration && !self.publishing.contains(entry.index()) {
             self.members.configure(&entry, &mut self.peers, &mut self.cx);

@@ -131,7 +131,9 @@ fn scan_entry(entry: &EntryView<'_>, scans: &mut [Scan<'_>], log_start: Offset, 
                 let producer = events.producers().get(event.producer_slot);
                 producer.is_some_and(|producer| consumer_of(producer.name) == consumer_of(&consumer.name))
             };
-            if consumer.filter.matches(event.topic) && is_unread() && !is_output() {
+            // A consumer gets the row of a timer only if its filter names that table.
+            let is_skipped = || consumer.filter == TopicFilter::All && event.is_timer_row();
+            if consumer.filter.matches(event.topic) && is_unread() && !is_output() && !is_skipped() {
                 consumer.result =
                     if offset < log_start { Waiting::Unknown } else { Waiting::Since { age_ns } };
             } else {

@@ -21,7 +21,7 @@ const BODY_BYTES: usize = 40;
 
 #[derive(Subcommand)]
 pub enum TimerCommand {
-    /// Show the delayed events that wait, the next one first
+    /// Show the delayed events that wait, the next one first. Topics that this client may not read are left out
     List {
         /// A topic, or a prefix that ends in *
         #[arg(long, default_value = "*")]

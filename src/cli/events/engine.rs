@@ -396,7 +396,8 @@ fn parse_line<'a>(
     duplicates: &Duplicates,
 ) -> Result<Result<InputEvent<'a>, (&'static str, String)>, String> {
     if duplicates.fields.are_exported {
-        return Ok(InputEvent::parse_row(topic, line)?.map_err(|reason| ("key", reason)));
+        return Ok(InputEvent::parse_row(topic, line, &duplicates.fields.id_prefix)?
+            .map_err(|reason| ("key", reason)));
     }
     let event =
         if duplicates.is_json() { InputEvent::parse(topic, line)? } else { InputEvent::plain(topic, line) };

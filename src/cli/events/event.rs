@@ -100,9 +100,8 @@ struct RowLine {
     expires_at_unix_ms: Option<u64>,
     /// Only the row of a timer has it.
     event: Option<DelayedLine>,
-    // It gets another version.
-    #[serde(default, rename = "offset")]
-    _offset: IgnoredAny,
+    /// The row gets another version.
+    offset: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -183,7 +182,7 @@ impl<'a> InputEvent<'a> {
     }
 
     /// The put of an exported row. The inner error says why its key is not valid.
-    pub fn parse_row(table: &'a str, line: &[u8]) -> Result<Result<Self, String>, String> {
+    pub fn parse_row(table: &'a str, line: &[u8], id_prefix: &str) -> Result<Result<Self, String>, String> {
         let line: RowLine = serde_json::from_slice(line).map_err(|error| explain(&error))?;
         let body = Cow::Owned(choose_bytes("value", line.value, line.value_base64)?);
         let time = match (
@@ -211,9 +210,13 @@ impl<'a> InputEvent<'a> {
                 event.mark_as_put();
             }
             (Some(DelayedLine { attributes, priority, timestamp_unix_ns }), Some((topic, time))) => {
+                // With an id, a repeated import doesn't set a timer again that has fired meanwhile.
+                let (name, offset) = (crc32fast::hash(&key), line.offset.unwrap_or(0));
+                let id = format!("{id_prefix}timer/{offset}-{timestamp_unix_ns}-{name:x}");
                 (event.topic, event.due) = (topic.into(), Some(Due::from(time).named(key)));
                 (event.priority, event.timestamp_unix_ns) = (priority, Some(timestamp_unix_ns));
                 event.attributes = decode_attributes(attributes)?;
+                event.set(ID_ATTRIBUTE, id);
             }
             (Some(_), None) => {
                 return Err("it is a timer, so it needs a time, the table tercet.later.TOPIC, and --timers"

@@ -58,6 +58,8 @@ struct State {
     is_released: bool,
     /// The thread has deleted the row, or given that up.
     has_ended: bool,
+    /// At the release, somebody else had deleted or replaced the row.
+    was_removed: bool,
 }
 
 /// Writes the lock's row.
@@ -199,12 +201,12 @@ impl Holder {
     }
 
     fn end(mut self, lease: &Lease) {
-        if self.version.is_some() {
-            // The row expires if this fails.
-            let _ = self.write(false);
-        }
+        // The row expires if the delete fails. That can also happen while the delete is on its way.
+        let was_removed = self.version.is_some()
+            && matches!(self.write(false), Ok(Written::Taken(_) | Written::Free))
+            && self.boot_ns() < self.until_ns();
         drop(self);
-        lease.change(|state| state.has_ended = true);
+        lease.change(|state| (state.has_ended, state.was_removed) = (true, was_removed));
     }
 }
 
@@ -376,6 +378,7 @@ impl Lock {
         let holder = self.holder.lock().unwrap_or_else(PoisonError::into_inner).take();
         holder.into_iter().for_each(|holder| holder.end(&self.lease));
         self.lease.wait(DROP_TIMEOUT, |state| state.has_ended);
+        let was_lost = was_lost || std::mem::take(&mut self.lease.lock().was_removed);
         if was_lost { Err(Error::LockLost { text: self.lease.name.clone() }) } else { Ok(()) }
     }
 

@@ -10,7 +10,7 @@ use crate::client::cluster::Cluster;
 use crate::client::due::{DueTime, check_timer_name, later_table};
 use crate::client::error::Error;
 use crate::client::subscriber::filter::Filter;
-use crate::entry::{DueClock, parse_event};
+use crate::entry::{DueClock, LATER_PREFIX, parse_event};
 use crate::protocol::client::{ReadKind, TableRead};
 
 /// A delayed event that waits.
@@ -56,6 +56,9 @@ impl Timers {
     /// # Errors
     /// The filter is not valid, a node is too old, or there is no leader in time.
     pub fn list(&self, filter: &str, count_max: usize) -> Result<Vec<Timer>, Error> {
+        if filter.starts_with(LATER_PREFIX) {
+            later_table(filter.trim_end_matches('*'))?;
+        }
         let filter = Filter::parse(&[filter])?;
         let read = |clock: DueClock| {
             let key = [&[clock as u8], filter.text().as_bytes()].concat();

@@ -10,7 +10,6 @@ use super::log::{shown, warn};
 use super::produce::read_only;
 use crate::base::clock::NS_PER_MS;
 use crate::client::{Error, StartAt};
-use crate::entry::LATER_PREFIX;
 use crate::kafka::wire::response::{Configs, Found, Metadata};
 use crate::kafka::wire::{Code, ConfigQuery, NewTopic, Partition, Refusal, is_valid_topic};
 
@@ -69,7 +68,7 @@ fn list(account: &Account) -> Vec<String> {
     }
     let mut all = account.created.list();
     all.extend(account.ends.watermarks().topics().map(str::to_owned));
-    all.into_iter().filter(|topic| !topic.starts_with(LATER_PREFIX)).collect()
+    all.into_iter().collect()
 }
 
 /// Kafka Streams asks for compaction only if its topic is unknown. Otherwise retention would delete its state in silence.

@@ -111,6 +111,8 @@ impl Refusal {
     }
 
     pub fn of_topic_name() -> Self {
-        Code::InvalidTopic.because("bad topic; use 1 to 249 letters, digits, '.', '_' and '-'")
+        Code::InvalidTopic.because(
+            "bad topic; use 1 to 249 letters, digits, '.', '_' and '-', and not the prefix 'tercet.later.'",
+        )
     }
 }

@@ -28,5 +28,7 @@ pub const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// Whether Kafka allows this name.
 pub fn is_valid_topic(topic: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
-    (1..=249).contains(&topic.len()) && topic.bytes().all(is_allowed)
+    (1..=249).contains(&topic.len())
+        && topic.bytes().all(is_allowed)
+        && !topic.starts_with(crate::entry::LATER_PREFIX)
 }

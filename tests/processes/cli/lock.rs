@@ -1,20 +1,21 @@
 //! `tercet lock`, and the lock of the library.
 
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::time::Duration;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process_group};
 use tercet::Error;
 
 use super::tables::{client, printed};
-use crate::cluster::{LIMIT, Running, TestCluster, spawn, wait_for};
+use crate::cluster::{LIMIT, Running, TestCluster, spawn_program, tercet, wait_for};
 
 /// `$0` of the script is the file `out` beside the nodes.
 fn lock(cluster: &TestCluster, options: &[&str], script: &str) -> Running {
     let (servers, file) = (cluster.servers(), cluster.path("out").display().to_string());
     let first = ["lock", "job", "--servers", &servers, "--timeout", "60s"];
-    spawn(&[&first[..], options, &["--", "sh", "-c", script, &file]].concat())
+    spawn_program(tercet().args(first).args(options).args(["--", "sh", "-c", script, &file]).process_group(0))
 }
 
 /// Starts a command with a child that ignores SIGTERM. Returns the id of that child too.
@@ -22,8 +23,13 @@ fn start_stubborn(cluster: &TestCluster, expiry: &str) -> (Running, String) {
     let _ = fs::remove_file(cluster.path("out"));
     let script = "trap '' TERM; setsid sleep 600 & echo $! > $0; wait";
     let running = lock(cluster, &["--expire", expiry], script);
-    let read = || fs::read_to_string(cluster.path("out")).ok()?.strip_suffix('\n').map(str::to_owned);
-    (running, wait_for("the command", read))
+    (running, wait_started(cluster))
+}
+
+fn wait_started(cluster: &TestCluster) -> String {
+    wait_for("the command", || {
+        fs::read_to_string(cluster.path("out")).ok()?.strip_suffix('\n').map(str::to_owned)
+    })
 }
 
 fn wait_ended(pid: &str) {
@@ -75,6 +81,34 @@ fn command_ends_with_its_lock() {
     running.wait().expect_code(3);
     wait_ended(&pid);
     assert_eq!(printed(&cluster, "get locks job"), "thief");
+}
+
+#[test]
+fn signals_leave_no_process_of_the_command() {
+    let cluster = TestCluster::start(1);
+    let script = "setsid sleep 600 & echo $! > $0; wait";
+    for (signal, is_for_group) in [(Signal::TERM, false), (Signal::KILL, true)] {
+        let _ = fs::remove_file(cluster.path("out"));
+        let running = lock(&cluster, &["--expire", "2s"], script);
+        let pid = wait_started(&cluster);
+        if is_for_group {
+            let group = Pid::from_raw(running.pid() as i32).expect("a process");
+            kill_process_group(group, signal).expect("its own group");
+        } else {
+            running.signal(signal);
+        }
+        wait_ended(&pid);
+    }
+}
+
+#[test]
+fn release_reports_a_deleted_row() {
+    let cluster = TestCluster::start(1);
+    let mut locks = client(&cluster).table("locks").expect("a name");
+    let held = locks.lock("job", 10 * LIMIT, LIMIT).expect("a leader").expect("a free lock");
+    locks.delete("job").expect("a leader");
+    // The release waits only a second for the cluster, and the next call has its result.
+    wait_for("the loss", || matches!(held.release(), Err(Error::LockLost { .. })).then_some(()));
 }
 
 #[test]

@@ -25,8 +25,13 @@ fn command(cluster: &TestCluster, words: &str, input: impl AsRef<[u8]>) -> Comma
 
 /// The names of the timers that wait.
 fn list(cluster: &TestCluster) -> Vec<String> {
-    let timers = client(cluster).timers().list("*", usize::MAX).expect("a leader");
-    timers.into_iter().map(|timer| String::from_utf8(timer.name).expect("text")).collect()
+    let timers = command(cluster, "timer list --json", "").expect_code(0).json()["timers"].take();
+    timers
+        .as_array()
+        .into_iter()
+        .flatten()
+        .flat_map(|timer| timer["name"].as_str().map(str::to_owned))
+        .collect()
 }
 
 fn read(cluster: &TestCluster, topic: &str) -> Vec<Value> {
@@ -106,6 +111,8 @@ fn bad_times_store_nothing() {
         ("publish --topic t --name n", "--after"),
         ("publish --topic tercet.later.t --after 1s", "leave out"),
         (&long, "at most 242 bytes"),
+        ("publish --topic t --producer tercet*timers", "the cluster's timers"),
+        ("timer list --topic tercet.later.t", "leave out"),
         ("table put t k v --expire -1s", "negative"),
         ("table import tercet.later.t", "--timers"),
     ] {
@@ -116,7 +123,7 @@ fn bad_times_store_nothing() {
     assert!(matches!(refused, Err(Error::BadName(text)) if text.contains("a row can't be delayed")));
     let totals = client(&cluster).table("totals").expect("a name");
     let _consumer = totals.consumer("sums", StartAt::Earliest, &["orders"]).expect("a leader");
-    table(&cluster, "put totals k v --expire 1s").expect_code(2).expect_line("state of the consumer 'sums'");
+    assert!(table(&cluster, "put totals k v --expire 1s").expect_code(2).stderr.contains("can't expire"));
     cluster.assert_events(b"");
 }
 
@@ -222,7 +229,7 @@ fn copies_fire_no_timer_twice() {
     printed(&original, "put quotes k v --expire 1h");
     // A mirror can even have the name of the first producer.
     let events = command(&original, "subscribe --until-end --json", "").stdout;
-    command(&copy, "publish --producer p", events).expect_code(0);
+    command(&copy, "publish --input-format json --producer p", events).expect_code(0);
     command(&copy, "publish --topic due --after 0s", "last").expect_code(0);
     assert_eq!(wait_fired(&copy, "due", &[]), ["once", "last"]);
     for (table, option) in [("quotes", ""), ("tercet.later.due", " --timers")] {
@@ -236,6 +243,36 @@ fn copies_fire_no_timer_twice() {
 }
 
 #[test]
+fn imported_timers_fire_once_and_replace_none() {
+    let (original, copy) = (TestCluster::start(1), TestCluster::start(1));
+    for (cluster, body) in [(&original, "moved"), (&copy, "own")] {
+        command(cluster, "publish --topic due --after 1h", body).expect_code(0);
+    }
+    let mut timer = table(&original, "export tercet.later.due").json();
+    timer["expires_in_ms"] = 0.into();
+    let own = list(&copy);
+    for _ in 0..2 {
+        command(&copy, "table import tercet.later.due --timers", timer.to_string()).expect_code(0);
+        assert_eq!(wait_fired(&copy, "due", &[&own[0]]), ["moved"]);
+    }
+}
+
+#[test]
+fn replayed_consumer_replaces_no_unnamed_timer() {
+    let cluster = TestCluster::start(1);
+    cluster.publish("order\n");
+    for count in [1, 2] {
+        let mut consumer = client(&cluster).consumer("c", StartAt::Earliest, "").expect("a leader");
+        let (_, mut outputs) = consumer.begin(LIMIT).expect("a node").expect("the order");
+        outputs.send_later(Event::new("due", ""), Due::after(HOUR)).expect("a timer");
+        consumer.commit(outputs).and_then(|()| consumer.flush()).expect("a leader");
+        drop(consumer);
+        client(&cluster).delete_consumer("c").expect("a leader");
+        assert_eq!(list(&cluster).len(), count);
+    }
+}
+
+#[test]
 fn attributes_of_older_programs_set_no_timer() {
     let cluster = TestCluster::start(1);
     let mut publisher = client(&cluster).publisher("old").expect("a leader");
@@ -246,7 +283,7 @@ fn attributes_of_older_programs_set_no_timer() {
     command(&cluster, "publish --topic due --after 0s", "later").expect_code(0);
     assert_eq!(wait_fired(&cluster, "due", &[]), ["later"]);
     assert_eq!(printed(&cluster, "list t"), "tercet.after\tv\t1\ntercet.at\tv\t2\ntercet.expired\tv\t3\n");
-    assert_eq!(read(&cluster, "t")[0]["attributes"]["tercet.after"], "1");
+    assert_eq!(read(&cluster, "t")[0]["attributes"][2], json!(["tercet.after", { "text": "1" }]));
 }
 
 #[test]

@@ -28,6 +28,10 @@ impl<C: Clock> Publishing<C> {
             let text = "it is empty, too long or contains a control character";
             return cx.refuse(reply_to, RequestErrorCode::BadProducerName, text);
         }
+        if open.name == crate::entry::TIMERS_PRODUCER {
+            let text = "it belongs to the cluster's timers; choose another name";
+            return cx.refuse(reply_to, RequestErrorCode::BadProducerName, text);
+        }
         if !accepts_events(cx) {
             return cx.reply(BatcherReply::NotLeader { connection });
         }

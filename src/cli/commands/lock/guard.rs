@@ -56,16 +56,23 @@ pub fn run(options: &GuardOptions) -> Outcome {
             ));
         }
     };
-    let command = start(&options.command, sender)?;
+    let (command, mut is_stopped) = (start(&options.command, sender)?, false);
     let reason = loop {
         // A guard that was frozen first takes the renewals that have arrived.
         match news.recv_timeout(time_until(until_ns).min(WAIT_MAX)) {
             Ok(News::Message(0)) => break "the lock is lost",
             Ok(News::Message(signal @ ..DEADLINE_MIN)) => {
+                is_stopped = true;
                 Signal::from_named_raw(signal as i32).into_iter().for_each(|signal| send(command, signal));
             }
             Ok(News::Message(later_ns)) => until_ns = later_ns,
-            Ok(News::CommandEnded(code)) => return Ok(ExitCode::from(code)),
+            Ok(News::CommandEnded(code)) => {
+                // A shell that a signal ends leaves its current step running.
+                if is_stopped || code > 128 {
+                    end_command(&news, until_ns.min(boot_ns()).saturating_add(options.grace_ns));
+                }
+                return Ok(ExitCode::from(code));
+            }
             Ok(News::HolderEnded | News::AllEnded) => break "`tercet lock` has ended",
             Err(_) if time_until(until_ns).is_zero() => break "the lock was not renewed in time",
             Err(_) => {}
@@ -100,7 +107,11 @@ fn read_messages(descriptor: RawFd, news: Sender<News>) -> Result<(), Failure> {
 }
 
 fn start(words: &[OsString], news: Sender<News>) -> Result<Pid, Failure> {
+    // A signal for the group of `tercet lock` must not reach the guard. The command stays there, so that it can use the terminal.
+    let group = process::getpgrp();
+    process::setpgid(None, None).map_err(io::Error::from)?;
     let mut command = Command::new(&words[0]);
+    command.process_group(group.as_raw_nonzero().get());
     // SAFETY: the closure makes one system call, and allocates nothing.
     unsafe { command.pre_exec(|| Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?)) };
     let child = adopt_orphans().and_then(|()| command.args(&words[1..]).spawn());

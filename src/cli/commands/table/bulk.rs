@@ -9,7 +9,7 @@ use crate::base::units::counted;
 use crate::cli::args::connect::ClusterOptions;
 use crate::cli::events::duplicates::Duplicates;
 use crate::cli::events::engine::{Engine, Job, Stop};
-use crate::cli::events::event::Fields;
+use crate::cli::events::event::{Fields, id_prefix};
 use crate::cli::events::input::{Input, InputEnd, Rules, open_input};
 use crate::cli::events::rows::write_row;
 use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED};
@@ -89,8 +89,8 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     let rules = Rules { is_json: true, needs_objects: true, ..Rules::default() };
     let input = Input::spawn_for(source, rules, &publisher);
     let mut duplicates = Duplicates::new(cluster.clone(), table, "", (1, 1));
-    duplicates.fields =
-        Fields { are_exported: true, skips_bad_keys: options.skip_bad_keys, ..Fields::default() }.into();
+    let (skips_bad_keys, id_prefix) = (options.skip_bad_keys, id_prefix(cluster));
+    duplicates.fields = Fields { are_exported: true, skips_bad_keys, id_prefix, ..Fields::default() }.into();
     let job = Job { topic: table, producer: None, first_sequence: 1, pace: None, interrupt };
     let bar = output::progress_bar("lines");
     let (tally, outcome) = Engine::new(&mut publisher, input, duplicates, job)
@@ -116,7 +116,10 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
         let stored = counted(lines, "line is", "lines are");
         Failure::new(
             failure.code,
-            format!("{}. At least {stored} imported; it is safe to run the command again", failure.line),
+            format!(
+                "{}. At least {stored} imported; when that is solved, it is safe to run the command again",
+                failure.line
+            ),
         )
     })
 }
@@ -132,9 +135,10 @@ fn explain_stop(stop: Stop) -> Failure {
             Failure::usage(format!("{ending}. To skip such lines, use --skip-bad-keys"))
         }
         Stop::Input(ending) => Failure::usage(ending),
-        Stop::Different(_) | Stop::AckLog(_) => {
-            unreachable!("a new producer without ids has no duplicates, and no log")
-        }
+        Stop::Different(_) => Failure::usage(
+            "a timer was imported before with another body; to set it again, remove its `offset`",
+        ),
+        Stop::AckLog(_) => unreachable!("an import has no such log"),
     }
 }
 

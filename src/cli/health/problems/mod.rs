@@ -280,7 +280,7 @@ impl<'a> ClusterView<'a> {
             [one, other] => format!("the clocks of nodes {} and {} differ by {offset}", one.0, other.0),
             _ => format!("the clock is {offset} {}", if *offset_us > 0 { "ahead" } else { "behind" }),
         };
-        let advice = "Check its time synchronization. Events get wrong timestamps";
+        let advice = "Check its time synchronization. Events get wrong timestamps, and timers can be late";
         Some(finding(note, advice, "wrong-clock.md"))
     }
 

@@ -10,8 +10,8 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyTuple, PyType};
 use tercet_common::Pool;
 
-use crate::call::{Timeout, call, release};
-use crate::error::{bad_input, to_exception};
+use crate::call::{call, release};
+use crate::error::{bad_input, class};
 use crate::event::Data;
 use crate::pickle::{Reduced, reduce, split_fields};
 use crate::time::{Delay, Expiry, Lock, to_seconds};
@@ -143,13 +143,14 @@ impl Table {
     ///
     /// The lock is a row that expires after `expire` seconds, and that a thread renews. So it ends with its
     /// program, and survives an outage of about half of that time.
-    #[pyo3(signature = (key, *, expire=LOCK_EXPIRY, wait=Timeout::FOREVER), text_signature = "($self, key, *, expire=10.0, wait=None)")]
-    fn lock(&self, py: Python<'_>, key: Data<'_>, expire: Delay, wait: Timeout) -> PyResult<Lock> {
-        let lock = self.call(py, |table| table.lock(&key.0, expire.0, wait.get()))?;
+    #[pyo3(signature = (key, *, expire=LOCK_EXPIRY, wait=None), text_signature = "($self, key, *, expire=10.0, wait=None)")]
+    fn lock(&self, py: Python<'_>, key: Data<'_>, expire: Delay, wait: Option<Delay>) -> PyResult<Lock> {
+        let lock =
+            self.call(py, |table| table.lock(&key.0, expire.0, wait.map_or(Duration::MAX, |wait| wait.0)))?;
         let key = String::from_utf8_lossy(&key.0);
         let text =
             format!("another program has the lock '{}' of the table '{}'", key.escape_debug(), self.name);
-        lock.map(Lock::new).ok_or_else(|| to_exception(Error::Conflict { text }))
+        lock.map_or_else(|| Err(PyErr::from_type(class(py, "Conflict")?, text)), |lock| Ok(Lock::new(lock)))
     }
 
     /// Deletes a row, and returns the offset of that event. It is no error if the key has no row.

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use client::{Due, DueTime, Timing};
+use pyo3::exceptions::PyUserWarning;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDateTime, PyDelta, PyType};
 
@@ -23,7 +24,14 @@ impl FromPyObject<'_, '_> for Delay {
         let seconds: f64 = if delay.is_instance_of::<PyDelta>() {
             delay.call_method0("total_seconds")?.extract()?
         } else {
-            delay.extract()?
+            match delay.extract()? {
+                seconds @ 1e9.. => {
+                    return Err(bad_input(format!(
+                        "bad duration {seconds}: it looks like a Unix time; use a datetime"
+                    )));
+                }
+                seconds => seconds,
+            }
         };
         if seconds.is_nan() || seconds < 0.0 {
             return Err(bad_input(format!("bad duration {seconds}: use seconds from 0 on")));
@@ -116,7 +124,8 @@ impl From<client::Timer> for Timer {
 
 /// A lock that this program holds. A thread renews it, also while Python is busy. For any number of threads.
 ///
-/// A `with` block releases it at its end, and raises `Conflict` if it was lost before.
+/// A `with` block releases it at its end, and raises `Conflict` if it was lost before. Without `with`, keep the
+/// object: Python releases a lock to which nothing refers.
 #[pyclass(frozen, module = "tercet")]
 pub struct Lock(Option<client::Lock>);
 
@@ -191,6 +200,12 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
+        if self.get().is_held() {
+            let text =
+                c"a lock is released, because nothing refers to it; use `with`, or keep it until `release`";
+            // This fails while the interpreter ends, or if warnings are errors.
+            let _ = Python::try_attach(|py| PyErr::warn(py, &py.get_type::<PyUserWarning>(), text, 1));
+        }
         release(self.0.take());
     }
 }

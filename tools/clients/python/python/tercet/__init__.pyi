@@ -572,7 +572,7 @@ class Table:
         With `expire`, the cluster deletes the row after these seconds or this `timedelta`, or at this `datetime`. A
         later put replaces that time, or removes it.
         """
-    def lock(self, key: _Data, *, expire: _Delay = 10.0, wait: float | None = None) -> Lock:
+    def lock(self, key: _Data, *, expire: _Delay = 10.0, wait: _Delay | None = None) -> Lock:
         """Takes the lock with this key, and waits until it is free. After `wait` seconds, it raises `Conflict`.
 
         The lock is a row that expires after `expire` seconds, and that a thread renews. So it ends with its
@@ -677,7 +677,8 @@ class Timer:
 class Lock:
     """A lock that this program holds. A thread renews it, also while Python is busy. For any number of threads.
 
-    A `with` block releases it at its end, and raises `Conflict` if it was lost before.
+    A `with` block releases it at its end, and raises `Conflict` if it was lost before. Without `with`, keep the
+    object: Python releases a lock to which nothing refers.
     """
     @property
     def token(self) -> int:

@@ -130,6 +130,7 @@ impl Workers {
             if let Fact::PositionStored { consumer, position, .. }
             | Fact::ConsumerOpened { consumer, position, .. } = fact
                 && let Some(partition) = consumer.checked_sub(FIRST_PARTITION).map(usize::from)
+                && partition < self.stored.len()
             {
                 self.stored[partition] = self.stored[partition].max(*position);
                 if matches!(fact, Fact::ConsumerOpened { .. }) {
