@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::error::Error;
-use super::publisher::Event;
+use super::publisher::event::Event;
 use super::system::{ns, unix_ns};
 use crate::base::limits::{ATTRIBUTES_COUNT_MAX, KEY_BYTES_MAX, TOPIC_BYTES_MAX};
 use crate::entry::{

@@ -4,7 +4,7 @@ use super::advance::POSITION_ATTRIBUTE;
 use super::attributes::{AttributesView, ID_ATTRIBUTE};
 use super::event::{EventParts, EventView, encode_event};
 use super::partition::{KEY_ATTRIBUTE, consumer_of};
-use super::row::{ROW_ATTRIBUTE, RowChange};
+use super::row::{AFTER_ATTRIBUTE, AT_ATTRIBUTE, DueClock, ROW_ATTRIBUTE, RowChange};
 use crate::base::ids::Sequence;
 
 /// The delete of a due row has this attribute: the offset of that row, in decimal digits.
@@ -13,34 +13,6 @@ pub const EXPIRED_ATTRIBUTE: &str = "tercet.expired";
 pub const LATER_PREFIX: &str = "tercet.later.";
 /// The producer of the leader's deletes and delayed events. It has the id of the tables, and its sequences are its offsets.
 pub const TIMERS_PRODUCER: &str = "tercet*timers";
-
-pub(super) const AFTER_ATTRIBUTE: &str = "tercet.after";
-pub(super) const AT_ATTRIBUTE: &str = "tercet.at";
-
-/// The clock on which a row is due. As a number, it is an index.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DueClock {
-    /// The log time. In an event, the time counts from its entry.
-    Log,
-    /// The Unix time that the clocks of a majority of the voters have reached.
-    Unix,
-}
-
-impl DueClock {
-    pub const ALL: [Self; 2] = [Self::Log, Self::Unix];
-
-    pub fn from_code(code: u8) -> Option<Self> {
-        Self::ALL.get(usize::from(code)).copied()
-    }
-
-    /// The attribute with a time on this clock.
-    pub const fn attribute(self) -> &'static str {
-        match self {
-            Self::Log => AFTER_ATTRIBUTE,
-            Self::Unix => AT_ATTRIBUTE,
-        }
-    }
-}
 
 /// When a row is due.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -47,7 +47,7 @@ pub use configuration::{
     SERVICES_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE,
 };
 pub use due::{
-    DueClock, EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, delayed_attributes, encode_delayed,
+    EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, delayed_attributes, encode_delayed,
     find_target, is_time_attribute, matches_prefix, strip_later,
 };
 pub use error::EntryError;
@@ -67,7 +67,7 @@ pub use partition::{
     KEY_ATTRIBUTE, PARTITIONS, consumer_of, partition_name, partition_of, partitions_in, split_partition,
 };
 pub use probe::{Probe, probe};
-pub use row::{DEAD_LETTER_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, check_key};
+pub use row::{DEAD_LETTER_ATTRIBUTE, DueClock, ROW_ATTRIBUTE, RowChange, check_key};
 pub use seal::{
     SealContext, encode_advance, encode_begin_tables, encode_configuration, encode_delete_producer,
     encode_noop, encode_open_producer, encode_state_part, encode_trim,

@@ -1,6 +1,5 @@
 //! Which events change a row of a table (decision 0028).
 
-use super::due::{AFTER_ATTRIBUTE, AT_ATTRIBUTE, DueClock};
 use super::event::EventView;
 use super::partition::KEY_ATTRIBUTE;
 use crate::base::limits::KEY_BYTES_MAX;
@@ -10,6 +9,33 @@ pub const ROW_ATTRIBUTE: &str = "tercet.row";
 /// An event from `consumer retry` has this attribute: the offset of its dead letter, in decimal digits. Such an event is no row,
 /// because it would bring back an old value.
 pub const DEAD_LETTER_ATTRIBUTE: &str = "tercet.dead_letter";
+pub(super) const AFTER_ATTRIBUTE: &str = "tercet.after";
+pub(super) const AT_ATTRIBUTE: &str = "tercet.at";
+
+/// The clock on which a row is due. As a number, it is an index.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DueClock {
+    /// The log time. In an event, the time counts from its entry.
+    Log,
+    /// The Unix time that the clocks of a majority of the voters have reached.
+    Unix,
+}
+
+impl DueClock {
+    pub const ALL: [Self; 2] = [Self::Log, Self::Unix];
+
+    pub fn from_code(code: u8) -> Option<Self> {
+        Self::ALL.get(usize::from(code)).copied()
+    }
+
+    /// The attribute with a time on this clock.
+    pub const fn attribute(self) -> &'static str {
+        match self {
+            Self::Log => AFTER_ATTRIBUTE,
+            Self::Unix => AT_ATTRIBUTE,
+        }
+    }
+}
 
 /// A put or a delete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

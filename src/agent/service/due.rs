@@ -3,8 +3,8 @@
 use std::borrow::Borrow;
 use std::ops::Bound;
 
+use super::key::{Bytes, Key};
 use super::map::Map;
-use super::tables::{Bytes, Key};
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::Sequence;
 use crate::base::limits::TIME_OVERHEAD_BYTES;

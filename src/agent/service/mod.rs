@@ -10,6 +10,7 @@
 mod due;
 mod feed;
 mod kept;
+mod key;
 mod map;
 mod marker;
 mod rings;

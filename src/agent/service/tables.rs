@@ -1,12 +1,12 @@
 //! The tables: a state machine that keeps the last value of each key (decision 0028).
 
 use std::borrow::Borrow;
-use std::cmp::Ordering;
 use std::io::{self, BufReader, Read, Write};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use super::due::{DueQuestion, DueRow, DueRows, Found};
+use super::key::{Bytes, Key};
 use super::map::Map;
 use super::{Input, ServicePlan, StateMachine, WriteState};
 use crate::base::bytes::ByteReader;
@@ -30,63 +30,6 @@ const DUE_ROWS_MAX: usize = 1024;
 const TABLE_OVERHEAD_BYTES: u64 = 1024;
 /// Tables that have lost less than this keep their memory.
 const FREED_BYTES_MIN: u64 = 8 << 20;
-
-/// With its length and its variant, such a key is as large as a long one.
-const SHORT_KEY_BYTES: usize = 22;
-
-pub(super) type Bytes = Arc<[u8]>;
-
-/// Short keys are inside the map's nodes. So a search reads no other memory, which would take most of its time.
-#[derive(Clone)]
-pub(super) enum Key {
-    Short(u8, [u8; SHORT_KEY_BYTES]),
-    Long(Bytes),
-}
-
-impl From<&[u8]> for Key {
-    fn from(key: &[u8]) -> Self {
-        let mut bytes = [0; SHORT_KEY_BYTES];
-        let Some(start) = bytes.get_mut(..key.len()) else { return Self::Long(key.into()) };
-        start.copy_from_slice(key);
-        Self::Short(key.len() as u8, bytes)
-    }
-}
-
-impl Borrow<[u8]> for Key {
-    fn borrow(&self) -> &[u8] {
-        match self {
-            Self::Short(length, bytes) => &bytes[..usize::from(*length)],
-            Self::Long(bytes) => bytes,
-        }
-    }
-}
-
-impl Ord for Key {
-    fn cmp(&self, other: &Self) -> Ordering {
-        // The zeros after a short key keep the order.
-        let head = |bytes: &[u8; SHORT_KEY_BYTES]| bytes.first_chunk().copied().map(u128::from_be_bytes);
-        match (self, other) {
-            (Self::Short(_, one), Self::Short(_, other)) if head(one) != head(other) => {
-                head(one).cmp(&head(other))
-            }
-            _ => <[u8]>::cmp(self.borrow(), other.borrow()),
-        }
-    }
-}
-
-impl PartialOrd for Key {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Key {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Key {}
 
 #[derive(Clone)]
 struct Table {
@@ -543,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_due_on_their_own_clock_also_after_a_load() {
+    fn pitfall_76_rows_keep_their_times_in_snapshots() {
         let mut tables = Tables::default();
         put(&mut tables, ("a", "k"), Some((DueClock::Log, 20)), 1);
         put(&mut tables, ("tercet.later.b", "k"), Some((DueClock::Unix, 7)), 2);

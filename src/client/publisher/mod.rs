@@ -4,7 +4,7 @@ mod answers;
 mod background;
 mod core;
 mod engine;
-mod event;
+pub(super) mod event;
 mod outbox;
 mod pending;
 #[cfg(feature = "cli")]

@@ -3,6 +3,9 @@
 use std::str::FromStr;
 
 use super::error::WebError;
+use crate::DueTime;
+use crate::cli::args::parse_delay;
+use crate::cli::events::place::parse_due_time;
 use crate::http::Request;
 
 /// The parameters of the query that were not read yet.
@@ -48,6 +51,23 @@ impl Parameters {
                 let name = name.escape_debug();
                 Err(WebError::bad_input(format!("parameter '{name}' is unknown here, or given twice")))
             }
+        }
+    }
+}
+
+/// The time of one of two parameters: the first one has a duration, and the second one a time of day.
+pub fn take_time(parameters: &mut Parameters, [after, at]: [&str; 2]) -> Result<Option<DueTime>, WebError> {
+    let bad = |name: &str, advice: String| WebError::bad_input(format!("bad {name}: {advice}"));
+    match (parameters.take(after), parameters.take(at)) {
+        (None, None) => Ok(None),
+        (Some(text), None) => {
+            parse_delay(&text).map(|delay| Some(delay.into())).map_err(|advice| bad(after, advice))
+        }
+        (None, Some(text)) => {
+            parse_due_time(&text).map(|time| Some(time.into())).map_err(|advice| bad(at, advice))
+        }
+        (Some(_), Some(_)) => {
+            Err(WebError::bad_input(format!("{after} and {at} exclude each other; remove one")))
         }
     }
 }

@@ -6,10 +6,9 @@ use std::time::Instant;
 use serde_json::Value;
 
 use super::error::{STOPS, TOO_LARGE, WebError};
-use super::parameters::Parameters;
+use super::parameters::{Parameters, take_time};
 use super::publishers::{Named, Publishers};
 use super::source::{OTHER_EVENT, Source, explain_known_key, explain_other_role};
-use super::timers::take_time;
 use super::upload::{Lines, check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
 use crate::cli::events::duplicates::Duplicates;

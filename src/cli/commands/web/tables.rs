@@ -6,9 +6,8 @@ use serde_json::json;
 
 use super::conditions::Conditions;
 use super::error::WebError;
-use super::parameters::Parameters;
+use super::parameters::{Parameters, take_time};
 use super::read::{Count, Opened};
-use super::timers::take_time;
 use super::upload::{Budgets, read_body};
 use super::{JSON, TIMEOUT};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;

@@ -33,7 +33,7 @@ mod votes;
 pub use self::consumers::{READER, READER_TOPICS, check_reader};
 pub use self::kafka::{IDEMPOTENT_TOPIC, KAFKA_TOPICS, KafkaHistory, Seen};
 pub use self::tables::{FILLER, History, LIMIT_KEY, Operation, ROWS, Request, STATE};
-pub use self::time::{ALARMS, FAR_NS, LEASES, REMINDERS, TimeHistory};
+pub use self::time::{FAR_NS, TimeHistory};
 use super::report::Violation;
 use super::workload::{Ack, Delivered, Fact, SubscriptionStart, TopicsCounted};
 use tercet::agent::batcher::{BatcherLimits, Configurations, Holdings, RetentionSettings};

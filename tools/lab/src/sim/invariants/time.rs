@@ -12,12 +12,6 @@ use tercet::entry::{
     DueClock, EXPIRED_ATTRIBUTE, EntryHeader, EventView, LATER_PREFIX, RowChange, RowTime, TIMERS_PRODUCER,
 };
 
-/// Rows of this table expire.
-pub const LEASES: &str = "leases";
-/// Publishers delay events of this topic.
-pub const ALARMS: &str = "alarms";
-/// A consumer of those events, and the topic of the events that it and the service delay.
-pub const REMINDERS: &str = "reminders";
 /// No run lasts this long, so a timer that is this far ahead must never fire.
 pub const FAR_NS: u64 = 30 * 24 * 3600 * NS_PER_S;
 /// The leader continues the clock of a peer for 3 s with its own one, which can be 5 % too fast.

@@ -4,8 +4,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::machine::Machine;
 use super::run_until_stop;
-use crate::sim::invariants::{ALARMS, FAR_NS, LEASES, REMINDERS};
+use crate::sim::invariants::FAR_NS;
 use crate::sim::net::EPOCH_NS;
+use crate::sim::workload::{ALARMS, LEASES, REMINDERS};
 use tercet::base::clock::NS_PER_MS;
 use tercet::{Cluster, Consumer, Due, DueTime, Error, Event, Lock, Publisher, StartAt, Table};
 

@@ -25,7 +25,7 @@ pub use publisher::{Publisher, PublisherPlan};
 pub use service::{SERVICE, ServiceKind, ServiceRecord, plan_counter};
 pub use short_subscriber::ShortSubscriber;
 
-use super::invariants::{ALARMS, FILLER, LEASES, REMINDERS, ROWS, STATE};
+use super::invariants::tables::{FILLER, ROWS, STATE};
 use std::hash::BuildHasher;
 use tercet::entry::strip_later;
 
@@ -223,6 +223,13 @@ pub fn is_consumer(name: &str) -> bool {
 pub fn producer_name(producer: u16) -> String {
     format!("p{producer}")
 }
+
+/// Rows of this table expire.
+pub const LEASES: &str = "leases";
+/// Publishers delay events of this topic.
+pub const ALARMS: &str = "alarms";
+/// A consumer of those events, and the topic of the events that it and the service delay.
+pub const REMINDERS: &str = "reminders";
 
 const TOPICS: [&str; 4] = ["quakes", "flights", "t/a", "t/b"];
 

@@ -11,7 +11,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::is_consumer;
-use crate::sim::invariants::{ALARMS, REMINDERS, ROWS};
+use super::{ALARMS, REMINDERS};
+use crate::sim::invariants::ROWS;
 use tercet::agent::service::ServicePlan;
 use tercet::base::checksum::{fold64, hash64};
 use tercet::entry::LATER_PREFIX;
