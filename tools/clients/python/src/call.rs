@@ -156,3 +156,8 @@ pub fn wait_for<C: AsClient, T>(
             .map_err(to_exception)?;
     }
 }
+
+/// The seconds that are left.
+pub fn to_seconds(time: client::DueTime) -> f64 {
+    time.remaining().as_secs_f64()
+}

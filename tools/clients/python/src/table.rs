@@ -10,11 +10,11 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyTuple, PyType};
 use tercet_common::Pool;
 
-use crate::call::{call, release};
+use crate::call::{call, release, to_seconds};
 use crate::error::{bad_input, class};
 use crate::event::Data;
 use crate::pickle::{Reduced, reduce, split_fields};
-use crate::time::{Delay, Expiry, Lock, to_seconds};
+use crate::time::{Delay, Expiry, Lock};
 use crate::watcher::Watcher;
 
 const ALL_KEYS: Data<'static> = Data(Cow::Borrowed(&[]));

@@ -7,7 +7,7 @@ use pyo3::exceptions::PyUserWarning;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDateTime, PyDelta, PyType};
 
-use crate::call::{SIGNALS_INTERVAL, Timeout, call, release};
+use crate::call::{SIGNALS_INTERVAL, Timeout, call, release, to_seconds};
 use crate::error::bad_input;
 use crate::event::Data;
 use crate::pickle::{Reduced, reduce};
@@ -70,11 +70,6 @@ pub fn due_of(after: Option<Delay>, at: Option<Time>, name: Option<Data<'_>>) ->
         Some(name) => due.named(name.0),
         None => due,
     })
-}
-
-/// The seconds that are left.
-pub fn to_seconds(time: DueTime) -> f64 {
-    time.remaining().as_secs_f64()
 }
 
 /// A delayed event that waits.

@@ -7,11 +7,10 @@ use client::Client;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyTuple, PyType};
 
-use crate::call::{AsClient, Found, Timeout, arm, copy_descriptor, wait_for};
+use crate::call::{AsClient, Found, Timeout, arm, copy_descriptor, to_seconds, wait_for};
 use crate::error::to_exception;
 use crate::handle::Handle;
 use crate::pickle::{Reduced, reduce, split_fields};
-use crate::time::to_seconds;
 
 /// Follows a table: an iterator of changes, for one thread at a time.
 ///

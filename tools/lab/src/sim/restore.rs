@@ -48,7 +48,8 @@ impl Cluster {
         self.advance(now_ns + SAFETY_NS, |_| false)?;
         self.end_faults();
         advance_until(self, "after the last fault of the restored cluster", Self::is_converged)?;
-        if self.nodes.len() > 1 {
+        // Two voters lose their quorum with one disk.
+        if self.nodes.len() > 2 {
             advance_until(self, "after a restore", Self::all_nodes_vote)?;
             // The new disk first gets the entries of the old cluster.
             self.lose_last_disk();

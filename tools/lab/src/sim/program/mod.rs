@@ -122,6 +122,8 @@ pub struct Record {
     starts: u64,
     /// It has its client, and neither ends nor releases it.
     is_working: bool,
+    /// The last temporary error.
+    obstacle: String,
     /// When a node has last reported the leader.
     news_ns: u64,
     /// The highest term that a node has reported.
@@ -244,7 +246,8 @@ impl Program {
     #[must_use]
     pub fn find_unfinished(&self) -> Option<String> {
         let record = self.record();
-        (!record.has_stopped).then(|| format!("{:?} {} waits for replies", record.kind, record.number))
+        (!record.has_stopped)
+            .then(|| format!("{:?} {} waits for replies ({})", record.kind, record.number, record.obstacle))
     }
 
     /// # Errors
@@ -330,7 +333,8 @@ fn run_until_stop<C>(
         match if is_stopping { flush(client) } else { step(client) } {
             Ok(()) if is_stopping => break,
             Err(error) if !error.is_temporary() => result = Err(error),
-            _ => {}
+            Err(error) => machine.record.borrow_mut().obstacle = error.to_string(),
+            Ok(()) => {}
         }
     }
     machine.record.borrow_mut().is_working = false;
