@@ -16,6 +16,7 @@ const LENGTH_END: usize = 12;
 const CHECKSUM_END: usize = 21;
 const HEADER_BYTES: usize = 61;
 const CODEC_BITS: i16 = 0x07;
+const CONTROL_BIT: i16 = 0x20;
 const TRANSACTION_BITS: i16 = 0x30;
 
 /// An idempotent producer, and the sequence of a batch's first record.
@@ -118,23 +119,21 @@ impl BatchWriter {
         HEADER_BYTES + 40 + length(record.key) + length(record.value) + headers
     }
 
-    /// A batch without records, as compaction leaves it in Kafka. Its reader continues at `next_offset`.
+    /// A control batch, like the marker that ends a transaction in Kafka. Clients hide it, and continue at `next_offset`. After a batch
+    /// without records, librdkafka would double the size of its fetches, and finally fail.
     pub fn empty_until(next_offset: u64) -> Vec<u8> {
-        let open = OpenBatch {
-            start: 0,
-            base_offset: next_offset - 1,
-            last_offset_delta: 0,
-            base_timestamp_ms: -1,
-            max_timestamp_ms: -1,
-            count: 0,
-        };
-        Self { bytes: vec![0; HEADER_BYTES], open: Some(open) }.finish()
+        // The key has a version and the type "commit", and the value a version and an epoch.
+        let (key, value) = (Some(&[0, 0, 0, 1][..]), Some(&[0; 6][..]));
+        let mut writer = Self::default();
+        writer.push(next_offset - 1, &Record { timestamp_unix_ns: None, key, value, headers: Vec::new() });
+        writer.close_batch(CONTROL_BIT);
+        writer.bytes
     }
 
     /// Offsets must ascend, and can have gaps.
     pub fn push(&mut self, offset: u64, record: &Record<'_>) {
         if self.open.is_some_and(|open| i32::try_from(offset - open.base_offset).is_err()) {
-            self.close_batch();
+            self.close_batch(0);
         }
         let timestamp_ms = record.timestamp_ms();
         let open = self.open.get_or_insert_with(|| {
@@ -157,21 +156,22 @@ impl BatchWriter {
     }
 
     pub fn finish(mut self) -> Vec<u8> {
-        self.close_batch();
+        self.close_batch(0);
         self.bytes
     }
 
-    fn close_batch(&mut self) {
+    fn close_batch(&mut self, attributes: i16) {
         let Some(open) = self.open.take() else { return };
         let batch = &mut self.bytes[open.start..];
-        let header: [&[u8]; 10] = [
+        let header: [&[u8]; 11] = [
             &open.base_offset.to_be_bytes(),
             &((batch.len() - LENGTH_END) as u32).to_be_bytes(),
             // No epoch of a leader.
             &[0xff; 4],
             &FORMAT.to_be_bytes(),
-            // The checksum, and no attributes.
-            &[0; 6],
+            // The checksum.
+            &[0; 4],
+            &attributes.to_be_bytes(),
             &open.last_offset_delta.to_be_bytes(),
             &open.base_timestamp_ms.to_be_bytes(),
             &open.max_timestamp_ms.to_be_bytes(),
@@ -182,5 +182,17 @@ impl BatchWriter {
         batch[..HEADER_BYTES].copy_from_slice(&header.concat());
         let checksum = crc32c::crc32c(&batch[CHECKSUM_END..]);
         batch[CHECKSUM_END - 4..CHECKSUM_END].copy_from_slice(&checksum.to_be_bytes());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BatchWriter, CHECKSUM_END, HEADER_BYTES};
+
+    #[test]
+    fn gap_is_passed_with_a_commit_marker() {
+        let batch = BatchWriter::empty_until(8);
+        assert_eq!((batch[7], &batch[CHECKSUM_END..][..2], batch[HEADER_BYTES - 1]), (7, &[0, 0x20][..], 1));
+        assert_eq!(batch[HEADER_BYTES + 4..][..5], [8, 0, 0, 0, 1]);
     }
 }

@@ -94,7 +94,7 @@ pub struct Fetch<'a> {
     pub wait_ms: i32,
     pub bytes_min: i32,
     pub bytes_max: i32,
-    /// kafka-python 2.0 and kafka-go fail at a batch without records. They use versions below 11.
+    /// kafka-python 2.0 and kafka-go take a control batch for a record. They use versions below 11.
     pub takes_empty_batches: bool,
     pub partitions: Partitions<'a, FetchFrom>,
 }

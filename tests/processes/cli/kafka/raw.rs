@@ -77,7 +77,8 @@ fn first_partition(r: &mut Reader<'_>) -> Result<(), Malformed> {
 }
 
 fn read_records(batch: &[u8]) -> Result<Vec<(u64, String)>, Malformed> {
-    if batch.is_empty() {
+    // Only a control batch has attributes.
+    if batch.is_empty() || batch[22] != 0 {
         return Ok(Vec::new());
     }
     let (base, mut r, mut all) = (Reader::new(batch).i64()?, Reader::new(&batch[61..]), Vec::new());

@@ -166,8 +166,9 @@ fn read_batches(bytes: &[u8]) -> Result<(Vec<u64>, Option<u64>), Malformed> {
     let (mut batches, mut offsets, mut next) = (Reader::new(bytes), Vec::new(), None);
     while !batches.rest().is_empty() {
         let (base, mut r) = (batches.i64()?, Reader::new(batches.bytes()?));
-        let (_, last_delta, _) = (r.take(11)?, r.i32()?, r.take(34)?);
-        while !r.rest().is_empty() {
+        let (_, attributes, last_delta, _) = (r.take(9)?, r.i16()?, r.i32()?, r.take(34)?);
+        // Only control batches have attributes.
+        while attributes == 0 && !r.rest().is_empty() {
             let mut record = Reader::new(r.varint_bytes()?.unwrap_or_default());
             offsets.push((base + (record.i8()?, record.varint()?, record.varint()?).2) as u64);
         }
