@@ -53,6 +53,8 @@
 mod modules {
     #[cfg(feature = "node")]
     pub mod agent;
+    #[cfg(feature = "node")]
+    pub mod archive;
     pub mod base;
     #[cfg(feature = "cli")]
     pub mod cli;

@@ -100,6 +100,13 @@ impl LimitedClient {
         self.permissions.read.iter().any(|allowed| allowed.matches(strip_later(topic)))
     }
 
+    /// Whether a rule of the archive concerns a topic that it may read.
+    pub fn may_see(&self, rule: &crate::entry::KeepRule) -> bool {
+        let is_within =
+            TopicFilter::parse(&rule.pattern).ok().is_none_or(|filter| self.permissions.may_read(&filter));
+        is_within || self.permissions.read.iter().any(|allowed| rule.covers(&allowed.to_string()))
+    }
+
     /// Its filters, with a space between them.
     pub fn readable_topics(&self) -> String {
         let text = |filter: &TopicFilter| {

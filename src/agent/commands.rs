@@ -9,9 +9,10 @@ use crate::base::ids::{
     ClusterId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, StartId,
     Term,
 };
-use crate::entry::{Configuration, Entry, EventView, LogBase, Member, RowChange, check_key};
+use crate::entry::{Configuration, Entry, EventView, LogBase, Member, RowChange, Span, check_key};
 use crate::log::{CheckpointRequest, Corruption, DiskErrorKind, ReadError, SegmentStart, StoredHardState};
 use crate::net::SharedBytes;
+use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 use crate::protocol::client::{
     AckRun, COUNTERS_MAX, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage, StatusReply, Waiting,
 };
@@ -446,6 +447,8 @@ pub enum LogCommand {
     /// From now on, start a new segment before an entry by whose log time the first event of the current segment is older
     /// than this. `None`: only when a segment is full.
     LimitSegmentAge(Option<u64>),
+    /// Delete a file that only waits to be used, because the archive needs its space.
+    FreeSpace,
     /// Write a checkpoint of the entries appended so far, in the background.
     Checkpoint(Box<CheckpointRequest>),
     /// Restart the log from a checkpoint.
@@ -549,6 +552,58 @@ pub struct SearchedConsumer {
     pub result: Waiting,
 }
 
+/// Batcher to reader.
+pub enum ArchiveTask {
+    /// Look for work, and report.
+    Tick {
+        log_time_ns: u64,
+        /// This node has applied all that its leader has committed, and has no other entry.
+        is_caught_up: bool,
+    },
+    Ask(ArchiveAsker, ArchiveQuery),
+    /// The answer to [`ArchiveNews::Fetch`].
+    Piece(Box<Piece>),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum ArchiveAsker {
+    Client(ReplyTo),
+    /// With the first offset that it wants.
+    Peer(NodeId, Offset),
+}
+
+pub enum ArchiveQuery {
+    /// The first event of the span that was written at this time or later.
+    Time {
+        span: Span,
+        unix_ns: u64,
+    },
+    Topics {
+        filter: TopicFilter,
+        limited: Option<Arc<LimitedClient>>,
+        span: Span,
+    },
+    Events(PieceRequest),
+}
+
+/// Reader to batcher.
+pub enum ArchiveNews {
+    Report {
+        /// `None`: it doesn't know yet what the archive has.
+        report: Option<ArchiveReport>,
+        /// For each rule: the offset before which its events are too old.
+        aged: Vec<Offset>,
+        /// Why it can't write.
+        failure: Option<DiskErrorKind>,
+    },
+    /// Get this from a peer. `turn` counts the requests that have failed.
+    Fetch {
+        request: PieceRequest,
+        turn: usize,
+    },
+    Answer(ArchiveAsker, Result<ArchiveAnswer, String>),
+}
+
 /// Delivery to reader: search the committed log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ColdReadRequest {
@@ -592,6 +647,8 @@ pub struct Found {
     /// The entry before that event. Only for [`Wanted::Entries`].
     pub last_index: LogIndex,
     pub entries: Vec<Entry>,
+    /// Matching events from the archive, as in the message `events`. The part has either these or entries.
+    pub runs: Vec<u8>,
     /// Encoded [`TopicRow`](crate::entry::TopicRow)s.
     pub topic_rows: Vec<u8>,
 }
@@ -605,6 +662,8 @@ pub enum ColdReadError {
     /// A later request may succeed.
     #[error("{0}")]
     Failed(String),
+    #[error("this node's archive lacks the events")]
+    NotArchived,
 }
 
 impl From<ReadError> for ColdReadError {

@@ -395,6 +395,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
                 (self.truncate(*first_removed, *generation), 0)
             }
             LogCommand::Install(installation) => (self.install(installation), 0),
+            LogCommand::FreeSpace => (self.store.free_disk_space(), 0),
             LogCommand::LimitSegmentAge(limit_ns) => {
                 self.store.limit_segment_age(*limit_ns);
                 (Ok(()), 0)

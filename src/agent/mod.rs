@@ -17,6 +17,7 @@
 
 pub mod access;
 pub mod ack_receiver;
+mod archive_rules;
 pub mod backlog;
 pub mod batcher;
 pub mod boot;

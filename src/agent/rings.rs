@@ -1,9 +1,10 @@
 //! All rings of a node. `runtime/` and the simulator call [`make_rings`] and give each agent its ends.
 
+use super::archive_rules::CommittedRules;
 use super::commands::{
-    BatcherReply, BatcherRequest, CatchUpReply, CatchUpRequest, ColdReadReply, ColdReadRequest,
-    ConductorNotice, ConductorRequest, LinkClosed, LinkState, LogCommand, LogEvent, NewClient, NewPeer,
-    PeerMessage, SenderCommand, WaitingSearch,
+    ArchiveNews, ArchiveTask, BatcherReply, BatcherRequest, CatchUpReply, CatchUpRequest, ColdReadReply,
+    ColdReadRequest, ConductorNotice, ConductorRequest, LinkClosed, LinkState, LogCommand, LogEvent,
+    NewClient, NewPeer, PeerMessage, SenderCommand, WaitingSearch,
 };
 use super::control::CommitTail;
 pub use super::gauge::ConnectionGauge;
@@ -110,6 +111,8 @@ pub struct BatcherRings {
     pub from_reader: RingReceiver<CatchUpReply>,
     /// Searches for the events that wait for consumers, and their results.
     pub searches: (RingSender<WaitingSearch>, RingReceiver<WaitingSearch>),
+    pub archive: (RingSender<ArchiveTask>, RingReceiver<ArchiveNews>),
+    pub archive_rules: CommittedRules,
     /// Committed entries.
     pub to_delivery: RingSender<DeliveryNotice>,
     /// The newest commit position.
@@ -146,6 +149,8 @@ pub struct ReaderRings<F> {
     pub to_batcher: RingSender<CatchUpReply>,
     /// The results of searches for the events that wait for consumers, and the requests.
     pub searches: (RingSender<WaitingSearch>, RingReceiver<WaitingSearch>),
+    pub archive: (RingSender<ArchiveNews>, RingReceiver<ArchiveTask>),
+    pub archive_rules: CommittedRules,
     /// Requests for a subscriber's entries.
     pub from_delivery: RingReceiver<ColdReadRequest>,
     /// Entries for subscribers.
@@ -165,6 +170,7 @@ pub struct DeliveryRings<S> {
     /// The newest commit position.
     pub commit_tail: CommitTail,
     pub terms: CommittedTerms,
+    pub archive_rules: CommittedRules,
     /// Open client connections.
     pub gauge: ConnectionGauge,
     pub client_addresses: ClientAddresses,
@@ -230,6 +236,8 @@ mod capacity {
     pub const READS: usize = 1024;
     /// Each has up to 64 consumers.
     pub const SEARCHES: usize = 32;
+    /// Each can have a block of the archive.
+    pub const ARCHIVE: usize = 64;
     /// Committed entries for subscribers.
     pub const COMMITTED: usize = 4096;
     /// Messages to a peer. The replication window keeps fewer in flight.
@@ -337,6 +345,11 @@ pub fn make_rings<S, F>(
         ring(capacity::SEARCHES, wake(AgentRole::Reader), stalls("ring_stalls_searches"));
     let (result_out, result_in) =
         ring(capacity::SEARCHES, batcher_wake.clone(), stalls("ring_stalls_search_results"));
+    let (task_out, task_in) =
+        ring(capacity::ARCHIVE, wake(AgentRole::Reader), stalls("ring_stalls_archive_tasks"));
+    let (news_out, news_in) =
+        ring(capacity::ARCHIVE, batcher_wake.clone(), stalls("ring_stalls_archive_news"));
+    let archive_rules = CommittedRules::default();
     let (new_peers, new_peers_in) = ring(capacity::NEW_PEERS, batcher_wake, stalls("ring_stalls_new_peers"));
     let (cold_out, cold_in) =
         ring(capacity::READS, wake(AgentRole::Reader), stalls("ring_stalls_cold_requests"));
@@ -384,6 +397,8 @@ pub fn make_rings<S, F>(
             to_reader: catch_up_out,
             from_reader: caught_in,
             searches: (search_out, result_in),
+            archive: (task_out, news_in),
+            archive_rules: archive_rules.clone(),
             to_delivery: committed_out,
             commit_tail: commit_tail.clone(),
             terms: terms.clone(),
@@ -404,6 +419,8 @@ pub fn make_rings<S, F>(
             from_batcher: catch_up_in,
             to_batcher: caught_out,
             searches: (result_out, search_in),
+            archive: (news_out, task_in),
+            archive_rules: archive_rules.clone(),
             from_delivery: cold_in,
             to_delivery: cold_reply_out,
             commit_tail: commit_tail.clone(),
@@ -415,6 +432,7 @@ pub fn make_rings<S, F>(
             from_reader: cold_reply_in,
             commit_tail,
             terms,
+            archive_rules,
             gauge,
             client_addresses,
             subscribers,

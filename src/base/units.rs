@@ -102,6 +102,15 @@ pub fn show_ns(ns: u64) -> String {
     }
 }
 
+/// Formats a size with a unit that keeps the number short.
+#[must_use]
+pub fn show_bytes(bytes: u64) -> String {
+    match SIZE_UNITS.iter().find(|(scale, _)| bytes >= *scale) {
+        Some((scale, unit)) => format!("{:.1} {unit}", bytes as f64 / *scale as f64),
+        None => format!("{bytes} B"),
+    }
+}
+
 /// Formats a time since or until something, in whole seconds: `0s`, `59s`, `2m 5s`, `3h 0m`, `12d 1h`.
 #[must_use]
 pub fn age_text(age: Duration) -> String {
@@ -146,6 +155,13 @@ const SIZE_UNITS: [(u64, &str); 3] = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 
 #[must_use]
 pub fn duration_text(ns: u64) -> String {
     in_units(ns, &DURATION_UNITS, "ns")
+}
+
+/// The same, but whole days are days.
+#[must_use]
+pub fn days_text(ns: u64) -> String {
+    const DAY_NS: u64 = 86_400 * NS_PER_S;
+    if ns > 0 && ns.is_multiple_of(DAY_NS) { format!("{}d", ns / DAY_NS) } else { duration_text(ns) }
 }
 
 /// The exact size, in the largest possible unit.

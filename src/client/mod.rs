@@ -34,6 +34,7 @@ pub mod system;
 mod table;
 mod wait;
 
+pub use self::admin::archive::ArchiveState;
 #[cfg(feature = "cli")]
 pub(crate) use self::admin::backup::LogSource;
 pub use self::admin::consumers::{ConsumerStatus, WorkerStatus};
@@ -70,6 +71,8 @@ pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
 pub(crate) use self::table::check_table_name;
 pub use self::table::{Change, Lock, Row, Table, TableStatus, Timer, Timers, Watcher};
 pub use self::wait::{Client, Readable, arm, wait};
+#[cfg(feature = "cli")]
+pub(crate) use crate::protocol::archive::{ArchiveChange, ArchiveReport};
 
 #[cfg(test)]
 mod tests;

@@ -138,6 +138,7 @@ impl Settings {
             // limit (decision 0003).
             producers_names_max: 0,
             ids_max: 0,
+            archive: Default::default(),
             voters: self.nodes.iter().map(member).collect(),
             learners: Vec::new(),
             standbys: Default::default(),

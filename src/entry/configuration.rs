@@ -1,20 +1,22 @@
 //! The body of a configuration entry: the members and the settings that all nodes of a cluster must share.
 //!
 //! Version 1 has no `producers_names_max`; it counts as zero. Entries have version 3 in cluster version 2, and version 4
-//! from cluster version 3 on, 5 with `ids_max`, or 6 with standby nodes. Builds without support for a version halt at such an
-//! entry. So they never apply the log with the wrong rules (decisions 0003 and 0006).
+//! from cluster version 3 on, 5 with `ids_max`, 6 with standby nodes, or 7 with an archive. Builds without support for a version
+//! halt at such an entry. So they never apply the log with the wrong rules (decisions 0003 and 0006).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use super::archive::ArchiveRules;
 use super::error::EntryError;
 use super::header::{
-    ENTRY_VERSION, ENTRY_VERSION_ADDRESSES, ENTRY_VERSION_CONSUMERS, ENTRY_VERSION_IDS, ENTRY_VERSION_NAMES,
-    ENTRY_VERSION_STANDBYS,
+    ENTRY_VERSION, ENTRY_VERSION_ADDRESSES, ENTRY_VERSION_ARCHIVE, ENTRY_VERSION_CONSUMERS,
+    ENTRY_VERSION_IDS, ENTRY_VERSION_NAMES, ENTRY_VERSION_STANDBYS,
 };
 use super::names::{decode_name, validate_name};
 use crate::base::address::Address;
 use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::ids::{COUNTER_MAX, ClusterId, Incarnation, NodeId};
+use crate::base::ids::{COUNTER_MAX, ClusterId, Incarnation, LogIndex, NodeId};
 use crate::base::layout::layout;
 use crate::base::limits::{IDS_MAX, NODES_MAX};
 use crate::base::settings::Durability;
@@ -37,6 +39,8 @@ pub const TABLES_SINCE: u32 = 7;
 pub const STANDBYS_SINCE: u32 = 8;
 /// The first cluster version in which rows can have a due time.
 pub const TIMES_SINCE: u32 = 8;
+/// The first cluster version that keeps topics in an archive.
+pub const ARCHIVE_SINCE: u32 = 8;
 
 layout! {
     pub(super) struct ConfigurationHeader {
@@ -98,6 +102,8 @@ pub struct Configuration {
     pub standbys: BTreeSet<NodeId>,
     /// The known addresses of members. Empty before cluster version 2. The settings file of a node wins over them.
     pub addresses: BTreeMap<NodeId, MemberAddresses>,
+    /// Which events the nodes keep after the log has deleted them (decision 0033).
+    pub archive: Arc<ArchiveRules>,
 }
 
 impl Configuration {
@@ -146,7 +152,10 @@ impl Configuration {
         if self.addresses.keys().any(|node| self.member(*node).is_none()) {
             return Err(EntryError::Malformed("an address of no member"));
         }
-        Ok(())
+        if self.archive.index > LogIndex::ZERO && self.cluster_version < ARCHIVE_SINCE {
+            return Err(EntryError::Malformed("this cluster version has no archive"));
+        }
+        self.archive.check()
     }
 
     /// Voters, then learners.
@@ -200,6 +209,7 @@ impl Configuration {
     /// The format version that this configuration needs.
     pub(super) fn entry_version(&self) -> u8 {
         match self.producers_names_max {
+            _ if self.archive.index > LogIndex::ZERO => ENTRY_VERSION_ARCHIVE,
             _ if !self.standbys.is_empty() => ENTRY_VERSION_STANDBYS,
             _ if self.ids_max > 0 => ENTRY_VERSION_IDS,
             _ if self.cluster_version >= CONSUMERS_SINCE => ENTRY_VERSION_CONSUMERS,
@@ -209,7 +219,7 @@ impl Configuration {
         }
     }
 
-    /// The size of the encoded body without addresses, at most.
+    /// The size of the encoded body without addresses and rules, at most.
     pub(super) fn body_bytes(&self) -> usize {
         ConfigurationHeader::BYTES + Member::BYTES * self.members().count() + self.cluster_name.len() + 9
     }
@@ -240,6 +250,9 @@ impl Configuration {
                 self.learners.iter().enumerate().filter(|(_, learner)| self.is_standby(learner.node_id));
             out.put_u8(bits.map(|(at, _)| 1 << at).sum());
         }
+        if self.entry_version() >= ENTRY_VERSION_ARCHIVE {
+            self.archive.encode(out);
+        }
         if self.entry_version() >= ENTRY_VERSION_ADDRESSES {
             for member in self.members() {
                 let addresses = self.addresses.get(&member.node_id);
@@ -261,6 +274,8 @@ impl Configuration {
         if standby_bits >> header.learner_count != 0 {
             return Err(EntryError::Malformed("a standby node is no learner"));
         }
+        let archive =
+            (version >= ENTRY_VERSION_ARCHIVE).then(|| ArchiveRules::parse(&mut reader)).transpose()?;
         let mut addresses = BTreeMap::new();
         if version >= ENTRY_VERSION_ADDRESSES {
             for member in &members {
@@ -292,6 +307,7 @@ impl Configuration {
             learners,
             standbys,
             addresses,
+            archive: Arc::new(archive.unwrap_or_default()),
         };
         if configuration.entry_version() != version {
             return Err(EntryError::Malformed("the entry's version does not fit its configuration"));

@@ -24,7 +24,9 @@ pub const ENTRY_VERSION_CONSUMERS: u8 = 4;
 pub const ENTRY_VERSION_IDS: u8 = 5;
 /// The format version of a configuration with standby nodes. Older builds halt at it (decision 0031).
 pub const ENTRY_VERSION_STANDBYS: u8 = 6;
-pub const ENTRY_VERSION_MAX: u8 = ENTRY_VERSION_STANDBYS;
+/// The format version of a configuration with rules of the archive. Older builds halt at it (decision 0033).
+pub const ENTRY_VERSION_ARCHIVE: u8 = 7;
+pub const ENTRY_VERSION_MAX: u8 = ENTRY_VERSION_ARCHIVE;
 pub const TRAILER_BYTES: usize = 16;
 /// Smallest entry: header and trailer, no body.
 pub const ENTRY_BYTES_MIN: usize = EntryHeader::BYTES + TRAILER_BYTES;

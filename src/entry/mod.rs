@@ -19,6 +19,7 @@
 //! configuration allocates, for the name and at most seven members.
 
 mod advance;
+mod archive;
 mod attributes;
 mod batch;
 mod configuration;
@@ -40,11 +41,15 @@ mod trim;
 mod view;
 
 pub use advance::{ConsumerPosition, POSITION_ATTRIBUTE, POSITIONS_MAX, PositionsView};
+pub use archive::{
+    ArchiveRules, DEAD_LETTERS_PATTERN, ERASURES_MAX, Erasure, FOREVER_NS, KEEP_RULES_MAX, KeepRule, Keeping,
+    NEVER, Span, is_keep_pattern,
+};
 pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE};
 pub use batch::BatchAccumulator;
 pub use configuration::{
-    CONSUMERS_SINCE, Configuration, FILTERS_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member, MemberAddresses,
-    SERVICES_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE,
+    ARCHIVE_SINCE, CONSUMERS_SINCE, Configuration, FILTERS_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member,
+    MemberAddresses, SERVICES_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE,
 };
 pub use due::{
     EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, delayed_attributes, encode_delayed,
@@ -73,7 +78,7 @@ pub use seal::{
     encode_noop, encode_open_producer, encode_state_part, encode_trim,
 };
 pub use service_state::{STATE_PART_BYTES_MAX, StatePart};
-pub use topic_counts::{TopicCounts, TopicRow};
+pub use topic_counts::{ArchivedTopics, TopicCounts, TopicRow};
 pub use trim::{LogBase, LogStart};
 pub use view::EntryView;
 
@@ -87,6 +92,9 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     ConsumerPosition::LAYOUT,
     StatePart::LAYOUT,
     TopicRow::LAYOUT,
+    Keeping::LAYOUT,
+    Erasure::LAYOUT,
+    Span::LAYOUT,
 ];
 
 pub use crate::base::limits::{CLUSTER_VERSION_FIRST, CLUSTER_VERSION_MAX};

@@ -65,6 +65,7 @@ pub(super) fn configuration() -> Configuration {
         producers_max: 100_000,
         producers_names_max: 0,
         ids_max: 0,
+        archive: Default::default(),
         voters: vec![member(1), member(2), member(3)],
         learners: vec![member(9)],
         standbys: Default::default(),

@@ -186,6 +186,7 @@ proptest! {
             producers_max,
             producers_names_max,
             ids_max: 0,
+            archive: Default::default(),
             voters: voters.to_vec(),
             learners: learners.to_vec(),
             standbys: Default::default(),

@@ -1,11 +1,12 @@
 //! How many events each topic has in a part of the log. Topic lists and the replies to `topics` contain these rows.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
+use super::archive::{put_name, read_name};
 use super::error::EntryError;
 use super::names::validate_topic;
 use super::view::EntryView;
-use crate::base::bytes::ByteReader;
+use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::base::layout::layout;
 
@@ -100,5 +101,47 @@ impl TopicCounts {
             bytes.extend_from_slice(topic.as_bytes());
         }
         bytes
+    }
+}
+
+/// The archived events of each topic, and their bytes before compression. Add them in the order of the log.
+#[derive(Default, Debug)]
+pub struct ArchivedTopics {
+    pub rows: BTreeMap<Box<str>, (TopicRow, u64)>,
+    encoded_bytes: usize,
+}
+
+impl ArchivedTopics {
+    pub const fn encoded_bytes(&self) -> usize {
+        self.encoded_bytes
+    }
+
+    pub fn add(&mut self, topic: &str, row: TopicRow, bytes: u64) {
+        if let Some((known, known_bytes)) = self.rows.get_mut(topic) {
+            let events = known.events.saturating_add(row.events);
+            *known = TopicRow { events, first_offset: known.first_offset, ..row };
+            *known_bytes = known_bytes.saturating_add(bytes);
+        } else {
+            self.encoded_bytes += TopicRow::BYTES + 9 + topic.len();
+            self.rows.insert(topic.into(), (row, bytes));
+        }
+    }
+
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        for (topic, (row, bytes)) in &self.rows {
+            out.put(&row.encode());
+            out.put_u64(*bytes);
+            put_name(out, topic);
+        }
+    }
+
+    /// Passes each encoded row to `take`.
+    pub fn visit<'a>(rows: &'a [u8], mut take: impl FnMut(&'a str, TopicRow, u64)) -> Result<(), EntryError> {
+        let mut reader = ByteReader::new(rows);
+        while reader.left() > 0 {
+            let (row, bytes) = (TopicRow::parse(&mut reader)?, reader.u64()?);
+            take(read_name(&mut reader)?, row, bytes);
+        }
+        Ok(())
     }
 }

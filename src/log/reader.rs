@@ -130,6 +130,11 @@ impl<F: DiskFile> LogReader<F> {
         self.segments().next().map_or(Offset::ZERO, |segment| segment.base_offset)
     }
 
+    /// The first entry and the first event of each segment.
+    pub fn segment_starts(&self) -> impl Iterator<Item = (LogIndex, Offset)> {
+        self.segments().map(|segment| (segment.base_index, segment.base_offset))
+    }
+
     pub(super) fn segments(&self) -> impl Iterator<Item = &SegmentHeader> {
         self.views.iter().map(|view| view.segment.header())
     }

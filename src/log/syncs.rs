@@ -21,6 +21,15 @@ pub struct SyncTask {
 }
 
 impl SyncTask {
+    pub fn new(sync: Box<SyncFunction>) -> Arc<Self> {
+        Arc::new(Self { sync, done: OnceLock::new() })
+    }
+
+    /// `None` until it has run.
+    pub fn result(&self) -> Option<&Result<(), DiskError>> {
+        self.done.get().map(|(result, _)| result)
+    }
+
     /// Syncs, or waits for the other thread if that has begun.
     pub fn run(&self) -> &(Result<(), DiskError>, Duration) {
         self.done.get_or_init(|| {
@@ -66,7 +75,7 @@ impl Syncs {
 
     /// Returns the task for the reader.
     pub fn begin(&mut self, sync: Box<SyncFunction>, flushed: Option<Tail>) -> Arc<SyncTask> {
-        let task = Arc::new(SyncTask { sync, done: OnceLock::new() });
+        let task = SyncTask::new(sync);
         self.current = Some((Arc::clone(&task), flushed));
         task
     }

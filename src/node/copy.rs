@@ -4,15 +4,20 @@
 //! directory of a stopped node.
 
 use std::path::Path;
+use std::sync::Arc;
 
+use super::archive_copy::{ArchiveNeeds, copy_archive, find_damage, find_gaps, open_archive, restart_rules};
 use super::format::{NO_NODE, log_options, random_incarnation};
 use super::restore_point::{Found, Point, PointSearch, Until};
 use super::{GROUP, NodeFailure};
-use crate::base::checksum::fold64;
+use crate::archive::{ARCHIVE_NAME, Archive};
+use crate::base::checksum::{crc32, fold64};
 use crate::base::ids::{ClusterId, EntryId, Incarnation, LogIndex, NodeId, Offset, Term};
 use crate::base::limits::SEGMENT_BYTES_MIN;
 use crate::config::Settings;
-use crate::entry::{Configuration, Entry, EntryView, LogBase, SealContext, encode_configuration};
+use crate::entry::{
+    ArchiveRules, Configuration, Entry, EntryView, LogBase, SealContext, Span, encode_configuration,
+};
 use crate::log::hard_state::HardStateFile;
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, IDENTITY_TEMPORARY, LOCK_NAME, group_dir};
 use crate::log::{
@@ -44,6 +49,20 @@ impl<D: Disk + Clone> LogCopy<D> {
         checkpoint: Option<Checkpoint>,
     ) -> Result<Self, NodeFailure> {
         let identity = Identity { cluster_id, node_id: NO_NODE, incarnation: random_incarnation()? };
+        Self::create_like(disk, dir, identity, first, checkpoint)
+    }
+
+    /// The same, to replace the log of the backup that has this identity.
+    ///
+    /// # Errors
+    /// As for [`create`](Self::create).
+    pub fn create_like(
+        disk: D,
+        dir: &Path,
+        identity: Identity,
+        first: &Entry,
+        checkpoint: Option<Checkpoint>,
+    ) -> Result<Self, NodeFailure> {
         // New segments are filled with zeros, which would slow down a node on the same disk.
         let options = LogOptions::new(GROUP, SEGMENT_BYTES_MIN).expect("the minimum is valid");
         Self::create_as(disk, dir, identity, options, first, checkpoint)
@@ -163,7 +182,12 @@ pub struct Restored {
 ///
 /// # Errors
 /// The copy is damaged or can't end at `until`, the data directory is not empty, or the disk fails.
-pub fn restore(settings: &Settings, input: &Path, until: Until) -> Result<Restored, NodeFailure> {
+pub fn restore(
+    settings: &Settings,
+    input: &Path,
+    until: Until,
+    accepts_loss: bool,
+) -> Result<Restored, NodeFailure> {
     // The nearest directory that exists tells where the new one will be.
     let parent = std::path::absolute(&settings.data_dir)
         .ok()
@@ -180,6 +204,7 @@ pub fn restore(settings: &Settings, input: &Path, until: Until) -> Result<Restor
         options: log_options(settings)?,
         node_id: settings.node_id,
         incarnation: random_incarnation()?,
+        accepts_loss,
     };
     restore_to(place, (&RealDisk, input), until, settings.first_configuration(settings.cluster_id()))
 }
@@ -196,6 +221,8 @@ pub struct NewNode<'a, D> {
     pub node_id: NodeId,
     /// A random number that identifies the directory.
     pub incarnation: Incarnation,
+    /// It gives up the kept events that the archive of the input lacks.
+    pub accepts_loss: bool,
 }
 
 /// [`restore`] for any disk. `wanted` is the configuration that a formatted cluster with these nodes would have.
@@ -212,9 +239,17 @@ pub fn restore_to<D: Disk + Clone>(
     until: Until,
     wanted: Configuration,
 ) -> Result<Restored, NodeFailure> {
-    let (Found { point, configuration, checkpoint }, read) =
+    let (Found { point, configuration, checkpoint }, mut read) =
         find_point(source, input, &place.options, until)?;
-    let (cluster_id, last) = (new_cluster_id(wanted.cluster_id, point.chain), point.header);
+    let (last, log_start) = (point.header, read.archive.log_start(point.header.index));
+    let mut archive = read.archive.open(source.clone(), input)?;
+    let rules = archive
+        .as_mut()
+        .map(|archive| check_archive(archive, (input, &point, log_start), place.accepts_loss));
+    let rules = Arc::new(rules.transpose()?.unwrap_or_default());
+    let cluster_id =
+        new_cluster_id(wanted.cluster_id, point.chain ^ hash_change(&configuration.archive, &rules, &point));
+    let wanted = Configuration { archive: Arc::clone(&rules), ..wanted };
     let context = SealContext {
         term: last.term,
         index: last.index.next(),
@@ -233,7 +268,12 @@ pub fn restore_to<D: Disk + Clone>(
     let (disk, from, to) = (place.disk.clone(), group_dir(input, GROUP), group_dir(place.dir, GROUP));
     let is_used = was_restored && has_started(&place)?;
     if !was_restored {
-        copy_entries(place, (source, input), (cluster_id, checkpoint), first)?;
+        let dir = place.dir;
+        let copy = copy_entries(place, (source, input), (cluster_id, checkpoint), first)?;
+        if let Some(archive) = &mut archive {
+            copy_archive(archive, &mut open_archive(disk.clone(), dir, rules)?, log_start)?;
+        }
+        copy.finish()?;
     }
     if !is_used {
         log::copy_deleted_lists((source, &from), (&disk, &to), read.first).map_err(LogError::from)?;
@@ -249,12 +289,46 @@ pub fn restore_to<D: Disk + Clone>(
     })
 }
 
+/// The rules for the new cluster. They are the newest ones of the input, also for an earlier point, so no erased event comes back.
+fn check_archive<D: Disk>(
+    archive: &mut Archive<D>,
+    (input, point, log_start): (&Path, &Point, Offset),
+    accepts_loss: bool,
+) -> Result<ArchiveRules, NodeFailure> {
+    let mut rules = restart_rules(archive.rules(), point.header.index.next(), point.header.next_offset());
+    find_damage(archive)?;
+    let gaps = find_gaps(archive, log_start);
+    match gaps.first() {
+        Some(Span { first, next }) if !accepts_loss => Err(NodeFailure::Damaged(format!(
+            "the archive of {} lacks the kept events from offset {first} to {}, or they are damaged. Use another copy, or give them \
+             up with --accept-loss",
+            input.display(),
+            next.prev()
+        ))),
+        _ => {
+            rules.give_up(&gaps);
+            Ok(rules)
+        }
+    }
+}
+
+/// Zero if the new rules follow from those at the point. Otherwise equal logs don't make the same cluster.
+fn hash_change(at_point: &ArchiveRules, new: &ArchiveRules, point: &Point) -> u64 {
+    if *new == restart_rules(at_point, new.index, point.header.next_offset()) {
+        return 0;
+    }
+    let mut bytes = Vec::new();
+    new.encode(&mut bytes);
+    crc32(&bytes).into()
+}
+
 /// What a restore has read of its input.
 struct Read {
     first: LogIndex,
     /// `None` if the log is damaged after the point.
     last: Option<LogIndex>,
     is_from_node: bool,
+    archive: ArchiveNeeds,
 }
 
 fn find_point<D: Disk>(
@@ -276,10 +350,12 @@ fn find_point<D: Disk>(
     };
     let is_from_node =
         Identity::read(source, input).map_err(|error| explain(error.into()))?.node_id != NO_NODE;
-    let mut search = PointSearch::new(until, log::read_checkpoints(source, input, options).map_err(explain)?);
+    let checkpoints = log::read_checkpoints(source, input, options).map_err(explain)?;
+    let (mut archive, mut search) = (ArchiveNeeds::new(&checkpoints), PointSearch::new(until, checkpoints));
     let mut first = None;
     let verified = log::verify(source, input, options, &mut |entry, _| {
         search.note(entry);
+        archive.note(entry);
         first.get_or_insert(entry.header().index);
     });
     let last = match (verified, search.newest()) {
@@ -300,7 +376,7 @@ fn find_point<D: Disk>(
         (Err(error), _) => return Err(explain(error)),
     };
     let found = search.finish().map_err(|why| unusable(&why.to_string()))?;
-    Ok((found, Read { first: first.unwrap_or_default(), last, is_from_node }))
+    Ok((found, Read { first: first.unwrap_or_default(), last, is_from_node, archive }))
 }
 
 fn has_started<D: Disk>(place: &NewNode<'_, D>) -> Result<bool, NodeFailure> {
@@ -326,7 +402,8 @@ fn is_restored<D: Disk>(
     }
     let _lock = disk.lock(&dir.join(LOCK_NAME), true).map_err(LogError::from)?;
     let group_dir = group_dir(dir, place.options.group());
-    for name in disk.list(&group_dir).map_err(LogError::from)? {
+    // The next copy of the archive continues with its files.
+    for name in disk.list(&group_dir).map_err(LogError::from)?.iter().filter(|name| *name != ARCHIVE_NAME) {
         disk.remove(&group_dir.join(name)).map_err(LogError::from)?;
     }
     // `format` replaces the rest.
@@ -339,8 +416,8 @@ fn copy_entries<D: Disk + Clone>(
     (source, input): (&D, &Path),
     (cluster_id, checkpoint): (ClusterId, Option<Checkpoint>),
     last: Entry,
-) -> Result<(), NodeFailure> {
-    let NewNode { disk, dir, options, node_id, incarnation } = place;
+) -> Result<LogCopy<D>, NodeFailure> {
+    let NewNode { disk, dir, options, node_id, incarnation, .. } = place;
     let identity = Identity { cluster_id, node_id, incarnation };
     let (mut copy, mut failure) = (None::<LogCopy<D>>, None);
     let mut checkpoint = checkpoint;
@@ -369,7 +446,7 @@ fn copy_entries<D: Disk + Clone>(
     }
     let mut copy = copy.ok_or_else(|| NodeFailure::Unusable("the log is empty".to_owned()))?;
     copy.append(last)?;
-    copy.finish()
+    Ok(copy)
 }
 
 /// Differs from the id of the old cluster, even if that had the same name and nodes.
@@ -434,7 +511,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (settings, copy) = unfinished_backup(dir.path(), "copy");
         copy.finish().unwrap();
-        let restore = || restore(&settings, &dir.path().join("copy"), Until::End).unwrap();
+        let restore = || restore(&settings, &dir.path().join("copy"), Until::End, false).unwrap();
         let first = restore();
         let again = restore();
         assert_eq!((first.was_restored, again.was_restored), (false, true));
@@ -458,7 +535,7 @@ mod tests {
             } else {
                 drop(copy);
             }
-            let restored = restore(&settings, &input, Until::End).map_err(|error| error.to_string());
+            let restored = restore(&settings, &input, Until::End, false).map_err(|error| error.to_string());
             assert_eq!(restored.is_ok(), is_complete, "{restored:?}");
             assert!(restored.is_ok_and(|restored| !restored.is_from_node) || !is_complete);
             std::fs::write(input.join("notes"), "of the user").unwrap();

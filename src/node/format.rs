@@ -11,7 +11,7 @@ use crate::log::Disk;
 use crate::log::{self, Identity, IdentityError, LogError, LogOptions, RealDisk};
 
 /// The node id in a backup. No node can use it.
-pub(super) const NO_NODE: NodeId = NodeId(NODE_ID_MAX + 1);
+pub const NO_NODE: NodeId = NodeId(NODE_ID_MAX + 1);
 
 /// The identity in a formatted data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -6,6 +6,7 @@
 //!                 └─ repaired ─┴─▶ NodeThreads::start_repair
 //! ```
 
+mod archive_copy;
 mod copy;
 mod error;
 mod format;
@@ -20,9 +21,12 @@ mod service_needs;
 
 use std::time::{Duration, Instant};
 
+pub use self::archive_copy::{
+    ArchiveNeeds, fill_archive, find_damage, find_gaps, open_archive, visit_archive, write_backup_rules,
+};
 pub use copy::{LogCopy, NewNode, Restored, add_deleted_topics, remove_copy, restore, restore_to};
 pub use error::NodeFailure;
-pub use format::{Formatted, find_formatted, format, format_to_join};
+pub use format::{Formatted, NO_NODE, find_formatted, format, format_to_join};
 pub use handle::{Node, NodeBuilder, NodeError};
 pub use monitor::{FAMILIES, Family};
 pub(crate) use open_files::raise_file_limit;

@@ -3,10 +3,12 @@
 //! - [`frame`]: the frame around every message, its checksum, and the parts that both handshakes share
 //! - [`peer`]: messages between nodes, including the Raft messages
 //! - [`client`]: messages between clients and nodes; independent of Raft
+//! - [`archive`]: the parts of both that concern the archive
 //!
 //! Decoders accept any bytes and never panic. They compare every length and count with its limit before they use it.
 //! Each message has exactly one encoding. `docs/NETWORK_PROTOCOL.md` has the layouts and hex dumps.
 
+pub mod archive;
 pub mod client;
 pub mod frame;
 #[cfg(feature = "node")]

@@ -28,11 +28,22 @@ impl Agent for Syncer {
     }
 }
 
-/// Returns the function with which the reader passes a sync on, and the agent that runs it.
-pub(super) fn create_syncer(wake: WakeHandle) -> (impl FnMut(Arc<SyncTask>) + Send, impl Agent + Send) {
+/// Returns the function with which the reader passes a sync on, and the agent that runs it. Without a thread for that agent, only
+/// the archive has syncs, a few for each segment. Each of those gets a thread of its own.
+pub(super) fn create_syncer(
+    wake: WakeHandle,
+    has_thread: bool,
+) -> (impl FnMut(Arc<SyncTask>) + Send, impl Agent + Send) {
     let (mut sender, tasks) = ring(TASKS_MAX, wake, Counter::detached());
     let pass_on = move |task: Arc<SyncTask>| {
-        if let Err(task) = sender.push(task) {
+        let copy = Arc::clone(&task);
+        let is_passed = match has_thread {
+            true => sender.push(copy).is_ok(),
+            false => {
+                std::thread::Builder::new().name("sync".to_owned()).spawn(move || _ = copy.run()).is_ok()
+            }
+        };
+        if !is_passed {
             task.run();
         }
     };

@@ -32,6 +32,7 @@ use crate::agent::rings::{
     AgentRole, BatcherPeerRings, BatcherRings, LogWriterRings, NodeRings, PEERS_MAX, ReaderRings,
     ReceiverRings, SenderRings, make_rings, peer_rings,
 };
+use crate::archive::{Archive, ArchiveLimits};
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::settings::{IdleStrategy, ThreadSettings};
 use crate::entry::Durability;
@@ -452,11 +453,14 @@ fn place_agents<D: Disk + Clone + 'static>(
         limits = limits.with_short_steps();
         store.slice_writeback();
     }
-    let lists = store.topic_lists(limits);
+    let (disk, dir) = store.place();
+    let archive =
+        Archive::new(disk, &dir, ArchiveLimits { step_bytes: limits.step_bytes, ..ArchiveLimits::default() });
+    let lists = (store.topic_lists(limits), archive);
     let writer = LogWriter::new(store, durability, OsClock, writer, control.clone(), counters);
     let mut runner = Runner::new(IdleStrategy::Park, false, control.clone())?;
     let wake = runner.wake().for_one_consumer();
-    let (run_sync, syncer) = create_syncer(wake.clone());
+    let (run_sync, syncer) = create_syncer(wake.clone(), durability == Durability::Memory);
     if durability == Durability::Memory {
         runner.add_agent(Box::new(syncer), wake);
         plan.add_thread(ThreadPlan::unpinned("sync"), runner);

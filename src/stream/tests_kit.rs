@@ -67,6 +67,7 @@ impl TestLog {
     pub(super) fn configure(&mut self, window_ns: u64, producers_max: u32) -> Entry {
         let configuration = Configuration {
             ids_max: 0,
+            archive: Default::default(),
             cluster_id: ClusterId(7),
             cluster_version: 1,
             cluster_name: "test".to_owned(),

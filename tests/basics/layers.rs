@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::files::{Source, rust_files};
 
-const LAYERS_0_TO_2: &[&str] = &["base", "entry", "raft", "stream", "metrics", "net", "log", "protocol"];
+const LAYERS_0_TO_2: &[&str] =
+    &["base", "entry", "raft", "stream", "metrics", "net", "log", "protocol", "archive"];
 
 /// Modules and their allowed imports. The longest matching name applies.
 const RULES: &[(&str, &[&str])] = &[
@@ -20,21 +21,26 @@ const RULES: &[(&str, &[&str])] = &[
     ("kafka::gateway", &["base", "entry", "net", "metrics", "http", "client", "kafka::wire"]),
     ("log", &["base", "entry", "raft"]),
     ("protocol::frame", &["base"]),
-    ("protocol::client", &["base", "entry", "protocol::frame"]),
-    ("protocol::peer", &["base", "entry", "raft", "protocol::frame"]),
+    ("protocol::archive", &["base", "entry", "protocol::frame"]),
+    ("protocol::client", &["base", "entry", "protocol::frame", "protocol::archive"]),
+    ("protocol::peer", &["base", "entry", "raft", "protocol::frame", "protocol::archive"]),
+    ("archive", &["base", "entry", "stream", "log", "protocol"]),
     ("agent", LAYERS_0_TO_2),
-    ("runtime", &["base", "entry", "raft", "stream", "metrics", "net", "log", "protocol", "agent"]),
+    (
+        "runtime",
+        &["base", "entry", "raft", "stream", "metrics", "net", "log", "protocol", "archive", "agent"],
+    ),
     ("config", &["base", "entry", "stream"]),
-    ("client", &["base", "entry", "net", "protocol::frame", "protocol::client"]),
+    ("client", &["base", "entry", "net", "protocol::frame", "protocol::archive", "protocol::client"]),
     (
         "node",
         &[
             "base", "entry", "raft", "stream", "metrics", "net", "http", "log", "protocol", "agent",
-            "runtime", "config",
+            "archive", "runtime", "config",
         ],
     ),
     ("service", &["base", "agent", "client", "node"]),
-    ("cli", &["base", "entry", "metrics", "http", "kafka", "log", "client", "config", "node"]),
+    ("cli", &["base", "entry", "metrics", "http", "kafka", "log", "archive", "client", "config", "node"]),
 ];
 
 fn is_within(path: &str, module: &str) -> bool {

@@ -570,8 +570,11 @@ impl TestCluster {
     /// the others.
     pub fn wait_deleted(&self, offset: u64) {
         wait_for("retention", || {
-            let running = self.status().into_iter().filter(|row| row["error"].is_null());
-            running.map(|row| row["first_offset"].as_u64()).all(|first| first > Some(offset)).then_some(())
+            let mut running = self.status().into_iter().filter(|row| row["error"].is_null());
+            // A log without events has no first one.
+            let is_deleted =
+                |row: Value| row["first_offset"].as_u64() > Some(offset) || row["first_offset"] == 0;
+            running.all(is_deleted).then_some(())
         });
     }
 

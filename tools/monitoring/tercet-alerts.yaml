@@ -216,3 +216,12 @@ groups:
         annotations:
           summary: "Consumer {{ $labels.consumer }} may get no more events, because retention has deleted events that it had not read"
           playbook: docs/playbooks/dead-letters.md
+
+      - alert: TercetArchiveHasGaps
+        # A new node has gaps until it has copied the archive.
+        expr: tercet_archive_missing_offsets > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The archive of {{ $labels.instance }} lacks events of kept topics"
+          playbook: docs/playbooks/archive-has-gaps.md

@@ -49,6 +49,7 @@ impl<C: Clock> Batcher<C> {
             }
             if entry.header().kind == EntryKind::Configuration {
                 self.members.commit(entry, &self.peers, &mut self.cx);
+                self.follow_archive_rules();
             }
         }
         if entry.header().kind == EntryKind::Trim
@@ -71,7 +72,9 @@ impl<C: Clock> Batcher<C> {
 
     /// Consumers that lost events earlier are not named again.
     fn warn_of_unread(&self, deleted: Range<Offset>) {
-        let mut consumers = self.publishing.producers().consumers_in(deleted).map(consumer_of).peekable();
+        let unread = self.publishing.producers().consumers_in(deleted.clone());
+        let mut consumers =
+            unread.filter(|name| !self.is_archived_for(name, deleted.start)).map(consumer_of).peekable();
         if let Some(first) = consumers.peek().copied() {
             tracing::warn!(
                 "deleted events that consumer '{first}' had not read, perhaps only of other topics (consumers affected: {}); if it \

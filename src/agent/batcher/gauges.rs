@@ -139,6 +139,7 @@ impl<C: Clock> Batcher<C> {
             if self.cx.now_ns >= self.gauges.next_clock_ns {
                 self.gauges.next_clock_ns = self.cx.now_ns + CLOCK_EVERY_NS;
                 self.send_clock();
+                self.tick_archive();
                 self.update_consumer_gauges();
             }
         }

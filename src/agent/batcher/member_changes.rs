@@ -46,6 +46,12 @@ impl<C: Clock> Batcher<C> {
             );
             return self.cx.refuse(reply_to, RequestErrorCode::NotAllowed, &text);
         }
+        if change.kind == ChangeKind::Remove
+            && self.cx.raft.is_leader()
+            && let Some(text) = self.obstacle_to_removal(change.node)
+        {
+            return self.cx.refuse(reply_to, RequestErrorCode::NotReady, &text);
+        }
         let next = self.check_may_change();
         let next = next.and_then(|()| self.members.after_change(change, &self.peers, &self.cx));
         self.change_members(reply_to, format_args!("node {}", change.node), next);
@@ -84,7 +90,7 @@ impl<C: Clock> Batcher<C> {
         self.change_members(reply_to, format_args!("the limit of {ids_max} ids"), next);
     }
 
-    fn check_may_change(&self) -> Result<(), ChangeOutcome<'static>> {
+    pub(super) fn check_may_change(&self) -> Result<(), ChangeOutcome<'static>> {
         match () {
             () if !self.cx.raft.is_leader() => Err(ChangeOutcome::NotLeader(self.cx.other_leader())),
             () if self.cx.control.is_draining() => Err(ChangeOutcome::NotReady),
@@ -93,7 +99,12 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Replies once the configuration with the change is committed. It is the one in force if the change was made already.
-    fn change_members(&mut self, reply_to: ReplyTo, subject: impl Display, next: NextConfiguration) {
+    pub(super) fn change_members(
+        &mut self,
+        reply_to: ReplyTo,
+        subject: impl Display,
+        next: NextConfiguration,
+    ) {
         let ReplyTo { connection, request_id } = reply_to;
         let changed = next.and_then(|next| {
             let Some((next, what)) = next else { return Ok(self.members.configurations().index()) };
@@ -113,7 +124,10 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Appends a configuration entry.
-    fn propose_configuration(&mut self, next: &Configuration) -> Result<LogIndex, ChangeOutcome<'static>> {
+    pub(super) fn propose_configuration(
+        &mut self,
+        next: &Configuration,
+    ) -> Result<LogIndex, ChangeOutcome<'static>> {
         let membership = self.members.check_membership(next, &self.cx.raft)?;
         // The events of the open batch come first.
         self.publishing.seal_batch(&mut self.cx);

@@ -18,6 +18,7 @@
 //! The state belongs to parts with private fields, which `docs/CODE_STRUCTURE.md` lists. The methods of [`Batcher`] connect
 //! them.
 
+mod archive;
 mod backup;
 mod checkpoints;
 mod commit;
@@ -87,7 +88,7 @@ use self::transfer::LeadershipTransfer;
 use super::Agent;
 use super::commands::{LogEvent, SenderCommand};
 use crate::base::clock::{Clock, NS_PER_S};
-use crate::base::ids::{COUNTER_MAX, EntryId, LogIndex, NodeId, Offset, StartId};
+use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, StartId};
 use crate::base::net::Readiness;
 use crate::entry::{Durability, LogStart, encode_noop, encode_trim};
 use crate::protocol::frame::FEATURE_RETENTION;
@@ -112,6 +113,7 @@ pub struct Batcher<C> {
     write_times: WriteTimes,
     waiting_times: waiting::WaitingTimes,
     retention: Retention,
+    archiving: archive::Archiving,
     disk_watch: DiskWatch,
     leader_watch: LeaderWatch,
     /// When the core last reported a change.
@@ -142,7 +144,7 @@ impl<C: Clock> Agent for Batcher<C> {
         if self.disk_watch.watch(&self.members, &self.peers, &mut self.cx) {
             self.notify_subscribers();
         }
-        work += self.receive_from_peers() + self.receive_searches();
+        work += self.receive_from_peers() + self.receive_searches() + self.receive_archive_news();
         work += self.fire_timers();
         // Publishers must not be served after a loss of leadership.
         self.handle_ready();
@@ -283,10 +285,9 @@ impl<C: Clock> Batcher<C> {
         let reached = others.filter_map(|member| self.cx.raft.progress(member)).map(Progress::stable).min();
         let applied = self.cx.log.applied().index;
         let reached = reached.map_or(applied, |reached| reached.min(applied));
-        let position = self.publishing.producers().oldest_position();
         let index = self.first_needed_by_services().map_or(reached.next(), |index| index.min(reached.next()));
-        let needed = LogStart { index, offset: position.unwrap_or(Offset(COUNTER_MAX)) };
-        let trim = self.retention.find_trim(needed, self.service_start(), &self.cx.log, self.cx.now_ns);
+        let needed = LogStart { index, offset: self.find_needed_offset() };
+        let trim = self.retention.find_trim(needed, self.find_kept(), &self.cx.log, self.cx.now_ns);
         if let Some((log_start, reason)) = trim {
             let Some(index) =
                 self.publishing.append_request(&mut self.cx, |context| encode_trim(context, log_start))
@@ -297,9 +298,19 @@ impl<C: Clock> Batcher<C> {
             self.cx.counters.trims.increment();
             return 1;
         }
+        if self.age_archive() {
+            return 1;
+        }
         let is_due = !self.publishing.has_open_batch()
-            && (self.retention.is_time_entry_due(&self.cx.log, self.cx.now_ns) || self.needs_time_for_rows());
+            && (self.retention.is_time_entry_due(&self.cx.log, self.cx.now_ns)
+                || self.needs_time_for_rows()
+                || self.needs_time_for_archive());
         usize::from(is_due && self.publishing.append_request(&mut self.cx, encode_noop).is_some())
+    }
+
+    /// As leader: this entry and this event stay in the log, whatever the settings say.
+    pub(super) fn find_kept(&self) -> LogStart {
+        LogStart { index: self.service_start(), offset: self.find_archive_bound() }
     }
 
     /// Sends this node's settings to a peer that understands them.

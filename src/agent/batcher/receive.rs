@@ -100,7 +100,9 @@ impl<C: Clock> Batcher<C> {
                     .receive_part(*part, bytes);
             }
             PeerMessageBody::Report(report, start) => {
-                self.peers.note_report(slot, (report, start), self.publishing.clock(), self.cx.now_ns);
+                if let Some(report) = self.receive_for_archive(from, report) {
+                    self.peers.note_report(slot, (report, start), self.publishing.clock(), self.cx.now_ns);
+                }
             }
             // Declines to lead. New clients would be no better off here.
             PeerMessageBody::Raft { message: Message::TimeoutNow { .. }, .. }

@@ -57,11 +57,12 @@ impl<C: Clock> Batcher<C> {
             BatcherRequest::PublisherClosed(connection) => self.publishing.note_closed_publisher(connection),
             BatcherRequest::Message { connection, limited, header, payload } => {
                 let message = ClientMessage::decode(Frame { header, payload: &payload });
-                self.answer(
-                    connection,
-                    limited.as_deref(),
-                    message.expect("the dispatcher has decoded this frame"),
-                );
+                match message.expect("the dispatcher has decoded this frame") {
+                    ClientMessage::AskArchive { request_id, question } => {
+                        self.ask_archive(ReplyTo { connection, request_id }, question, limited);
+                    }
+                    message => self.answer(connection, limited.as_deref(), message),
+                }
             }
         }
     }
@@ -97,6 +98,7 @@ impl<C: Clock> Batcher<C> {
                 self.add_member(to, node, (client, peer), true)
             }
             ClientMessage::SetIdsMax { ids_max, .. } => self.set_ids_max(to, ids_max),
+            ClientMessage::ChangeArchive { change, .. } => self.change_archive(to, change),
             ClientMessage::OffsetAt { unix_ns, .. } => self.find_time(to, unix_ns),
             ClientMessage::WindowEnd { unix_ns, .. } => self.find_window_end(to, unix_ns),
             ClientMessage::Copy { what, from, .. } => self.copy(to, what, from),
@@ -121,8 +123,11 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::DescribeConsumers { is_single, name, .. } => {
                 self.describe_consumers(to, name, is_single, limited);
             }
-            // Events come in requests of their own.
-            ClientMessage::Publish(_) | ClientMessage::PublishIf { .. } | ClientMessage::Advance(_) => {}
+            // These take other ways.
+            ClientMessage::AskArchive { .. }
+            | ClientMessage::Publish(_)
+            | ClientMessage::PublishIf { .. }
+            | ClientMessage::Advance(_) => {}
             // Other agents answer these.
             ClientMessage::Hello(_)
             | ClientMessage::Ping { .. }

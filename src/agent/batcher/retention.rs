@@ -124,6 +124,11 @@ impl Retention {
         self.is_checkpoint_due = true;
     }
 
+    /// An archive has changed, so a trim may be possible now.
+    pub const fn check_soon(&mut self) {
+        self.next_check_ns = 0;
+    }
+
     /// This node has lost leadership, so its trim may never be applied.
     pub const fn forget_trim(&mut self) {
         self.trim_at = None;
@@ -241,17 +246,22 @@ impl Retention {
     }
 
     /// Where the leader is to trim the log now, and why. Members and consumers still need `needed` and what follows. The
-    /// entry `kept` stays, whatever the settings say.
+    /// entry and the event `kept` stay, whatever the settings say.
     pub fn find_trim(
         &self,
         needed: LogStart,
-        kept: LogIndex,
+        kept: LogStart,
         log: &LogTail,
         now_ns: u64,
     ) -> Option<(LogStart, Excess)> {
         let (start, reason) = self.trim_to(log.log_time_ns(now_ns), needed)?;
-        let start = self.last_mark_upto(start.index.min(kept))?;
+        let start = self.last_mark_before(start, kept)?;
         (start.index > self.log_start.index && start.index <= log.applied().index).then_some((start, reason))
+    }
+
+    fn last_mark_before(&self, wanted: LogStart, kept: LogStart) -> Option<LogStart> {
+        let mut starts = self.marks.iter().rev().map(|mark| mark.log_start);
+        starts.find(|start| start.index <= wanted.index.min(kept.index) && start.offset <= kept.offset)
     }
 
     fn last_mark_upto(&self, index: LogIndex) -> Option<LogStart> {
@@ -318,10 +328,10 @@ impl Retention {
     }
 
     /// Where the log of a peer is to start that gets a checkpoint: it needs only what the settings keep. The log may be
-    /// trimmed up to there before the peer has fetched more. It also gets the entry `kept`, if this node has it.
-    pub fn log_start_for_peer(&self, kept: LogIndex, log: &LogTail, now_ns: u64) -> LogStart {
+    /// trimmed up to there before the peer has fetched more. It also gets `kept`, if this node has that.
+    pub fn log_start_for_peer(&self, kept: LogStart, log: &LogTail, now_ns: u64) -> LogStart {
         let mark = self.last_unneeded(log.log_time_ns(now_ns)).map(|(at, _)| self.marks[at].log_start);
-        let mark = mark.and_then(|start| self.last_mark_upto(start.index.min(kept)));
+        let mark = mark.and_then(|start| self.last_mark_before(start, kept));
         let start = mark.filter(|start| start.index <= log.applied().index);
         start.map_or(self.log_start, |start| start.max(self.log_start))
     }

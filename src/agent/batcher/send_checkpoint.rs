@@ -65,7 +65,7 @@ impl<C: Clock> Batcher<C> {
     /// After which entry the peer's log is to start. `None` while the reader fetches the first entry, which contains the
     /// chain value.
     fn base_for_peer(&mut self, slot: usize) -> Option<LogBase> {
-        let start = self.retention.log_start_for_peer(self.service_start(), &self.cx.log, self.cx.now_ns);
+        let start = self.retention.log_start_for_peer(self.find_kept(), &self.cx.log, self.cx.now_ns);
         if start.index > self.cx.log.applied().index {
             return Some(self.base_after_applied());
         }

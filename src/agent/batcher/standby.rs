@@ -49,6 +49,7 @@ impl<C: Clock> Batcher<C> {
                 .map_or(log.readable().1.next(), |entry| entry.header().next_offset());
             let can_be_restored = stable >= self.retention.log_start().index
                 && !self.publishing.is_ahead()
+                && self.archiving.is_complete()
                 && !ServiceKind::ALL.into_iter().any(|kind| self.lacks_state(kind));
             StandbyReport { next_offset, can_be_restored }
         })

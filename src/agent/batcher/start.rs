@@ -77,6 +77,8 @@ impl<C: Clock> Batcher<C> {
         let peers = Peers::new(std::mem::take(&mut rings.peers), counters);
         show_settings(&settings.retention, counters);
         let raft = Raft::new(core, start.restored);
+        let rules = configurations.committed().archive;
+        rings.archive_rules.set(&rules);
         rings.terms.follow(raft.log(), start.applied.index);
         rings.commit_tail.set_committed(start.applied.index.0, start.applied.last_offset().0);
         rings.commit_tail.set_log_start(start.log_start.offset.0);
@@ -100,6 +102,7 @@ impl<C: Clock> Batcher<C> {
             write_times: start.write_times,
             waiting_times: super::waiting::WaitingTimes::default(),
             retention: Retention::new(start.log_start, start.marks),
+            archiving: super::archive::Archiving::new(rules, counters),
             disk_watch: DiskWatch::new(start.disk_progress, settings.election.disk_stall_limit_ns),
             leader_watch: LeaderWatch::default(),
             was_leader: false,

@@ -131,7 +131,11 @@ impl<C: Clock> Batcher<C> {
             idle_ns: known.idle_ns + self.cx.log.quiet_ns(self.cx.now_ns),
             events_behind,
             time_behind_ns: self.time_behind_ns(state.position),
-            deleted_unread: since(self.retention.log_start().offset),
+            deleted_unread: if has_position {
+                self.count_deleted_unread(known.name, state.position)
+            } else {
+                0
+            },
         }
     }
 
@@ -161,31 +165,31 @@ impl<C: Clock> Batcher<C> {
             producers.consumers_by_position().take_while(is_late),
             LATE_CONSUMERS_MAX,
         );
-        let gauges = found.into_iter().map(|(name, (position, attempts))| ConsumerGauges {
+        let gauges = found.into_iter().map(|(name, (position, attempts, first))| ConsumerGauges {
             name: name.to_owned(),
             behind_ms: self.time_behind_ns(position) / NS_PER_MS,
             waiting_ms: None,
             attempts,
-            deleted_unread: log_start.0.saturating_sub(position.0),
+            deleted_unread: self.count_deleted_unread(first, position),
         });
         gauges.collect()
     }
 }
 
-/// Adds up to `max` consumers, each with the lowest position and the most attempts of its partitions.
+/// Adds up to `max` consumers, each with the lowest position and the most attempts of its partitions, and the name of one.
 fn merge_partitions<'a>(
-    found: &mut BTreeMap<&'a str, (Offset, u32)>,
+    found: &mut BTreeMap<&'a str, (Offset, u32, &'a str)>,
     rows: impl Iterator<Item = (&'a str, ConsumerState)>,
     max: usize,
 ) {
     let mut added = BTreeSet::new();
-    for (name, ConsumerState { position, attempts, .. }) in rows {
-        let name = consumer_of(name);
+    for (partition, ConsumerState { position, attempts, .. }) in rows {
+        let name = consumer_of(partition);
         if added.insert(name) && added.len() > max {
             return;
         }
-        let known = found.entry(name).or_insert((position, attempts));
-        *known = (known.0.min(position), known.1.max(attempts));
+        let known = found.entry(name).or_insert((position, attempts, partition));
+        (known.0, known.1) = (known.0.min(position), known.1.max(attempts));
     }
 }
 

@@ -9,6 +9,7 @@ mod subscription;
 mod window;
 
 use super::Agent;
+use super::archive_rules::CommittedRules;
 use super::clients::{Client, Clients};
 use super::commands::Wanted;
 use super::counter_set::counter_set;
@@ -344,14 +345,15 @@ impl<N: Net> Delivery<N> {
             return refuse(SubscriptionErrorCode::BadFilter, BAD_FILTER);
         };
         let target = self.target(now_ns);
+        let find_start = |offset| find_start(&self.rings.archive_rules, &filter, offset, target.log_start);
         let start_offset = match request.from {
-            SubscribeFrom::Earliest => target.log_start,
+            SubscribeFrom::Earliest => find_start(Offset::ZERO),
             SubscribeFrom::Latest => target.last_offset.next(),
             SubscribeFrom::Offset(offset) => offset.max(Offset(1)),
         };
-        let is_deleted = start_offset < target.log_start;
+        let first_offset = find_start(start_offset);
+        let is_deleted = start_offset < first_offset;
         if is_deleted && filter == TopicFilter::All {
-            let first_offset = target.log_start;
             return refuse(SubscriptionErrorCode::BelowLogStart { first_offset }, BELOW_LOG_START);
         }
         self.counters.subscriptions.increment();
@@ -400,11 +402,17 @@ impl<N: Net> Delivery<N> {
         self.queue_terms(subscriber);
         let outbox = &mut subscriber.connection.outbox;
         // With another filter, the reader decides whether a deleted event matches.
-        let is_trimmed =
-            |it: &mut Subscription| it.next_offset() < target.log_start && *it.filter() == TopicFilter::All;
+        let find_first = |it: &Subscription| {
+            find_start(&self.rings.archive_rules, it.filter(), it.next_offset(), target.log_start)
+        };
+        let is_trimmed = |it: &mut Subscription| {
+            it.next_offset() < target.log_start
+                && *it.filter() == TopicFilter::All
+                && it.next_offset() < find_first(it)
+        };
         for subscription in subscriber.state.subscriptions.extract_if(.., is_trimmed) {
             outbox.push_with(|out| {
-                below_log_start(subscription.id, target.log_start).encode(target.group, out)
+                below_log_start(subscription.id, find_first(&subscription)).encode(target.group, out)
             });
         }
         let DeliveryLimits { outbox_bytes_limit, frame_bytes_limit, .. } = self.limits;
@@ -443,6 +451,14 @@ impl<N: Net> Delivery<N> {
         }
         work
     }
+}
+
+/// The first offset from this one on at which the archive or the log has all events of a filter.
+fn find_start(rules: &CommittedRules, filter: &TopicFilter, offset: Offset, log_start: Offset) -> Offset {
+    if offset >= log_start || rules.index() == LogIndex::ZERO {
+        return offset.max(log_start);
+    }
+    rules.get().find_start(&filter.to_string(), offset).min(log_start)
 }
 
 const fn below_log_start(subscription: u32, first_offset: Offset) -> ServerMessage<'static> {

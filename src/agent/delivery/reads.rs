@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Delivery, below_log_start};
+use super::{Delivery, below_log_start, find_start};
 use crate::agent::commands::{ColdReadError, ColdReadReply, ColdReadRequest, ConnectionId, Found, Wanted};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{LogIndex, Offset};
@@ -10,6 +10,8 @@ use crate::base::net::Net;
 use crate::protocol::client::{RequestErrorCode, ServerMessage, SubscriptionError, SubscriptionErrorCode};
 use crate::stream::TopicFilter;
 
+const NOT_ARCHIVED: &str =
+    "its archive lacks this event, and copies it if another node has it; see `tercet topic keep`";
 const READ_FAILED: &str = "disk error or damaged entries";
 
 /// Who waits for a read, on a connection.
@@ -87,15 +89,18 @@ impl<N: Net> Delivery<N> {
         let is_trimmed = reply.offset == subscription.next_offset() && reply.offset < log_start;
         let error = match reply.found {
             Ok(found) => return subscription.set_fetched(found),
-            Err(ColdReadError::Trimmed) if is_trimmed => below_log_start(id, log_start),
+            Err(ColdReadError::Trimmed) if is_trimmed => {
+                // The search may have passed events before it met the deleted one.
+                let start =
+                    find_start(&self.rings.archive_rules, subscription.filter(), reply.offset, log_start);
+                below_log_start(id, if start > reply.offset { start } else { log_start })
+            }
             Err(ColdReadError::Trimmed) => return,
-            Err(ColdReadError::Corrupt(_) | ColdReadError::Failed(_)) => {
+            Err(error) => {
                 let code = SubscriptionErrorCode::ReadFailed;
-                ServerMessage::SubscriptionError(SubscriptionError {
-                    subscription: id,
-                    code,
-                    text: READ_FAILED,
-                })
+                let text =
+                    if matches!(error, ColdReadError::NotArchived) { NOT_ARCHIVED } else { READ_FAILED };
+                ServerMessage::SubscriptionError(SubscriptionError { subscription: id, code, text })
             }
         };
         subscriber.connection.outbox.push_with(|out| error.encode(group, out));

@@ -31,6 +31,8 @@ pub(super) struct Subscription {
     pub cold: Option<u64>,
     /// Entries from the reader.
     fetched: VecDeque<Entry>,
+    /// Or matching events from the archive, and the offset at which the reader has begun.
+    archived: (Vec<u8>, Offset),
     /// The reader has found no others up to this entry, and before this event.
     searched_to: Option<(LogIndex, Offset)>,
     /// Its start, until `subscribed` is sent. That waits while the reader searches deleted events, so that the client gets either
@@ -75,6 +77,7 @@ impl Subscription {
             credit_bytes,
             cold: None,
             fetched: VecDeque::new(),
+            archived: Default::default(),
             searched_to: None,
             filtered_to: (LogIndex::ZERO, Offset::ZERO),
             reported_offset: Offset::ZERO,
@@ -95,12 +98,17 @@ impl Subscription {
     pub(super) fn set_fetched(&mut self, found: Found) {
         self.searched_to = Some((found.last_index, found.next_offset));
         self.fetched = found.entries.into();
+        self.archived = (found.runs, found.first_offset);
+        // A reader of all topics takes a jump between entries for a loss, but the archive lacks erased events.
+        self.gets_entries &= *self.filter() != TopicFilter::All
+            || found.last_index > LogIndex::ZERO
+            || found.next_offset == found.first_offset;
     }
 
     /// Frees the memory that a slow subscriber would hold. The entries are read again later.
     pub(super) fn drop_fetched(&mut self) {
-        if !self.fetched.is_empty() {
-            (self.fetched, self.searched_to) = (VecDeque::new(), None);
+        if !self.fetched.is_empty() || !self.archived.0.is_empty() {
+            (self.fetched, self.archived, self.searched_to) = Default::default();
         }
     }
 
@@ -204,7 +212,12 @@ pub(super) fn queue_frames(
         && outbox.len_bytes() < outbox_limit
         && subscription.next_offset() <= target.last_offset
     {
-        let mut gathered = Gathered::default();
+        // The window may have served the subscription since the reader has begun.
+        if !subscription.archived.0.is_empty() && subscription.archived.1 != subscription.next_offset() {
+            subscription.drop_fetched();
+        }
+        let mut gathered =
+            Gathered { events: std::mem::take(&mut subscription.archived.0), ..Gathered::default() };
         while *turn_bytes > 0
             && let Some(entry) = subscription.fetched.pop_front()
         {

@@ -1,11 +1,14 @@
 //! The reader: reads older entries from the files, for peers, subscribers and the service when they are far behind. A
-//! page fault or a bad sector stops this thread and never Raft (rule 9). In between, it writes the topic lists.
+//! page fault or a bad sector stops this thread and never Raft (rule 9). In between, it writes the topic lists and the
+//! archive.
 
+mod archive;
 mod search;
 mod waiting;
 
 use std::sync::Arc;
 
+use self::archive::Archiving;
 use self::search::{Matches, Search};
 use self::waiting::Searched;
 use super::Agent;
@@ -14,6 +17,7 @@ use super::control::Control;
 use super::counter_set::counter_set;
 use super::rings::ReaderRings;
 use super::service::{ReadReply, ReadRequest, ReaderServiceRings, Wanted};
+use crate::archive::Archive;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::net::Readiness;
@@ -38,12 +42,15 @@ counter_set!(ReaderCounters {
     lists_written = "reader_lists_written",
     lists_damaged = "reader_lists_damaged",
     deleted_lists_skipped = "reader_deleted_lists_skipped",
+    archive_reads = "reader_archive_reads",
+    archive_damage = "reader_archive_damage",
 });
 
 /// The agent.
 pub struct Reader<D: Disk, C> {
     log: LogReader<D::File>,
     lists: TopicLists<D>,
+    archiving: Archiving<D>,
     matches: Matches,
     searched: Searched,
     /// When the next step for the lists may run.
@@ -88,7 +95,9 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
             self.serve_delivery() + self.serve_service(0) + self.serve_service(1) + self.find_waiting();
         // Searches don't delay the lists. Without lists they would take even longer, and deletions would stop consumers.
         let work = searched + if urgent == 0 { self.write_lists(now_ns) } else { urgent };
-        if work == 0 { self.scrub(now_ns) } else { work }
+        // Nothing delays the archive, because the trims wait for it.
+        let work = work + self.serve_archive(now_ns);
+        if work == 0 { self.scrub(now_ns) + self.scrub_archive(now_ns) } else { work }
     }
 
     fn next_deadline_ns(&self) -> Option<u64> {
@@ -96,12 +105,20 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
             Scrub::Under { at_ns, .. } => Some(at_ns),
             Scrub::Waiting | Scrub::Done => None,
         };
-        scrub.into_iter().chain(self.lists.has_work().then_some(self.lists_due_ns)).min()
+        scrub
+            .into_iter()
+            .chain(self.lists.has_work().then_some(self.lists_due_ns))
+            .chain(self.archiving.deadline_ns())
+            .min()
     }
 
     fn is_stalled(&self) -> bool {
         let has_request = self.services.iter().flatten().any(|rings| !rings.requests.is_empty());
-        self.caught_up.is_some() || self.cold.is_some() || has_request || !self.rings.searches.1.is_empty()
+        self.caught_up.is_some()
+            || self.cold.is_some()
+            || has_request
+            || !self.rings.searches.1.is_empty()
+            || !self.rings.archive.1.is_empty()
     }
 }
 
@@ -109,7 +126,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     /// It begins without segments. The log writer sends them.
     #[must_use]
     pub fn new(
-        lists: TopicLists<D>,
+        (lists, archive): (TopicLists<D>, Archive<D>),
         run_sync: impl FnMut(Arc<SyncTask>) + Send + 'static,
         clock: C,
         rings: ReaderRings<D::File>,
@@ -119,6 +136,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         Self {
             log: LogReader::new(),
             lists,
+            archiving: Archiving::new(archive),
             matches: Matches::default(),
             searched: Searched::default(),
             lists_due_ns: 0,
@@ -153,6 +171,9 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             match change {
                 CatalogChange::Sync(task) => (self.run_sync)(task),
                 change => {
+                    if let CatalogChange::SupersededFrom { first_removed } = change {
+                        self.archiving.archive.note_truncation(first_removed, &self.log);
+                    }
                     self.log.apply(change);
                     has_changed = true;
                 }
@@ -161,8 +182,15 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         }
         if has_changed {
             self.lists.follow(&self.log);
+            if self.archiving.is_ready {
+                self.archiving.hurry();
+            }
         }
         work
+    }
+
+    fn log_start(&self) -> Offset {
+        Offset(self.rings.commit_tail.log_start_offset().max(1))
     }
 
     fn check<T>(&self, result: &Result<T, ReadError>) {
@@ -325,12 +353,24 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         run: impl FnOnce(&mut Search<'_, D>, &dyn Fn() -> bool) -> Result<T, ColdReadError>,
     ) -> Result<T, ColdReadError> {
         self.apply_segment_changes();
-        let log_start = Offset(self.rings.commit_tail.log_start_offset().max(1));
-        let Self { log, lists, matches, counters, clock, .. } = self;
-        let end_ns = clock.now_ns() + SEARCH_NS;
-        let found = run(&mut Search { log, lists, matches, counters, request, log_start }, &|| {
-            clock.now_ns() >= end_ns
-        });
+        let log_start = self.log_start();
+        self.follow_rules();
+        let Self { log, lists, archiving, matches, counters, clock, .. } = self;
+        let (end_ns, mut damage) = (clock.now_ns() + SEARCH_NS, Vec::new());
+        let (archive, is_ready) = (&mut archiving.archive, archiving.is_ready);
+        let mut search = Search {
+            log,
+            lists,
+            archive,
+            is_ready,
+            damage: &mut damage,
+            matches,
+            counters,
+            request,
+            log_start,
+        };
+        let found = run(&mut search, &|| clock.now_ns() >= end_ns);
+        damage.iter().for_each(|what| self.note_damage(what));
         if let Err(ColdReadError::Corrupt(damage)) = &found {
             self.report(damage);
         }

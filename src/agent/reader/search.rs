@@ -1,12 +1,13 @@
 //! The reader's work for delivery: it finds the entries that match a filter, or counts the events of each topic. Both use the
-//! topic lists where they can, and the log elsewhere.
+//! topic lists where they can, and the log elsewhere. Before the log's start, events come from the archive.
 
 use std::collections::VecDeque;
 
 use super::ReaderCounters;
 use crate::agent::commands::{ColdReadError, ColdReadRequest, Found, Wanted};
-use crate::base::ids::{COUNTER_MAX, Offset};
-use crate::entry::{Entry, EntryView, TopicCounts, TopicRow};
+use crate::archive::{Archive, ArchiveError, Archived, RunWriter};
+use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
+use crate::entry::{self, Entry, EntryView, TopicCounts, TopicRow};
 use crate::log::{Disk, ListError, ListHeader, LogReader, TopicLists};
 use crate::protocol::client::TOPIC_ROWS_BYTES;
 use crate::stream::{Cursor, TopicFilter};
@@ -26,6 +27,11 @@ pub(super) struct Matches(VecDeque<(ListHeader, TopicFilter, Span)>);
 pub(super) struct Search<'a, D: Disk> {
     pub log: &'a mut LogReader<D::File>,
     pub lists: &'a mut TopicLists<D>,
+    pub archive: &'a mut Archive<D>,
+    /// The archive can be read.
+    pub is_ready: bool,
+    /// What this search has found damaged in it.
+    pub damage: &'a mut Vec<String>,
     pub matches: &'a mut Matches,
     pub counters: &'a ReaderCounters,
     pub request: &'a ColdReadRequest,
@@ -41,7 +47,16 @@ impl<D: Disk> Search<'_, D> {
         let offset = if offset == Offset::ZERO { self.log_start } else { offset };
         let mut found = Found { first_offset: offset, next_offset: offset, ..Found::default() };
         let Wanted::Topics(limited) = &self.request.wanted else {
-            while has_time() && self.find_entries(&mut found)? {}
+            while has_time() {
+                let has_read_archive = found.next_offset > offset && found.last_index == LogIndex::ZERO
+                    || !found.runs.is_empty();
+                match self.find_events(&mut found) {
+                    Ok(true) => {}
+                    // The events before a gap come first.
+                    Err(error) if !has_read_archive => return Err(error),
+                    Ok(false) | Err(_) => break,
+                }
+            }
             return Ok(found);
         };
         let filter = &self.request.filter;
@@ -66,6 +81,78 @@ impl<D: Disk> Search<'_, D> {
     }
 
     /// One step. False: the answer is complete.
+    fn find_events(&mut self, found: &mut Found) -> Result<bool, ColdReadError> {
+        let (request, mut runs) = (self.request, RunWriter::default());
+        let mut missing = None;
+        if found.next_offset < self.log_start && found.entries.is_empty() {
+            match self.read_archive(found.next_offset, &request.filter, |archived| runs.push(archived)) {
+                Ok(Some(next)) => {
+                    found.next_offset = next;
+                    found.runs.extend(runs.take());
+                    return Ok(found.runs.len() < request.bytes_max / 2);
+                }
+                Ok(None) => {}
+                Err(error) => missing = Some(error),
+            }
+        }
+        if !found.runs.is_empty() {
+            return Ok(false);
+        }
+        // The files of the log may still have what the archive lacks. Otherwise another node may have it.
+        self.find_entries(found)
+            .map_err(|error| missing.filter(|_| matches!(error, ColdReadError::Trimmed)).unwrap_or(error))
+    }
+
+    /// Passes the next matching events before the log's start to `take`, and returns the offset after the part that it has read.
+    /// `None`: the rules don't keep all of them.
+    pub fn read_archive(
+        &mut self,
+        first: Offset,
+        filter: &TopicFilter,
+        take: impl FnMut(Archived<'_>),
+    ) -> Result<Option<Offset>, ColdReadError> {
+        let Some(next) = self.find_kept(first, filter)? else { return Ok(None) };
+        if !self.is_ready {
+            return Err(ColdReadError::NotArchived);
+        }
+        self.counters.archive_reads.increment();
+        self.archive.visit_matches(filter, entry::Span::new(first, next), take).map(Some).map_err(|error| {
+            match &error {
+                ArchiveError::Missing(_) => return ColdReadError::NotArchived,
+                ArchiveError::Damaged(what) => self.damage.push(what.clone()),
+                ArchiveError::Refused(_) => {}
+            }
+            ColdReadError::Failed(error.to_string())
+        })
+    }
+
+    /// The end of a part from `first` on in which the rules keep each matching event.
+    fn find_kept(&mut self, first: Offset, filter: &TopicFilter) -> Result<Option<Offset>, ColdReadError> {
+        let rules = std::sync::Arc::clone(self.archive.rules());
+        let lost = rules.lost.iter().find(|lost| lost.next > first);
+        let next = lost.map_or(self.log_start, |lost| lost.first.min(self.log_start));
+        if first < rules.first_offset() || next <= first {
+            return Ok(None);
+        }
+        if rules.keeps_filter_from(&filter.to_string()) <= first {
+            return Ok(Some(next));
+        }
+        // The other topics of the filter may have had no event here.
+        let list = self.lists.find(first, self.request.upto);
+        let Some(list) = list.filter(|list| list.first_offset <= first && *filter != TopicFilter::All) else {
+            return Ok(None);
+        };
+        let (mut has_match, mut are_kept) = (false, true);
+        let is_read = self.read_list(&list, |topic, row| {
+            if row.last_offset >= first && filter.matches(topic) {
+                has_match = true;
+                are_kept &= rules.keeps_topic_from(topic) <= row.first_offset.max(first);
+            }
+        })?;
+        Ok((is_read && has_match && are_kept).then_some(next.min(list.next_offset)))
+    }
+
+    /// One step in the log. False: the answer is complete.
     fn find_entries(&mut self, found: &mut Found) -> Result<bool, ColdReadError> {
         let ColdReadRequest { filter, upto, bytes_max, .. } = self.request;
         let (mut first, mut last) = (found.next_offset, Offset(COUNTER_MAX));

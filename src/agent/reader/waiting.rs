@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::search::{STEPS_MAX, Search};
 use crate::agent::commands::{ColdReadError, SearchedConsumer, WaitingSearch};
 use crate::base::ids::Offset;
-use crate::entry::{EntryView, consumer_of, partition_of};
+use crate::entry::{EntryView, EventView, consumer_of, partition_of};
 use crate::log::{Disk, ListHeader};
 use crate::protocol::client::Waiting;
 use crate::stream::TopicFilter;
@@ -90,6 +90,14 @@ impl<D: Disk> Search<'_, D> {
         scans: &mut [Scan<'_>],
         log_time_ns: u64,
     ) -> Result<bool, ColdReadError> {
+        if first < self.log_start {
+            unfinished(scans)
+                .filter(|scan| scan.next == first)
+                .try_for_each(|scan| self.scan_archive(scan, log_time_ns))?;
+            if unfinished(scans).all(|scan| scan.next > first) {
+                return Ok(true);
+            }
+        }
         if let Some(list) =
             self.lists.find(first, self.request.upto).filter(|list| list.first_offset <= first)
         {
@@ -108,6 +116,23 @@ impl<D: Disk> Search<'_, D> {
         })
     }
 
+    /// The archive knows only the log time of whole files, so the age can be too low.
+    fn scan_archive(&mut self, scan: &mut Scan<'_>, log_time_ns: u64) -> Result<(), ColdReadError> {
+        let (consumer, mut waiting) = (&*scan.consumer, None);
+        let next = self.read_archive(scan.next, &consumer.filter, |archived| {
+            if waiting.is_none()
+                && is_waiting(consumer, archived.offset, &archived.event, || archived.producer)
+            {
+                waiting = Some(archived.offset);
+            }
+        })?;
+        scan.next = waiting.or(next).unwrap_or(scan.next);
+        if let Some(written_ns) = waiting.and_then(|offset| self.archive.find_log_time_ns(offset)) {
+            scan.consumer.result = Waiting::Since { age_ns: log_time_ns.saturating_sub(written_ns).max(1) };
+        }
+        Ok(())
+    }
+
     fn skip_by_list(&mut self, scan: &mut Scan<'_>, list: &ListHeader) -> Result<(), ColdReadError> {
         (scan.next, scan.listed_to) = match self.find_span(list, &scan.consumer.filter)? {
             Some(Some((first, last))) if last >= scan.next => (scan.next.max(first), last),
@@ -118,22 +143,30 @@ impl<D: Disk> Search<'_, D> {
     }
 }
 
+fn is_waiting<'a>(
+    consumer: &SearchedConsumer,
+    offset: Offset,
+    event: &EventView<'_>,
+    producer: impl Fn() -> &'a str,
+) -> bool {
+    let is_unread = || match consumer.positions[..] {
+        [position] => offset >= position,
+        ref positions => offset >= positions[partition_of(offset, event.attributes)],
+    };
+    let is_output = || consumer_of(producer()) == consumer_of(&consumer.name);
+    // A consumer gets the row of a timer only if its filter names that table.
+    let is_skipped = || consumer.filter == TopicFilter::All && event.is_timer_row();
+    consumer.filter.matches(event.topic) && is_unread() && !is_output() && !is_skipped()
+}
+
 fn scan_entry(entry: &EntryView<'_>, scans: &mut [Scan<'_>], log_start: Offset, log_time_ns: u64) {
     let Ok(events) = entry.events() else { return };
     let age_ns = log_time_ns.saturating_sub(entry.header().log_time_ns).max(1);
     for (offset, event) in &events {
         for Scan { consumer, next, .. } in unfinished(scans).filter(|scan| scan.next <= offset) {
-            let is_unread = || match consumer.positions[..] {
-                [position] => offset >= position,
-                ref positions => offset >= positions[partition_of(offset, event.attributes)],
-            };
-            let is_output = || {
-                let producer = events.producers().get(event.producer_slot);
-                producer.is_some_and(|producer| consumer_of(producer.name) == consumer_of(&consumer.name))
-            };
-            // A consumer gets the row of a timer only if its filter names that table.
-            let is_skipped = || consumer.filter == TopicFilter::All && event.is_timer_row();
-            if consumer.filter.matches(event.topic) && is_unread() && !is_output() && !is_skipped() {
+            let producer =
+                || events.producers().get(event.producer_slot).map_or("", |producer| producer.name);
+            if is_waiting(consumer, offset, &event, producer) {
                 consumer.result =
                     if offset < log_start { Waiting::Unknown } else { Waiting::Since { age_ns } };
             } else {

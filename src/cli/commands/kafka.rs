@@ -40,6 +40,9 @@ pub struct KafkaOptions {
     /// Also accept events, create topics and delete groups
     #[arg(long)]
     pub allow_publish: bool,
+    /// Keep a created topic as long as its retention.ms says, and a compacted one for ever, as `tercet topic keep` does
+    #[arg(long, requires = "allow_publish")]
+    pub allow_keep: bool,
     /// File with a section for each login, which has a `password` and a `tls_cert`. Clients log in with SASL PLAIN
     #[arg(long, value_name = "FILE")]
     pub logins: Option<PathBuf>,
@@ -78,6 +81,7 @@ pub fn run(options: &KafkaOptions) -> Outcome {
         advertise: options.advertise.clone(),
         gateways: options.gateways.clone(),
         allows_publish: options.allow_publish,
+        allows_keep: options.allow_keep,
         logins: options.logins.clone(),
         open_max,
     };

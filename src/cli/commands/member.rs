@@ -11,11 +11,12 @@ use crate::base::limits::NODE_ID_MAX;
 use crate::base::units::counted;
 use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
 use crate::cli::args::parse_timeout;
+use crate::cli::health::archive::count_missing;
 use crate::cli::health::standbys::{describe_standby, describe_time, progress_to_json};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
-use crate::{Error, Incarnation, Member, MemberStep, Members};
+use crate::{Cluster, Error, Incarnation, Member, MemberStep, Members};
 
 #[derive(Subcommand)]
 pub enum MemberCommand {
@@ -24,11 +25,20 @@ pub enum MemberCommand {
     /// Add a node. It gets a vote once it has caught up, unless it is a standby node. Prepare it with `tercet format --join`
     Add(MemberAddOptions),
     /// Remove a node. If it leads, another one takes over first
-    Remove(MemberPromoteOptions),
+    Remove(MemberRemoveOptions),
     /// Promote a learner (non-voting node) or a standby node to voter once it has caught up
     Promote(MemberPromoteOptions),
     /// Accept a node whose data directory was lost and formatted again. It gets a vote once it has caught up, unless it is a standby node
     Replace(MemberReplaceOptions),
+}
+
+#[derive(Args)]
+pub struct MemberRemoveOptions {
+    #[command(flatten)]
+    pub member: MemberPromoteOptions,
+    /// DANGER: removes it even if too few other nodes have the archived events that it has
+    #[arg(long)]
+    pub accept_loss: bool,
 }
 
 #[derive(Args)]
@@ -124,12 +134,14 @@ fn add(options: &MemberAddOptions) -> Outcome {
     if members.member(promote.node).is_some_and(|member| member.is_voter) {
         warn_if_even(&members);
     }
+    wait_for_archive(&cluster, promote)?;
     report(promote, &members, begun)
 }
 
-fn remove(options: &MemberPromoteOptions) -> Outcome {
+fn remove(MemberRemoveOptions { member: options, accept_loss }: &MemberRemoveOptions) -> Outcome {
     let cluster = connect::cluster(&options.servers, &options.tls, CLIENT_NAME, options.timeout)?;
-    let members = cluster.remove_member(options.node).map_err(explain)?;
+    let remove = if *accept_loss { Cluster::remove_member_anyway } else { Cluster::remove_member };
+    let members = remove(&cluster, options.node).map_err(explain)?;
     warn_if_even(&members);
     if options.json {
         output::print_json(&to_json(&members))?;
@@ -170,7 +182,39 @@ fn replace(options: &MemberReplaceOptions) -> Outcome {
             print_progress(node, step);
         }
     });
-    report(promote, &members.map_err(explain)?, begun)
+    let members = members.map_err(explain)?;
+    wait_for_archive(&cluster, promote)?;
+    report(promote, &members, begun)
+}
+
+/// A new node votes before it has copied the archive, but it replaces no other node until then.
+fn wait_for_archive(cluster: &Cluster, options: &MemberPromoteOptions) -> Result<(), Failure> {
+    let (node, mut progress) = (options.node, (None, Instant::now()));
+    loop {
+        let state = match cluster.archive_state() {
+            Err(Error::NeedsUpgrade { .. }) => return Ok(()),
+            state => state?,
+        };
+        let member = state.members.iter().find(|member| member.node.0 == node);
+        let missing = member.and_then(|member| count_missing(&member.report));
+        if state.rules.rules.is_empty() || missing == Some(0) {
+            return Ok(());
+        }
+        if let Some(left) = missing.filter(|_| missing != progress.0) {
+            output::print_stderr(format_args!(
+                "node {node}: copying the archive, {} to go",
+                counted(left, "offset", "offsets")
+            ));
+            progress = (missing, Instant::now());
+        } else if progress.1.elapsed() > options.timeout {
+            let advice = "It is a member, and keeps trying; see docs/playbooks/archive-has-gaps.md";
+            return Err(Failure::new(
+                UNAVAILABLE,
+                format!("node {node} makes no progress with its copy of the archive. {advice}"),
+            ));
+        }
+        std::thread::sleep(Duration::from_millis(500));
+    }
 }
 
 /// Operators often change the members because nodes are down. Without a leader, that is no way out. `last` says what to do.

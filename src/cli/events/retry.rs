@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
+use crate::cli::terminal::log_lines::print_stderr;
 use crate::entry::{DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, consumer_of, validate_topic};
 use crate::{Cluster, Error, ErrorKind, Event, Publisher, StartAt, StoredEvent};
 
@@ -92,6 +93,8 @@ struct Letters {
     original_topics: Option<String>,
     /// The first letter without a valid original topic, and the number of them.
     without_topic: Option<(u64, usize)>,
+    /// The user has chosen one letter.
+    is_single: bool,
 }
 
 impl Letters {
@@ -104,6 +107,7 @@ impl Letters {
             events: BTreeMap::new(),
             original_topics: None,
             without_topic: None,
+            is_single: offset.is_some(),
         };
         let last = cluster.last_offset()?.unwrap_or(0);
         let (start, end) = match offset {
@@ -155,7 +159,7 @@ impl Letters {
     fn publish(&self, cluster: &Cluster, name: &str) -> Result<usize, Failure> {
         let producer = format!("{name}/retry");
         let mut publisher = cluster.publisher(&producer)?;
-        let missing = self.find_missing(cluster, &producer)?;
+        let missing = self.find_missing(cluster, &producer, publisher.next_sequence())?;
         let (Some(first), Some(last)) = (missing.first(), missing.last()) else { return Ok(0) };
         let sent = read(cluster, (StartAt::Offset(*first), *last), &self.topic, |letter| {
             if missing.contains(&letter.offset) { send(&mut publisher, &letter) } else { Ok(()) }
@@ -169,14 +173,24 @@ impl Letters {
         Ok(missing.len())
     }
 
-    /// The letters whose events `producer` has not published.
-    fn find_missing(&self, cluster: &Cluster, producer: &str) -> Result<BTreeSet<u64>, Failure> {
+    /// The letters whose events `producer` has not published. It continues with `next_sequence`.
+    fn find_missing(
+        &self,
+        cluster: &Cluster,
+        producer: &str,
+        next_sequence: u64,
+    ) -> Result<BTreeSet<u64>, Failure> {
         let mut missing = self.chosen.clone();
         let (Some(first), Some(topics)) = (self.events.keys().next(), &self.original_topics) else {
             return Ok(BTreeSet::new());
         };
-        let range = (StartAt::Offset(*first), cluster.last_offset()?.unwrap_or(0));
+        // The archive can keep letters longer than the log keeps their topics.
+        let first_kept = cluster.subscribe(StartAt::Earliest, topics)?.position().offset;
+        let (range, mut first_sequence) =
+            ((StartAt::Offset(first_kept.max(*first)), cluster.last_offset()?.unwrap_or(0)), next_sequence);
         read(cluster, range, topics, |event| {
+            first_sequence =
+                if event.producer == producer { first_sequence.min(event.sequence) } else { first_sequence };
             if event.producer == producer
                 && let Some(offset) =
                     attribute(&event, DEAD_LETTER_ATTRIBUTE).and_then(|offset| offset.parse().ok())
@@ -186,6 +200,17 @@ impl Letters {
             }
             Ok(())
         })?;
+        // A deleted event of this producer can have been for any older letter.
+        let is_doubtful =
+            |_: &u64, letter: &mut u64| *letter < first_kept && first_sequence > 1 && !self.is_single;
+        let doubtful: Vec<_> = missing.extract_if(.., is_doubtful).map(|(_, letter)| letter).collect();
+        if let Some(first) = doubtful.iter().min() {
+            print_stderr(format_args!(
+                "warning: {} from offset {first} on may have been published before, but retention has deleted that part of the log; to \
+                 publish one, name it with --offset",
+                counted(doubtful.len() as u64, "dead letter", "dead letters")
+            ));
+        }
         Ok(missing.into_values().collect())
     }
 }

@@ -74,6 +74,7 @@ pub fn topics_json<'a>(topics: impl Iterator<Item = &'a TopicStatus>) -> Value {
             "last_offset": topic.last_offset,
             "last_written_unix_ns": written.as_nanos() as u64,
             "idle_ms": topic_idle(topic).as_millis() as u64,
+            "archived_bytes": topic.archived_bytes,
         })
     };
     json!({ "topics": topics.map(to_json).collect::<Vec<Value>>() })

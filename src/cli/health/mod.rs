@@ -1,5 +1,6 @@
 //! What the nodes report, and what is wrong: for `status`, `top`, `web` and the lists.
 
+pub mod archive;
 pub mod consumers;
 pub mod lists;
 pub mod problems;

@@ -4,7 +4,8 @@ use crate::base::ids::{ClusterId, LogIndex};
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::entry::Entry;
+use crate::entry::{ArchiveRules, Entry};
+use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion, Piece, PieceRequest};
 use crate::protocol::client::{ClientMessage, CopyKind, ServerMessage};
 
 /// A connection that reads a cluster's log. It prefers a follower, to leave the leader alone.
@@ -41,6 +42,27 @@ impl LogSource {
                 _ => None,
             },
         )
+    }
+
+    /// The committed rules of the archive.
+    pub fn read_rules(&mut self) -> Result<ArchiveRules, Error> {
+        self.0.archive_state().map(|state| state.rules)
+    }
+
+    /// Events of the archive, from a node that has them. `None`: the rules have changed.
+    pub fn read_archive(&mut self, request: PieceRequest) -> Result<Option<Piece>, Error> {
+        self.0.ask_archive(ArchiveQuestion::Events { request }, |answer| {
+            let ArchiveAnswer::Events { piece } = answer else { return None };
+            let text = format!(
+                "no node has sent the archived events from offset {} on; see `tercet topic keep`",
+                request.span.first
+            );
+            Some(match () {
+                () if piece.rules_index > request.rules_index => Verdict::Done(None),
+                () if piece.span.is_empty() => Verdict::Retry(Some(Error::NotReady { text })),
+                () => Verdict::Done(Some(piece.clone())),
+            })
+        })
     }
 
     /// An encoded checkpoint of the whole state.

@@ -215,23 +215,24 @@ impl Cluster {
     /// shared consumer may have moved, so repeat the call.
     pub fn reset_consumer(&self, name: &str, to: StartAt) -> Result<u64, Error> {
         check_name(consumer_of(name))?;
+        let mut admin = Admin::new(self)?;
+        let names = admin.stored_names(name)?;
+        let reader = ("", names.first().map_or(name, String::as_str));
         let offset = match to {
-            StartAt::Offset(offset) => self.check_offset(offset)?,
+            StartAt::Offset(offset) => self.check_offset(offset, reader)?,
             // A subscriber's node may not know the latest events.
             StartAt::Latest => self.last_offset()?.unwrap_or(0) + 1,
             // Not every client may subscribe to all topics.
-            StartAt::Earliest => self.first_offset()?,
+            StartAt::Earliest => self.first_offset_for(reader)?,
             StartAt::Position(_) => self.subscribe(to, "")?.position().offset,
         };
-        let mut admin = Admin::new(self)?;
-        let names = admin.stored_names(name)?;
         names.iter().try_fold(offset, |_, name| Ok(admin.open_consumer(name, Offset(offset))?.position.0))
     }
 
     /// A consumer can continue at each event that is kept, and at the next one. Beyond that, it would leave out new events. The
     /// leader decides, because other nodes can be behind.
-    pub(in super::super) fn check_offset(&self, offset: u64) -> Result<u64, Error> {
-        let (asked, first_offset) = (offset.max(1), self.first_offset()?);
+    pub(in super::super) fn check_offset(&self, offset: u64, reader: (&str, &str)) -> Result<u64, Error> {
+        let (asked, first_offset) = (offset.max(1), self.first_offset_for(reader)?);
         let last_offset = self.last_offset()?.unwrap_or(0);
         if asked < first_offset {
             Err(Error::Trimmed { asked, first_offset })
@@ -355,7 +356,7 @@ impl Admin {
     }
 
     /// The names of a shared consumer's partitions. For others, only this name.
-    fn stored_names(&mut self, name: &str) -> Result<Vec<String>, Error> {
+    pub(super) fn stored_names(&mut self, name: &str) -> Result<Vec<String>, Error> {
         let names: Vec<_> = self.partitions_of(name)?.into_iter().map(|row| row.name).collect();
         Ok(if names.is_empty() { vec![name.to_owned()] } else { names })
     }

@@ -231,15 +231,29 @@ impl Cluster {
     /// Removes a node. If it leads, another one takes over first. Stop the node afterwards.
     ///
     /// # Errors
-    /// Too few of the other voters are reachable, or a node is too old.
+    /// Too few of the other voters are reachable, they lack archived events that it has, or a node is too old.
     pub fn remove_member(&self, node: u16) -> Result<Members, Error> {
+        self.remove_with(node, ChangeKind::Remove)
+    }
+
+    /// The same, even if the archive needs its copy.
+    #[cfg(feature = "cli")]
+    pub(crate) fn remove_member_anyway(&self, node: u16) -> Result<Members, Error> {
+        match self.remove_with(node, ChangeKind::RemoveAnyway) {
+            // Such a cluster has no archive.
+            Err(Error::NeedsUpgrade { .. }) => self.remove_member(node),
+            removed => removed,
+        }
+    }
+
+    fn remove_with(&self, node: u16, kind: ChangeKind) -> Result<Members, Error> {
         let (mut admin, node) = (Admin::new(self)?, NodeId(node));
         let started = Instant::now();
         if admin.members()?.member(node.0).is_none() {
             return Err(Error::UnknownMember { node: node.0 });
         }
         loop {
-            match admin.change(MemberChange { kind: ChangeKind::Remove, node, incarnation: Incarnation(0) }) {
+            match admin.change(MemberChange { kind, node, incarnation: Incarnation(0) }) {
                 Err(Error::MemberLeads { .. }) if started.elapsed() < admin.timeout => {}
                 Err(error) => return Err(error),
                 Ok(()) => return admin.members(),
@@ -568,7 +582,7 @@ impl Cluster {
     }
 }
 
-fn judge_answer(member: (NodeId, Incarnation), answer: &ServerMessage<'_>) -> Option<Verdict<()>> {
+pub(super) fn judge_answer(member: (NodeId, Incarnation), answer: &ServerMessage<'_>) -> Option<Verdict<()>> {
     match answer {
         ServerMessage::ChangeMemberReply { outcome, .. } => Some(judge_change(member, outcome)),
         ServerMessage::RequestError { code: RequestErrorCode::NeedsUpgrade, text, .. } => {

@@ -1,5 +1,6 @@
 //! Requests to the leader. They are repeated, at a new leader if there is one, until an answer settles them.
 
+pub(super) mod archive;
 #[cfg(feature = "cli")]
 pub(super) mod backup;
 pub(super) mod consumers;
@@ -20,7 +21,8 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
 use crate::client::cluster::notice::Notice;
 use crate::client::requests::question::Question;
-use crate::entry::{CONSUMERS_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE};
+use crate::entry::{ARCHIVE_SINCE, CONSUMERS_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE};
+use crate::protocol::archive::ArchiveQuestion;
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, ClientHelloAccept, ClientMessage, CommitAnswer, Leader, MembersAnswer,
     Purpose, ReadKind, RequestErrorCode, ServerMessage, TransferOutcome,
@@ -191,6 +193,16 @@ where
             ClientMessage::Copy { .. } if !self.is_repeated => {
                 links.ready().find(|ready| links.node_of(*ready) != leader).or(to_leader)
             }
+            ClientMessage::AskArchive { question: ArchiveQuestion::Events { .. }, .. }
+                if !self.is_repeated =>
+            {
+                links.ready().find(|ready| links.node_of(*ready) != leader).or(to_leader)
+            }
+            // A node can have a gap in its archive.
+            ClientMessage::AskArchive {
+                question: ArchiveQuestion::Events { .. } | ArchiveQuestion::Topics { .. },
+                request_id,
+            } if self.is_repeated => links.ready().nth(*request_id as usize % links.ready().count().max(1)),
             // Logs can start at different events, so the answer should not depend on which node is fastest.
             ClientMessage::Topics { .. } if !self.is_repeated => links.only_server().or(to_leader),
             // Every node can report who leads.
@@ -342,6 +354,10 @@ fn check_features(links: &Links, link: LinkRef, message: &ClientMessage<'_>) -> 
         (FEATURE_CLUSTER_VERSION_8, ClientMessage::ReadTable { .. }) => {
             explain_old_node("timers", TIMES_SINCE, node)
         }
+        (
+            FEATURE_CLUSTER_VERSION_8,
+            ClientMessage::AskArchive { .. } | ClientMessage::ChangeArchive { .. },
+        ) => explain_old_node("kept topics", ARCHIVE_SINCE, node),
         (FEATURE_CLUSTER_VERSION_8, _) => explain_old_node("standby nodes", STANDBYS_SINCE, node),
         (FEATURE_TOPICS, _) => format!("a list of topics needs a newer release on node {node}; upgrade it"),
         _ => return Err(Error::OldClusterVersion),
@@ -364,8 +380,12 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
         ClientMessage::FindWaiting { .. } | ClientMessage::SetIdsMax { .. } => FEATURE_CLUSTER_VERSION_6,
         ClientMessage::ReadTable { read, .. } if read.kind == ReadKind::Timers => FEATURE_CLUSTER_VERSION_8,
         ClientMessage::ReadTable { .. } => FEATURE_CLUSTER_VERSION_7,
-        ClientMessage::AddStandby { .. } => FEATURE_CLUSTER_VERSION_8,
-        ClientMessage::ChangeMember { change, .. } if change.kind == ChangeKind::EndStandby => {
+        ClientMessage::AddStandby { .. }
+        | ClientMessage::AskArchive { .. }
+        | ClientMessage::ChangeArchive { .. } => FEATURE_CLUSTER_VERSION_8,
+        ClientMessage::ChangeMember { change, .. }
+            if matches!(change.kind, ChangeKind::EndStandby | ChangeKind::RemoveAnyway) =>
+        {
             FEATURE_CLUSTER_VERSION_8
         }
         ClientMessage::ListWorkers { .. } => FEATURE_WORKERS,
@@ -397,6 +417,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::ConsumerDetails { request_id, .. }
         | ServerMessage::Workers { request_id, .. }
         | ServerMessage::TopicRows { request_id, .. }
+        | ServerMessage::ArchiveReply { request_id, .. }
         | ServerMessage::QueryReply { request_id, .. }
         | ServerMessage::Terms { request_id, .. }
         | ServerMessage::Waiting { request_id, .. }

@@ -9,6 +9,7 @@ use crate::client::cluster::Cluster;
 use crate::client::cluster::check::{CHECK_INTERVAL, Check};
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
+use crate::client::subscriber::filter::Filter;
 use crate::client::system::unix_ns;
 use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
 
@@ -59,7 +60,58 @@ impl Cluster {
         self.check_kept(time, offset).map(|()| offset)
     }
 
-    /// The same with another error, which doesn't name the time.
+    /// The same for a reader of these filters. It also finds the events of kept topics in the archive.
+    ///
+    /// # Errors
+    /// [`TimeTrimmed`](Error::TimeTrimmed) has the oldest offset that such a reader can get.
+    pub fn offset_since_in(&self, filters: &[&str], time: SystemTime) -> Result<u64, Error> {
+        self.reach_back(time, self.wait_for_time(time)?, (Filter::parse(filters)?.text(), ""))
+    }
+
+    /// The same for the filter of a consumer.
+    #[doc(hidden)]
+    pub fn offset_since_for(&self, consumer: &str, time: SystemTime) -> Result<u64, Error> {
+        let stored = Admin::new(self)?.stored_names(consumer)?;
+        self.reach_back(
+            time,
+            self.wait_for_time(time)?,
+            ("", stored.first().map_or(consumer, String::as_str)),
+        )
+    }
+
+    /// The first event from `time` on for a filter or a consumer. `offset` is the first one in the log.
+    pub(crate) fn reach_back(
+        &self,
+        time: SystemTime,
+        offset: u64,
+        reader: (&str, &str),
+    ) -> Result<u64, Error> {
+        let checked = self.check_kept(time, offset);
+        let Err(Error::TimeTrimmed { first_offset, .. }) = checked else { return checked.map(|()| offset) };
+        match Admin::new(self)?.find_in_archive(reader, unix_ns(time))? {
+            Some((offset, true)) => Ok(offset),
+            found => Err(Error::TimeTrimmed {
+                time,
+                first_offset: found.map_or(first_offset, |(offset, _)| offset),
+            }),
+        }
+    }
+
+    /// Turns [`TimeTrimmed`](Error::TimeTrimmed) into a warning, and the oldest offset.
+    #[doc(hidden)]
+    pub fn start_anyway(found: Result<u64, Error>) -> Result<u64, Error> {
+        let Err(Error::TimeTrimmed { time, first_offset }) = found else { return found };
+        // This time asks for the oldest event.
+        if time != UNIX_EPOCH {
+            warn(format_args!(
+                "warning: the log doesn't reach back to {}: retention has deleted the events before offset {first_offset}",
+                utc_text(time)
+            ));
+        }
+        Ok(first_offset)
+    }
+
+    /// The same as [`offset_since`](Self::offset_since) with another error, which doesn't name the time.
     ///
     /// # Errors
     /// [`Trimmed`](Error::Trimmed) in place of [`TimeTrimmed`](Error::TimeTrimmed).
@@ -73,7 +125,7 @@ impl Cluster {
     }
 
     /// An error if the events from `time` on began before `offset`, which is the first one of them that the log has.
-    pub(crate) fn check_kept(&self, time: SystemTime, offset: u64) -> Result<(), Error> {
+    fn check_kept(&self, time: SystemTime, offset: u64) -> Result<(), Error> {
         let first_offset = if offset > 1 { self.first_offset()? } else { 1 };
         let is_earlier = |written_ns| written_ns < unix_ns(time);
         if first_offset == 1
@@ -85,16 +137,18 @@ impl Cluster {
         Err(Error::TimeTrimmed { time, first_offset })
     }
 
-    pub(crate) fn warn_if_deleted(&self, time: SystemTime, offset: u64) {
-        // This time asks for the oldest event.
-        if time != UNIX_EPOCH
-            && let Err(Error::TimeTrimmed { first_offset, .. }) = self.check_kept(time, offset)
-        {
-            warn(format_args!(
-                "warning: the log doesn't reach back to {}: retention has deleted the events before offset {first_offset}",
-                utc_text(time)
-            ));
+    fn warn_if_deleted(&self, time: SystemTime, offset: u64) {
+        if time != UNIX_EPOCH {
+            // Another error only means that it is not known.
+            let _ = Self::start_anyway(self.check_kept(time, offset).map(|()| offset));
         }
+    }
+
+    /// The oldest event that a reader of this filter, or this consumer, can get.
+    pub(in super::super) fn first_offset_for(&self, reader: (&str, &str)) -> Result<u64, Error> {
+        let log_start = self.first_offset()?;
+        let archived = if log_start > 1 { Admin::new(self)?.find_in_archive(reader, 0)? } else { None };
+        Ok(archived.map_or(log_start, |(offset, _)| offset))
     }
 
     /// The oldest event that the leader keeps, or the next one.

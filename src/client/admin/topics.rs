@@ -10,7 +10,7 @@ use crate::client::subscriber::filter::Filter;
 use crate::entry::{TopicCounts, TopicRow};
 use crate::protocol::client::{ClientMessage, Purpose, RequestErrorCode, ServerMessage};
 
-/// The events of a topic that the log keeps.
+/// The events of a topic that the log and the archive keep.
 ///
 /// ```no_run
 /// for topic in tercet::Cluster::new("127.0.0.1:9001")?.topics("orders.*")? {
@@ -31,10 +31,12 @@ pub struct TopicStatus {
     pub last_offset: u64,
     /// When the leader wrote the last one, by its clock.
     pub last_written: SystemTime,
+    /// Bytes of those that only the archive has, before compression.
+    pub archived_bytes: u64,
 }
 
 impl Cluster {
-    /// The topics that match `filter` and have events in the log, ordered by name. `filter` is a topic, or a prefix that ends
+    /// The topics that match `filter` and have events, ordered by name. `filter` is a topic, or a prefix that ends
     /// in `*`; an empty one selects everything. Topics that this client may not read are left out.
     ///
     /// The leader counts them, or the listed node if there is only one.
@@ -46,15 +48,18 @@ impl Cluster {
     pub fn topics(&self, filter: &str) -> Result<Vec<TopicStatus>, Error> {
         Filter::parse(&[filter])?;
         let end = Offset(self.last_offset()?.unwrap_or(0)).next();
-        let (counts, _) = self.count_topics(filter, Offset::ZERO, end)?;
-        let to_status = |(name, row): (Box<str>, TopicRow)| TopicStatus {
+        let (counts, log_start) = self.count_topics(filter, Offset::ZERO, end)?;
+        let mut topics = self.count_archived(filter, log_start)?;
+        counts.into_rows().into_iter().for_each(|(topic, row)| topics.add(&topic, row, 0));
+        let to_status = |(name, (row, archived_bytes)): (Box<str>, (TopicRow, u64))| TopicStatus {
+            archived_bytes,
             name: name.into(),
             events: row.events,
             first_offset: row.first_offset.0,
             last_offset: row.last_offset.0,
             last_written: UNIX_EPOCH + Duration::from_nanos(row.last_written_unix_ns),
         };
-        Ok(counts.into_rows().into_iter().map(to_status).collect())
+        Ok(topics.rows.into_iter().map(to_status).collect())
     }
 
     /// At most this many deleted events from `offset` up to `log_start` have matched the filter. `None`: the node can't say.
@@ -64,9 +69,9 @@ impl Cluster {
         offset: Offset,
         log_start: Offset,
     ) -> Option<u64> {
-        let (counts, is_complete) = self.count_topics(filter, offset, log_start).ok()?;
+        let (counts, first) = self.count_topics(filter, offset, log_start).ok()?;
         let events = counts.into_rows().iter().fold(0, |sum: u64, (_, row)| sum.saturating_add(row.events));
-        is_complete.then_some(events.min(log_start.0 - offset.0))
+        (first == offset).then_some(events.min(log_start.0 - offset.0))
     }
 
     /// When the event before `log_start` was written. `None`: the node has no topic list for it.
@@ -76,16 +81,24 @@ impl Cluster {
         rows.find(|(_, row)| row.last_offset == last).map(|(_, row)| row.last_written_unix_ns)
     }
 
-    /// Counts from `offset` until at least `end`. Also returns whether no deleted events were left out.
-    fn count_topics(&self, filter: &str, offset: Offset, end: Offset) -> Result<(TopicCounts, bool), Error> {
+    /// Counts from `offset` until at least `end`. If deleted events can't be counted, the count begins after them. Also returns where.
+    fn count_topics(
+        &self,
+        filter: &str,
+        offset: Offset,
+        end: Offset,
+    ) -> Result<(TopicCounts, Offset), Error> {
         let mut admin = Admin::with_purpose(self, Purpose::Subscriber)?;
-        let (mut counts, mut is_complete, mut offset) = (TopicCounts::default(), true, offset);
+        let (mut counts, mut first, mut offset) = (TopicCounts::default(), offset, offset);
         while offset < end {
             let (first_offset, next_offset, rows) = admin.read_topics(filter, offset)?;
+            if first_offset != offset {
+                (counts, first) = (TopicCounts::default(), first_offset);
+            }
             rows.into_iter().for_each(|(topic, row)| counts.add_row(&topic, row));
-            (is_complete, offset) = (is_complete && first_offset == offset, next_offset);
+            offset = next_offset;
         }
-        Ok((counts, is_complete))
+        Ok((counts, first))
     }
 }
 

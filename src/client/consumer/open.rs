@@ -169,7 +169,7 @@ fn open_once(
     }
     // Before the name is opened. So if the start or the filter is refused, the name stays as it is.
     if let Some(StartAt::Offset(offset)) = start {
-        cluster.check_offset(offset)?;
+        cluster.check_offset(offset, (filter.text(), ""))?;
     }
     let mut list = vec![Subscriber::open(cluster, start.unwrap_or(StartAt::Latest), filter.clone())?];
     if start.is_none() {

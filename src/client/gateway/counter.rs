@@ -2,10 +2,12 @@
 
 use crate::base::ids::{ClusterId, Offset};
 use crate::client::admin::Admin;
+use crate::client::admin::archive::unless_old;
 use crate::client::admin::times::judge_offset;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
+use crate::entry::ArchiveRules;
 use crate::protocol::client::{ClientMessage, Purpose};
 
 /// The topics of a part of the log.
@@ -53,6 +55,17 @@ impl TopicCounter {
             |request_id, _| ClientMessage::OffsetAt { request_id, unix_ns },
             |answer| judge_offset(answer, |offset| offset),
         )
+    }
+
+    /// The rules of the archive that concern this client.
+    pub fn read_rules(&mut self) -> Result<ArchiveRules, Error> {
+        Ok(unless_old(self.control.archive_state())?.unwrap_or_default().rules)
+    }
+
+    /// The last archived event of each topic before this offset.
+    pub fn count_archived(&mut self, end: u64) -> Result<Vec<(String, u64)>, Error> {
+        let rows = self.control.count_archived("", Offset(end))?.rows.into_iter();
+        Ok(rows.map(|(topic, (row, _))| (topic.into(), row.last_offset.0)).collect())
     }
 
     /// Counts from a committed event on. Zero: from the oldest one that is kept.

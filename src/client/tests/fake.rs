@@ -469,7 +469,7 @@ fn change_member(node: u16, state: &mut State, change: MemberChange) -> ChangeOu
     };
     match change.kind {
         ChangeKind::Remove if change.node.0 == node => return ChangeOutcome::IsLeader,
-        ChangeKind::Remove => state.rows.retain(|row| row.node_id != change.node),
+        ChangeKind::Remove | ChangeKind::RemoveAnyway => state.rows.retain(|row| row.node_id != change.node),
         ChangeKind::Promote => row.is_voter = true,
         ChangeKind::EndStandby | ChangeKind::BeginStandby => {}
         ChangeKind::Replace => {

@@ -9,7 +9,9 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::allowed::AllowedTopics;
 use super::reset_guard::ResetGuard;
+use crate::base::ids::Offset;
 use crate::client::{Cluster, CountedPart, Error, StartAt, TopicCounter};
+use crate::entry::ArchiveRules;
 use crate::kafka::wire::is_valid_topic;
 
 /// Fetches update the table at most this often.
@@ -29,6 +31,10 @@ pub struct HighWatermarks {
     /// The offset after the last counted event. Zero: nothing is counted.
     pub log_end: u64,
     pub log_start: u64,
+    /// The table includes every archived event before this offset.
+    archived_before: u64,
+    /// As of that start.
+    rules: Arc<ArchiveRules>,
 }
 
 impl HighWatermarks {
@@ -37,9 +43,16 @@ impl HighWatermarks {
         self.last_offsets.get(topic).copied().unwrap_or(0)
     }
 
-    /// The offset after the topic's last event, and at least the start of the log.
+    /// The offset after the topic's last event, and at least its start.
     pub fn end(&self, topic: &str) -> u64 {
-        self.log_start.max(self.last_offset(topic) + 1)
+        let is_counted = self.first_counted <= self.archived_before && self.knows(topic);
+        let start = if is_counted { self.start(topic) } else { self.log_start };
+        start.max(self.last_offset(topic) + 1)
+    }
+
+    /// The first offset from which on the archive or the log has all events of the topic.
+    pub fn start(&self, topic: &str) -> u64 {
+        self.log_start.min(self.rules.find_start(topic, Offset::ZERO).0)
     }
 
     /// The offset in the middle of the kept log.
@@ -48,7 +61,7 @@ impl HighWatermarks {
     }
 
     pub fn has_events(&self, topic: &str) -> bool {
-        self.last_offset(topic) >= self.log_start.max(1)
+        self.last_offset(topic) >= self.start(topic).max(1)
     }
 
     pub fn topics(&self) -> impl Iterator<Item = &str> {
@@ -72,6 +85,7 @@ impl HighWatermarks {
         Self {
             last_offsets: topics.map(|topic| (topic, 0)).collect(),
             log_start: self.log_start,
+            rules: Arc::clone(&self.rules),
             ..Self::default()
         }
     }
@@ -87,7 +101,11 @@ impl HighWatermarks {
             self.first_counted = part.first_offset;
         }
         self.log_end = part.next_offset;
-        for (topic, offset) in part.last_offsets.into_iter().filter(|(topic, _)| is_valid_topic(topic)) {
+        self.add_topics(part.last_offsets);
+    }
+
+    fn add_topics(&mut self, last_offsets: Vec<(String, u64)>) {
+        for (topic, offset) in last_offsets.into_iter().filter(|(topic, _)| is_valid_topic(topic)) {
             assert!(offset < self.log_end, "a topic ends within the counted log");
             if let Some(last) = self.last_offsets.get_mut(&*topic) {
                 *last = offset.max(*last);
@@ -217,7 +235,11 @@ impl Ends {
                 if log_start > self.watermarks().log_end {
                     self.count(counter, topics)?;
                 }
-                self.watermarks.write().set_log_start(log_start);
+                let rules =
+                    Arc::new(if log_start > 1 { counter.read_rules()? } else { ArchiveRules::default() });
+                let mut watermarks = self.watermarks.write();
+                watermarks.set_log_start(log_start);
+                watermarks.rules = rules;
             }
             Ok(())
         });
@@ -248,6 +270,11 @@ impl Ends {
             let end = end.max(self.watermarks().log_end);
             while watermarks.log_end < end {
                 watermarks.add(counter.count(watermarks.log_end)?);
+            }
+            // With a gap in the archive, some topics are not listed, but the gateway works.
+            if let Ok(archived) = counter.count_archived(watermarks.first_counted) {
+                watermarks.archived_before = watermarks.first_counted;
+                watermarks.add_topics(archived);
             }
             self.readable.forget();
             *self.watermarks.write() = watermarks;

@@ -194,7 +194,7 @@ impl<'a> Fetching<'a> {
         assert!(cursor.expected <= cursor.position, "a subscriber is never behind its client");
         let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
         let watermarks = account.ends.watermarks();
-        let (end, log_start) = (watermarks.end(reading.topic), watermarks.log_start);
+        let (end, log_start) = (watermarks.end(reading.topic), watermarks.start(reading.topic));
         drop(watermarks);
         // Retention has moved the end, but has deleted nothing that this client has not read.
         let is_in_gap = asked < end.cast_signed() && quiet_until.unwrap_or(cursor.position) >= end;

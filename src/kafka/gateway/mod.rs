@@ -67,6 +67,8 @@ pub struct Options {
     pub advertise: Option<Address>,
     pub gateways: Vec<Address>,
     pub allows_publish: bool,
+    /// The retention of a created topic becomes a rule of the archive.
+    pub allows_keep: bool,
     pub logins: Option<PathBuf>,
     /// The maximum number of publishers, and that of subscribers.
     pub open_max: usize,
@@ -100,6 +102,7 @@ pub struct Gateway {
     cluster: Cluster,
     access: Access,
     allows_publish: bool,
+    allows_keep: bool,
     brokers: Brokers,
     coordinator: Coordinator,
     producers: Producers,
@@ -134,6 +137,7 @@ impl Gateway {
                 None => Access::Anonymous(Arc::new(Account::new(own, guard))),
             },
             allows_publish: options.allows_publish,
+            allows_keep: options.allows_keep,
             brokers,
             coordinator: Coordinator::new(cluster.clone()),
             producers: Producers::new(&cluster, options.open_max),

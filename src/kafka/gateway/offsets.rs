@@ -187,7 +187,7 @@ impl Groups<'_> {
                 None => listed.get(partition).and_then(|it| it.position).map(|position| position.min(end)),
             };
             if let Some(offset) = offset {
-                let log_start = ends.watermarks().log_start;
+                let log_start = ends.watermarks().start(&partition.topic);
                 let is_gap =
                     ends.is_gap(&partition.topic, offset..log_start).map_err(|error| group_error(&error))?;
                 offsets.insert(partition.clone(), if is_gap { offset.max(log_start) } else { offset });

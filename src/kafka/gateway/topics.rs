@@ -1,6 +1,6 @@
 //! Requests about topics: which exist, their settings, and their first and last offsets.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use super::Gateway;
 use super::account::{Account, TIMEOUT, read_error};
@@ -9,7 +9,9 @@ use super::facts::SETTINGS_AGE_MAX;
 use super::log::{shown, warn};
 use super::produce::read_only;
 use crate::base::clock::NS_PER_MS;
+use crate::client::ArchiveChange;
 use crate::client::{Error, StartAt};
+use crate::entry::FOREVER_NS;
 use crate::kafka::wire::response::{Configs, Found, Metadata};
 use crate::kafka::wire::{Code, ConfigQuery, NewTopic, Partition, Refusal, is_valid_topic};
 
@@ -17,6 +19,7 @@ const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const TOPIC_RESOURCE: i8 = 2;
 const CLEANUP_POLICY: &str = "cleanup.policy";
+const RETENTION_MS: &str = "retention.ms";
 const TOPIC_CONFIGS: [(&str, &str); 3] = [
     ("compression.type", "uncompressed"),
     ("max.message.bytes", "1048576"),
@@ -104,35 +107,100 @@ pub fn create(
     }
     let settings: TopicSettings =
         topic.configs.iter().map(|&(name, value)| (name.into(), value.into())).collect();
-    let is_compacted = settings.get(CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"));
-    if is_compacted {
+    if gateway.allows_keep {
+        check_settings(&settings)?;
+    }
+    let wanted_ns = find_wanted_age_ns(&settings);
+    // Streams deletes the records of such a topic itself when it has read them.
+    let keeps = gateway.allows_keep && !topic.name.ends_with("-repartition");
+    let is_kept =
+        wanted_ns.is_none_or(|wanted_ns| keeps || is_kept_for(account, topic.name, wanted_ns) == Ok(true));
+    if !is_kept && settings.get(CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact")) {
         check_compaction(account, topic.name)?;
     }
     if only_validates {
         return Ok(());
     }
+    wanted_ns.into_iter().filter(|_| keeps).try_for_each(|age_ns| add_rule(account, topic.name, age_ns))?;
     let is_met = |&(name, value): &(&str, &str)| {
-        name == CLEANUP_POLICY || (is_compacted && name.starts_with("retention.") && value == "-1")
+        name == CLEANUP_POLICY
+            || (is_kept && (name == RETENTION_MS || (name.starts_with("retention.") && value == "-1")))
     };
-    if topic.partitions > 1 || !topic.configs.iter().all(is_met) {
+    if !is_kept && !topic.name.ends_with("-repartition") {
         warn(format_args!(
-            "the settings for the new topic '{}' have no effect: it has one partition, and the replicas and retention of the log",
+            "the new topic '{}' is not kept for its retention.ms; use `tercet topic keep`, or start the gateway with --allow-keep",
+            shown(topic.name)
+        ));
+    } else if topic.partitions > 1 || !topic.configs.iter().all(is_met) {
+        warn(format_args!(
+            "some settings for the new topic '{}' have no effect: it has one partition, and the replicas of the log",
             shown(topic.name)
         ));
     }
     if account.created.create(topic.name, settings) { Ok(()) } else { Err(exists()) }
 }
 
-/// A log that keeps everything also keeps the last record of each key.
-fn check_compaction(account: &Account, topic: &str) -> Result<(), Refusal> {
+/// A setting that is not understood would lose records in silence.
+fn check_settings(settings: &TopicSettings) -> Result<(), Refusal> {
+    let is_policy = |policy: &str| matches!(policy.trim(), "compact" | "delete");
+    if settings.get(CLEANUP_POLICY).is_some_and(|policies| !policies.split(',').all(is_policy)) {
+        return Err(Code::InvalidConfig.because("bad cleanup.policy; use compact, delete, or both"));
+    }
+    if settings.get(RETENTION_MS).is_some_and(|ms| !ms.parse().is_ok_and(|ms: i64| ms >= -1)) {
+        return Err(Code::InvalidConfig.because("bad retention.ms; use milliseconds, or -1 for ever"));
+    }
+    Ok(())
+}
+
+/// How long these settings keep records. Whoever keeps all of them also keeps the last one of each key.
+fn find_wanted_age_ns(settings: &TopicSettings) -> Option<u64> {
+    let policy = settings.get(CLEANUP_POLICY).map_or("delete", |policy| policy);
+    let age_ms = settings.get(RETENTION_MS).and_then(|ms| ms.parse::<i64>().ok());
+    match age_ms.map(u64::try_from) {
+        Some(Ok(age_ms)) if policy.contains("delete") => Some(age_ms.max(1000).saturating_mul(NS_PER_MS)),
+        _ => (age_ms.is_some() || policy.contains("compact")).then_some(FOREVER_NS),
+    }
+}
+
+/// The longest age of the rules for a topic.
+fn find_rule_ns(account: &Account, topic: &str) -> Result<Option<u64>, Error> {
+    match account.cluster.archive_state() {
+        Err(Error::NeedsUpgrade { .. }) => Ok(None),
+        state => Ok(state?.rules.find_age_ns(topic)),
+    }
+}
+
+fn is_kept_for(account: &Account, topic: &str, age_ns: u64) -> Result<bool, Refusal> {
     let unknown =
         || Code::RequestTimedOut.because("no node has reported its retention; check `tercet status`");
-    if account.facts.get(Duration::ZERO).ok_or_else(unknown)?.keeps_everything() {
+    let facts = account.facts.get(Duration::ZERO).ok_or_else(unknown)?;
+    let log_ns = facts.retention_ms.map_or(FOREVER_NS, |ms| ms.saturating_mul(NS_PER_MS));
+    Ok((facts.retention_bytes.is_none() && log_ns >= age_ns)
+        || find_rule_ns(account, topic).map_err(|_| unknown())? >= Some(age_ns))
+}
+
+fn check_compaction(account: &Account, topic: &str) -> Result<(), Refusal> {
+    if is_kept_for(account, topic, FOREVER_NS)? {
         return Ok(());
     }
-    let text = "retention would delete the last records of its keys; use a cluster without retention";
+    let text = "retention would delete the last records of its keys; use `tercet topic keep --forever`, or --allow-keep and a name without -repartition";
     warn(format_args!("the compacted topic '{}' is refused: {text}", shown(topic)));
     Err(Code::InvalidConfig.because(text))
+}
+
+/// A client never shortens a rule.
+fn add_rule(account: &Account, topic: &str, age_ns: u64) -> Result<(), Refusal> {
+    let keep = || match find_rule_ns(account, topic)? {
+        known_ns if known_ns >= Some(age_ns) => Ok(()),
+        _ => {
+            account.cluster.change_archive(ArchiveChange::Keep { pattern: topic, age_ns, may_delete: false })
+        }
+    };
+    keep().map_err(|error| {
+        warn(format_args!("the topic '{}' is refused, because it can't be kept: {error}", shown(topic)));
+        if error.is_temporary() { Code::RequestTimedOut } else { Code::InvalidConfig }
+            .because(error.to_string())
+    })
 }
 
 pub fn describe_configs(account: &Account, query: &ConfigQuery<'_>) -> Configs<'static> {
@@ -146,8 +214,10 @@ pub fn describe_configs(account: &Account, query: &ConfigQuery<'_>) -> Configs<'
             all.extend(TOPIC_CONFIGS.map(owned));
             if let Some(facts) = account.facts.get(SETTINGS_AGE_MAX) {
                 let text = |limit: Option<u64>| limit.map_or_else(|| "-1".to_owned(), |it| it.to_string());
-                all.push(("retention.bytes", text(facts.retention_bytes)));
-                all.push(("retention.ms", text(facts.retention_ms)));
+                let rule_ns = find_rule_ns(account, query.name).ok().flatten();
+                let rule_ms = rule_ns.map(|age_ns| (age_ns != FOREVER_NS).then_some(age_ns / NS_PER_MS));
+                all.push(("retention.bytes", text(facts.retention_bytes.filter(|_| rule_ms.is_none()))));
+                all.push((RETENTION_MS, text(rule_ms.unwrap_or(facts.retention_ms))));
             }
             all
         }
@@ -168,7 +238,7 @@ pub fn list_offsets<'a>(
         let at = |offset| Ok(Found { offset: Some(offset), timestamp_ms: None });
         match (time_ms, u64::try_from(time_ms)) {
             (LATEST, _) => at(account.ends.watermarks().end(topic)),
-            (EARLIEST, _) => at(account.ends.watermarks().log_start),
+            (EARLIEST, _) => at(account.ends.watermarks().start(topic)),
             (_, Ok(time_ms)) => find_time(account, topic, time_ms).map_err(|error| read_error(&error)),
             (_, Err(_)) => Err(Code::UnsupportedVersion),
         }
@@ -181,7 +251,14 @@ pub fn list_offsets<'a>(
 
 /// The topic's first event that the leader has written at this time or later.
 fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Error> {
-    let offset = account.ends.offset_at(time_ms.saturating_mul(NS_PER_MS))?;
+    let mut offset = account.ends.offset_at(time_ms.saturating_mul(NS_PER_MS))?;
+    if account.ends.watermarks().start(topic) < offset {
+        let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(u64::MAX / NS_PER_MS));
+        offset = match account.cluster.reach_back(time, offset, (topic, "")) {
+            Err(Error::TimeTrimmed { first_offset, .. }) => first_offset,
+            found => found?,
+        };
+    }
     if account.ends.watermarks().last_offset(topic) < offset {
         return Ok(Found::default());
     }

@@ -83,6 +83,22 @@ impl<D: Disk> LogStore<D> {
         TopicLists::new(self.files.disk().clone(), self.files.path(TOPICS_NAME), limits)
     }
 
+    /// The disk and the directory of this log, for its archive.
+    pub fn place(&self) -> (D, std::path::PathBuf)
+    where
+        D: Clone,
+    {
+        (self.files.disk().clone(), self.files.path("").components().collect())
+    }
+
+    /// Deletes one file that waits to be recycled, or the spare.
+    ///
+    /// # Errors
+    /// Final.
+    pub fn free_disk_space(&mut self) -> Result<(), LogError> {
+        self.spares.free_disk_space(&self.files).map_err(|error| self.files.fail(error))
+    }
+
     /// Returns the segments started since the last call, in order.
     pub fn take_segment_starts(&mut self) -> Drain<'_, SegmentStart> {
         self.segments.take_starts()

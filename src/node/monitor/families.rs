@@ -361,6 +361,21 @@ pub static FAMILIES: &[Family] = &[
         BaseUnit::Bytes,
         gauge("tables_limit", "The setting tables.bytes_max", Source::Counter(names::TABLES_BYTES_MAX, 1.0)),
     ),
+    gauge("archive_rules", "Rules of `tercet topic keep`", Source::Counter(names::ARCHIVE_RULES, 1.0)),
+    gauge(
+        "archive_first_offset",
+        "The first offset that any rule keeps; 0 without rules",
+        Source::Counter(names::ARCHIVE_FIRST_OFFSET, 1.0),
+    ),
+    in_unit(
+        BaseUnit::Bytes,
+        gauge("archive", "Size of the archive's files", Source::Counter(names::ARCHIVE_BYTES, 1.0)),
+    ),
+    gauge(
+        "archive_missing_offsets",
+        "Offsets before the log's start that this node's archive lacks",
+        Source::Counter(names::ARCHIVE_MISSING, 1.0),
+    ),
     gauge(
         "timers",
         "Delayed events that wait, and rows that will expire",
@@ -589,8 +604,8 @@ mod tests {
             );
         }
         // 30 for every node, three for its certificate and its clients file, five for consumers, four for the service, three for the
-        // tables, one for ids, five for standby nodes, two for timers.
-        assert!(FAMILIES.len() <= 53, "{} metrics are too many to find the right one", FAMILIES.len());
+        // tables, one for ids, five for standby nodes, two for timers, four for the archive.
+        assert!(FAMILIES.len() <= 57, "{} metrics are too many to find the right one", FAMILIES.len());
         assert!(text.ends_with("# EOF\n"));
     }
 

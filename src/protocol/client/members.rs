@@ -32,6 +32,8 @@ wire_enum! {
         EndStandby = 4,
         /// Makes a learner a standby node. Requires the same feature.
         BeginStandby = 5,
+        /// Removes a member, even if the archive needs its copy. Requires the same feature.
+        RemoveAnyway = 6,
     }
 }
 

@@ -58,6 +58,7 @@ use crate::base::limits::{
 };
 use crate::entry::Durability;
 
+use super::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion};
 use super::frame::{
     Field, Fields, Frame, FrameWriter, ProtocolError, TEXT_BYTES_MAX, Variants, kind, wire_enum,
     wire_messages,
@@ -308,6 +309,10 @@ wire_messages! {
         /// Changes the limit of remembered ids. Leader only. The reply is `ChangeMemberReply`. Requires the feature
         /// `FEATURE_CLUSTER_VERSION_6`.
         SET_IDS_MAX => SetIdsMax { request_id: u64, ids_max: u32 },
+        /// The reply is [`ServerMessage::ArchiveReply`]. Like the next one, it requires the feature `FEATURE_CLUSTER_VERSION_8`.
+        ASK_ARCHIVE => AskArchive { request_id: u64, question: ArchiveQuestion<'a> },
+        /// Changes the rules of the archive. Leader only. The reply is `ChangeMemberReply`.
+        CHANGE_ARCHIVE => ChangeArchive { request_id: u64, change: ArchiveChange<'a> },
         /// Ends a subscription. It has no reply. Requires the feature `FEATURE_UNSUBSCRIBE`.
         UNSUBSCRIBE => Unsubscribe { subscription: u32 },
         /// Reads this node's tables. The reply is [`ServerMessage::QueryReply`]. Like the next two, it requires the feature
@@ -501,6 +506,8 @@ wire_messages! {
             request_id: u64,
             workers: Vec<WorkerRow<'a>> as list(WORKERS_MAX),
         },
+        /// The reply to `AskArchive`.
+        ARCHIVE_REPLY => ArchiveReply { request_id: u64, answer: Box<ArchiveAnswer> },
         /// The reply to `Topics`.
         TOPIC_ROWS => TopicRows {
             request_id: u64,
@@ -587,7 +594,16 @@ impl<'a> ClientMessage<'a> {
                 (&[Control], Permission::None)
             }
             Self::Query { name, .. } => (&[Control], Permission::Read(name)),
-            Self::Copy { .. } => (&[Control], Permission::Read("")),
+            Self::Copy { .. } | Self::AskArchive { question: ArchiveQuestion::Events { .. }, .. } => {
+                (&[Control], Permission::Read(""))
+            }
+            Self::AskArchive { question: ArchiveQuestion::Start { filter, consumer, .. }, .. }
+                if consumer.is_empty() =>
+            {
+                (&[Control], Permission::Read(filter))
+            }
+            // The node leaves out what the client may not read.
+            Self::AskArchive { .. } => (&[Control], Permission::None),
             // The batcher leaves out producers of others.
             Self::ListProducers { after, .. } if !after.is_empty() => {
                 (&[Control], Permission::UseProducer(after))
@@ -596,6 +612,7 @@ impl<'a> ClientMessage<'a> {
             | Self::TransferLeadership { .. }
             | Self::ChangeMember { .. }
             | Self::SetIdsMax { .. }
+            | Self::ChangeArchive { .. }
             | Self::AddStandby { .. }
             | Self::AddMember { .. } => (&[Control], Permission::Administer),
         }
@@ -631,6 +648,8 @@ impl<'a> ClientMessage<'a> {
             | Self::ReadTable { request_id, .. }
             | Self::FindWaiting { request_id, .. }
             | Self::SetIdsMax { request_id, .. }
+            | Self::AskArchive { request_id, .. }
+            | Self::ChangeArchive { request_id, .. }
             | Self::LatencyQuery { request_id } => *request_id,
             Self::Work(work) => work.request_id,
             Self::Advance(advance) => advance.request_id,

@@ -27,7 +27,7 @@ macro_rules! kinds {
                 $($code => $name,)*
                 0x23..=0x3f => "reserved for nodes",
                 0x58..=0x7f => "reserved for clients",
-                0xa6..=0xbf => "reserved for answers",
+                0xa7..=0xbf => "reserved for answers",
                 _ => "unknown",
             }
         }
@@ -88,6 +88,9 @@ kinds! {
     DISK_SPACE = 0x2a, "disk_space";
     /// How far a standby node is.
     STANDBY = 0x2b, "standby";
+    ARCHIVE_REPORT = 0x2c, "archive_report";
+    FETCH_ARCHIVE = 0x2d, "fetch_archive";
+    ARCHIVE_PIECE = 0x2e, "archive_piece";
 
     // See `ClientMessage` and `ServerMessage`.
     CLIENT_HELLO = 0x40, "client_hello";
@@ -129,6 +132,8 @@ kinds! {
     OPEN_WITH_STATE = 0x73, "open_with_state";
     SUBSCRIBE_KEYS = 0x74, "subscribe_keys";
     ADD_STANDBY = 0x75, "add_standby";
+    ASK_ARCHIVE = 0x76, "ask_archive";
+    CHANGE_ARCHIVE = 0x77, "change_archive";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";
@@ -164,6 +169,7 @@ kinds! {
     QUERY_REPLY = 0xa3, "query_reply";
     TERMS = 0xa4, "terms";
     WAITING = 0xa5, "waiting";
+    ARCHIVE_REPLY = 0xa6, "archive_reply";
 }
 
 #[cfg(test)]

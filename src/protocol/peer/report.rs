@@ -6,6 +6,7 @@ use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
 use crate::base::service::ServiceCondition;
 use crate::entry::{STATE_PART_BYTES_MAX, StatePart};
 
+use super::super::archive::{ArchiveReport, Piece, PieceRequest};
 use super::super::frame::{Field, Fields, FrameWriter, ProtocolError, Variants, wire_messages, wire_struct};
 
 wire_messages! {
@@ -22,6 +23,11 @@ wire_messages! {
         TABLES => Tables(report: Box<ServiceReport>),
         DISK_SPACE => DiskSpace(space: DiskSpace),
         STANDBY => Standby(report: StandbyReport),
+        ARCHIVE_REPORT => Archive(report: Box<ArchiveReport>),
+        /// It lacks these events of its archive.
+        FETCH_ARCHIVE => FetchArchive(request: PieceRequest),
+        /// The answer to that.
+        ARCHIVE_PIECE => ArchivePiece(piece: Box<Piece>),
         /// A part of a snapshot for the leader, which appends it.
         SERVICE_STATE => StatePart { part: Box<StatePart>, bytes: Vec<u8> as bytes(STATE_PART_BYTES_MAX) },
     }

@@ -1,5 +1,6 @@
 //! The command line, as its users see it.
 
+mod archive;
 mod arguments;
 mod backup;
 mod bench;

@@ -171,7 +171,7 @@ fn documented_fields(page: &str) -> BTreeMap<String, Vec<String>> {
 
 #[test]
 fn every_json_field_is_documented() {
-    let mut cluster = TestCluster::start(3);
+    let mut cluster = TestCluster::start_with(3, |settings| settings.log.retention_bytes = Some(1 << 30));
     let servers = cluster.servers();
     let publish = ["publish", "--servers", &servers, "--topic", "greetings", "--producer", "me", "--json"];
     let mut outputs = vec![("publish", run_with(&publish, b"hello\n"))];
@@ -192,6 +192,9 @@ fn every_json_field_is_documented() {
         ("table list", "table list"),
         ("table list TABLE", "table list prices"),
         ("topic list", "topic list"),
+        ("topic keep PATTERN", "topic keep greetings --for 30d"),
+        ("topic keep", "topic keep"),
+        ("topic erase", "topic erase greetings --all --yes"),
         ("producer list", "producer list"),
         ("producer delete", "producer delete me"),
         ("consumer list", "consumer list"),

@@ -76,6 +76,7 @@ fn first_entry() -> Result<Entry, Failure> {
         producers_max: 1,
         producers_names_max: 0,
         ids_max: 0,
+        archive: Default::default(),
         voters: vec![Member { node_id: NodeId(1), incarnation: Incarnation(0) }],
         learners: Vec::new(),
         standbys: Default::default(),

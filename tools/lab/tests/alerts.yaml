@@ -206,3 +206,16 @@ tests:
             exp_annotations:
               summary: Timers are 30s late
               playbook: docs/playbooks/timers-are-late.md
+  - name: a gap in an archive is an alert unless the node fills it
+    interval: 1m
+    input_series:
+      - { series: 'tercet_archive_missing_offsets{job="tercet", instance="a"}', values: 900-100x9 0x10 }
+      - { series: 'tercet_archive_missing_offsets{job="tercet", instance="b"}', values: 70x20 }
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: TercetArchiveHasGaps
+        exp_alerts:
+          - exp_labels: { job: tercet, instance: b, severity: warning }
+            exp_annotations:
+              summary: The archive of b lacks events of kept topics
+              playbook: docs/playbooks/archive-has-gaps.md

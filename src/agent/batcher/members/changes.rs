@@ -172,12 +172,18 @@ impl Members {
         let MemberChange { kind, node, incarnation } = change;
         let newest = self.configurations.newest();
         let Some(member) = newest.member(node).copied() else {
-            return if kind == ChangeKind::Remove { Ok(None) } else { Err(ChangeOutcome::UnknownMember) };
+            return if matches!(kind, ChangeKind::Remove | ChangeKind::RemoveAnyway) {
+                Ok(None)
+            } else {
+                Err(ChangeOutcome::UnknownMember)
+            };
         };
         let (changed, what) = match kind {
             // It would lead until its removal is committed, and clients would wait for the next election.
-            ChangeKind::Remove if node == self.own => return Err(ChangeOutcome::IsLeader),
-            ChangeKind::Remove => (newest.without_member(node), "was removed"),
+            ChangeKind::Remove | ChangeKind::RemoveAnyway if node == self.own => {
+                return Err(ChangeOutcome::IsLeader);
+            }
+            ChangeKind::Remove | ChangeKind::RemoveAnyway => (newest.without_member(node), "was removed"),
             ChangeKind::Promote if newest.is_voter(node) => return Ok(None),
             ChangeKind::Promote => (newest.with_member(member, true), "is a voter now"),
             ChangeKind::EndStandby if !newest.is_standby(node) => return Ok(None),

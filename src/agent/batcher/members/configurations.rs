@@ -174,6 +174,7 @@ pub mod tests {
             producers_max: 1,
             producers_names_max: 0,
             ids_max: 0,
+            archive: Default::default(),
             voters: members(voters),
             learners: members(learners),
             standbys: Default::default(),

@@ -18,6 +18,7 @@ use crate::base::service::ServiceKind;
 use crate::entry::Entry;
 use crate::log::ReadError;
 use crate::metrics::Counters;
+use crate::protocol::archive::ArchiveReport;
 use crate::protocol::frame::{FEATURE_SUBSCRIBERS, FEATURE_WORKERS};
 use crate::protocol::peer::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport};
 
@@ -55,6 +56,8 @@ pub struct Peer {
     pub retention: Option<PeerRetention>,
     pub disk_space: Option<DiskSpace>,
     pub standby: Option<StandbyReport>,
+    /// What its archive has, the start that has sent that, and when it came.
+    pub archive: Option<(Box<ArchiveReport>, StartId, u64)>,
     /// Its last report of each kind of service, and when that came.
     pub services: [Option<(Box<ServiceReport>, u64)>; 2],
     pub ack_clock: AckClock,
@@ -89,6 +92,7 @@ impl Peer {
             retention: None,
             disk_space: None,
             standby: None,
+            archive: None,
             services: [None, None],
             ack_clock: AckClock::default(),
             is_closing: false,
@@ -248,8 +252,9 @@ impl Peers {
             Report::Tables(report) => peer.services[ServiceKind::Tables as usize] = Some((report, now_ns)),
             Report::DiskSpace(space) => peer.disk_space = Some(space),
             Report::Standby(report) => peer.standby = Some(report),
-            // The batcher takes it before.
-            Report::StatePart { .. } => {}
+            Report::Archive(report) => peer.archive = Some((report, start, now_ns)),
+            // The batcher takes them before.
+            Report::StatePart { .. } | Report::FetchArchive(_) | Report::ArchivePiece(_) => {}
             Report::Retention(settings) => {
                 peer.retention = Some(PeerRetention { start, settings, received_ns: now_ns })
             }

@@ -18,7 +18,7 @@ use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
 use crate::entry::consumer_of;
-use crate::{Cluster, ConsumerStatus};
+use crate::{Cluster, ConsumerStatus, StartAt};
 
 const CONSUMER_COLUMNS: &str = "POSITION       first event that is not done\n\
 EVENTS BEHIND  events from there to the end of the log, of all topics\n\
@@ -141,7 +141,11 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
             "the time in --to is in the future; use latest to continue with the next event",
         ));
     }
-    let position = cluster.reset_consumer(name, to.find(&cluster)?)?;
+    let to = match to {
+        Place::Time(time) => StartAt::Offset(Cluster::start_anyway(cluster.offset_since_for(name, time))?),
+        Place::At(_) => to.find(&cluster)?,
+    };
+    let position = cluster.reset_consumer(name, to)?;
     if options.json {
         output::print_json(&json!({ "name": name, "position": position }))?;
     } else {

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::ops::RangeInclusive;
 
 use crate::StoredEvent;
+use crate::archive::Archived;
 use crate::cli::events::print::Printer;
 use crate::entry::EntryView;
 
@@ -34,20 +35,25 @@ impl<W: Write> Export<W> {
                 self.uncommitted += 1;
                 continue;
             }
-            let event = StoredEvent {
-                offset: offset.0,
-                index: index.0,
-                topic: event.topic,
-                producer: events.producers().get(event.producer_slot).map_or("", |producer| producer.name),
-                sequence: event.sequence.0,
-                timestamp_unix_ns: event.timestamp_unix_ns,
-                written_unix_ns,
-                priority: event.priority,
-                attributes: event.attributes,
-                body: event.body,
-            };
-            self.failure = Printer::Json.print(&mut self.out, &event).err();
+            let producer = events.producers().get(event.producer_slot).map_or("", |producer| producer.name);
+            self.print(Archived { index, written_unix_ns, offset, producer, event });
         }
+    }
+
+    pub fn print(&mut self, Archived { index, written_unix_ns, offset, producer, event }: Archived<'_>) {
+        let event = StoredEvent {
+            offset: offset.0,
+            index: index.0,
+            topic: event.topic,
+            producer,
+            sequence: event.sequence.0,
+            timestamp_unix_ns: event.timestamp_unix_ns,
+            written_unix_ns,
+            priority: event.priority,
+            attributes: event.attributes,
+            body: event.body,
+        };
+        self.failure = self.failure.take().or_else(|| Printer::Json.print(&mut self.out, &event).err());
     }
 
     /// Flushes the output. Returns how many events were left out because they may not be committed, or the first error.

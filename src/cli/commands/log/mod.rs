@@ -1,5 +1,6 @@
 //! `tercet log verify`, `dump` and `export`. They read the files of a stopped node and change nothing.
 
+mod archive;
 mod dump;
 mod export;
 mod report;
@@ -19,7 +20,7 @@ use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::output::{self, is_broken_pipe};
 use crate::log::layout::HARD_STATE_NAME;
 use crate::log::{LogError, LostRun, RealDisk, VerifyReport, read_checkpoints};
-use crate::node::{PointSearch, Until};
+use crate::node::{ArchiveNeeds, PointSearch, Until};
 
 #[derive(Subcommand)]
 pub enum LogCommand {
@@ -46,7 +47,7 @@ pub struct ExportOptions {
     /// Data directory of a stopped node
     #[arg(long)]
     pub data_dir: PathBuf,
-    /// First offset [default: the first event in the files]
+    /// First offset [default: the first event in the files, also those of the archive]
     #[arg(long, value_name = "OFFSET")]
     pub from: Option<u64>,
     /// Last offset [default: the last committed event]
@@ -60,19 +61,28 @@ pub struct ExportOptions {
 pub fn verify(options: &LogOptions) -> Outcome {
     // The check reports what is wrong with these files.
     let checkpoints = read_checkpoints(&RealDisk, &options.data_dir, &read_options()).unwrap_or_default();
-    let mut search = PointSearch::new(Until::End, checkpoints);
-    let checked = check(&options.data_dir, &mut |entry, _| search.note(entry));
+    let (mut needs, mut search) =
+        (ArchiveNeeds::new(&checkpoints), PointSearch::new(Until::End, checkpoints));
+    let checked = check(&options.data_dir, &mut |entry, _| {
+        search.note(entry);
+        needs.note(entry);
+    });
     match checked.and_then(|report| check_hard_state(&options.data_dir, report)) {
         Ok(report) => {
+            let archive = archive::Checked::read(&mut needs, &options.data_dir)?;
             if options.json {
                 let mut object = to_json(&report);
                 object["oldest_restore_point"] =
                     search.oldest().ok().as_ref().map(report::point_to_json).into();
+                object["archive"] = archive.as_ref().map(archive::Checked::to_json).into();
                 output::print_json(&object)?;
             } else {
-                output::print_stdout(report::to_text(&options.data_dir, &report, &search.oldest()))?;
+                let text = report::to_text(&options.data_dir, &report, &search.oldest());
+                output::print_stdout(
+                    archive.as_ref().map_or_else(|| text.clone(), |archive| archive.add_to(&text)),
+                )?;
             }
-            Ok(ExitCode::SUCCESS)
+            archive.map_or(Ok(()), |archive| archive.check()).map(|()| ExitCode::SUCCESS)
         }
         Err(error) => {
             let lost = find_lost_entries(&options.data_dir, &error);
@@ -113,7 +123,8 @@ pub fn dump(options: &LogOptions) -> Outcome {
 
 pub fn export(options: &ExportOptions) -> Outcome {
     let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
-    let mut export = Export::new(stdout(), offsets);
+    let mut export = Export::new(stdout(), offsets.clone());
+    let archived = archive::export(&options.data_dir, &offsets, |archived| export.print(archived));
     let checked = check(&options.data_dir, &mut |entry, hint| {
         export.entry(entry, options.uncommitted || entry.header().index <= hint)
     });
@@ -133,7 +144,7 @@ pub fn export(options: &ExportOptions) -> Outcome {
             report.next_offset.prev()
         ));
     }
-    finish(&options.data_dir, exported, checked)
+    finish(&options.data_dir, exported, checked).and_then(|code| archived.map(|()| code))
 }
 
 /// Ends the process when the reader of stdout closes the pipe, as `| head` does: nobody needs the rest of the log.

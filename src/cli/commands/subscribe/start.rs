@@ -31,11 +31,11 @@ pub fn wait_for_start(
         interrupt.check()?;
         let wait = match cluster.window_end(time)? {
             WindowEnd::At(offset) => {
-                match cluster.check_kept(time, offset) {
-                    Err(error) if options.strict && !is_known_consumer() => return Err(error.into()),
-                    Err(_) if !is_known_consumer() => cluster.warn_if_deleted(time, offset),
-                    _ => {}
-                }
+                let offset = match cluster.reach_back(time, offset, (&options.topic.join(" "), "")) {
+                    Err(_) if is_known_consumer() => offset,
+                    found if options.strict => found?,
+                    found => Cluster::start_anyway(found)?,
+                };
                 return Ok(Some(StartAt::Offset(offset)));
             }
             WindowEnd::In(wait) => wait,

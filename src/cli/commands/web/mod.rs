@@ -41,6 +41,7 @@ use self::tables::{Tables, Target};
 use self::topics::Topics;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::events::retry::retry;
+use crate::cli::health::archive::ArchiveList;
 use crate::cli::health::tables::TableList;
 use crate::cli::health::{ANSWER_TIMEOUT, lists};
 use crate::cli::terminal::exit::{Failure, Outcome};
@@ -117,6 +118,7 @@ struct Web {
     allows_publish: bool,
     consumers: Shared,
     producers: Shared,
+    archive: Shared,
     table_list: Shared,
     tables: Tables,
     topics: Topics,
@@ -137,6 +139,7 @@ pub fn run(options: &WebOptions) -> Outcome {
         publishers: Publishers::new(cluster(TIMEOUT)?, interrupt.clone()),
         allows_publish: options.allow_publish,
         consumers: Shared::new(|cluster| Ok(lists::consumers_json(&cluster.consumers()?))),
+        archive: Shared::new(|cluster| Ok(ArchiveList::read(cluster)?.to_json())),
         producers: Shared::new(|cluster| Ok(lists::producers_json(&cluster.producers()?))),
         table_list: Shared::new(|cluster| Ok(TableList::read(cluster)?.to_json())),
         tables: Tables::new(cluster(TIMEOUT)?)?,
@@ -178,7 +181,7 @@ impl Web {
         let page = PAGE.iter().find(|(name, ..)| *name == path);
         let methods: &[&str] = match path.as_str() {
             "/v1/status" | "/v1/history" | "/v1/consumers" | "/v1/consumers/show" | "/v1/producers"
-            | "/v1/tables" | "/v1/topics" => &["GET", "HEAD"],
+            | "/v1/tables" | "/v1/topics" | "/v1/archive" => &["GET", "HEAD"],
             "/v1/events" => &["GET", "HEAD", "POST"],
             "/v1/timers" => &["GET", "HEAD", "DELETE"],
             "/v1/consumers/retry" => &["POST"],
@@ -251,6 +254,7 @@ impl Web {
             }
             "/v1/history" => Ok(self.overview.history(since.unwrap_or(0))),
             "/v1/consumers" => self.consumers.get(&self.publishers.cluster),
+            "/v1/archive" => self.archive.get(&self.publishers.cluster),
             "/v1/tables" => self.table_list.get(&self.publishers.cluster),
             _ => self.producers.get(&self.publishers.cluster),
         }

@@ -52,7 +52,8 @@ pub fn search(
         .map(|from| selection.find_start(cluster, from, Some(exchange)))
         .transpose()?
         .map_or(1, to_offset);
-    let end = before.map(|before| before.find(cluster)).transpose()?.map_or(log_end, to_offset);
+    let end =
+        before.map(|before| selection.find_end(cluster, before)).transpose()?.map_or(log_end, to_offset);
     let (mut searched_from, mut step, mut found) = (end, FIRST_STEP, Found::default());
     let started = Instant::now();
     let mut deadline = started + FIRST_STEP_TIMEOUT;

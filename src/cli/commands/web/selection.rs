@@ -54,15 +54,23 @@ impl Selection {
         exchange: Option<&mut Exchange>,
     ) -> Result<StartAt, WebError> {
         let Place::Time(time) = from else { return Ok(from.find(cluster)?) };
-        Ok(StartAt::Offset(match cluster.offset_since(time) {
-            Err(Error::TimeTrimmed { first_offset, .. }) if !self.is_strict => {
-                exchange
-                    .into_iter()
-                    .for_each(|it| it.add_header("Tercet-Deleted-Before", &first_offset.to_string()));
-                first_offset
-            }
-            found => found?,
-        }))
+        let filters: Vec<&str> = self.topics.iter().map(String::as_str).collect();
+        Ok(StartAt::Offset(
+            match cluster.offset_since_in(if filters.is_empty() { &[""] } else { &filters }, time) {
+                Err(Error::TimeTrimmed { first_offset, .. }) if !self.is_strict => {
+                    exchange
+                        .into_iter()
+                        .for_each(|it| it.add_header("Tercet-Deleted-Before", &first_offset.to_string()));
+                    first_offset
+                }
+                found => found?,
+            },
+        ))
+    }
+
+    pub fn find_end(&self, cluster: &Cluster, before: Place) -> Result<StartAt, WebError> {
+        let lenient = Self { topics: self.topics.clone(), is_strict: false, ..Self::of_changes("", &[]) };
+        lenient.find_start(cluster, before, None)
     }
 
     pub fn matches(&self, event: &StoredEvent<'_>) -> bool {

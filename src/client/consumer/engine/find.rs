@@ -186,8 +186,9 @@ impl Engine {
         let cluster = self.leader.cluster();
         let cluster = (!limit.is_zero()).then(|| cluster.clone().with_timeout(limit.min(cluster.timeout)));
         // The reader's node may be behind, and its answer comes only after the events that were sent before it.
-        let newest = cluster.as_ref().and_then(|cluster| cluster.first_offset().ok());
-        let (first_offset, filter) = (first_offset.max(newest.unwrap_or(0)), readers.front().filter());
+        let filter = readers.front().filter();
+        let newest = cluster.as_ref().and_then(|cluster| cluster.first_offset_for((filter.text(), "")).ok());
+        let first_offset = first_offset.max(newest.unwrap_or(0));
         let matching = cluster
             .filter(|_| newest.is_some() && !filter.matches_all())
             .and_then(|cluster| cluster.count_deleted(filter.text(), position, Offset(first_offset)))

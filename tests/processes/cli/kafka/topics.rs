@@ -4,7 +4,7 @@ use tercet::kafka::wire::Api;
 
 use super::Gateway;
 use super::raw::{Client, batch, request};
-use crate::cluster::{TestCluster, run};
+use crate::cluster::{TestCluster, run, unused_address};
 
 fn names(client: &mut Client) -> Vec<String> {
     client.metadata(None, false).1.into_iter().map(|(name, _)| name).collect()
@@ -39,6 +39,32 @@ fn changelog_is_unknown_and_refused_with_retention() {
     assert_eq!(client.setting("t", "retention.bytes"), (8 << 20).to_string());
     assert_eq!(client.produce(&topic[0], &batch(&["a"])), Ok(1));
     assert!(client.metadata(Some(&topic), false).1[0].1.is_ok());
+}
+
+#[test]
+fn compacted_topic_is_kept_for_ever() {
+    let cluster = TestCluster::start_with(1, crate::cli::archive::keep_briefly);
+    let start = || Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--allow-keep"]);
+    let (gateway, topic) = (start(), "app-changelog");
+    let mut client = gateway.connect();
+    assert_eq!(
+        [topic, "app-repartition"].map(|name| client.create(name, "compact", false)),
+        [Ok(()), Err(40)]
+    );
+    let offset = client.produce(topic, &batch(&["a"])).expect("a record");
+    assert_eq!(client.create("mistyped", "Compact", false), Err(40));
+    cluster.publish("later\n");
+    cluster.wait_deleted(offset as u64 + 1);
+    let later = start();
+    for mut client in [client, later.connect()] {
+        assert!(client.list_offset(topic, -2).is_ok_and(|earliest| earliest <= offset));
+        assert_eq!(
+            (client.list_offset(topic, 1), client.list_offset(topic, -1)),
+            (Ok(offset), Ok(offset + 1))
+        );
+        assert_eq!(client.read(topic, offset as u64, 1), [(offset as u64, "a".to_owned())]);
+        assert_eq!(client.setting(topic, "retention.ms"), "-1");
+    }
 }
 
 #[test]

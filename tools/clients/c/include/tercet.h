@@ -161,6 +161,9 @@ int tercet_cluster_last_offset(tercet_cluster *cluster, uint64_t *offset);
 int tercet_cluster_offset_at(tercet_cluster *cluster, uint64_t unix_ns, uint64_t *offset);
 /* The same, but deleted events are the error TERCET_NOT_FOUND. Use it for a start. */
 int tercet_cluster_offset_at_strict(tercet_cluster *cluster, uint64_t unix_ns, uint64_t *offset);
+/* The same for a reader of 1 to 32 filters. It also finds the events of kept topics in the archive. */
+int tercet_cluster_offset_since_in(tercet_cluster *cluster, const char *const *filters, size_t count,
+                                   uint64_t unix_ns, uint64_t *offset);
 /* Asks the service that runs in the nodes. The answer includes the event at `offset`; with 0, all events that
  * were acknowledged before this call. `answer` is valid until this thread asks again or ends. Don't free it.
  * The cluster keeps the connections for later queries, until you free it or change a setting. */

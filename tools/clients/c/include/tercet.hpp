@@ -821,6 +821,14 @@ public:
     detail::check(tercet_cluster_offset_at_strict(handle_.get(), detail::unix_ns(time), &offset));
     return offset;
   }
+  /// The same for a reader of these filters. It also finds the events of kept topics in the archive.
+  std::uint64_t offset_since_in(const std::vector<std::string> &filters,
+                                std::chrono::system_clock::time_point time) const {
+    std::uint64_t offset = 0;
+    detail::check(tercet_cluster_offset_since_in(handle_.get(), detail::texts(filters).data(), filters.size(),
+                                                 detail::unix_ns(time), &offset));
+    return offset;
+  }
 
   /// Asks the service that runs in the nodes. The answer includes the event at `offset`. Without one, or with
   /// 0, it includes all events that were acknowledged before this call. For any number of threads. The

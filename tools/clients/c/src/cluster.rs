@@ -92,6 +92,15 @@ pub fn to_ns(timeout_ms: i64) -> i64 {
     timeout_ms.checked_mul(1_000_000).unwrap_or(-1)
 }
 
+/// The texts of the caller's array. The client checks their number.
+pub fn filter_list(filters: &*const Text, count: usize) -> Result<Vec<&str>, client::Error> {
+    if filters.is_null() || count > u16::MAX.into() {
+        return Err(bad_input("the list of filters is NULL or has no valid size"));
+    }
+    // SAFETY: the caller of the C function has passed this many, and keeps them until the function returns.
+    unsafe { std::slice::from_raw_parts(*filters, count) }.iter().map(text).collect()
+}
+
 #[unsafe(no_mangle)]
 extern "C" fn tercet_cluster_new(servers: Text, cluster: Out<Option<Box<Cluster>>>) -> c_int {
     log::start();
@@ -186,6 +195,21 @@ extern "C" fn tercet_cluster_offset_at_strict(
 ) -> c_int {
     guard(|| {
         put(offset, Cluster::get(cluster)?.offset_since(UNIX_EPOCH + Duration::from_nanos(unix_ns))?);
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_cluster_offset_since_in(
+    cluster: Option<&Cluster>,
+    filters: *const Text,
+    count: usize,
+    unix_ns: u64,
+    offset: Out<u64>,
+) -> c_int {
+    guard(|| {
+        let time = UNIX_EPOCH + Duration::from_nanos(unix_ns);
+        put(offset, Cluster::get(cluster)?.offset_since_in(&filter_list(&filters, count)?, time)?);
         Ok(0)
     })
 }

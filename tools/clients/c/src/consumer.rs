@@ -6,12 +6,12 @@ use std::ptr;
 
 use client::{Batch, Error, Outputs, Reject};
 
-use crate::cluster::{Cluster, free, open, put, text, timeout, to_ns};
+use crate::cluster::{Cluster, filter_list, free, open, put, text, timeout, to_ns};
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::{Handle, none};
 use crate::publisher::with_event;
 use crate::rows::{data, with_row};
-use crate::subscriber::{Shown, filter_list, start_at};
+use crate::subscriber::{Shown, start_at};
 use crate::time::{due_of, time_of};
 use crate::types::{Bytes, Due, Options, Out, StoredEvent, Text};
 

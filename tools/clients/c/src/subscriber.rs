@@ -7,7 +7,7 @@ use std::{ptr, slice};
 
 use client::StartAt;
 
-use crate::cluster::{Cluster, free, open, put, text, timeout, to_ns};
+use crate::cluster::{Cluster, filter_list, free, open, put, text, timeout, to_ns};
 use crate::error::{bad_input, guard};
 use crate::handle::Handle;
 use crate::types::{Attribute, Bytes, Out, StoredEvent, Text};
@@ -76,15 +76,6 @@ impl Shown {
 
 pub fn start_at(start: &Text) -> Result<StartAt, client::Error> {
     text(start)?.parse()
-}
-
-/// The texts of the caller's array. The client checks their number.
-pub fn filter_list(filters: &*const Text, count: usize) -> Result<Vec<&str>, client::Error> {
-    if filters.is_null() || count > u16::MAX.into() {
-        return Err(bad_input("the list of filters is NULL or has no valid size"));
-    }
-    // SAFETY: the caller of the C function has passed this many, and keeps them until the function returns.
-    unsafe { slice::from_raw_parts(*filters, count) }.iter().map(text).collect()
 }
 
 #[unsafe(no_mangle)]

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use client::{Change, Error};
 
-use crate::cluster::{Cluster, free, open, put, text, timeout, to_ns};
+use crate::cluster::{Cluster, filter_list, free, open, put, text, timeout, to_ns};
 use crate::consumer::{Consumer, Worker};
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::Handle;
 use crate::rows::data;
-use crate::subscriber::{filter_list, start_at};
+use crate::subscriber::start_at;
 use crate::time::{Lock, put_time, time_of};
 use crate::types::{Attribute, Bytes, Due, Out, Row, TableStatus, Text};
 

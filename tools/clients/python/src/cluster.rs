@@ -149,7 +149,7 @@ impl Cluster {
         until_end: bool,
     ) -> PyResult<Subscriber> {
         let (subscriber, is_start_deleted) = call(py, || {
-            let (start, is_start_deleted) = start.find(&self.cluster, strict, None)?;
+            let (start, is_start_deleted) = start.find(&self.cluster, strict, None, Some(&filter.list()))?;
             let mut subscriber = self.cluster.subscribe_to(start, &filter.list())?;
             match until {
                 Some(Until::Offset(offset)) => subscriber.end_before(offset),
@@ -187,7 +187,7 @@ impl Cluster {
         state: Option<&str>,
     ) -> PyResult<Consumer> {
         let opened = call(py, || {
-            let (start, _) = start.find(&self.cluster, strict, Some(name))?;
+            let (start, _) = start.find(&self.cluster, strict, Some(name), Some(&filter.list()))?;
             match state {
                 Some(table) => self.cluster.table(table)?.consumer(name, start, &filter.list()),
                 None => self.cluster.consumer_of(name, start, &filter.list()),
@@ -214,7 +214,7 @@ impl Cluster {
         state: Option<&str>,
     ) -> PyResult<Consumer> {
         let opened = call(py, || {
-            let (start, _) = start.find(&self.cluster, strict, Some(name))?;
+            let (start, _) = start.find(&self.cluster, strict, Some(name), Some(&filter.list()))?;
             match state {
                 Some(table) => self.cluster.table(table)?.shared_consumer(name, start, &filter.list()),
                 None => self.cluster.shared_consumer_of(name, start, &filter.list()),
@@ -287,7 +287,7 @@ impl Cluster {
     /// Lets a consumer continue somewhere else, and returns the offset. `to` is one of the starts of
     /// `subscribe`. A program that uses the consumer gets an error, and must open it again.
     fn reset_consumer(&self, py: Python<'_>, name: &str, to: Start) -> PyResult<u64> {
-        call(py, || self.cluster.reset_consumer(name, to.find(&self.cluster, false, None)?.0))
+        call(py, || self.cluster.reset_consumer(name, to.find(&self.cluster, false, Some(name), None)?.0))
     }
 
     /// Deletes a consumer, and returns what was known of it. If a program opens the name again, it is a new

@@ -97,25 +97,30 @@ pub enum Start {
 impl Start {
     pub const EARLIEST: Self = Self::At(StartAt::Earliest);
 
-    /// Also returns whether retention has deleted events of the time. That doesn't matter for a consumer with a position.
+    /// Also returns whether retention has deleted events of the time. That doesn't matter for a consumer with a position. Without
+    /// filters, those of the consumer apply.
     pub fn find(
         self,
         cluster: &client::Cluster,
         is_strict: bool,
         consumer: Option<&str>,
+        filters: Option<&[&str]>,
     ) -> Result<(StartAt, bool), Error> {
         let time = match self {
             Self::At(start) => return Ok((start, false)),
             Self::Time(Time(time)) => time,
         };
         let has_position = |name| cluster.consumer_status(name).is_ok_and(|known| known.position.is_some());
-        match cluster.offset_since(time) {
-            Err(Error::TimeTrimmed { .. }) if consumer.is_some_and(has_position) => {
+        let found = match filters {
+            Some(filters) => cluster.offset_since_in(filters, time),
+            None => cluster.offset_since_for(consumer.unwrap_or_default(), time),
+        };
+        match found {
+            Err(Error::TimeTrimmed { .. }) if filters.is_some() && consumer.is_some_and(has_position) => {
                 Ok((StartAt::Earliest, true))
             }
-            // This call logs the warning.
             Err(Error::TimeTrimmed { .. }) if !is_strict => {
-                Ok((StartAt::Offset(cluster.offset_at(time)?), true))
+                Ok((StartAt::Offset(client::Cluster::start_anyway(found)?), true))
             }
             found => Ok((StartAt::Offset(found?), false)),
         }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use super::coverage::{Coverage, rare};
 use super::faults::{Adversary, fault};
 use super::invariants::History;
-use super::invariants::{Invariants, View};
+use super::invariants::{Archives, Invariants, View};
 use super::net::{Host, SharedWorld, SimNet, WallClocks, World};
 use super::node::{Crash, Outcome, Serving, Shape, SimNode, client_owner};
 use super::plan::{Feature, Plan};
@@ -49,6 +49,7 @@ const FIRST_READER: u16 = 20;
 const TABLES: Host = 700;
 const KAFKA: Host = 750;
 const TIMERS: Host = 800;
+const ARCHIVE: Host = 850;
 
 fn draw_consumers(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
     let names = plan.generator("consumers").between(1, 2) as u16;
@@ -57,23 +58,18 @@ fn draw_consumers(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
     old.chain([(reader, READERS), (reader, READERS + 1)]).filter(|_| plan.has(Feature::Consumers))
 }
 
-fn draw_table_programs(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
+/// The programs of tables, timers and the archive.
+fn draw_programs(plan: &Plan) -> Vec<((Kind, u16), Host)> {
+    use Kind::{Historian, Keeper, Lock, Reminder, Table, Timers, Watcher};
     let state = Kind::State { is_shared: plan.generator("state").chance(300_000) };
-    let kinds = [Kind::Table, Kind::Table, Kind::Table, Kind::Watcher, state, state];
-    kinds
-        .into_iter()
-        .zip(TABLES..)
-        .map(|(kind, host)| ((kind, host), host))
-        .filter(|_| plan.has(Feature::Tables))
-}
-
-fn draw_time_programs(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
-    let kinds = [Kind::Timers, Kind::Timers, Kind::Reminder, Kind::Lock, Kind::Lock, Kind::Lock];
-    kinds
-        .into_iter()
-        .zip(TIMERS..)
-        .map(|(kind, host)| ((kind, host), host))
-        .filter(|_| plan.has(Feature::Timers))
+    let groups: [(_, _, &[Kind]); 3] = [
+        (Feature::Tables, TABLES, &[Table, Table, Table, Watcher, state, state]),
+        (Feature::Timers, TIMERS, &[Timers, Timers, Reminder, Lock, Lock, Lock]),
+        (Feature::Archive, ARCHIVE, &[Keeper, Historian, Historian]),
+    ];
+    let drawn = groups.into_iter().filter(|(feature, ..)| plan.has(*feature));
+    let programs = drawn.flat_map(|(_, first, kinds)| kinds.iter().zip(first..));
+    programs.map(|(kind, host)| ((*kind, host), host)).collect()
 }
 
 /// One wrong clock is a minority only of three voters or more.
@@ -110,6 +106,7 @@ pub struct Cluster {
     pub history: Rc<RefCell<History>>,
     pub workers: Option<Workers>,
     pub inputs: Inputs,
+    pub archives: Archives,
     pub operator: Operator,
     /// After the run, the cluster is restored from it.
     pub backup: Option<Backup>,
@@ -159,10 +156,7 @@ impl Cluster {
         let library =
             plan.has(Feature::Library).then_some(((Kind::Publisher, LIBRARY), PUBLISHERS + LIBRARY));
         let history = Rc::<RefCell<History>>::default();
-        let programs = draw_consumers(plan)
-            .chain(library)
-            .chain(draw_table_programs(plan))
-            .chain(draw_time_programs(plan));
+        let programs = draw_consumers(plan).chain(library).chain(draw_programs(plan));
         let sockets = Rc::default();
         let programs = programs.chain(draw_kafka_programs(plan)).map(program).inspect(|program| {
             let mut record = program.record_mut();
@@ -185,6 +179,7 @@ impl Cluster {
             history: Rc::clone(&history),
             workers: plan.has(Feature::Workers).then(workers),
             inputs: Inputs::default(),
+            archives: Archives::default(),
             operator: Operator::new(shape.nodes, net(OPERATOR), prng(OPERATOR), transfers_leadership)
                 .with_ids(plan.has(Feature::Ids)),
             backup: plan.has(Feature::Restore).then(|| Backup::new(shape.nodes, net(BACKUP), prng(BACKUP))),
@@ -446,6 +441,7 @@ impl Cluster {
             self.publishers.iter_mut().for_each(Publisher::begin_ids);
         }
         self.check_standby(place)?;
+        self.check_archive(place)?;
         self.check_service(place)
     }
 

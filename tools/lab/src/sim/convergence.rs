@@ -93,7 +93,7 @@ impl Cluster {
         if let Some(late_ns) = late_ns.filter(|late_ns| *late_ns > -i128::from(FAR_NS / 2)) {
             return Some(format!("the next row has been due for {late_ns} ns"));
         }
-        if let Some(unfinished) = self.find_unfinished_service() {
+        if let Some(unfinished) = self.find_unfinished_service().or_else(|| self.find_unfinished_archive()) {
             return Some(unfinished);
         }
         if let Some(copied) = self.backup.as_ref().map(Backup::last_index)

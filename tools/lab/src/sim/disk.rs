@@ -381,6 +381,19 @@ impl SimDisk {
             .collect()
     }
 
+    /// The files that each power loss would leave as they are.
+    #[must_use]
+    pub fn durable_files(&self) -> Vec<PathBuf> {
+        let state = self.state.lock();
+        let is_durable = |(path, node): &(&PathBuf, &Node)| match (node, state.durable_names.get(*path)) {
+            (Node::File(inode), Some(Node::File(durable))) => {
+                [inode, durable].iter().all(|inode| state.inodes[**inode].dirty.is_empty())
+            }
+            _ => false,
+        };
+        state.names.iter().filter(is_durable).map(|(path, _)| path.clone()).collect()
+    }
+
     /// The contents of a file as a read would see them; empty if there is no such file.
     #[must_use]
     pub fn bytes(&self, path: &Path) -> Vec<u8> {

@@ -15,6 +15,7 @@ use super::workload::{PublisherPlan, ServiceKind};
 use tercet::agent::batcher::{BatcherLimits, RetentionSettings};
 use tercet::agent::delivery::DeliveryLimits;
 use tercet::agent::dispatcher::DispatcherLimits;
+use tercet::archive::ArchiveLimits;
 use tercet::base::checksum::hash64;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::NodeId;
@@ -52,6 +53,8 @@ pub enum Feature {
     Tables,
     /// Rows expire, programs delay events and take a lock. All wall clocks except one are right. The run also has a service.
     Timers,
+    /// A program changes the rules of the archive, and others read old events.
+    Archive,
     /// Two gateways for Kafka, with producers and groups.
     Kafka,
     /// Nodes are asked to stop, and not killed. After a disk error, their file system is read-only.
@@ -88,6 +91,7 @@ impl Feature {
         (Self::Ids, 100_000),
         (Self::Tables, 50_000),
         (Self::Timers, 50_000),
+        (Self::Archive, 100_000),
         (Self::Kafka, 50_000),
         (Self::CleanStops, 100_000),
         (Self::SlowDisks, 90_000),
@@ -198,7 +202,9 @@ impl Plan {
         Causes {
             has_old_nodes: self.shape.has_upgrades,
             has_many_names: self.publishers.iter().any(adds_names),
-            has_bad_disks: self.faults.is_some() && damage.into_iter().any(is_enabled),
+            // Any node can lack a part of the archive for a while.
+            has_bad_disks: self.has(Feature::Archive)
+                || (self.faults.is_some() && damage.into_iter().any(is_enabled)),
         }
     }
 
@@ -239,6 +245,16 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
         }
         // Timers that never fire would keep small tables full.
         Feature::Timers => (shape.names_max, shape.batcher.tables_bytes_max) = (1000, u64::MAX),
+        Feature::Archive => {
+            shape.archive = ArchiveLimits {
+                block_bytes: prng.between(1 << 10, 16 << 10) as usize,
+                rows_bytes: [100, 1 << 20, 1 << 20][prng.below(3) as usize],
+                merge_count: prng.between(2, 6) as usize,
+                merged_bytes: prng.between(32 << 10, 512 << 10),
+                step_bytes: prng.between(8 << 10, 256 << 10),
+                scrub_pause_ns: NS_PER_S,
+            };
+        }
         // Each epoch has a name. If it expired, its last batches could be stored twice.
         Feature::Kafka => (shape.names_max, shape.producers_window_ns) = (1000, 3600 * NS_PER_S),
         // With less in flight, or smaller segments, a follower that is behind would need minutes.
@@ -299,6 +315,7 @@ fn draw_shape(prng: &mut Prng) -> Shape {
             step_bytes: prng.between(8 << 10, 256 << 10),
             ..ListLimits::default()
         },
+        archive: ArchiveLimits::default(),
         dispatcher: DispatcherLimits::default(),
         service: None,
         interleaved: prng.chance(500_000),

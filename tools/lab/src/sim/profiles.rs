@@ -241,6 +241,24 @@ const STORAGE: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "archive",
+        about: "topics are kept, age and are erased, with other features and all faults; then the cluster is restored",
+        features: &[Feature::Archive, Feature::Restore],
+        has_other_features: true,
+        adjust: delete_soon,
+        reaches: &["archive_written", "trim", rare::RESTORED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "archive-files",
+        about: "the power fails while archives are written, and their files and disks are lost",
+        features: &[Feature::Archive, Feature::Readers, Feature::Consumers],
+        faults: &[fault::POWER_LOSS_MID_WRITE, fault::ARCHIVE_FILE, fault::DISK_LOST, fault::TRANSFER],
+        adjust: delete_soon,
+        reaches: &["archive_written", "archive_damage_found", fault::POWER_LOSS_MID_WRITE],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "topic-lists",
         about: "topic lists are damaged while subscribers read old events",
         features: &[Feature::Readers],

@@ -37,7 +37,10 @@ impl Cluster {
         let Some(backup) = self.backup.take() else { return Ok(()) };
         let copy = match self.copy_standby() {
             Some(copy) => copy,
-            None => backup.write(self.shape.cluster_id).map_err(as_violation)?,
+            None => {
+                let copy = backup.write(self.shape.cluster_id).map_err(as_violation)?;
+                self.copy_archive(&copy).map(|()| copy).map_err(as_violation)?
+            }
         };
         self.restore_all(&copy, Until::End)?;
         self.invariants.note_restored();

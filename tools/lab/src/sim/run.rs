@@ -91,6 +91,9 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
     let last = end.log().last();
     report.events_committed = last.map_or(0, |entry| entry.header().next_offset().prev().0);
     cluster.invariants.finish(&end)?;
+    cluster
+        .check_final_archives(&end)
+        .map_err(|what| Violation::new("archives have the kept events", what))?;
     check_reader(end.log(), &cluster.history.borrow().done)
         .map_err(|what| Violation::new("positions pass only events that are done", what))?;
     cluster
@@ -226,8 +229,8 @@ fn stop_and_read(cluster: &mut Cluster) -> Result<End, Violation> {
     };
     let [is_state_lost, are_tables_lost] = ServiceKind::ALL.map(is_lost);
     cluster.nodes[0].count_rare("service_state_lost", is_state_lost.into());
-    let archives: Vec<BTreeMap<u64, Entry>> =
-        cluster.nodes.iter_mut().map(|node| std::mem::take(&mut node.archive)).collect();
+    let appended: Vec<BTreeMap<u64, Entry>> =
+        cluster.nodes.iter_mut().map(|node| std::mem::take(&mut node.appended)).collect();
     for node in &mut cluster.nodes {
         let raft = node.serving().map(|serving| serving.batcher.raft());
         // The log may know of more flushes than the core, because a report of them can be late.
@@ -249,7 +252,7 @@ fn stop_and_read(cluster: &mut Cluster) -> Result<End, Violation> {
         let mut before = Vec::new();
         let mut chain = entries.first().map_or(report.last_chain, |first: &Entry| first.header().prev_chain);
         while chain != 0 {
-            let known = archives.iter().find_map(|archive| archive.get(&chain)).cloned();
+            let known = appended.iter().find_map(|entries| entries.get(&chain)).cloned();
             let Some(entry) = known else {
                 let what =
                     format!("node {}: no node ever appended an entry with chain value {chain:016x}", node.id);

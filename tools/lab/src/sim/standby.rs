@@ -184,7 +184,7 @@ fn take_over(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.programs.iter().chain(&cluster.subscribers).for_each(Program::crash);
     let (mut chain, mut terms) = (cluster.restore_all(&copy, until)?.chain, Vec::new());
     while chain != 0 {
-        let entry = cluster.nodes[leader].archive.get(&chain).ok_or_else(|| {
+        let entry = cluster.nodes[leader].appended.get(&chain).ok_or_else(|| {
             Violation::new(
                 "a restored log is a prefix of a leader's",
                 format!("no entry has the chain {chain:016x}"),

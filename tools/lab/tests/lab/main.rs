@@ -7,6 +7,7 @@ mod docs;
 mod file_formats_docs;
 mod golden;
 mod log;
+mod message_samples;
 mod model;
 mod network_protocol_docs;
 mod pitfalls_sim;

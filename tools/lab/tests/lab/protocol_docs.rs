@@ -52,6 +52,7 @@ fn configuration() -> Configuration {
         producers_max: 100_000,
         producers_names_max: 0,
         ids_max: 0,
+        archive: Default::default(),
         voters: vec![member(1), member(2), member(3)],
         learners: vec![],
         standbys: Default::default(),
@@ -203,7 +204,9 @@ fn limits_table() -> String {
 #[test]
 fn tables_follow_from_the_code() {
     let layouts =
-        [tercet::entry::LAYOUTS, tercet::stream::LAYOUTS, tercet::log::LAYOUTS].into_iter().flatten();
+        [tercet::entry::LAYOUTS, tercet::stream::LAYOUTS, tercet::log::LAYOUTS, tercet::archive::LAYOUTS]
+            .into_iter()
+            .flatten();
     let tables =
         layouts.map(|layout| (layout.name, layout_table(layout))).chain([("limits", limits_table())]);
     let page = docs::read(PAGE);

@@ -75,6 +75,24 @@ const showProducers = producers => {
 };
 for (const name in lists) $(name).firstElementChild.oninput = () => showList(name);
 
+const RULE_COLUMNS = [["Pattern", "wide"], ["Kept for", "n"], ["First offset", "n"], ["Archived events", "n rare"], ["Size", "n"]];
+const ARCHIVE_COLUMNS = [["Archive of", "wide"], ["Files", "n"], ["On disk", "n"], ["Missing offsets", "n"]];
+const showArchive = ({ rules, nodes, lost, log_start: logStart }) => {
+  const [ruleTable, nodeTable, note] = $("kept").children;
+  const known = (value, format) => value === null ? mark("dim", "unknown") : format(value);
+  showTable(ruleTable, RULE_COLUMNS, rules.map(rule => [
+    rule.pattern.startsWith("*.") ? named(rule.pattern) : link({ topic: rule.pattern }, rule.pattern),
+    rule.age_ms === null ? "ever" : duration(rule.age_ms), count(rule.first_offset), known(rule.events, count), known(rule.bytes, bytes),
+  ]));
+  showTable(nodeTable, ARCHIVE_COLUMNS, (rules.length ? nodes : []).map(node => [
+    `node ${node.node_id}`, known(node.files, count), known(node.bytes, bytes),
+    known(node.missing_offsets, missing => missing ? mark("error", count(missing)) : "0"),
+  ]));
+  const losses = lost.map(span => mark("error", ` Given up: the offsets ${count(span.first_offset)} to ${count(span.last_offset)}.`));
+  const advice = "No topic is kept longer than the log. To keep one, run tercet topic keep.";
+  show(note, mark("dim", rules.length ? `The log begins at offset ${count(logStart)}.` : advice), ...losses);
+};
+
 const TOPIC_COLUMNS = [["Topic", "wide"], ["Events", "n"], ["First offset", "n rare"], ["Last offset", "n"], ["Idle", "n"]];
 const showTopics = ({ topics, has_more: hasMore }) => {
   const [, table, note] = $("topics").children;

@@ -30,6 +30,12 @@ const consumerView = {
 };
 const tasks = [
   listByTopic("topics", 5000, showTopics),
+  {
+    interval: 5000,
+    isShown: () => view === "kept",
+    run: async signal => showArchive(await json("archive", {}, signal)),
+    fail: failIn("kept"),
+  },
   listByTopic("timers", 1000, showTimers),
   {
     interval: 2000,
@@ -91,7 +97,7 @@ const tasks = [
 
 const showView = () => {
   const [name, query] = location.hash.slice(1).split("?"), before = view;
-  view = ["events", "topics", "tables", "table", "timers", "consumers", "consumer", "producers"].includes(name) ? name : "overview";
+  view = ["events", "topics", "kept", "tables", "table", "timers", "consumers", "consumer", "producers"].includes(name) ? name : "overview";
   for (const main of document.querySelectorAll("main")) main.hidden = main.id !== view;
   for (const entry of document.querySelectorAll("nav a")) {
     if (entry.hash === "#" + view.replace(/^(consumer|table)$/, "$1s")) entry.setAttribute("aria-current", "page");

@@ -41,6 +41,10 @@ impl Plan {
                 self.features.push(Feature::SlowDisks);
                 (self.shape.segment_bytes, self.shape.batcher.unsettled_bytes_limit) = (512 << 10, 512 << 10);
             }
+            fault::ARCHIVE_FILE => {
+                self.features.push(Feature::Archive);
+                self.shape.archive.scrub_pause_ns = NS_PER_S;
+            }
             fault::SLOW_LINKS => self.features.push(Feature::SlowLinks),
             _ => {}
         }

@@ -4,10 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crate::sim::node::{DATA_DIR, Serving, Shape, SimNode};
 use tercet::base::ids::{Incarnation, NodeId};
 use tercet::log;
+use tercet::node::{find_damage, find_gaps, open_archive};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Damage {
@@ -100,7 +102,9 @@ impl DamagedDisks {
 
     /// Removes the nodes whose disks are intact again.
     pub fn refresh(&mut self, nodes: &[SimNode], shape: &Shape) {
-        self.lost.retain(|place, incarnation| !has_joined(nodes, nodes[*place].id, *incarnation));
+        self.lost.retain(|place, incarnation| {
+            !(has_joined(nodes, nodes[*place].id, *incarnation) && has_intact_archive(&nodes[*place]))
+        });
         self.damaged.retain(|place, damage| !is_repaired(&nodes[*place], damage, shape));
     }
 
@@ -147,4 +151,23 @@ fn is_repaired(node: &SimNode, damage: &Damage, shape: &Shape) -> bool {
     }
     let copy = node.disk.snapshot(0);
     log::verify(&copy, Path::new(DATA_DIR), &shape.log_options(), &mut |_, _| {}).is_ok()
+        && has_intact_archive(node)
+}
+
+/// Whether the node has an intact copy of each kept event before its log.
+fn has_intact_archive(node: &SimNode) -> bool {
+    let Some((rules, log_start)) = node.serving().map(|serving| serving.batcher.archive_rules()) else {
+        return false;
+    };
+    let is_intact = || {
+        let mut archive = open_archive(node.disk.snapshot(0), Path::new(DATA_DIR), Arc::clone(rules)).ok()?;
+        // The node notices a deleted file only when it reads it.
+        let is_known = archive.gaps() == node.serving()?.reader.archive().gaps();
+        Some(
+            is_known
+                && find_damage(&mut archive).ok()?.is_empty()
+                && find_gaps(&archive, log_start).is_empty(),
+        )
+    };
+    rules.rules.is_empty() || (node.has_whole_archive() && is_intact() == Some(true))
 }

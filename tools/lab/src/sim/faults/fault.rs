@@ -34,6 +34,8 @@ pub const MISDIRECTED_WRITE: &str = "misdirected_write";
 pub const READ_ERROR: &str = "read_error";
 /// A topic list is deleted, damaged, or replaced by one of another log with the same offsets.
 pub const TOPIC_LIST: &str = "topic_list_damaged";
+/// A file of the archive is deleted or damaged.
+pub const ARCHIVE_FILE: &str = "archive_damaged";
 /// A disk is replaced by an empty one.
 pub const DISK_LOST: &str = "disk_lost";
 /// The disk of the node that began the cluster is replaced. It joins again, and dies when its log has only the first
@@ -92,6 +94,7 @@ pub const INJECTED: &[&str] = &[
     MISDIRECTED_WRITE,
     READ_ERROR,
     TOPIC_LIST,
+    ARCHIVE_FILE,
     DISK_LOST,
     FOUNDER_LOST,
     ROLLED_BACK,

@@ -1,6 +1,7 @@
 //! The adversary injects faults at random times. Each seed draws its own rates and enables only some kinds of fault,
 //! so that some runs concentrate on one kind.
 
+mod archive;
 mod choice;
 mod corner;
 mod damaged_disks;
@@ -119,6 +120,7 @@ impl Adversary {
             return;
         }
         self.damage_topic_list(nodes);
+        self.damage_archive(nodes);
         let [net, node, disk, storage] = self.plan.weights;
         let draw = self.prng.below(net + node + disk + storage);
         if draw < net {

@@ -1,11 +1,13 @@
 //! A subscription gets every matching event once, in order and without a gap, up to the position that the node
 //! reports as complete.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use super::archive::is_erased;
 use super::{End, Invariant};
 use crate::sim::workload::{SubscriptionStart, parse_filter};
 use tercet::base::ids::Offset;
+use tercet::entry::EntryKind;
 use tercet::protocol::client::SubscribeFrom;
 
 /// The events of one subscription.
@@ -78,6 +80,19 @@ impl Invariant for Subscriptions {
         for subscription in self.subscriptions.values() {
             wanted.entry(subscription.filter).or_default();
         }
+        // Readers get an erased event while it is in the log, and may get it until each node knows the erasure.
+        let configurations = end.log().iter().filter(|entry| entry.header().kind == EntryKind::Configuration);
+        let rules = configurations.filter_map(|entry| entry.view().configuration().ok()).map(|it| it.archive);
+        let erasures = Vec::from_iter(rules.flat_map(|rules| rules.erasures.clone()).collect::<HashSet<_>>());
+        let events =
+            end.log().iter().filter(|_| !erasures.is_empty()).filter_map(|entry| entry.events().ok());
+        let mut erased = BTreeSet::new();
+        for events in events {
+            erased.extend(
+                events.iter().filter(|(at, it)| is_erased(&erasures, it.topic, *at)).map(|(at, _)| at),
+            );
+        }
+        self.subscriptions.values_mut().for_each(|it| it.got.retain(|offset| !erased.contains(offset)));
         for (text, offsets) in &mut wanted {
             let filter = parse_filter(text);
             for entry in end.log() {
@@ -86,6 +101,7 @@ impl Invariant for Subscriptions {
                     events.iter().filter(|(_, event)| filter.matches(event.topic)).map(|(offset, _)| offset),
                 );
             }
+            offsets.retain(|offset| !erased.contains(offset));
         }
         for (number, subscription) in &self.subscriptions {
             let offsets = &wanted[subscription.filter];

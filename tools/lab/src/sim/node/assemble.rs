@@ -25,6 +25,7 @@ use tercet::agent::reader::Reader;
 use tercet::agent::repair::{RepairAgent, RepairSettings, members_during_repair};
 use tercet::agent::ring::{WakeHandle, ring};
 use tercet::agent::rings::{BatcherRings, LogWriterRings, NodeRings, ReaderRings, make_rings};
+use tercet::archive::Archive;
 use tercet::base::ids::{LogIndex, NodeId, StartId};
 use tercet::entry::Configuration;
 use tercet::log::{KnownAddresses, LogRepair};
@@ -161,7 +162,9 @@ impl Site<'_> {
             let (to_answers, answers_in) = ring(REPORTS, WakeHandle::none(), Counter::detached());
             let answers_out = std::mem::replace(&mut reader.to_delivery, to_answers);
             let clock = SimClock::new(Rc::clone(self.world), self.id.0, self.clock.clone());
-            let lists = booted.store.topic_lists(self.shape.lists);
+            let (disk, dir) = booted.store.place();
+            let lists =
+                (booted.store.topic_lists(self.shape.lists), Archive::new(disk, &dir, self.shape.archive));
             let (services, of_batcher, of_reader) =
                 SimService::start_all(self, &batcher.commit_tail, control);
             Core::Serving(Box::new(Serving {

@@ -45,7 +45,7 @@ use tercet::raft::is_unknown_tail;
 const INLINE_BYTES_MAX: usize = 16 << 10;
 
 /// Rare states, with the agents' counters that count them.
-const COUNTED: [(&str, &str); 33] = [
+const COUNTED: [(&str, &str); 35] = [
     ("sealed_early", "batcher_batches_sealed_early"),
     ("trim", "batcher_trims"),
     ("single_entry", "log_writer_single_entries"),
@@ -78,6 +78,8 @@ const COUNTED: [(&str, &str); 33] = [
     ("row_expired", "batcher_rows_expired"),
     ("condition_asked_again", "batcher_conditions_asked_again"),
     ("put_refused", "batcher_refused_rows"),
+    ("archive_written", "archive_files"),
+    ("archive_damage_found", "reader_archive_damage"),
     ("rollback_noticed", "batcher_rolled_back"),
 ];
 
@@ -158,7 +160,9 @@ pub struct SimNode {
     /// The next start gives up the unconfirmed tail, as `--accept-loss` does.
     pub accept_loss: bool,
     /// All entries that the log writer ever received, by chain value, even after retention has deleted them.
-    pub archive: BTreeMap<u64, Entry>,
+    pub appended: BTreeMap<u64, Entry>,
+    /// How often a file of its archive was damaged.
+    pub archive_damage: u64,
     /// Something was sent to a ring, or a deadline has passed, since the last run.
     has_new_work: bool,
     world: SharedWorld,
@@ -216,7 +220,8 @@ impl SimNode {
             needs_full_read: false,
             serves_since_ns: 0,
             accept_loss: false,
-            archive: BTreeMap::from([(shape.first_entry().chain(), shape.first_entry())]),
+            archive_damage: 0,
+            appended: BTreeMap::from([(shape.first_entry().chain(), shape.first_entry())]),
             has_new_work: false,
             world: Rc::clone(world),
             prng,
@@ -240,6 +245,16 @@ impl SimNode {
             running.control.set_client_refusal(refusal);
             running.due.set(None);
         }
+    }
+
+    /// Whether it runs, and its archive has all kept events before the log's start, and no removed one.
+    #[must_use]
+    pub fn has_whole_archive(&self) -> bool {
+        let Some(serving) = self.serving() else { return false };
+        let (rules, log_start) = serving.batcher.archive_rules();
+        let report = || serving.reader.archive().report(log_start, log_start);
+        rules.index == LogIndex::ZERO
+            || report().is_some_and(|report| report.clean_index == rules.index && report.count_missing() == 0)
     }
 
     /// Whether it runs only to repair its disk.
@@ -475,13 +490,14 @@ impl SimNode {
             options,
             node_id: self.id,
             incarnation: self.incarnation,
+            accepts_loss: false,
         };
         let restored = restore_to(place, (copy, dir), until, shape.first_configuration())?;
         // Retention may delete the new configuration later.
         log::verify(&self.disk, dir, &options, &mut |entry, _| {
             if entry.header().index > restored.last.header.index {
                 let entry = Entry::decode(entry.bytes()).expect("it was just written");
-                self.archive.insert(entry.chain(), entry);
+                self.appended.insert(entry.chain(), entry);
             }
         })?;
         self.format_count = 1;
@@ -651,7 +667,7 @@ impl SimNode {
             self.reports_due_ns = (!all).then_some(now_ns + NS_PER_MS);
         }
         if is_due(self.writer_due_ns, serving.writer.next_deadline_ns()) {
-            serving.forward_commands(&mut self.archive);
+            serving.forward_commands(&mut self.appended);
             let syncs = self.disk.syncs();
             // As the thread `node` does, unless it is busy.
             let work =

@@ -8,6 +8,7 @@ use crate::sim::workload::{ServiceKind, ServiceRecord};
 use tercet::agent::batcher::{BatcherLimits, RetentionSettings};
 use tercet::agent::delivery::DeliveryLimits;
 use tercet::agent::dispatcher::DispatcherLimits;
+use tercet::archive::ArchiveLimits;
 use tercet::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, Offset, Term};
 use tercet::base::settings::ElectionSettings;
 use tercet::entry::{
@@ -40,6 +41,8 @@ pub struct Shape {
     pub delivery: DeliveryLimits,
     /// Small, so that a segment has several topic lists, and old ones are deleted.
     pub lists: ListLimits,
+    /// Small, so that files have several blocks, and are merged.
+    pub archive: ArchiveLimits,
     pub dispatcher: DispatcherLimits,
     pub election: ElectionSettings,
     /// Each start of a node has one of these. They may be equal.
@@ -113,6 +116,7 @@ impl Shape {
             producers_max: 1000,
             producers_names_max: if self.remembers_names { self.names_max } else { 0 },
             ids_max: 0,
+            archive: Default::default(),
             voters,
             learners: Vec::new(),
             standbys: Default::default(),

@@ -103,6 +103,7 @@ impl Drop for Connection<'_> {
 /// The two gateways don't know each other, so both serve all groups.
 pub fn run(machine: &Machine, cluster: &Cluster, place: usize) -> Result<(), Error> {
     let options = Options {
+        allows_keep: false,
         listen: "gateway:9092".parse().expect("an address"),
         advertise: None,
         gateways: Vec::new(),

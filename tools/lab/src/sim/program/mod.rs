@@ -1,5 +1,6 @@
 //! Programs that use the real client through its public API. They crash, and start again after each error.
 
+mod archive;
 mod consume;
 mod gateway;
 mod kafka;
@@ -59,6 +60,10 @@ pub enum Kind {
     /// A consumer that delays events.
     Reminder,
     Lock,
+    /// It changes the rules of the archive.
+    Keeper,
+    /// It reads kept topics from old offsets.
+    Historian,
     /// The numbers of these three are their places: of the gateway, or of the topic.
     Gateway,
     KafkaProducer,
@@ -301,6 +306,8 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             Kind::Timers => (time::set_timers(machine, &cluster), 100),
             Kind::Reminder => (time::remind(machine, &cluster), 600),
             Kind::Lock => (time::take_turns(machine, &cluster), 100),
+            Kind::Keeper => (archive::change_rules(machine, &cluster), 100),
+            Kind::Historian => (archive::read_history(machine, &cluster), 200),
             Kind::Watcher => (table::watch(machine, &cluster), 50),
             Kind::State { is_shared } => (table::count_changes(machine, &cluster, is_shared), 600),
             _ => (consume::run(machine, &cluster), 600),

@@ -244,7 +244,7 @@ impl Operator {
                     None => self.counts.added += 1,
                     Some(ChangeKind::Promote) => self.counts.promoted += 1,
                     Some(ChangeKind::Replace) => self.counts.replaced += 1,
-                    Some(ChangeKind::Remove) => self.counts.removed += 1,
+                    Some(ChangeKind::Remove | ChangeKind::RemoveAnyway) => self.counts.removed += 1,
                     Some(ChangeKind::EndStandby | ChangeKind::BeginStandby) => {}
                 }
                 Step::Leave

@@ -6,12 +6,13 @@ use super::{Delivered, Fact, SubscriptionStart, TopicsCounted, event_hash, hash_
 use crate::sim::net::SimNet;
 use crate::sim::node::client_address;
 use crate::sim::report::Violation;
+use tercet::archive::{Archived, visit_runs};
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{NodeId, Offset};
 use tercet::base::prng::Prng;
 use tercet::entry::{EntryView, TopicRow};
 use tercet::protocol::client::{
-    ClientHelloReply, ClientMessage, Entries, Purpose, ServerMessage, Subscribe, SubscribeFrom,
+    ClientHelloReply, ClientMessage, Entries, Events, Purpose, ServerMessage, Subscribe, SubscribeFrom,
     SubscriptionError, SubscriptionErrorCode,
 };
 
@@ -211,6 +212,7 @@ impl ShortSubscriber {
                 })
             }
             ServerMessage::Entries(entries) => self.take_entries(entries, facts),
+            ServerMessage::Events(events) => self.take_archived(events, facts),
             ServerMessage::Progress { subscription, last_offset, .. } => {
                 self.subscription(*subscription).map(|subscription| {
                     subscription.next_offset = subscription.next_offset.max(last_offset.next());
@@ -285,6 +287,18 @@ impl ShortSubscriber {
             self.take_entry(entries.subscription, &entry, facts)?;
         }
         Ok(())
+    }
+
+    fn take_archived(&mut self, events: &Events<'_>, facts: &mut Vec<Fact>) -> Result<(), String> {
+        let subscription = self.subscription(events.subscription)?;
+        subscription.used_bytes += events.bytes.len() as u32;
+        let subscription_id = subscription.subscription_id;
+        let visited = visit_runs(events.bytes, |Archived { offset, .. }| {
+            subscription.next_offset = offset.next();
+            facts.push(Fact::SubscriptionEvent { subscription_id, offset });
+            facts.push(Fact::SubscriptionProgress { subscription_id, offset });
+        });
+        visited.map_err(|error| error.to_string())
     }
 
     fn take_entry(

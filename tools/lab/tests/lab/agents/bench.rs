@@ -114,6 +114,7 @@ pub fn configuration(voters: u16) -> Configuration {
         producers_max: 10,
         producers_names_max: 0,
         ids_max: 0,
+        archive: Default::default(),
         voters,
         learners: Vec::new(),
         standbys: Default::default(),
@@ -294,7 +295,7 @@ impl Bench {
                     self.handed = (installation.generation, installation.order.id.index);
                 }
                 // Only some tests report this one as written.
-                LogCommand::Checkpoint(_) | LogCommand::LimitSegmentAge(_) => {}
+                LogCommand::Checkpoint(_) | LogCommand::LimitSegmentAge(_) | LogCommand::FreeSpace => {}
             }
             self.written.push(command);
         }

@@ -55,6 +55,7 @@ pub fn first_entry() -> Entry {
         producers_max: 10,
         producers_names_max: 0,
         ids_max: 0,
+        archive: Default::default(),
         voters: vec![Member { node_id: NodeId(1), incarnation: Incarnation(0) }],
         learners: Vec::new(),
         standbys: Default::default(),

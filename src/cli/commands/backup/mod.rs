@@ -1,5 +1,8 @@
 //! `tercet backup` and `tercet restore`.
 
+mod archive;
+mod update;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -7,6 +10,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::json;
 
+use self::update::OldBackup;
 use crate::Cluster;
 use crate::base::ids::{LogIndex, Offset};
 use crate::cli::args::connect::{self, TlsOptions};
@@ -20,7 +24,7 @@ use crate::cli::terminal::output;
 use crate::client::LogSource;
 use crate::entry::Entry;
 use crate::log::{Checkpoint, RealDisk};
-use crate::node::{LogCopy, Restored, Until, add_deleted_topics, remove_copy, restore};
+use crate::node::{ArchiveNeeds, LogCopy, Restored, Until, add_deleted_topics, remove_copy, restore};
 
 #[derive(Args)]
 pub struct BackupOptions {
@@ -30,8 +34,11 @@ pub struct BackupOptions {
     #[command(flatten)]
     pub tls: TlsOptions,
     /// New or empty directory for the copy
-    #[arg(long)]
-    pub output: PathBuf,
+    #[arg(long, required_unless_present = "update")]
+    pub output: Option<PathBuf>,
+    /// Replace the backup in this directory. Of the archive, it copies only what is new. The old backup stays valid until then
+    #[arg(long, value_name = "DIR", conflicts_with = "output")]
+    pub update: Option<PathBuf>,
     /// Give up if no node answers for this long
     #[arg(long, default_value = "30s", value_parser = parse_timeout)]
     pub timeout: Duration,
@@ -53,6 +60,9 @@ pub struct RestoreOptions {
     pub until_index: Option<u64>,
     #[command(flatten)]
     pub node: NodeOptions,
+    /// DANGER: gives up the kept events that the archive of the input lacks. Use only if no other copy has them
+    #[arg(long)]
+    pub accept_loss: bool,
     /// Print one JSON object
     #[arg(long)]
     pub json: bool,
@@ -70,8 +80,8 @@ fn parse_until(text: &str) -> Result<Until, String> {
 }
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the log's start may pass the copy.
-const ATTEMPTS_MAX: usize = 3;
+/// If the log's start passes the copy, it begins again: this often, and then until the timeout.
+const ATTEMPTS_MIN: usize = 3;
 const CHECKPOINT_ATTEMPTS_MAX: usize = 20;
 const CHECKPOINT_PAUSE: Duration = Duration::from_millis(250);
 const LISTS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -82,13 +92,18 @@ struct Copied {
 }
 
 pub fn run_backup(options: &BackupOptions) -> Outcome {
-    check_new_dir(&options.output)?;
+    let dir = options.output.as_ref().or(options.update.as_ref()).expect("one is required");
+    let old = options.update.as_deref().map(OldBackup::open).transpose()?;
+    let target = old.as_ref().map_or(dir.as_path(), OldBackup::new_dir);
+    check_new_dir(target)?;
     let interrupt = Interrupt::install(GRACE)?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet backup", options.timeout)?;
     let mut source = cluster.log_source()?;
-    for _ in 0..ATTEMPTS_MAX {
-        if let Some(copied) = copy_log((&cluster, &mut source), &options.output, &interrupt)? {
-            return report(options, &copied);
+    let started = Instant::now();
+    for _ in (0..).take_while(|attempt| *attempt < ATTEMPTS_MIN || started.elapsed() < options.timeout) {
+        if let Some(copied) = copy_log((&cluster, &mut source), (target, old.as_ref()), &interrupt)? {
+            old.iter().try_for_each(OldBackup::replace)?;
+            return report(options, dir, &copied);
         }
         output::print_stderr("retention has deleted entries that were not copied yet; starting again");
     }
@@ -100,7 +115,7 @@ pub fn run_backup(options: &BackupOptions) -> Outcome {
 /// Copies the log up to the current commit index. `None`: retention was faster. Leaves no incomplete copy.
 fn copy_log(
     (cluster, source): (&Cluster, &mut LogSource),
-    dir: &Path,
+    (dir, old): (&Path, Option<&OldBackup>),
     interrupt: &Interrupt,
 ) -> Result<Option<Copied>, Failure> {
     let mut end = source.commit_index()?;
@@ -114,9 +129,23 @@ fn copy_log(
     }
     let cluster_id = source.cluster_id().expect("a node has answered");
     let topics = read_deleted_topics(cluster, entries[0].header().base_offset);
-    let copy = LogCopy::create(RealDisk, dir, cluster_id, &entries[0], checkpoint)?;
-    let added = add_deleted_topics(dir, &entries[0], &topics).map_err(Failure::from);
-    let copied = added.and_then(|()| fill(copy, entries, end, source, interrupt));
+    let mut needs = ArchiveNeeds::new(checkpoint.as_slice());
+    let mut copy = match old {
+        Some(old) => {
+            LogCopy::create_like(RealDisk, dir, old.check_cluster(cluster_id)?, &entries[0], checkpoint)?
+        }
+        None => LogCopy::create(RealDisk, dir, cluster_id, &entries[0], checkpoint)?,
+    };
+    let complete = || {
+        add_deleted_topics(dir, &entries[0], &topics)?;
+        let Some(mut copied) = fill((&mut copy, &mut needs), entries, end, source, interrupt)? else {
+            return Ok(None);
+        };
+        copied.bytes += archive::copy(&mut needs, (dir, old), source, interrupt)?;
+        copy.finish()?;
+        Ok(Some(copied))
+    };
+    let copied = complete();
     if !matches!(copied, Ok(Some(_))) {
         remove_copy(dir)?;
     }
@@ -145,7 +174,7 @@ fn read_deleted_topics(cluster: &Cluster, end: Offset) -> Vec<(Offset, Vec<u8>)>
 }
 
 fn fill(
-    mut copy: LogCopy,
+    (copy, needs): (&mut LogCopy, &mut ArchiveNeeds),
     mut entries: Vec<Entry>,
     end: LogIndex,
     source: &mut LogSource,
@@ -158,9 +187,9 @@ fn fill(
                 return Ok(None);
             }
             bytes += entry.len_bytes() as u64;
+            needs.note(&entry.view());
             copy.append(entry.clone())?;
             if next == end {
-                copy.finish()?;
                 return Ok(Some(Copied { last: entry, bytes }));
             }
             next = next.next();
@@ -174,7 +203,7 @@ fn fill(
     }
 }
 
-fn report(options: &BackupOptions, copied: &Copied) -> Outcome {
+fn report(options: &BackupOptions, dir: &Path, copied: &Copied) -> Outcome {
     let (index, last_offset) = (copied.last.index(), copied.last.header().next_offset().prev());
     if options.json {
         output::print_json(&json!({
@@ -186,7 +215,7 @@ fn report(options: &BackupOptions, copied: &Copied) -> Outcome {
     } else {
         output::print_stdout(format_args!(
             "copied the log up to index {index} (offset {last_offset}) to {}\n",
-            options.output.display()
+            dir.display()
         ))?;
     }
     Ok(ExitCode::SUCCESS)
@@ -209,7 +238,7 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
     check_new_dir(&settings.data_dir)?;
     let index = options.until_index.map(|index| Until::Index(LogIndex(index)));
     let until = options.until.or(index).unwrap_or(Until::End);
-    let restored = restore(&settings, &options.input, until)?;
+    let restored = restore(&settings, &options.input, until, options.accept_loss)?;
     let (offset, dir) = (restored.last.last_offset(), settings.data_dir.display());
     if let Some(warning) = find_warning(&restored, until, &options.input) {
         output::print_stderr(format_args!("warning: {warning}"));

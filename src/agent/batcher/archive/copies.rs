@@ -1,0 +1,76 @@
+//! What the reports of the members say of the copies of archived events.
+
+use crate::base::ids::Offset;
+use crate::entry::{NEVER, Span};
+use crate::protocol::archive::ArchiveReport;
+
+/// The parts of a span that fewer than `count` of these archives have.
+pub(super) fn find_rare(span: Span, reports: &[&ArchiveReport], count: usize) -> Vec<Span> {
+    let gaps = reports.iter().flat_map(|report| &report.gaps);
+    let mut ends: Vec<_> =
+        gaps.flat_map(|gap| [gap.first, gap.next]).filter(|end| span.contains(*end)).collect();
+    ends.extend([span.first, span.next]);
+    ends.sort_unstable();
+    ends.dedup();
+    let is_common =
+        |part: &Span| reports.iter().filter(|it| it.find_gap(part.first) > part.first).count() >= count;
+    span.without(ends.windows(2).map(|ends| Span::new(ends[0], ends[1])).filter(is_common))
+}
+
+/// The log may begin at this offset: the leader and a majority of the voters have archived the kept events from `first` up to there.
+pub(super) fn find_trim_bound(
+    first: Offset,
+    own: &ArchiveReport,
+    voters: &[&ArchiveReport],
+    quorum: usize,
+) -> Offset {
+    let rare = find_rare(Span::new(first, NEVER), voters, quorum);
+    rare.first().map_or(NEVER, |rare| rare.first).min(own.find_gap(own.log_start))
+}
+
+/// The first part of a span that a leaving member may have, and that no majority of the remaining voters has.
+pub(super) fn find_needed_copy(
+    span: Span,
+    leaving: Option<&ArchiveReport>,
+    remaining: &[&ArchiveReport],
+    quorum: usize,
+) -> Option<Span> {
+    let lacking = leaving.map_or(&[][..], |report| &report.gaps);
+    find_rare(span, remaining, quorum)
+        .into_iter()
+        .find_map(|rare| rare.without(lacking.iter().copied()).first().copied())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ArchiveReport, NEVER, Offset, Span, find_needed_copy, find_trim_bound};
+
+    /// The last number is where its archive ends.
+    fn report(ends: &[u64]) -> ArchiveReport {
+        let ends: Vec<_> = ends.iter().copied().map(Offset).chain([NEVER]).collect();
+        let gaps = ends.chunks(2).map(|gap| Span::new(gap[0], gap[1])).collect();
+        ArchiveReport { log_start: Offset(10), gaps, ..ArchiveReport::default() }
+    }
+
+    #[test]
+    fn pitfall_77_trim_waits_for_a_majority_and_the_leader() {
+        let (own, behind, late) = (report(&[2, 5, 50]), report(&[20]), report(&[1, 15, 90]));
+        let bound = |own, voters: &[_]| find_trim_bound(Offset(10), own, voters, 2).0;
+        assert_eq!(
+            [bound(&own, &[&own]), bound(&own, &[&own, &late]), bound(&own, &[&own, &behind])],
+            [10, 10, 20]
+        );
+        assert_eq!([bound(&own, &[&own, &behind, &late]), bound(&behind, &[&own, &behind, &late])], [50, 20]);
+    }
+
+    #[test]
+    fn member_stays_while_its_copy_is_needed() {
+        let (whole, new, damaged) = (report(&[50]), report(&[1, 8, 50]), report(&[3, 4, 50]));
+        let span = |first, next| Span::new(Offset(first), Offset(next));
+        let needed = |leaving, remaining: &[_]| find_needed_copy(span(1, 10), leaving, remaining, 2);
+        assert_eq!(needed(Some(&whole), &[&whole, &whole, &new]), None);
+        assert_eq!(needed(None, &[&whole, &damaged, &new]), Some(span(3, 4)));
+        assert_eq!(needed(Some(&new), &[&whole, &damaged]), None);
+        assert_eq!(needed(Some(&new), &[&whole]), Some(span(8, 10)));
+    }
+}

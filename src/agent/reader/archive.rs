@@ -1,0 +1,297 @@
+//! The reader's work for the archive: it runs its steps, fetches what it lacks, and answers the batcher (decision 0033).
+
+use super::{Reader, SCRUB_EVERY_NS, SEARCH_NS};
+use crate::agent::commands::{ArchiveNews, ArchiveQuery, ArchiveTask};
+use crate::archive::{Archive, ArchiveError, LogSource, Step};
+use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
+use crate::base::ids::{LogIndex, Offset};
+use crate::entry::{ArchivedTopics, Span};
+use crate::log::{Disk, DiskErrorKind};
+use crate::protocol::archive::{ArchiveAnswer, Piece, PieceRequest};
+
+/// Nothing wakes the reader when a sync has ended, or when a segment is committed.
+const SYNC_CHECK_NS: u64 = NS_PER_MS;
+const IDLE_CHECK_NS: u64 = 50 * NS_PER_MS;
+/// The pause after an error of the disk, and the wait for a peer's answer.
+const RETRY_NS: u64 = NS_PER_S;
+/// A reply with topics ends after this many bytes, or this many files.
+const TOPICS_BYTES: usize = 256 << 10;
+const TOPICS_STEPS_MAX: usize = 1024;
+/// The scrub reads this many blocks at a time.
+const SCRUB_BLOCKS: usize = 4;
+
+pub(super) struct Archiving<D: Disk> {
+    pub archive: Archive<D>,
+    /// The files fit the rules that this node knows, so they can be read and changed.
+    pub is_ready: bool,
+    /// As of the last tick.
+    is_caught_up: bool,
+    log_time_ns: u64,
+    /// When the next step may run. `None`: after the next tick.
+    due_ns: Option<u64>,
+    /// The request that a peer has got, and when it is repeated.
+    asked: Option<(PieceRequest, u64)>,
+    /// Each failure moves on to the next peer.
+    failed_requests: usize,
+    /// Why the last step has failed.
+    failure: Option<DiskErrorKind>,
+    is_report_due: bool,
+    /// The next event that the scrub reads, and when.
+    scrub: (Offset, u64),
+}
+
+impl<D: Disk> Archiving<D> {
+    pub const fn new(archive: Archive<D>) -> Self {
+        Self {
+            archive,
+            is_ready: false,
+            is_caught_up: false,
+            log_time_ns: 0,
+            due_ns: None,
+            asked: None,
+            failed_requests: 0,
+            failure: None,
+            is_report_due: false,
+            scrub: (Offset::ZERO, 0),
+        }
+    }
+
+    pub fn deadline_ns(&self) -> Option<u64> {
+        self.due_ns.into_iter().chain(self.is_ready.then_some(self.scrub.1)).min()
+    }
+
+    /// The next step follows at once.
+    pub const fn hurry(&mut self) {
+        (self.due_ns, self.is_report_due) = (Some(0), true);
+    }
+
+    fn take_piece(&mut self, piece: &Piece) {
+        let Some((request, _)) = self.asked.take_if(|(request, _)| request.span.first == piece.span.first)
+        else {
+            return;
+        };
+        match self.archive.take_piece(piece) {
+            Step::Worked => self.due_ns = Some(0),
+            Step::Failed(error) => self.note_failure(&error),
+            _ => {
+                // The next tick tries this gap again.
+                self.failed_requests += 1;
+                self.archive.want_from(if piece.boundary > request.span.first {
+                    piece.boundary
+                } else {
+                    request.span.next
+                });
+                self.due_ns = Some(0);
+            }
+        }
+    }
+
+    fn note_failure(&mut self, error: &crate::log::DiskError) {
+        if self.failure.replace(error.kind()).is_none() {
+            tracing::warn!(
+                "{error}; until this node can write its archive, it delays the deletion of old events"
+            );
+        }
+        (self.due_ns, self.is_report_due) = (None, true);
+    }
+}
+
+impl<D: Disk, C: Clock> Reader<D, C> {
+    /// Takes the committed rules. Call this after you have read the log's start, so that they are at least as new.
+    pub(super) fn follow_rules(&mut self) {
+        let committed = LogIndex(self.rings.commit_tail.commit_index());
+        let Archiving { archive, is_ready, is_caught_up, .. } = &mut self.archiving;
+        let index = self.rings.archive_rules.index();
+        if index == LogIndex::ZERO || (*is_ready && index == archive.rules().index) {
+            return;
+        }
+        archive.set_rules(self.rings.archive_rules.get());
+        let Some(first) = self.log.first_index() else { return };
+        match archive.load((first, self.log.first_offset())) {
+            Ok(()) => {
+                *is_ready |= *is_caught_up || archive.newest_rules() <= committed.max(archive.rules().index);
+                self.archiving.hurry();
+            }
+            Err(error) => self.archiving.note_failure(&error),
+        }
+    }
+
+    /// Takes one task of the batcher, and does one step if that is due.
+    pub(super) fn serve_archive(&mut self, now_ns: u64) -> usize {
+        let (news, tasks) = &mut self.rings.archive;
+        // A turn sends at most an answer, a request and a report.
+        let task = (news.slots() >= 3).then(|| tasks.pop()).flatten();
+        let is_due = self.archiving.due_ns.is_some_and(|due_ns| now_ns >= due_ns);
+        if task.is_none() && !is_due {
+            return 0;
+        }
+        if news.slots() < 3 {
+            self.archiving.due_ns = Some(now_ns + SYNC_CHECK_NS);
+            return 0;
+        }
+        // In this order: an index is readable only after the log writer has sent the changes before it.
+        let tail = &self.rings.commit_tail;
+        let (committed, log_start) = (tail.readable_index().min(tail.commit_hint()), self.log_start());
+        self.apply_segment_changes();
+        if let Some(ArchiveTask::Tick { log_time_ns, is_caught_up }) = task {
+            (self.archiving.log_time_ns, self.archiving.is_caught_up) = (log_time_ns, is_caught_up);
+            self.archiving.archive.retry_gaps();
+            self.archiving.hurry();
+        }
+        self.follow_rules();
+        match task {
+            Some(ArchiveTask::Ask(asker, query)) => {
+                let answer = self.answer(&query);
+                self.send_news(ArchiveNews::Answer(asker, answer));
+            }
+            Some(ArchiveTask::Piece(piece)) => self.archiving.take_piece(&piece),
+            Some(ArchiveTask::Tick { .. }) | None => {}
+        }
+        if self.archiving.due_ns.take_if(|due_ns| now_ns >= *due_ns).is_some() && self.archiving.is_ready {
+            self.step_archive((LogIndex(committed), log_start), now_ns);
+        }
+        if std::mem::take(&mut self.archiving.is_report_due) {
+            self.report_archive(log_start);
+        }
+        1
+    }
+
+    fn send_news(&mut self, news: ArchiveNews) {
+        assert!(self.rings.archive.0.push(news).is_ok(), "the ring had a free slot");
+    }
+
+    fn step_archive(&mut self, (committed, start): (LogIndex, Offset), now_ns: u64) {
+        let pause_ns = self.lists.limits().pause_ns;
+        let Self { log, archiving, .. } = self;
+        let first_stored = log.first_offset();
+        let step = archiving.archive.check_proofs(log, committed, archiving.is_caught_up).and_then(|()| {
+            archiving.archive.step(Some(LogSource { reader: log, committed, start }), first_stored)
+        });
+        self.check(&step);
+        let Ok(step) = step else { return };
+        if self.archiving.failure.is_some() && matches!(step, Step::Sync(_) | Step::Idle) {
+            (self.archiving.failure, self.archiving.is_report_due) = (None, true);
+        }
+        let wait_ns = match step {
+            Step::Worked => pause_ns,
+            Step::Behind => 0,
+            Step::Stored => {
+                self.archiving.is_report_due = true;
+                0
+            }
+            Step::Sync(task) => {
+                (self.run_sync)(task);
+                SYNC_CHECK_NS
+            }
+            Step::Syncing => SYNC_CHECK_NS,
+            Step::Wants(request) => self.fetch(request, now_ns),
+            Step::Waiting => IDLE_CHECK_NS,
+            Step::Idle => return,
+            Step::Damaged(what) => return self.note_damage(&what),
+            Step::Failed(error) => return self.archiving.note_failure(&error),
+        };
+        self.archiving.due_ns = Some(self.clock.now_ns().max(now_ns) + wait_ns);
+    }
+
+    /// Returns the time until the next step.
+    fn fetch(&mut self, request: PieceRequest, now_ns: u64) -> u64 {
+        let archiving = &mut self.archiving;
+        match archiving.asked {
+            Some((asked, until_ns)) if asked == request && now_ns < until_ns => return IDLE_CHECK_NS,
+            Some((asked, _)) => archiving.failed_requests += usize::from(asked == request),
+            None => {}
+        }
+        archiving.asked = Some((request, now_ns + RETRY_NS));
+        let turn = archiving.failed_requests;
+        self.send_news(ArchiveNews::Fetch { request, turn });
+        IDLE_CHECK_NS
+    }
+
+    pub(super) fn note_damage(&mut self, what: &str) {
+        tracing::error!("{what}; this node gets them from its log or from another node");
+        self.archiving.hurry();
+    }
+
+    fn report_archive(&mut self, log_start: Offset) {
+        let Archiving { archive, is_ready, log_time_ns, failure, .. } = &self.archiving;
+        let report = archive.report(log_start, self.log.first_offset()).filter(|_| *is_ready);
+        let (aged, failure) = (archive.find_aged(*log_time_ns), *failure);
+        self.counters.archive_damage.set(archive.damage_count());
+        self.send_news(ArchiveNews::Report { report, aged, failure });
+    }
+
+    /// The error says why the client should try again.
+    fn answer(&mut self, query: &ArchiveQuery) -> Result<ArchiveAnswer, String> {
+        if !self.archiving.is_ready {
+            return Err("this node has not read the rules of its archive yet".to_owned());
+        }
+        let (archive, end_ns) = (&mut self.archiving.archive, self.clock.now_ns() + SEARCH_NS);
+        let answer = match query {
+            ArchiveQuery::Events(request) => {
+                archive.read_piece(*request).map(|piece| ArchiveAnswer::Events { piece })
+            }
+            ArchiveQuery::Time { span, unix_ns } => {
+                archive.find_time(*span, *unix_ns).map(|(offset, has_earlier)| ArchiveAnswer::Start {
+                    offset,
+                    is_complete: has_earlier || span.first == Offset(1),
+                })
+            }
+            ArchiveQuery::Topics { filter, limited, span } => {
+                let is_wanted = |topic: &str| {
+                    filter.matches(topic) && limited.as_ref().is_none_or(|client| client.may_read(topic))
+                };
+                count_topics(archive, *span, is_wanted, || self.clock.now_ns() >= end_ns)
+            }
+        };
+        answer.map_err(|error| {
+            if let ArchiveError::Damaged(what) = &error {
+                self.note_damage(what);
+            }
+            error.to_string()
+        })
+    }
+
+    /// Reads the archive after each start and then every day, so that damage is repaired while the other nodes have intact copies.
+    pub(super) fn scrub_archive(&mut self, now_ns: u64) -> usize {
+        if !self.archiving.is_ready || now_ns < self.archiving.scrub.1 {
+            return 0;
+        }
+        let mut next = Some(self.archiving.scrub.0);
+        for _ in 0..SCRUB_BLOCKS {
+            match next.map(|offset| self.archiving.archive.scrub(offset)) {
+                Some(Ok(later)) => next = later,
+                Some(Err(ArchiveError::Damaged(what))) => self.note_damage(&what),
+                Some(Err(_)) | None => break,
+            }
+        }
+        let pause_ns = if next.is_some() { SCRUB_EVERY_NS } else { self.archive().limits().scrub_pause_ns };
+        self.archiving.scrub = (next.unwrap_or_default(), now_ns + pause_ns);
+        1
+    }
+
+    /// The first event in the files of the log.
+    pub fn first_stored(&self) -> Offset {
+        self.log.first_offset()
+    }
+
+    pub const fn archive(&self) -> &Archive<D> {
+        &self.archiving.archive
+    }
+}
+
+fn count_topics<D: Disk>(
+    archive: &mut Archive<D>,
+    span: Span,
+    is_wanted: impl Fn(&str) -> bool,
+    is_over: impl Fn() -> bool,
+) -> Result<ArchiveAnswer, ArchiveError> {
+    let (mut topics, mut next_offset, mut rows) = (ArchivedTopics::default(), span.first, Vec::new());
+    for step in 0..TOPICS_STEPS_MAX {
+        if next_offset >= span.next || topics.encoded_bytes() >= TOPICS_BYTES || (step > 0 && is_over()) {
+            break;
+        }
+        next_offset = archive.count_topics(Span::new(next_offset, span.next), &is_wanted, &mut topics)?;
+    }
+    topics.encode(&mut rows);
+    Ok(ArchiveAnswer::Topics { next_offset, rows })
+}

@@ -1,0 +1,266 @@
+//! One file of the archive: a header, compressed blocks of runs, and a directory of the blocks and topics. It never changes. Its name
+//! contains its whole header, so a start opens no file.
+
+use std::io::IoSlice;
+use std::path::Path;
+
+use super::runs::{Archived, RunWriter};
+use crate::base::bytes::{ByteReader, ByteWriter};
+use crate::base::checksum::crc32;
+use crate::base::ids::{LogIndex, Offset};
+use crate::base::layout::layout;
+use crate::base::limits::ENTRY_BYTES_MAX;
+use crate::entry::{ArchivedTopics, Span};
+use crate::log::{Disk, DiskError, DiskFile};
+
+/// The name of the file that is being written.
+pub(super) const DRAFT_NAME: &str = "draft";
+
+layout! {
+    /// The blocks follow, and then the directory.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub struct FileHeader [magic b"TERCARC\0", version 1] {
+        /// The file has all kept events from this offset on.
+        pub first_offset: Offset, from 1;
+        /// The offset after them.
+        pub next_offset: Offset, from 1;
+        /// The index of the rules when the file was begun. It has each event that they keep, and no other.
+        pub oldest_rules: LogIndex;
+        /// The index of the rules when it was finished. It can lack the events that they remove.
+        pub newest_rules: LogIndex;
+        /// An entry at or after its last event, if the log had that event. Otherwise 0.
+        pub proof_index: LogIndex;
+        /// The chain value of that entry.
+        pub proof_chain: u64;
+        /// No event has an earlier log time.
+        pub first_time_ns: u64;
+        /// No event has a later log time.
+        pub last_time_ns: u64;
+        /// The latest time at which a leader wrote one of its events. 0: it has none.
+        pub written_unix_ns: u64;
+        /// Size of the file.
+        pub file_bytes: u64;
+        /// Size of the directory.
+        pub directory_bytes: u32;
+        /// Its CRC32.
+        pub directory_crc: u32;
+    }
+}
+
+layout! {
+    /// A block is one LZ4 block with runs of events.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub struct Block {
+        /// The offset after its last event.
+        pub next_offset: Offset, from 1;
+        /// The latest time at which a leader wrote one of its events.
+        pub written_unix_ns: u64;
+        /// Where it begins in the file.
+        pub position: u64;
+        /// Its size there.
+        pub stored_bytes: u32, to 2 * ENTRY_BYTES_MAX;
+        /// The size of its runs.
+        pub runs_bytes: u32, to ENTRY_BYTES_MAX;
+        /// CRC32 of the stored bytes.
+        pub block_crc: u32;
+    }
+}
+
+impl FileHeader {
+    pub const fn span(&self) -> Span {
+        Span::new(self.first_offset, self.next_offset)
+    }
+
+    pub const fn has_events(&self) -> bool {
+        self.file_bytes > Self::BYTES as u64 + self.directory_bytes as u64
+    }
+
+    /// The fields as hexadecimal numbers.
+    pub fn name(&self) -> String {
+        let rest = [
+            self.next_offset.0,
+            self.oldest_rules.0,
+            self.newest_rules.0,
+            self.proof_index.0,
+            self.proof_chain,
+            self.first_time_ns,
+            self.last_time_ns,
+            self.written_unix_ns,
+            self.file_bytes,
+            self.directory_bytes.into(),
+            self.directory_crc.into(),
+        ];
+        rest.iter().fold(format!("{:016x}", self.first_offset.0), |name, number| format!("{name}-{number:x}"))
+    }
+
+    pub fn from_name(name: &str) -> Option<Self> {
+        let mut numbers = name.split('-').map(|digits| u64::from_str_radix(digits, 16).ok());
+        let mut next = || numbers.next().flatten();
+        let header = Self {
+            first_offset: Offset(next()?),
+            next_offset: Offset(next()?),
+            oldest_rules: LogIndex(next()?),
+            newest_rules: LogIndex(next()?),
+            proof_index: LogIndex(next()?),
+            proof_chain: next()?,
+            first_time_ns: next()?,
+            last_time_ns: next()?,
+            written_unix_ns: next()?,
+            file_bytes: next()?,
+            directory_bytes: next()?.try_into().ok()?,
+            directory_crc: next()?.try_into().ok()?,
+        };
+        let is_possible = !header.span().is_empty()
+            && header.next_offset <= crate::entry::NEVER
+            && header.file_bytes >= Self::BYTES as u64 + u64::from(header.directory_bytes);
+        (is_possible && header.name() == name).then_some(header)
+    }
+}
+
+/// Why a part of a file can't be read.
+#[derive(Debug)]
+pub(super) enum FileError {
+    Damaged(String),
+    /// The system refuses to open files for now.
+    Refused(DiskError),
+}
+
+impl From<DiskError> for FileError {
+    fn from(error: DiskError) -> Self {
+        if error.kind().is_refusal() { Self::Refused(error) } else { Self::Damaged(error.to_string()) }
+    }
+}
+
+fn read_checked(file: &impl DiskFile, position: u64, bytes: u32, crc: u32) -> Result<Vec<u8>, FileError> {
+    let mut buffer = vec![0; bytes as usize];
+    let is_intact = file.read_at(&mut buffer, position)? == buffer.len() && crc32(&buffer) == crc;
+    is_intact
+        .then_some(buffer)
+        .ok_or_else(|| FileError::Damaged(format!("wrong checksum at byte {position}")))
+}
+
+pub(super) struct Directory {
+    pub blocks: Vec<Block>,
+    /// Encoded [`ArchivedTopics`].
+    pub rows: Vec<u8>,
+}
+
+impl Directory {
+    pub fn read(disk: &impl Disk, path: &Path, header: &FileHeader) -> Result<Self, FileError> {
+        let file = disk.open(path, false)?;
+        if file.len_bytes()? != header.file_bytes {
+            return Err(FileError::Damaged("it has another size than its name says".to_owned()));
+        }
+        let position = header.file_bytes - u64::from(header.directory_bytes);
+        let bytes = read_checked(&file, position, header.directory_bytes, header.directory_crc)?;
+        let mut reader = ByteReader::new(&bytes);
+        let blocks =
+            reader.u32().ok().and_then(|count| (0..count).map(|_| Block::parse(&mut reader).ok()).collect());
+        let rows = reader.rest();
+        match blocks.filter(|_| ArchivedTopics::visit(rows, |_, _, _| ()).is_ok()) {
+            Some(blocks) => Ok(Self { blocks, rows: rows.to_vec() }),
+            None => Err(FileError::Damaged("its directory is not valid".to_owned())),
+        }
+    }
+}
+
+/// Readers need only the name of a file. So only this finds damage in the header.
+pub(super) fn check_header(disk: &impl Disk, path: &Path, header: &FileHeader) -> Result<(), FileError> {
+    let bytes = header.encode();
+    read_checked(&disk.open(path, false)?, 0, bytes.len() as u32, crc32(&bytes)).map(drop)
+}
+
+pub(super) fn read_block(disk: &impl Disk, path: &Path, block: &Block) -> Result<Vec<u8>, FileError> {
+    let stored = read_checked(&disk.open(path, false)?, block.position, block.stored_bytes, block.block_crc)?;
+    let mut runs = vec![0; block.runs_bytes as usize];
+    let is_whole =
+        lz4_flex::block::decompress_into(&stored, &mut runs).is_ok_and(|bytes| bytes == runs.len());
+    is_whole.then_some(runs).ok_or_else(|| FileError::Damaged("a block can't be decompressed".to_owned()))
+}
+
+/// Writes the file [`DRAFT_NAME`].
+pub(super) struct FileWriter<F> {
+    file: F,
+    block_bytes: usize,
+    position: u64,
+    blocks: Vec<Block>,
+    topics: ArchivedTopics,
+    /// The next block, the offset after its last event, and its latest time.
+    open: (RunWriter, Offset, u64),
+    /// The first write that has failed.
+    failure: Option<DiskError>,
+}
+
+impl<F: DiskFile> FileWriter<F> {
+    pub fn create(disk: &impl Disk<File = F>, dir: &Path, block_bytes: usize) -> Result<Self, DiskError> {
+        let (position, blocks, topics) = (FileHeader::BYTES as u64, Vec::new(), ArchivedTopics::default());
+        let file = disk.recreate(&dir.join(DRAFT_NAME), position)?;
+        Ok(Self { file, block_bytes, position, blocks, topics, open: Default::default(), failure: None })
+    }
+
+    pub const fn rows_bytes(&self) -> usize {
+        self.topics.encoded_bytes()
+    }
+
+    /// [`check`](Self::check) returns its errors.
+    pub fn push(&mut self, archived: Archived<'_>) {
+        assert!(archived.offset >= self.open.1, "a file has its events in order");
+        let bytes = archived.event.encoded.len();
+        if self.open.0.len_bytes() + bytes > self.block_bytes {
+            self.end_block();
+        }
+        self.topics.add(archived.event.topic, archived.to_row(), bytes as u64);
+        self.open.0.push(archived);
+        (self.open.1, self.open.2) = (archived.offset.next(), self.open.2.max(archived.written_unix_ns));
+    }
+
+    pub fn check(&mut self) -> Result<(), DiskError> {
+        self.failure.take().map_or(Ok(()), Err)
+    }
+
+    fn end_block(&mut self) {
+        let runs = self.open.0.take();
+        if runs.is_empty() {
+            return;
+        }
+        let stored = lz4_flex::block::compress(&runs);
+        self.blocks.push(Block {
+            next_offset: self.open.1,
+            written_unix_ns: std::mem::take(&mut self.open.2),
+            position: self.position,
+            stored_bytes: stored.len() as u32,
+            runs_bytes: runs.len() as u32,
+            block_crc: crc32(&stored),
+        });
+        self.append(&stored);
+    }
+
+    fn append(&mut self, bytes: &[u8]) {
+        if self.failure.is_none() {
+            self.failure = self.file.write_at(&[IoSlice::new(bytes)], self.position).err();
+            // One long sync at the end would hold up those of the log.
+            self.file.start_writeback(self.position, bytes.len() as u64);
+        }
+        self.position += bytes.len() as u64;
+    }
+
+    /// Completes the header, and returns it with the file, which is not synced yet.
+    pub fn finish(mut self, header: FileHeader) -> Result<(FileHeader, F), DiskError> {
+        self.end_block();
+        let mut directory = Vec::new();
+        directory.put_u32(self.blocks.len() as u32);
+        directory.extend(self.blocks.iter().flat_map(Block::encode));
+        self.topics.encode(&mut directory);
+        self.append(&directory);
+        self.check()?;
+        let header = FileHeader {
+            written_unix_ns: self.blocks.iter().map(|block| block.written_unix_ns).max().unwrap_or(0),
+            file_bytes: self.position,
+            directory_bytes: directory.len() as u32,
+            directory_crc: crc32(&directory),
+            ..header
+        };
+        self.file.write_at(&[IoSlice::new(&header.encode())], 0)?;
+        Ok((header, self.file))
+    }
+}

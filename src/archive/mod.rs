@@ -1,0 +1,238 @@
+//! The archive: files with the events of kept topics, which outlive the log (decision 0033).
+//!
+//! ```text
+//!                     ┌─ the log, for a segment that has ended
+//! rules ─▶ catalog ───┼─ a peer, for a gap before the log        ─▶ sieve ─▶ draft ─▶ sync ─▶ rename ─▶ sync
+//!                     └─ own files, to remove events or to merge
+//! ```
+//!
+//! The reader of a node uses it, and so do backups and restores. It has no thread, clock or socket.
+
+mod catalog;
+mod file;
+mod read;
+mod runs;
+mod write;
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use self::catalog::{Catalog, File, Proof};
+pub use self::file::{Block, FileHeader};
+pub use self::read::ArchiveError;
+use self::read::Opened;
+pub use self::runs::{Archived, Erased, RunWriter, Sieve, visit_runs};
+use self::write::Work;
+pub use self::write::{LogSource, Step};
+use crate::base::ids::{LogIndex, Offset};
+use crate::entry::{ArchiveRules, NEVER, Span};
+use crate::log::{Disk, DiskError, DiskErrorKind, LogReader, ReadError};
+use crate::protocol::archive::{ArchiveReport, GAPS_MAX};
+
+/// The directory of the archive, beside the segments.
+pub const ARCHIVE_NAME: &str = "archive";
+
+/// For the tables of `docs/PROTOCOL.md`.
+pub const LAYOUTS: &[crate::base::layout::Layout] = &[FileHeader::LAYOUT, Block::LAYOUT];
+
+#[derive(Clone, Copy, Debug)]
+pub struct ArchiveLimits {
+    /// Bytes of the runs in a block. A single larger event is allowed.
+    pub block_bytes: usize,
+    /// After this many bytes of topic rows, the next file begins.
+    pub rows_bytes: usize,
+    /// This many neighbours are merged, if they have at most `merged_bytes` together.
+    pub merge_count: usize,
+    pub merged_bytes: u64,
+    /// Bytes of the log that one step reads.
+    pub step_bytes: u64,
+    /// The pause between two scrubs.
+    pub scrub_pause_ns: u64,
+}
+
+impl Default for ArchiveLimits {
+    fn default() -> Self {
+        Self {
+            block_bytes: 256 << 10,
+            rows_bytes: 512 << 10,
+            merge_count: 16,
+            merged_bytes: 64 << 20,
+            step_bytes: 1 << 20,
+            scrub_pause_ns: 24 * 3600 * crate::base::clock::NS_PER_S,
+        }
+    }
+}
+
+pub struct Archive<D: Disk> {
+    disk: D,
+    dir: PathBuf,
+    limits: ArchiveLimits,
+    sieve: Sieve,
+    catalog: Catalog,
+    is_loaded: bool,
+    /// The directories of the files that were read last.
+    opened: VecDeque<Opened>,
+    work: Work<D::File>,
+    /// The number of damaged parts that were found.
+    damage_count: u64,
+}
+
+impl<D: Disk> Archive<D> {
+    /// The archive in the directory of a log. It has no rules, and reads nothing yet.
+    pub fn new(disk: D, group_dir: &Path, limits: ArchiveLimits) -> Self {
+        Self {
+            disk,
+            dir: group_dir.join(ARCHIVE_NAME),
+            limits,
+            sieve: Sieve::default(),
+            catalog: Catalog::default(),
+            is_loaded: false,
+            opened: VecDeque::new(),
+            work: Work::default(),
+            damage_count: 0,
+        }
+    }
+
+    pub const fn rules(&self) -> &Arc<ArchiveRules> {
+        self.sieve.rules()
+    }
+
+    pub const fn limits(&self) -> &ArchiveLimits {
+        &self.limits
+    }
+
+    pub const fn damage_count(&self) -> u64 {
+        self.damage_count
+    }
+
+    /// Only committed rules may be set, because the archive deletes what they don't keep.
+    pub fn set_rules(&mut self, rules: Arc<ArchiveRules>) {
+        if rules != *self.rules() {
+            self.catalog.change_rules(self.sieve.rules(), &rules);
+            self.sieve = Sieve::new(rules);
+            self.work.note_rules(self.sieve.rules());
+        }
+    }
+
+    /// Reads the names of the files, unless that was done. The files of the log begin at `first`.
+    ///
+    /// # Errors
+    /// The directory can't be read.
+    pub fn load(&mut self, first: (LogIndex, Offset)) -> Result<(), DiskError> {
+        if !self.is_loaded {
+            let names = match self.disk.list(&self.dir) {
+                Err(error) if error.kind() == DiskErrorKind::NotFound => Vec::new(),
+                names => names?,
+            };
+            let open = |header: FileHeader| {
+                File::new(
+                    header,
+                    if header.proof_index < first.0 { Proof::Holds } else { Proof::Pending(first.1) },
+                )
+            };
+            self.catalog.files =
+                names.iter().filter_map(|name| FileHeader::from_name(name)).map(open).collect();
+            self.work.begin(!names.is_empty());
+            self.is_loaded = true;
+            self.note_files();
+        }
+        Ok(())
+    }
+
+    fn note_files(&mut self) {
+        self.catalog.choose(self.sieve.rules());
+        self.work.note_files();
+    }
+
+    /// The newest rules under which a file was written. With older ones, readers would miss its removed events in silence.
+    pub fn newest_rules(&self) -> LogIndex {
+        self.catalog.files.iter().map(|file| file.header.newest_rules).max().unwrap_or_default()
+    }
+
+    /// The log has lost its entries from this index on. Only an accepted loss does that to entries that were archived.
+    pub fn note_truncation(&mut self, first_removed: LogIndex, log: &LogReader<D::File>) {
+        let mut lost =
+            self.catalog.files.iter_mut().filter(|file| file.header.proof_index >= first_removed).peekable();
+        if lost.peek().is_some() {
+            lost.filter(|file| file.proof == Proof::Holds)
+                .for_each(|file| file.proof = Proof::Pending(log.first_offset()));
+            self.note_files();
+        }
+    }
+
+    /// Compares the files that reach into the log with its entries. A file fails if the log has committed another entry, or if
+    /// `is_final` says that no further one is on its way.
+    ///
+    /// # Errors
+    /// The log is damaged.
+    pub fn check_proofs(
+        &mut self,
+        log: &mut LogReader<D::File>,
+        committed: LogIndex,
+        is_final: bool,
+    ) -> Result<(), ReadError> {
+        if !self.work.has_pending_proofs {
+            return Ok(());
+        }
+        let mut has_changed = false;
+        for file in &mut self.catalog.files {
+            let (Proof::Pending(next), FileHeader { proof_index, proof_chain, .. }) =
+                (file.proof, file.header)
+            else {
+                continue;
+            };
+            let chain = match log.read_from_index(proof_index, proof_index, 1) {
+                Err(ReadError::Trimmed { .. }) => None,
+                entries => entries?.first().map(crate::entry::Entry::chain),
+            };
+            let is_decided = is_final || proof_index <= committed;
+            file.proof = match () {
+                () if chain == Some(proof_chain) => Proof::Holds,
+                () if is_decided => Proof::Failed(next),
+                () => continue,
+            };
+            has_changed = true;
+        }
+        if has_changed {
+            self.note_files();
+        }
+        self.work.has_pending_proofs =
+            self.catalog.files.iter().any(|file| matches!(file.proof, Proof::Pending(_)));
+        Ok(())
+    }
+
+    /// The events that the rules keep, and that no file has. If there are rules, the last gap has no end.
+    pub fn gaps(&self) -> &[Span] {
+        self.catalog.gaps()
+    }
+
+    /// For each rule: the offset before which its events are too old at this log time.
+    pub fn find_aged(&self, log_time_ns: u64) -> Vec<Offset> {
+        self.catalog.find_aged(self.rules(), log_time_ns)
+    }
+
+    /// The number of its files, and their bytes.
+    pub fn measure(&self) -> (u64, u64) {
+        (self.catalog.files.len() as u64, self.catalog.files.iter().map(|file| file.header.file_bytes).sum())
+    }
+
+    /// What is on the disk. `None`: the files that the start has found are not synced yet.
+    pub fn report(&self, log_start: Offset, first_stored: Offset) -> Option<ArchiveReport> {
+        let (files, rules_index) = (&self.catalog.files, self.rules().index);
+        let mut gaps: Vec<_> = self.gaps().iter().copied().take(GAPS_MAX).collect();
+        if let Some(last) = gaps.get_mut(GAPS_MAX - 1) {
+            last.next = NEVER;
+        }
+        let clean = files.iter().map(|file| file.clean_index).chain(self.work.clean_index());
+        (self.is_loaded && self.work.is_synced).then(|| ArchiveReport {
+            rules_index,
+            clean_index: clean.fold(rules_index, LogIndex::min),
+            log_start,
+            first_stored,
+            files: self.measure().0,
+            bytes: self.measure().1,
+            gaps,
+        })
+    }
+}

@@ -1,0 +1,52 @@
+//! Copies the archive of a cluster into a backup.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::PROGRESS_INTERVAL;
+use super::update::OldBackup;
+use crate::base::ids::{COUNTER_MAX, LogIndex};
+use crate::cli::terminal::exit::Failure;
+use crate::cli::terminal::interrupt::Interrupt;
+use crate::cli::terminal::output;
+use crate::client::LogSource;
+use crate::log::RealDisk;
+use crate::node::{ArchiveNeeds, fill_archive, find_damage, open_archive, write_backup_rules};
+
+/// The backup has its log already. Returns the bytes that the nodes have sent.
+pub(super) fn copy(
+    needs: &mut ArchiveNeeds,
+    (dir, old): (&Path, Option<&OldBackup>),
+    source: &mut LogSource,
+    interrupt: &Interrupt,
+) -> Result<u64, Failure> {
+    if needs.open(RealDisk, dir)?.is_none() {
+        return Ok(0);
+    }
+    let (rules, end) = (source.read_rules()?, needs.log_start(LogIndex(COUNTER_MAX)));
+    old.iter().try_for_each(|old| old.share_archive(rules.index))?;
+    let mut archive = open_archive(RealDisk, dir, Arc::new(rules))?;
+    for damage in find_damage(&mut archive)? {
+        output::print_stderr(format_args!("warning: in the old backup, {damage}; copying them again"));
+    }
+    let (mut bytes, mut reported) = (0, Instant::now());
+    fill_archive(&mut archive, end, |archive, request| {
+        interrupt.check()?;
+        if reported.elapsed() >= PROGRESS_INTERVAL {
+            reported = Instant::now();
+            output::print_stderr(format_args!(
+                "copied the archive up to offset {} of {end}",
+                request.span.first
+            ));
+        }
+        let piece = source.read_archive(request)?;
+        match &piece {
+            Some(piece) => bytes += piece.runs.len() as u64,
+            None => archive.set_rules(Arc::new(source.read_rules()?)),
+        }
+        Ok::<_, Failure>(piece)
+    })?;
+    write_backup_rules(&RealDisk, dir, archive.rules())?;
+    Ok(bytes)
+}

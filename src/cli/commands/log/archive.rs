@@ -1,0 +1,112 @@
+//! The archive of a data directory, for `tercet log verify` and `export`.
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use crate::archive::{ARCHIVE_NAME, Archived};
+use crate::base::ids::{COUNTER_MAX, GroupId, LogIndex, Offset};
+use crate::base::units::{counted, show_bytes};
+use crate::cli::local::verify::{check, read_options};
+use crate::cli::terminal::exit::Failure;
+use crate::cli::terminal::output::print_stderr;
+use crate::entry::{NEVER, Span};
+use crate::log::layout::group_dir;
+use crate::log::{RealDisk, read_checkpoints};
+use crate::node::{ArchiveNeeds, NodeFailure, find_damage, find_gaps, visit_archive};
+
+pub(super) struct Checked {
+    files: u64,
+    bytes: u64,
+    damage: Vec<String>,
+    /// The kept events before the log's start that it lacks.
+    gaps: Vec<Span>,
+}
+
+fn warn_of_losses(lost: &[Span], wanted: Span) {
+    for Span { first, next } in lost.iter().filter(|lost| !lost.clip(wanted).is_empty()) {
+        print_stderr(format_args!(
+            "warning: the archived events from offset {first} to {} are lost, and were given up with --accept-loss",
+            next.prev()
+        ));
+    }
+}
+
+fn check_gaps(gaps: &[Span]) -> Result<(), Failure> {
+    let Some(Span { first, next }) = gaps.first() else { return Ok(()) };
+    let advice = "A node copies them from the others when it runs; see docs/playbooks/archive-has-gaps.md";
+    let text = format!(
+        "the archive lacks the kept events from offset {first} to {}, or they are damaged. {advice}",
+        next.prev()
+    );
+    Err(NodeFailure::Damaged(text).into())
+}
+
+impl Checked {
+    /// `None`: the cluster has never had rules.
+    pub(super) fn read(needs: &mut ArchiveNeeds, data_dir: &Path) -> Result<Option<Self>, Failure> {
+        let Some(mut archive) = needs.open(RealDisk, data_dir)? else { return Ok(None) };
+        warn_of_losses(&archive.rules().lost, Span::new(Offset::ZERO, NEVER));
+        let (damage, (files, bytes)) = (find_damage(&mut archive)?, archive.measure());
+        Ok(Some(Self {
+            files,
+            bytes,
+            damage,
+            gaps: find_gaps(&archive, needs.log_start(LogIndex(COUNTER_MAX))),
+        }))
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let gaps = self
+            .gaps
+            .iter()
+            .map(|gap| json!({ "first_offset": gap.first.0, "last_offset": gap.next.prev().0 }));
+        json!({ "files": self.files, "bytes": self.bytes, "damage": self.damage, "gaps": gaps.collect::<Value>() })
+    }
+
+    /// The report of the log, with that of the archive after its second line.
+    pub(super) fn add_to(&self, text: &str) -> String {
+        let mut lines: Vec<_> = text.lines().map(str::to_owned).collect();
+        if self.check().is_err() {
+            lines[0] = lines[0].replace("no damage", "only the log is intact");
+        }
+        let summary =
+            format!("  archive: {} ({})", counted(self.files, "file", "files"), show_bytes(self.bytes));
+        let at = lines.len().min(2);
+        lines.splice(
+            at..at,
+            std::iter::once(summary).chain(self.damage.iter().map(|what| format!("  {what}"))),
+        );
+        lines.join("\n") + "\n"
+    }
+
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        check_gaps(&self.gaps)?;
+        let explain = |what| NodeFailure::Damaged(format!("{what}. A node repairs that when it runs")).into();
+        self.damage.first().map(explain).map_or(Ok(()), Err)
+    }
+}
+
+/// Passes the archived events that precede the files of the log to `take`.
+pub(super) fn export(
+    data_dir: &Path,
+    offsets: &RangeInclusive<u64>,
+    take: impl FnMut(Archived<'_>),
+) -> Result<(), Failure> {
+    if !group_dir(data_dir, GroupId(0)).join(ARCHIVE_NAME).exists() {
+        return Ok(());
+    }
+    // The export of the log reports what is wrong with it.
+    let mut needs =
+        ArchiveNeeds::new(&read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default());
+    let _ = check(data_dir, &mut |entry, _| needs.note(entry));
+    let Some(mut archive) = needs.open(RealDisk, data_dir)? else { return Ok(()) };
+    let span =
+        Span::new(Offset(*offsets.start()), Offset(offsets.end().saturating_add(1)).min(needs.first_stored));
+    warn_of_losses(&archive.rules().lost, span);
+    visit_archive(&mut archive, span, take)?;
+    check_gaps(&Vec::from_iter(
+        find_gaps(&archive, span.next).into_iter().filter(|gap| gap.next > span.first),
+    ))
+}

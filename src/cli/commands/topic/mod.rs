@@ -1,0 +1,88 @@
+//! `tercet topic`.
+
+mod erase;
+mod keep;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::base::units::age_text;
+use crate::base::units::show_bytes;
+use crate::cli::args::connect::{self, ClusterOptions};
+use crate::cli::health::lists::{topic_idle, topics_json};
+use crate::cli::terminal::exit::{Failure, Outcome};
+use crate::cli::terminal::interrupt::Interrupt;
+use crate::cli::terminal::output;
+use crate::entry::ArchiveRules;
+use crate::{Cluster, Error, TopicStatus};
+
+#[derive(Subcommand)]
+pub enum TopicCommand {
+    /// Show the topics, ordered by name
+    #[command(
+        after_help = "Deleted events don't count, but archived ones do. IDLE is the time since the last event. The cluster must have a leader.\n\
+The leader counts the events, or the node in --servers if there is only one."
+    )]
+    List(TopicListOptions),
+    /// Keep topics longer than the log, or show these rules
+    Keep(keep::KeepOptions),
+    /// Delete events of a kept topic before their time
+    Erase(erase::EraseOptions),
+}
+
+#[derive(Args)]
+pub struct TopicListOptions {
+    /// A topic, or a prefix that ends in *. Put it in quotes, such as 'orders.*'
+    #[arg(default_value = "*")]
+    pub filter: String,
+    /// The same, as for other commands
+    #[arg(long, conflicts_with = "filter", hide = true)]
+    pub topic: Option<String>,
+    #[command(flatten)]
+    pub cluster: ClusterOptions,
+}
+
+pub fn run(command: &TopicCommand) -> Outcome {
+    let _interrupt = Interrupt::install(Duration::ZERO)?;
+    let connect = |it: &ClusterOptions| connect::cluster(&it.servers, &it.tls, "tercet topic", it.timeout);
+    match command {
+        TopicCommand::List(options) => list(&connect(&options.cluster)?, options),
+        TopicCommand::Keep(options) => keep::run(&connect(&options.cluster)?, options),
+        TopicCommand::Erase(options) => erase::run(&connect(&options.cluster)?, options),
+    }
+    .map(|()| ExitCode::SUCCESS)
+}
+
+fn list(
+    cluster: &Cluster,
+    TopicListOptions { filter, topic, cluster: options }: &TopicListOptions,
+) -> Result<(), Failure> {
+    let topics = cluster.topics(topic.as_ref().unwrap_or(filter))?;
+    if options.json {
+        return Ok(output::print_json(&topics_json(topics.iter()))?);
+    }
+    let head = ["TOPIC", "EVENTS", "FIRST OFFSET", "LAST OFFSET", "IDLE"].map(str::to_owned).to_vec();
+    let mut rows: Vec<Vec<String>> = std::iter::once(head).chain(topics.iter().map(to_cells)).collect();
+    let rules = match cluster.archive_state() {
+        Err(Error::NeedsUpgrade { .. }) => ArchiveRules::default(),
+        state => state?.rules,
+    };
+    if !rules.rules.is_empty() {
+        rows[0].extend(["KEPT FOR", "ARCHIVED"].map(str::to_owned));
+        for (row, topic) in rows[1..].iter_mut().zip(&topics) {
+            let kept = rules
+                .find_age_ns(&topic.name)
+                .map(|age_ns| [keep::describe_age(age_ns), show_bytes(topic.archived_bytes)]);
+            row.extend(kept.unwrap_or_else(|| ["-"; 2].map(str::to_owned)));
+        }
+    }
+    Ok(output::print_stdout(output::table(&rows))?)
+}
+
+fn to_cells(topic: &TopicStatus) -> Vec<String> {
+    let numbers = [topic.events, topic.first_offset, topic.last_offset].map(|number| number.to_string());
+    let name = topic.name.escape_debug().to_string();
+    std::iter::once(name).chain(numbers).chain([age_text(topic_idle(topic))]).collect()
+}

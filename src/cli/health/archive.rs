@@ -1,0 +1,91 @@
+//! The rules of the archive with their sizes, and the problems of a node's archive.
+
+use serde_json::{Value, json};
+
+use super::{Finding, counter, finding};
+use crate::base::ids::LogIndex;
+use crate::base::units::counted;
+use crate::client::ArchiveState;
+use crate::entry::{FOREVER_NS, KeepRule};
+use crate::metrics::names;
+use crate::{Cluster, Error, NodeStatus};
+
+/// What `tercet topic keep` shows.
+pub struct ArchiveList {
+    pub state: ArchiveState,
+    /// For each rule: its events before the log's start, and their bytes before compression. `None`: no node can count them now.
+    pub sizes: Option<Vec<(u64, u64)>>,
+}
+
+/// `None`: for ever.
+pub fn to_age_ms(age_ns: u64) -> Option<u64> {
+    (age_ns != FOREVER_NS).then(|| age_ns.div_ceil(1_000_000))
+}
+
+impl ArchiveList {
+    pub fn read(cluster: &Cluster) -> Result<Self, Error> {
+        let state = cluster.archive_state()?;
+        // With a gap on each node, the count would only wait for its timeout.
+        let is_countable = state.rules.rules.is_empty()
+            || state.members.iter().any(|member| count_missing(&member.report) == Some(0));
+        let topics = is_countable.then(|| cluster.count_archived("", state.log_start)).transpose()?;
+        let sizes = topics.map(|topics| {
+            let measure = |rule: &KeepRule| {
+                let rows = topics.rows.iter().filter(|(topic, _)| rule.matches(topic));
+                rows.fold((0, 0), |sum, (_, (row, bytes))| (sum.0 + row.events, sum.1 + bytes))
+            };
+            state.rules.rules.iter().map(measure).collect()
+        });
+        Ok(Self { state, sizes })
+    }
+
+    pub fn size_of(&self, rule: usize) -> Option<(u64, u64)> {
+        self.sizes.as_ref().map(|sizes| sizes[rule])
+    }
+
+    pub fn to_json(&self) -> Value {
+        let ArchiveState { rules, log_start, members, .. } = &self.state;
+        let rule = |(at, KeepRule { pattern, keeping }): (usize, &KeepRule)| {
+            let (events, bytes) = self.size_of(at).unzip();
+            let (age_ms, first_offset) = (to_age_ms(keeping.age_ns), keeping.first_offset.0);
+            json!({ "pattern": pattern, "age_ms": age_ms, "first_offset": first_offset, "events": events, "bytes": bytes })
+        };
+        let nodes = members.iter().map(|member| {
+            let missing = count_missing(&member.report);
+            let (files, bytes) = missing.map(|_| (member.report.files, member.report.bytes)).unzip();
+            json!({ "node_id": member.node.0, "files": files, "bytes": bytes, "missing_offsets": missing })
+        });
+        let lost = rules
+            .lost
+            .iter()
+            .map(|lost| json!({ "first_offset": lost.first.0, "last_offset": lost.next.prev().0 }));
+        json!({
+            "rules": rules.rules.iter().enumerate().map(rule).collect::<Value>(),
+            "log_start": log_start.0,
+            "nodes": nodes.collect::<Value>(),
+            "lost": lost.collect::<Value>(),
+        })
+    }
+}
+
+/// `None`: the node has not reported.
+pub fn count_missing(report: &crate::client::ArchiveReport) -> Option<u64> {
+    (report.rules_index > LogIndex::ZERO).then(|| report.count_missing())
+}
+
+pub(super) fn check_archive(status: &NodeStatus) -> impl Iterator<Item = Finding> + use<> {
+    let missing = counter(status, names::ARCHIVE_MISSING);
+    let gaps = (missing > 0).then(|| {
+        let advice = "It copies them from the other nodes; `tercet topic keep` shows who has them";
+        finding(
+            format!("the archive lacks {}", counted(missing, "offset", "offsets")),
+            advice,
+            "archive-has-gaps.md",
+        )
+    });
+    let failure = (counter(status, names::ARCHIVE_IS_FAILING) > 0).then(|| {
+        let advice = "The node's log says why. Without a majority of the archives, the log is not trimmed";
+        finding("the archive can't be written".to_owned(), advice, "archive-has-gaps.md")
+    });
+    gaps.into_iter().chain(failure)
+}

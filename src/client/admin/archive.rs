@@ -1,0 +1,138 @@
+//! The rules of the archive, and what it has (decision 0033).
+
+use super::members::judge_answer;
+use super::{Admin, Verdict};
+use crate::base::bytes::ByteReader;
+use crate::base::ids::{Incarnation, NodeId, Offset};
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
+use crate::entry::{ArchiveRules, ArchivedTopics, Span};
+use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive};
+use crate::protocol::client::{ChangeOutcome, ClientMessage, RequestErrorCode, ServerMessage};
+
+/// The archive as the leader knows it.
+#[derive(Clone, Debug, Default)]
+pub struct ArchiveState {
+    pub rules: ArchiveRules,
+    pub log_start: Offset,
+    pub retention_bytes: Option<u64>,
+    pub retention_age_ns: Option<u64>,
+    pub members: Vec<MemberArchive>,
+}
+
+impl ArchiveState {
+    pub const fn is_log_trimmed(&self) -> bool {
+        self.retention_bytes.is_some() || self.retention_age_ns.is_some()
+    }
+}
+
+/// A cluster that is too old for an archive has none.
+pub(in super::super) fn unless_old<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {
+    match answer {
+        Err(Error::NeedsUpgrade { .. }) => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
+impl Admin {
+    pub(in super::super) fn ask_archive<T>(
+        &mut self,
+        question: ArchiveQuestion<'_>,
+        judge: impl Fn(&ArchiveAnswer) -> Option<Verdict<T>>,
+    ) -> Result<T, Error> {
+        self.ask(
+            |request_id, _| ClientMessage::AskArchive { request_id, question },
+            |answer| match answer {
+                ServerMessage::ArchiveReply { answer, .. } => judge(answer),
+                ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {
+                    Some(Verdict::Retry(Some(Error::NotReady {
+                        text: format!("{text}; check `tercet status`"),
+                    })))
+                }
+                _ => None,
+            },
+        )
+    }
+
+    pub(in super::super) fn archive_state(&mut self) -> Result<ArchiveState, Error> {
+        self.ask_archive(ArchiveQuestion::State {}, |answer| {
+            let ArchiveAnswer::State { log_start, retention_bytes, retention_age_ns, members, rules } =
+                answer
+            else {
+                return None;
+            };
+            let limit = |value: &u64| Some(*value).filter(|value| *value != u64::MAX);
+            Some(Verdict::Done(ArchiveState {
+                rules: ArchiveRules::parse(&mut ByteReader::new(rules)).ok()?,
+                log_start: *log_start,
+                retention_bytes: limit(retention_bytes),
+                retention_age_ns: limit(retention_age_ns),
+                members: members.clone(),
+            }))
+        })
+    }
+
+    /// Where a reader of this filter, or this consumer, finds the events from a time on, and whether the archive has all of them.
+    pub(in super::super) fn find_in_archive(
+        &mut self,
+        (filter, consumer): (&str, &str),
+        unix_ns: u64,
+    ) -> Result<Option<(u64, bool)>, Error> {
+        unless_old(self.ask_archive(ArchiveQuestion::Start { filter, consumer, unix_ns }, |answer| {
+            match answer {
+                ArchiveAnswer::Start { offset, is_complete } => Some(Verdict::Done((offset.0, *is_complete))),
+                _ => None,
+            }
+        }))
+    }
+
+    /// The matching topics of the archived events before this offset.
+    pub(in super::super) fn count_archived(
+        &mut self,
+        filter: &str,
+        end: Offset,
+    ) -> Result<ArchivedTopics, Error> {
+        let (mut topics, mut span) = (ArchivedTopics::default(), Span::new(Offset(1), end));
+        while !span.is_empty() {
+            let part = self.ask_archive(ArchiveQuestion::Topics { filter, span }, |answer| match answer {
+                ArchiveAnswer::Topics { next_offset, rows } if *next_offset > span.first => {
+                    ArchivedTopics::visit(rows, |_, _, _| ()).ok()?;
+                    Some(Verdict::Done((*next_offset, rows.clone())))
+                }
+                _ => None,
+            });
+            let Some((next_offset, rows)) = unless_old(part)? else { break };
+            let _ = ArchivedTopics::visit(&rows, |topic, row, bytes| topics.add(topic, row, bytes));
+            span.first = next_offset;
+        }
+        Ok(topics)
+    }
+}
+
+/// For the commands, the gateways and the simulator.
+#[doc(hidden)]
+impl Cluster {
+    pub fn archive_state(&self) -> Result<ArchiveState, Error> {
+        Admin::new(self)?.archive_state()
+    }
+
+    pub fn count_archived(&self, filter: &str, end: Offset) -> Result<ArchivedTopics, Error> {
+        Admin::new(self)?.count_archived(filter, end)
+    }
+
+    /// Returns when the change is committed. [`Error::BadName`]: the leader has refused it.
+    pub fn change_archive(&self, change: ArchiveChange<'_>) -> Result<(), Error> {
+        Admin::new(self)?.ask(
+            |request_id, _| ClientMessage::ChangeArchive { request_id, change },
+            |answer| match *answer {
+                ServerMessage::ChangeMemberReply { outcome: ChangeOutcome::NoQuorum, .. } => {
+                    Some(Verdict::Retry(None))
+                }
+                ServerMessage::RequestError { code: RequestErrorCode::BadFilter, text, .. } => {
+                    Some(Verdict::Failed(Error::BadName(text.to_owned())))
+                }
+                _ => judge_answer((NodeId(0), Incarnation(0)), answer),
+            },
+        )
+    }
+}

@@ -1,0 +1,229 @@
+//! The archive of a directory that no node uses: for backups, restores, and `tercet log`.
+
+use std::io::IoSlice;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::{GROUP, NodeFailure};
+use crate::archive::{ARCHIVE_NAME, Archive, ArchiveError, ArchiveLimits, Archived, Step};
+use crate::base::bytes::{ByteReader, ByteWriter};
+use crate::base::checksum::crc32;
+use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
+use crate::base::limits::ENTRY_BYTES_MAX;
+use crate::entry::{ArchiveRules, EntryKind, EntryView, Span};
+use crate::log::layout::group_dir;
+use crate::log::{Checkpoint, Disk, DiskError, DiskFile, LogError};
+use crate::protocol::archive::{Piece, PieceRequest};
+
+/// A backup copies its archive after its log, perhaps under later rules. This file of the archive has them, and their CRC32.
+const RULES_NAME: &str = "rules";
+
+fn disk_failure(error: DiskError) -> NodeFailure {
+    LogError::from(error).into()
+}
+
+impl From<ArchiveError> for NodeFailure {
+    fn from(error: ArchiveError) -> Self {
+        match error {
+            ArchiveError::Refused(error) => disk_failure(error),
+            error => Self::Damaged(error.to_string()),
+        }
+    }
+}
+
+/// What a log says of its archive. Pass it each entry.
+#[derive(Default, Debug)]
+pub struct ArchiveNeeds {
+    rules: Arc<ArchiveRules>,
+    /// The first event in the files of the log.
+    pub first_stored: Offset,
+    /// Each trim's index, and the start of the log after it.
+    trims: Vec<(LogIndex, Offset)>,
+}
+
+impl ArchiveNeeds {
+    pub fn new(checkpoints: &[Checkpoint]) -> Self {
+        let rules = checkpoints.iter().filter_map(|it| it.configuration().ok()).map(|it| it.archive);
+        Self { rules: rules.max_by_key(|rules| rules.index).unwrap_or_default(), ..Self::default() }
+    }
+
+    pub fn note(&mut self, entry: &EntryView<'_>) {
+        if self.first_stored == Offset::ZERO {
+            self.first_stored = entry.header().base_offset;
+        }
+        match entry.header().kind {
+            EntryKind::Trim => {
+                self.trims.extend(entry.trim().map(|start| (entry.header().index, start.offset)))
+            }
+            EntryKind::Configuration => {
+                entry.configuration().into_iter().for_each(|it| self.note_rules(it.archive))
+            }
+            _ => {}
+        }
+    }
+
+    fn note_rules(&mut self, rules: Arc<ArchiveRules>) {
+        if rules.index > self.rules.index {
+            self.rules = rules;
+        }
+    }
+
+    /// The start of the log as of this entry. Only the archive has the kept events before it.
+    pub fn log_start(&self, last: LogIndex) -> Offset {
+        let trims = self.trims.iter().filter(|(index, _)| *index <= last);
+        trims.map(|(_, offset)| *offset).fold(self.first_stored, Offset::max)
+    }
+
+    /// Opens the archive of the same data directory, under the newest rules that it has. `None`: there have never been any.
+    ///
+    /// # Errors
+    /// The disk fails, or the rules of a backup are damaged.
+    pub fn open<D: Disk>(&mut self, disk: D, data_dir: &Path) -> Result<Option<Archive<D>>, NodeFailure> {
+        let path = group_dir(data_dir, GROUP).join(ARCHIVE_NAME).join(RULES_NAME);
+        if disk.exists(&path).map_err(disk_failure)? {
+            let bytes = disk.read_file(&path, ENTRY_BYTES_MAX as u64).map_err(disk_failure)?;
+            let rules =
+                bytes.split_last_chunk().filter(|(rules, crc)| crc32(rules) == u32::from_le_bytes(**crc));
+            let rules = rules.and_then(|(rules, _)| ArchiveRules::parse(&mut ByteReader::new(rules)).ok());
+            let damaged =
+                || NodeFailure::Damaged(format!("{} is damaged; use another backup", path.display()));
+            self.note_rules(Arc::new(rules.ok_or_else(damaged)?));
+        }
+        (self.rules.index > LogIndex::ZERO)
+            .then(|| open_archive(disk, data_dir, Arc::clone(&self.rules)))
+            .transpose()
+    }
+}
+
+/// # Errors
+/// The disk fails.
+pub fn open_archive<D: Disk>(
+    disk: D,
+    data_dir: &Path,
+    rules: Arc<ArchiveRules>,
+) -> Result<Archive<D>, NodeFailure> {
+    let mut archive = Archive::new(disk, &group_dir(data_dir, GROUP), ArchiveLimits::default());
+    archive.set_rules(rules);
+    // The callers use no event that is in the log, so no file needs a proof.
+    archive.load((LogIndex(COUNTER_MAX), Offset::ZERO)).map_err(disk_failure)?;
+    Ok(archive)
+}
+
+/// The kept events before `end` that an archive lacks.
+pub fn find_gaps<D: Disk>(archive: &Archive<D>, end: Offset) -> Vec<Span> {
+    let gaps = archive.gaps().iter().map(|gap| gap.clip(Span::new(Offset(1), end)));
+    gaps.filter(|gap| !gap.is_empty()).collect()
+}
+
+/// Reads all files, so that their damaged parts count as gaps. Returns what is damaged.
+///
+/// # Errors
+/// The system refuses to open a file.
+pub fn find_damage<D: Disk>(archive: &mut Archive<D>) -> Result<Vec<String>, NodeFailure> {
+    let (mut next, mut damage) = (Some(Offset::ZERO), Vec::new());
+    while let Some(offset) = next {
+        match archive.scrub(offset) {
+            Err(ArchiveError::Damaged(what)) => damage.push(what),
+            scrubbed => next = scrubbed?,
+        }
+    }
+    Ok(damage)
+}
+
+/// Passes the archived events of a span to `take`. It passes over gaps, which [`find_gaps`] has afterwards.
+///
+/// # Errors
+/// The system refuses to open a file.
+pub fn visit_archive<D: Disk>(
+    archive: &mut Archive<D>,
+    mut span: Span,
+    mut take: impl FnMut(Archived<'_>),
+) -> Result<(), NodeFailure> {
+    while !span.is_empty() {
+        match archive.visit(span, &mut take) {
+            Err(ArchiveError::Missing(_)) => span.first = archive.find_next(span.first),
+            Err(ArchiveError::Damaged(_)) => {}
+            visited => span.first = visited?,
+        }
+    }
+    Ok(())
+}
+
+/// Works until the archive has all kept events before `end`, and no other file. `fetch` returns `None` after it has changed the rules.
+///
+/// # Errors
+/// Those of `fetch`, or the disk fails.
+pub fn fill_archive<D: Disk, E: From<NodeFailure>>(
+    archive: &mut Archive<D>,
+    end: Offset,
+    mut fetch: impl FnMut(&mut Archive<D>, PieceRequest) -> Result<Option<Piece>, E>,
+) -> Result<(), E> {
+    loop {
+        let step = match archive.step(None, end).expect("it reads no log") {
+            Step::Idle => return Ok(()),
+            Step::Wants(request) => {
+                fetch(archive, request)?.map_or(Step::Worked, |piece| archive.take_piece(&piece))
+            }
+            step => step,
+        };
+        match step {
+            Step::Sync(task) => drop(task.run()),
+            Step::Failed(error) => return Err(disk_failure(error).into()),
+            Step::Idle => {
+                return Err(
+                    NodeFailure::Damaged("a part of the archive is not valid; try again".to_owned()).into()
+                );
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Stores the rules under which the archive of a backup is complete.
+///
+/// # Errors
+/// The disk fails.
+pub fn write_backup_rules<D: Disk>(
+    disk: &D,
+    data_dir: &Path,
+    rules: &ArchiveRules,
+) -> Result<(), NodeFailure> {
+    let (group_dir, mut bytes) = (group_dir(data_dir, GROUP), Vec::new());
+    rules.encode(&mut bytes);
+    bytes.put_u32(crc32(&bytes));
+    let write = |dir: &Path| {
+        disk.create_dir_all(dir)?;
+        let file = disk.recreate(&dir.join(RULES_NAME), bytes.len() as u64)?;
+        file.write_at(&[IoSlice::new(&bytes)], 0)?;
+        file.sync_data()?;
+        disk.sync_dir(dir).and_then(|()| disk.sync_dir(&group_dir))
+    };
+    write(&group_dir.join(ARCHIVE_NAME)).map_err(disk_failure)
+}
+
+/// The rules for a restored cluster, whose first configuration has this index, and whose next event has this offset.
+pub(super) fn restart_rules(rules: &ArchiveRules, index: LogIndex, next_offset: Offset) -> ArchiveRules {
+    let mut rules = ArchiveRules { index, ..rules.clone() };
+    for keeping in rules.rules.iter_mut().map(|rule| &mut rule.keeping) {
+        (keeping.first_offset, keeping.since) = (keeping.first_offset.min(next_offset), index);
+    }
+    // The later offsets will belong to other events.
+    for erasure in &mut rules.erasures {
+        (erasure.before, erasure.since) = (erasure.before.min(next_offset), index);
+    }
+    rules.lost = Vec::from_iter(rules.lost.iter().map(|lost| lost.clip(Span::new(Offset(1), next_offset))));
+    rules.lost.retain(|lost| !lost.is_empty());
+    rules
+}
+
+/// Copies the kept events before `end` from one archive into another.
+pub(super) fn copy_archive<D: Disk>(
+    input: &mut Archive<D>,
+    output: &mut Archive<D>,
+    end: Offset,
+) -> Result<(), NodeFailure> {
+    fill_archive(output, end, |_, request| {
+        let piece = input.read_piece(PieceRequest { rules_index: input.rules().index, ..request })?;
+        Ok(Some(Piece { rules_index: request.rules_index, ..piece }))
+    })
+}

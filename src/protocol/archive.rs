@@ -1,0 +1,179 @@
+//! The parts of messages about the archive, between nodes and with clients (decision 0033).
+
+use super::frame::{wire_choice, wire_struct};
+use crate::base::ids::{LogIndex, NodeId, Offset};
+use crate::base::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, NODES_MAX};
+use crate::entry::Span;
+
+/// A report joins further gaps with its last one.
+pub const GAPS_MAX: usize = 32;
+/// Replies end early enough for the fields beside these bytes.
+const BYTES_MAX: usize = FRAME_BYTES_MAX - (32 << 10);
+const TEXT_BYTES_MAX: usize = 8 * KEY_BYTES_MAX + 1024;
+
+wire_struct!(Span { first, next });
+
+/// What the archive of a node has on its disk.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ArchiveReport {
+    /// The index of the rules that it uses.
+    pub rules_index: LogIndex,
+    /// No file has an event that the rules of this index, or earlier ones, have removed.
+    pub clean_index: LogIndex,
+    /// The start of its log.
+    pub log_start: Offset,
+    /// The first event in the files of its log.
+    pub first_stored: Offset,
+    pub files: u64,
+    pub bytes: u64,
+    /// The events that the rules keep, and that it has not archived. If there are rules, the last gap has no end.
+    pub gaps: Vec<Span>,
+}
+
+wire_struct!(ArchiveReport {
+    rules_index,
+    clean_index,
+    log_start,
+    first_stored,
+    files,
+    bytes,
+    gaps: list(GAPS_MAX)
+});
+
+impl ArchiveReport {
+    /// The first event from this one on that it lacks.
+    pub fn find_gap(&self, offset: Offset) -> Offset {
+        let gap = self.gaps.iter().find(|gap| gap.next > offset);
+        gap.map_or(crate::entry::NEVER, |gap| gap.first.max(offset))
+    }
+
+    /// The number of offsets before the start of its log that it lacks.
+    pub fn count_missing(&self) -> u64 {
+        let deleted = Span::new(Offset(1), self.log_start);
+        self.gaps.iter().map(|gap| gap.clip(deleted).count()).sum()
+    }
+}
+
+/// Asks for the first kept events of a span.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PieceRequest {
+    /// Only a node with the same rules answers with events.
+    pub rules_index: LogIndex,
+    pub span: Span,
+}
+
+wire_struct!(PieceRequest { rules_index, span });
+
+/// All kept events of a span.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Piece {
+    /// The index of the sender's rules. Zero: it can't read its archive now.
+    pub rules_index: LogIndex,
+    /// It begins at the requested offset. If it is empty, the sender lacks that event.
+    pub span: Span,
+    /// If it is empty: the next event that the sender has. Otherwise the end of the sender's file.
+    pub boundary: Offset,
+    /// No event of that file has an earlier log time.
+    pub first_time_ns: u64,
+    /// No event of that file has a later log time.
+    pub last_time_ns: u64,
+    /// As in the message `events`.
+    pub runs: Vec<u8>,
+}
+
+wire_struct!(Piece { rules_index, span, boundary, first_time_ns, last_time_ns, runs: bytes(BYTES_MAX) });
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ArchiveQuestion<'a> {
+    /// The rules, and what each member has. Only the leader answers.
+    State {},
+    /// Where a reader starts who wants the events from this time on. A consumer's name stands for its filter.
+    Start {
+        filter: &'a str,
+        consumer: &'a str,
+        unix_ns: u64,
+    },
+    /// The matching topics in the first part of a span.
+    Topics {
+        filter: &'a str,
+        span: Span,
+    },
+    Events {
+        request: PieceRequest,
+    },
+}
+
+wire_choice!(ArchiveQuestion<'a> {
+    1 => State {},
+    2 => Start { filter: name(TEXT_BYTES_MAX), consumer: name(TEXT_BYTES_MAX), unix_ns },
+    3 => Topics { filter: name(TEXT_BYTES_MAX), span },
+    4 => Events { request },
+});
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MemberArchive {
+    pub node: NodeId,
+    /// Its `rules_index` is zero if the leader has no recent report.
+    pub report: ArchiveReport,
+}
+
+wire_struct!(MemberArchive { node, report });
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ArchiveAnswer {
+    State {
+        log_start: Offset,
+        /// `log.retention_bytes` of the cluster. The largest number stands for no limit.
+        retention_bytes: u64,
+        /// The same for `log.retention_age`.
+        retention_age_ns: u64,
+        members: Vec<MemberArchive>,
+        /// The encoded rules, without those that the client may not read.
+        rules: Vec<u8>,
+    },
+    Start {
+        /// At most the start of the log.
+        offset: Offset,
+        /// The archive has all matching events from that time on.
+        is_complete: bool,
+    },
+    Topics {
+        /// Repeat the request from this offset on.
+        next_offset: Offset,
+        rows: Vec<u8>,
+    },
+    Events {
+        piece: Piece,
+    },
+}
+
+wire_choice!(ArchiveAnswer {
+    1 => State { log_start, retention_bytes, retention_age_ns, members: list(NODES_MAX), rules: bytes(BYTES_MAX) },
+    2 => Start { offset, is_complete },
+    3 => Topics { next_offset, rows: bytes(BYTES_MAX) },
+    4 => Events { piece },
+});
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ArchiveChange<'a> {
+    /// Adds or changes a rule. The age zero removes it. Without `may_delete`, the leader refuses a shorter age.
+    Keep { pattern: &'a str, age_ns: u64, may_delete: bool },
+    /// Erases the matching events that the log has by now. The selector is that of an erasure, as two numbers.
+    Erase { topic_crc: u32, selector: [u64; 2] },
+    /// Gives up the events that no member has.
+    AcceptLoss {},
+}
+
+wire_choice!(ArchiveChange<'a> {
+    1 => Keep { pattern: name(TEXT_BYTES_MAX), age_ns, may_delete },
+    2 => Erase { topic_crc, selector },
+    3 => AcceptLoss {},
+});
+
+impl ArchiveChange<'_> {
+    /// The request for an erasure with these two fields.
+    pub const fn erase((topic_crc, selector): (u32, [u8; 16])) -> Self {
+        let number = u128::from_le_bytes(selector);
+        Self::Erase { topic_crc, selector: [number as u64, (number >> 64) as u64] }
+    }
+}

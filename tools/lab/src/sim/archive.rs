@@ -1,0 +1,165 @@
+//! What the archives on the disks must have: when the log is trimmed, after each change of their files, and at the end.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::cluster::Cluster;
+use super::disk::SimDisk;
+use super::invariants::{Archives, End, is_erased};
+use super::node::{DATA_DIR, SimNode};
+use super::report::Violation;
+use super::workload::event_hash;
+use tercet::archive::{ARCHIVE_NAME, Archive};
+use tercet::base::ids::{LogIndex, Offset};
+use tercet::entry::{ArchiveRules, NEVER, Span};
+use tercet::log::Disk;
+use tercet::node::{NodeFailure, fill_archive, find_gaps, open_archive, visit_archive, write_backup_rules};
+
+fn open(disk: &SimDisk, rules: &Arc<ArchiveRules>) -> Archive<SimDisk> {
+    open_archive(disk.clone(), Path::new(DATA_DIR), Arc::clone(rules)).expect("a copy has no faults")
+}
+
+/// The kept events that the node would lack after the worst power loss.
+fn find_durable_gaps(node: &SimNode, rules: &Arc<ArchiveRules>) -> Vec<Span> {
+    let names = SimDisk::new(0);
+    let is_archived =
+        |path: &&std::path::PathBuf| path.parent().is_some_and(|dir| dir.ends_with(ARCHIVE_NAME));
+    for path in node.disk.durable_files().iter().filter(is_archived) {
+        names.create_dir_all(path.parent().expect("it has one")).expect("a new disk has no faults");
+        names.put(path, &[]);
+    }
+    find_gaps(&open(&names, rules), NEVER)
+}
+
+fn find_overlap(spans: &[Span], gaps: &[Span]) -> Option<Span> {
+    spans.iter().flat_map(|span| gaps.iter().map(|gap| gap.clip(*span))).find(|both| !both.is_empty())
+}
+
+impl Cluster {
+    /// Checks a node after one of its turns.
+    pub(super) fn check_archive(&mut self, place: usize) -> Result<(), Violation> {
+        let Some(serving) = self.nodes[place].serving() else { return Ok(()) };
+        let (committed, log_start) = serving.batcher.archive_rules();
+        if committed.index > self.archives.rules.index {
+            self.archives.rules = Arc::clone(committed);
+        }
+        let trimmed = Span::new(self.archives.log_start, log_start);
+        self.archives.log_start = self.archives.log_start.max(log_start);
+        if self.archives.rules.index == LogIndex::ZERO {
+            return Ok(());
+        }
+        self.check_copies(trimmed).map_err(|what| Violation::new("kept events are on a majority", what))?;
+        self.check_files(place).map_err(|what| Violation::new("archives lose no kept event", what))
+    }
+
+    fn check_copies(&self, trimmed: Span) -> Result<(), String> {
+        if trimmed.is_empty() {
+            return Ok(());
+        }
+        // A disk can be lost or damaged after its report.
+        let whole =
+            self.nodes.iter().enumerate().filter(|(place, _)| self.adversary.damaged_disks.is_whole(*place));
+        let gaps: Vec<_> = whole.map(|(_, node)| find_durable_gaps(node, &self.archives.rules)).collect();
+        let ends = gaps.iter().flatten().map(|gap| gap.first).chain([trimmed.first]);
+        let count = |offset| {
+            self.nodes.len() - gaps.iter().filter(|it| it.iter().any(|gap| gap.contains(offset))).count()
+        };
+        match ends
+            .filter(|end| trimmed.contains(*end))
+            .find(|end| count(*end) <= usize::from(self.shape.founders / 2))
+        {
+            Some(offset) => {
+                Err(format!("the log begins at {}, but {} disks have {offset}", trimmed.next, count(offset)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn check_files(&mut self, place: usize) -> Result<(), String> {
+        let (node, Archives { rules, held, .. }) = (&self.nodes[place], &mut self.archives);
+        let Some(reader) = node.serving().map(|serving| &serving.reader) else { return Ok(()) };
+        let (archive, held) = (reader.archive(), held.entry(place).or_default());
+        let (disk, size) = ((node.incarnation, node.archive_damage), archive.measure());
+        if std::mem::replace(&mut held.disk, disk) != disk || !self.adversary.damaged_disks.is_whole(place) {
+            held.spans.clear();
+            return Ok(());
+        }
+        if std::mem::replace(&mut held.size, size) == size {
+            return Ok(());
+        }
+        let gaps = find_durable_gaps(node, rules);
+        if let Some(lost) = find_overlap(&held.spans, &gaps) {
+            return Err(format!("node {} had {lost:?}, which a power loss would delete now", node.id));
+        }
+        held.spans = Span::new(rules.first_offset(), reader.first_stored()).without(gaps);
+        let Some(report) = archive.report(Offset::ZERO, Offset::ZERO) else { return Ok(()) };
+        let claimed = Span::new(archive.rules().first_offset(), NEVER).without(report.gaps);
+        match find_overlap(&claimed, &find_durable_gaps(node, archive.rules())) {
+            Some(unsynced) => Err(format!("node {} reports {unsynced:?}, which is not durable", node.id)),
+            None => Ok(()),
+        }
+    }
+
+    /// A node that lacks kept events, or still has removed ones.
+    pub(super) fn find_unfinished_archive(&self) -> Option<String> {
+        let node =
+            self.nodes.iter().find(|node| !node.has_whole_archive()).filter(|_| self.faulty.is_empty())?;
+        let reader = &node.serving()?.reader;
+        let report = reader.archive().report(self.archives.log_start, reader.first_stored());
+        Some(format!("node {} works on its archive: {report:?}", node.id))
+    }
+
+    /// Adds the archive to a backup. The first node sends it.
+    pub(super) fn copy_archive(&self, backup: &SimDisk) -> Result<(), NodeFailure> {
+        let Archives { rules, log_start, .. } = &self.archives;
+        if rules.index == LogIndex::ZERO {
+            return Ok(());
+        }
+        let (mut source, mut copy) = (open(&self.nodes[0].disk.snapshot(0), rules), open(backup, rules));
+        fill_archive(&mut copy, *log_start, |_, request| {
+            Ok::<_, NodeFailure>(Some(source.read_piece(request)?))
+        })?;
+        write_backup_rules(backup, Path::new(DATA_DIR), rules)
+    }
+
+    /// Each archive has exactly the events of the log that the last rules keep.
+    pub(super) fn check_final_archives(&self, end: &End) -> Result<(), String> {
+        let Archives { rules, log_start, .. } = &self.archives;
+        let mut kept = Vec::new();
+        for events in
+            end.log().iter().filter_map(|entry| entry.events().ok()).filter(|_| !rules.rules.is_empty())
+        {
+            for (offset, event) in events.iter().filter(|(offset, _)| offset < log_start) {
+                let is_kept =
+                    rules.rules.iter().any(|it| it.matches(event.topic) && offset >= it.keeping.first_offset);
+                let producer =
+                    events.producers().get(event.producer_slot).map_or("", |producer| producer.name);
+                if is_kept && !is_erased(&rules.erasures, event.topic, offset) {
+                    kept.push((offset, event_hash(producer, event.sequence, event.body)));
+                }
+            }
+        }
+        // These rules would show each event that is left in a file.
+        let mut all = ArchiveRules { erasures: Vec::new(), ..ArchiveRules::clone(rules) };
+        if let Some(mut rule) = all.rules.iter().min_by_key(|rule| rule.keeping.first_offset).cloned() {
+            "*".clone_into(&mut rule.pattern);
+            all.rules = vec![rule];
+        }
+        for node in self.nodes.iter().filter(|_| rules.index > LogIndex::ZERO) {
+            let (mut archive, mut found) = (open(&node.disk.snapshot(0), &Arc::new(all.clone())), Vec::new());
+            let read = visit_archive(&mut archive, Span::new(Offset(1), *log_start), |it| {
+                found.push((it.offset, event_hash(it.producer, it.event.sequence, it.event.body)));
+            });
+            if read.is_err() || found != kept {
+                let at = found.iter().zip(&kept).take_while(|(found, kept)| found == kept).count();
+                return Err(format!(
+                    "node {} has {:?} in place of {:?} ({read:?})",
+                    node.id,
+                    found.get(at),
+                    kept.get(at)
+                ));
+            }
+        }
+        Ok(())
+    }
+}

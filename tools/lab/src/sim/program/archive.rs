@@ -1,0 +1,90 @@
+//! Programs that change the rules of the archive, and that read old events.
+
+use std::time::Duration;
+
+use super::machine::Machine;
+use crate::sim::workload::{Delivered, Fact, SubscriptionStart, event_hash, is_input};
+use tercet::archive::Erased;
+use tercet::base::clock::NS_PER_MS;
+use tercet::base::ids::{LogIndex, NodeId, Offset, Sequence};
+use tercet::entry::FOREVER_NS;
+use tercet::protocol::archive::ArchiveChange;
+use tercet::protocol::client::SubscribeFrom;
+use tercet::{Cluster, Error, StartAt};
+
+const PATTERNS: [&str; 5] = ["quakes", "t/*", "t/a", "flights", "q*"];
+/// No consumer reads this topic alone, so only subscribers must allow for its erased events.
+const ERASED_TOPIC: &str = "flights";
+const FILTERS: [&str; 6] = ["quakes", "t/*", "t/a", "flights", "t/rare", "quakes t/b"];
+
+pub fn change_rules(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
+    while machine.check().is_ok() && !machine.record.borrow().is_stopping {
+        let state = cluster.archive_state()?;
+        let keep = |age_ns| {
+            let pattern = PATTERNS[machine.between(0, PATTERNS.len() as u64 - 1) as usize];
+            ArchiveChange::Keep { pattern, age_ns, may_delete: true }
+        };
+        let erase = |erased: Erased<'_>| ArchiveChange::erase(erased.hash(ERASED_TOPIC));
+        cluster.change_archive(match machine.between(0, 19) {
+            0..8 => keep(FOREVER_NS),
+            8..13 => keep(machine.between(300, 4000) * NS_PER_MS),
+            13 => keep(0),
+            14 => erase(Erased::All),
+            _ => erase(Erased::Offset(Offset(machine.between(1, state.log_start.0 + 50)))),
+        })?;
+        machine.sleep(machine.between(0, if state.rules.rules.len() < 2 { 20 } else { 900 }) * NS_PER_MS);
+    }
+    Ok(())
+}
+
+/// Reads one filter for a while, from its first kept event or from any offset.
+pub fn read_history(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
+    let filter = FILTERS[machine.between(0, FILTERS.len() as u64 - 1) as usize];
+    let log_start = cluster.archive_state()?.log_start;
+    let start = machine.chance(500_000).then(|| Offset(machine.between(1, log_start.0)));
+    let ended = read(machine, cluster, filter, start);
+    if let Err(Error::Trimmed { asked, .. }) = ended
+        && cluster.archive_state()?.rules.find_start(filter, Offset(asked)).0 == asked
+    {
+        let what = format!("'{filter}' is kept at offset {asked}, but a subscriber got {ended:?}");
+        machine.record.borrow_mut().fail("kept events can be read", what);
+    }
+    match ended {
+        // A backup was restored.
+        Err(Error::WrongCluster { .. }) => Ok(()),
+        ended => ended,
+    }
+}
+
+fn read(
+    machine: &Machine,
+    cluster: &Cluster,
+    filter: &'static str,
+    start: Option<Offset>,
+) -> Result<(), Error> {
+    let from = start.map_or(StartAt::Earliest, |start| StartAt::Offset(start.0));
+    let mut subscriber = cluster.subscribe_to(from, &Vec::from_iter(filter.split(' ')))?;
+    let (subscription_id, mut has_begun) = (machine.between(1 << 62, 1 << 63), false);
+    let end_ns = machine.now_ns() + machine.between(50, 1500) * NS_PER_MS;
+    while machine.check().is_ok() && machine.now_ns() < end_ns {
+        let Some(event) = subscriber.next(Duration::from_nanos(end_ns - machine.now_ns()))? else { continue };
+        let (facts, offset) = (&mut machine.record.borrow_mut().facts, Offset(event.offset));
+        if !std::mem::replace(&mut has_begun, true) {
+            let (start, last_offset, received) = (start.unwrap_or(offset), offset, Offset::ZERO);
+            let from = SubscribeFrom::Offset(start);
+            let began = SubscriptionStart { subscription_id, from, filter, start, last_offset, received };
+            facts.push(Fact::SubscriptionBegan(began));
+        }
+        facts.push(Fact::Delivered(Delivered {
+            node: NodeId(0),
+            index: LogIndex(event.index),
+            offset,
+            expected: offset,
+            hash: event_hash(event.producer, Sequence(event.sequence), event.body),
+            is_input: is_input(event.producer, event.topic),
+        }));
+        facts.push(Fact::SubscriptionEvent { subscription_id, offset });
+        facts.push(Fact::SubscriptionProgress { subscription_id, offset });
+    }
+    Ok(())
+}
