@@ -7,11 +7,12 @@
 //! | `0x20-0x21` | repair of damaged entries |
 //! | `0x22-0x27` | checkpoint transfer |
 //! | `0x28-0x2a` | services and tables |
-//! | `0x2b-0x3f` | reserved for nodes |
-//! | `0x40-0x57`, `0x60-0x74` | client to node |
-//! | `0x58-0x5f`, `0x75-0x7f` | reserved for clients |
-//! | `0x80-0xa5` | node to client |
-//! | `0xa6-0xbf` | reserved for replies |
+//! | `0x2b-0x2e` | standby nodes and the archive |
+//! | `0x2f-0x3f` | reserved for nodes |
+//! | `0x40-0x57`, `0x60-0x77` | client to node |
+//! | `0x58-0x5f`, `0x78-0x7f` | reserved for clients |
+//! | `0x80-0xa6` | node to client |
+//! | `0xa7-0xbf` | reserved for replies |
 //! | `0x00`, `0xc0-0xff` | never used |
 
 macro_rules! kinds {
@@ -179,7 +180,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x2b | 0x40..=0x57 | 0x60..=0x75 | 0x80..=0xa5), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x2e | 0x40..=0x57 | 0x60..=0x77 | 0x80..=0xa6), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

@@ -2,13 +2,13 @@
 
 use std::ffi::{CString, c_char, c_int};
 use std::os::fd::AsRawFd;
+use std::ptr;
 use std::time::{Duration, UNIX_EPOCH};
-use std::{ptr, slice};
 
 use client::StartAt;
 
 use crate::cluster::{Cluster, filter_list, free, open, put, text, timeout, to_ns};
-use crate::error::{bad_input, guard};
+use crate::error::guard;
 use crate::handle::Handle;
 use crate::types::{Attribute, Bytes, Out, StoredEvent, Text};
 

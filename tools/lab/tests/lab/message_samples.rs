@@ -42,7 +42,7 @@ pub fn samples() -> Vec<(String, Vec<u8>)> {
     }
     let probe = append_frame(Vec::new());
     all.push(("append (probe)".to_owned(), encode_peer(&probe)));
-    for (note, message) in client_samples() {
+    for (note, message) in client_samples().into_iter().chain(ARCHIVE_REQUESTS) {
         let mut bytes = Vec::new();
         message.encode(GROUP, &mut bytes);
         all.push((format!("{}{note}", kind::name(message.kind())), bytes));
@@ -313,8 +313,6 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::ReadTable { request_id: 5, is_current: true, offset: Offset::ZERO, read }),
         ("", ClientMessage::FindWaiting { request_id: 5, names: "mailer" }),
         ("", ClientMessage::SetIdsMax { request_id: 5, ids_max: 300_000 }),
-        ("", ClientMessage::AskArchive { request_id: 5, question: ArchiveQuestion::State {} }),
-        ("", ClientMessage::ChangeArchive { request_id: 5, change: KEEP }),
         ("", ClientMessage::Unsubscribe { subscription: 1 }),
         ("", ClientMessage::SubscribeKeys { subscribe: latest, prefix: b"EUR" }),
         ("", ClientMessage::AddStandby { request_id: 5, node, client, peer }),
@@ -651,6 +649,11 @@ fn topic_rows() -> ServerMessage<'static> {
 
 const KEEP: ArchiveChange<'_> =
     ArchiveChange::Keep { pattern: "fills", age_ns: FOREVER_NS, may_delete: false };
+
+const ARCHIVE_REQUESTS: [(&str, ClientMessage<'_>); 2] = [
+    ("", ClientMessage::AskArchive { request_id: 5, question: ArchiveQuestion::State {} }),
+    ("", ClientMessage::ChangeArchive { request_id: 5, change: KEEP }),
+];
 
 fn archive_report() -> ArchiveReport {
     let (index, gaps) = (LogIndex(7), vec![Span::new(Offset(900), NEVER)]);
