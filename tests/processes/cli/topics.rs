@@ -73,7 +73,8 @@ fn check_lists(cluster: &TestCluster) -> Vec<String> {
     let mut counted = BTreeMap::new();
     for event in run(&["subscribe", "--json", "--until-end", "--servers", &cluster.servers()]).json_lines() {
         let name = event["topic"].as_str().expect("a topic").to_owned();
-        let new = || json!({ "name": name, "events": 0, "first_offset": event["offset"] });
+        let new =
+            || json!({ "name": name, "events": 0, "first_offset": event["offset"], "archived_bytes": 0 });
         let row = counted.entry(name.clone()).or_insert_with(new);
         row["events"] = (row["events"].as_u64().expect("a number") + 1).into();
         row["last_offset"] = event["offset"].clone();
