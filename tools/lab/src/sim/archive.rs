@@ -79,7 +79,8 @@ impl Cluster {
         let (node, Archives { rules, held, .. }) = (&self.nodes[place], &mut self.archives);
         let Some(reader) = node.serving().map(|serving| &serving.reader) else { return Ok(()) };
         let (archive, held) = (reader.archive(), held.entry(place).or_default());
-        let (disk, size) = ((node.incarnation, node.archive_damage), archive.measure());
+        let (disk, size) =
+            ((node.incarnation, node.archive_damage), (archive.measure(), node.disk.count_names()));
         if std::mem::replace(&mut held.disk, disk) != disk || !self.adversary.damaged_disks.is_whole(place) {
             held.spans.clear();
             return Ok(());

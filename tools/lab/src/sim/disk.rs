@@ -381,6 +381,12 @@ impl SimDisk {
             .collect()
     }
 
+    /// The number of files and directories.
+    #[must_use]
+    pub fn count_names(&self) -> usize {
+        self.state.lock().names.len()
+    }
+
     /// The files that each power loss would leave as they are.
     #[must_use]
     pub fn durable_files(&self) -> Vec<PathBuf> {

@@ -21,8 +21,8 @@ pub struct Archives {
 pub struct Held {
     /// Its disk, and how often that was damaged.
     pub disk: (Incarnation, u64),
-    /// The number of its files, and their bytes.
-    pub size: (u64, u64),
+    /// The files and bytes of its archive, and the number of all names on its disk.
+    pub size: ((u64, u64), usize),
     /// The archived parts that were not in its log.
     pub spans: Vec<Span>,
 }

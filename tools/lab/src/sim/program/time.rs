@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::machine::Machine;
-use super::run_until_stop;
+use super::{Upset, run_until_stop};
 use crate::sim::invariants::FAR_NS;
 use crate::sim::net::EPOCH_NS;
 use crate::sim::workload::{ALARMS, LEASES, REMINDERS};
@@ -94,6 +94,12 @@ pub fn remind(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
 pub fn take_turns(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     let step = |locks: &mut Table| {
         let expiry = Duration::from_millis(machine.between(100, 1200));
+        if machine.chance(200_000) {
+            // It may freeze while a reply is on its way.
+            let freeze = Upset::Freeze { ms: machine.between(100, 1500) };
+            machine.record.borrow_mut().upset =
+                Some((machine.now_ns() + machine.between(0, 3 * NS_PER_MS), freeze));
+        }
         match locks.lock("lock", expiry, Duration::from_millis(machine.between(0, 1000))) {
             Ok(Some(mut lock)) => hold(machine, &mut lock),
             Ok(None) | Err(Error::UnknownResult { .. }) => {}
