@@ -14,11 +14,12 @@ use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
 use tercet::{
-    Ack, Batch, Change, Client, Cluster, ClusterId, Consumer, ConsumerStatus, Durability, Error, ErrorKind,
-    Event, Incarnation, Member, MemberStep, Members, Node, NodeBuilder, NodeError, NodeRole, NodeStatus,
-    Outputs, PeerStatus, Position, Producer, Publisher, Readable, Reject, Row, Service, ServiceClient,
-    Settings, SettingsBuilder, SharedPublisher, StartAt, StoredEvent, Subscriber, Table, TableStatus,
-    TopicStatus, Waker, Watcher, WorkerStatus, WriteState, arm, wait,
+    Ack, Batch, Change, Client, Cluster, ClusterId, Consumer, ConsumerStatus, Due, DueTime, Durability,
+    Error, ErrorKind, Event, Incarnation, Lock, Member, MemberStep, Members, Node, NodeBuilder, NodeError,
+    NodeRole, NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher, Readable, Reject, Row, Service,
+    ServiceClient, Settings, SettingsBuilder, SharedPublisher, StandbyProgress, StartAt, StoredEvent,
+    Subscriber, Table, TableStatus, Timer, Timers, TopicStatus, Waker, Watcher, WorkerStatus, WriteState,
+    arm, wait,
 };
 
 type AnyError = Box<dyn std::error::Error>;
@@ -484,6 +485,92 @@ fn read_errors_of_release_0_3_1(error: Error) {
         Error::Conflict { text, .. } | Error::TablesFull { text, .. } => drop::<String>(text),
         Error::UnknownResult { reason, .. } => drop::<Box<Error>>(reason),
         Error::EventsLost { offset, .. } => _ = u64::count_ones(offset),
+        _ => {}
+    }
+}
+
+#[test]
+fn items_of_release_0_4_have_their_types() {
+    fn is_shared<T: Debug + Send + Sync>() {}
+    type OffsetSinceIn = fn(&Cluster, &[&str], SystemTime) -> Result<u64, Error>;
+    is_plain::<(Due, DueTime, StandbyProgress, Timer)>();
+    is_copied::<(DueTime, StandbyProgress)>();
+    is_shared::<(Lock, Timers)>();
+
+    let _: fn(Cluster, bool) -> Cluster = Cluster::with_retry_forever;
+    let _: fn(Cluster, Duration) -> Cluster = Cluster::with_spin;
+    let _: fn(&Cluster, SystemTime) -> Result<u64, Error> = Cluster::offset_since;
+    let _: OffsetSinceIn = Cluster::offset_since_in;
+    let _: fn(&Cluster) -> Timers = Cluster::timers;
+    let _: fn(&Timers, &str, usize) -> Result<Vec<Timer>, Error> = Timers::list;
+
+    let _: fn(Duration) -> Due = Due::after;
+    let _: fn(SystemTime) -> Due = Due::at;
+    let _: fn(DueTime) -> Duration = DueTime::remaining;
+    let _: fn(&mut Publisher, Event<'_>, Due) -> Result<Ack, Error> = Publisher::publish_later;
+    let _: fn(&mut Publisher, Event<'_>, Due) -> Result<u64, Error> = Publisher::send_later;
+    let _: fn(&SharedPublisher, Event<'_>, Due) -> Result<Ack, Error> = SharedPublisher::publish_later;
+    let _: fn(&SharedPublisher, Event<'_>, Due) -> Result<u64, Error> = SharedPublisher::send_later;
+    let _: fn(&mut Outputs, Event<'_>, Due) -> Result<(), Error> = Outputs::send_later;
+
+    let _: fn(&mut Table) -> Result<u64, Error> = Table::clear;
+    let _: fn(&Lock) -> u64 = Lock::token;
+    let _: fn(&Lock) -> Duration = Lock::remaining;
+    let _: fn(&Lock) -> bool = Lock::is_held;
+    let _: fn(&Lock, Duration) -> bool = Lock::wait_until_lost;
+    let _: fn(&Lock) -> Result<(), Error> = Lock::release;
+}
+
+#[expect(dead_code, reason = "it is only compiled")]
+fn use_items_of_release_0_4(
+    cluster: &Cluster,
+    outputs: &mut Outputs,
+    event: &StoredEvent<'_>,
+) -> Result<(), AnyError> {
+    let delay = Duration::ZERO;
+    let _: Due = Due::after(delay).named("name");
+    // It gets no new variants.
+    match DueTime::from(SystemTime::now()) {
+        DueTime::After(delay) => _ = Duration::as_secs(&delay),
+        DueTime::At(time) => _ = SystemTime::elapsed(&time),
+    }
+    let _: [(); 2] = [outputs.put_expiring("t", "k", b"v", delay)?, outputs.cancel("t", "name")?];
+    let mut publisher = cluster.publisher("name")?;
+    let _: [u64; 2] = [publisher.put_expiring("t", "k", b"v", delay)?, publisher.cancel("t", "name")?];
+    let shared = publisher.into_shared();
+    let _: [u64; 2] = [shared.put_expiring("t", "k", b"v", delay)?, shared.cancel("t", "name")?];
+    let _: bool = cluster.timers().cancel("t", "name")?;
+    let Timer { topic, name, body, due, offset, .. } = cluster.timers().list("", 1)?.remove(0);
+    let _: (String, [Vec<u8>; 2], DueTime, u64) = (topic, [name, body], due, offset);
+
+    let mut table = cluster.table("t")?;
+    let _: u64 = table.put_expiring("k", b"v", delay)?;
+    let _: u64 = table.put_expiring_if("k", b"v", SystemTime::now(), Some(1_u64))?;
+    let _: u64 = table.delete_prefix("k")?;
+    let _: Option<Lock> = table.lock("k", delay, delay)?;
+    let _: Option<DueTime> = table.list("k")?[0].expiry;
+    let _: (Option<Change>, bool) = (event.change(), event.is_expiry());
+    let _: u64 = cluster.topics("")?[0].archived_bytes;
+
+    let members: Members = cluster.add_standby(4_u16, "client", "peer", |_: MemberStep| ())?;
+    let _: bool = members.members[0].is_standby;
+    if let Some(StandbyProgress { events_behind, time_behind, can_be_restored, .. }) =
+        members.members[0].standby_progress
+    {
+        let _: (u64, Duration, bool) = (events_behind, time_behind, can_be_restored);
+    }
+    Ok(())
+}
+
+#[expect(dead_code, reason = "it is only compiled")]
+fn read_errors_of_release_0_4(error: Error) {
+    match error {
+        Error::LockLost { text, .. } => drop::<String>(text),
+        Error::TimeTrimmed { time, first_offset, .. } => {
+            drop::<Box<(SystemTime, u64)>>((time, first_offset).into())
+        }
+        Error::MemberVotes { node, .. } => _ = u16::count_ones(node),
+        Error::ChangesDeleted => {}
         _ => {}
     }
 }

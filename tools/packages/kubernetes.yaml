@@ -93,7 +93,7 @@ spec:
                 matchLabels: { app: tercet }
       containers:
         - name: tercet
-          image: registry.example.com/tercet:0.4.0
+          image: registry.example.com/tercet:0.5.0
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: { drop: [ALL] }

@@ -15,7 +15,7 @@ use crate::metrics::names;
 
 /// The cluster versions whose data directories the previous release can read. Releases that know only version 1 can't read
 /// those of this one. Raise the end after each release with a new version.
-const DOWNGRADE_VERSIONS: RangeInclusive<u64> = 2..=7;
+const DOWNGRADE_VERSIONS: RangeInclusive<u64> = 2..=8;
 
 /// The output of `--json`. The outer `None`: without the slowest events. The inner one: they are unknown.
 pub fn status_json(rows: &[Row], slowest: Option<Option<&[SlowEvent]>>) -> Value {

@@ -16,6 +16,7 @@ const RELEASES: &[(&str, &str)] = &[
     ("0.2.0", include_str!("releases/0.2.0.md")),
     ("0.3.0", include_str!("releases/0.3.0.md")),
     ("0.3.1", include_str!("releases/0.3.1.md")),
+    ("0.4.0", include_str!("releases/0.4.0.md")),
 ];
 const TODAY: &str = include_str!("../../../docs/REFERENCE.md");
 

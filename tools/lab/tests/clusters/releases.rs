@@ -1,6 +1,6 @@
 //! Data directories of released programs. Today's program must open, read and continue them.
 //!
-//! Each release adds its own: `TERCET_WRITE_RELEASE=1 cargo test --test clusters releases` writes three files into
+//! Each release adds its own: `TERCET_WRITE_RELEASE=1 cargo test --test clusters releases` writes four files into
 //! `tools/lab/tests/releases/`. Their name is the version, so raise that first. Files of earlier releases never change.
 
 #![allow(clippy::unwrap_used)]
@@ -9,17 +9,18 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde_json::Value;
 use tercet::base::checksum::crc32;
 use tercet::entry::CLUSTER_VERSION_MAX;
-use tercet::{Ack, Event, Publisher, StartAt};
+use tercet::{Ack, Due, Event, Publisher, StartAt};
 use tercet_lab::harness::cluster::{Cluster, Plan};
 use tercet_lab::harness::interrupt::Interrupt;
 use tercet_lab::services::WITH_LEDGER;
 use tercet_lab::services::ledger::{LEDGER, RECEIPTS, TRANSFERS};
 
-use crate::cluster::{LIMIT, TestCluster, run, run_with, wait_for};
+use crate::cluster::{CommandOutput, LIMIT, TestCluster, copy_dir, run, run_with, wait_for};
 
 const SEGMENT_BYTES: u64 = 8 << 20;
 /// Shorter runs of equal bytes are not worth a block of their own.
@@ -306,5 +307,90 @@ fn released_tables_are_continued() {
         assert_eq!(values, [Some(b"1".to_vec()), None, Some(b"3".to_vec())]);
         let offset = prices.put_if("kept", "4", Some(1)).unwrap();
         assert_eq!(prices.get("kept").unwrap().unwrap().offset, offset);
+    }
+}
+
+fn start_archiving() -> TestCluster {
+    TestCluster::start_with(1, |settings| {
+        settings.log.retention_age_ns = Some(1_000_000_000);
+        settings.log.recycles_segments = false;
+    })
+}
+
+fn run_on(cluster: &TestCluster, command: &str) -> CommandOutput {
+    let servers = cluster.servers();
+    let arguments: Vec<&str> = command.split(' ').chain(["--servers", &servers]).collect();
+    run(&arguments).expect_code(0)
+}
+
+/// Packs a node that keeps all topics, and its backup. The orders of bob and cyd are erased, and the second one was delayed. A
+/// consumer has read the first order. A timer and a row with an expiry still wait.
+fn pack_archive() -> Vec<u8> {
+    const CENTURY: Duration = Duration::from_secs(99 * 365 * 86_400);
+    let mut cluster = start_archiving();
+    run_on(&cluster, "topic keep * --forever");
+    run_on(&cluster, "topic keep orders.* --for 2600d");
+    let client = tercet::Cluster::new(&cluster.servers()).unwrap().with_timeout(LIMIT);
+    let mut publisher = client.publisher("shop").unwrap();
+    for key in ["ada", "bob", "cyd", "dan"] {
+        let body = format!("order of {key}");
+        let attributes = [("key", key.as_bytes())];
+        let order = Event::new("orders.new", &body).with_attributes(&attributes);
+        let ack = match key {
+            "cyd" => publisher.publish_later(order, Due::after(Duration::from_millis(1))),
+            _ => publisher.publish(order),
+        };
+        cluster.wait_deleted(ack.unwrap().offset.unwrap());
+    }
+    publisher.publish_later(Event::new("orders.new", "a late order"), Due::after(CENTURY)).unwrap();
+    client.table("sessions").unwrap().put_expiring("ada", "1", CENTURY).unwrap();
+    run_on(&cluster, "subscribe --consumer mailer --topic orders.* --count 1");
+    for key in ["bob", "cyd"] {
+        let erase = format!("topic erase orders.new --key {key} --json");
+        run_on(&cluster, &format!("{erase} --yes"));
+        wait_for("the last copy", || (run_on(&cluster, &erase).json()["is_gone"] == true).then_some(()));
+    }
+    run_on(&cluster, &format!("backup --output {}", cluster.path("backup").display()));
+    assert_eq!(cluster.nodes[0].stop(), Some(0));
+    let mut packed = Vec::new();
+    for name in ["node-1", "backup"] {
+        pack_dir(&cluster.path(""), name, &mut packed);
+    }
+    packed
+}
+
+fn assert_released_archive(cluster: &TestCluster) {
+    let rules = run_on(cluster, "topic keep --json").json()["rules"].clone();
+    assert_eq!([&rules[0]["pattern"], &rules[1]["pattern"]], ["*", "orders.*"]);
+    let orders = run_on(cluster, "subscribe --topic orders.* --until-end");
+    assert_eq!(orders.text(), "order of ada\norder of dan\n");
+    let client = tercet::Cluster::new(&cluster.servers()).unwrap().with_timeout(LIMIT);
+    assert_eq!(client.timers().list("orders.*", 2).unwrap()[0].body, b"a late order");
+    assert!(client.table("sessions").unwrap().get("ada").unwrap().unwrap().expiry.is_some());
+}
+
+#[test]
+fn released_archive_and_its_backup_are_continued() {
+    let releases = list_releases("tests/releases/archive", pack_archive);
+    assert!(!releases.is_empty());
+    for release in releases {
+        println!("{}", release.display());
+        let mut cluster = start_archiving();
+        cluster.nodes[0].kill();
+        fs::remove_dir_all(&cluster.nodes[0].data_dir).unwrap();
+        unpack(&fs::read(&release).unwrap(), &cluster.path(""));
+        cluster.nodes[0].start();
+        assert_released_archive(&cluster);
+        let unread = run_on(&cluster, "subscribe --consumer mailer --topic orders.* --until-end");
+        assert_eq!(unread.text(), "order of dan\n");
+
+        let backup = cluster.path("backup").display().to_string();
+        let copy = cluster.path("copy");
+        copy_dir(&cluster.path("backup"), &copy);
+        run_on(&cluster, &format!("backup --update {backup}"));
+        for input in [backup, copy.display().to_string()] {
+            cluster.restore(&input);
+            assert_released_archive(&cluster);
+        }
     }
 }
