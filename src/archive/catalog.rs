@@ -205,6 +205,7 @@ mod tests {
         let rule = |(first, since): &(u64, u64)| KeepRule {
             pattern: since.to_string(),
             keeping: Keeping { age_ns: 800, first_offset: Offset(*first), since: LogIndex(*since) },
+            raised: LogIndex::ZERO,
         };
         ArchiveRules { index: LogIndex(9), rules: list.iter().map(rule).collect(), ..ArchiveRules::default() }
     }

@@ -36,7 +36,7 @@ pub const NODES_MAX: usize = 7;
 /// The cluster version of a new cluster (decision 0006).
 pub const CLUSTER_VERSION_FIRST: u32 = 1;
 /// The newest cluster version that this build supports.
-pub const CLUSTER_VERSION_MAX: u32 = 8;
+pub const CLUSTER_VERSION_MAX: u32 = 9;
 /// The highest limit of remembered ids of events.
 pub const IDS_MAX: u32 = 1_000_000;
 /// Most attributes of one event.

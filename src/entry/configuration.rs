@@ -1,7 +1,8 @@
 //! The body of a configuration entry: the members and the settings that all nodes of a cluster must share.
 //!
 //! Version 1 has no `producers_names_max`; it counts as zero. Entries have version 3 in cluster version 2, and version 4
-//! from cluster version 3 on, 5 with `ids_max`, 6 with standby nodes, or 7 with an archive. Builds without support for a version
+//! from cluster version 3 on, 5 with `ids_max`, 6 with standby nodes, 7 with an archive, or 8 if its rules have a history.
+//! Builds without support for a version
 //! halt at such an entry. So they never apply the log with the wrong rules (decisions 0003 and 0006).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +12,7 @@ use super::archive::ArchiveRules;
 use super::error::EntryError;
 use super::header::{
     ENTRY_VERSION, ENTRY_VERSION_ADDRESSES, ENTRY_VERSION_ARCHIVE, ENTRY_VERSION_CONSUMERS,
-    ENTRY_VERSION_IDS, ENTRY_VERSION_NAMES, ENTRY_VERSION_STANDBYS,
+    ENTRY_VERSION_HISTORY, ENTRY_VERSION_IDS, ENTRY_VERSION_NAMES, ENTRY_VERSION_STANDBYS,
 };
 use super::names::{decode_name, validate_name};
 use crate::base::address::Address;
@@ -41,6 +42,8 @@ pub const STANDBYS_SINCE: u32 = 8;
 pub const TIMES_SINCE: u32 = 8;
 /// The first cluster version that keeps topics in an archive.
 pub const ARCHIVE_SINCE: u32 = 8;
+/// The first cluster version in which the rules of the archive have a history, and a consumer can pass missing events.
+pub const HISTORY_SINCE: u32 = 9;
 
 layout! {
     pub(super) struct ConfigurationHeader {
@@ -155,6 +158,9 @@ impl Configuration {
         if self.archive.index > LogIndex::ZERO && self.cluster_version < ARCHIVE_SINCE {
             return Err(EntryError::Malformed("this cluster version has no archive"));
         }
+        if self.archive.history.is_some() && self.cluster_version < HISTORY_SINCE {
+            return Err(EntryError::Malformed("the rules of this cluster version have no history"));
+        }
         self.archive.check()
     }
 
@@ -209,6 +215,7 @@ impl Configuration {
     /// The format version that this configuration needs.
     pub(super) fn entry_version(&self) -> u8 {
         match self.producers_names_max {
+            _ if self.archive.history.is_some() => ENTRY_VERSION_HISTORY,
             _ if self.archive.index > LogIndex::ZERO => ENTRY_VERSION_ARCHIVE,
             _ if !self.standbys.is_empty() => ENTRY_VERSION_STANDBYS,
             _ if self.ids_max > 0 => ENTRY_VERSION_IDS,

@@ -26,7 +26,9 @@ pub const ENTRY_VERSION_IDS: u8 = 5;
 pub const ENTRY_VERSION_STANDBYS: u8 = 6;
 /// The format version of a configuration with rules of the archive. Older builds halt at it (decision 0033).
 pub const ENTRY_VERSION_ARCHIVE: u8 = 7;
-pub const ENTRY_VERSION_MAX: u8 = ENTRY_VERSION_ARCHIVE;
+/// The version of a configuration whose rules of the archive have a history.
+pub const ENTRY_VERSION_HISTORY: u8 = 8;
+pub const ENTRY_VERSION_MAX: u8 = ENTRY_VERSION_HISTORY;
 pub const TRAILER_BYTES: usize = 16;
 /// Smallest entry: header and trailer, no body.
 pub const ENTRY_BYTES_MIN: usize = EntryHeader::BYTES + TRAILER_BYTES;

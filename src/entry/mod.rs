@@ -42,14 +42,14 @@ mod view;
 
 pub use advance::{ConsumerPosition, POSITION_ATTRIBUTE, POSITIONS_MAX, PositionsView};
 pub use archive::{
-    ArchiveRules, DEAD_LETTERS_PATTERN, ERASURES_MAX, Erasure, FOREVER_NS, KEEP_RULES_MAX, KeepRule, Keeping,
-    NEVER, Span, is_keep_pattern,
+    ArchiveRules, DEAD_LETTERS_PATTERN, ERASURES_MAX, Erasure, FOREVER_NS, History, KEEP_RULES_MAX, KeepRule,
+    Keeping, NEVER, Passing, REMNANT_NS, Span, Stored, is_keep_pattern,
 };
 pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE};
 pub use batch::BatchAccumulator;
 pub use configuration::{
-    ARCHIVE_SINCE, CONSUMERS_SINCE, Configuration, FILTERS_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member,
-    MemberAddresses, SERVICES_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE,
+    ARCHIVE_SINCE, CONSUMERS_SINCE, Configuration, FILTERS_SINCE, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE,
+    Member, MemberAddresses, SERVICES_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE,
 };
 pub use due::{
     EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, delayed_attributes, encode_delayed,
@@ -94,6 +94,8 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     TopicRow::LAYOUT,
     Keeping::LAYOUT,
     Erasure::LAYOUT,
+    History::LAYOUT,
+    Passing::LAYOUT,
     Span::LAYOUT,
 ];
 

@@ -185,7 +185,7 @@ impl Letters {
             return Ok(BTreeSet::new());
         };
         // The archive can keep letters longer than the log keeps their topics.
-        let first_kept = cluster.subscribe(StartAt::Earliest, topics)?.position().offset;
+        let first_kept = cluster.subscribe_after_gaps(topics)?.position().offset;
         let (range, mut first_sequence) =
             ((StartAt::Offset(first_kept.max(*first)), cluster.last_offset()?.unwrap_or(0)), next_sequence);
         read(cluster, range, topics, |event| {

@@ -45,7 +45,7 @@ impl ArchiveList {
 
     pub fn to_json(&self) -> Value {
         let ArchiveState { rules, log_start, members, .. } = &self.state;
-        let rule = |(at, KeepRule { pattern, keeping }): (usize, &KeepRule)| {
+        let rule = |(at, KeepRule { pattern, keeping, .. }): (usize, &KeepRule)| {
             let (events, bytes) = self.size_of(at).unzip();
             let (age_ms, first_offset) = (to_age_ms(keeping.age_ns), keeping.first_offset.0);
             json!({ "pattern": pattern, "age_ms": age_ms, "first_offset": first_offset, "events": events, "bytes": bytes })

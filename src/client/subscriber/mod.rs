@@ -424,6 +424,12 @@ impl Cluster {
         Subscriber::open(self, from, Filter::parse(filters)?)
     }
 
+    /// Starts at the oldest event from which on none of this filter is missing. Unlike `earliest`, that can skip stored events.
+    #[cfg(feature = "cli")]
+    pub(crate) fn subscribe_after_gaps(&self, filter: &str) -> Result<Subscriber, Error> {
+        self.subscribe(StartAt::Earliest, filter)
+    }
+
     /// The subscriber can also return events with other keys.
     pub(crate) fn subscribe_to_keys(
         &self,

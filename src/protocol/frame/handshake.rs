@@ -60,6 +60,8 @@ pub const FEATURE_DISK_SPACE: u64 = 1 << 21;
 pub const FEATURE_KEY_PREFIX: u64 = 1 << 22;
 /// The node supports cluster version 8, which standby nodes and due times need, and its settings allow it.
 pub const FEATURE_CLUSTER_VERSION_8: u64 = 1 << 23;
+/// The node supports cluster version 9, and its settings allow it. The client knows rules of the archive with a history.
+pub const FEATURE_CLUSTER_VERSION_9: u64 = 1 << 24;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {
@@ -70,7 +72,8 @@ pub const fn cluster_version_features(version: u32) -> u64 {
         5 => cluster_version_features(4) | FEATURE_CLUSTER_VERSION_5,
         6 => cluster_version_features(5) | FEATURE_CLUSTER_VERSION_6,
         7 => cluster_version_features(6) | FEATURE_CLUSTER_VERSION_7,
-        _ => cluster_version_features(7) | FEATURE_CLUSTER_VERSION_8,
+        8 => cluster_version_features(7) | FEATURE_CLUSTER_VERSION_8,
+        _ => cluster_version_features(8) | FEATURE_CLUSTER_VERSION_9,
     }
 }
 
@@ -98,7 +101,8 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_STATE_WRITERS
     | FEATURE_DISK_SPACE
     | FEATURE_KEY_PREFIX
-    | FEATURE_CLUSTER_VERSION_8;
+    | FEATURE_CLUSTER_VERSION_8
+    | FEATURE_CLUSTER_VERSION_9;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.

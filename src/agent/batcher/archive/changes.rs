@@ -51,8 +51,14 @@ pub(super) fn keep(
             let wider = next.rules.iter().filter(|rule| rule.covers(pattern)).map(|rule| rule.keeping);
             let new = Keeping { age_ns, first_offset: place.log_start, since: place.index };
             let oldest = wider.chain([new]).min_by_key(|keeping| keeping.first_offset).unwrap_or(new);
-            next.rules
-                .insert(at, KeepRule { pattern: pattern.to_owned(), keeping: Keeping { age_ns, ..oldest } });
+            next.rules.insert(
+                at,
+                KeepRule {
+                    pattern: pattern.to_owned(),
+                    keeping: Keeping { age_ns, ..oldest },
+                    raised: LogIndex::ZERO,
+                },
+            );
         }
     }
     Ok(())

@@ -14,7 +14,7 @@ use crate::agent::commands::{
 use crate::agent::counter_set::counter_set;
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{LogIndex, NodeId, Offset};
-use crate::entry::{ArchiveRules, Configuration, FOREVER_NS, NEVER, Span};
+use crate::entry::{ArchiveRules, Configuration, FOREVER_NS, HISTORY_SINCE, NEVER, Span};
 use crate::log::DiskErrorKind;
 use crate::metrics::{Counters, names};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
@@ -315,6 +315,9 @@ impl<C: Clock> Batcher<C> {
             return None;
         }
         rules.drop_obsolete(place.log_start);
+        if newest.cluster_version >= HISTORY_SINCE {
+            rules.history = Some(rules.history_or_worst_case());
+        }
         Some(Configuration {
             archive: Arc::new(ArchiveRules { index: place.index, ..rules }),
             ..newest.clone()

@@ -114,7 +114,7 @@ fn warn_of_skipped_archive(cluster: &Cluster, filters: &[&str], from: StartAt, c
     let Some(state) = (from != StartAt::Latest).then(|| quick.archive_state().ok()).flatten() else { return };
     let is_read = |rule: &&KeepRule| {
         let covers = |filter: &&str| {
-            KeepRule { pattern: (*filter).to_owned(), keeping: rule.keeping }.covers(&rule.pattern)
+            KeepRule { pattern: (*filter).to_owned(), ..KeepRule::clone(rule) }.covers(&rule.pattern)
         };
         filters.is_empty() || filters.iter().any(|filter| rule.covers(filter) || covers(filter))
     };

@@ -1,0 +1,324 @@
+//! The rules of the archive: which events the nodes keep after the log has deleted them (decision 0033). They are a part of the
+//! configuration.
+//!
+//! From cluster version 9 on, they have a [`History`] and higher limits. Clients of release 0.4 get them without.
+
+mod rule;
+mod span;
+mod stored;
+
+use self::rule::is_intersection;
+pub use self::rule::{DEAD_LETTERS_PATTERN, FOREVER_NS, KeepRule, Keeping, REMNANT_NS, is_keep_pattern};
+pub use self::span::{NEVER, Span};
+pub use self::stored::{Passing, Stored};
+use super::error::EntryError;
+use crate::base::bytes::{ByteReader, ByteWriter};
+use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
+use crate::base::layout::layout;
+
+/// The rules that users have set. Without a history, remnants count too.
+pub const KEEP_RULES_MAX: usize = 1024;
+/// The bytes of all rules and remnants. With all erasures and lost spans, the configuration then still fits into an entry.
+const RULES_BYTES_MAX: usize = 448 << 10;
+pub const ERASURES_MAX: usize = 16_384;
+pub const LOST_SPANS_MAX: usize = 4096;
+const LOST_SPANS_WITHOUT_HISTORY_MAX: usize = 64;
+/// The stored number of rules has this bit if a history follows.
+const HAS_HISTORY: u16 = 1 << 15;
+
+layout! {
+    /// It names events only by hashes, so that it doesn't keep a key that was erased.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+    pub struct Erasure {
+        /// CRC32 of the topic.
+        pub topic_crc: u32;
+        /// The first bytes of the SHA-256 of the topic, a zero byte, and one of: the byte 1; the byte 2 and a key; the byte 3 and an offset.
+        pub selector: [u8; 16];
+        /// Only events before this offset are erased.
+        pub before: Offset;
+        /// The index of the first rules that have it.
+        pub since: LogIndex;
+    }
+}
+
+layout! {
+    /// Each field is the index of earlier rules, or 0.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+    pub struct History {
+        /// The last ones that have deleted events by removing a rule.
+        pub stopped: LogIndex;
+        /// The last ones that have given up a span.
+        pub given_up: LogIndex;
+        /// The `since` of the newest erasure that was dropped while earlier events are kept. A file that is not clean up to this index
+        /// can have erased events.
+        pub forgotten: LogIndex;
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct ArchiveRules {
+    /// The index of the entry that has last changed them. Zero: there have never been any.
+    pub index: LogIndex,
+    /// Ordered by pattern.
+    pub rules: Vec<KeepRule>,
+    /// The oldest one is first.
+    pub erasures: Vec<Erasure>,
+    /// The parts that no node had, and that an operator has given up. They are in order.
+    pub lost: Vec<Span>,
+    /// `None`: they were last changed before cluster version 9.
+    pub history: Option<History>,
+}
+
+/// The parts of a filter, as in a request.
+fn split_filter(filter: &str) -> impl Iterator<Item = &str> {
+    filter.split(' ').map(|part| if part.is_empty() { "*" } else { part })
+}
+
+impl ArchiveRules {
+    /// The first event that any rule keeps, or [`NEVER`].
+    pub fn first_offset(&self) -> Offset {
+        self.rules.iter().map(|rule| rule.keeping.first_offset).min().unwrap_or(NEVER)
+    }
+
+    fn first_offset_of(&self, is_chosen: impl Fn(&KeepRule) -> bool) -> Offset {
+        let chosen = self.rules.iter().filter(|rule| is_chosen(rule));
+        chosen.map(|rule| rule.keeping.first_offset).min().unwrap_or(NEVER)
+    }
+
+    /// The offset from which on the events of a topic are kept, or [`NEVER`].
+    pub fn keeps_topic_from(&self, topic: &str) -> Offset {
+        self.first_offset_of(|rule| rule.matches(topic))
+    }
+
+    /// The same for all topics of a filter, as in a request.
+    pub fn keeps_filter_from(&self, filter: &str) -> Offset {
+        split_filter(filter).map(|part| self.first_offset_of(|rule| rule.covers(part))).max().unwrap_or(NEVER)
+    }
+
+    /// The first offset from `offset` on at which a reader of this filter can start in the archive. Zero asks for the earliest one
+    /// that no lost part follows.
+    pub fn find_start(&self, filter: &str, offset: Offset) -> Offset {
+        let is_earliest = offset == Offset::ZERO;
+        let pass = |offset: Offset, lost: &Span| {
+            if is_earliest || lost.contains(offset) { offset.max(lost.next) } else { offset }
+        };
+        self.lost.iter().fold(self.keeps_filter_from(filter).max(offset), pass)
+    }
+
+    /// The longest age of the rules that cover this topic or pattern.
+    pub fn find_age_ns(&self, pattern: &str) -> Option<u64> {
+        self.rules.iter().filter(|rule| rule.covers(pattern)).map(|rule| rule.keeping.age_ns).max()
+    }
+
+    /// The shortest age of the rules that keep events before this offset.
+    pub fn shortest_age_ns(&self, next: Offset) -> u64 {
+        let reaching = self.rules.iter().filter(|rule| rule.keeping.first_offset < next);
+        // A wider rule can only make an age longer.
+        reaching.fold(FOREVER_NS, |shortest_ns, rule| match rule.keeping.age_ns < shortest_ns {
+            true => self.find_age_ns(&rule.pattern).map_or(shortest_ns, |age_ns| age_ns.min(shortest_ns)),
+            false => shortest_ns,
+        })
+    }
+
+    /// From this offset on, a file that was written under the rules of this index can lack events that are kept now.
+    pub fn find_incomplete(&self, written: LogIndex) -> Offset {
+        self.first_offset_of(|rule| rule.keeping.since > written)
+    }
+
+    /// Without a history, the last change may have deleted anything.
+    pub fn history_or_worst_case(&self) -> History {
+        let worst_case = History { stopped: self.index, given_up: self.index, forgotten: LogIndex::ZERO };
+        self.history.unwrap_or(worst_case)
+    }
+
+    /// Forgets the erasures and losses that concern no event any more. The log begins at `log_start`.
+    pub fn drop_obsolete(&mut self, log_start: Offset) {
+        let first = self.first_offset().min(log_start);
+        self.erasures.retain(|erasure| erasure.before > first);
+        self.lost.retain(|lost| lost.next > first);
+    }
+
+    /// Adds to the parts that are given up. Afterwards, check that the rules are [within their limits](Self::is_within_limits).
+    pub fn give_up(&mut self, spans: &[Span]) {
+        self.lost.extend(spans);
+        self.lost.sort_unstable();
+        let all = Span::new(Offset(1), NEVER);
+        let intact = all.without(self.lost.iter().copied());
+        self.lost = all.without(intact);
+    }
+
+    /// Whether an entry can store them.
+    pub fn is_within_limits(&self) -> bool {
+        let rule_bytes = |rule: &KeepRule| Keeping::BYTES + 1 + rule.pattern.len() + size_of::<LogIndex>();
+        let has_space = match self.history {
+            Some(_) => self.rules.iter().map(rule_bytes).sum::<usize>() <= RULES_BYTES_MAX,
+            None => self.rules.len() <= KEEP_RULES_MAX && self.lost.len() <= LOST_SPANS_WITHOUT_HISTORY_MAX,
+        };
+        has_space && self.erasures.len() <= ERASURES_MAX && self.lost.len() <= LOST_SPANS_MAX
+    }
+
+    /// The rules as a client of release 0.4 can decode them. They can promise fewer events than these, but never more.
+    pub fn without_history(&self) -> Self {
+        let mut released = Self { history: None, ..self.clone() };
+        released.rules.retain(|rule| is_keep_pattern(&rule.pattern));
+        let mut excess = released.rules.len().saturating_sub(KEEP_RULES_MAX);
+        released.rules.retain(|rule| {
+            let is_dropped = excess > 0 && rule.is_remnant();
+            excess -= usize::from(is_dropped);
+            !is_dropped
+        });
+        for rule in &mut released.rules {
+            rule.raised = LogIndex::ZERO;
+            if rule.is_remnant() {
+                rule.keeping.age_ns = self.find_age_ns(&rule.pattern).unwrap_or(REMNANT_NS);
+            }
+        }
+        let excess = released.lost.len().saturating_sub(LOST_SPANS_WITHOUT_HISTORY_MAX);
+        if excess > 0 {
+            released.lost[excess].first = released.lost[0].first;
+            released.lost.drain(..excess);
+        }
+        released
+    }
+
+    pub(super) fn check(&self) -> Result<(), EntryError> {
+        let is_valid_rule = |rule: &KeepRule| match self.history {
+            Some(_) => is_keep_pattern(&rule.pattern) || is_intersection(&rule.pattern),
+            None => is_keep_pattern(&rule.pattern) && rule.raised == LogIndex::ZERO,
+        };
+        let is_valid = self.is_within_limits()
+            && self.rules.iter().all(is_valid_rule)
+            && self.rules.is_sorted_by(|one, next| one.pattern < next.pattern)
+            && self.lost.is_sorted_by(|one, next| one.next <= next.first)
+            && self.index.0 <= COUNTER_MAX
+            && (self.index > LogIndex::ZERO || *self == Self::default());
+        is_valid.then_some(()).ok_or(EntryError::Malformed("the rules of the archive"))
+    }
+
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u64(self.index.0);
+        out.put_u16(self.rules.len() as u16 | self.history.map_or(0, |_| HAS_HISTORY));
+        out.put_u16(self.erasures.len() as u16);
+        out.put_u16(self.lost.len() as u16);
+        for rule in &self.rules {
+            out.put(&rule.keeping.encode());
+            put_name(out, &rule.pattern);
+        }
+        out.extend(self.erasures.iter().flat_map(Erasure::encode));
+        out.extend(self.lost.iter().flat_map(Span::encode));
+        if let Some(history) = self.history {
+            out.put(&history.encode());
+            self.rules.iter().for_each(|rule| out.put_u64(rule.raised.0));
+        }
+    }
+
+    pub fn parse(reader: &mut ByteReader<'_>) -> Result<Self, EntryError> {
+        let mut parsed = Self { index: LogIndex(reader.u64()?), ..Self::default() };
+        let rule_count = reader.u16()?;
+        let erasure_count = reader.u16()?;
+        let lost_count = reader.u16()?;
+        for _ in 0..rule_count & !HAS_HISTORY {
+            let keeping = Keeping::parse(reader)?;
+            let pattern = read_name(reader)?.to_owned();
+            parsed.rules.push(KeepRule { pattern, keeping, raised: LogIndex::ZERO });
+        }
+        parsed.erasures = (0..erasure_count).map(|_| Erasure::parse(reader)).collect::<Result<_, _>>()?;
+        parsed.lost = (0..lost_count).map(|_| Span::parse(reader)).collect::<Result<_, _>>()?;
+        if rule_count & HAS_HISTORY != 0 {
+            parsed.history = Some(History::parse(reader)?);
+            for rule in &mut parsed.rules {
+                rule.raised = LogIndex(reader.u64()?);
+            }
+        }
+        parsed.check().map(|()| parsed)
+    }
+}
+
+pub(super) fn put_name(out: &mut Vec<u8>, name: &str) {
+    out.put_u8(name.len() as u8);
+    out.put(name.as_bytes());
+}
+
+pub(super) fn read_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, EntryError> {
+    let bytes = reader.u8()?;
+    str::from_utf8(reader.take(bytes.into())?).map_err(|_| EntryError::Malformed("a topic is not UTF-8"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        ArchiveRules, ByteReader, History, KEEP_RULES_MAX, KeepRule, Keeping, LogIndex, NEVER, Offset,
+        REMNANT_NS, Span,
+    };
+
+    pub(super) fn spans(list: &[(u64, u64)]) -> Vec<Span> {
+        list.iter().map(|(first, next)| Span::new(Offset(*first), Offset(*next))).collect()
+    }
+
+    pub(super) fn rules() -> ArchiveRules {
+        let rule = |(pattern, first): (&str, u64)| KeepRule {
+            pattern: pattern.to_owned(),
+            keeping: Keeping { age_ns: first, first_offset: Offset(first), since: LogIndex(first) },
+            raised: LogIndex::ZERO,
+        };
+        let rules = [("*.dead-letter", 40), ("fills", 30), ("orders.*", 20), ("orders.new", 10), ("t*", 5)];
+        ArchiveRules { index: LogIndex(50), rules: rules.map(rule).into(), ..ArchiveRules::default() }
+    }
+
+    #[test]
+    fn filter_is_kept_from_its_latest_part() {
+        for (filter, first) in [
+            ("orders.new", Offset(10)),
+            ("orders.n*", Offset(20)),
+            ("orders.new fills", Offset(30)),
+            ("payer.dead-letter", Offset(40)),
+            ("orders*", NEVER),
+            ("fills*", NEVER),
+            ("fills prices", NEVER),
+            ("tercet.later.*", NEVER),
+            ("", NEVER),
+        ] {
+            assert_eq!(rules().keeps_filter_from(filter), first, "{filter}");
+        }
+        assert_eq!([29, 30, 40].map(|index| rules().find_incomplete(LogIndex(index)).0), [30, 40, NEVER.0]);
+    }
+
+    #[test]
+    fn losses_are_joined_and_passed() {
+        let mut rules = rules();
+        rules.give_up(&spans(&[(60, 70), (25, 35)]));
+        rules.give_up(&spans(&[(35, 38), (65, 66)]));
+        assert_eq!(rules.lost, spans(&[(25, 38), (60, 70)]));
+        assert_eq!(
+            [0, 1, 59, 60].map(|offset| rules.find_start("fills", Offset(offset)).0),
+            [70, 38, 59, 70]
+        );
+        assert_encodes(&rules);
+    }
+
+    fn assert_encodes(rules: &ArchiveRules) {
+        let mut bytes = Vec::new();
+        rules.encode(&mut bytes);
+        assert_eq!(ArchiveRules::parse(&mut ByteReader::new(&bytes)).as_ref(), Ok(rules));
+    }
+
+    #[test]
+    fn released_clients_get_rules_within_their_limits() {
+        let mut rules = rules();
+        rules.history = Some(History { stopped: LogIndex(1), given_up: LogIndex(2), forgotten: LogIndex(3) });
+        let keeping = Keeping { age_ns: REMNANT_NS, ..rules.rules[0].keeping };
+        let numbered = (0..KEEP_RULES_MAX).map(|number| format!("t{number:04}"));
+        let patterns = ["t*.dead-letter".to_owned()].into_iter().chain(numbered);
+        rules.rules.extend(patterns.map(|pattern| KeepRule { pattern, keeping, raised: LogIndex(7) }));
+        let lost = spans(&Vec::from_iter((1..=100).map(|number| (10 * number, 10 * number + 1))));
+        rules.give_up(&lost);
+        assert_eq!(rules.lost, lost, "intact events between them are not given up");
+        assert_encodes(&rules);
+
+        let released = rules.without_history();
+        assert_encodes(&released);
+        assert_eq!(released.rules[..5], rules.rules[..5]);
+        assert_eq!(released.rules[5].keeping.age_ns, 5, "the age of t*");
+        assert!(lost.iter().all(|span| span.without(released.lost.iter().copied()).is_empty()));
+    }
+}

@@ -1,0 +1,139 @@
+//! What a reader of a filter can get before the log's start.
+//!
+//! The archive can have some of a filter's topics and lack others, and it can lack spans that were given up. So no single offset
+//! stands for 'earliest': from the first stored event on, others are missing; after the last missing one, stored events are skipped.
+//! A reader therefore starts at the first stored event, and carries a [`Passing`]. That lets it pass exactly what was missing when it
+//! began. An event that goes missing later is an error, as for any reader.
+
+use super::{ArchiveRules, KeepRule, NEVER, Span, split_filter};
+use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
+use crate::base::layout::layout;
+
+layout! {
+    /// The missing events that a reader passes.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+    pub struct Passing {
+        /// It passes missing events only before this offset. 0: it passes none.
+        pub before: Offset;
+        /// It passes no event that later rules than those of this index have deleted or given up.
+        pub rules_index: LogIndex;
+    }
+}
+
+impl Passing {
+    pub const NONE: Self = Self { before: Offset::ZERO, rules_index: LogIndex::ZERO };
+    /// For a reader of one topic: it passes each span that is given up, whenever that happens.
+    pub const LOSSES: Self = Self { before: NEVER, rules_index: LogIndex(COUNTER_MAX) };
+}
+
+/// The stored events of a filter, from some offset on.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Stored {
+    /// No earlier one is stored.
+    pub first: Offset,
+    /// A reader that starts there needs this. `NONE`: no later event is missing.
+    pub passing: Passing,
+    /// The spans that are given up, and that may have had such events.
+    pub lost: Vec<Span>,
+}
+
+impl ArchiveRules {
+    fn overlapping<'a>(&'a self, filter: &'a str) -> impl Iterator<Item = &'a KeepRule> {
+        self.rules.iter().filter(|rule| split_filter(filter).any(|part| rule.overlaps(part)))
+    }
+
+    /// The offset from which on any topic of a filter is kept, or [`NEVER`].
+    pub fn keeps_any_from(&self, filter: &str) -> Offset {
+        self.overlapping(filter).map(|rule| rule.keeping.first_offset).min().unwrap_or(NEVER)
+    }
+
+    /// The stored events of a filter from `offset` on. The log begins at `log_start`.
+    pub fn find_stored(&self, filter: &str, offset: Offset, log_start: Offset) -> Stored {
+        let archived = Span::new(self.keeps_any_from(filter).max(offset), log_start);
+        let lost = self.lost.iter().map(|lost| lost.clip(archived)).filter(|lost| !lost.is_empty());
+        let intact = archived.without(self.lost.iter().copied());
+        let first = intact.first().map_or(log_start.max(offset), |part| part.first);
+        let complete_from = self.find_start(filter, Offset::ZERO).min(log_start);
+        let passing = match first < complete_from {
+            true => Passing { before: complete_from, rules_index: self.index },
+            false => Passing::NONE,
+        };
+        Stored { first, passing, lost: lost.collect() }
+    }
+
+    /// The part from `offset` on in which a reader of this filter may pass the missing events. It can be empty.
+    pub fn find_passable(&self, filter: &str, offset: Offset, passing: Passing) -> Span {
+        let nothing = Span::new(offset, offset);
+        let is_later = |index: LogIndex| index > passing.rules_index;
+        let history = self.history_or_worst_case();
+        if offset >= passing.before || offset < self.keeps_any_from(filter) || is_later(history.stopped) {
+            return nothing;
+        }
+        let has_overtaken = |rule: &KeepRule| {
+            let kept_from = self.first_offset_of(|wider| wider.covers(&rule.pattern));
+            is_later(rule.raised) && kept_from > offset
+        };
+        if self.overlapping(filter).any(has_overtaken) {
+            return nothing;
+        }
+        let new_loss =
+            self.lost.iter().find(|lost| lost.next > offset).filter(|_| is_later(history.given_up));
+        let end = new_loss.map_or(passing.before, |lost| lost.first.clamp(offset, passing.before));
+        Span::new(offset, end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::History;
+    use super::super::tests::{rules, spans};
+    use super::{ArchiveRules, LogIndex, Offset, Passing, Stored};
+
+    const LOG_START: Offset = Offset(100);
+
+    fn with_history() -> ArchiveRules {
+        ArchiveRules { history: Some(History::default()), ..rules() }
+    }
+
+    #[test]
+    fn reader_starts_at_the_first_stored_event() {
+        let mut rules = with_history();
+        rules.lost = spans(&[(28, 33), (60, 70)]);
+        for (filter, offset, first, before, lost) in [
+            ("prices", 0, 100, 0, &[][..]),
+            ("fills", 0, 33, 70, &[(30, 33), (60, 70)]),
+            ("fills", 65, 70, 0, &[(65, 70)]),
+            ("orders.* prices", 0, 10, 100, &[(28, 33), (60, 70)]),
+            ("pay*", 0, 40, 100, &[(60, 70)]),
+            ("fills", 120, 120, 0, &[]),
+        ] {
+            let rules_index = if before > 0 { rules.index } else { LogIndex::ZERO };
+            let passing = Passing { before: Offset(before), rules_index };
+            let expected = Stored { first: Offset(first), passing, lost: spans(lost) };
+            assert_eq!(rules.find_stored(filter, Offset(offset), LOG_START), expected, "{filter}");
+        }
+    }
+
+    #[test]
+    fn reader_passes_only_what_was_missing_at_its_start() {
+        const FILTER: &str = "fills orders.new prices";
+        let passing = with_history().find_stored(FILTER, Offset::ZERO, LOG_START).passing;
+        let end = |rules: &ArchiveRules, offset| rules.find_passable(FILTER, Offset(offset), passing).next.0;
+        let later = LogIndex(60);
+        let mut rules = ArchiveRules { index: later, ..with_history() };
+        assert_eq!([9, 10, 99, 100].map(|offset| end(&rules, offset)), [9, 100, 100, 100]);
+
+        rules.rules[1].keeping.first_offset = Offset(50);
+        rules.rules[1].raised = later;
+        assert_eq!([10, 49, 50].map(|offset| end(&rules, offset)), [10, 49, 100], "fills have aged");
+
+        rules.lost = spans(&[(60, 70)]);
+        rules.history = Some(History { given_up: later, ..History::default() });
+        assert_eq!([50, 65, 70].map(|offset| end(&rules, offset)), [60, 65, 100]);
+
+        for history in [Some(History { stopped: later, ..History::default() }), None] {
+            rules.history = history;
+            assert_eq!(end(&rules, 70), 70);
+        }
+    }
+}
