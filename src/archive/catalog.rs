@@ -6,13 +6,13 @@
 use std::cmp::Reverse;
 
 use super::ArchiveLimits;
-use super::file::FileHeader;
-use super::runs::find_removals;
+use super::file::{FileHeader, FileName};
+use super::sieve::{find_forgotten, find_removals};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchiveRules, NEVER, Span};
 
-/// A merged file spans at most this part of the shortest age, because its events are deleted together.
-const MERGED_AGE_PARTS: u64 = 8;
+/// A merged file spans at most this part of the shortest age, so that its events can be deleted together.
+pub(super) const MERGED_AGE_PARTS: u64 = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Proof {
@@ -31,13 +31,40 @@ pub(super) struct File {
     pub holes: Vec<Span>,
     /// It has no event that the rules of this index remove.
     pub clean_index: LogIndex,
+    /// The clean index in its name. Only this one survives a restart.
+    pub named_index: LogIndex,
     /// It is to be written again.
     pub is_outdated: bool,
+    /// Together with the next file, it has too many topics for a merge.
+    pub is_full: bool,
 }
 
 impl File {
-    pub const fn new(header: FileHeader, proof: Proof) -> Self {
-        Self { header, proof, holes: Vec::new(), clean_index: header.oldest_rules, is_outdated: false }
+    /// Without a clean index in the name, nothing is known: release 0.4 has left the rows of timers in the files that it wrote.
+    pub const fn new(name: FileName, proof: Proof) -> Self {
+        Self {
+            header: name.header,
+            proof,
+            holes: Vec::new(),
+            clean_index: name.clean_index,
+            named_index: name.clean_index,
+            is_outdated: false,
+            is_full: false,
+        }
+    }
+
+    pub const fn name(&self) -> FileName {
+        FileName { header: self.header, clean_index: self.named_index }
+    }
+
+    /// A later index than that of the rules is from a log that was given up, and says nothing.
+    pub fn clean_index_under(&self, rules: &ArchiveRules) -> LogIndex {
+        if self.clean_index > rules.index { LogIndex::ZERO } else { self.clean_index }
+    }
+
+    /// It can have erased events that the rules no longer name. So its span counts as a gap.
+    pub fn is_refused(&self, rules: &ArchiveRules) -> bool {
+        self.header.has_events() && self.clean_index < find_forgotten(rules)
     }
 
     /// The events that belong to this cluster's log.
@@ -78,7 +105,8 @@ impl Catalog {
     /// Files in which nothing has changed stay clean.
     pub fn change_rules(&mut self, old: &ArchiveRules, new: &ArchiveRules) {
         let removals = find_removals(old, new);
-        for file in self.files.iter_mut().filter(|file| file.clean_index == old.index) {
+        let knows_all_removals = find_forgotten(new) <= old.index;
+        for file in self.files.iter_mut().filter(|file| knows_all_removals && file.clean_index == old.index) {
             if removals.iter().all(|span| span.clip(file.header.span()).is_empty()) {
                 file.clean_index = new.index;
             }
@@ -86,20 +114,19 @@ impl Catalog {
         self.choose(new);
     }
 
+    /// Files from later rules than the committed ones belong to a log that was given up. They are written again.
+    pub fn distrust_later_rules(&mut self, rules: &ArchiveRules) {
+        for file in &mut self.files {
+            if file.name().newest_rules().max(file.clean_index) > rules.index {
+                file.is_outdated = true;
+                file.clean_index = file.clean_index.min(find_forgotten(rules));
+            }
+        }
+    }
+
     /// Call this after each change of the files.
     pub fn choose(&mut self, rules: &ArchiveRules) {
-        let (kept, mut offers) = (Span::new(rules.first_offset(), NEVER), Vec::new());
-        let mut complete = (LogIndex::ZERO, rules.find_incomplete(LogIndex::ZERO));
-        for (at, file) in self.files.iter().enumerate() {
-            if complete.0 != file.header.oldest_rules {
-                complete = (file.header.oldest_rules, rules.find_incomplete(file.header.oldest_rules));
-            }
-            let span = file.valid_span().clip(Span::new(kept.first, complete.1));
-            offers.extend(
-                span.without(file.holes.iter().copied()).into_iter().map(|span| Part { span, file: at }),
-            );
-        }
-        offers.sort_by_key(|offer| offer.span.first);
+        let offers = self.list_offers(rules);
         // A file that replaces others reaches at least as far, and wastes less.
         let rank = |Part { span, file }: &&Part| {
             let File { header, is_outdated, holes, .. } = &self.files[*file];
@@ -112,7 +139,9 @@ impl Catalog {
                 header.oldest_rules,
             )
         };
-        let (mut parts, mut next, mut rest) = (Vec::new(), Offset::ZERO, &offers[..]);
+        let mut parts = Vec::new();
+        let mut next = Offset::ZERO;
+        let mut rest = &offers[..];
         while let [first, ..] = rest {
             let start = next.max(first.span.first);
             let (begun, later) = rest.split_at(rest.partition_point(|offer| offer.span.first <= start));
@@ -122,12 +151,31 @@ impl Catalog {
             }
             rest = later;
         }
-        let lacking = kept.without(parts.iter().map(|part| part.span));
+        let lacking = Span::new(rules.first_offset(), NEVER).without(parts.iter().map(|part| part.span));
         self.gaps = lacking.into_iter().flat_map(|gap| gap.without(rules.lost.iter().copied())).collect();
         self.parts = parts;
     }
 
-    /// The files whose events are all removed or in other files. A damaged one stays until then, because it may be the last copy.
+    /// The spans for which a file has all kept events, ordered by their first offsets. They can overlap.
+    fn list_offers(&self, rules: &ArchiveRules) -> Vec<Part> {
+        let first_kept = rules.first_offset();
+        let mut offers = Vec::new();
+        // Neighbours often have the same rules.
+        let mut written = LogIndex::ZERO;
+        let mut complete = Span::new(first_kept, rules.find_incomplete(written));
+        for (at, file) in self.files.iter().enumerate().filter(|(_, file)| !file.is_refused(rules)) {
+            if written != file.header.oldest_rules {
+                written = file.header.oldest_rules;
+                complete.next = rules.find_incomplete(written);
+            }
+            let intact = file.valid_span().clip(complete).without(file.holes.iter().copied());
+            offers.extend(intact.into_iter().map(|span| Part { span, file: at }));
+        }
+        offers.sort_by_key(|offer| offer.span.first);
+        offers
+    }
+
+    /// The files whose events are all removed or in other files. A damaged or refused one stays until then, because it may be the last copy.
     pub fn find_obsolete(&self, count_max: usize) -> Vec<usize> {
         let mut is_used = vec![false; self.files.len()];
         self.parts.iter().for_each(|part| is_used[part.file] = true);
@@ -138,11 +186,16 @@ impl Catalog {
         obsolete.map(|(at, _)| at).take(count_max).collect()
     }
 
-    /// The files from which the rules may remove events.
+    /// Files from which the rules may remove events. Those that have waited longest come first, so new erasures starve none.
     pub fn find_unchecked(&self, rules: &ArchiveRules, count_max: usize) -> Vec<usize> {
-        let used = self.parts.iter().map(|part| (part.file, &self.files[part.file]));
-        let unchecked = used.filter(|(_, file)| file.clean_index != rules.index && !file.is_outdated);
-        unchecked.map(|(at, _)| at).take(count_max).collect()
+        let is_unchecked = |at: &usize| {
+            let file = &self.files[*at];
+            file.clean_index != rules.index && !file.is_outdated && file.holes.is_empty()
+        };
+        let mut unchecked = Vec::from_iter(self.parts.iter().map(|part| part.file).filter(is_unchecked));
+        unchecked.sort_by_key(|at| self.files[*at].clean_index);
+        unchecked.truncate(count_max);
+        unchecked
     }
 
     /// A part whose file has other events too.
@@ -158,41 +211,40 @@ impl Catalog {
             .map(|part| part.span)
     }
 
-    /// Neighbours before this offset that should be one file.
-    pub fn find_merge(&self, before: Offset, rules: &ArchiveRules, limits: &ArchiveLimits) -> Option<Span> {
+    /// Neighbours before this offset that should be one file, unless they have too many different topics.
+    pub fn find_merge(
+        &self,
+        before: Offset,
+        rules: &ArchiveRules,
+        limits: &ArchiveLimits,
+    ) -> Option<&[Part]> {
         let parts = &self.parts[..self.parts.partition_point(|part| part.span.next <= before)];
-        let header = |part: &Part| &self.files[part.file].header;
-        parts.windows(limits.merge_count).find_map(|parts| {
-            let (first, last) = (&parts[0], parts.last()?);
-            let span = Span::new(first.span.first, last.span.next);
-            let sum = |bytes: fn(&FileHeader) -> u64| parts.iter().map(header).map(bytes).sum::<u64>();
-            let time_ns = header(last).last_time_ns.saturating_sub(header(first).first_time_ns);
-            let fits = sum(|header| header.file_bytes) <= limits.merged_bytes
-                && sum(|header| header.directory_bytes.into()) <= limits.rows_bytes as u64
-                && parts.is_sorted_by(|one, next| one.span.next == next.span.first)
-                && time_ns <= rules.shortest_age_ns(span.next) / MERGED_AGE_PARTS;
-            fits.then_some(span)
+        let file_of = |part: &Part| &self.files[part.file];
+        parts.windows(limits.merge_count).find(|parts| {
+            let [first, .., last] = parts else { return false };
+            let bytes = parts.iter().map(|part| file_of(part).header.file_bytes).fold(0, u64::saturating_add);
+            let time_ns =
+                file_of(last).header.last_time_ns.saturating_sub(file_of(first).header.first_time_ns);
+            bytes <= limits.merged_bytes
+                && parts.is_sorted_by(|one, next| one.span.next == next.span.first && !file_of(one).is_full)
+                && time_ns <= rules.shortest_age_ns(last.span.next) / MERGED_AGE_PARTS
         })
     }
 
-    /// For each rule: the offset before which its events are too old at this log time.
-    pub fn find_aged(&self, rules: &ArchiveRules, log_time_ns: u64) -> Vec<Offset> {
-        let find = |pattern: &str| {
-            let oldest_ns = log_time_ns.checked_sub(rules.find_age_ns(pattern)?)?;
-            let aged =
-                self.parts.partition_point(|part| self.files[part.file].header.last_time_ns < oldest_ns);
-            let last = self.parts[..aged].last()?;
-            // The times are in order, except in files that were copied from merged ones.
-            (self.files[last.file].header.last_time_ns < oldest_ns).then_some(last.span.next)
-        };
-        rules.rules.iter().map(|rule| find(&rule.pattern).unwrap_or_default()).collect()
+    /// The end of the files whose events are all from before this log time. Zero: there are none.
+    pub fn find_older(&self, log_time_ns: u64) -> Offset {
+        let is_older = |part: &Part| self.files[part.file].header.last_time_ns < log_time_ns;
+        let older = &self.parts[..self.parts.partition_point(is_older)];
+        // The times are in order, except in files that were copied from merged ones.
+        older.last().filter(|last| is_older(last)).map_or(Offset::ZERO, |last| last.span.next)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::{
-        ArchiveLimits, ArchiveRules, Catalog, File, FileHeader, LogIndex, NEVER, Offset, Proof, Span,
+        ArchiveLimits, ArchiveRules, Catalog, File, FileHeader, FileName, LogIndex, NEVER, Offset, Proof,
+        Span,
     };
     use crate::entry::{KeepRule, Keeping};
 
@@ -215,7 +267,8 @@ mod tests {
         let file = |&(first, next, index): &(u64, u64, u64)| {
             let (first_offset, next_offset, oldest_rules) = (Offset(first), Offset(next), LogIndex(index));
             let header = FileHeader { first_offset, next_offset, oldest_rules, ..FileHeader::default() };
-            File::new(FileHeader { first_time_ns: first, last_time_ns: next, ..header }, Proof::Holds)
+            let header = FileHeader { first_time_ns: first, last_time_ns: next, ..header };
+            File::new(FileName { header, clean_index: oldest_rules }, Proof::Holds)
         };
         let mut catalog = Catalog { files: files.iter().map(file).collect(), ..Catalog::default() };
         catalog.choose(rules);
@@ -255,8 +308,9 @@ mod tests {
         let (rules, limits) =
             (rules(&[(1, 1)]), ArchiveLimits { merge_count: 2, ..ArchiveLimits::default() });
         let catalog = catalog(&[(1, 100, 1), (100, 150, 1), (160, 170, 1), (170, 180, 1)], &rules);
-        let merges = [179, 180].map(|before| catalog.find_merge(Offset(before), &rules, &limits));
-        assert_eq!(merges, [None, Some(span(160, 180))]);
-        assert_eq!([5, 900, 901, 971].map(|now_ns| catalog.find_aged(&rules, now_ns)[0].0), [0, 0, 100, 170]);
+        let find_merge =
+            |before| catalog.find_merge(Offset(before), &rules, &limits).map(|parts| parts[0].span);
+        assert_eq!([179, 180].map(find_merge), [None, Some(span(160, 170))]);
+        assert_eq!([0, 100, 101, 171].map(|time_ns| catalog.find_older(time_ns).0), [0, 0, 100, 170]);
     }
 }

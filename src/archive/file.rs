@@ -1,16 +1,17 @@
-//! One file of the archive: a header, compressed blocks of runs, and a directory of the blocks and topics. It never changes. Its name
-//! contains its whole header, so a start opens no file.
+//! One file of the archive: a header, compressed blocks of runs, and a directory of the blocks and topics. Its bytes never change.
+//! Its name contains its whole header, so a start opens no file.
 
+use std::fmt;
 use std::io::IoSlice;
 use std::path::Path;
 
-use super::runs::{Archived, RunWriter};
+use super::runs::{Archived, RunWriter, visit_runs};
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::checksum::crc32;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::layout::layout;
 use crate::base::limits::ENTRY_BYTES_MAX;
-use crate::entry::{ArchivedTopics, Span};
+use crate::entry::{ArchivedTopics, Span, TopicRow};
 use crate::log::{Disk, DiskError, DiskFile};
 
 /// The name of the file that is being written.
@@ -75,28 +76,48 @@ impl FileHeader {
         self.file_bytes > Self::BYTES as u64 + self.directory_bytes as u64
     }
 
-    /// The fields as hexadecimal numbers.
-    pub fn name(&self) -> String {
-        let rest = [
-            self.next_offset.0,
-            self.oldest_rules.0,
-            self.newest_rules.0,
-            self.proof_index.0,
-            self.proof_chain,
-            self.first_time_ns,
-            self.last_time_ns,
-            self.written_unix_ns,
-            self.file_bytes,
-            self.directory_bytes.into(),
-            self.directory_crc.into(),
-        ];
-        rest.iter().fold(format!("{:016x}", self.first_offset.0), |name, number| format!("{name}-{number:x}"))
-    }
-
+    /// The header in the name of a file of the archive.
     pub fn from_name(name: &str) -> Option<Self> {
-        let mut numbers = name.split('-').map(|digits| u64::from_str_radix(digits, 16).ok());
+        FileName::parse(name).map(|name| name.header)
+    }
+}
+
+/// The fields as hexadecimal numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FileName {
+    pub header: FileHeader,
+    /// The file has no event that the rules of this index remove. Only the name has it, so that a rename can raise it. Zero is left
+    /// out, and is the only value before cluster version 9.
+    pub clean_index: LogIndex,
+}
+
+impl fmt::Display for FileName {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let header = &self.header;
+        let rest = [
+            header.next_offset.0,
+            header.oldest_rules.0,
+            header.newest_rules.0,
+            header.proof_index.0,
+            header.proof_chain,
+            header.first_time_ns,
+            header.last_time_ns,
+            header.written_unix_ns,
+            header.file_bytes,
+            header.directory_bytes.into(),
+            header.directory_crc.into(),
+        ];
+        let clean_index = Some(self.clean_index.0).filter(|index| *index > 0);
+        write!(out, "{:016x}", header.first_offset.0)?;
+        rest.into_iter().chain(clean_index).try_for_each(|number| write!(out, "-{number:x}"))
+    }
+}
+
+impl FileName {
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut numbers = text.split('-').map(|digits| u64::from_str_radix(digits, 16).ok());
         let mut next = || numbers.next().flatten();
-        let header = Self {
+        let header = FileHeader {
             first_offset: Offset(next()?),
             next_offset: Offset(next()?),
             oldest_rules: LogIndex(next()?),
@@ -110,10 +131,16 @@ impl FileHeader {
             directory_bytes: next()?.try_into().ok()?,
             directory_crc: next()?.try_into().ok()?,
         };
+        let name = Self { header, clean_index: LogIndex(next().unwrap_or(0)) };
         let is_possible = !header.span().is_empty()
             && header.next_offset <= crate::entry::NEVER
-            && header.file_bytes >= Self::BYTES as u64 + u64::from(header.directory_bytes);
-        (is_possible && header.name() == name).then_some(header)
+            && header.file_bytes >= FileHeader::BYTES as u64 + u64::from(header.directory_bytes);
+        (is_possible && name.to_string() == text).then_some(name)
+    }
+
+    /// The latest rules under which the file was written or checked.
+    pub(super) fn newest_rules(&self) -> LogIndex {
+        self.header.newest_rules.max(self.clean_index)
     }
 }
 
@@ -142,7 +169,7 @@ fn read_checked(file: &impl DiskFile, position: u64, bytes: u32, crc: u32) -> Re
 pub(super) struct Directory {
     pub blocks: Vec<Block>,
     /// Encoded [`ArchivedTopics`].
-    pub rows: Vec<u8>,
+    rows: Vec<u8>,
 }
 
 impl Directory {
@@ -154,14 +181,40 @@ impl Directory {
         let position = header.file_bytes - u64::from(header.directory_bytes);
         let bytes = read_checked(&file, position, header.directory_bytes, header.directory_crc)?;
         let mut reader = ByteReader::new(&bytes);
-        let blocks =
+        let blocks: Option<Vec<_>> =
             reader.u32().ok().and_then(|count| (0..count).map(|_| Block::parse(&mut reader).ok()).collect());
         let rows = reader.rest();
-        match blocks.filter(|_| ArchivedTopics::visit(rows, |_, _, _| ()).is_ok()) {
-            Some(blocks) => Ok(Self { blocks, rows: rows.to_vec() }),
-            None => Err(FileError::Damaged("its directory is not valid".to_owned())),
+        let has_valid_rows = ArchivedTopics::visit(rows, |_, _, _| ()).is_ok();
+        match blocks {
+            Some(blocks) if has_valid_rows && are_blocks_valid(&blocks, header) => {
+                Ok(Self { blocks, rows: rows.to_vec() })
+            }
+            _ => Err(FileError::Damaged("its directory is not valid".to_owned())),
         }
     }
+
+    /// Passes each topic to `take`, with its row and the bytes of its events.
+    pub fn visit_topics<'a>(&'a self, take: impl FnMut(&'a str, TopicRow, u64)) {
+        ArchivedTopics::visit(&self.rows, take).expect("the rows were checked when they were read");
+    }
+
+    /// The place of the first block with events from this offset on.
+    pub fn find_block(&self, offset: Offset) -> usize {
+        self.blocks.partition_point(|block| block.next_offset <= offset)
+    }
+
+    /// The events that are lost if the block at this place is damaged.
+    pub fn span_of(&self, place: usize, header: &FileHeader) -> Span {
+        let before = place.checked_sub(1).map(|before| self.blocks[before].next_offset);
+        Span::new(before.unwrap_or(header.first_offset), self.blocks[place].next_offset)
+    }
+}
+
+fn are_blocks_valid(blocks: &[Block], header: &FileHeader) -> bool {
+    let is_inside = |block: &Block| {
+        header.span().contains(block.next_offset.prev()) && block.position < header.file_bytes
+    };
+    blocks.iter().all(is_inside) && blocks.is_sorted_by(|one, next| one.next_offset < next.next_offset)
 }
 
 /// Readers need only the name of a file. So only this finds damage in the header.
@@ -170,12 +223,40 @@ pub(super) fn check_header(disk: &impl Disk, path: &Path, header: &FileHeader) -
     read_checked(&disk.open(path, false)?, 0, bytes.len() as u32, crc32(&bytes)).map(drop)
 }
 
-pub(super) fn read_block(disk: &impl Disk, path: &Path, block: &Block) -> Result<Vec<u8>, FileError> {
+/// Passes the events of a block to `take`. They must be in this span, and in order.
+pub(super) fn visit_block(
+    disk: &impl Disk,
+    path: &Path,
+    block: &Block,
+    span: Span,
+    mut take: impl FnMut(Archived<'_>),
+) -> Result<(), FileError> {
     let stored = read_checked(&disk.open(path, false)?, block.position, block.stored_bytes, block.block_crc)?;
     let mut runs = vec![0; block.runs_bytes as usize];
-    let is_whole =
-        lz4_flex::block::decompress_into(&stored, &mut runs).is_ok_and(|bytes| bytes == runs.len());
-    is_whole.then_some(runs).ok_or_else(|| FileError::Damaged("a block can't be decompressed".to_owned()))
+    if !lz4_flex::block::decompress_into(&stored, &mut runs).is_ok_and(|bytes| bytes == runs.len()) {
+        return Err(FileError::Damaged("a block can't be decompressed".to_owned()));
+    }
+    let mut rest = span;
+    let mut is_ordered = true;
+    let visited = visit_runs(&runs, |archived| {
+        is_ordered &= rest.contains(archived.offset);
+        if is_ordered {
+            rest.first = archived.offset.next();
+            take(archived);
+        }
+    });
+    visited.map_err(|error| FileError::Damaged(error.to_string()))?;
+    is_ordered.then_some(()).ok_or_else(|| FileError::Damaged("a block has a wrong offset".to_owned()))
+}
+
+/// The block that is being filled.
+#[derive(Default)]
+struct OpenBlock {
+    runs: RunWriter,
+    /// The offset after the last event of the file.
+    next_offset: Offset,
+    /// The latest time at which a leader wrote one of its events.
+    written_unix_ns: u64,
 }
 
 /// Writes the file [`DRAFT_NAME`].
@@ -185,17 +266,23 @@ pub(super) struct FileWriter<F> {
     position: u64,
     blocks: Vec<Block>,
     topics: ArchivedTopics,
-    /// The next block, the offset after its last event, and its latest time.
-    open: (RunWriter, Offset, u64),
+    open: OpenBlock,
     /// The first write that has failed.
     failure: Option<DiskError>,
 }
 
 impl<F: DiskFile> FileWriter<F> {
     pub fn create(disk: &impl Disk<File = F>, dir: &Path, block_bytes: usize) -> Result<Self, DiskError> {
-        let (position, blocks, topics) = (FileHeader::BYTES as u64, Vec::new(), ArchivedTopics::default());
-        let file = disk.recreate(&dir.join(DRAFT_NAME), position)?;
-        Ok(Self { file, block_bytes, position, blocks, topics, open: Default::default(), failure: None })
+        let position = FileHeader::BYTES as u64;
+        Ok(Self {
+            file: disk.recreate(&dir.join(DRAFT_NAME), position)?,
+            block_bytes,
+            position,
+            blocks: Vec::new(),
+            topics: ArchivedTopics::default(),
+            open: OpenBlock::default(),
+            failure: None,
+        })
     }
 
     pub const fn rows_bytes(&self) -> usize {
@@ -204,14 +291,15 @@ impl<F: DiskFile> FileWriter<F> {
 
     /// [`check`](Self::check) returns its errors.
     pub fn push(&mut self, archived: Archived<'_>) {
-        assert!(archived.offset >= self.open.1, "a file has its events in order");
+        assert!(archived.offset >= self.open.next_offset, "a file has its events in order");
         let bytes = archived.event.encoded.len();
-        if self.open.0.len_bytes() + bytes > self.block_bytes {
+        if self.open.runs.len_bytes() + bytes > self.block_bytes {
             self.end_block();
         }
         self.topics.add(archived.event.topic, archived.to_row(), bytes as u64);
-        self.open.0.push(archived);
-        (self.open.1, self.open.2) = (archived.offset.next(), self.open.2.max(archived.written_unix_ns));
+        self.open.runs.push(archived);
+        self.open.next_offset = archived.offset.next();
+        self.open.written_unix_ns = self.open.written_unix_ns.max(archived.written_unix_ns);
     }
 
     pub fn check(&mut self) -> Result<(), DiskError> {
@@ -219,14 +307,14 @@ impl<F: DiskFile> FileWriter<F> {
     }
 
     fn end_block(&mut self) {
-        let runs = self.open.0.take();
+        let runs = self.open.runs.take();
         if runs.is_empty() {
             return;
         }
         let stored = lz4_flex::block::compress(&runs);
         self.blocks.push(Block {
-            next_offset: self.open.1,
-            written_unix_ns: std::mem::take(&mut self.open.2),
+            next_offset: self.open.next_offset,
+            written_unix_ns: std::mem::take(&mut self.open.written_unix_ns),
             position: self.position,
             stored_bytes: stored.len() as u32,
             runs_bytes: runs.len() as u32,

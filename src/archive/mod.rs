@@ -9,9 +9,15 @@
 //! The reader of a node uses it, and so do backups and restores. It has no thread, clock or socket.
 
 mod catalog;
+mod clean;
 mod file;
 mod read;
 mod runs;
+mod sieve;
+#[cfg(test)]
+mod tests;
+mod times;
+mod work;
 mod write;
 
 use std::collections::VecDeque;
@@ -19,12 +25,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use self::catalog::{Catalog, File, Proof};
-pub use self::file::{Block, FileHeader};
+pub use self::clean::ErasureLimits;
+pub use self::file::{Block, FileHeader, FileName};
 pub use self::read::ArchiveError;
 use self::read::Opened;
-pub use self::runs::{Archived, Erased, RunWriter, Sieve, visit_runs};
-use self::write::Work;
-pub use self::write::{LogSource, Step};
+pub use self::runs::{Archived, RunWriter, visit_runs};
+pub use self::sieve::{Erased, Sieve};
+use self::times::Moment;
+use self::work::Work;
+pub use self::work::{LogSource, Step};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchiveRules, NEVER, Span};
 use crate::log::{Disk, DiskError, DiskErrorKind, LogReader, ReadError};
@@ -45,10 +54,11 @@ pub struct ArchiveLimits {
     /// This many neighbours are merged, if they have at most `merged_bytes` together.
     pub merge_count: usize,
     pub merged_bytes: u64,
-    /// Bytes of the log that one step reads.
+    /// Bytes of the log, or of archived events, that one step reads.
     pub step_bytes: u64,
     /// The pause between two scrubs.
     pub scrub_pause_ns: u64,
+    pub erasures: ErasureLimits,
 }
 
 impl Default for ArchiveLimits {
@@ -60,6 +70,7 @@ impl Default for ArchiveLimits {
             merged_bytes: 64 << 20,
             step_bytes: 1 << 20,
             scrub_pause_ns: 24 * 3600 * crate::base::clock::NS_PER_S,
+            erasures: ErasureLimits::default(),
         }
     }
 }
@@ -76,6 +87,10 @@ pub struct Archive<D: Disk> {
     work: Work<D::File>,
     /// The number of damaged parts that were found.
     damage_count: u64,
+    /// Damage that was found outside of a step or a read. The next step returns it.
+    unreported_damage: Option<String>,
+    /// The latest one that a node has told it.
+    now: Option<Moment>,
 }
 
 impl<D: Disk> Archive<D> {
@@ -91,6 +106,8 @@ impl<D: Disk> Archive<D> {
             opened: VecDeque::new(),
             work: Work::default(),
             damage_count: 0,
+            unreported_damage: None,
+            now: None,
         }
     }
 
@@ -111,7 +128,8 @@ impl<D: Disk> Archive<D> {
         if rules != *self.rules() {
             self.catalog.change_rules(self.sieve.rules(), &rules);
             self.sieve = Sieve::new(rules);
-            self.work.note_rules(self.sieve.rules());
+            self.work.may_be_untidy = true;
+            self.adapt_draft();
         }
     }
 
@@ -125,15 +143,13 @@ impl<D: Disk> Archive<D> {
                 Err(error) if error.kind() == DiskErrorKind::NotFound => Vec::new(),
                 names => names?,
             };
-            let open = |header: FileHeader| {
-                File::new(
-                    header,
-                    if header.proof_index < first.0 { Proof::Holds } else { Proof::Pending(first.1) },
-                )
+            let (first_index, first_offset) = first;
+            let open = |name: FileName| {
+                let is_before_log = name.header.proof_index < first_index;
+                File::new(name, if is_before_log { Proof::Holds } else { Proof::Pending(first_offset) })
             };
-            self.catalog.files =
-                names.iter().filter_map(|name| FileHeader::from_name(name)).map(open).collect();
-            self.work.begin(!names.is_empty());
+            self.catalog.files = names.iter().filter_map(|name| FileName::parse(name)).map(open).collect();
+            self.work.is_synced = names.is_empty();
             self.is_loaded = true;
             self.note_files();
         }
@@ -142,12 +158,13 @@ impl<D: Disk> Archive<D> {
 
     fn note_files(&mut self) {
         self.catalog.choose(self.sieve.rules());
-        self.work.note_files();
+        self.work.may_be_untidy = true;
+        self.work.has_pending_proofs = true;
     }
 
-    /// The newest rules under which a file was written. With older ones, readers would miss its removed events in silence.
+    /// The newest rules under which a file was written or checked. With older ones, readers would miss its removed events in silence.
     pub fn newest_rules(&self) -> LogIndex {
-        self.catalog.files.iter().map(|file| file.header.newest_rules).max().unwrap_or_default()
+        self.catalog.files.iter().map(|file| file.name().newest_rules()).max().unwrap_or_default()
     }
 
     /// The log has lost its entries from this index on. Only an accepted loss does that to entries that were archived.
@@ -207,31 +224,26 @@ impl<D: Disk> Archive<D> {
         self.catalog.gaps()
     }
 
-    /// For each rule: the offset before which its events are too old at this log time.
-    pub fn find_aged(&self, log_time_ns: u64) -> Vec<Offset> {
-        self.catalog.find_aged(self.rules(), log_time_ns)
-    }
-
     /// The number of its files, and their bytes.
     pub fn measure(&self) -> (u64, u64) {
-        (self.catalog.files.len() as u64, self.catalog.files.iter().map(|file| file.header.file_bytes).sum())
+        let bytes = self.catalog.files.iter().map(|file| file.header.file_bytes).fold(0, u64::saturating_add);
+        (self.catalog.files.len() as u64, bytes)
     }
 
     /// What is on the disk. `None`: the files that the start has found are not synced yet.
     pub fn report(&self, log_start: Offset, first_stored: Offset) -> Option<ArchiveReport> {
-        let (files, rules_index) = (&self.catalog.files, self.rules().index);
         let mut gaps: Vec<_> = self.gaps().iter().copied().take(GAPS_MAX).collect();
         if let Some(last) = gaps.get_mut(GAPS_MAX - 1) {
             last.next = NEVER;
         }
-        let clean = files.iter().map(|file| file.clean_index).chain(self.work.clean_index());
+        let (files, bytes) = self.measure();
         (self.is_loaded && self.work.is_synced).then(|| ArchiveReport {
-            rules_index,
-            clean_index: clean.fold(rules_index, LogIndex::min),
+            rules_index: self.rules().index,
+            clean_index: self.find_clean_index(),
             log_start,
             first_stored,
-            files: self.measure().0,
-            bytes: self.measure().1,
+            files,
+            bytes,
             gaps,
         })
     }

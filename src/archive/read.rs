@@ -1,12 +1,14 @@
 //! Reads events, topics and times from the archive. Each call reads at most one block.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::Archive;
 use super::catalog::Part;
-use super::file::{Directory, FileError, FileHeader, check_header, read_block};
-use super::runs::{Archived, RunWriter, visit_runs};
-use crate::base::ids::{LogIndex, Offset};
+use super::file::{Directory, FileError, FileHeader, check_header, visit_block};
+use super::runs::{Archived, RunWriter};
+use super::sieve::Removal;
+use crate::base::ids::Offset;
 use crate::entry::{ArchivedTopics, NEVER, Span};
 use crate::log::{Disk, DiskError};
 use crate::protocol::archive::{Piece, PieceRequest};
@@ -31,11 +33,17 @@ pub(super) struct Opened {
     directory: Arc<Directory>,
     /// The last filter, and the span from its first event to its last one.
     matches: Option<(TopicFilter, Span)>,
+    /// When a leader wrote its first event, once that is known.
+    pub first_unix_ns: Option<u64>,
 }
 
 impl<D: Disk> Archive<D> {
+    pub(super) fn path_of(&self, at: usize) -> PathBuf {
+        self.dir.join(self.catalog.files[at].name().to_string())
+    }
+
     /// The part with this event, from there on.
-    fn find_part(&self, span: Span) -> Result<Part, ArchiveError> {
+    pub(super) fn find_part(&self, span: Span) -> Result<Part, ArchiveError> {
         let part = self.catalog.parts_from(span.first).first().filter(|part| part.span.contains(span.first));
         part.map(|part| Part { span: part.span.clip(span), ..*part }).ok_or(ArchiveError::Missing(span.first))
     }
@@ -46,8 +54,9 @@ impl<D: Disk> Archive<D> {
             FileError::Refused(error) => return ArchiveError::Refused(error),
             FileError::Damaged(reason) => reason,
         };
+        let path = self.path_of(at);
+        let last = span.next.prev();
         let file = &mut self.catalog.files[at];
-        let (path, last) = (self.dir.join(file.header.name()), span.next.prev());
         file.holes.insert(file.holes.partition_point(|hole| *hole < span), span);
         self.damage_count += 1;
         self.note_files();
@@ -69,9 +78,9 @@ impl<D: Disk> Archive<D> {
         let opened = match known {
             Some(opened) => opened,
             None => {
-                let read = Directory::read(&self.disk, &self.dir.join(header.name()), &header);
+                let read = Directory::read(&self.disk, &self.path_of(at), &header);
                 let directory = Arc::new(read.map_err(|error| self.note_failure(at, header.span(), error))?);
-                Opened { header, directory, matches: None }
+                Opened { header, directory, matches: None, first_unix_ns: None }
             }
         };
         self.opened.truncate(OPENED_MAX - 1);
@@ -85,28 +94,35 @@ impl<D: Disk> Archive<D> {
     /// This archive lacks the first event, or it is damaged.
     pub fn visit(&mut self, span: Span, mut take: impl FnMut(Archived<'_>)) -> Result<Offset, ArchiveError> {
         let Part { span, file: at } = self.find_part(span)?;
-        let (header, applied) = (self.catalog.files[at].header, self.catalog.files[at].clean_index);
-        if !header.has_events() {
+        if !self.catalog.files[at].header.has_events() {
             return Ok(span.next);
         }
-        let blocks = &self.open(at)?.blocks;
-        let place = blocks.partition_point(|block| block.next_offset <= span.first);
-        let Some(block) = blocks.get(place) else { return Ok(span.next) };
-        let first = place.checked_sub(1).map_or(header.first_offset, |before| blocks[before].next_offset);
-        // The index of a file from a log that was given up says nothing.
-        let applied = if applied > self.rules().index { LogIndex::ZERO } else { applied };
-        let read = read_block(&self.disk, &self.dir.join(header.name()), block).and_then(|runs| {
-            let visited = visit_runs(&runs, |archived| {
-                if span.contains(archived.offset)
-                    && self.sieve.keeps(archived.offset, &archived.event, applied)
-                {
-                    take(archived);
-                }
-            });
-            visited.map_err(|error| FileError::Damaged(error.to_string()))
+        let directory = self.open(at)?;
+        let place = directory.find_block(span.first);
+        let Some(block) = directory.blocks.get(place) else { return Ok(span.next) };
+        self.sift_block(at, &directory, place, |archived, is_kept| {
+            if is_kept && span.contains(archived.offset) {
+                take(archived);
+            }
+        })?;
+        Ok(if place + 1 == directory.blocks.len() { span.next } else { span.next.min(block.next_offset) })
+    }
+
+    /// Passes each event of a block to `take`, and whether the rules keep it.
+    pub(super) fn sift_block(
+        &mut self,
+        at: usize,
+        directory: &Directory,
+        place: usize,
+        mut take: impl FnMut(Archived<'_>, bool),
+    ) -> Result<(), ArchiveError> {
+        let file = &self.catalog.files[at];
+        let clean_index = file.clean_index_under(self.rules());
+        let span = directory.span_of(place, &file.header);
+        let read = visit_block(&self.disk, &self.path_of(at), &directory.blocks[place], span, |archived| {
+            take(archived, self.sieve.keeps(archived.offset, &archived.event, clean_index));
         });
-        read.map_err(|error| self.note_failure(at, Span::new(first, block.next_offset), error))?;
-        Ok(if place + 1 == blocks.len() { span.next } else { span.next.min(block.next_offset) })
+        read.map_err(|error| self.note_failure(at, span, error))
     }
 
     /// The same for the events that match a filter. It skips the files without any.
@@ -128,8 +144,7 @@ impl<D: Disk> Archive<D> {
         matches.take_if(|(known, _)| known != filter);
         let (_, matching) = matches.get_or_insert_with(|| {
             let mut found = Span::new(NEVER, Offset::ZERO);
-            // The rows were checked when the file was opened.
-            let _ = ArchivedTopics::visit(&directory.rows, |topic, row, _| {
+            directory.visit_topics(|topic, row, _| {
                 if filter.matches(topic) {
                     found =
                         Span::new(found.first.min(row.first_offset), found.next.max(row.last_offset.next()));
@@ -168,11 +183,9 @@ impl<D: Disk> Archive<D> {
         }
         let part = self.find_part(span)?;
         let file = &self.catalog.files[part.file];
-        if file.header.span() == part.span
-            && file.clean_index == self.rules().index
-            && file.header.has_events()
-        {
-            let _ = ArchivedTopics::visit(&self.open(part.file)?.rows, |topic, row, bytes| {
+        let is_whole = file.header.span() == part.span && file.header.has_events();
+        if is_whole && self.find_removal(part.file)? == Removal::None {
+            self.open(part.file)?.visit_topics(|topic, row, bytes| {
                 if is_wanted(topic) {
                     topics.add(topic, row, bytes);
                 }
@@ -226,29 +239,34 @@ impl<D: Disk> Archive<D> {
         self.catalog.parts_from(offset).first().map_or(NEVER, |part| part.span.first.max(offset))
     }
 
-    /// The event at this offset has this log time, or an earlier one.
-    pub fn find_log_time_ns(&self, offset: Offset) -> Option<u64> {
-        Some(self.catalog.files[self.find_part(Span::new(offset, NEVER)).ok()?.file].header.last_time_ns)
-    }
-
-    /// The first kept events of a span, for a peer or a backup.
+    /// The first kept events of a span, for a peer or a backup. The receiver decides whether it can use later rules than it asked for.
     ///
     /// # Errors
     /// They are damaged, or their file can't be opened.
-    pub fn read_piece(
-        &mut self,
-        PieceRequest { rules_index, span }: PieceRequest,
-    ) -> Result<Piece, ArchiveError> {
-        let boundary = self.find_next(span.first);
-        let empty = Span::new(span.first, span.first);
-        let none = Piece { rules_index: self.rules().index, span: empty, boundary, ..Piece::default() };
-        let Some(part) = self.find_part(span).ok().filter(|_| rules_index == self.rules().index) else {
-            return Ok(none);
+    pub fn read_piece(&mut self, request: PieceRequest) -> Result<Piece, ArchiveError> {
+        let first = request.span.first;
+        let rules_index = self.rules().index;
+        let Some(part) = self.find_part(request.span).ok().filter(|_| rules_index >= request.rules_index)
+        else {
+            let boundary = self.find_next(first);
+            return Ok(Piece { rules_index, span: Span::new(first, first), boundary, ..Piece::default() });
         };
         let FileHeader { first_time_ns, last_time_ns, .. } = self.catalog.files[part.file].header;
         let mut runs = RunWriter::default();
-        let span = Span::new(span.first, self.visit(part.span, |archived| runs.push(archived))?);
-        Ok(Piece { span, boundary: part.span.next, first_time_ns, last_time_ns, runs: runs.take(), ..none })
+        let mut first_unix_ns = None;
+        let next = self.visit(part.span, |archived| {
+            first_unix_ns.get_or_insert(archived.written_unix_ns);
+            runs.push(archived);
+        })?;
+        Ok(Piece {
+            rules_index,
+            span: Span::new(first, next),
+            boundary: part.span.next,
+            first_time_ns: first_unix_ns
+                .map_or(first_time_ns, |unix_ns| self.count_from_first(part.file, unix_ns)),
+            last_time_ns,
+            runs: runs.take(),
+        })
     }
 
     /// Reads the next block at or after this offset, only to find damage. Returns the offset after it, or `None` at the end.
@@ -261,7 +279,7 @@ impl<D: Disk> Archive<D> {
         if offset <= part.span.first {
             self.opened.retain(|opened| opened.header != header);
             self.open(part.file)?;
-            let path = self.dir.join(header.name());
+            let path = self.path_of(part.file);
             if let Err(FileError::Damaged(reason)) = check_header(&self.disk, &path, &header)
                 && !std::mem::replace(&mut self.catalog.files[part.file].is_outdated, true)
             {

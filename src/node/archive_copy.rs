@@ -10,7 +10,7 @@ use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::checksum::crc32;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::limits::ENTRY_BYTES_MAX;
-use crate::entry::{ArchiveRules, EntryKind, EntryView, Span};
+use crate::entry::{ArchiveRules, EntryKind, EntryView, History, Span};
 use crate::log::layout::group_dir;
 use crate::log::{Checkpoint, Disk, DiskError, DiskFile, LogError};
 use crate::protocol::archive::{Piece, PieceRequest};
@@ -204,12 +204,21 @@ pub fn write_backup_rules<D: Disk>(
 /// The rules for a restored cluster, whose first configuration has this index, and whose next event has this offset.
 pub(super) fn restart_rules(rules: &ArchiveRules, index: LogIndex, next_offset: Offset) -> ArchiveRules {
     let mut rules = ArchiveRules { index, ..rules.clone() };
-    for keeping in rules.rules.iter_mut().map(|rule| &mut rule.keeping) {
-        (keeping.first_offset, keeping.since) = (keeping.first_offset.min(next_offset), index);
+    for rule in &mut rules.rules {
+        rule.keeping.first_offset = rule.keeping.first_offset.min(next_offset);
+        rule.keeping.since = index;
+        rule.raised = rule.raised.min(index);
     }
     // The later offsets will belong to other events.
     for erasure in &mut rules.erasures {
-        (erasure.before, erasure.since) = (erasure.before.min(next_offset), index);
+        erasure.before = erasure.before.min(next_offset);
+        erasure.since = index;
+    }
+    // The input can have later rules than the restored point. The new files are clean up to `index`.
+    if let Some(History { stopped, given_up, forgotten }) = &mut rules.history {
+        for earlier in [stopped, given_up, forgotten] {
+            *earlier = index.min(*earlier);
+        }
     }
     rules.lost = Vec::from_iter(rules.lost.iter().map(|lost| lost.clip(Span::new(Offset(1), next_offset))));
     rules.lost.retain(|lost| !lost.is_empty());

@@ -135,6 +135,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         self.apply_segment_changes();
         if let Some(ArchiveTask::Tick { log_time_ns, is_caught_up }) = task {
             (self.archiving.log_time_ns, self.archiving.is_caught_up) = (log_time_ns, is_caught_up);
+            self.archiving.archive.set_time(log_time_ns, self.clock.unix_ns());
             self.archiving.archive.retry_gaps();
             self.archiving.hurry();
         }
@@ -213,7 +214,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     }
 
     fn report_archive(&mut self, log_start: Offset) {
-        let Archiving { archive, is_ready, log_time_ns, failure, .. } = &self.archiving;
+        let Archiving { archive, is_ready, log_time_ns, failure, .. } = &mut self.archiving;
         let report = archive.report(log_start, self.log.first_offset()).filter(|_| *is_ready);
         let (aged, failure) = (archive.find_aged(*log_time_ns), *failure);
         self.counters.archive_damage.set(archive.damage_count());

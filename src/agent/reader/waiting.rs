@@ -116,18 +116,22 @@ impl<D: Disk> Search<'_, D> {
         })
     }
 
-    /// The archive knows only the log time of whole files, so the age can be too low.
     fn scan_archive(&mut self, scan: &mut Scan<'_>, log_time_ns: u64) -> Result<(), ColdReadError> {
-        let (consumer, mut waiting) = (&*scan.consumer, None);
+        let consumer = &*scan.consumer;
+        let mut waiting = None;
         let next = self.read_archive(scan.next, &consumer.filter, |archived| {
             if waiting.is_none()
                 && is_waiting(consumer, archived.offset, &archived.event, || archived.producer)
             {
-                waiting = Some(archived.offset);
+                waiting = Some((archived.offset, archived.written_unix_ns));
             }
         })?;
-        scan.next = waiting.or(next).unwrap_or(scan.next);
-        if let Some(written_ns) = waiting.and_then(|offset| self.archive.find_log_time_ns(offset)) {
+        let Some((offset, written_unix_ns)) = waiting else {
+            scan.next = next.unwrap_or(scan.next);
+            return Ok(());
+        };
+        scan.next = offset;
+        if let Some(written_ns) = self.archive.find_log_time_ns(offset, written_unix_ns) {
             scan.consumer.result = Waiting::Since { age_ns: log_time_ns.saturating_sub(written_ns).max(1) };
         }
         Ok(())

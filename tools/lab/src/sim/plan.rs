@@ -253,6 +253,7 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
                 merged_bytes: prng.between(32 << 10, 512 << 10),
                 step_bytes: prng.between(8 << 10, 256 << 10),
                 scrub_pause_ns: NS_PER_S,
+                ..ArchiveLimits::default()
             };
         }
         // Each epoch has a name. If it expired, its last batches could be stored twice.

@@ -1,0 +1,195 @@
+//! Applies the rules to single events: which ones are kept, and which ones are erased.
+//!
+//! An erasure has only a hash, so it costs up to five hashes to check an event. The sieve avoids them for the topics without an
+//! erasure, and for files that were checked before.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use sha2::{Digest, Sha256};
+
+use crate::base::checksum::crc32;
+use crate::base::ids::{LogIndex, Offset};
+use crate::entry::{
+    ArchiveRules, EventView, KEY_ATTRIBUTE, KeepRule, NEVER, Span, TopicRow, delayed_attributes, find_target,
+};
+
+/// The sieve remembers this many topics.
+const TOPICS_MAX: usize = 4096;
+
+/// The events of a topic that an erasure removes.
+#[derive(Clone, Copy, Debug)]
+pub enum Erased<'a> {
+    All,
+    Key(&'a [u8]),
+    Offset(Offset),
+}
+
+impl Erased<'_> {
+    /// The fields `topic_crc` and `selector` of an erasure.
+    pub fn hash(self, topic: &str) -> (u32, [u8; 16]) {
+        (crc32(topic.as_bytes()), self.to_selector(topic))
+    }
+
+    fn to_selector(self, topic: &str) -> [u8; 16] {
+        let hasher = Sha256::new().chain_update(topic);
+        let hash = match self {
+            Self::All => hasher.chain_update([0, 1]),
+            Self::Key(key) => hasher.chain_update([0, 2]).chain_update(key),
+            Self::Offset(offset) => hasher.chain_update([0, 3]).chain_update(offset.0.to_le_bytes()),
+        };
+        hash.finalize().first_chunk().copied().expect("a hash has 32 bytes")
+    }
+}
+
+/// The highest values among the erasures of a topic.
+#[derive(Clone, Copy, Default)]
+struct Reach {
+    since: LogIndex,
+    before: Offset,
+}
+
+impl Reach {
+    fn join(self, other: Self) -> Self {
+        Self { since: self.since.max(other.since), before: self.before.max(other.before) }
+    }
+
+    /// Whether an erasure can match the event at this offset, in a file that is clean up to `clean_index`.
+    fn includes(self, offset: Offset, clean_index: LogIndex) -> bool {
+        self.since > clean_index && offset < self.before
+    }
+}
+
+/// What the rules say of one topic.
+#[derive(Clone, Copy, Default)]
+struct Fate {
+    kept_from: Offset,
+    erased: Reach,
+}
+
+/// What the directory of a file says of the events that the rules remove.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Removal {
+    None,
+    /// An erasure can match events in this span. Only their blocks can tell.
+    Possible(Span),
+    Certain,
+}
+
+impl Removal {
+    pub fn join(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Certain, _) | (_, Self::Certain) => Self::Certain,
+            (Self::None, one) | (one, Self::None) => one,
+            (Self::Possible(one), Self::Possible(other)) => {
+                Self::Possible(Span::new(one.first.min(other.first), one.next.max(other.next)))
+            }
+        }
+    }
+}
+
+/// Decides which events the rules keep.
+#[derive(Default)]
+pub struct Sieve {
+    rules: Arc<ArchiveRules>,
+    /// By the CRC32 of the topic.
+    erased_topics: HashMap<u32, Reach>,
+    /// For each selector: the offset before which it erases.
+    selectors: HashMap<[u8; 16], Offset>,
+    fates: HashMap<Box<str>, Fate>,
+    /// Neighbours often have the same topic.
+    last_topic: String,
+    last_fate: Fate,
+}
+
+impl Sieve {
+    pub fn new(rules: Arc<ArchiveRules>) -> Self {
+        let mut sieve = Self::default();
+        for erasure in &rules.erasures {
+            let reach = sieve.erased_topics.entry(erasure.topic_crc).or_default();
+            *reach = reach.join(Reach { since: erasure.since, before: erasure.before });
+            sieve.selectors.insert(erasure.selector, erasure.before);
+        }
+        Self { rules, ..sieve }
+    }
+
+    pub const fn rules(&self) -> &Arc<ArchiveRules> {
+        &self.rules
+    }
+
+    #[inline]
+    fn find_fate(&mut self, topic: &str) -> Fate {
+        if self.last_topic != topic {
+            self.last_fate = self.fates.get(topic).copied().unwrap_or_else(|| self.add_fate(topic));
+            topic.clone_into(&mut self.last_topic);
+        }
+        self.last_fate
+    }
+
+    fn add_fate(&mut self, topic: &str) -> Fate {
+        if self.fates.len() == TOPICS_MAX {
+            self.fates.clear();
+        }
+        let reach_of = |topic: &str| self.erased_topics.get(&crc32(topic.as_bytes())).copied();
+        let of_delayed_events = find_target(topic).and_then(reach_of).unwrap_or_default();
+        let erased = reach_of(topic).unwrap_or_default().join(of_delayed_events);
+        let fate = Fate { kept_from: self.rules.keeps_topic_from(topic), erased };
+        self.fates.insert(topic.into(), fate);
+        fate
+    }
+
+    /// Whether the archive is to have this event. The erasures up to `clean_index` have not matched it.
+    #[inline]
+    pub fn keeps(&mut self, offset: Offset, event: &EventView<'_>, clean_index: LogIndex) -> bool {
+        let Fate { kept_from, erased } = self.find_fate(event.topic);
+        offset >= kept_from && !(erased.includes(offset, clean_index) && self.is_erased(offset, event))
+    }
+
+    /// The row of a timer has the whole delayed event, so it is erased with that event.
+    pub fn is_erased(&self, offset: Offset, event: &EventView<'_>) -> bool {
+        let erases = |topic: &str, erased: Erased<'_>| {
+            self.selectors.get(&erased.to_selector(topic)).is_some_and(|before| offset < *before)
+        };
+        let erases_key = |topic: &str, key: Option<&[u8]>| {
+            erases(topic, Erased::All) || key.is_some_and(|key| erases(topic, Erased::Key(key)))
+        };
+        let erases_delayed_event = |topic: &str| {
+            let attributes = delayed_attributes(event.attributes);
+            let key =
+                attributes.into_iter().find_map(|(name, value)| (name == KEY_ATTRIBUTE).then_some(value));
+            event.is_timer_row() && erases_key(topic, key)
+        };
+        erases_key(event.topic, event.attributes.get(KEY_ATTRIBUTE))
+            || erases(event.topic, Erased::Offset(offset))
+            || find_target(event.topic).is_some_and(erases_delayed_event)
+    }
+
+    /// For the events of one topic, in a file that is clean up to `clean_index`.
+    pub(super) fn find_removal(&mut self, topic: &str, row: &TopicRow, clean_index: LogIndex) -> Removal {
+        let Fate { kept_from, erased } = self.find_fate(topic);
+        if row.first_offset < kept_from {
+            Removal::Certain
+        } else if erased.includes(row.first_offset, clean_index) {
+            Removal::Possible(Span::new(row.first_offset, erased.before.min(row.last_offset.next())))
+        } else {
+            Removal::None
+        }
+    }
+}
+
+/// The parts of the log in which the new rules can remove events that the old ones kept.
+pub(super) fn find_removals(old: &ArchiveRules, new: &ArchiveRules) -> Vec<Span> {
+    let find_aged = |rule: &KeepRule| {
+        let place = new.rules.binary_search_by(|other| other.pattern.cmp(&rule.pattern));
+        let kept_from = place.map_or(NEVER, |place| new.rules[place].keeping.first_offset);
+        Span::new(rule.keeping.first_offset, kept_from)
+    };
+    let added = new.erasures.iter().filter(|erasure| erasure.since > old.index);
+    let erased = added.map(|erasure| erasure.before).max().map(|before| Span::new(Offset(1), before));
+    old.rules.iter().map(find_aged).chain(erased).filter(|span| !span.is_empty()).collect()
+}
+
+/// Files that are not clean up to this index can have erased events whose records are gone.
+pub(super) fn find_forgotten(rules: &ArchiveRules) -> LogIndex {
+    rules.history_or_worst_case().forgotten
+}

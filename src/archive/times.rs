@@ -1,0 +1,148 @@
+//! The log time of single events.
+//!
+//! Events age in log time, which stands still while no node runs. A file has the log time only of its first event and of its end. That
+//! is too coarse if it was merged under a long rule, and the rule is shortened later. But each event has the Unix time at which a
+//! leader wrote it, and both times run at the same speed while nodes run. So there are two estimates:
+//!
+//! * Count on from the first event of the file. That is too late if all nodes were down in between, and too early in files of release
+//!   0.4, whose first time can precede their first event.
+//! * Count back from now. That is too early if all nodes were down since.
+//!
+//! An event is deleted only if both estimates say so.
+
+use std::collections::BTreeMap;
+
+use super::catalog::MERGED_AGE_PARTS;
+use super::file::{FileHeader, visit_block};
+use super::{Archive, ArchiveError};
+use crate::base::clock::NS_PER_S;
+use crate::base::ids::Offset;
+use crate::entry::{NEVER, Span};
+use crate::log::Disk;
+
+/// Within a file, the two times can differ by this much without any downtime.
+const DRIFT_NS_MAX: u64 = NS_PER_S;
+
+/// One moment on both clocks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Moment {
+    pub log_ns: u64,
+    pub unix_ns: u64,
+}
+
+impl Moment {
+    /// The log time at another Unix time, if no downtime lies between them.
+    pub const fn to_log_ns(self, unix_ns: u64) -> u64 {
+        self.log_ns.saturating_add(unix_ns).saturating_sub(self.unix_ns)
+    }
+
+    const fn to_unix_ns(self, log_ns: u64) -> u64 {
+        self.unix_ns.saturating_add(log_ns).saturating_sub(self.log_ns)
+    }
+}
+
+fn clamp_to_file(log_ns: u64, header: &FileHeader) -> u64 {
+    log_ns.max(header.first_time_ns).min(header.last_time_ns)
+}
+
+impl<D: Disk> Archive<D> {
+    /// Tells it the present time on both clocks.
+    pub const fn set_time(&mut self, log_ns: u64, unix_ns: u64) {
+        self.now = Some(Moment { log_ns, unix_ns });
+    }
+
+    /// The first time of a file, and the Unix time of its first event. `None`: that event can't be read.
+    fn find_first_moment(&mut self, at: usize) -> Option<Moment> {
+        let header = self.catalog.files[at].header;
+        let opened = self.open(at);
+        let directory = self.defer_damage(opened)?;
+        if self.opened[0].first_unix_ns.is_none() {
+            let block = directory.blocks.first()?;
+            let mut first_unix_ns = None;
+            let read = visit_block(
+                &self.disk,
+                &self.path_of(at),
+                block,
+                directory.span_of(0, &header),
+                |archived| {
+                    first_unix_ns.get_or_insert(archived.written_unix_ns);
+                },
+            );
+            // Damage in the first block must not fail the reads of the others. The scrub reports it.
+            self.opened[0].first_unix_ns = read.ok().and(first_unix_ns);
+        }
+        Some(Moment { log_ns: header.first_time_ns, unix_ns: self.opened[0].first_unix_ns? })
+    }
+
+    fn defer_damage<T>(&mut self, result: Result<T, ArchiveError>) -> Option<T> {
+        if let Err(ArchiveError::Damaged(what)) = &result {
+            self.unreported_damage = Some(what.clone());
+        }
+        result.ok()
+    }
+
+    /// The log time of an event of this file, counted on from the first one.
+    pub(super) fn count_from_first(&mut self, at: usize, written_unix_ns: u64) -> u64 {
+        let log_ns = self.find_first_moment(at).map_or(0, |first| first.to_log_ns(written_unix_ns));
+        clamp_to_file(log_ns, &self.catalog.files[at].header)
+    }
+
+    /// The log time of the event at this offset, which a leader wrote at this Unix time. In doubt, it is too early.
+    pub fn find_log_time_ns(&mut self, offset: Offset, written_unix_ns: u64) -> Option<u64> {
+        let at = self.find_part(Span::new(offset, NEVER)).ok()?.file;
+        let header = self.catalog.files[at].header;
+        let has_no_downtime = |first: &Moment| {
+            first.to_log_ns(header.written_unix_ns) <= header.last_time_ns.saturating_add(DRIFT_NS_MAX)
+        };
+        let moments = self.find_first_moment(at).filter(has_no_downtime).into_iter().chain(self.now);
+        let log_ns = moments.map(|moment| moment.to_log_ns(written_unix_ns)).max();
+        Some(clamp_to_file(log_ns.unwrap_or(0), &header))
+    }
+
+    /// For each rule: the offset before which its events are too old at this log time.
+    pub fn find_aged(&mut self, log_time_ns: u64) -> Vec<Offset> {
+        let rules = std::sync::Arc::clone(self.rules());
+        let mut by_age = BTreeMap::new();
+        let mut find = |pattern: &str| {
+            let age_ns = rules.find_age_ns(pattern)?;
+            let oldest_ns = log_time_ns.checked_sub(age_ns)?;
+            Some(*by_age.entry(age_ns).or_insert_with(|| self.find_older(oldest_ns, age_ns)))
+        };
+        rules.rules.iter().map(|rule| find(&rule.pattern).unwrap_or_default()).collect()
+    }
+
+    fn find_older(&mut self, oldest_ns: u64, age_ns: u64) -> Offset {
+        let after_files = self.catalog.find_older(oldest_ns);
+        let Some(part) = self.catalog.parts_from(after_files).first().copied() else { return after_files };
+        let header = self.catalog.files[part.file].header;
+        // Deleting a part of a file costs a rewrite, so a short file waits for its last event.
+        let is_long = header.last_time_ns.saturating_sub(header.first_time_ns) > age_ns / MERGED_AGE_PARTS;
+        if !(is_long && header.has_events() && header.first_time_ns < oldest_ns) {
+            return after_files;
+        }
+        let in_file = self.find_older_events(part.file, oldest_ns).unwrap_or_default();
+        after_files.max(in_file.min(part.span.next))
+    }
+
+    /// The offset after the events of a file that are from before this log time.
+    fn find_older_events(&mut self, at: usize, oldest_ns: u64) -> Option<Offset> {
+        let moments = [self.now?, self.find_first_moment(at)?];
+        let oldest_unix_ns = moments.map(|moment| moment.to_unix_ns(oldest_ns)).into_iter().min()?;
+        let opened = self.open(at);
+        let directory = self.defer_damage(opened)?;
+        let older =
+            directory.blocks.iter().take_while(|block| block.written_unix_ns < oldest_unix_ns).count();
+        let mut next = directory.blocks[..older].last().map(|block| block.next_offset);
+        if older < directory.blocks.len() && self.catalog.files[at].holes.is_empty() {
+            let mut is_older = true;
+            let read = self.sift_block(at, &directory, older, |archived, _| {
+                is_older &= archived.written_unix_ns < oldest_unix_ns;
+                if is_older {
+                    next = Some(archived.offset.next());
+                }
+            });
+            self.defer_damage(read)?;
+        }
+        next
+    }
+}

@@ -1,0 +1,455 @@
+//! What the archive does next. It works in small steps, because the reader has other work too.
+//!
+//! Deleting comes first, since it frees space. Then the log takes turns with all other work, so that neither starves. Of the other
+//! work, gaps come first: an event with too few copies can be lost, while an erased event is hidden already.
+
+use std::sync::Arc;
+
+use super::catalog::{File, Part, Proof};
+use super::clean::Scan;
+use super::file::{DRAFT_NAME, FileName};
+use super::write::{Draft, Source};
+use super::{Archive, ArchiveError};
+use crate::base::ids::{LogIndex, Offset};
+use crate::entry::{ArchivedTopics, Entry, NEVER, Span};
+use crate::log::{Disk, DiskError, DiskErrorKind, LogReader, ReadError, SyncTask};
+use crate::protocol::archive::PieceRequest;
+
+/// Files that are deleted, renamed or checked in one step.
+pub(super) const FILES_MAX: usize = 64;
+
+/// The log from which a node archives.
+pub struct LogSource<'a, F> {
+    pub reader: &'a mut LogReader<F>,
+    /// The entries up to this one are committed, and flushed on this node.
+    pub committed: LogIndex,
+    /// The first event that retention keeps.
+    pub start: Offset,
+}
+
+/// What a step has done, or needs.
+#[derive(Debug)]
+pub enum Step {
+    Worked,
+    /// It has worked, and further segments wait. So the next step should follow at once.
+    Behind,
+    /// A new file, or the deletion of some, is durable.
+    Stored,
+    /// Somebody must run this sync.
+    Sync(Arc<SyncTask>),
+    /// It waits for that sync.
+    Syncing,
+    /// It needs this piece from a peer.
+    Wants(PieceRequest),
+    /// A segment has ended, but is not committed yet.
+    Waiting,
+    /// Nothing is to do until the files, the rules or the log change.
+    Idle,
+    /// It has found damage, which it repairs in later steps.
+    Damaged(String),
+    /// The step can be repeated later.
+    Failed(DiskError),
+}
+
+/// What the sync in progress makes durable.
+pub(super) enum Syncing {
+    Draft(FileName),
+    Name(FileName),
+    /// Files were deleted or renamed. Until that is durable, the archive is clean only up to this index.
+    Directory(LogIndex),
+}
+
+pub(super) struct Work<F> {
+    pub draft: Option<Draft<F>>,
+    pub scan: Option<Scan>,
+    syncing: Option<(Arc<SyncTask>, Syncing)>,
+    /// The names of failed drafts that could not be deleted yet.
+    leftovers: Vec<String>,
+    /// The directory exists, and its own name is durable.
+    pub has_directory: bool,
+    /// The names of the files are durable, or `syncing` allows for them.
+    pub is_synced: bool,
+    pub has_pending_proofs: bool,
+    /// Files may have to be deleted, checked, renamed, written again or merged.
+    pub may_be_untidy: bool,
+    /// The log begins here, as of the last search for a merge.
+    merged_before: Offset,
+    /// Gaps before this offset are left for later, because no peer has them.
+    wanted_from: Offset,
+    /// The last draft was from the log. So other work comes next.
+    has_served_log: bool,
+    /// The last draft was for a gap.
+    is_copying_gap: bool,
+    /// That draft has failed. So tidying comes before the next gap, and gaps that stay don't hold up erasures.
+    has_gap_failed: bool,
+}
+
+impl<F> Default for Work<F> {
+    fn default() -> Self {
+        Self {
+            draft: None,
+            scan: None,
+            syncing: None,
+            leftovers: Vec::new(),
+            has_directory: false,
+            is_synced: false,
+            has_pending_proofs: false,
+            may_be_untidy: false,
+            merged_before: Offset::ZERO,
+            wanted_from: Offset::ZERO,
+            has_served_log: false,
+            is_copying_gap: false,
+            has_gap_failed: false,
+        }
+    }
+}
+
+impl<F> Work<F> {
+    /// For the files that are not in the catalog, but can be on the disk.
+    pub fn clean_index(&self) -> Option<LogIndex> {
+        let of_sync = self.syncing.as_ref().map(|(_, syncing)| match syncing {
+            Syncing::Draft(name) | Syncing::Name(name) => name.header.oldest_rules,
+            Syncing::Directory(clean_index) => *clean_index,
+        });
+        let of_draft = self.draft.as_ref().and_then(Draft::clean_index);
+        let of_leftovers = self.leftovers.first().map(|_| LogIndex::ZERO);
+        [of_sync, of_draft, of_leftovers].into_iter().flatten().min()
+    }
+}
+
+/// What a step does if there is no draft.
+enum Plan {
+    /// It continues the draft that has just begun.
+    Draft,
+    Done(Step),
+    Nothing,
+}
+
+/// Kept events that only the log has.
+#[derive(Clone, Copy)]
+struct Unarchived {
+    span: Span,
+    /// An entry at or after the last one.
+    last_index: LogIndex,
+}
+
+/// Why a step has ended early.
+pub(super) enum Stop {
+    Disk(DiskError),
+    Log(ReadError),
+    Archive(ArchiveError),
+}
+
+impl From<DiskError> for Stop {
+    fn from(error: DiskError) -> Self {
+        Self::Disk(error)
+    }
+}
+
+impl From<ReadError> for Stop {
+    fn from(error: ReadError) -> Self {
+        Self::Log(error)
+    }
+}
+
+impl From<ArchiveError> for Stop {
+    fn from(error: ArchiveError) -> Self {
+        Self::Archive(error)
+    }
+}
+
+impl<D: Disk> Archive<D> {
+    /// Does a small part of the work. The log has the events from `first_stored` on, and only peers have earlier ones.
+    ///
+    /// # Errors
+    /// The log is damaged.
+    pub fn step(
+        &mut self,
+        log: Option<LogSource<'_, D::File>>,
+        first_stored: Offset,
+    ) -> Result<Step, ReadError> {
+        assert!(self.is_loaded, "the files are known before any is written");
+        if let Some(what) = self.unreported_damage.take() {
+            return Ok(Step::Damaged(what));
+        }
+        self.try_step(log, first_stored).or_else(|stop| self.explain(stop))
+    }
+
+    pub(super) fn explain(&mut self, stop: Stop) -> Result<Step, ReadError> {
+        self.drop_draft();
+        self.work.has_gap_failed |= self.work.is_copying_gap;
+        Ok(match stop {
+            Stop::Disk(error) | Stop::Archive(ArchiveError::Refused(error)) => Step::Failed(error),
+            Stop::Log(ReadError::Corrupt(damage)) => return Err(damage.into()),
+            Stop::Archive(ArchiveError::Damaged(what)) => Step::Damaged(what),
+            // The next draft has another source.
+            Stop::Log(ReadError::Trimmed { .. }) | Stop::Archive(ArchiveError::Missing(_)) => Step::Worked,
+        })
+    }
+
+    pub(super) fn drop_draft(&mut self) {
+        self.work.draft = None;
+        self.work.may_be_untidy = true;
+        self.discard(DRAFT_NAME.to_owned());
+    }
+
+    /// Deletes a file that is not in the catalog. If that fails, each later plan tries again.
+    fn discard(&mut self, name: String) {
+        let path = self.dir.join(&name);
+        let is_gone = self.disk.remove(&path).is_ok() || matches!(self.disk.exists(&path), Ok(false));
+        self.work.leftovers.retain(|leftover| *leftover != name);
+        if !is_gone {
+            self.work.leftovers.push(name);
+        }
+    }
+
+    fn try_step(
+        &mut self,
+        mut log: Option<LogSource<'_, D::File>>,
+        first_stored: Offset,
+    ) -> Result<Step, Stop> {
+        if let Some((task, _)) = &self.work.syncing {
+            let Some(result) = task.result().cloned() else { return Ok(Step::Syncing) };
+            let (_, syncing) = self.work.syncing.take().expect("it was just seen");
+            return self.continue_after(syncing, result);
+        }
+        if !self.work.is_synced {
+            // A killed process may have left a draft, or a name that is not durable.
+            self.drop_draft();
+            return self.sync_directory(Syncing::Directory(LogIndex::ZERO));
+        }
+        if self.work.draft.is_none() {
+            match self.plan(log.as_mut(), first_stored)? {
+                Plan::Draft => {}
+                Plan::Done(step) => return Ok(step),
+                Plan::Nothing if log.is_some_and(|log| self.count_unarchived(log.reader) > 0) => {
+                    return Ok(Step::Waiting);
+                }
+                Plan::Nothing => return Ok(Step::Idle),
+            }
+        }
+        let draft = self.work.draft.as_ref().expect("it has begun");
+        let rest = draft.rest();
+        match (draft.source, log) {
+            _ if rest.is_empty() => self.finish_draft(),
+            (Source::Log(index), Some(log)) => self.copy_log(log, index, rest),
+            (Source::Own, _) => self.copy_own(rest),
+            // A slow peer must not hold up the trims.
+            (Source::Peer, Some(log))
+                if self.count_unarchived(log.reader) > 1 && self.find_unarchived(&log).is_some() =>
+            {
+                self.finish_draft()
+            }
+            // Before cluster version 9, a peer may answer only for exactly its own rules.
+            (Source::Peer, Some(_)) if self.rules().history.is_some() => {
+                Ok(Step::Wants(PieceRequest { rules_index: self.find_oldest_usable_rules(), span: rest }))
+            }
+            _ => Ok(Step::Wants(PieceRequest { rules_index: self.rules().index, span: rest })),
+        }
+    }
+
+    fn plan(&mut self, log: Option<&mut LogSource<'_, D::File>>, first_stored: Offset) -> Result<Plan, Stop> {
+        self.work.is_copying_gap = false;
+        for name in std::mem::take(&mut self.work.leftovers) {
+            self.discard(name);
+        }
+        self.work.may_be_untidy |= self.work.merged_before != first_stored;
+        self.work.merged_before = first_stored;
+        if self.work.may_be_untidy {
+            self.catalog.distrust_later_rules(self.sieve.rules());
+            if let Some(step) = self.delete_obsolete()? {
+                return Ok(Plan::Done(step));
+            }
+        }
+        let unarchived = log.as_ref().and_then(|log| self.find_unarchived(log));
+        if unarchived.is_none() || std::mem::take(&mut self.work.has_served_log) {
+            match self.plan_without_log(first_stored)? {
+                Plan::Nothing => {}
+                plan => return Ok(plan),
+            }
+        }
+        let Some((unarchived, log)) = unarchived.zip(log) else { return Ok(Plan::Nothing) };
+        // The entry of the rules is a part of the proof, because the file is complete only under them.
+        let index = unarchived.last_index.max(self.rules().index);
+        let Some(chain) = log.reader.read_from_index(index, index, 1)?.first().map(Entry::chain) else {
+            return Ok(Plan::Nothing);
+        };
+        self.begin_draft(Source::Log(None), unarchived.span).set_proof(index, chain);
+        self.work.has_served_log = true;
+        Ok(Plan::Draft)
+    }
+
+    fn plan_without_log(&mut self, first_stored: Offset) -> Result<Plan, Stop> {
+        let wanted = Span::new(self.work.wanted_from, first_stored);
+        let gap = self.gaps().iter().map(|gap| gap.clip(wanted)).find(|gap| !gap.is_empty());
+        let has_gap_failed = std::mem::take(&mut self.work.has_gap_failed);
+        if self.work.may_be_untidy && (gap.is_none() || has_gap_failed) {
+            match self.tidy(first_stored)? {
+                Plan::Nothing => self.work.may_be_untidy = false,
+                plan => return Ok(plan),
+            }
+        }
+        let Some(gap) = gap else { return Ok(Plan::Nothing) };
+        self.begin_draft(Source::Peer, gap);
+        self.work.is_copying_gap = true;
+        Ok(Plan::Draft)
+    }
+
+    /// Checks come last, because frequent erasures never let them end.
+    fn tidy(&mut self, first_stored: Offset) -> Result<Plan, Stop> {
+        if self.continue_scan()? {
+            return Ok(Plan::Done(Step::Worked));
+        }
+        if let Some(span) = self.catalog.find_outdated() {
+            self.begin_draft(Source::Own, span);
+            return Ok(Plan::Draft);
+        }
+        if let Some(step) = self.update_names()? {
+            return Ok(Plan::Done(step));
+        }
+        if let Some(parts) = self.catalog.find_merge(first_stored, self.rules(), &self.limits) {
+            let parts = parts.to_vec();
+            return self.plan_merge(&parts);
+        }
+        Ok(if self.check_files()? { Plan::Done(Step::Worked) } else { Plan::Nothing })
+    }
+
+    /// Merges as many of these neighbours as one directory has room for.
+    fn plan_merge(&mut self, parts: &[Part]) -> Result<Plan, Stop> {
+        // The sizes of the directories can't be added, because topics repeat.
+        let mut topics = ArchivedTopics::default();
+        let mut count = 0;
+        for part in parts {
+            if self.catalog.files[part.file].header.has_events() {
+                self.open(part.file)?.visit_topics(|topic, row, bytes| topics.add(topic, row, bytes));
+            }
+            if topics.encoded_bytes() > self.limits.rows_bytes {
+                break;
+            }
+            count += 1;
+        }
+        let [first, .., last] = &parts[..count] else {
+            self.catalog.files[parts[0].file].is_full = true;
+            return Ok(Plan::Done(Step::Worked));
+        };
+        self.begin_draft(Source::Own, Span::new(first.span.first, last.span.next));
+        Ok(Plan::Draft)
+    }
+
+    /// The number of segments that have ended, and that follow the last archived event.
+    fn count_unarchived(&self, log: &LogReader<D::File>) -> usize {
+        let first = self.gaps().last().map_or(NEVER, |gap| gap.first.max(log.first_offset()));
+        log.segment_starts().filter(|(_, offset)| *offset > first).count()
+    }
+
+    /// The first events that are not archived, in a segment that has ended and is committed, or before the log's start.
+    fn find_unarchived(&self, log: &LogSource<'_, D::File>) -> Option<Unarchived> {
+        let stored = Span::new(log.reader.first_offset(), NEVER);
+        let gap = self.gaps().iter().map(|gap| gap.clip(stored)).find(|gap| !gap.is_empty())?;
+        // The leader's segments end elsewhere.
+        let trimmed = (log.start > gap.first).then_some((log.committed.next(), log.start));
+        let (index, offset) =
+            log.reader.segment_starts().find(|(_, offset)| *offset > gap.first).or(trimmed)?;
+        let last_index = index.prev();
+        let is_ready = last_index.max(self.rules().index) <= log.committed && !self.work.has_pending_proofs;
+        is_ready.then_some(Unarchived { span: Span::new(gap.first, gap.next.min(offset)), last_index })
+    }
+
+    /// No peer has the wanted piece. The draft ends with what it has, and gaps before this offset wait for [`retry_gaps`](Self::retry_gaps).
+    pub fn want_from(&mut self, offset: Offset) {
+        self.work.wanted_from = offset;
+        self.work.has_gap_failed = true;
+        if let Some(draft) = self.work.draft.as_mut().filter(|draft| draft.source == Source::Peer) {
+            draft.end_here();
+        }
+    }
+
+    /// The next steps want all gaps again.
+    pub const fn retry_gaps(&mut self) {
+        self.work.wanted_from = Offset::ZERO;
+    }
+
+    pub(super) fn begin_sync(
+        &mut self,
+        sync: impl Fn() -> Result<(), DiskError> + Send + Sync + 'static,
+        of: Syncing,
+    ) -> Step {
+        let task = SyncTask::new(Box::new(sync));
+        self.work.syncing = Some((Arc::clone(&task), of));
+        Step::Sync(task)
+    }
+
+    pub(super) fn sync_directory(&mut self, of: Syncing) -> Result<Step, Stop> {
+        let directory = self.disk.open_dir(&self.dir)?;
+        Ok(self.begin_sync(move || directory.sync(), of))
+    }
+
+    pub(super) fn continue_after(
+        &mut self,
+        syncing: Syncing,
+        result: Result<(), DiskError>,
+    ) -> Result<Step, Stop> {
+        match syncing {
+            Syncing::Draft(name) => {
+                result?;
+                self.disk.rename(&self.dir.join(DRAFT_NAME), &self.dir.join(name.to_string()))?;
+                // That name is the new file now, and the draft's is free.
+                self.work
+                    .leftovers
+                    .retain(|leftover| ![DRAFT_NAME, &name.to_string()].contains(&&**leftover));
+                return self.sync_directory(Syncing::Name(name)).inspect_err(|_| self.abandon(name));
+            }
+            Syncing::Name(name) => {
+                result.inspect_err(|_| self.abandon(name))?;
+                // A repaired file can have the name of the damaged one.
+                self.catalog.files.retain(|file| file.name() != name);
+                let file = File { clean_index: name.header.oldest_rules, ..File::new(name, Proof::Holds) };
+                self.catalog.files.push(file);
+                self.catalog.choose(self.sieve.rules());
+                self.work.may_be_untidy = true;
+            }
+            Syncing::Directory(_) => {
+                result.inspect_err(|_| self.work.is_synced = false)?;
+                if !self.work.is_synced {
+                    self.sync_parent()?;
+                    self.work.is_synced = true;
+                }
+            }
+        }
+        Ok(Step::Stored)
+    }
+
+    pub(super) fn sync_parent(&mut self) -> Result<(), DiskError> {
+        self.disk.sync_dir(self.dir.parent().expect("it is in the directory of a log"))?;
+        self.work.has_directory = true;
+        Ok(())
+    }
+
+    /// The name of a new file may not be durable, so the catalog can't have it. Then no erasure would reach it.
+    fn abandon(&mut self, name: FileName) {
+        if self.catalog.files.iter().all(|file| file.name() != name) {
+            self.discard(name.to_string());
+        }
+    }
+
+    fn delete_obsolete(&mut self) -> Result<Option<Step>, Stop> {
+        let obsolete = self.catalog.find_obsolete(FILES_MAX);
+        if obsolete.is_empty() {
+            return Ok(None);
+        }
+        let durable_index = self.find_clean_index();
+        let file_count = self.catalog.files.len();
+        let mut failure = None;
+        for at in obsolete.into_iter().rev() {
+            match self.disk.remove(&self.path_of(at)) {
+                Err(error) if error.kind() != DiskErrorKind::NotFound => failure = Some(error),
+                _ => drop(self.catalog.files.remove(at)),
+            }
+        }
+        if let Some(error) = failure.filter(|_| self.catalog.files.len() == file_count) {
+            return Err(error.into());
+        }
+        self.catalog.choose(self.sieve.rules());
+        self.sync_directory(Syncing::Directory(durable_index)).map(Some)
+    }
+}
