@@ -72,7 +72,7 @@ pub use partition::{
     KEY_ATTRIBUTE, PARTITIONS, consumer_of, partition_name, partition_of, partitions_in, split_partition,
 };
 pub use probe::{Probe, probe};
-pub use row::{DEAD_LETTER_ATTRIBUTE, DueClock, ROW_ATTRIBUTE, RowChange, check_key};
+pub use row::{DEAD_LETTER_ATTRIBUTE, DueClock, RETRY_SUFFIX, ROW_ATTRIBUTE, RowChange, check_key};
 pub use seal::{
     SealContext, encode_advance, encode_begin_tables, encode_configuration, encode_delete_producer,
     encode_noop, encode_open_producer, encode_state_part, encode_trim,

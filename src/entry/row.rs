@@ -9,6 +9,8 @@ pub const ROW_ATTRIBUTE: &str = "tercet.row";
 /// An event from `consumer retry` has this attribute: the offset of its dead letter, in decimal digits. Such an event is no row,
 /// because it would bring back an old value.
 pub const DEAD_LETTER_ATTRIBUTE: &str = "tercet.dead_letter";
+/// The producer of such events has the consumer's name, and this suffix.
+pub const RETRY_SUFFIX: &str = "/retry";
 pub(super) const AFTER_ATTRIBUTE: &str = "tercet.after";
 pub(super) const AT_ATTRIBUTE: &str = "tercet.at";
 

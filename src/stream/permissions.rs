@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::topics::TopicFilter;
-use crate::entry::{consumer_of, strip_later};
+use crate::entry::{RETRY_SUFFIX, consumer_of, strip_later};
 
 /// What the clients file says about one client.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -39,6 +39,10 @@ impl ClientPermissions {
     pub fn may_use(&self, name: &str, producer: &str) -> bool {
         let whole = consumer_of(producer);
         let is_own = whole.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-        is_own || self.producers.iter().any(|allowed| allowed == producer || allowed == whole)
+        // `consumer retry` keeps its record in names that continue the name of its producer.
+        let retrying =
+            producer.rsplit_once('/').map(|(start, _)| start).filter(|start| start.ends_with(RETRY_SUFFIX));
+        let is_listed = |name: &str| self.producers.iter().any(|allowed| allowed == name);
+        is_own || is_listed(producer) || is_listed(whole) || retrying.is_some_and(is_listed)
     }
 }

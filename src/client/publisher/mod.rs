@@ -293,6 +293,14 @@ impl Publisher {
         }
     }
 
+    /// The id of the producer, and the epoch of this publisher. `None` while it opens the producer again.
+    #[cfg(feature = "cli")]
+    pub(crate) fn identity(
+        &self,
+    ) -> Result<Option<(crate::base::ids::ProducerId, crate::base::ids::Epoch)>, Error> {
+        Ok(self.handle.lock()?.queue.requests.identity.map(|identity| (identity.producer_id, identity.epoch)))
+    }
+
     /// Frees the buffers of acknowledged events, for a program with many publishers.
     #[cfg(feature = "cli")]
     pub(crate) fn free_memory(&self) {

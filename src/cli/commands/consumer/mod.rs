@@ -212,6 +212,8 @@ pub fn retry_letters(options: &ConsumerRetryOptions) -> Outcome {
             "dead letters of consumer '{name}': {published} published again now, {published_before} before\n"
         ))?;
     }
-    retried.warning.into_iter().for_each(output::print_stderr);
+    for warning in &retried.warnings {
+        output::print_stderr(format_args!("warning: {warning}"));
+    }
     Ok(ExitCode::SUCCESS)
 }

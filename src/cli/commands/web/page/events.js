@@ -270,7 +270,8 @@ const publishAgain = async (letter, topic, button) => {
   const parameters = { name: letter.topic.replace(/\.dead-letter$/, ""), offset: letter.offset };
   try {
     const result = await (await ask("consumers/retry", parameters, { method: "POST" })).json();
-    button.replaceWith(mark("", result.published ? "published again" : "was published again before"));
+    const outcome = result.published ? "published again" : "was published again before";
+    button.replaceWith(mark("", [outcome, ...(result.warnings ?? [])].join("; ")));
   } catch (error) {
     button.disabled = false;
     button.parentElement.append(mark("error", error.message));

@@ -1,0 +1,95 @@
+//! Searches the log for the events that earlier commands have published.
+//!
+//! Release 0.4 has kept no record, so these copies are the only trace of its retries. The producer's sequences have no gaps, so they
+//! show whether a copy is missing.
+
+use std::collections::BTreeMap;
+
+use super::letters::Letters;
+use super::{attribute, read};
+use crate::base::ids::LogIndex;
+use crate::cli::terminal::exit::Failure;
+use crate::entry::{ArchiveRules, DEAD_LETTER_ATTRIBUTE};
+use crate::{Cluster, Error, StartAt};
+
+/// An event of the producer.
+#[derive(Clone, Copy)]
+pub(super) struct FoundCopy {
+    pub offset: u64,
+    /// The offset of its dead letter.
+    pub letter: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Copies {
+    /// The letters of all copies, also from before the producer was deleted.
+    pub letters: Vec<u64>,
+    pub by_sequence: BTreeMap<u64, FoundCopy>,
+    /// The sequence that the producer continues with.
+    pub next_sequence: u64,
+    /// The search has found each copy of a letter from this offset on.
+    pub complete_from: u64,
+}
+
+impl Copies {
+    /// The copy with one of these sequences can be missing for any letter before the returned offset.
+    pub(super) fn find_doubt(&self, sequences: std::ops::Range<u64>) -> u64 {
+        let last_missing = sequences.rev().find(|sequence| !self.by_sequence.contains_key(sequence));
+        let Some(missing) = last_missing else { return 0 };
+        // The missing copy precedes the next one, and its letter precedes it.
+        let next = self.by_sequence.range(missing..).next();
+        next.map_or(self.complete_from, |(_, copy)| copy.offset.min(self.complete_from))
+    }
+}
+
+/// Finds the events of `producer` in the topics of this filter.
+pub(super) fn search(
+    cluster: &Cluster,
+    producer: &str,
+    next_sequence: u64,
+    letters: &Letters,
+    filter: &str,
+) -> Result<Copies, Failure> {
+    let mut copies = Copies { next_sequence, ..Copies::default() };
+    let first_letter = letters.all().next().expect("there is a letter to publish").offset;
+    // The archive can keep letters longer than the log keeps their topics.
+    let first_kept = cluster.subscribe_after_gaps(filter)?.position().offset;
+    let subscriber = cluster.subscribe(StartAt::Offset(first_kept.max(first_letter)), filter)?;
+    read(subscriber, letters.offsets.end - 1, |event| {
+        let letter = attribute(&event, DEAD_LETTER_ATTRIBUTE).and_then(|offset| offset.parse().ok());
+        if let Some(letter) = letter.filter(|_| event.producer == producer) {
+            // The sequences restart from 1 after the producer is deleted.
+            if copies.by_sequence.last_key_value().is_some_and(|(last, _)| *last >= event.sequence) {
+                copies.by_sequence.clear();
+            }
+            copies.by_sequence.insert(event.sequence, FoundCopy { offset: event.offset, letter });
+            copies.letters.push(letter);
+        }
+        Ok(())
+    })?;
+    // The rules are read last, so they have each erasure that has hidden a copy from the search.
+    let rules = match cluster.archive_state() {
+        Err(Error::NeedsUpgrade { .. }) => ArchiveRules::default(),
+        state => state?.rules,
+    };
+    copies.complete_from = first_kept.max(find_erased_before(&rules, letters, cluster.credentials.is_some()));
+    Ok(copies)
+}
+
+/// An erasure may have removed the copy of a letter before the returned offset.
+fn find_erased_before(rules: &ArchiveRules, letters: &Letters, may_be_limited: bool) -> u64 {
+    // A client with limited permissions gets the rules without their erasures.
+    let are_hidden = may_be_limited && rules.erasures.is_empty();
+    let forgotten = rules.history.map_or(LogIndex::ZERO, |history| history.forgotten);
+    let unknown_until = if are_hidden { rules.index } else { forgotten };
+    let mut erased_before = BTreeMap::new();
+    for erasure in &rules.erasures {
+        let before = erased_before.entry(erasure.topic_crc).or_insert(0);
+        *before = erasure.before.0.max(*before);
+    }
+    let last_affected = letters.all().rfind(|letter| {
+        let before = erased_before.get(&crc32fast::hash(letter.topic.as_bytes()));
+        letter.index < unknown_until.0 || before.is_some_and(|before| letter.offset < *before)
+    });
+    last_affected.map_or(0, |letter| letter.offset + 1)
+}

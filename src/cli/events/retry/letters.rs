@@ -1,0 +1,218 @@
+//! The dead letters of a consumer, and the events in them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use super::{attribute, read};
+use crate::base::units::counted;
+use crate::cli::terminal::exit::{FAILED, Failure};
+use crate::entry::{DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, validate_topic};
+use crate::{Cluster, ErrorKind, Event, Publisher, StartAt, StoredEvent};
+
+/// The topic where the event of a dead letter was.
+const TOPIC: &str = "tercet.topic";
+/// Its offset.
+const OFFSET: &str = "tercet.offset";
+/// Why the consumer gave it up.
+const ERROR: &str = "tercet.error";
+/// The position of the consumer that published the letter.
+const POSITION: &str = "tercet.position";
+
+/// A dead letter without its body, which can be large.
+pub(super) struct Letter {
+    pub offset: u64,
+    /// The index of its entry.
+    pub index: u64,
+    /// The offset of its event. One event has several letters if a consumer was reset, or a service was added again.
+    pub event: u64,
+    /// The topic of its event.
+    pub topic: String,
+    /// This command has put the letter back into its topic, after a consumer of the letters had given it up.
+    pub is_copy: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Letters {
+    /// The topic of the dead letters.
+    pub(super) topic: String,
+    pub(super) by_offset: BTreeMap<u64, Letter>,
+    /// All stored letters of these offsets were read.
+    pub(super) offsets: Range<u64>,
+    /// The offsets of the events in the topic that name no valid original topic.
+    pub(super) invalid: BTreeSet<u64>,
+    /// The offset of the only letter that the user wants.
+    pub(super) single: Option<u64>,
+}
+
+impl Letters {
+    /// Reads all letters. Even a single one needs the others, because another letter of its event may have been published.
+    pub(super) fn find(cluster: &Cluster, name: &str, single: Option<u64>) -> Result<Self, Failure> {
+        let mut letters = Self { topic: format!("{name}.dead-letter"), single, ..Self::default() };
+        let last = cluster.last_offset()?.unwrap_or(0);
+        let subscriber = cluster.subscribe(StartAt::Earliest, &letters.topic)?;
+        letters.offsets = subscriber.position().offset..last + 1;
+        read(subscriber, last, |letter| letters.add(&letter))?;
+        // A node can still have a letter before the earliest offset.
+        if let Some(offset) = single.filter(|offset| *offset < letters.offsets.start) {
+            let subscriber = cluster.subscribe(StartAt::Offset(offset), &letters.topic)?;
+            read(subscriber, offset, |letter| letters.add(&letter))?;
+        }
+        Ok(letters)
+    }
+
+    /// Reads the letters that were written since.
+    pub(super) fn read_on(&mut self, cluster: &Cluster) -> Result<(), Failure> {
+        let last = cluster.last_offset()?.unwrap_or(0);
+        if last >= self.offsets.end {
+            let subscriber = cluster.subscribe(StartAt::Offset(self.offsets.end), &self.topic)?;
+            read(subscriber, last, |letter| self.add(&letter))?;
+            self.offsets.end = last + 1;
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, letter: &StoredEvent<'_>) -> Result<(), Failure> {
+        let offset = letter.offset;
+        let Some(topic) = original_topic(letter) else {
+            if self.single == Some(offset) {
+                let what = format!(
+                    "the event at offset {offset} has no valid attribute {TOPIC}, so it can't be published again"
+                );
+                return Err(Failure::new(FAILED, what));
+            }
+            self.invalid.insert(offset);
+            return Ok(());
+        };
+        // A letter that doesn't name its event stands for itself.
+        let event = attribute(letter, OFFSET).and_then(|text| text.parse().ok()).unwrap_or(u64::MAX - offset);
+        let is_copy = letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE);
+        self.by_offset
+            .insert(offset, Letter { offset, index: letter.index, event, topic: topic.to_owned(), is_copy });
+        Ok(())
+    }
+
+    pub(super) fn topic(&self) -> &str {
+        &self.topic
+    }
+
+    pub(super) const fn is_single(&self) -> bool {
+        self.single.is_some()
+    }
+
+    pub(super) fn all(&self) -> impl DoubleEndedIterator<Item = &Letter> {
+        self.by_offset.values()
+    }
+
+    pub(super) fn within(&self, offsets: Range<u64>) -> impl Iterator<Item = &Letter> {
+        self.by_offset.range(offsets.start..offsets.end.max(offsets.start)).map(|(_, letter)| letter)
+    }
+
+    /// The events of the letters at these offsets.
+    pub(super) fn find_events(&self, offsets: Range<u64>) -> BTreeSet<u64> {
+        self.within(offsets).map(|letter| letter.event).collect()
+    }
+
+    pub(super) fn are_neighbours(&self, one: &Letter, next: &Letter) -> bool {
+        self.within(one.offset + 1..next.offset).next().is_none()
+    }
+
+    /// One letter for each event that the user wants, in order. The newest one counts, because retention deletes it last.
+    pub(super) fn choose(&self) -> Vec<&Letter> {
+        let wanted = self.single.map(|offset| self.find_events(offset..offset.saturating_add(1)));
+        let mut by_event = BTreeMap::new();
+        for letter in self.all() {
+            let is_wanted = wanted.as_ref().is_none_or(|events| events.contains(&letter.event));
+            if is_wanted && !(letter.is_copy && by_event.contains_key(&letter.event)) {
+                by_event.insert(letter.event, letter);
+            }
+        }
+        let mut chosen: Vec<_> = by_event.into_values().collect();
+        chosen.sort_by_key(|letter| letter.offset);
+        chosen
+    }
+
+    pub(super) fn describe_invalid(&self) -> Option<String> {
+        let first = self.invalid.first().filter(|_| !self.is_single())?;
+        Some(format!(
+            "left out {} in '{}' without a valid attribute {TOPIC}, the first one at offset {first}",
+            counted(self.invalid.len() as u64, "event", "events"),
+            self.topic.escape_debug()
+        ))
+    }
+
+    pub(super) fn explain_missing(&self, name: &str, offset: u64) -> Failure {
+        let advice = format!(
+            "`tercet subscribe --until-end --json --topic '{}'` shows all",
+            self.topic.escape_debug()
+        );
+        let line =
+            format!("no dead letter of consumer '{}' is at offset {offset}; {advice}", name.escape_debug());
+        Failure { kind: Some(ErrorKind::NotFound), ..Failure::new(FAILED, line) }
+    }
+}
+
+/// Publishes the event of a letter.
+pub(super) fn send(publisher: &mut Publisher, letter: &StoredEvent<'_>) -> Result<(), Failure> {
+    let topic = original_topic(letter).expect("only valid letters are chosen");
+    let offset = letter.offset.to_string();
+    let mut attributes = vec![(DEAD_LETTER_ATTRIBUTE, offset.as_bytes())];
+    attributes.extend(event_attributes(letter));
+    let event = Event::new(topic, letter.body).with_priority(letter.priority).with_attributes(&attributes);
+    publisher.send(event)?;
+    Ok(())
+}
+
+/// The attributes of the event, without those that its dead letter has added. If the event is a dead letter too, it has some of the
+/// same names, after the added ones.
+fn event_attributes<'a>(letter: &StoredEvent<'a>) -> impl Iterator<Item = (&'a str, &'a [u8])> {
+    let mut added = vec![TOPIC, OFFSET, ERROR];
+    letter.attributes().filter(move |(name, _)| {
+        let left = added.len();
+        added.retain(|own| own != name);
+        // With its id, the event would be a duplicate of itself.
+        added.len() == left && ![POSITION, DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE].contains(name)
+    })
+}
+
+fn original_topic<'a>(letter: &StoredEvent<'a>) -> Option<&'a str> {
+    attribute(letter, TOPIC).filter(|topic| validate_topic(topic).is_ok())
+}
+
+/// A filter for the topics where the events of these letters were.
+pub(super) fn cover_topics<'a>(letters: impl IntoIterator<Item = &'a Letter>) -> String {
+    let mut topics = letters.into_iter().map(|letter| letter.topic.as_str());
+    let first = topics.next().expect("there is a letter to publish");
+    topics.fold(first.to_owned(), |filter, topic| widen(&filter, topic))
+}
+
+/// A filter for the topics of `filter`, and for `topic`. It is never wider than one that the consumer has used for all of them, so
+/// a client with limited permissions may use it.
+fn widen(filter: &str, topic: &str) -> String {
+    if filter == topic {
+        return topic.to_owned();
+    }
+    let prefix = filter.strip_suffix('*').unwrap_or(filter);
+    let is_common = |at: &usize| topic.is_char_boundary(*at) && prefix.get(..*at) == topic.get(..*at);
+    let end = (0..=prefix.len().min(topic.len())).rev().find(is_common).unwrap_or(0);
+    format!("{}*", &topic[..end])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::widen;
+
+    #[test]
+    fn filter_selects_all_topics_and_little_more() {
+        for (filter, topic, expected) in [
+            ("orders", "orders", "orders"),
+            ("orders.eu", "orders.us", "orders.*"),
+            ("orders.*", "orders.us", "orders.*"),
+            ("orders.*", "order", "order*"),
+            ("orders", "orders.us", "orders*"),
+            ("größe", "grün", "gr*"),
+            ("a", "b", "*"),
+        ] {
+            assert_eq!(widen(filter, topic), expected);
+        }
+    }
+}

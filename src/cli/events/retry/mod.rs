@@ -1,0 +1,211 @@
+//! Publishes dead letters again, once for each event.
+//!
+//! The published copy of an event names its dead letter. But the copy is no lasting proof, because an erasure or retention can remove
+//! it before the letter. So the command keeps a [`record`] of its own:
+//!
+//! 1. It finds the letters, and opens the producer `NAME/retry`. This ends an earlier command, which can then add nothing any more.
+//! 2. It reads the record. If that doesn't explain each sequence of the producer, it searches for the [`copies`].
+//! 3. It records which letters get the next sequences, and then publishes them. After a kill, the producer's sequence shows how far
+//!    it got.
+//!
+//! If neither the record nor a copy decides, the letter is *doubtful*. The command then warns, and publishes it only on request.
+
+mod copies;
+mod letters;
+mod record;
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use self::letters::{Letter, Letters};
+use self::record::{Batch, Progress, Record};
+use crate::base::units::counted;
+use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
+use crate::entry::{RETRY_SUFFIX, consumer_of};
+use crate::{Cluster, Error, ErrorKind, Publisher, StartAt, StoredEvent, Subscriber};
+
+/// The longest poll: the position can reach the end without another event.
+const WAIT: Duration = Duration::from_millis(20);
+const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The result of [`retry`].
+#[derive(Default)]
+pub struct Retried {
+    pub published: usize,
+    pub published_before: usize,
+    /// Lines for the user.
+    pub warnings: Vec<String>,
+}
+
+impl Retried {
+    pub fn to_json(&self, name: &str) -> Value {
+        let mut object =
+            json!({ "name": name, "published": self.published, "published_before": self.published_before });
+        if !self.warnings.is_empty() {
+            object["warnings"] = json!(self.warnings);
+        }
+        object
+    }
+}
+
+/// Publishes all dead letters of a consumer again, or the one at `offset`.
+pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retried, Failure> {
+    // All partitions have one topic for them.
+    let name = consumer_of(name);
+    // The letters of a deleted consumer are still there.
+    let unknown = match cluster.consumer_status(name) {
+        Err(error @ Error::UnknownConsumer { .. }) => Some(error),
+        known => known.map(|_| None)?,
+    };
+    let mut letters = Letters::find(cluster, name, offset)?;
+    let is_empty = letters.choose().is_empty();
+    let has_invalid = letters.describe_invalid().is_some();
+    if let Some(error) = unknown.filter(|_| is_empty && !has_invalid) {
+        return Err(error.into());
+    }
+    if let Some(offset) = offset.filter(|_| is_empty) {
+        return Err(letters.explain_missing(name, offset));
+    }
+    let mut retried = if is_empty { Retried::default() } else { publish(cluster, name, &mut letters)? };
+    // They stay in the log, so they must not make each later command fail.
+    retried.warnings.extend(letters.describe_invalid());
+    Ok(retried)
+}
+
+/// Publishes the chosen letters whose events were not published before.
+fn publish(cluster: &Cluster, name: &str, letters: &mut Letters) -> Result<Retried, Failure> {
+    let producer = format!("{name}{RETRY_SUFFIX}");
+    let mut publisher = cluster.publisher(&producer)?;
+    // An earlier command may have published newer letters until now.
+    letters.read_on(cluster)?;
+    let result = publish_missing(cluster, &producer, &mut publisher, letters);
+    publisher.abandon();
+    result.map_err(|failure| {
+        let advice = "repeat the command: it publishes only the dead letters that are left";
+        Failure::new(failure.code, format!("{}; {advice}", failure.line))
+    })
+}
+
+fn publish_missing(
+    cluster: &Cluster,
+    producer: &str,
+    publisher: &mut Publisher,
+    letters: &Letters,
+) -> Result<Retried, Failure> {
+    let mut record = Record::read(cluster, producer, publisher)?;
+    let mut progress = find_progress(cluster, &mut record, letters, publisher.next_sequence())?;
+    let (before, mut missing): (Vec<_>, Vec<_>) =
+        letters.choose().into_iter().partition(|letter| progress.published.contains(&letter.event));
+    let doubtful_events = letters.find_events(0..progress.doubt_before);
+    let is_doubtful = |letter: &Letter| doubtful_events.contains(&letter.event);
+    let doubtful: Vec<_> = missing.iter().copied().filter(|letter| is_doubtful(letter)).collect();
+    if !letters.is_single() {
+        missing.retain(|letter| !is_doubtful(letter));
+    }
+    for neighbours in missing.chunk_by(|one, next| letters.are_neighbours(one, next)) {
+        record.save(letters, &progress, publisher.next_sequence(), Batch::of(neighbours))?;
+        send_all(cluster, publisher, letters, neighbours)?;
+        progress.published.extend(neighbours.iter().map(|letter| letter.event));
+    }
+    record.save(letters, &progress, publisher.next_sequence(), Batch::default())?;
+    let mut warnings = Vec::from_iter(describe_doubt(&doubtful, letters.is_single()));
+    warnings.extend(record.describe_refusal().filter(|_| !missing.is_empty()));
+    Ok(Retried { published: missing.len(), published_before: before.len(), warnings })
+}
+
+/// What the producer has published before `next_sequence`.
+fn find_progress(
+    cluster: &Cluster,
+    record: &mut Record<'_>,
+    letters: &Letters,
+    next_sequence: u64,
+) -> Result<Progress, Failure> {
+    if record.explains(next_sequence) {
+        return Ok(record.find_progress(letters, None));
+    }
+    let search = |topics: &str| copies::search(cluster, record.producer(), next_sequence, letters, topics);
+    let copies = match search(&letters::cover_topics(letters.all())) {
+        // The client may read only the topic of its letter. Then it learns too little of the others to record anything.
+        Err(failure) if failure.kind == Some(ErrorKind::Refused) && letters.is_single() => {
+            let copies = search(&letters::cover_topics(letters.choose()))?;
+            record.refuse(failure.line);
+            copies
+        }
+        copies => copies?,
+    };
+    Ok(record.find_progress(letters, Some(&copies)))
+}
+
+/// Publishes exactly these letters, in their order, because the record has promised their sequences.
+fn send_all(
+    cluster: &Cluster,
+    publisher: &mut Publisher,
+    letters: &Letters,
+    wanted: &[&Letter],
+) -> Result<(), Failure> {
+    let batch = Batch::of(wanted);
+    let mut rest = wanted.iter().map(|letter| letter.offset).peekable();
+    let subscriber = cluster.subscribe(StartAt::Offset(batch.first), letters.topic())?;
+    read(subscriber, batch.last, |letter| match rest.next_if_eq(&letter.offset) {
+        Some(_) => letters::send(publisher, &letter),
+        None => Ok(()),
+    })?;
+    publisher.flush()?;
+    match rest.next() {
+        Some(offset) => {
+            Err(Failure::new(FAILED, format!("the dead letter at offset {offset} was just erased")))
+        }
+        None => Ok(()),
+    }
+}
+
+fn describe_doubt(doubtful: &[&Letter], is_published: bool) -> Option<String> {
+    const REASON: &str = "retention or an erasure has deleted the events that would show it";
+    let first = doubtful.first()?.offset;
+    if is_published {
+        return Some(format!(
+            "the dead letter at offset {first} may have been published before, but {REASON}"
+        ));
+    }
+    let count = counted(doubtful.len() as u64, "dead letter", "dead letters");
+    Some(format!(
+        "{count} from offset {first} on may have been published before, but {REASON}; to publish one, name it with --offset"
+    ))
+}
+
+/// Calls `visit` for each event of the subscriber, up to the offset `end`.
+fn read(
+    mut subscriber: Subscriber,
+    end: u64,
+    mut visit: impl FnMut(StoredEvent<'_>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut position = subscriber.position().offset;
+    let mut moved = Instant::now();
+    while position <= end {
+        match subscriber.next(WAIT)? {
+            Some(event) if event.offset > end => break,
+            Some(event) => visit(event)?,
+            None => {}
+        }
+        if subscriber.position().offset != position {
+            position = subscriber.position().offset;
+            moved = Instant::now();
+        } else if moved.elapsed() > NO_PROGRESS_TIMEOUT {
+            return Err(Failure::new(
+                UNAVAILABLE,
+                format!(
+                    "no progress within {NO_PROGRESS_TIMEOUT:?} at offset {position} of {end}; check with `tercet status` that \
+                     the node reaches the leader"
+                ),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The first attribute with this name, if it is text. A dead letter has its own attributes before those of the event.
+fn attribute<'a>(event: &StoredEvent<'a>, name: &str) -> Option<&'a str> {
+    let (_, value) = event.attributes().find(|(found, _)| *found == name)?;
+    std::str::from_utf8(value).ok()
+}

@@ -1,0 +1,404 @@
+//! The record of the dead letters that were published.
+//!
+//! It consists of the names of producers that never publish, which every release can store. An event could be erased, a consumer
+//! would delay retention, and a table would need other permissions.
+//!
+//! ```text
+//! scores/retry/done-4-90-0                      each letter from offset 4 to 90 was published
+//! scores/retry/state-3-7-51-1-95-120-12-80317   the sequences from 51 on are for the 12 letters from offset 95 to 120
+//! ```
+//!
+//! A name is a fact that stays true. New names are added before the old ones are deleted, so a kill at any step loses nothing. But an
+//! operator can delete a name, and so does a leader at its limit of producers. So the facts form a chain of checksums, which shows that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::copies::Copies;
+use super::letters::{Letter, Letters};
+use crate::base::checksum::crc32;
+use crate::cli::terminal::exit::{FAILED, Failure};
+use crate::client::PositionStore;
+use crate::{Cluster, Error, ErrorKind, Publisher};
+
+/// What is known of earlier commands.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) struct Progress {
+    /// The events that were published again, by their original offsets.
+    pub published: BTreeSet<u64>,
+    /// Other letters before this offset may have been published too.
+    pub doubt_before: u64,
+}
+
+/// All letters from one offset to another. Each gets one sequence, in their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(super) struct Batch {
+    pub first: u64,
+    pub last: u64,
+    pub count: u64,
+}
+
+impl Batch {
+    pub(super) fn of(letters: &[&Letter]) -> Self {
+        let first = letters.first().expect("a batch has a letter").offset;
+        let last = letters.last().expect("a batch has a letter").offset;
+        Self { first, last, count: letters.len() as u64 }
+    }
+}
+
+/// The greatest state counts. A command that was replaced can still add one, but its epoch is lower.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+struct State {
+    /// The id changes if the producer is deleted.
+    producer_id: u64,
+    epoch: u64,
+    /// Each earlier sequence was for a letter that is done, or that precedes `doubt_before`.
+    sequence: u64,
+    doubt_before: u64,
+    /// The letters that get the sequences from `sequence` on.
+    batch: Batch,
+    /// The checksum of the first [`Fact::Done`], or [`CHAIN_END`].
+    link: u64,
+}
+
+/// No fact has this checksum.
+const CHAIN_END: u64 = 0;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Fact {
+    /// The event of each letter from one offset to another was published. `link` is the checksum of the next such fact.
+    Done {
+        first: u64,
+        last: u64,
+        link: u64,
+    },
+    State(State),
+}
+
+impl Fact {
+    fn to_text(self) -> String {
+        match self {
+            Self::Done { first, last, link } => format!("done-{first}-{last}-{link}"),
+            Self::State(State { producer_id, epoch, sequence, doubt_before, batch, link }) => {
+                let Batch { first, last, count } = batch;
+                format!("state-{producer_id}-{epoch}-{sequence}-{doubt_before}-{first}-{last}-{count}-{link}")
+            }
+        }
+    }
+
+    fn checksum(self) -> u64 {
+        u64::from(crc32(self.to_text().as_bytes())) + 1
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (kind, numbers) = text.split_once('-')?;
+        let parse_number = |number: &str| number.parse().ok().filter(|number| *number < u64::MAX);
+        let numbers = numbers.split('-').map(parse_number).collect::<Option<Vec<u64>>>()?;
+        match (kind, &numbers[..]) {
+            ("done", &[first, last, link]) => Some(Self::Done { first, last, link }),
+            ("state", &[producer_id, epoch, sequence, doubt_before, first, last, count, link]) => {
+                let batch = Batch { first, last, count };
+                Some(Self::State(State { producer_id, epoch, sequence, doubt_before, batch, link }))
+            }
+            _ => None,
+        }
+    }
+}
+
+pub(super) struct Record<'a> {
+    cluster: &'a Cluster,
+    producer: &'a str,
+    /// The id and the epoch with which this command has opened the producer.
+    producer_id: u64,
+    epoch: u64,
+    facts: BTreeSet<Fact>,
+    /// Why this command adds nothing to the record. The next one then searches for its copies.
+    refusal: Option<String>,
+}
+
+impl<'a> Record<'a> {
+    pub(super) fn read(
+        cluster: &'a Cluster,
+        producer: &'a str,
+        publisher: &Publisher,
+    ) -> Result<Self, Failure> {
+        let (producer_id, epoch) = publisher.identity()?.expect("the producer was just opened");
+        let mut store = PositionStore::new(cluster)?;
+        let mut facts = list_facts(&mut store, producer)?;
+        // A list has several pages, and a replaced command may still exchange names between them.
+        loop {
+            let again = list_facts(&mut store, producer)?;
+            if again == facts {
+                break;
+            }
+            facts = again;
+        }
+        let record = Self {
+            cluster,
+            producer,
+            producer_id: producer_id.0,
+            epoch: epoch.0.into(),
+            facts,
+            refusal: None,
+        };
+        if record.find_state().is_some_and(|state| state.epoch > record.epoch) {
+            return Err(Failure::new(FAILED, "another `tercet consumer retry` has taken over"));
+        }
+        Ok(record)
+    }
+
+    pub(super) const fn producer(&self) -> &'a str {
+        self.producer
+    }
+
+    fn states(&self) -> impl Iterator<Item = State> {
+        self.facts.iter().filter_map(|fact| match fact {
+            Fact::State(state) => Some(*state),
+            Fact::Done { .. } => None,
+        })
+    }
+
+    fn find_state(&self) -> Option<State> {
+        self.states().filter(|state| state.producer_id == self.producer_id).max()
+    }
+
+    /// Whether all facts exist on which the state relies.
+    fn is_whole(&self, state: State) -> bool {
+        let mut by_checksum: BTreeMap<_, _> =
+            self.facts.iter().map(|fact| (fact.checksum(), *fact)).collect();
+        let mut next = state.link;
+        while let Some(Fact::Done { link, .. }) = by_checksum.remove(&next) {
+            next = link;
+        }
+        next == CHAIN_END
+    }
+
+    /// Whether the last command has finished, and nothing was published since.
+    pub(super) fn explains(&self, next_sequence: u64) -> bool {
+        self.find_state().is_some_and(|state| state.sequence == next_sequence && self.is_whole(state))
+    }
+
+    /// It needs the copies unless it [explains](Self::explains) all sequences.
+    pub(super) fn find_progress(&self, letters: &Letters, copies: Option<&Copies>) -> Progress {
+        let mut progress = Progress { published: BTreeSet::new(), doubt_before: 0 };
+        for fact in &self.facts {
+            match *fact {
+                Fact::Done { first, last, .. } => {
+                    progress.published.extend(letters.find_events(first..last + 1))
+                }
+                Fact::State(state) => progress.add_doubt(state.doubt_before),
+            }
+        }
+        let Some(copies) = copies else { return progress };
+        let copied = copies.letters.iter().filter_map(|offset| letters.by_offset.get(offset));
+        progress.published.extend(copied.map(|letter| letter.event));
+        // The sequence of a deleted producer no longer shows how far its batch got.
+        for state in self.states().filter(|state| state.producer_id != self.producer_id) {
+            progress.add_doubt(copies.complete_from.min(state.batch.last + 1));
+        }
+        if let Some(state) = self.find_state().filter(|state| !self.is_whole(*state)) {
+            progress.add_doubt(copies.find_doubt(1..state.sequence));
+        }
+        let first_unexplained =
+            self.find_state().map_or(1, |state| progress.add_batch(state, letters, copies));
+        progress.add_doubt(copies.find_doubt(first_unexplained..copies.next_sequence));
+        progress
+    }
+
+    /// Records the progress, and that the sequences from `sequence` on are for this batch.
+    pub(super) fn save(
+        &mut self,
+        letters: &Letters,
+        progress: &Progress,
+        sequence: u64,
+        batch: Batch,
+    ) -> Result<(), Failure> {
+        if self.refusal.is_some() {
+            return Ok(());
+        }
+        // The record forgets the letters that are deleted. If a node still has one, it is doubtful.
+        let doubt_before = progress.doubt_before.max(letters.offsets.start);
+        let mut facts = BTreeSet::new();
+        let mut link = CHAIN_END;
+        // A command changes the first series most often, and no other fact links to that one.
+        for Batch { first, last, .. } in find_done(letters, progress).into_iter().rev() {
+            let done = Fact::Done { first, last, link };
+            link = done.checksum();
+            facts.insert(done);
+        }
+        let Self { producer_id, epoch, .. } = *self;
+        facts.insert(Fact::State(State { producer_id, epoch, sequence, doubt_before, batch, link }));
+        match self.replace(&facts) {
+            Ok(()) => self.facts = facts,
+            // The leader has an older release and this client has few permissions, or there is no space for the name.
+            Err(error @ (Error::Refused { .. } | Error::BadName(_) | Error::TooManyProducers { .. })) => {
+                self.refuse(error.to_string());
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    fn replace(&self, facts: &BTreeSet<Fact>) -> Result<(), Error> {
+        let to_name = |fact: &Fact| format!("{}/{}", self.producer, fact.to_text());
+        // The state relies on the other facts, and the order of the set puts it last.
+        for fact in facts.difference(&self.facts) {
+            self.cluster.publisher(&to_name(fact))?.close()?;
+        }
+        for fact in self.facts.difference(facts) {
+            match self.cluster.delete_producer(&to_name(fact)) {
+                // Another command was faster.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                deleted => drop(deleted?),
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn refuse(&mut self, reason: String) {
+        self.refusal = Some(reason);
+    }
+
+    pub(super) fn describe_refusal(&self) -> Option<String> {
+        let reason = self.refusal.as_ref()?;
+        Some(format!(
+            "this retry is not recorded, so later ones recognize it only while its events are stored: {reason}"
+        ))
+    }
+}
+
+impl Progress {
+    fn add_doubt(&mut self, before: u64) {
+        self.doubt_before = self.doubt_before.max(before);
+    }
+
+    /// Adds the part of an interrupted batch that was published. Returns the first sequence that is still unexplained.
+    fn add_batch(&mut self, state: State, letters: &Letters, copies: &Copies) -> u64 {
+        let State { sequence, batch, .. } = state;
+        let sent = copies.next_sequence.saturating_sub(sequence).min(batch.count) as usize;
+        let sequences = sequence..sequence + sent as u64;
+        let stored: Vec<_> = letters.within(batch.first..batch.last + 1).collect();
+        // Each letter that is gone may have had one of the sequences.
+        let gone = (batch.count as usize).saturating_sub(stored.len());
+        let fits = |place: usize, letter: u64| match stored.binary_search_by_key(&letter, |it| it.offset) {
+            Ok(found) => (found..=found + gone).contains(&place),
+            Err(_) => gone > 0 && (batch.first..=batch.last).contains(&letter),
+        };
+        let mut found = copies.by_sequence.range(sequences.clone());
+        // A command that keeps no record may have used the sequences for other letters.
+        if stored.len() as u64 > batch.count
+            || !found.all(|(at, copy)| fits((at - sequence) as usize, copy.letter))
+        {
+            return sequence;
+        }
+        let certain = sent.saturating_sub(gone);
+        self.published.extend(stored.iter().take(certain).map(|letter| letter.event));
+        if let Some(last_possible) = stored.iter().take(sent).skip(certain).next_back() {
+            self.add_doubt(copies.find_doubt(sequences.clone()).min(last_possible.offset + 1));
+        }
+        sequences.end
+    }
+}
+
+/// Each series of letters whose events are published.
+fn find_done(letters: &Letters, progress: &Progress) -> Vec<Batch> {
+    let is_done = |letter: &Letter| progress.published.contains(&letter.event);
+    let all: Vec<_> = letters.within(letters.offsets.clone()).collect();
+    let series = all.chunk_by(|one, next| is_done(one) == is_done(next));
+    series.filter(|series| is_done(series[0])).map(Batch::of).collect()
+}
+
+fn list_facts(store: &mut PositionStore, producer: &str) -> Result<BTreeSet<Fact>, Error> {
+    let prefix = format!("{producer}/");
+    let mut facts = BTreeSet::new();
+    let mut after = prefix.clone();
+    while after.starts_with(&prefix) {
+        let page = store.list_producers(&after, true)?;
+        facts.extend(page.iter().filter_map(|it| Fact::parse(it.name.strip_prefix(&prefix)?)));
+        after = page.last().map(|last| last.name.clone()).unwrap_or_default();
+    }
+    Ok(facts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::copies::FoundCopy;
+    use super::{Batch, CHAIN_END, Cluster, Copies, Fact, Letter, Letters, Record, State};
+
+    /// The sequences from 5 on are for the letters 10, 20, 30 and 40.
+    const STATE: State = State {
+        producer_id: 1,
+        epoch: 2,
+        sequence: 5,
+        doubt_before: 0,
+        batch: Batch { first: 10, last: 40, count: 4 },
+        link: CHAIN_END,
+    };
+
+    /// The published letters and the end of the doubt. `found` has the sequence and the letter of each copy that is left.
+    fn resume(facts: &[Fact], stored: &[u64], next_sequence: u64, found: &[(u64, u64)]) -> (Vec<u64>, u64) {
+        let letter =
+            |offset| Letter { offset, index: offset, event: offset, topic: String::new(), is_copy: false };
+        let by_offset = stored.iter().map(|offset| (*offset, letter(*offset))).collect();
+        let copy = |&(sequence, letter): &(u64, u64)| (sequence, FoundCopy { offset: 50 + sequence, letter });
+        let copies = Copies {
+            letters: found.iter().map(|(_, letter)| *letter).collect(),
+            by_sequence: found.iter().map(copy).collect(),
+            next_sequence,
+            complete_from: 99,
+        };
+        let cluster = Cluster::new("127.0.0.1:1").unwrap();
+        let facts = facts.iter().copied().collect();
+        let record =
+            Record { cluster: &cluster, producer: "", producer_id: 1, epoch: 9, facts, refusal: None };
+        let progress = record.find_progress(&Letters { by_offset, ..Letters::default() }, Some(&copies));
+        (progress.published.into_iter().collect(), progress.doubt_before)
+    }
+
+    #[test]
+    fn sequence_shows_how_far_a_killed_command_got() {
+        let facts = [Fact::State(STATE)];
+        let all = [10, 20, 30, 40];
+        for sent in 0..=4 {
+            assert_eq!(resume(&facts, &all, 5 + sent as u64, &[]), (all[..sent].to_vec(), 0));
+        }
+        assert_eq!(resume(&facts, &[10, 30, 40], 9, &[]), (vec![10, 30, 40], 0), "an erased letter");
+        assert_eq!(resume(&facts, &[10, 30, 40], 7, &[]), (vec![10], 31), "30 may have been the second");
+        assert_eq!(resume(&facts, &[10, 30, 40], 7, &[(5, 10), (6, 20)]), (vec![10], 0));
+    }
+
+    #[test]
+    fn state_of_a_replaced_command_is_ignored() {
+        let late = State { epoch: 1, batch: Batch { first: 40, last: 40, count: 1 }, ..STATE };
+        assert_eq!(
+            resume(&[Fact::State(STATE), Fact::State(late)], &[10, 20, 30, 40], 6, &[]),
+            (vec![10], 0)
+        );
+    }
+
+    #[test]
+    fn unrecorded_retries_are_found_or_doubtful() {
+        let all = [10, 20, 30, 40];
+        assert_eq!(resume(&[], &all, 3, &[(1, 10), (2, 30)]), (vec![10, 30], 0));
+        assert_eq!(resume(&[], &all, 3, &[(2, 30)]), (vec![30], 52));
+        assert_eq!(resume(&[], &all, 3, &[(1, 10)]), (vec![10], 99));
+        assert_eq!(resume(&[Fact::State(STATE)], &all, 6, &[(5, 30)]), (vec![30], 0), "not the batch");
+        let deleted = Fact::State(State { producer_id: 7, ..STATE });
+        assert_eq!(resume(&[deleted], &all, 1, &[]), (vec![], 41));
+    }
+
+    #[test]
+    fn deleted_fact_causes_doubt() {
+        let done = Fact::Done { first: 3, last: 4, link: CHAIN_END };
+        let state = Fact::State(State { link: done.checksum(), ..STATE });
+        assert_eq!(resume(&[done, state], &[3, 4, 10, 20, 30, 40], 5, &[]), (vec![3, 4], 0));
+        assert_eq!(resume(&[state], &[3, 4, 10, 20, 30, 40], 5, &[]), (vec![], 99));
+    }
+
+    #[test]
+    fn facts_are_parsed_from_their_names() {
+        for fact in [Fact::Done { first: 4, last: 90, link: 7 }, Fact::State(STATE)] {
+            assert_eq!(Fact::parse(&fact.to_text()), Some(fact));
+        }
+        assert_eq!(["done-4", "done-4-x-0", "other-4-5-0", ""].map(Fact::parse), [None; 4]);
+    }
+}
