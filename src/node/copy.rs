@@ -3,21 +3,20 @@
 //! A copy is a data directory that belongs to no node. So `tercet log` can read it, and `restore` also accepts the data
 //! directory of a stopped node.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::archive_copy::{ArchiveNeeds, copy_archive, find_damage, find_gaps, open_archive, restart_rules};
+use super::archive_copy::{ArchiveNeeds, copy_archive, open_archive};
 use super::format::{NO_NODE, log_options, random_incarnation};
 use super::restore_point::{Found, Point, PointSearch, Until};
+use super::restore_rules::{ArchivePolicy, Input};
 use super::{GROUP, NodeFailure};
-use crate::archive::{ARCHIVE_NAME, Archive};
-use crate::base::checksum::{crc32, fold64};
+use crate::archive::ARCHIVE_NAME;
+use crate::base::checksum::fold64;
 use crate::base::ids::{ClusterId, EntryId, Incarnation, LogIndex, NodeId, Offset, Term};
 use crate::base::limits::SEGMENT_BYTES_MIN;
 use crate::config::Settings;
-use crate::entry::{
-    ArchiveRules, Configuration, Entry, EntryView, LogBase, SealContext, Span, encode_configuration,
-};
+use crate::entry::{Configuration, Entry, EntryView, LogBase, SealContext, encode_configuration};
 use crate::log::hard_state::HardStateFile;
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, IDENTITY_TEMPORARY, LOCK_NAME, group_dir};
 use crate::log::{
@@ -28,6 +27,16 @@ use crate::raft::TermRuns;
 
 /// Bytes that are written before a flush.
 const FLUSH_BYTES: usize = 8 << 20;
+
+/// The subdirectory into which `tercet backup --update` moves the old backup, before the new one takes its place.
+pub const REPLACED_NAME: &str = "update.old";
+
+/// The directory to read: this one, or its subdirectory with the old backup if an update was killed while it exchanged the logs.
+pub fn find_backup(dir: &Path) -> PathBuf {
+    let replaced = dir.join(REPLACED_NAME);
+    let is_moved = !group_dir(dir, GROUP).exists() && group_dir(&replaced, GROUP).exists();
+    if is_moved { replaced } else { dir.to_owned() }
+}
 
 /// Writes a log into a new data directory.
 pub struct LogCopy<D: Disk = RealDisk> {
@@ -161,7 +170,7 @@ pub fn remove_copy(dir: &Path) -> Result<(), NodeFailure> {
 }
 
 /// A restored data directory.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Restored {
     /// The new cluster.
     pub cluster_id: ClusterId,
@@ -175,6 +184,8 @@ pub struct Restored {
     pub was_restored: bool,
     /// A standby node of the old cluster that is a voter beside the old voters.
     pub promoted: Option<NodeId>,
+    /// Lines for the operator about the kept events that the restore deletes, gives up or brings back.
+    pub archive_warnings: Vec<String>,
 }
 
 /// Makes the data directory of a node of a new cluster that begins with a copy. On all nodes, use the same entries and the
@@ -186,7 +197,7 @@ pub fn restore(
     settings: &Settings,
     input: &Path,
     until: Until,
-    accepts_loss: bool,
+    archive_policy: ArchivePolicy,
 ) -> Result<Restored, NodeFailure> {
     // The nearest directory that exists tells where the new one will be.
     let parent = std::path::absolute(&settings.data_dir)
@@ -204,9 +215,14 @@ pub fn restore(
         options: log_options(settings)?,
         node_id: settings.node_id,
         incarnation: random_incarnation()?,
-        accepts_loss,
+        archive_policy,
     };
-    restore_to(place, (&RealDisk, input), until, settings.first_configuration(settings.cluster_id()))
+    restore_to(
+        place,
+        (&RealDisk, &find_backup(input)),
+        until,
+        settings.first_configuration(settings.cluster_id()),
+    )
 }
 
 /// The new data directory, and the node that it is for.
@@ -221,8 +237,8 @@ pub struct NewNode<'a, D> {
     pub node_id: NodeId,
     /// A random number that identifies the directory.
     pub incarnation: Incarnation,
-    /// It gives up the kept events that the archive of the input lacks.
-    pub accepts_loss: bool,
+    /// What it does with the kept events.
+    pub archive_policy: ArchivePolicy,
 }
 
 /// [`restore`] for any disk. `wanted` is the configuration that a formatted cluster with these nodes would have.
@@ -241,15 +257,19 @@ pub fn restore_to<D: Disk + Clone>(
 ) -> Result<Restored, NodeFailure> {
     let (Found { point, configuration, checkpoint }, mut read) =
         find_point(source, input, &place.options, until)?;
-    let (last, log_start) = (point.header, read.archive.log_start(point.header.index));
-    let mut archive = read.archive.open(source.clone(), input)?;
-    let rules = archive
-        .as_mut()
-        .map(|archive| check_archive(archive, (input, &point, log_start), place.accepts_loss));
-    let rules = Arc::new(rules.transpose()?.unwrap_or_default());
+    let last = point.header;
+    let log_start = read.archive.log_start(last.index);
+    let restored_input =
+        Input { disk: source, dir: input, point: &point, configuration: &configuration, log_start };
+    let newest = read.archive.open(source.clone(), input)?;
+    let mut archive = restored_input.plan_archive(newest, place.archive_policy)?;
     let cluster_id =
-        new_cluster_id(wanted.cluster_id, point.chain ^ hash_change(&configuration.archive, &rules, &point));
-    let wanted = Configuration { archive: Arc::clone(&rules), ..wanted };
+        new_cluster_id(wanted.cluster_id, point.chain ^ restored_input.hash_change(&archive.rules));
+    let wanted = Configuration {
+        archive: Arc::clone(&archive.rules),
+        cluster_version: archive.cluster_version,
+        ..wanted
+    };
     let context = SealContext {
         term: last.term,
         index: last.index.next(),
@@ -265,61 +285,33 @@ pub fn restore_to<D: Disk + Clone>(
     let first = encode_configuration(&context, &first_configuration(wanted, cluster_id, &configuration))
         .map_err(|error| NodeFailure::Unusable(format!("the settings cannot be used: {error}")))?;
     let was_restored = is_restored(&place, cluster_id, last.term)?;
-    let (disk, from, to) = (place.disk.clone(), group_dir(input, GROUP), group_dir(place.dir, GROUP));
     let is_used = was_restored && has_started(&place)?;
+    let disk = place.disk.clone();
+    let dir = place.dir;
     if !was_restored {
-        let dir = place.dir;
         let copy = copy_entries(place, (source, input), (cluster_id, checkpoint), first)?;
-        if let Some(archive) = &mut archive {
-            copy_archive(archive, &mut open_archive(disk.clone(), dir, rules)?, log_start)?;
+        if let Some(source) = &mut archive.source {
+            copy_archive(source, &mut open_archive(disk.clone(), dir, archive.rules)?, log_start)?;
         }
         copy.finish()?;
     }
     if !is_used {
-        log::copy_deleted_lists((source, &from), (&disk, &to), read.first).map_err(LogError::from)?;
+        log::copy_deleted_lists(
+            (source, &group_dir(input, GROUP)),
+            (&disk, &group_dir(dir, GROUP)),
+            read.first,
+        )
+        .map_err(LogError::from)?;
     }
-    let is_whole = read.last == Some(last.index);
     Ok(Restored {
         cluster_id,
         last: point,
-        is_whole,
+        is_whole: read.last == Some(last.index),
         is_from_node: read.is_from_node,
         was_restored,
         promoted,
+        archive_warnings: archive.warnings,
     })
-}
-
-/// The rules for the new cluster. They are the newest ones of the input, also for an earlier point, so no erased event comes back.
-fn check_archive<D: Disk>(
-    archive: &mut Archive<D>,
-    (input, point, log_start): (&Path, &Point, Offset),
-    accepts_loss: bool,
-) -> Result<ArchiveRules, NodeFailure> {
-    let mut rules = restart_rules(archive.rules(), point.header.index.next(), point.header.next_offset());
-    find_damage(archive)?;
-    let gaps = find_gaps(archive, log_start);
-    match gaps.first() {
-        Some(Span { first, next }) if !accepts_loss => Err(NodeFailure::Damaged(format!(
-            "the archive of {} lacks the kept events from offset {first} to {}, or they are damaged. Use another copy, or give them \
-             up with --accept-loss",
-            input.display(),
-            next.prev()
-        ))),
-        _ => {
-            rules.give_up(&gaps);
-            Ok(rules)
-        }
-    }
-}
-
-/// Zero if the new rules follow from those at the point. Otherwise equal logs don't make the same cluster.
-fn hash_change(at_point: &ArchiveRules, new: &ArchiveRules, point: &Point) -> u64 {
-    if *new == restart_rules(at_point, new.index, point.header.next_offset()) {
-        return 0;
-    }
-    let mut bytes = Vec::new();
-    new.encode(&mut bytes);
-    crc32(&bytes).into()
 }
 
 /// What a restore has read of its input.
@@ -459,8 +451,6 @@ fn new_cluster_id(wanted: ClusterId, last_chain: u64) -> ClusterId {
 fn first_configuration(wanted: Configuration, cluster_id: ClusterId, old: &Configuration) -> Configuration {
     Configuration {
         cluster_id,
-        // The log may contain entries of this version.
-        cluster_version: old.cluster_version,
         producers_window_ns: old.producers_window_ns,
         producers_max: old.producers_max,
         producers_names_max: old.producers_names_max,
@@ -473,7 +463,7 @@ fn first_configuration(wanted: Configuration, cluster_id: ClusterId, old: &Confi
 mod tests {
     use std::path::Path;
 
-    use super::{LogCopy, Until, encode_configuration, remove_copy, restore};
+    use super::{ArchivePolicy, LogCopy, Until, encode_configuration, remove_copy, restore};
     use crate::base::ids::{NodeId, Term};
     use crate::config::{NodeAddresses, Settings};
     use crate::entry::SealContext;
@@ -511,7 +501,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (settings, copy) = unfinished_backup(dir.path(), "copy");
         copy.finish().unwrap();
-        let restore = || restore(&settings, &dir.path().join("copy"), Until::End, false).unwrap();
+        let restore =
+            || restore(&settings, &dir.path().join("copy"), Until::End, ArchivePolicy::default()).unwrap();
         let first = restore();
         let again = restore();
         assert_eq!((first.was_restored, again.was_restored), (false, true));
@@ -535,7 +526,8 @@ mod tests {
             } else {
                 drop(copy);
             }
-            let restored = restore(&settings, &input, Until::End, false).map_err(|error| error.to_string());
+            let restored = restore(&settings, &input, Until::End, ArchivePolicy::default())
+                .map_err(|error| error.to_string());
             assert_eq!(restored.is_ok(), is_complete, "{restored:?}");
             assert!(restored.is_ok_and(|restored| !restored.is_from_node) || !is_complete);
             std::fs::write(input.join("notes"), "of the user").unwrap();

@@ -14,8 +14,10 @@ mod handle;
 mod monitor;
 mod open;
 mod open_files;
+mod removals;
 mod repair;
 mod restore_point;
+mod restore_rules;
 mod security;
 mod service_needs;
 
@@ -24,13 +26,18 @@ use std::time::{Duration, Instant};
 pub use self::archive_copy::{
     ArchiveNeeds, fill_archive, find_damage, find_gaps, open_archive, visit_archive, write_backup_rules,
 };
-pub use copy::{LogCopy, NewNode, Restored, add_deleted_topics, remove_copy, restore, restore_to};
+pub use copy::{
+    LogCopy, NewNode, REPLACED_NAME, Restored, add_deleted_topics, find_backup, remove_copy, restore,
+    restore_to,
+};
 pub use error::NodeFailure;
 pub use format::{Formatted, NO_NODE, find_formatted, format, format_to_join};
 pub use handle::{Node, NodeBuilder, NodeError};
 pub use monitor::{FAMILIES, Family};
 pub(crate) use open_files::raise_file_limit;
+pub use removals::{EventSummary, KeptEvent, find_kept_from, find_shortened, list_names, visit_kept};
 pub use restore_point::{NoPoint, Point, PointSearch, Until};
+pub use restore_rules::ArchivePolicy;
 pub use security::check_security;
 
 use self::monitor::{HostGauges, Monitor, Phase, start_http};

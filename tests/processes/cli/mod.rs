@@ -1,6 +1,7 @@
 //! The command line, as its users see it.
 
 mod archive;
+mod archive_backups;
 mod arguments;
 mod backup;
 mod bench;

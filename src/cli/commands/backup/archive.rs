@@ -1,11 +1,9 @@
 //! Copies the archive of a cluster into a backup.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::PROGRESS_INTERVAL;
-use super::update::OldBackup;
+use super::{Destination, PROGRESS_INTERVAL};
 use crate::base::ids::{COUNTER_MAX, LogIndex};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::interrupt::Interrupt;
@@ -17,20 +15,22 @@ use crate::node::{ArchiveNeeds, fill_archive, find_damage, open_archive, write_b
 /// The backup has its log already. Returns the bytes that the nodes have sent.
 pub(super) fn copy(
     needs: &mut ArchiveNeeds,
-    (dir, old): (&Path, Option<&OldBackup>),
+    Destination { dir, old }: Destination<'_>,
     source: &mut LogSource,
     interrupt: &Interrupt,
 ) -> Result<u64, Failure> {
     if needs.open(RealDisk, dir)?.is_none() {
         return Ok(0);
     }
-    let (rules, end) = (source.read_rules()?, needs.log_start(LogIndex(COUNTER_MAX)));
+    let rules = source.read_rules()?;
+    let end = needs.log_start(LogIndex(COUNTER_MAX));
     old.iter().try_for_each(|old| old.share_archive(rules.index))?;
     let mut archive = open_archive(RealDisk, dir, Arc::new(rules))?;
     for damage in find_damage(&mut archive)? {
         output::print_stderr(format_args!("warning: in the old backup, {damage}; copying them again"));
     }
-    let (mut bytes, mut reported) = (0, Instant::now());
+    let mut bytes = 0;
+    let mut reported = Instant::now();
     fill_archive(&mut archive, end, |archive, request| {
         interrupt.check()?;
         if reported.elapsed() >= PROGRESS_INTERVAL {

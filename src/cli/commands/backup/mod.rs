@@ -1,6 +1,7 @@
 //! `tercet backup` and `tercet restore`.
 
 mod archive;
+mod previous;
 mod update;
 
 use std::path::{Path, PathBuf};
@@ -24,7 +25,9 @@ use crate::cli::terminal::output;
 use crate::client::LogSource;
 use crate::entry::Entry;
 use crate::log::{Checkpoint, RealDisk};
-use crate::node::{ArchiveNeeds, LogCopy, Restored, Until, add_deleted_topics, remove_copy, restore};
+use crate::node::{
+    ArchiveNeeds, ArchivePolicy, LogCopy, Restored, Until, add_deleted_topics, remove_copy, restore,
+};
 
 #[derive(Args)]
 pub struct BackupOptions {
@@ -39,6 +42,9 @@ pub struct BackupOptions {
     /// Replace the backup in this directory. Of the archive, it copies only what is new. The old backup stays valid until then
     #[arg(long, value_name = "DIR", conflicts_with = "output")]
     pub update: Option<PathBuf>,
+    /// After the update, delete the previous backups in DIR. An update keeps one if a rule for kept topics was stopped or shortened
+    #[arg(long, conflicts_with = "output")]
+    pub prune: bool,
     /// Give up if no node answers for this long
     #[arg(long, default_value = "30s", value_parser = parse_timeout)]
     pub timeout: Duration,
@@ -58,6 +64,10 @@ pub struct RestoreOptions {
     /// End the log with the entry that has this index
     #[arg(long, value_name = "INDEX", conflicts_with = "until")]
     pub until_index: Option<u64>,
+    /// Use the rules for kept topics, and the erasures, of the point where the log ends. Events that were erased later come back.
+    /// Default: the newest ones of the input
+    #[arg(long)]
+    pub rules_at_point: bool,
     #[command(flatten)]
     pub node: NodeOptions,
     /// DANGER: gives up the kept events that the archive of the input lacks. Use only if no other copy has them
@@ -91,19 +101,32 @@ struct Copied {
     bytes: u64,
 }
 
+#[derive(Clone, Copy)]
+struct Destination<'a> {
+    /// The directory of the new copy.
+    dir: &'a Path,
+    /// The backup that it will replace.
+    old: Option<&'a OldBackup>,
+}
+
 pub fn run_backup(options: &BackupOptions) -> Outcome {
     let dir = options.output.as_ref().or(options.update.as_ref()).expect("one is required");
     let old = options.update.as_deref().map(OldBackup::open).transpose()?;
-    let target = old.as_ref().map_or(dir.as_path(), OldBackup::new_dir);
-    check_new_dir(target)?;
+    let destination =
+        Destination { dir: old.as_ref().map_or(dir.as_path(), OldBackup::new_dir), old: old.as_ref() };
+    check_new_dir(destination.dir)?;
     let interrupt = Interrupt::install(GRACE)?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet backup", options.timeout)?;
     let mut source = cluster.log_source()?;
     let started = Instant::now();
     for _ in (0..).take_while(|attempt| *attempt < ATTEMPTS_MIN || started.elapsed() < options.timeout) {
-        if let Some(copied) = copy_log((&cluster, &mut source), (target, old.as_ref()), &interrupt)? {
-            old.iter().try_for_each(OldBackup::replace)?;
-            return report(options, dir, &copied);
+        if let Some(copied) = copy_log(&cluster, &mut source, destination, &interrupt)? {
+            let mut previous = Vec::new();
+            if let Some(old) = &old {
+                old.replace()?;
+                previous = previous::review(dir, options.prune)?;
+            }
+            return report(options, dir, &copied, &previous);
         }
         output::print_stderr("retention has deleted entries that were not copied yet; starting again");
     }
@@ -114,10 +137,12 @@ pub fn run_backup(options: &BackupOptions) -> Outcome {
 
 /// Copies the log up to the current commit index. `None`: retention was faster. Leaves no incomplete copy.
 fn copy_log(
-    (cluster, source): (&Cluster, &mut LogSource),
-    (dir, old): (&Path, Option<&OldBackup>),
+    cluster: &Cluster,
+    source: &mut LogSource,
+    destination: Destination<'_>,
     interrupt: &Interrupt,
 ) -> Result<Option<Copied>, Failure> {
+    let Destination { dir, old } = destination;
     let mut end = source.commit_index()?;
     let entries = source.read_log(LogIndex(1))?;
     let mut checkpoint = None;
@@ -138,10 +163,10 @@ fn copy_log(
     };
     let complete = || {
         add_deleted_topics(dir, &entries[0], &topics)?;
-        let Some(mut copied) = fill((&mut copy, &mut needs), entries, end, source, interrupt)? else {
+        let Some(mut copied) = fill(&mut copy, &mut needs, entries, end, source, interrupt)? else {
             return Ok(None);
         };
-        copied.bytes += archive::copy(&mut needs, (dir, old), source, interrupt)?;
+        copied.bytes += archive::copy(&mut needs, destination, source, interrupt)?;
         copy.finish()?;
         Ok(Some(copied))
     };
@@ -174,13 +199,16 @@ fn read_deleted_topics(cluster: &Cluster, end: Offset) -> Vec<(Offset, Vec<u8>)>
 }
 
 fn fill(
-    (copy, needs): (&mut LogCopy, &mut ArchiveNeeds),
+    copy: &mut LogCopy,
+    needs: &mut ArchiveNeeds,
     mut entries: Vec<Entry>,
     end: LogIndex,
     source: &mut LogSource,
     interrupt: &Interrupt,
 ) -> Result<Option<Copied>, Failure> {
-    let (mut next, mut bytes, mut reported) = (entries[0].index(), 0, Instant::now());
+    let mut next = entries[0].index();
+    let mut bytes = 0;
+    let mut reported = Instant::now();
     loop {
         for entry in entries {
             if entry.index() != next {
@@ -203,14 +231,16 @@ fn fill(
     }
 }
 
-fn report(options: &BackupOptions, dir: &Path, copied: &Copied) -> Outcome {
-    let (index, last_offset) = (copied.last.index(), copied.last.header().next_offset().prev());
+fn report(options: &BackupOptions, dir: &Path, copied: &Copied, previous: &[PathBuf]) -> Outcome {
+    let index = copied.last.index();
+    let last_offset = copied.last.header().next_offset().prev();
     if options.json {
         output::print_json(&json!({
             "commit_index": index.0,
             "last_offset": last_offset.0,
             "log_checksum": checksum_text(copied.last.chain()),
             "bytes": copied.bytes,
+            "previous_backups": Vec::from_iter(previous.iter().map(|dir| dir.display().to_string())),
         }))?;
     } else {
         output::print_stdout(format_args!(
@@ -238,9 +268,12 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
     check_new_dir(&settings.data_dir)?;
     let index = options.until_index.map(|index| Until::Index(LogIndex(index)));
     let until = options.until.or(index).unwrap_or(Until::End);
-    let restored = restore(&settings, &options.input, until, options.accept_loss)?;
-    let (offset, dir) = (restored.last.last_offset(), settings.data_dir.display());
-    if let Some(warning) = find_warning(&restored, until, &options.input) {
+    let policy =
+        ArchivePolicy { accepts_loss: options.accept_loss, uses_rules_at_point: options.rules_at_point };
+    let restored = restore(&settings, &options.input, until, policy)?;
+    let offset = restored.last.last_offset();
+    let dir = settings.data_dir.display();
+    for warning in find_warning(&restored, until, &options.input).iter().chain(&restored.archive_warnings) {
         output::print_stderr(format_args!("warning: {warning}"));
     }
     if let Some(node) = restored.promoted {
@@ -273,7 +306,8 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
 
 /// Why the new cluster can have fewer events than the user expects.
 fn find_warning(restored: &Restored, until: Until, input: &Path) -> Option<String> {
-    let (last, input) = (restored.last, input.display());
+    let last = restored.last;
+    let input = input.display();
     match until {
         Until::End if restored.is_from_node => Some(format!(
             "{input} is not a backup, and events that only other nodes had are lost. Of all remaining directories, use the one \

@@ -1,43 +1,94 @@
-//! `tercet backup --update` makes the new backup in a subdirectory of the old one, and then exchanges their logs in one step.
+//! `tercet backup --update` makes the new backup in a subdirectory of the old one, and then exchanges their logs.
+//!
+//! NFS and SMB can't exchange two directories in one step. So the old log first moves into the subdirectory `update.old`, which is then
+//! a whole backup. After a kill at any step, a backup is valid:
+//!
+//! 1. `update.old` gets copies of the small files. The directory still has the old backup, and the next update deletes the copies.
+//! 2. The old log moves there. Commands now read `update.old`, and the next update moves the log back.
+//! 3. The new log takes its place. This update or the next one deletes `update.old`, or keeps it as a [previous] backup.
+//!
+//! Commands that read a backup use [`find_backup`](crate::node::find_backup).
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-
+use super::previous;
 use crate::archive::{ARCHIVE_NAME, FileHeader};
 use crate::base::ids::{ClusterId, GroupId, LogIndex};
 use crate::cli::terminal::exit::{FAILED, Failure};
-use crate::log::layout::{HARD_STATE_NAME, LOCK_NAME, group_dir};
+use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, LOCK_NAME, group_dir};
 use crate::log::{Disk, DiskErrorKind, Identity, Lock, RealDisk};
-use crate::node::NO_NODE;
+use crate::node::{NO_NODE, REPLACED_NAME};
 
 const NEW_NAME: &str = "update";
 
-/// Dropping it removes the subdirectory.
+/// Dropping it removes the subdirectory of the new backup.
 pub(super) struct OldBackup {
     dir: PathBuf,
     new_dir: PathBuf,
+    replaced_dir: PathBuf,
     identity: Identity,
     _lock: Lock,
 }
 
+fn log_of(dir: &Path) -> PathBuf {
+    group_dir(dir, GroupId(0))
+}
+
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// Renames a file or a directory, and makes that durable.
+pub(super) fn move_durably(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    [to, from].into_iter().filter_map(Path::parent).try_for_each(sync_dir)
+}
+
+fn copy_durably(from: &Path, to: &Path) -> io::Result<()> {
+    // `fs::copy` also sets the permissions, which SMB can refuse.
+    let mut copy = File::create(to)?;
+    io::copy(&mut File::open(from)?, &mut copy)?;
+    copy.sync_all()
+}
+
+/// Locks a backup against other commands.
+pub(super) fn lock(dir: &Path) -> Result<Lock, Failure> {
+    RealDisk.lock(&dir.join(LOCK_NAME), true).map_err(|error| match error.kind() {
+        DiskErrorKind::Locked => Failure::usage(format!(
+            "{} is in use by another backup or a restore; wait until that has ended",
+            dir.display()
+        )),
+        _ => Failure::usage(error),
+    })
+}
+
+/// Deletes a backup. Its identity goes first, so that no command uses the rest after a kill.
+pub(super) fn delete_backup(dir: &Path) -> io::Result<()> {
+    match fs::remove_file(dir.join(IDENTITY_NAME)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => sync_dir(dir)?,
+    }
+    fs::remove_dir_all(dir)
+}
+
 impl OldBackup {
     pub(super) fn open(dir: &Path) -> Result<Self, Failure> {
-        let refuse = |what: &str| Failure::usage(format!("{} {what}", dir.display()));
         let identity = Identity::read(&RealDisk, dir).ok().filter(|identity| identity.node_id == NO_NODE);
-        let identity =
-            identity.ok_or_else(|| refuse("contains no backup; make the first one with --output"))?;
-        let _lock = RealDisk.lock(&dir.join(LOCK_NAME), true).map_err(|error| match error.kind() {
-            DiskErrorKind::Locked => {
-                refuse("is in use by another backup or a restore; wait until that has ended")
-            }
-            _ => Failure::usage(error),
+        let identity = identity.ok_or_else(|| {
+            Failure::usage(format!("{} contains no backup; make the first one with --output", dir.display()))
         })?;
-        let old = Self { dir: dir.to_owned(), new_dir: dir.join(NEW_NAME), identity, _lock };
-        // A killed update has left it.
+        let old = Self {
+            _lock: lock(dir)?,
+            dir: dir.to_owned(),
+            new_dir: dir.join(NEW_NAME),
+            replaced_dir: dir.join(REPLACED_NAME),
+            identity,
+        };
+        // A killed update has left them.
         let _ = fs::remove_dir_all(&old.new_dir);
+        old.clear_replaced()?;
         Ok(old)
     }
 
@@ -58,35 +109,69 @@ impl OldBackup {
     fn explain(&self, error: &io::Error) -> Failure {
         Failure::new(
             FAILED,
-            format!("cannot update {}: {error}; the old backup is still valid", self.dir.display()),
+            format!("cannot update {}: {error}; it still has a valid backup", self.dir.display()),
         )
     }
 
     /// Links the files of the old archive into the new one, unless they are from later rules than these. They never change.
     pub(super) fn share_archive(&self, rules: LogIndex) -> Result<(), Failure> {
-        let [from, to] = [&self.dir, &self.new_dir].map(|dir| group_dir(dir, GroupId(0)).join(ARCHIVE_NAME));
-        RealDisk.create_dir_all(&to).map_err(|error| self.explain(&error.source))?;
-        let names = RealDisk.list(&from).unwrap_or_default().into_iter();
-        for name in names
-            .filter(|name| FileHeader::from_name(name).is_some_and(|header| header.newest_rules <= rules))
-        {
-            let (from, to) = (from.join(&name), to.join(&name));
-            let copy = |_| fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all());
-            fs::hard_link(&from, &to).or_else(copy).map_err(|error| self.explain(&error))?;
+        let old_archive = log_of(&self.dir).join(ARCHIVE_NAME);
+        let new_archive = log_of(&self.new_dir).join(ARCHIVE_NAME);
+        RealDisk.create_dir_all(&new_archive).map_err(|error| self.explain(&error.source))?;
+        let is_usable =
+            |name: &String| FileHeader::from_name(name).is_some_and(|header| header.newest_rules <= rules);
+        // The nodes send each file that is not listed.
+        for name in RealDisk.list(&old_archive).unwrap_or_default().into_iter().filter(is_usable) {
+            let from = old_archive.join(&name);
+            let to = new_archive.join(&name);
+            fs::hard_link(&from, &to)
+                .or_else(|_| copy_durably(&from, &to))
+                .map_err(|error| self.explain(&error))?;
         }
         Ok(())
     }
 
-    /// The new backup is complete.
+    /// Puts the new backup, which is complete, in the place of the old one.
     pub(super) fn replace(&self) -> Result<(), Failure> {
-        let [old, new] = [&self.dir, &self.new_dir].map(|dir| group_dir(dir, GroupId(0)));
-        let sync = || File::open(&self.dir)?.sync_all();
+        let exchanged = self.exchange_logs().map_err(|error| self.explain(&error));
+        let cleared = self.clear_replaced();
+        exchanged.and(cleared)
+    }
+
+    fn exchange_logs(&self) -> io::Result<()> {
+        fs::create_dir(&self.replaced_dir)?;
+        for name in [HARD_STATE_NAME, IDENTITY_NAME] {
+            let from = self.dir.join(name);
+            // An update also repairs a backup that has lost a file.
+            if from.try_exists()? {
+                copy_durably(&from, &self.replaced_dir.join(name))?;
+            }
+        }
+        sync_dir(&self.replaced_dir)?;
         // The later term fits the old log too.
-        fs::rename(self.new_dir.join(HARD_STATE_NAME), self.dir.join(HARD_STATE_NAME))
-            .and_then(|()| sync())
-            .and_then(|()| Ok(renameat_with(CWD, &new, CWD, &old, RenameFlags::EXCHANGE)?))
-            .and_then(|()| sync())
-            .map_err(|error| self.explain(&error))
+        move_durably(&self.new_dir.join(HARD_STATE_NAME), &self.dir.join(HARD_STATE_NAME))?;
+        if log_of(&self.dir).try_exists()? {
+            move_durably(&log_of(&self.dir), &log_of(&self.replaced_dir))?;
+        }
+        move_durably(&log_of(&self.new_dir), &log_of(&self.dir))
+    }
+
+    /// Finishes or reverts an exchange, at whatever step it has ended.
+    fn clear_replaced(&self) -> Result<(), Failure> {
+        let exists = |path: &Path| path.try_exists().map_err(|error| self.explain(&error));
+        if !exists(&self.replaced_dir)? {
+            return Ok(());
+        }
+        let old_log = log_of(&self.replaced_dir);
+        let is_backup = exists(&old_log)? && exists(&self.replaced_dir.join(IDENTITY_NAME))?;
+        if is_backup && !exists(&log_of(&self.dir))? {
+            // A restore may be reading it. NFS can't delete an open file, so the lock ends before the deletion.
+            let _lock = lock(&self.replaced_dir)?;
+            move_durably(&old_log, &log_of(&self.dir)).map_err(|error| self.explain(&error))?;
+        } else if is_backup && previous::is_needed(&self.replaced_dir, &self.dir) {
+            return previous::keep(&self.replaced_dir, &self.dir).map_err(|error| self.explain(&error));
+        }
+        delete_backup(&self.replaced_dir).map_err(|error| self.explain(&error))
     }
 }
 

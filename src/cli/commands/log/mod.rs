@@ -20,7 +20,7 @@ use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::output::{self, is_broken_pipe};
 use crate::log::layout::HARD_STATE_NAME;
 use crate::log::{LogError, LostRun, RealDisk, VerifyReport, read_checkpoints};
-use crate::node::{ArchiveNeeds, PointSearch, Until};
+use crate::node::{ArchiveNeeds, PointSearch, Until, find_backup};
 
 #[derive(Subcommand)]
 pub enum LogCommand {
@@ -59,17 +59,18 @@ pub struct ExportOptions {
 }
 
 pub fn verify(options: &LogOptions) -> Outcome {
+    let data_dir = &find_backup(&options.data_dir);
     // The check reports what is wrong with these files.
-    let checkpoints = read_checkpoints(&RealDisk, &options.data_dir, &read_options()).unwrap_or_default();
+    let checkpoints = read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default();
     let (mut needs, mut search) =
         (ArchiveNeeds::new(&checkpoints), PointSearch::new(Until::End, checkpoints));
-    let checked = check(&options.data_dir, &mut |entry, _| {
+    let checked = check(data_dir, &mut |entry, _| {
         search.note(entry);
         needs.note(entry);
     });
-    match checked.and_then(|report| check_hard_state(&options.data_dir, report)) {
+    match checked.and_then(|report| check_hard_state(data_dir, report)) {
         Ok(report) => {
-            let archive = archive::Checked::read(&mut needs, &options.data_dir)?;
+            let archive = archive::Checked::read(&mut needs, data_dir)?;
             if options.json {
                 let mut object = to_json(&report);
                 object["oldest_restore_point"] =
@@ -77,7 +78,7 @@ pub fn verify(options: &LogOptions) -> Outcome {
                 object["archive"] = archive.as_ref().map(archive::Checked::to_json).into();
                 output::print_json(&object)?;
             } else {
-                let text = report::to_text(&options.data_dir, &report, &search.oldest());
+                let text = report::to_text(data_dir, &report, &search.oldest());
                 output::print_stdout(
                     archive.as_ref().map_or_else(|| text.clone(), |archive| archive.add_to(&text)),
                 )?;
@@ -85,13 +86,13 @@ pub fn verify(options: &LogOptions) -> Outcome {
             archive.map_or(Ok(()), |archive| archive.check()).map(|()| ExitCode::SUCCESS)
         }
         Err(error) => {
-            let lost = find_lost_entries(&options.data_dir, &error);
+            let lost = find_lost_entries(data_dir, &error);
             if options.json {
                 output::print_json(&report::error_to_json(&error, &lost))?;
             } else {
                 crate::cli::terminal::output::print_stdout(report::lost_to_text(&lost))?;
             }
-            Err(error.into_failure(&options.data_dir))
+            Err(error.into_failure(data_dir))
         }
     }
 }
@@ -115,17 +116,19 @@ fn find_lost_entries(data_dir: &Path, error: &CheckError) -> Vec<LostRun> {
 }
 
 pub fn dump(options: &LogOptions) -> Outcome {
+    let data_dir = &find_backup(&options.data_dir);
     let mut dump = Dump::new(stdout(), options.json);
-    let checked = check(&options.data_dir, &mut |entry, hint| dump.entry(entry, hint));
+    let checked = check(data_dir, &mut |entry, hint| dump.entry(entry, hint));
     // The entries before a damaged one are printed too.
-    finish(&options.data_dir, dump.finish(), checked)
+    finish(data_dir, dump.finish(), checked)
 }
 
 pub fn export(options: &ExportOptions) -> Outcome {
+    let data_dir = &find_backup(&options.data_dir);
     let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
     let mut export = Export::new(stdout(), offsets.clone());
-    let archived = archive::export(&options.data_dir, &offsets, |archived| export.print(archived));
-    let checked = check(&options.data_dir, &mut |entry, hint| {
+    let archived = archive::export(data_dir, &offsets, |archived| export.print(archived));
+    let checked = check(data_dir, &mut |entry, hint| {
         export.entry(entry, options.uncommitted || entry.header().index <= hint)
     });
     let exported = export.finish().map(|uncommitted| {
@@ -144,7 +147,7 @@ pub fn export(options: &ExportOptions) -> Outcome {
             report.next_offset.prev()
         ));
     }
-    finish(&options.data_dir, exported, checked).and_then(|code| archived.map(|()| code))
+    finish(data_dir, exported, checked).and_then(|code| archived.map(|()| code))
 }
 
 /// Ends the process when the reader of stdout closes the pipe, as `| head` does: nobody needs the rest of the log.

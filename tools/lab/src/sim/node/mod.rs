@@ -38,7 +38,7 @@ use tercet::base::tls::ClientRefusal;
 use tercet::entry::{CLUSTER_VERSION_FIRST, CLUSTER_VERSION_MAX, Entry, Member};
 use tercet::log::layout::{HEADER_BYTES, HeaderFound, SegmentHeader};
 use tercet::log::{self, Identity, LogError, LogRepair, LogStore, StoredHardState};
-use tercet::node::{NewNode, NodeFailure, Restored, Until, restore_to};
+use tercet::node::{ArchivePolicy, NewNode, NodeFailure, Restored, Until, restore_to};
 use tercet::raft::is_unknown_tail;
 
 /// Small, so that some writes of the thread `node` leave entries for the log writer.
@@ -490,7 +490,7 @@ impl SimNode {
             options,
             node_id: self.id,
             incarnation: self.incarnation,
-            accepts_loss: false,
+            archive_policy: ArchivePolicy::default(),
         };
         let restored = restore_to(place, (copy, dir), until, shape.first_configuration())?;
         // Retention may delete the new configuration later.

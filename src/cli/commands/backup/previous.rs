@@ -1,0 +1,158 @@
+//! Previous backups that an update keeps.
+//!
+//! An update applies the cluster's rules to the backup. After a mistaken `--stop`, it would delete the last copy of the kept events. So
+//! if anything but their age or an erasure removes events, the previous backup stays in a subdirectory `previous-N`, until `--prune`.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::update::{delete_backup, lock, move_durably};
+use crate::archive::ARCHIVE_NAME;
+use crate::base::ids::{GroupId, Offset};
+use crate::cli::terminal::exit::{FAILED, Failure};
+use crate::cli::terminal::output::print_stderr;
+use crate::entry::ArchiveRules;
+use crate::log::layout::{IDENTITY_NAME, group_dir};
+use crate::log::{Disk, LogError, RealDisk};
+use crate::node::{
+    ArchiveNeeds, EventSummary, KeptEvent, NodeFailure, find_kept_from, find_shortened, list_names,
+    visit_kept,
+};
+
+const PREFIX: &str = "previous-";
+/// This machine's clock can be behind the leader's. So an event counts as aged if it lacks at most this part of its age.
+const AGE_TOLERANCE_PARTS: u64 = 16;
+
+/// The rules under which the archive of a backup is complete.
+fn read_rules(dir: &Path) -> Result<Arc<ArchiveRules>, NodeFailure> {
+    let has_archive =
+        RealDisk.exists(&group_dir(dir, GroupId(0)).join(ARCHIVE_NAME)).map_err(LogError::from)?;
+    match ArchiveNeeds::default().open(RealDisk, dir)? {
+        Some(archive) => Ok(Arc::clone(archive.rules())),
+        None if has_archive => Err(NodeFailure::Damaged(format!("{} has lost its rules", dir.display()))),
+        None => Ok(Arc::default()),
+    }
+}
+
+/// What the rules of a new backup remove from a previous one, apart from erasures.
+struct Removals {
+    /// The patterns of the rules that were stopped or shortened.
+    shortened: Vec<String>,
+    events: EventSummary,
+    /// Some of the events are not old enough for the previous rules. So a rule was changed and changed back, or they were given up.
+    has_young_events: bool,
+}
+
+impl Removals {
+    fn find(previous: &Path, new: &ArchiveRules) -> Result<Self, NodeFailure> {
+        let old = read_rules(previous)?;
+        let shortened = find_shortened(&old, new).into_iter().map(str::to_owned).collect();
+        let mut removals = Self { shortened, events: EventSummary::default(), has_young_events: false };
+        let new_losses: Vec<_> =
+            new.lost.iter().flat_map(|lost| lost.without(old.lost.iter().copied())).collect();
+        let raised = old.rules.iter().filter_map(|rule| {
+            Some(find_kept_from(new, &rule.pattern)).filter(|first| *first > rule.keeping.first_offset)
+        });
+        let Some(end) = raised.chain(new_losses.iter().map(|lost| lost.next)).max() else {
+            return Ok(removals);
+        };
+        let now_ns = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
+        let is_given_up = |offset: Offset| new_losses.iter().any(|lost| lost.contains(offset));
+        let is_young = |kept: &KeptEvent<'_>| {
+            let age_ns = old.find_age_ns(kept.event.topic).unwrap_or(0);
+            now_ns.saturating_sub(kept.written_unix_ns) < age_ns - age_ns / AGE_TOLERANCE_PARTS
+        };
+        visit_kept(&RealDisk, previous, &old, end, |kept| {
+            if kept.offset < new.keeps_topic_from(kept.event.topic) || is_given_up(kept.offset) {
+                removals.events.add(kept);
+                removals.has_young_events = removals.has_young_events || is_young(kept);
+            }
+        })?;
+        Ok(removals)
+    }
+}
+
+/// Whether the backup in `dir` lacks events of the previous one, or will lack them, for another reason than their age or an erasure.
+pub(super) fn is_needed(previous: &Path, dir: &Path) -> bool {
+    match read_rules(dir).and_then(|rules| Removals::find(previous, &rules)) {
+        Ok(removals) => !removals.shortened.is_empty() || removals.has_young_events,
+        // If damage hides the answer, the previous backup stays. The warning then names the damage.
+        Err(_) => true,
+    }
+}
+
+/// The numbers of the previous backups in `dir`, in order.
+fn list_numbers(dir: &Path) -> io::Result<Vec<u32>> {
+    let names = RealDisk.list(dir).map_err(|error| io::Error::other(error.to_string()))?;
+    let parse = |name: &String| {
+        let number: u32 = name.strip_prefix(PREFIX)?.parse().ok()?;
+        (*name == format!("{PREFIX}{number}")).then_some(number)
+    };
+    let mut numbers: Vec<_> = names.iter().filter_map(parse).collect();
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+/// Adds a backup to the previous ones in `dir`.
+pub(super) fn keep(previous: &Path, dir: &Path) -> io::Result<()> {
+    let number = list_numbers(dir)?.last().map_or(1, |last| last.saturating_add(1));
+    move_durably(previous, &dir.join(format!("{PREFIX}{number}")))
+}
+
+/// Says what only this previous backup keeps.
+fn describe(previous: &Path, rules: &ArchiveRules) -> String {
+    let removals = match Removals::find(previous, rules) {
+        Ok(removals) => removals,
+        Err(error) => return format!("Its events can't be compared with the rules: {error}"),
+    };
+    let events = match removals.events.is_empty() {
+        true => "So far, the cluster keeps all of its kept events".to_owned(),
+        false => format!("The cluster no longer keeps its {}", removals.events),
+    };
+    match removals.shortened.is_empty() {
+        true => events,
+        false => {
+            let patterns = list_names(removals.shortened.iter().map(String::as_str));
+            format!("A rule for {patterns} was stopped or shortened after it was made. {events}")
+        }
+    }
+}
+
+/// Warns of each previous backup in `dir`, or deletes them. Returns those that stay.
+pub(super) fn review(dir: &Path, prunes: bool) -> Result<Vec<PathBuf>, Failure> {
+    let explain = |error: io::Error| {
+        Failure::new(
+            FAILED,
+            format!("{} is updated, but its previous backups remain: {error}", dir.display()),
+        )
+    };
+    let rules = read_rules(dir)?;
+    let mut kept = Vec::new();
+    for number in list_numbers(dir).map_err(explain)? {
+        let previous = dir.join(format!("{PREFIX}{number}"));
+        // A killed `--prune` has left it.
+        if !previous.join(IDENTITY_NAME).try_exists().map_err(explain)? && !prunes {
+            print_stderr(format_args!(
+                "warning: {} is no whole backup, but can hold erased events. To delete it, add --prune",
+                previous.display()
+            ));
+            continue;
+        }
+        let contents = describe(&previous, &rules);
+        if prunes {
+            // A restore may be reading it. NFS can't delete an open file, so the lock ends at once.
+            drop(lock(&previous)?);
+            delete_backup(&previous).map_err(explain)?;
+            print_stderr(format_args!("deleted the previous backup {}. {contents}", previous.display()));
+        } else {
+            print_stderr(format_args!(
+                "warning: the previous backup stays in {}. {contents}. It can also hold erased events. To delete it, add --prune",
+                previous.display()
+            ));
+            kept.push(previous);
+        }
+    }
+    Ok(kept)
+}

@@ -1,0 +1,132 @@
+//! The events of a backup or a data directory that other rules of the archive would remove.
+//!
+//! A restore and an update of a backup both apply later rules to earlier events. They use this module to show what that deletes.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use super::archive_copy::{open_archive, visit_archive};
+use super::{GROUP, NodeFailure};
+use crate::archive::Sieve;
+use crate::base::ids::{LogIndex, Offset};
+use crate::base::limits::SEGMENT_BYTES_MIN;
+use crate::base::units::{counted, utc_text};
+use crate::entry::{ArchiveRules, EventView, Span};
+use crate::log::{self, Disk, LogOptions};
+
+/// A message names at most this many topics or patterns.
+const NAMES_MAX: usize = 8;
+
+/// Some of these names in quotes, and the number of the others.
+pub fn list_names<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    let mut names = names.into_iter();
+    let shown: Vec<_> =
+        names.by_ref().take(NAMES_MAX).map(|name| format!("'{}'", name.escape_debug())).collect();
+    match names.count() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+pub(super) fn time_text(unix_ns: u64) -> String {
+    utc_text(UNIX_EPOCH + Duration::from_nanos(unix_ns))
+}
+
+/// An event that the rules of its directory keep.
+pub struct KeptEvent<'a> {
+    pub offset: Offset,
+    pub written_unix_ns: u64,
+    pub event: EventView<'a>,
+}
+
+/// The number, the topics and the times of some events.
+#[derive(Default, Debug)]
+pub struct EventSummary {
+    count: u64,
+    topics: BTreeSet<String>,
+    first_unix_ns: u64,
+    last_unix_ns: u64,
+}
+
+impl EventSummary {
+    pub const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    pub fn add(&mut self, kept: &KeptEvent<'_>) {
+        if self.is_empty() {
+            self.first_unix_ns = kept.written_unix_ns;
+        }
+        self.count += 1;
+        self.last_unix_ns = kept.written_unix_ns;
+        if !self.topics.contains(kept.event.topic) {
+            self.topics.insert(kept.event.topic.to_owned());
+        }
+    }
+}
+
+impl fmt::Display for EventSummary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} of {}, written from {} to {}",
+            counted(self.count, "event", "events"),
+            list_names(self.topics.iter().map(String::as_str)),
+            time_text(self.first_unix_ns),
+            time_text(self.last_unix_ns)
+        )
+    }
+}
+
+/// The patterns that the new rules keep for a shorter time, or not at all. A remnant has the age of the rules that cover it.
+pub fn find_shortened<'a>(old: &'a ArchiveRules, new: &ArchiveRules) -> Vec<&'a str> {
+    let patterns = old.rules.iter().map(|rule| rule.pattern.as_str());
+    patterns.filter(|pattern| new.find_age_ns(pattern) < old.find_age_ns(pattern)).collect()
+}
+
+/// The offset from which on the rules keep all topics of a pattern, or `NEVER`.
+pub fn find_kept_from(rules: &ArchiveRules, pattern: &str) -> Offset {
+    let covering = rules.rules.iter().filter(|rule| rule.covers(pattern));
+    covering.map(|rule| rule.keeping.first_offset).min().unwrap_or(crate::entry::NEVER)
+}
+
+/// Passes each event before `end` that a directory has, and that these rules keep, to `take`, in order. It passes over damage in the
+/// archive.
+///
+/// # Errors
+/// The log can't be read up to `end`, or the system refuses to open a file.
+pub fn visit_kept<D: Disk + Clone>(
+    disk: &D,
+    dir: &Path,
+    rules: &ArchiveRules,
+    end: Offset,
+    mut take: impl FnMut(&KeptEvent<'_>),
+) -> Result<(), NodeFailure> {
+    let mut archive = open_archive(disk.clone(), dir, rules.clone().into())?;
+    let mut sieve = Sieve::new(rules.clone().into());
+    let options = LogOptions::new(GROUP, SEGMENT_BYTES_MIN).expect("the minimum is valid");
+    let mut archived = None;
+    let mut next = Offset::ZERO;
+    let verified = log::verify(disk, dir, &options, &mut |entry, _| {
+        let header = entry.header();
+        // Only the first entry shows where the log begins.
+        archived.get_or_insert_with(|| {
+            visit_archive(&mut archive, Span::new(Offset(1), header.base_offset.min(end)), |it| {
+                take(&KeptEvent { offset: it.offset, written_unix_ns: it.written_unix_ns, event: it.event });
+            })
+        });
+        next = header.next_offset();
+        let Ok(events) = entry.events() else { return };
+        for (offset, event) in events.iter() {
+            if offset < end && sieve.keeps(offset, &event, LogIndex::ZERO) {
+                take(&KeptEvent { offset, written_unix_ns: header.timestamp_unix_ns, event });
+            }
+        }
+    });
+    if next < end {
+        verified?;
+    }
+    archived.unwrap_or(Ok(()))
+}

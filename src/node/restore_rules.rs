@@ -1,0 +1,354 @@
+//! The rules of the archive for a restored cluster.
+//!
+//! A restore to an earlier point has two sets of rules: those of the point, and the newest ones of the input. By default the newest ones
+//! apply, so that no erased event comes back. But they also repeat a mistaken erasure or `--stop`. So the restore shows what they
+//! delete, and the operator can choose the rules of the point.
+//!
+//! The files of the input may have been cleaned under the newest rules. So an earlier rule gets only the events that the files
+//! prove to have. Otherwise readers would miss events without an error.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::archive_copy::{find_damage, find_gaps, open_archive, restart_rules};
+use super::removals::{EventSummary, find_kept_from, find_shortened, list_names, time_text, visit_kept};
+use super::restore_point::Point;
+use super::{GROUP, NodeFailure};
+use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, Sieve};
+use crate::base::checksum::crc32;
+use crate::base::ids::{LogIndex, Offset};
+use crate::base::units::counted;
+use crate::entry::{ARCHIVE_SINCE, ArchiveRules, Configuration, HISTORY_SINCE, Span, is_keep_pattern};
+use crate::log::layout::group_dir;
+use crate::log::{Disk, DiskErrorKind, LogError};
+
+/// A message shows at most this many gaps.
+const GAPS_SHOWN_MAX: usize = 8;
+
+/// What the operator has decided about the kept events.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ArchivePolicy {
+    /// The restore gives up the kept events that the archive of the input lacks.
+    pub accepts_loss: bool,
+    /// The rules and erasures of the point apply, and not the newest ones of the input.
+    pub uses_rules_at_point: bool,
+}
+
+/// The input of a restore, up to its point.
+pub(super) struct Input<'a, D> {
+    pub disk: &'a D,
+    pub dir: &'a Path,
+    pub point: &'a Point,
+    /// The configuration in force at the point.
+    pub configuration: &'a Configuration,
+    /// The start of the log at the point.
+    pub log_start: Offset,
+}
+
+/// The archive of the new cluster.
+pub(super) struct RestoredArchive<D: Disk> {
+    /// The archive from which it is copied. `None`: there have never been rules.
+    pub source: Option<Archive<D>>,
+    pub rules: Arc<ArchiveRules>,
+    /// The version at the point, because the log may contain its entries, or a later one if the rules need it.
+    pub cluster_version: u32,
+    pub warnings: Vec<String>,
+}
+
+impl<D: Disk + Clone> Input<'_, D> {
+    /// Chooses the rules. `newest` is the archive of the input under its newest rules.
+    pub(super) fn plan_archive(
+        &self,
+        newest: Option<Archive<D>>,
+        policy: ArchivePolicy,
+    ) -> Result<RestoredArchive<D>, NodeFailure> {
+        let mut warnings = Vec::new();
+        let source = match newest {
+            Some(newest) if newest.rules().index <= self.configuration.archive.index => Some(newest),
+            Some(newest) if policy.uses_rules_at_point => {
+                self.open_at_point(newest.rules(), &mut warnings)?
+            }
+            Some(newest) => {
+                warnings = self.describe_deletions(newest.rules())?;
+                Some(newest)
+            }
+            None => None,
+        };
+        let mut cluster_version = self.configuration.cluster_version;
+        let Some(mut source) = source else {
+            return Ok(RestoredArchive { source: None, rules: Arc::default(), cluster_version, warnings });
+        };
+        let mut rules = self.restart(source.rules());
+        find_damage(&mut source)?;
+        let gaps = find_gaps(&source, self.log_start);
+        if !gaps.is_empty() {
+            warnings.push(self.give_up(&mut rules, source.rules(), &gaps, policy)?);
+        }
+        let needed = fit_to_version(&mut rules, cluster_version)?;
+        if needed > cluster_version {
+            warnings.push(format!(
+                "the cluster had version {cluster_version} at that point, but the rules for kept topics need version {needed}. The \
+                 new cluster has that version, so its nodes can't run an older release"
+            ));
+            cluster_version = needed;
+        }
+        Ok(RestoredArchive { source: Some(source), rules: Arc::new(rules), cluster_version, warnings })
+    }
+
+    /// These rules for the entry after the point. The later indexes will belong to other entries.
+    fn restart(&self, rules: &ArchiveRules) -> ArchiveRules {
+        let index = self.point.header.index.next();
+        let mut rules = restart_rules(rules, index, self.point.header.next_offset());
+        for rule in &mut rules.rules {
+            rule.raised = rule.raised.min(index);
+        }
+        if let Some(history) = &mut rules.history {
+            history.stopped = history.stopped.min(index);
+            history.given_up = history.given_up.min(index);
+            history.forgotten = history.forgotten.min(index);
+        }
+        rules
+    }
+
+    /// Zero if the new rules follow from those at the point. Otherwise equal logs don't make the same cluster.
+    pub(super) fn hash_change(&self, new: &ArchiveRules) -> u64 {
+        if new.index == LogIndex::ZERO || *new == self.restart(&self.configuration.archive) {
+            return 0;
+        }
+        let mut bytes = Vec::new();
+        new.encode(&mut bytes);
+        crc32(&bytes).into()
+    }
+
+    /// The rules of the point, with the index of the newest ones. An archive uses no file that is from later rules than its own.
+    fn rules_at_point(&self, newest: &ArchiveRules) -> ArchiveRules {
+        ArchiveRules { index: newest.index, ..ArchiveRules::clone(&self.configuration.archive) }
+    }
+
+    /// The events before the point that the first rules keep, and that the second ones erase or don't keep.
+    fn compare(&self, first: &ArchiveRules, second: &ArchiveRules) -> Result<Difference, NodeFailure> {
+        let mut difference = Difference::default();
+        let mut sieve = Sieve::new(Arc::new(second.clone()));
+        visit_kept(self.disk, self.dir, first, self.point.header.next_offset(), |kept| {
+            let is_given_up = |rules: &ArchiveRules| rules.lost.iter().any(|lost| lost.contains(kept.offset));
+            if sieve.keeps(kept.offset, &kept.event, LogIndex::ZERO) {
+                if kept.offset < self.log_start && is_given_up(second) && !is_given_up(first) {
+                    difference.not_kept.add(kept);
+                }
+            } else if sieve.is_erased(kept.offset, &kept.event) {
+                difference.erased.add(kept);
+            } else {
+                difference.not_kept.add(kept);
+            }
+        })?;
+        Ok(difference)
+    }
+
+    /// What the newest rules delete, although the rules of the point keep it.
+    fn describe_deletions(&self, newest: &ArchiveRules) -> Result<Vec<String>, NodeFailure> {
+        const ADVICE: &str = "To undo that, restore into an empty directory with --rules-at-point";
+        let at_point = self.rules_at_point(newest);
+        let Difference { erased, not_kept } = self.compare(&at_point, newest)?;
+        let mut warnings = Vec::new();
+        let shortened = find_shortened(&at_point, newest);
+        if !shortened.is_empty() {
+            let patterns = list_names(shortened);
+            warnings.push(format!(
+                "a rule for {patterns} was stopped or shortened after that point, and that also applies to the new cluster. {ADVICE}"
+            ));
+        }
+        if !not_kept.is_empty() {
+            warnings.push(format!(
+                "the new cluster deletes {not_kept}, because later rules don't keep them. {ADVICE}"
+            ));
+        }
+        if !erased.is_empty() {
+            warnings.push(format!(
+                "the new cluster erases {erased}, because they were erased after that point. {ADVICE}"
+            ));
+        }
+        Ok(warnings)
+    }
+
+    /// The archive under the rules of the point. Each rule begins after the last event that the input may have lost since.
+    fn open_at_point(
+        &self,
+        newest: &ArchiveRules,
+        warnings: &mut Vec<String>,
+    ) -> Result<Option<Archive<D>>, NodeFailure> {
+        if self.configuration.archive.index == LogIndex::ZERO {
+            warnings.push(
+                "no topic was kept at that point, so the new cluster has no rules and no erasures".to_owned(),
+            );
+            return Ok(None);
+        }
+        let mut rules = self.rules_at_point(newest);
+        let rewritten = self.find_rewritten()?;
+        let mut archive = open_archive(self.disk.clone(), self.dir, Arc::new(rules.clone()))?;
+        let gaps = find_gaps(&archive, self.log_start);
+        for rule in &mut rules.rules {
+            let removed = Span::new(rule.keeping.first_offset, find_kept_from(newest, &rule.pattern));
+            let unproven = rewritten.iter().chain(&gaps).map(|span| span.clip(removed));
+            let Some(first) = unproven.filter(|span| !span.is_empty()).map(|span| span.next).max() else {
+                continue;
+            };
+            rule.keeping.first_offset = first;
+            rule.raised = rules.history.map_or(LogIndex::ZERO, |_| newest.index);
+            warnings.push(format!(
+                "{} has already deleted archived events of '{}', so the new cluster keeps them only from offset {first} on. For \
+                 earlier ones, use an older backup",
+                self.dir.display(),
+                rule.pattern.escape_debug()
+            ));
+        }
+        let erased = self.compare(&rules, newest)?.erased;
+        if !erased.is_empty() {
+            warnings
+                .push(format!("the new cluster keeps {erased}, although they were erased after that point"));
+        }
+        let point_index = self.configuration.archive.index;
+        let has_later_erasure = newest.erasures.iter().any(|erasure| erasure.since > point_index)
+            || newest.history.is_some_and(|history| history.forgotten > point_index);
+        if let Some(end) = rewritten.iter().map(|span| span.next).max().filter(|_| has_later_erasure) {
+            warnings.push(format!(
+                "{} may have already removed erased events before offset {end}, and those don't come back. For them, use an older \
+                 backup",
+                self.dir.display()
+            ));
+        }
+        archive = open_archive(self.disk.clone(), self.dir, Arc::new(rules))?;
+        Ok(Some(archive))
+    }
+
+    /// The parts before the log's start whose files were written under later rules than those of the point.
+    fn find_rewritten(&self) -> Result<Vec<Span>, NodeFailure> {
+        let names = match self.disk.list(&group_dir(self.dir, GROUP).join(ARCHIVE_NAME)) {
+            Err(error) if error.kind() == DiskErrorKind::NotFound => Vec::new(),
+            names => names.map_err(LogError::from)?,
+        };
+        let headers = names.iter().filter_map(|name| FileHeader::from_name(name));
+        let later = headers.filter(|header| header.newest_rules > self.configuration.archive.index);
+        let spans =
+            later.map(|header| Span::new(header.first_offset, header.next_offset.min(self.log_start)));
+        Ok(spans.filter(|span| !span.is_empty()).collect())
+    }
+
+    /// Adds the gaps of the source to the new rules if the policy allows it. Returns a warning that shows them.
+    fn give_up(
+        &self,
+        rules: &mut ArchiveRules,
+        source_rules: &ArchiveRules,
+        gaps: &[Span],
+        policy: ArchivePolicy,
+    ) -> Result<String, NodeFailure> {
+        let shown = self.describe_gaps(source_rules, gaps)?;
+        if !policy.accepts_loss {
+            return Err(NodeFailure::Damaged(format!(
+                "the archive of {} lacks the kept events {shown}. They are missing or damaged. Use another copy, or give them up \
+                 with --accept-loss",
+                self.dir.display()
+            )));
+        }
+        rules.give_up(gaps);
+        if let Some(history) = &mut rules.history {
+            history.given_up = rules.index;
+        }
+        Ok(format!("gave up the kept events {shown}"))
+    }
+
+    /// The events of a gap can't be read. So their times are those of the kept events around it.
+    fn describe_gaps(&self, rules: &ArchiveRules, gaps: &[Span]) -> Result<String, NodeFailure> {
+        let shown = &gaps[..gaps.len().min(GAPS_SHOWN_MAX)];
+        let mut times_before = vec![None; shown.len()];
+        let mut times_after = vec![None; shown.len()];
+        visit_kept(self.disk, self.dir, rules, self.point.header.next_offset(), |kept| {
+            for (at, gap) in shown.iter().enumerate() {
+                if kept.offset < gap.first {
+                    times_before[at] = Some(kept.written_unix_ns);
+                } else if kept.offset >= gap.next {
+                    times_after[at].get_or_insert(kept.written_unix_ns);
+                }
+            }
+        })?;
+        let describe = |(at, gap): (usize, &Span)| {
+            let until = time_text(times_after[at].unwrap_or(self.point.header.timestamp_unix_ns));
+            let since =
+                times_before[at].map(|unix_ns| format!("from {} ", time_text(unix_ns))).unwrap_or_default();
+            format!("from offset {} to {} (written {since}until {until})", gap.first, gap.next.prev())
+        };
+        let mut parts: Vec<_> = shown.iter().enumerate().map(describe).collect();
+        if gaps.len() > shown.len() {
+            parts.push(format!(
+                "and in {}",
+                counted((gaps.len() - shown.len()) as u64, "more gap", "more gaps")
+            ));
+        }
+        let end = gaps.last().map_or(Offset::ZERO, |gap| gap.next);
+        let affected = rules.rules.iter().filter(|rule| rule.keeping.first_offset < end);
+        Ok(format!(
+            "{}: up to {} of {}",
+            parts.join(", "),
+            counted(gaps.iter().map(|gap| gap.count()).sum(), "event", "events"),
+            list_names(affected.map(|rule| rule.pattern.as_str()))
+        ))
+    }
+}
+
+#[derive(Default)]
+struct Difference {
+    erased: EventSummary,
+    not_kept: EventSummary,
+}
+
+/// Returns the lowest cluster version from `version` on that can store the rules without a loss, and gives them its form.
+fn fit_to_version(rules: &mut ArchiveRules, version: u32) -> Result<u32, NodeFailure> {
+    let mut plain = ArchiveRules { history: None, ..rules.clone() };
+    plain.rules.iter_mut().for_each(|rule| rule.raised = LogIndex::ZERO);
+    let is_plain_enough =
+        plain.is_within_limits() && plain.rules.iter().all(|rule| is_keep_pattern(&rule.pattern));
+    if is_plain_enough && (version < HISTORY_SINCE || rules.history.is_none()) {
+        *rules = plain;
+        return Ok(version.max(ARCHIVE_SINCE));
+    }
+    rules.history = Some(rules.history_or_worst_case());
+    if !rules.is_within_limits() {
+        let count = rules.lost.len();
+        let what = format!(
+            "the archive has {count} gaps, which are more than a cluster can give up; use another copy"
+        );
+        return Err(NodeFailure::Damaged(what));
+    }
+    Ok(version.max(HISTORY_SINCE))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ArchiveRules, LogIndex, Offset, Span, fit_to_version};
+    use crate::entry::History;
+
+    #[test]
+    fn version_rises_only_if_the_rules_need_it() {
+        let history = Some(History::default());
+        for (gaps, had_history, version, expected) in [
+            (0, history, 7, Some(8)),
+            (64, history, 8, Some(8)),
+            (65, None, 8, Some(9)),
+            (65, None, 9, Some(9)),
+            (0, history, 9, Some(9)),
+            (4097, history, 9, None),
+        ] {
+            let lost: Vec<_> =
+                (1..=gaps).map(|gap| Span::new(Offset(2 * gap), Offset(2 * gap + 1))).collect();
+            let mut rules =
+                ArchiveRules { index: LogIndex(5), history: had_history, ..ArchiveRules::default() };
+            rules.give_up(&lost);
+            assert_eq!(
+                fit_to_version(&mut rules, version).ok(),
+                expected,
+                "{gaps} gaps in version {version}"
+            );
+            assert_eq!(rules.history.is_some(), expected != Some(8));
+            assert_eq!(rules.lost, lost);
+        }
+    }
+}

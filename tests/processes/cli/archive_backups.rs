@@ -1,0 +1,351 @@
+//! Backups, restores and retries of dead letters beside the rules and erasures of the archive.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Value, json};
+use tercet::config::Settings;
+use tercet::{Cluster, Event};
+
+use super::archive::keep_briefly;
+use super::consumers::reject;
+use crate::certificates::Authority;
+use crate::cluster::{
+    CommandOutput, LIMIT, TERCET, TestCluster, copy_dir, run, spawn_program, use_certificate, wait_for,
+};
+use crate::needs::{Skip, require, skip};
+
+fn tercet(cluster: &TestCluster, command: &str) -> CommandOutput {
+    run(&[&command.split(' ').collect::<Vec<_>>()[..], &["--servers", &cluster.servers()]].concat())
+}
+
+fn client(cluster: &TestCluster) -> Cluster {
+    Cluster::new(&cluster.servers()).expect("addresses").with_timeout(LIMIT)
+}
+
+/// Publishes an event for each key, with the key as its body. Returns the last offset.
+fn publish(client: &Cluster, topic: &str, keys: &[&str]) -> u64 {
+    let mut publisher = client.anonymous_publisher().expect("a leader");
+    let mut last = 0;
+    for key in keys {
+        let attributes = [("key", key.as_bytes())];
+        let ack = publisher.publish(Event::new(topic, key).with_attributes(&attributes));
+        last = ack.expect("a leader").offset.expect("a new event");
+    }
+    last
+}
+
+/// Waits until the log has deleted all events so far, and its files too.
+fn wait_archived(client: &Cluster) {
+    let last = client.last_offset().expect("a leader").expect("an event");
+    wait_for("retention", || {
+        (client.archive_state().ok()?.members[0].report.first_stored.0 > last).then_some(())
+    });
+}
+
+fn read(cluster: &TestCluster, topic: &str) -> String {
+    tercet(cluster, &format!("subscribe --topic {topic} --until-end")).expect_code(0).text()
+}
+
+fn export(dir: &Path) -> Vec<Value> {
+    let lines = run(&["log", "export", "--data-dir", &dir.display().to_string()]).expect_code(0).json_lines();
+    lines.iter().map(|line| line["body"].clone()).collect()
+}
+
+fn update(cluster: &TestCluster, flags: &str) -> CommandOutput {
+    tercet(cluster, &format!("backup --json --update {}{flags}", cluster.path("backup").display()))
+        .expect_code(0)
+}
+
+fn back_up(cluster: &TestCluster) -> PathBuf {
+    let backup = cluster.path("backup");
+    tercet(cluster, &format!("backup --output {}", backup.display())).expect_code(0);
+    backup
+}
+
+/// Replaces the data directory of the only node, which stays stopped.
+fn restore(cluster: &mut TestCluster, input: &Path, flags: &[&str]) -> CommandOutput {
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    if node.data_dir.exists() {
+        fs::remove_dir_all(&node.data_dir).expect("a data directory");
+    }
+    run(&[&["restore", "--input", &input.display().to_string(), "--config", node.config()], flags].concat())
+}
+
+#[track_caller]
+fn assert_says(output: &CommandOutput, parts: &[&str]) {
+    for part in parts {
+        assert!(output.stderr.contains(part), "no {part:?} in {output:?}");
+    }
+}
+
+#[test]
+fn erased_retry_is_not_repeated() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new();
+    let clients = "[admin]\nadmin = true\n[clerk]\nread = ['pay', 'scores.dead-letter']\npublish = ['pay']\n\
+                   producers = ['scores', 'scores/retry']\n";
+    fs::write(dir.path().join("clients.toml"), clients).unwrap();
+    let [admin, clerk] = ["admin", "clerk"].map(|name| authority.client(dir.path(), name));
+    use_certificate(Some(admin.clone()));
+    let cluster = TestCluster::start_with(1, |settings| {
+        keep_briefly(settings);
+        settings.security.tls_cert = Some(authority.node(dir.path(), settings.node_id.0));
+        settings.security.clients = Some(dir.path().join("clients.toml"));
+    });
+    let client = client(&cluster).with_tls_cert(&admin).unwrap();
+    tercet(&cluster, "topic keep * --forever").expect_code(0);
+    publish(&client, "pay", &["ada", "bob", "cyd"]);
+    reject(&client, "pay", 3);
+    let retry = |flags: &str| {
+        use_certificate(Some(clerk.clone()));
+        let retried = tercet(&cluster, &format!("consumer retry scores --json{flags}")).expect_code(0).json();
+        use_certificate(Some(admin.clone()));
+        retried
+    };
+    let result = |now, before| json!({ "name": "scores", "published": now, "published_before": before });
+    assert_eq!(retry(" --offset 5"), result(1, 0));
+    tercet(&cluster, "topic erase pay --key bob --yes").expect_code(0);
+    wait_archived(&client);
+
+    assert_eq!(retry(" --offset 5"), result(0, 1));
+    assert_eq!(retry(""), result(2, 1));
+    assert_eq!(retry(""), result(0, 3));
+    assert_eq!(read(&cluster, "pay"), "ada\ncyd\nada\ncyd\n");
+    let producers = client.producers().unwrap();
+    let record = producers.iter().filter(|producer| producer.name.starts_with("scores/retry/"));
+    assert_eq!(record.count(), 2, "{producers:?}");
+    assert!(!cluster.nodes[0].stderr().contains("refused"), "{}", cluster.nodes[0].stderr());
+}
+
+#[test]
+fn unrecorded_retry_that_was_erased_is_doubtful() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    let client = client(&cluster);
+    tercet(&cluster, "topic keep * --forever").expect_code(0);
+    publish(&client, "pay", &["ada", "bob"]);
+    reject(&client, "pay", 2);
+    // Release 0.4 publishes them like this.
+    let mut old = client.publisher("scores/retry").unwrap();
+    for (letter, key) in [("3", "ada"), ("4", "bob")] {
+        let attributes = [("tercet.dead_letter", letter.as_bytes()), ("key", key.as_bytes())];
+        old.publish(Event::new("pay", key).with_attributes(&attributes)).unwrap();
+    }
+    tercet(&cluster, "topic erase pay --key bob --yes").expect_code(0);
+    wait_archived(&client);
+
+    for _ in 0..2 {
+        let retried = tercet(&cluster, "consumer retry scores").expect_code(0);
+        assert_eq!(retried.text(), "dead letters of consumer 'scores': 0 published again now, 1 before\n");
+        retried.expect_line("1 dead letter from offset 4 on may have been published before");
+    }
+    let single = tercet(&cluster, "consumer retry scores --offset 4 --json").expect_code(0);
+    assert_eq!(single.json()["published"], 1);
+    assert!(single.json()["warnings"][0].as_str().unwrap().contains("may have been published before"));
+    assert_eq!(tercet(&cluster, "consumer retry scores").expect_code(0).stderr, "");
+    assert_eq!(read(&cluster, "pay"), "ada\nada\nbob\n");
+}
+
+#[test]
+fn update_keeps_the_backup_of_a_stopped_rule() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    let client = client(&cluster);
+    for topic in ["orders", "fills", "quotes"] {
+        tercet(&cluster, &format!("topic keep {topic} --for 30d")).expect_code(0);
+        publish(&client, topic, &[topic, topic]);
+    }
+    wait_archived(&client);
+    let backup = back_up(&cluster);
+    let previous = [1, 2, 3].map(|number| backup.join(format!("previous-{number}")));
+
+    tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
+    for _ in 0..2 {
+        let updated = update(&cluster, "");
+        assert_eq!(updated.json()["previous_backups"], json!(previous[..1]));
+        assert_says(&updated, &["A rule for 'orders' was", "2 events of 'orders', written", "erased events"]);
+    }
+    tercet(&cluster, "topic keep fills --stop --yes").expect_code(0);
+    tercet(&cluster, "topic keep fills --for 30d").expect_code(0);
+    assert_eq!(
+        update(&cluster, "").json()["previous_backups"],
+        json!(previous[..2]),
+        "the rule looks the same"
+    );
+    tercet(&cluster, "topic keep quotes --for 29d --yes").expect_code(0);
+    assert_eq!(update(&cluster, "").json()["previous_backups"], json!(previous));
+    assert_eq!(export(&backup), ["quotes"; 2]);
+
+    let saved = cluster.path("saved");
+    copy_dir(&previous[0], &saved);
+    let pruned = update(&cluster, " --prune");
+    assert_says(&pruned, &["deleted the previous backup", "4 events of 'fills', 'orders', written"]);
+    assert!(previous.iter().all(|dir| !dir.exists()));
+    assert_eq!(update(&cluster, "").stderr, "");
+    cluster.restore(&saved.display().to_string());
+    assert_eq!(read(&cluster, "orders"), "orders\norders\n");
+}
+
+#[test]
+fn ageing_and_wider_rules_keep_no_backup() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    let client = client(&cluster);
+    tercet(&cluster, "topic keep orders.new --forever").expect_code(0);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    tercet(&cluster, "topic keep quotes --for 2s").expect_code(0);
+    publish(&client, "orders.new", &["ada", "bob"]);
+    let quote = publish(&client, "quotes", &["old"]);
+    let backup = back_up(&cluster);
+    tercet(&cluster, "topic keep orders.new --stop --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders.new --key bob --yes").expect_code(0);
+    wait_archived(&client);
+    wait_for("ageing", || {
+        (client.archive_state().ok()?.rules.keeps_topic_from("quotes").0 > quote).then_some(())
+    });
+    assert_eq!(update(&cluster, "").stderr, "");
+    assert_eq!(export(&backup), ["ada"]);
+}
+
+#[test]
+fn restore_shows_and_undoes_later_rules() {
+    let mut cluster =
+        TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(u64::MAX / 4));
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    tercet(&cluster, "topic keep fills --forever").expect_code(0);
+    publish(&client(&cluster), "orders", &["ada", "bob"]);
+    publish(&client(&cluster), "fills", &["cyd", "dan"]);
+    tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
+    tercet(&cluster, "topic erase fills --key dan --yes").expect_code(0);
+    let backup = back_up(&cluster);
+    let mut settings = Settings::from_file(Path::new(cluster.nodes[0].config())).unwrap();
+    keep_briefly(&mut settings);
+    fs::write(cluster.nodes[0].config(), settings.render()).unwrap();
+
+    let newest = restore(&mut cluster, &backup, &["--until", "4"]).expect_code(0);
+    assert_says(
+        &newest,
+        &["deletes 2 events of 'orders', written", "erases 1 event of 'fills'", "--rules-at-point"],
+    );
+    let earlier = restore(&mut cluster, &backup, &["--until", "4", "--rules-at-point"]).expect_code(0);
+    assert_ne!(earlier.text(), newest.text(), "nodes with different rules are of different clusters");
+    earlier.expect_line("keeps 1 event of 'fills'");
+    cluster.nodes[0].start();
+    wait_archived(&client(&cluster));
+    assert_eq!([read(&cluster, "orders"), read(&cluster, "fills")], ["ada\nbob\n", "cyd\ndan\n"]);
+}
+
+#[test]
+fn earlier_rule_promises_no_deleted_event() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    tercet(&cluster, "topic keep fills --forever").expect_code(0);
+    publish(&client(&cluster), "orders", &["ada"]);
+    publish(&client(&cluster), "fills", &["bob"]);
+    wait_archived(&client(&cluster));
+    // The log must still have the point at the end.
+    cluster.nodes[0].stop();
+    let mut settings = Settings::from_file(Path::new(cluster.nodes[0].config())).unwrap();
+    settings.log.retention_age_ns = None;
+    fs::write(cluster.nodes[0].config(), settings.render()).unwrap();
+    cluster.nodes[0].start();
+    let point = publish(&client(&cluster), "orders", &["cyd"]).to_string();
+    tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
+    wait_for("clean files", || {
+        let state = client(&cluster).archive_state().ok()?;
+        (state.members[0].report.clean_index == state.rules.index).then_some(())
+    });
+    cluster.nodes[0].stop();
+    let old = cluster.path("old");
+    copy_dir(&cluster.nodes[0].data_dir, &old);
+
+    let restored = restore(&mut cluster, &old, &["--until", &point, "--rules-at-point"]).expect_code(0);
+    restored.expect_line("has already deleted archived events of 'orders'");
+    cluster.nodes[0].start();
+    assert_eq!([read(&cluster, "orders"), read(&cluster, "fills")], ["cyd\n", "bob\n"]);
+    tercet(&cluster, "subscribe --topic orders --from 1 --until-end").expect_code(1);
+}
+
+#[test]
+fn restore_reaches_before_the_version_of_its_rules() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 7);
+    cluster.publish("ada\n");
+    cluster.nodes[0].stop();
+    let mut settings = Settings::from_file(Path::new(cluster.nodes[0].config())).unwrap();
+    settings.cluster_version_max = 9;
+    fs::write(cluster.nodes[0].config(), settings.render()).unwrap();
+    cluster.nodes[0].start();
+    wait_for("the version", || {
+        (tercet(&cluster, "topic keep orders --forever").code == Some(0)).then_some(())
+    });
+    let backup = back_up(&cluster);
+
+    restore(&mut cluster, &backup, &["--until", "1", "--rules-at-point"])
+        .expect_code(0)
+        .expect_line("no rules");
+    restore(&mut cluster, &backup, &["--until", "1"]).expect_code(0).expect_line("need version 8");
+    cluster.nodes[0].start();
+    assert_eq!(client(&cluster).archive_state().unwrap().rules.rules[0].pattern, "orders");
+    cluster.assert_events(b"ada\n");
+}
+
+#[test]
+fn restore_shows_the_events_that_it_gives_up() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    publish(&client(&cluster), "orders", &["ada"]);
+    wait_archived(&client(&cluster));
+    let backup = back_up(&cluster);
+    for file in fs::read_dir(backup.join("group-0/archive")).unwrap().map(Result::unwrap) {
+        if file.file_name() != "rules" {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
+    let shown = ["events from offset 1 to 1 (written until 20", "up to 1 event of 'orders'"];
+    assert_says(&restore(&mut cluster, &backup, &[]).expect_code(4), &shown);
+    assert_says(&restore(&mut cluster, &backup, &["--accept-loss"]).expect_code(0), &shown);
+}
+
+#[test]
+fn update_survives_a_fault_at_each_rename() {
+    require(&["strace"]);
+    if !Command::new("strace").args(["-o", "/dev/null", "true"]).status().unwrap().success() {
+        return skip(Skip::NotPermitted, "strace can't trace a process");
+    }
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    publish(&client(&cluster), "orders", &["ada"]);
+    wait_archived(&client(&cluster));
+    let backup = back_up(&cluster);
+    let dir = backup.display().to_string();
+    let original = cluster.path("original");
+    copy_dir(&backup, &original);
+    tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
+    let trace = cluster.path("trace");
+
+    // Each rename of the exchange has one of these paths first.
+    for path in ["update/hard_state", "group-0", "update/group-0", "update.old"] {
+        for fault in ["error=EIO:signal=KILL", "error=EIO"] {
+            fs::remove_dir_all(&backup).unwrap();
+            copy_dir(&original, &backup);
+            let mut strace = Command::new("strace");
+            strace.args(["-f", "-e", "trace=/^rename", "-e", &format!("inject=/^rename:{fault}:when=1")]);
+            strace.arg("-P").arg(backup.join(path)).arg("-o").arg(&trace).args(TERCET);
+            let failed =
+                spawn_program(strace.args(["backup", "--update", &dir, "--servers", &cluster.servers()]))
+                    .wait();
+            assert_ne!(failed.code, Some(0), "{path}, {fault}");
+            assert!(!fs::read_to_string(&trace).unwrap().contains("RENAME_EXCHANGE"), "NFS and SMB lack it");
+
+            run(&["log", "verify", "--data-dir", &dir]).expect_code(0);
+            let restored = cluster.path("restored");
+            let flags =
+                ["--config", cluster.nodes[0].config(), "--data-dir", &restored.display().to_string()];
+            run(&[&["restore", "--input", &dir], &flags[..]].concat()).expect_code(0);
+            fs::remove_dir_all(restored).unwrap();
+            let previous = backup.join("previous-1");
+            assert_eq!(update(&cluster, "").json()["previous_backups"], json!([previous]), "{path}, {fault}");
+            assert_eq!(export(&previous), ["ada"], "{path}, {fault}");
+        }
+    }
+}
