@@ -49,6 +49,7 @@ fn run_power_cuts(target: Target, durability: Durability, rounds: u32) -> Option
     ended.unwrap();
     assert_eq!(report.rounds, rounds);
     assert!(report.acknowledged > 0);
+    assert_eq!(report.archived, report.acknowledged);
     Some(report)
 }
 

@@ -48,7 +48,7 @@ pub fn writer_name(writer: u16) -> String {
     format!("chaos-{writer}")
 }
 
-/// Reads and compares all logs, stops the nodes and verifies their files.
+/// Reads and compares the events of all nodes, stops the nodes and verifies their files.
 ///
 /// # Errors
 /// Something could not be read.
@@ -123,7 +123,7 @@ fn find_two_leaders(leaders: &Leaders) -> Vec<String> {
     broken.map(|(term, nodes)| format!("term {term} has more than one leader: {nodes:?}")).collect()
 }
 
-/// Reads the complete log of a node and compares it with the acknowledgements of all writers.
+/// Reads all events of a node and compares them with the acknowledgements of all writers.
 fn read_node(
     client: tercet::Cluster,
     id: u16,
@@ -138,7 +138,7 @@ fn read_node(
         acknowledged.iter().map(|offsets| Comparison::new(offsets, size)).collect();
     let (mut seen, mut unknown, mut results) =
         (Vec::new(), 0, Results::new(record.has_workers, &record.worker_faults));
-    check::read_from(client, "", StartAt::Earliest, end, interrupt, |event| {
+    check::read_from(client, "", StartAt::Offset(1), end, interrupt, |event| {
         let writer = writer_number(event.producer);
         seen.push(Seen { offset: event.offset, writer, sequence: event.sequence });
         if results.see(event) {

@@ -1,5 +1,5 @@
 //! `tercet-lab chaos` injects random faults into a real cluster under load and then checks everything that its
-//! clients saw.
+//! clients saw. The log has a short retention and all topics are kept, so the last check reads the archive of each node.
 //!
 //! A seed determines the faults, their targets and their lengths. Their timing relative to the nodes' work differs
 //! from run to run.
@@ -24,6 +24,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tercet::Error;
+use tercet::base::clock::NS_PER_S;
+use tercet::base::limits::SEGMENT_BYTES_MIN;
 use tercet::base::prng::Prng;
 use tercet::base::units::parse_duration_ns;
 use tercet::config::ThreadingMode;
@@ -35,15 +37,17 @@ use self::faults::Injector;
 use self::readers::Reader;
 use self::watcher::Watcher;
 use crate::bugs::find_bug;
-use crate::harness::arguments;
 use crate::harness::cluster::{Cluster, Plan, TIMEOUT};
 use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
 use crate::harness::load::{Load, LoadPlan};
+use crate::harness::{archive, arguments};
 
 const NODES: u16 = 3;
 /// The topic of the writers.
 const TOPIC: &str = "chaos";
+/// After most faults, a node catches up from the log. After the longest ones, it copies the archive.
+const RETENTION_AGE_NS: u64 = 3 * NS_PER_S;
 const CALM_MAX: Duration = Duration::from_millis(600);
 
 /// Injects faults into a real cluster and checks its guarantees.
@@ -183,7 +187,13 @@ fn plan(args: &Args, lab: PathBuf) -> Plan {
 }
 
 fn set_up(args: &Args, lab: PathBuf, seed: u64, interrupt: &Interrupt) -> LabResult<Setup> {
-    let cluster = Cluster::start(&plan(args, lab.clone()), interrupt)?;
+    let plan = Plan {
+        retention_age_ns: Some(RETENTION_AGE_NS),
+        segment_bytes: Some(SEGMENT_BYTES_MIN),
+        ..plan(args, lab.clone())
+    };
+    let cluster = Cluster::start(&plan, interrupt)?;
+    archive::keep(&cluster, "*")?;
     let servers = cluster.servers();
     let direct: Vec<_> = cluster.nodes.iter().map(|node| node.direct).collect();
     let watcher = Watcher::start(cluster.client_at(&direct)?)?;
@@ -246,6 +256,7 @@ fn gather(setup: Setup, interrupt: &Interrupt) -> Result<(Cluster, Record), (Lab
             record.readers.push(reader.finish(end, TIMEOUT, interrupt)?);
         }
         record.leaders = watcher.finish();
+        archive::wait_until_only_archived(&cluster, end)?;
         Ok(record)
     };
     match collect() {
@@ -292,7 +303,7 @@ fn show(args: &Args, seed: u64, elapsed: Duration, injector: &Injector, record: 
     }
     let _ = writeln!(
         text,
-        "checked on each of {NODES} nodes: {} acknowledged events; {} events read by {} readers; {} terms",
+        "checked in the archive of each of {NODES} nodes: {} acknowledged events; {} events read by {} readers; {} terms",
         checked.acknowledged,
         checked.events_read,
         record.readers.len(),

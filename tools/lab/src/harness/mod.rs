@@ -10,11 +10,13 @@
 //! - [`hogs`]: threads that keep the cores busy
 //! - [`probe`]: measures the latency of the disk
 //! - [`arguments`]: arguments that several tools have
+//! - [`archive`]: keeps a topic, and waits until only the archives have its events
 //! - [`check`]: reads all events back and compares them with the acknowledgements
 //!
 //! A node is killed when the *thread* that started it ends, so that no process is left behind. Start nodes from the
 //! main thread, or from one that lives longer than the cluster.
 
+pub mod archive;
 pub mod arguments;
 pub mod check;
 pub mod cluster;

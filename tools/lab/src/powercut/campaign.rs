@@ -4,17 +4,18 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
+use tercet::base::clock::NS_PER_S;
 use tercet::base::prng::Prng;
 use tercet::cli::local::comparison::{Comparison, Faults};
 use tercet::config::ThreadingMode;
 use tercet::entry::Durability;
 use tercet::{Error, NodeStatus, StartAt};
 
-use crate::harness::check;
 use crate::harness::cluster::{Cluster, Plan, TIMEOUT};
 use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
 use crate::harness::load::{Concluded, Load, LoadPlan};
+use crate::harness::{archive, check};
 
 const TOPIC: &str = "power";
 const NODES: u16 = 3;
@@ -22,6 +23,8 @@ const NODES: u16 = 3;
 const CLUSTER_BYTES: u64 = 192 << 20;
 /// Small, so that cuts also happen while a segment is rolled or the next one is prepared.
 const SEGMENT_BYTES: u64 = 8 << 20;
+/// Short, so that cuts also happen while a node writes its archive or trims its log.
+const RETENTION_AGE_NS: u64 = NS_PER_S;
 /// Length of the load between the first acknowledgement and the cut.
 const LOAD_MS: (u64, u64) = (200, 1_200);
 /// How long one follower is frozen before the leader's power is cut.
@@ -70,6 +73,8 @@ pub struct Report {
     pub rounds: u32,
     pub clusters: u32,
     pub acknowledged: u64,
+    /// Events that were checked on each node after its log had deleted them.
+    pub archived: u64,
     /// Acknowledged events that were missing right after a cut.
     pub lost: u64,
     pub rounds_with_loss: u32,
@@ -104,6 +109,7 @@ impl Report {
             self.torn_tails,
             self.verify_exit_codes,
         );
+        text += &format!("{} events were checked in the archive of each node\n", self.archived);
         if options.target == Target::Leader {
             text += &format!(
                 "in {} rounds the restarted leader and one follower recovered without the third node\n",
@@ -153,6 +159,8 @@ impl<'a> Campaign<'a> {
             durability: self.options.durability,
             threads: self.options.threads,
             segment_bytes: Some(SEGMENT_BYTES),
+            // A cluster that may lose acknowledged entries may also lose its rule.
+            retention_age_ns: self.options.keeps_all_events().then_some(RETENTION_AGE_NS),
             lossy_disk_bytes: Some(self.options.disk_bytes),
             bug: self.options.bug,
             ..Plan::new(self.options.lab.clone())
@@ -175,6 +183,9 @@ impl<'a> Campaign<'a> {
     }
 
     fn rounds(&mut self, cluster: &mut Cluster) -> LabResult<()> {
+        if self.options.keeps_all_events() {
+            archive::keep(cluster, TOPIC)?;
+        }
         let mut written = Vec::new();
         let mut bytes = 0;
         while self.needs_more_rounds() && bytes < CLUSTER_BYTES {
@@ -354,7 +365,11 @@ impl<'a> Campaign<'a> {
     /// Checks all events that were written to a cluster, and its files.
     fn check_all(&mut self, cluster: &mut Cluster, written: &[Written]) -> LabResult<()> {
         let statuses = cluster.settled(TIMEOUT)?;
-        self.compare(cluster, &statuses, StartAt::Earliest, written)?;
+        if self.options.keeps_all_events() {
+            archive::wait_until_only_archived(cluster, statuses[0].last_offset.unwrap_or(0))?;
+            self.report.archived += written.iter().map(|one| one.offsets.len() as u64).sum::<u64>();
+        }
+        self.compare(cluster, &statuses, StartAt::Offset(1), written)?;
         for id in cluster.ids() {
             let code = cluster.terminate(id)?;
             if code != Some(0) {

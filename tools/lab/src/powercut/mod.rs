@@ -1,5 +1,5 @@
 //! `tercet-lab powercut` cuts the power of real nodes under full load. After each cut, every node must have each
-//! acknowledged event exactly once, at its offset.
+//! acknowledged event exactly once, at its offset. The topic is kept, and the last check reads it after the logs have deleted it.
 //!
 //! `kill -9` does not test syncs, because the page cache survives it. Here each node has its own ext4 file system,
 //! which is shut down without a flush of its journal, so that unsynced writes are lost. This needs root, loop devices
@@ -79,6 +79,7 @@ fn to_json(report: &Report, options: &PowerCutOptions) -> Value {
         "rounds": report.rounds,
         "clusters": report.clusters,
         "acknowledged": report.acknowledged,
+        "archived": report.archived,
         "lost": report.lost,
         "rounds_with_loss": report.rounds_with_loss,
         "torn_tails": report.torn_tails,
