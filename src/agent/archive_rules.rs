@@ -11,20 +11,37 @@ use crate::entry::ArchiveRules;
 /// The batcher sets them before any other agent learns of a later commit, or of a later start of the log. Only readers of deleted
 /// events need the lock.
 #[derive(Clone, Default)]
-pub struct CommittedRules(Arc<(AtomicU64, Mutex<Arc<ArchiveRules>>)>);
+pub struct CommittedRules(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    index: AtomicU64,
+    rules: Mutex<Arc<ArchiveRules>>,
+    new_log_start: AtomicU64,
+}
 
 impl CommittedRules {
     pub fn set(&self, rules: &Arc<ArchiveRules>) {
-        *self.0.1.lock() = Arc::clone(rules);
-        self.0.0.store(rules.index.0, Ordering::Release);
+        *self.0.rules.lock() = Arc::clone(rules);
+        self.0.index.store(rules.index.0, Ordering::Release);
     }
 
     /// Zero: the cluster has never had rules.
     pub fn index(&self) -> LogIndex {
-        LogIndex(self.0.0.load(Ordering::Acquire))
+        LogIndex(self.0.index.load(Ordering::Acquire))
     }
 
     pub fn get(&self) -> Arc<ArchiveRules> {
-        Arc::clone(&self.0.1.lock())
+        Arc::clone(&self.0.rules.lock())
+    }
+
+    /// A checkpoint replaces a log whose last events the cluster may have given up. The new log begins at this index.
+    pub fn set_new_log_start(&self, index: LogIndex) {
+        self.0.new_log_start.store(index.0, Ordering::Release);
+    }
+
+    /// The archive must not be used until the log's files begin here. Zero: no such log was replaced.
+    pub fn new_log_start(&self) -> LogIndex {
+        LogIndex(self.0.new_log_start.load(Ordering::Acquire))
     }
 }

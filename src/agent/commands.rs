@@ -10,7 +10,10 @@ use crate::base::ids::{
     Term,
 };
 use crate::entry::{Configuration, Entry, EventView, LogBase, Member, RowChange, Span, check_key};
-use crate::log::{CheckpointRequest, Corruption, DiskErrorKind, ReadError, SegmentStart, StoredHardState};
+use crate::log::{
+    CheckpointRequest, Corruption, DiskErrorKind, PurgeRequest, ReadError, ReplacedLog, ReservePlan,
+    SegmentStart, StoredHardState,
+};
 use crate::net::SharedBytes;
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 use crate::protocol::client::{
@@ -449,6 +452,14 @@ pub enum LogCommand {
     LimitSegmentAge(Option<u64>),
     /// Delete a file that only waits to be used, because the archive needs its space.
     FreeSpace,
+    /// Start a new segment before the next entry.
+    EndSegment,
+    /// Remove the copies of erased events from recycled files.
+    Purge(PurgeRequest),
+    /// Set disk space aside for the archive, or release it.
+    Reserve(ReservePlan),
+    /// Store a note for the archive, before the installation that follows.
+    NoteReplacedLog(ReplacedLog),
     /// Write a checkpoint of the entries appended so far, in the background.
     Checkpoint(Box<CheckpointRequest>),
     /// Restart the log from a checkpoint.
@@ -479,6 +490,8 @@ pub enum LogEvent {
     /// The disk accepts no more log for this reason (`DiskErrorKind::is_refusal`). `None`: it does again. The writer
     /// continues where it stopped, so nothing is lost.
     Refusal(Option<DiskErrorKind>),
+    /// The reserve is not whole, for this reason. `None`: it is again.
+    ReserveRefusal(Option<DiskErrorKind>),
 }
 
 /// Why entries are read.

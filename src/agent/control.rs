@@ -43,6 +43,7 @@ struct State {
     stopped: AtomicBool,
     ready: AtomicBool,
     client_refusal: AtomicU64,
+    may_log_use_reserve: AtomicBool,
     fatal: Mutex<Option<Fatal>>,
     damage: Mutex<Option<String>>,
 }
@@ -105,6 +106,16 @@ impl Control {
     /// Why this node refuses all new clients, or soon will. So it should not lead if another one can.
     pub fn client_refusal(&self) -> Option<ClientRefusal> {
         ClientRefusal::from_code(self.0.client_refusal.load(Ordering::Relaxed))
+    }
+
+    /// Called by the batcher. It is no command, because a log writer that waits for space takes none.
+    pub fn lend_reserve_to_log(&self, is_lent: bool) {
+        self.0.may_log_use_reserve.store(is_lent, Ordering::Relaxed);
+    }
+
+    /// Whether a log without space may use the space that is set aside for the archive.
+    pub fn may_log_use_reserve(&self) -> bool {
+        self.0.may_log_use_reserve.load(Ordering::Relaxed)
     }
 
     /// Called by an agent that cannot go on. Keeps the first reason and stops all threads.

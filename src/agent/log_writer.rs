@@ -90,6 +90,8 @@ pub struct LogWriter<D: Disk, C> {
     unsent_progress: Option<LogEvent>,
     unsent_hard_state: Option<LogEvent>,
     unsent_refusal: Option<LogEvent>,
+    /// Why the reserve is not whole, as last reported.
+    reserve_refusal: Option<DiskErrorKind>,
     /// Segments and checkpoints, which the batcher must all receive.
     event_backlog: Backlog<LogEvent>,
     catalog_backlog: Backlog<CatalogChange<D::File>>,
@@ -177,6 +179,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             unsent_progress: None,
             unsent_hard_state: None,
             unsent_refusal: None,
+            reserve_refusal: None,
             event_backlog: Backlog::default(),
             catalog_backlog: Backlog::default(),
             held: None,
@@ -353,6 +356,9 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         let mut hard_state = None;
         let (mut commands, mut bytes) = (0, 0);
         if let Some(held) = self.held.take() {
+            if self.control.may_log_use_reserve() {
+                self.store.lend_reserve_to_log()?;
+            }
             bytes += self.carry_out(held, now_ns)?;
             commands += 1;
         }
@@ -396,6 +402,13 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             }
             LogCommand::Install(installation) => (self.install(installation), 0),
             LogCommand::FreeSpace => (self.store.free_disk_space(), 0),
+            LogCommand::Purge(request) => (self.store.request_purge(*request), 0),
+            LogCommand::Reserve(plan) => (self.store.plan_reserve(*plan), 0),
+            LogCommand::NoteReplacedLog(replaced) => (self.store.note_replaced_log(replaced), 0),
+            LogCommand::EndSegment => {
+                self.store.end_segment();
+                (Ok(()), 0)
+            }
             LogCommand::LimitSegmentAge(limit_ns) => {
                 self.store.limit_segment_age(*limit_ns);
                 (Ok(()), 0)
@@ -462,6 +475,8 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         }
         if !stepped && self.store.is_preparation_due() {
             self.store.prepare_slice()?;
+        } else if !stepped {
+            self.store.purge_step()?;
         }
         Ok(())
     }
@@ -540,9 +555,10 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         self.store.request_checkpoint_copy();
         let stepped = !self.store.is_syncing() && self.checkpoint_step()?;
         let idle = self.store.idle(now_ns)?;
+        self.store.purge_step()?;
         // Readers release a segment within moments, but do not notify this agent.
         let checkpoints = self.store.has_checkpoint_work() || self.store.needs_checkpoint_copy();
-        let again = idle.preparing || checkpoints || idle.waiting_for_readers;
+        let again = idle.preparing || checkpoints || idle.waiting_for_readers || self.store.has_purge_work();
         self.next_idle_ns = if again { Some(now_ns + PREPARE_EVERY_NS) } else { idle.deadline_ns };
         if self.store.has_unflushed() {
             self.next_idle_ns =
@@ -568,6 +584,10 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         self.store
             .take_segment_starts()
             .for_each(|mark| self.event_backlog.push(LogEvent::SegmentStarted(mark)));
+        if self.reserve_refusal != self.store.reserve_refusal() {
+            self.reserve_refusal = self.store.reserve_refusal();
+            self.event_backlog.push(LogEvent::ReserveRefusal(self.reserve_refusal));
+        }
         let mut work = self.event_backlog.flush(&mut self.rings.to_batcher);
         for report in [&mut self.unsent_refusal, &mut self.unsent_hard_state] {
             if let Some(event) = report.take() {

@@ -17,6 +17,7 @@ mod sieve;
 #[cfg(test)]
 mod tests;
 mod times;
+mod unconfirmed;
 mod work;
 mod write;
 
@@ -36,7 +37,7 @@ use self::work::Work;
 pub use self::work::{LogSource, Step};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchiveRules, NEVER, Span};
-use crate::log::{Disk, DiskError, DiskErrorKind, LogReader, ReadError};
+use crate::log::{Disk, DiskError, DiskErrorKind, LogReader, ReadError, ReplacedLog};
 use crate::protocol::archive::{ArchiveReport, GAPS_MAX};
 
 /// The directory of the archive, beside the segments.
@@ -91,6 +92,8 @@ pub struct Archive<D: Disk> {
     unreported_damage: Option<String>,
     /// The latest one that a node has told it.
     now: Option<Moment>,
+    /// The notes that hide parts of files.
+    replaced_logs: Vec<ReplacedLog>,
 }
 
 impl<D: Disk> Archive<D> {
@@ -108,6 +111,7 @@ impl<D: Disk> Archive<D> {
             damage_count: 0,
             unreported_damage: None,
             now: None,
+            replaced_logs: Vec::new(),
         }
     }
 
@@ -149,6 +153,7 @@ impl<D: Disk> Archive<D> {
                 File::new(name, if is_before_log { Proof::Holds } else { Proof::Pending(first_offset) })
             };
             self.catalog.files = names.iter().filter_map(|name| FileName::parse(name)).map(open).collect();
+            self.hide_unconfirmed()?;
             self.work.is_synced = names.is_empty();
             self.is_loaded = true;
             self.note_files();

@@ -31,6 +31,8 @@ pub(super) struct Ends {
     /// Index and log time of the first entry with events in the active segment.
     first_event: Option<(LogIndex, u64)>,
     segment_age_ns: Option<u64>,
+    /// The active segment is to end before the next entry, whatever its age.
+    is_ending: bool,
     /// Writeback of the active segment was started up to this position.
     writeback_begun: u64,
 }
@@ -47,6 +49,7 @@ impl Ends {
             last_event_ns,
             first_event,
             segment_age_ns: None,
+            is_ending: false,
             writeback_begun: 0,
         }
     }
@@ -100,11 +103,18 @@ impl Ends {
         self.segment_age_ns = limit_ns;
     }
 
-    /// Whether the active segment is too full or too old for this entry.
-    pub fn needs_roll(&self, next: &Entry, segment_bytes: u64) -> bool {
+    pub const fn end_segment(&mut self) {
+        self.is_ending = self.appended.end_position > ENTRIES_POSITION;
+    }
+
+    pub fn has_space_for(&self, next: &Entry, segment_bytes: u64) -> bool {
+        self.appended.end_position + next.len_bytes() as u64 <= segment_bytes
+    }
+
+    /// Whether the active segment should end before this entry, even if it has space.
+    pub fn is_too_old_for(&self, next: &Entry) -> bool {
         let age_ns = self.first_event.map(|(_, at_ns)| next.header().log_time_ns.saturating_sub(at_ns));
-        self.appended.end_position + next.len_bytes() as u64 > segment_bytes
-            || self.segment_age_ns.zip(age_ns).is_some_and(|(limit_ns, age_ns)| age_ns > limit_ns)
+        self.is_ending || self.segment_age_ns.zip(age_ns).is_some_and(|(limit_ns, age_ns)| age_ns > limit_ns)
     }
 
     /// Writes the staged entries and publishes them to readers. After an error, they stay staged.
@@ -181,6 +191,7 @@ impl Ends {
         self.first_event = None;
         self.written = Tail::before(header);
         self.appended = self.written;
+        self.is_ending = false;
         start
     }
 }

@@ -1,10 +1,10 @@
 //! The data directory while the log writer has it: its paths, its hard state, and whether an error has ended the work.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::LogOptions;
-use super::disk::{Directory, Disk, DiskError, Lock};
+use super::disk::{Directory, Disk, DiskError, DiskErrorKind, Lock};
 use super::disk_progress::DiskProgress;
 use super::error::LogError;
 use super::hard_state::{HardStateFile, StoredHardState};
@@ -58,6 +58,13 @@ impl<D: Disk> Files<D> {
 
     pub fn list(&self) -> Result<Vec<String>, DiskError> {
         self.disk.list(&self.group_dir)
+    }
+
+    pub fn remove_if_present(&self, path: &Path) -> Result<(), DiskError> {
+        match self.disk.remove(path) {
+            Err(error) if error.kind() != DiskErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
     }
 
     pub const fn directory(&self) -> &Arc<Directory> {

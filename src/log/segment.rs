@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use super::disk::{DiskError, DiskFile, Mapping};
 use super::layout::{ENTRIES_POSITION, SegmentHeader, Slot};
 use super::published::{Point, Published, PublishedTail, SparseIndex};
+use super::purge::Purged;
 use super::syncs::SyncTask;
 use crate::base::ids::LogIndex;
 use crate::entry::{EntryHeader, LogStart};
@@ -162,4 +163,6 @@ pub enum CatalogChange<F> {
     Sync(Arc<SyncTask>),
     /// The segment with this number was removed; the reader must drop it.
     Removed(u64),
+    /// Erased events have left further files.
+    Purged(Purged),
 }

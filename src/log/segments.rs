@@ -1,7 +1,6 @@
 //! The segments that form the log, those that have left it, and what readers must learn of both.
 
 use std::ops::RangeBounds;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::vec::Drain;
 
@@ -10,16 +9,17 @@ use super::disk::{DiskError, DiskFile};
 use super::error::{Corruption, LogError};
 use super::hold::is_unshared;
 use super::layout::{SegmentHeader, Slot};
+use super::purge::Purged;
 use super::scanner::{Scanner, Tail};
 use super::segment::{CatalogChange, Live, Segment, SegmentStart};
 use super::syncs::SyncTask;
-use crate::base::ids::{ClusterId, LogIndex};
+use crate::base::ids::{ClusterId, LogIndex, Offset};
 
 /// A segment that was removed from the log. Its file still exists.
-struct Removed<F> {
-    segment: Arc<Segment<F>>,
+pub(super) struct Removed<F> {
+    pub segment: Arc<Segment<F>>,
     /// All of its entries were committed and trimmed.
-    may_recycle: bool,
+    pub may_recycle: bool,
 }
 
 pub(super) struct Segments<F> {
@@ -29,6 +29,8 @@ pub(super) struct Segments<F> {
     last_seq: u64,
     /// Readers may still use them.
     removed: Vec<Removed<F>>,
+    /// The numbers of trimmed segments that the start has left, because the older checkpoint needs them.
+    leftovers: Vec<u64>,
     changes: Vec<CatalogChange<F>>,
     starts: Vec<SegmentStart>,
 }
@@ -41,7 +43,15 @@ impl<F: DiskFile> Segments<F> {
         last_seq: u64,
     ) -> Self {
         let removed = superseded.into_iter().map(|segment| Removed { segment, may_recycle: false }).collect();
-        Self { cluster_id, live, last_seq, removed, changes: Vec::new(), starts: Vec::new() }
+        Self {
+            cluster_id,
+            live,
+            last_seq,
+            removed,
+            leftovers: Vec::new(),
+            changes: Vec::new(),
+            starts: Vec::new(),
+        }
     }
 
     pub fn live(&self) -> &[Live<F>] {
@@ -152,13 +162,30 @@ impl<F: DiskFile> Segments<F> {
         !self.removed.is_empty()
     }
 
-    /// Takes the removed files that no reader uses any more. Those that may be recycled have their segment's number.
-    pub fn take_unused(&mut self, segment_bytes: u64) -> Vec<(PathBuf, Option<u64>)> {
-        let describe = |Removed { segment, may_recycle }: Removed<F>| {
-            let fits = may_recycle && segment.header().segment_bytes == segment_bytes;
-            (segment.path().to_owned(), fits.then_some(segment.seq()))
-        };
-        self.removed.extract_if(.., |removed| is_unshared(&mut removed.segment)).map(describe).collect()
+    /// Takes the removed files that no reader uses any more.
+    pub fn take_unused(&mut self) -> Vec<Removed<F>> {
+        self.removed.extract_if(.., |removed| is_unshared(&mut removed.segment)).collect()
+    }
+
+    pub fn set_leftovers(&mut self, seqs: Vec<u64>) {
+        self.leftovers = seqs;
+    }
+
+    /// Takes the leftovers with lower numbers.
+    pub fn take_leftovers(&mut self, below: u64) -> Vec<u64> {
+        self.leftovers.extract_if(.., |seq| *seq < below).collect()
+    }
+
+    /// The segments of the log, and the removed ones whose files still exist.
+    pub fn headers_on_disk(&self) -> impl Iterator<Item = &SegmentHeader> {
+        let removed = self.removed.iter().map(|removed| removed.segment.header());
+        removed.chain(self.live.iter().map(|live| live.segment.header()))
+    }
+
+    /// No file of a segment has an earlier event.
+    pub fn first_offset_on_disk(&self) -> Offset {
+        let first = self.headers_on_disk().map(|header| header.base_offset).min();
+        first.filter(|_| self.leftovers.is_empty()).unwrap_or(Offset::ZERO)
     }
 
     /// Writes a slot of the active segment. It is durable after the next sync.
@@ -227,6 +254,10 @@ impl<F: DiskFile> Segments<F> {
 
     pub fn pass_to_reader(&mut self, task: Arc<SyncTask>) {
         self.changes.push(CatalogChange::Sync(task));
+    }
+
+    pub fn announce_purge(&mut self, purged: Purged) {
+        self.changes.push(CatalogChange::Purged(purged));
     }
 
     pub fn take_changes(&mut self) -> Drain<'_, CatalogChange<F>> {

@@ -13,6 +13,7 @@ use super::error::LogError;
 use super::files::Files;
 use super::growth::Growth;
 use super::layout::{HEADER_BYTES, HeaderFound, SPARE_NAME, SegmentHeader, free_name, parse_free_name};
+use super::reserve::{Reserve, ReservePlan};
 use super::zeros::{PREPARE_SLICE_BYTES, write_zeros};
 use crate::base::clock::NS_PER_S;
 
@@ -46,12 +47,20 @@ pub(super) struct Spares<F> {
     /// The log names the refusal. It doesn't repeat that until a file was created.
     is_reported: bool,
     growth: Growth,
+    reserve: Reserve,
 }
 
 impl<F: DiskFile> Spares<F> {
-    pub const fn new(slow_bytes_per_s: u64) -> Self {
+    pub fn new(slow_bytes_per_s: u64) -> Self {
         let growth = Growth::new(slow_bytes_per_s);
-        Self { spare: None, free: Vec::new(), refusal: None, is_reported: false, growth }
+        Self {
+            spare: None,
+            free: Vec::new(),
+            refusal: None,
+            is_reported: false,
+            growth,
+            reserve: Reserve::default(),
+        }
     }
 
     pub fn note_growth(&mut self, bytes: u64, is_disk_quick: bool, now_ns: u64) {
@@ -77,7 +86,12 @@ impl<F: DiskFile> Spares<F> {
     fn create<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<Spare<F>, DiskError> {
         let (path, len) = (files.path(SPARE_NAME), files.options().segment_bytes());
         let Some(free) = self.free.last() else {
-            let file = files.disk().create(&path, len)?;
+            let file = match files.disk().create(&path, len) {
+                Err(error) if error.kind() == DiskErrorKind::Full && self.reserve.give_to_log(files)? => {
+                    files.disk().create(&path, len)?
+                }
+                created => created?,
+            };
             let filled_bytes = if files.is_memory() { len } else { 0 };
             return Ok(Spare { file, filled_bytes, is_complete: files.is_memory(), is_recycled: false });
         };
@@ -120,6 +134,10 @@ impl<F: DiskFile> Spares<F> {
                 let slice = PREPARE_SLICE_BYTES.min(len - *filled_bytes);
                 write_zeros(file, *filled_bytes, slice).inspect(|()| *filled_bytes += slice).map(|()| true)
             }
+            // Space that becomes free belongs to the reserve, or to the archive that has borrowed it.
+            None if self.free.is_empty() && self.reserve.is_short() => {
+                Err(DiskError::new("create", &files.path(SPARE_NAME), rustix::io::Errno::NOSPC.into()))
+            }
             None => self.create(files).map(|spare| !self.spare.insert(spare).is_complete),
         };
         match prepared {
@@ -160,6 +178,38 @@ impl<F: DiskFile> Spares<F> {
         self.free.len() + usize::from(self.spare.is_some())
     }
 
+    /// Whether the log can expect to get a file for its next segment.
+    pub fn is_file_available(&self) -> bool {
+        self.count() > 0 || (self.refusal.is_none() && !self.reserve.is_short())
+    }
+
+    pub const fn reserve(&self) -> &Reserve {
+        &self.reserve
+    }
+
+    /// Creates or deletes files of the reserve. It is more important than files that wait to be recycled.
+    pub fn plan_reserve<D: Disk>(&mut self, files: &Files<D>, plan: ReservePlan) -> Result<(), DiskError> {
+        self.reserve.follow(files, plan)?;
+        while self.reserve.is_short()
+            && plan.borrower.is_none()
+            && let Some(path) = self.free.pop()
+        {
+            files.disk().remove(&path)?;
+            self.reserve.follow(files, plan)?;
+        }
+        Ok(())
+    }
+
+    /// Uses no file with old entries any more. Returns those that the caller must delete.
+    pub fn give_up_recycled<D: Disk>(&mut self, files: &Files<D>) -> Result<Vec<PathBuf>, DiskError> {
+        if self.spare.as_ref().is_some_and(|spare| spare.is_recycled) {
+            // The next spare needs its name.
+            files.remove_if_present(&files.path(SPARE_NAME))?;
+            self.spare = None;
+        }
+        Ok(std::mem::take(&mut self.free))
+    }
+
     /// Deletes one file, if there is one.
     pub fn free_disk_space<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<(), DiskError> {
         let path = self.free.pop().or_else(|| self.spare.take().map(|_| files.path(SPARE_NAME)));
@@ -183,15 +233,14 @@ impl<F: DiskFile> Spares<F> {
             self.free.push(free);
             return Ok(());
         }
-        match files.disk().remove(path) {
-            Err(error) if error.kind() != DiskErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        files.remove_if_present(path)
     }
 
     /// Keeps or deletes the trimmed files that the last process did not recycle.
     pub fn collect<D: Disk>(&mut self, files: &Files<D>) -> Result<(), DiskError> {
-        for name in files.list()? {
+        let names = files.list()?;
+        self.reserve.collect(files, &names)?;
+        for name in names {
             let (Some(seq), path) = (parse_free_name(&name), files.path(&name)) else { continue };
             if self.wants_more(files) && is_trimmed_segment(files, &path, seq)? {
                 self.free.push(path);

@@ -96,6 +96,11 @@ impl DiskWatch {
         self.is_stalled
     }
 
+    /// Whether the log accepts no entries, because the disk is full.
+    pub fn is_full(&self) -> bool {
+        self.refusal == Some(DiskErrorKind::Full)
+    }
+
     /// Why the disk counts as stalled, if it does.
     pub fn describe_stall(&self) -> Option<String> {
         let hangs = || format!("no disk write finished for {} ms", self.limit_ns / NS_PER_MS);

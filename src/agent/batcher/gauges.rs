@@ -6,7 +6,7 @@ use crate::agent::counter_set::counter_set;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Term};
 use crate::metrics::{ConsumerGauges, Counters, names};
-use crate::protocol::frame::{FEATURE_CLOCK_TIME, FEATURE_DISK_SPACE};
+use crate::protocol::frame::FEATURE_CLOCK_TIME;
 use crate::protocol::peer::{DiskSpace, Report};
 use crate::raft::Message;
 
@@ -125,10 +125,7 @@ impl<C: Clock> Batcher<C> {
             self.peers.send_if_supported(slot, FEATURE_CLOCK_TIME, command, &self.cx);
             self.send_retention(slot);
             self.send_standby_report(slot);
-            if let Some(space) = self.cx.disk_space {
-                let command = SenderCommand::Report(Report::DiskSpace(space));
-                self.peers.send_if_supported(slot, FEATURE_DISK_SPACE, command, &self.cx);
-            }
+            self.send_disk_space(slot);
             self.peers.forget_report(slot);
         }
     }
@@ -175,6 +172,7 @@ impl<C: Clock> Batcher<C> {
     pub(super) fn update_gauges_now(&mut self) {
         self.gauges.next_update_ns = self.cx.now_ns + UPDATE_EVERY_NS;
         self.announce_old_node();
+        self.check_disks_of_voters();
         let (term, leader, applied) =
             (self.cx.raft.term(), self.cx.raft.leader(), self.cx.log.applied().index);
         let missing = self.known_commit().map(|commit| commit.0.saturating_sub(applied.0));

@@ -54,6 +54,7 @@ mod tables;
 mod timers;
 mod times;
 mod transfer;
+mod upkeep;
 mod waiting;
 
 pub use log_tail::LogPosition;
@@ -114,6 +115,7 @@ pub struct Batcher<C> {
     waiting_times: waiting::WaitingTimes,
     retention: Retention,
     archiving: archive::Archiving,
+    upkeep: upkeep::Upkeep,
     disk_watch: DiskWatch,
     leader_watch: LeaderWatch,
     /// When the core last reported a change.
@@ -234,6 +236,7 @@ impl<C: Clock> Batcher<C> {
                 LogEvent::SegmentStarted(mark) => self.retention.add_segment(mark),
                 LogEvent::CheckpointWritten => self.retention.checkpoint_written(),
                 LogEvent::Refusal(refusal) => self.disk_watch.set_refusal(refusal),
+                LogEvent::ReserveRefusal(refusal) => self.note_reserve(refusal),
             }
         }
         work
@@ -304,6 +307,7 @@ impl<C: Clock> Batcher<C> {
         let is_due = !self.publishing.has_open_batch()
             && (self.retention.is_time_entry_due(&self.cx.log, self.cx.now_ns)
                 || self.needs_time_for_rows()
+                || self.needs_time_for_trim()
                 || self.needs_time_for_archive());
         usize::from(is_due && self.publishing.append_request(&mut self.cx, encode_noop).is_some())
     }
@@ -319,9 +323,10 @@ impl<C: Clock> Batcher<C> {
         self.peers.send_if_supported(slot, FEATURE_RETENTION, command, &self.cx);
     }
 
-    /// This node and the voters that count, with their settings. `None` until all of them have sent theirs.
+    /// This node, unless it is a standby node, and the voters that count, with their settings. `None` until all of them have sent theirs.
     fn voters_retention(&self) -> Option<Vec<(NodeId, RetentionSettings)>> {
-        let mut voters = vec![(self.cx.settings.node_id, self.cx.settings.retention)];
+        let own = (self.cx.settings.node_id, self.cx.settings.retention);
+        let mut voters = if self.is_standby() { Vec::new() } else { vec![own] };
         for peer in self.peers.iter() {
             if !self.cx.raft.membership().is_voter(peer.id()) {
                 continue;

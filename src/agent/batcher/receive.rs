@@ -100,7 +100,8 @@ impl<C: Clock> Batcher<C> {
                     .receive_part(*part, bytes);
             }
             PeerMessageBody::Report(report, start) => {
-                if let Some(report) = self.receive_for_archive(from, report) {
+                let report = self.limit_to_confirmed(report);
+                if let Some(report) = report.and_then(|report| self.receive_for_archive(from, report)) {
                     self.peers.note_report(slot, (report, start), self.publishing.clock(), self.cx.now_ns);
                 }
             }
@@ -123,6 +124,19 @@ impl<C: Clock> Batcher<C> {
             PeerMessageBody::Checkpoint { chunk, bytes } => self.receive_checkpoint(from, chunk, &bytes),
             PeerMessageBody::Repair { message, .. } => self.receive_repair_message(slot, message),
         }
+    }
+
+    /// Until a leader has confirmed this node's log, the cluster may have given up its end (decision 0008). So a peer gets only archived
+    /// events from before that log. It repeats a request that is dropped.
+    fn limit_to_confirmed(&self, report: Report) -> Option<Report> {
+        let Report::FetchArchive(mut request) = report else { return Some(report) };
+        let raft = &self.cx.raft;
+        let is_confirmed =
+            raft.leader().is_some() && raft.term_at(self.cx.log.applied().index) == Some(raft.term());
+        if !is_confirmed {
+            request.span.next = request.span.next.min(self.retention.log_start().offset);
+        }
+        (!request.span.is_empty()).then_some(Report::FetchArchive(request))
     }
 
     /// Whether a candidate that is not accepted here may be accepted by a later configuration in its own log. Then it gets

@@ -7,10 +7,10 @@ use super::log_tail::LogPosition;
 use super::members::Configurations;
 use crate::agent::commands::{Installation, LogCommand};
 use crate::base::clock::Clock;
-use crate::base::ids::{EntryId, NodeId, Offset};
-use crate::entry::{Configuration, LogBase};
+use crate::base::ids::{EntryId, LogIndex, NodeId, Offset};
+use crate::entry::{Configuration, LogBase, LogStart};
 use crate::log::checkpoint::CHECKPOINT_BYTES_MAX;
-use crate::log::{Checkpoint, CheckpointRequest};
+use crate::log::{Checkpoint, CheckpointRequest, ReplacedLog};
 use crate::protocol::peer::CheckpointChunk;
 use crate::raft::{MembershipLog, TermRuns};
 use crate::stream::Producers;
@@ -31,6 +31,8 @@ struct ReceivedCheckpoint {
     checkpoint: Checkpoint,
     configuration: Configuration,
     producers: Producers,
+    /// The leader of its base has also written the last entry of this node. So the cluster has all events of this node.
+    continues_log: bool,
 }
 
 impl CheckpointReceiver {
@@ -119,7 +121,11 @@ impl<C: Clock> Batcher<C> {
             .membership_of(&configuration, term, &self.cx.raft)
             .map_err(|error| error.to_string())?;
         let memberships = MembershipLog::new(checkpoint.configuration.index(), membership);
-        Ok((ReceivedCheckpoint { image, base, checkpoint, configuration, producers }, memberships))
+        let continues_log = base.id.term == self.cx.raft.last_id().term;
+        Ok((
+            ReceivedCheckpoint { image, base, checkpoint, configuration, producers, continues_log },
+            memberships,
+        ))
     }
 
     /// The core has dropped its log, and continues after `id` with the checkpoint that was just received.
@@ -129,7 +135,8 @@ impl<C: Clock> Batcher<C> {
                 .cx
                 .stop_for_divergence(format!("the checkpoint to restart the log from, at {id}, is missing"));
         };
-        let ReceivedCheckpoint { image, base, checkpoint, configuration, producers } = received;
+        let ReceivedCheckpoint { image, base, checkpoint, configuration, producers, continues_log } =
+            received;
         assert!(base.id == id, "the core installs the received checkpoint");
         let (log_start, state_id) = (base.log_start(), checkpoint.id);
         tracing::info!(
@@ -138,6 +145,9 @@ impl<C: Clock> Batcher<C> {
             log_start.index,
             describe_missing(self.retention.log_start().offset, log_start.offset)
         );
+        if !continues_log {
+            self.distrust_archive(log_start);
+        }
         let Checkpoint { chain, next_offset, .. } = checkpoint;
         let state = LogPosition { index: state_id.index, chain, next_offset };
         self.encoder = Default::default();
@@ -155,6 +165,16 @@ impl<C: Clock> Batcher<C> {
         self.cx.counters.checkpoints_installed.increment();
         let order = CheckpointRequest { image, id: state_id, log_start, runs: TermRuns::after(id) };
         self.cx.send_to_writer(LogCommand::Install(Box::new(Installation { order, base, generation })));
+    }
+
+    /// The archive can have events from the old log that the cluster has given up (decision 0008). Call this before any other agent
+    /// learns of the new log.
+    fn distrust_archive(&mut self, new_start: LogStart) {
+        let (rules, old_start) = self.archive_rules();
+        if rules.index > LogIndex::ZERO {
+            self.cx.rings.archive_rules.set_new_log_start(new_start.index);
+            self.cx.send_to_writer(LogCommand::NoteReplacedLog(ReplacedLog { old_start, new_start }));
+        }
     }
 }
 

@@ -27,7 +27,7 @@ impl<C: Clock> Batcher<C> {
             work += 1;
             self.take_request(request);
         }
-        while work < limit && self.publishing.has_capacity(&self.cx) {
+        while work < limit && self.publishing.has_capacity(&self.cx) && self.has_space_for_events() {
             if !self.publishing.resume_events(&mut self.cx) {
                 let Some(request) = self.cx.rings.from_dispatcher.pop() else { break };
                 self.take_request(request);

@@ -17,7 +17,7 @@ use crate::agent::commands::LogCommand;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{LogIndex, NodeId, Offset};
 use crate::base::units::{duration_text, size_text};
-use crate::entry::LogStart;
+use crate::entry::{LogStart, Span};
 use crate::log::SegmentStart;
 use crate::protocol::peer::RetentionSettings;
 
@@ -61,6 +61,8 @@ pub struct Retention {
     in_force: RetentionSettings,
     /// The age at which the log writer ends a segment.
     segment_age_ns: Option<u64>,
+    /// There are rules for kept topics. So a trim waits until most nodes have ended their segments, and archived them.
+    has_archive: bool,
     /// How the settings of the nodes differ, as last logged.
     differences: String,
     /// A trim that is appended and not applied yet, and its reason.
@@ -79,6 +81,7 @@ impl Retention {
             marks: marks.into(),
             in_force: RetentionSettings::default(),
             segment_age_ns: None,
+            has_archive: false,
             differences: String::new(),
             trim_at: None,
             next_check_ns: 0,
@@ -93,8 +96,9 @@ impl Retention {
     /// A checkpoint has replaced the log.
     pub fn restart(&mut self, log_start: LogStart) {
         let differences = std::mem::take(&mut self.differences);
-        let Self { in_force, segment_age_ns, .. } = *self;
-        *self = Self { in_force, segment_age_ns, differences, ..Self::new(log_start, Vec::new()) };
+        let Self { in_force, segment_age_ns, has_archive, .. } = *self;
+        *self =
+            Self { in_force, segment_age_ns, has_archive, differences, ..Self::new(log_start, Vec::new()) };
     }
 
     pub const fn log_start(&self) -> LogStart {
@@ -182,11 +186,31 @@ impl Retention {
         Some((self.marks[at].log_start, reason))
     }
 
-    /// The age at which a segment is to end. `None` if nothing is deleted although it is much too old, for example because the
-    /// leader is of an older release: then each segment would only cost space.
+    /// The age at which a segment is to end. While events stay although they are much too old, for example because the leader is of an
+    /// older release, each segment only costs space. So none ends by its age, or with an archive fewer and fewer.
     fn segment_age_limit_ns(&self, log_time_ns: u64) -> Option<u64> {
-        let oldest_ns = self.marks.front().map_or(0, |mark| log_time_ns.saturating_sub(mark.log_time_ns));
-        self.in_force.age_ns.filter(|keep_ns| oldest_ns / 4 <= *keep_ns)
+        let keep_ns = self.in_force.age_ns?;
+        let oldest = self.marks.iter().find(|mark| mark.log_start.offset > self.log_start.offset);
+        let oldest_ns = oldest.map_or(0, |mark| log_time_ns.saturating_sub(mark.log_time_ns));
+        if oldest_ns / 4 <= keep_ns {
+            return Some(keep_ns);
+        }
+        self.has_archive.then_some(oldest_ns / 2)
+    }
+
+    pub const fn set_has_archive(&mut self, has_archive: bool) {
+        self.has_archive = has_archive;
+    }
+
+    pub const fn is_limited_by_age(&self) -> bool {
+        self.in_force.age_ns.is_some()
+    }
+
+    /// The events that the log has, and that the settings don't keep.
+    pub fn find_expired(&self, log_time_ns: u64) -> Span {
+        let start =
+            self.last_unneeded(log_time_ns).map_or(self.log_start, |(at, _)| self.marks[at].log_start);
+        Span::new(self.log_start.offset, start.offset)
     }
 
     /// Whether the log's time must go on to delete the events before `next_offset`. `log_time_ns` is that of the last entry.
@@ -292,12 +316,16 @@ impl Retention {
         old.last().is_some_and(|mark| mark.log_start.offset > start.offset)
     }
 
+    /// Whether all entries are applied, and the last one is so old that a no-op may follow.
+    pub fn is_quiet(&self, log: &LogTail, now_ns: u64) -> bool {
+        let is_long = |age_ns| log.quiet_ns(now_ns) > age_ns / TIME_ENTRIES_PER_AGE;
+        self.in_force.age_ns.is_some_and(is_long) && log.last() == log.applied()
+    }
+
     /// Whether the log was quiet for long, and has events that will be too old.
     pub fn is_time_entry_due(&self, log: &LogTail, now_ns: u64) -> bool {
-        let (last, quiet_ns) = (log.last(), log.quiet_ns(now_ns));
-        let is_quiet = self.in_force.age_ns.is_some_and(|age_ns| quiet_ns > age_ns / TIME_ENTRIES_PER_AGE);
-        let last_time_ns = log.log_time_ns(now_ns) - quiet_ns;
-        is_quiet && last == log.applied() && self.needs_time(last.next_offset, last_time_ns)
+        let last_time_ns = log.log_time_ns(now_ns) - log.quiet_ns(now_ns);
+        self.is_quiet(log, now_ns) && self.needs_time(log.last().next_offset, last_time_ns)
     }
 
     /// The entry at `index` trims the log once it is committed.
@@ -461,6 +489,10 @@ mod tests {
         log.in_force.age_ns = Some(100);
         assert_eq!(log.segment_age_limit_ns(408), Some(100));
         assert_eq!(log.segment_age_limit_ns(409), None);
+        log.has_archive = true;
+        assert_eq!(log.segment_age_limit_ns(409), Some(202), "the trim may wait for this node's segment");
+        log.log_start.offset = Offset(21);
+        assert_eq!(log.segment_age_limit_ns(9000), Some(100), "the old segments have only deleted events");
     }
 
     #[test]

@@ -103,6 +103,7 @@ impl<C: Clock> Batcher<C> {
             waiting_times: super::waiting::WaitingTimes::default(),
             retention: Retention::new(start.log_start, start.marks),
             archiving: super::archive::Archiving::new(rules, counters),
+            upkeep: super::upkeep::Upkeep::new(counters),
             disk_watch: DiskWatch::new(start.disk_progress, settings.election.disk_stall_limit_ns),
             leader_watch: LeaderWatch::default(),
             was_leader: false,

@@ -6,8 +6,8 @@ use crate::archive::{Archive, ArchiveError, LogSource, Step};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchivedTopics, Span};
-use crate::log::{Disk, DiskErrorKind};
-use crate::protocol::archive::{ArchiveAnswer, Piece, PieceRequest};
+use crate::log::{Disk, DiskErrorKind, Purged};
+use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 
 /// Nothing wakes the reader when a sync has ended, or when a segment is committed.
 const SYNC_CHECK_NS: u64 = NS_PER_MS;
@@ -38,10 +38,16 @@ pub(super) struct Archiving<D: Disk> {
     is_report_due: bool,
     /// The next event that the scrub reads, and when.
     scrub: (Offset, u64),
+    /// What the log writer has removed from its own files.
+    purged: Purged,
+    /// The files were loaded for a log that begins at this index, or later.
+    log_start: LogIndex,
+    /// The disk is full. So the archive doesn't grow until it has removed the events that the rules of this index remove.
+    shrinking_to: Option<LogIndex>,
 }
 
 impl<D: Disk> Archiving<D> {
-    pub const fn new(archive: Archive<D>) -> Self {
+    pub fn new(archive: Archive<D>) -> Self {
         Self {
             archive,
             is_ready: false,
@@ -53,6 +59,9 @@ impl<D: Disk> Archiving<D> {
             failure: None,
             is_report_due: false,
             scrub: (Offset::ZERO, 0),
+            purged: Purged::default(),
+            log_start: LogIndex::ZERO,
+            shrinking_to: None,
         }
     }
 
@@ -63,6 +72,38 @@ impl<D: Disk> Archiving<D> {
     /// The next step follows at once.
     pub const fn hurry(&mut self) {
         (self.due_ns, self.is_report_due) = (Some(0), true);
+    }
+
+    pub const fn note_purge(&mut self, purged: Purged) {
+        self.purged = purged;
+        self.hurry();
+    }
+
+    /// A checkpoint replaces the log, so the archive begins as after a start.
+    fn restart(&mut self, log_start: LogIndex) {
+        self.archive.unload();
+        self.log_start = log_start;
+        self.is_ready = false;
+        self.is_caught_up = false;
+        self.asked = None;
+        self.shrinking_to = None;
+    }
+
+    fn has_removed_events(&self, rules_index: LogIndex) -> bool {
+        self.archive.report(Offset::ZERO, Offset::ZERO).is_some_and(|report| report.clean_index < rules_index)
+    }
+
+    /// Decides after each step whether the next one may add events from the log.
+    fn update_shrinking(&mut self, step: &Step) {
+        self.shrinking_to = match step {
+            Step::Failed(error) if error.kind() == DiskErrorKind::Full && self.shrinking_to.is_none() => {
+                Some(self.archive.rules().index).filter(|index| self.has_removed_events(*index))
+            }
+            Step::Stored => self.shrinking_to.filter(|index| self.has_removed_events(*index)),
+            // After a second failure, the log gets its turn: a trim may free the missing space.
+            Step::Failed(_) | Step::Idle | Step::Wants(_) => None,
+            _ => self.shrinking_to,
+        };
     }
 
     fn take_piece(&mut self, piece: &Piece) {
@@ -100,13 +141,17 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     /// Takes the committed rules. Call this after you have read the log's start, so that they are at least as new.
     pub(super) fn follow_rules(&mut self) {
         let committed = LogIndex(self.rings.commit_tail.commit_index());
-        let Archiving { archive, is_ready, is_caught_up, .. } = &mut self.archiving;
         let index = self.rings.archive_rules.index();
+        let log_start = self.rings.archive_rules.new_log_start();
+        if log_start != self.archiving.log_start {
+            self.archiving.restart(log_start);
+        }
+        let Archiving { archive, is_ready, is_caught_up, .. } = &mut self.archiving;
         if index == LogIndex::ZERO || (*is_ready && index == archive.rules().index) {
             return;
         }
         archive.set_rules(self.rings.archive_rules.get());
-        let Some(first) = self.log.first_index() else { return };
+        let Some(first) = self.log.first_index().filter(|first| *first >= log_start) else { return };
         match archive.load((first, self.log.first_offset())) {
             Ok(()) => {
                 *is_ready |= *is_caught_up || archive.newest_rules() <= committed.max(archive.rules().index);
@@ -166,10 +211,19 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         let Self { log, archiving, .. } = self;
         let first_stored = log.first_offset();
         let step = archiving.archive.check_proofs(log, committed, archiving.is_caught_up).and_then(|()| {
-            archiving.archive.step(Some(LogSource { reader: log, committed, start }), first_stored)
+            let source =
+                archiving.shrinking_to.is_none().then_some(LogSource { reader: log, committed, start });
+            archiving.archive.step(source, first_stored)
         });
         self.check(&step);
         let Ok(step) = step else { return };
+        self.archiving.update_shrinking(&step);
+        if matches!(step, Step::Stored | Step::Idle)
+            && let Some(first_index) = self.log.first_index()
+            && let Err(error) = self.archiving.archive.forget_replaced_logs(first_index)
+        {
+            return self.archiving.note_failure(&error);
+        }
         if self.archiving.failure.is_some() && matches!(step, Step::Sync(_) | Step::Idle) {
             (self.archiving.failure, self.archiving.is_report_due) = (None, true);
         }
@@ -213,9 +267,19 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         self.archiving.hurry();
     }
 
+    /// What this node has on its disk. It is clean of an erasure only when the log's recycled files are clean too.
+    pub fn describe_archive(&self, log_start: Offset) -> Option<ArchiveReport> {
+        let Archiving { archive, is_ready, purged, .. } = &self.archiving;
+        let mut report = archive.report(log_start, self.log.first_offset()).filter(|_| *is_ready)?;
+        if let Some(since) = purged.find_unfinished(&archive.rules().erasures, report.first_stored) {
+            report.clean_index = report.clean_index.min(since.prev());
+        }
+        Some(report)
+    }
+
     fn report_archive(&mut self, log_start: Offset) {
-        let Archiving { archive, is_ready, log_time_ns, failure, .. } = &mut self.archiving;
-        let report = archive.report(log_start, self.log.first_offset()).filter(|_| *is_ready);
+        let report = self.describe_archive(log_start);
+        let Archiving { archive, log_time_ns, failure, .. } = &mut self.archiving;
         let (aged, failure) = (archive.find_aged(*log_time_ns), *failure);
         self.counters.archive_damage.set(archive.damage_count());
         self.send_news(ArchiveNews::Report { report, aged, failure });

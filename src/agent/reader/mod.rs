@@ -170,6 +170,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         while let Some(change) = self.rings.from_writer.pop() {
             match change {
                 CatalogChange::Sync(task) => (self.run_sync)(task),
+                CatalogChange::Purged(purged) => self.archiving.note_purge(purged),
                 change => {
                     if let CatalogChange::SupersededFrom { first_removed } = change {
                         self.archiving.archive.note_truncation(first_removed, &self.log);

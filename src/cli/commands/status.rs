@@ -112,6 +112,13 @@ fn check_can_commit(mut cluster: Cluster, rows: &[Row]) -> Result<(), Failure> {
     if let Err(error) = cluster.last_offset() {
         return unavailable(format!("the cluster cannot commit: {error}"));
     }
+    if answers.iter().any(|status| counter(status, names::EVENTS_WAIT_FOR_SPACE) > 0) {
+        let disks = describe_refusals(answers.iter().copied());
+        return unavailable(format!(
+            "the cluster accepts no events: {}; free space, or shorten a rule with `tercet topic keep`",
+            if disks.is_empty() { "disk full" } else { &disks }
+        ));
+    }
     // Nodes whose disk hangs, or whose last segment is full and whose log cannot grow.
     let is_waiting = |status: &&&NodeStatus| {
         counter(status, names::LOG_IS_WAITING) > 0

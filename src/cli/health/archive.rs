@@ -83,9 +83,5 @@ pub(super) fn check_archive(status: &NodeStatus) -> impl Iterator<Item = Finding
             "archive-has-gaps.md",
         )
     });
-    let failure = (counter(status, names::ARCHIVE_IS_FAILING) > 0).then(|| {
-        let advice = "The node's log says why. Without a majority of the archives, the log is not trimmed";
-        finding("the archive can't be written".to_owned(), advice, "archive-has-gaps.md")
-    });
-    gaps.into_iter().chain(failure)
+    gaps.into_iter()
 }

@@ -1,6 +1,7 @@
 //! What the nodes report, and what is wrong: for `status`, `top`, `web` and the lists.
 
 pub mod archive;
+mod archive_writes;
 pub mod consumers;
 pub mod lists;
 pub mod problems;

@@ -10,7 +10,8 @@ use crate::entry::LogBase;
 use crate::log::checkpoint::CheckpointRequest;
 use crate::log::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use crate::log::error::LogError;
-use crate::log::layout::SegmentHeader;
+use crate::log::layout::{SegmentHeader, segment_name};
+use crate::log::replaced::ReplacedLog;
 use crate::log::retention::{CheckpointFile, Stage};
 use crate::log::scanner::Tail;
 use crate::raft::TermRuns;
@@ -72,10 +73,39 @@ impl<D: Disk> LogStore<D> {
             Some(Stage::Named(written)) => {
                 self.checkpoints.note_durable(written);
                 self.segments.trim(self.checkpoints.obsolete_below());
+                self.delete_leftovers()?;
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// Deletes the trimmed segments that the start has left for the older checkpoint, once no checkpoint needs them.
+    fn delete_leftovers(&mut self) -> Result<(), LogError> {
+        let seqs = self.segments.take_leftovers(self.checkpoints.obsolete_below());
+        if seqs.is_empty() {
+            return Ok(());
+        }
+        let removed = seqs
+            .into_iter()
+            .try_for_each(|seq| self.files.remove_if_present(&self.files.path(&segment_name(seq))));
+        self.files.note_sync(removed.and_then(|()| self.files.directory().sync()))?;
+        self.report_purge();
+        Ok(())
+    }
+
+    /// Stores a note for the archive. Call this before [`LogStore::install_checkpoint`].
+    ///
+    /// # Errors
+    /// Final, except if the system refuses the file: then the call must be repeated.
+    pub fn note_replaced_log(&mut self, replaced: &ReplacedLog) -> Result<(), LogError> {
+        self.files.check()?;
+        match self.files.disk().create(&self.files.path(&replaced.name()), 0) {
+            Ok(note) => self.files.note_sync(note.sync_data())?,
+            Err(error) if error.kind() == DiskErrorKind::Exists => {}
+            Err(error) => return Err(self.files.fail(error)),
+        }
+        self.files.note_sync(self.files.directory().sync())
     }
 
     fn flush_and_write_checkpoint(

@@ -3,6 +3,7 @@
 use super::LogStore;
 use crate::log::disk::{Disk, DiskErrorKind};
 use crate::log::error::LogError;
+use crate::log::segments::Removed;
 
 /// The result of one call of [`LogStore::idle`], and when to call it again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -70,7 +71,7 @@ impl<D: Disk> LogStore<D> {
 
     /// Whether a seal, a checkpoint, the next segment or a sync of the reader needs a step, also while entries arrive.
     pub fn has_background_work(&self) -> bool {
-        self.is_syncing() || self.has_removed_files() || self.has_next_step()
+        self.is_syncing() || self.has_removed_files() || self.has_purge_work() || self.has_next_step()
     }
 
     /// Whether a step for a segment or a checkpoint is due, and need not wait for a sync.
@@ -92,9 +93,10 @@ impl<D: Disk> LogStore<D> {
         Ok(!self.syncs.has_unnamed() && self.spares.prepare_slice(&mut self.files)?)
     }
 
-    /// Why the system refused to create the next segment, if it did.
+    /// Why the system refused to create the next segment or the reserve, if it did.
     pub fn refusal(&self) -> Option<DiskErrorKind> {
-        self.spares.refusal().map(|refusal| refusal.kind)
+        let short = self.spares.reserve().is_short().then_some(DiskErrorKind::Full);
+        self.spares.refusal().map(|refusal| refusal.kind).or(short)
     }
 
     /// Whether the refusal is the limit of the file size (`ulimit -f`), and not a full disk.
@@ -110,14 +112,25 @@ impl<D: Disk> LogStore<D> {
     /// Recycles or deletes files that no reader uses any more. They are no part of the log, so a crash in between is
     /// safe.
     pub fn release_removed_files(&mut self) -> Result<usize, LogError> {
-        let unused = self.segments.take_unused(self.files.options().segment_bytes());
-        for (path, recycle) in &unused {
-            self.spares.release(&self.files, path, *recycle).map_err(|error| self.files.fail(error))?;
+        let unused = self.segments.take_unused();
+        let count = unused.len();
+        let mut needs_sync = false;
+        for Removed { segment, may_recycle } in unused {
+            let is_clean = self.purge.release(segment.header());
+            let fits = segment.header().segment_bytes == self.files.options().segment_bytes();
+            let recycle = (may_recycle && is_clean && fits).then_some(segment.seq());
+            let path = segment.path().to_owned();
+            drop(segment);
+            self.spares.release(&self.files, &path, recycle).map_err(|error| self.files.fail(error))?;
+            // No sync for trimmed files: if one comes back after a crash, the checkpoints make it obsolete.
+            needs_sync |= recycle.is_none();
         }
-        // No sync for trimmed files: if one comes back after a crash, the checkpoints make it obsolete.
-        if unused.iter().any(|(_, recycle)| recycle.is_none()) {
+        if needs_sync {
             self.files.note_sync(self.files.directory().sync())?;
         }
-        Ok(unused.len())
+        if count > 0 {
+            self.report_purge();
+        }
+        Ok(count)
     }
 }

@@ -13,6 +13,7 @@
 mod checkpoints;
 mod idle;
 mod open;
+mod purge;
 mod roll;
 mod sync;
 
@@ -21,7 +22,7 @@ use std::vec::Drain;
 
 pub use self::idle::IdleWork;
 pub use self::open::Recovered;
-use super::disk::Disk;
+use super::disk::{Disk, DiskErrorKind};
 use super::disk_progress::DiskProgress;
 use super::end_record::EndRecord;
 use super::ends::Ends;
@@ -29,6 +30,8 @@ use super::error::LogError;
 use super::files::Files;
 use super::hard_state::{NUMBERS_PER_WRITE, StoredHardState};
 use super::layout::ENTRIES_POSITION;
+use super::purge::Purge;
+use super::reserve::{Borrower, ReservePlan};
 use super::retention::Checkpoints;
 use super::segment::{CatalogChange, SegmentStart};
 use super::segments::Segments;
@@ -61,6 +64,7 @@ pub struct LogStore<D: Disk> {
     ends: Ends,
     segments: Segments<D::File>,
     spares: Spares<D::File>,
+    purge: Purge,
     watermark: Watermark,
     syncs: Syncs,
     checkpoints: Checkpoints<D::File>,
@@ -91,12 +95,38 @@ impl<D: Disk> LogStore<D> {
         (self.files.disk().clone(), self.files.path("").components().collect())
     }
 
-    /// Deletes one file that waits to be recycled, or the spare.
+    /// Deletes one file that waits to be recycled. The file for the next segment stays, so that the log can take a change of the
+    /// archive's rules.
     ///
     /// # Errors
     /// Final.
     pub fn free_disk_space(&mut self) -> Result<(), LogError> {
+        if self.spares.count() <= 1 {
+            return Ok(());
+        }
         self.spares.free_disk_space(&self.files).map_err(|error| self.files.fail(error))
+    }
+
+    /// Creates or deletes the files that hold disk space for the archive.
+    ///
+    /// # Errors
+    /// Final. A refused file is no error: see [`LogStore::reserve_refusal`].
+    pub fn plan_reserve(&mut self, plan: ReservePlan) -> Result<(), LogError> {
+        self.files.check()?;
+        self.spares.plan_reserve(&self.files, plan).map_err(|error| self.files.fail(error))
+    }
+
+    /// Deletes the files of the reserve, until the next plan.
+    ///
+    /// # Errors
+    /// Final.
+    pub fn lend_reserve_to_log(&mut self) -> Result<(), LogError> {
+        self.plan_reserve(ReservePlan { borrower: Some(Borrower::Log), ..self.spares.reserve().plan() })
+    }
+
+    /// Why the reserve is not whole.
+    pub const fn reserve_refusal(&self) -> Option<DiskErrorKind> {
+        self.spares.reserve().refusal()
     }
 
     /// Returns the segments started since the last call, in order.
@@ -187,7 +217,14 @@ impl<D: Disk> LogStore<D> {
 
     /// Whether the next entry starts a new segment. Write the staged ones first, so that they need not wait for that.
     pub fn needs_roll(&self, next: &Entry) -> bool {
-        self.ends.needs_roll(next, self.segments.active().segment.header().segment_bytes)
+        // On a full disk, the rest of an old segment is the only space for entries.
+        !self.ends.has_space_for(next, self.segments.active().segment.header().segment_bytes)
+            || (self.ends.is_too_old_for(next) && self.spares.is_file_available())
+    }
+
+    /// Starts a new segment before the next entry, unless the active one is empty.
+    pub const fn end_segment(&mut self) {
+        self.ends.end_segment();
     }
 
     /// From now on, also starts a new segment before an entry by whose log time the first event of the active segment is

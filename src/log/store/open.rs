@@ -27,6 +27,7 @@ use crate::log::identity::Identity;
 use crate::log::layout::{
     ENTRIES_POSITION, HARD_STATE_NAME, LOCK_NAME, REPAIR_NAME, SPARE_NAME, parse_segment_name, segment_name,
 };
+use crate::log::purge::Purge;
 use crate::log::recovery::{Depth, EntriesOnly, LogDirectory, RecoveryReport, RecoveryVisitor, Survey};
 use crate::log::retention::Checkpoints;
 use crate::log::scanner::{Scanner, Tail};
@@ -138,6 +139,7 @@ impl<D: Disk> LogStore<D> {
             ends: Ends::new(survey.tail, survey.last_log_time_ns, first_event),
             segments: Segments::new(identity.cluster_id, survey.live, survey.superseded, last_seq),
             spares: Spares::new(options.slow_bytes_per_s),
+            purge: Purge::default(),
             watermark: Watermark::new(recovered.commit_hint),
             syncs: Syncs::default(),
             checkpoints: Checkpoints::new(&survey.checkpoints),
@@ -164,6 +166,7 @@ impl<D: Disk> LogStore<D> {
         for seq in obsolete.iter().filter(|seq| **seq < below) {
             disk.remove(&self.files.path(&segment_name(*seq)))?;
         }
+        self.segments.set_leftovers(obsolete.iter().copied().filter(|seq| *seq >= below).collect());
         for unfinished in [SPARE_NAME, REPAIR_NAME].map(|name| self.files.path(name)) {
             if disk.exists(&unfinished)? {
                 disk.remove(&unfinished)?;

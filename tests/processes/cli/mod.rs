@@ -2,6 +2,7 @@
 
 mod archive;
 mod archive_backups;
+mod archive_operation;
 mod arguments;
 mod backup;
 mod bench;

@@ -111,7 +111,10 @@ impl<C: Clock> Batcher<C> {
         while let Some(news) = self.cx.rings.archive.1.pop() {
             work += 1;
             match news {
-                ArchiveNews::Report { report, aged, failure } => self.note_own_report(report, aged, failure),
+                ArchiveNews::Report { report, aged, failure } => {
+                    self.note_own_report(report, aged, failure);
+                    self.keep_up_archive(failure);
+                }
                 ArchiveNews::Fetch { request, turn } => self.fetch_piece(request, turn),
                 ArchiveNews::Answer(ArchiveAsker::Client(reply_to), answer) => {
                     self.send_answer(reply_to, answer)
@@ -182,7 +185,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// What a member has now, unless it has restarted since, is silent, or doesn't know each rule.
-    fn report_of(&self, node: NodeId) -> Option<&ArchiveReport> {
+    pub(super) fn report_of(&self, node: NodeId) -> Option<&ArchiveReport> {
         let report = if node == self.cx.settings.node_id {
             self.archiving.own.as_ref()?
         } else {

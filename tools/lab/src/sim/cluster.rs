@@ -442,6 +442,7 @@ impl Cluster {
         }
         self.check_standby(place)?;
         self.check_archive(place)?;
+        self.check_erased_events(place)?;
         self.check_service(place)
     }
 

@@ -14,6 +14,7 @@ pub mod command;
 mod convergence;
 pub mod coverage;
 pub mod disk;
+mod erased;
 pub mod faults;
 mod inode;
 pub mod invariants;

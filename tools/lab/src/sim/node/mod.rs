@@ -32,7 +32,7 @@ use tercet::agent::batcher::RetentionSettings;
 use tercet::agent::boot::{BootError, boot_with};
 use tercet::agent::control::Fatal;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
-use tercet::base::ids::{Incarnation, LogIndex, NodeId, StartId, Term};
+use tercet::base::ids::{Incarnation, LogIndex, NodeId, Offset, StartId, Term};
 use tercet::base::prng::Prng;
 use tercet::base::tls::ClientRefusal;
 use tercet::entry::{CLUSTER_VERSION_FIRST, CLUSTER_VERSION_MAX, Entry, Member};
@@ -159,6 +159,8 @@ pub struct SimNode {
     pub serves_since_ns: u64,
     /// The next start gives up the unconfirmed tail, as `--accept-loss` does.
     pub accept_loss: bool,
+    /// Since its last start, its files were checked for the erasures up to this offset.
+    pub checked_erasures: Offset,
     /// All entries that the log writer ever received, by chain value, even after retention has deleted them.
     pub appended: BTreeMap<u64, Entry>,
     /// How often a file of its archive was damaged.
@@ -220,6 +222,7 @@ impl SimNode {
             needs_full_read: false,
             serves_since_ns: 0,
             accept_loss: false,
+            checked_erasures: Offset::ZERO,
             archive_damage: 0,
             appended: BTreeMap::from([(shape.first_entry().chain(), shape.first_entry())]),
             has_new_work: false,
@@ -270,6 +273,7 @@ impl SimNode {
     pub fn start(&mut self, shape: &Shape) -> Result<(), BootError> {
         assert!(self.running.is_none(), "the node is already running");
         self.start_count += 1;
+        self.checked_erasures = Offset::ZERO;
         self.restart_at_ns = None;
         self.paused_until_ns = 0;
         // A supervisor restarts a process that cannot open its files until it can.

@@ -295,7 +295,13 @@ impl Bench {
                     self.handed = (installation.generation, installation.order.id.index);
                 }
                 // Only some tests report this one as written.
-                LogCommand::Checkpoint(_) | LogCommand::LimitSegmentAge(_) | LogCommand::FreeSpace => {}
+                LogCommand::Checkpoint(_)
+                | LogCommand::LimitSegmentAge(_)
+                | LogCommand::FreeSpace
+                | LogCommand::EndSegment
+                | LogCommand::Purge(_)
+                | LogCommand::Reserve(_)
+                | LogCommand::NoteReplacedLog(_) => {}
             }
             self.written.push(command);
         }

@@ -1,0 +1,251 @@
+//! Keeps a cluster with an archive working when disks fail or fill, and takes erased events out of the log's files.
+//!
+//! The archive reports at least once a second, and each report starts this work. A cluster that has never had rules has no reports.
+
+mod handover;
+mod space;
+
+use self::handover::{Handover, VoterArchive};
+use self::space::{Needs, Space, VoterDisks};
+use super::Batcher;
+use crate::agent::commands::{LogCommand, SenderCommand};
+use crate::agent::counter_set::counter_set;
+use crate::base::clock::{Clock, NS_PER_S};
+use crate::base::ids::NodeId;
+use crate::entry::{Span, encode_noop};
+use crate::log::{Borrower, DiskErrorKind, PurgeRequest};
+use crate::metrics::{Counters, names};
+use crate::protocol::frame::FEATURE_DISK_SPACE;
+use crate::protocol::peer::{DiskSpace, Report};
+
+/// Members get this long to delete their files after a trim. The time doubles with each further trim that doesn't help.
+const DELETION_NS: u64 = 3 * NS_PER_S;
+
+counter_set!(UpkeepCounters {
+    // The `DiskErrorKind` for which the archive can't be written, or 0.
+    failure = names::ARCHIVE_FAILURE,
+    // As leader: 1 while it takes no events, because the disks are full.
+    events_wait = names::EVENTS_WAIT_FOR_SPACE,
+});
+
+/// The next trim for members that still have erased events.
+#[derive(Clone, Copy)]
+struct ExtraTrim {
+    at_ns: u64,
+    pause_ns: u64,
+}
+
+pub(super) struct Upkeep {
+    space: Space,
+    handover: Handover,
+    /// The last one that the log writer has got.
+    purge: PurgeRequest,
+    extra_trim: Option<ExtraTrim>,
+    /// While there are rules: the size of a segment.
+    segment_bytes: Option<u64>,
+    must_events_wait: bool,
+    counters: UpkeepCounters,
+}
+
+impl Upkeep {
+    pub(super) fn new(counters: &Counters) -> Self {
+        Self {
+            space: Space::default(),
+            handover: Handover::default(),
+            purge: PurgeRequest::default(),
+            extra_trim: None,
+            segment_bytes: None,
+            must_events_wait: false,
+            counters: UpkeepCounters::new(counters),
+        }
+    }
+}
+
+impl<C: Clock> Batcher<C> {
+    /// Call this after each report of this node's archive. `failure` is why it can't write.
+    pub(super) fn keep_up_archive(&mut self, failure: Option<DiskErrorKind>) {
+        self.upkeep.counters.failure.set(failure.map_or(0, |kind| kind as u64));
+        let has_rules = !self.archive_rules().0.rules.is_empty();
+        self.retention.set_has_archive(has_rules);
+        self.request_purge();
+        self.trim_erased_events();
+        self.plan_reserve(has_rules, failure);
+        match failure.filter(|_| has_rules && self.cx.raft.is_leader()) {
+            Some(kind) => self.hand_over(kind),
+            None => self.upkeep.handover.reset(),
+        }
+    }
+
+    fn request_purge(&mut self) {
+        let request = PurgeRequest::of(&self.archive_rules().0.erasures);
+        if request.since <= self.upkeep.purge.since {
+            return;
+        }
+        if self.upkeep.purge == PurgeRequest::default() {
+            // The older checkpoint of the last process can keep trimmed segments on the disk.
+            self.retention.request_checkpoint();
+        }
+        self.upkeep.purge = request;
+        self.cx.send_to_writer(LogCommand::Purge(request));
+    }
+
+    /// As leader: a member's segment can end later than the leader's, for example after it was down. It then keeps erased events until
+    /// the next trim, which a quiet log never gets. So the leader ends its own segment, and retention trims the log there.
+    fn trim_erased_events(&mut self) {
+        let (rules, log_start) = self.archive_rules();
+        let trimmed =
+            rules.erasures.iter().map(|erasure| erasure.before).filter(|before| *before <= log_start);
+        let erased_before = trimmed.max().unwrap_or_default();
+        let has_erased_events = |node| self.report_of(node).is_some_and(|it| it.first_stored < erased_before);
+        let is_needed = self.cx.raft.is_leader()
+            && self.retention.is_limited_by_age()
+            && self.cx.log.last().next_offset == log_start
+            && self.cx.raft.membership().members().any(has_erased_events);
+        if !is_needed {
+            self.upkeep.extra_trim = None;
+            return;
+        }
+        let now_ns = self.cx.now_ns;
+        let first = ExtraTrim { at_ns: now_ns + DELETION_NS, pause_ns: DELETION_NS };
+        let ExtraTrim { at_ns, pause_ns } = *self.upkeep.extra_trim.get_or_insert(first);
+        if now_ns < at_ns || !self.publishing.has_capacity(&self.cx) {
+            return;
+        }
+        self.upkeep.extra_trim = Some(ExtraTrim { at_ns: now_ns + 2 * pause_ns, pause_ns: 2 * pause_ns });
+        self.cx.send_to_writer(LogCommand::EndSegment);
+        self.publishing.append_request(&mut self.cx, encode_noop);
+    }
+
+    fn hand_over(&mut self, failure: DiskErrorKind) {
+        if self.transfer.is_requested() {
+            return;
+        }
+        let own = self.cx.settings.node_id;
+        let log_start = self.retention.log_start().offset;
+        let find_end = |node| self.report_of(node).map_or(log_start, |report| report.find_gap(log_start));
+        let membership = self.cx.raft.membership();
+        let others = membership.voters().iter().copied().filter(|node| *node != own);
+        let others = Vec::from_iter(others.map(|node| VoterArchive { node, end: find_end(node) }));
+        let own_end = find_end(own);
+        let now_ns = self.cx.now_ns;
+        if let Some(target) =
+            self.upkeep.handover.find_successor(own_end, &others, membership.quorum(), now_ns)
+        {
+            let reason = failure.as_str();
+            tracing::warn!(
+                "asking node {target} to lead, because this node can't write its archive: {reason}"
+            );
+            self.transfer.request(target, None, now_ns);
+        }
+    }
+
+    fn plan_reserve(&mut self, has_rules: bool, failure: Option<DiskErrorKind>) {
+        let segment_bytes = self.cx.registry.value(names::SEGMENT_BYTES).filter(|bytes| *bytes > 0);
+        self.upkeep.segment_bytes = segment_bytes.filter(|_| has_rules);
+        let (Some(segment_bytes), Some(own)) = (segment_bytes, self.report_of(self.cx.settings.node_id))
+        else {
+            return;
+        };
+        let expired = self.find_expired();
+        let mut peers = self.peers.iter().filter_map(|peer| peer.archive.as_ref());
+        let needs = Needs {
+            has_rules,
+            archive_bytes: own.bytes,
+            segment_bytes,
+            is_archive_full: failure == Some(DiskErrorKind::Full),
+            can_archive_free_space: own.clean_index < own.rules_index
+                || own.find_gap(expired.first) < expired.next,
+            is_log_full: self.disk_watch.is_full(),
+            can_log_free_space: peers.any(|(report, ..)| {
+                report.rules_index > own.rules_index
+                    && report.bytes.saturating_add(segment_bytes) <= own.bytes
+            }),
+        };
+        if let Some(plan) = self.upkeep.space.update_plan(&needs, self.cx.now_ns) {
+            self.cx.control.lend_reserve_to_log(plan.borrower == Some(Borrower::Log));
+            self.cx.send_to_writer(LogCommand::Reserve(plan));
+        }
+    }
+
+    /// The events that the log has, and that the retention settings don't keep.
+    fn find_expired(&self) -> Span {
+        self.retention.find_expired(self.cx.log.log_time_ns(self.cx.now_ns))
+    }
+
+    /// As leader: whether the log needs an entry, so that the members end their segments and archive them. A member's segment can end
+    /// later than the leader's, because it has learned the settings later.
+    pub(super) fn needs_time_for_trim(&self) -> bool {
+        self.retention.is_quiet(&self.cx.log, self.cx.now_ns)
+            && self.find_archive_bound() < self.find_expired().next
+    }
+
+    /// The log writer has lost a part of its reserve, or has all of it again. The leader must know that at once.
+    pub(super) fn note_reserve(&mut self, refusal: Option<DiskErrorKind>) {
+        self.upkeep.space.set_refusal(refusal);
+        (0..self.peers.len()).for_each(|slot| self.send_disk_space(slot));
+        self.check_disks_of_voters();
+    }
+
+    pub(super) fn send_disk_space(&mut self, slot: usize) {
+        let space = match (self.upkeep.segment_bytes, self.cx.disk_space) {
+            (Some(segment_bytes), _) if self.upkeep.space.is_short() => {
+                DiskSpace { free_bytes: 0, segment_bytes }
+            }
+            // The measurement can be older than the reserve, or missing. Zero would say that this node is short.
+            (Some(segment_bytes), measured) => {
+                let free_bytes = measured.map_or(u64::MAX, |space| space.free_bytes.max(segment_bytes));
+                DiskSpace { free_bytes, segment_bytes }
+            }
+            (None, Some(measured)) => measured,
+            (None, None) => return,
+        };
+        let command = SenderCommand::Report(Report::DiskSpace(space));
+        self.peers.send_if_supported(slot, FEATURE_DISK_SPACE, command, &self.cx);
+    }
+
+    pub(super) fn check_disks_of_voters(&mut self) {
+        let must_wait = self.upkeep.segment_bytes.is_some()
+            && self.cx.raft.is_leader()
+            && self.count_disks().must_events_wait(self.cx.raft.membership().quorum());
+        if std::mem::replace(&mut self.upkeep.must_events_wait, must_wait) == must_wait {
+            return;
+        }
+        self.upkeep.counters.events_wait.set(must_wait.into());
+        if must_wait {
+            tracing::warn!(
+                "publishers wait: disk full on too many nodes; free space, or shorten a rule with `tercet topic keep`"
+            );
+        } else if self.cx.raft.is_leader() {
+            tracing::info!("the cluster accepts events again");
+        }
+    }
+
+    fn count_disks(&self) -> VoterDisks {
+        let is_short = |node: NodeId| {
+            if node == self.cx.settings.node_id {
+                return Some(self.upkeep.space.is_short());
+            }
+            let peer = self.peers.find(node).filter(|peer| self.members.is_linked(peer))?;
+            Some(peer.disk_space.is_some_and(|space| space.free_bytes == 0))
+        };
+        let mut disks = VoterDisks::default();
+        self.cx
+            .raft
+            .membership()
+            .voters()
+            .iter()
+            .filter_map(|node| is_short(*node))
+            .for_each(|it| disks.add(it));
+        disks
+    }
+
+    /// Whether the disks allow this node to take the next request of a publisher.
+    pub(super) fn has_space_for_events(&self) -> bool {
+        let Some(segment_bytes) = self.upkeep.segment_bytes else { return true };
+        // Other nodes only refuse the requests.
+        let accepts_events = self.cx.raft.is_leader() && !self.cx.control.is_draining();
+        // The entries that are on their way must fit into the segment that the log gets from the reserve.
+        let pending_bytes = self.cx.log.unapplied_bytes().max(self.cx.log.unwritten_bytes());
+        !accepts_events || (!self.upkeep.must_events_wait && pending_bytes < segment_bytes / 2)
+    }
+}

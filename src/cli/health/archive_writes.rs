@@ -1,0 +1,35 @@
+//! A node that can't write its archive, and what that means for the cluster.
+
+use super::standbys::is_standby;
+use super::{Finding, counter, finding};
+use crate::metrics::names;
+use crate::{NodeRole, NodeStatus};
+
+fn is_failing(status: &NodeStatus) -> bool {
+    counter(status, names::ARCHIVE_IS_FAILING) > 0
+}
+
+/// `answers` are all nodes that have answered, and the cluster has `voter_count` voters.
+pub(super) fn check_archive_writes(
+    status: &NodeStatus,
+    answers: &[&NodeStatus],
+    voter_count: usize,
+) -> Option<Finding> {
+    // The numbers are those of `DiskErrorKind`. Nodes of release 0.4 don't have this counter.
+    let cause = match counter(status, names::ARCHIVE_FAILURE) {
+        1 => "Its disk is full",
+        2 => "It has too many open files",
+        3 => "It lacks a permission, and its log names the file",
+        _ => "The node's log says why",
+    };
+    let failing_count = answers.iter().filter(|other| is_failing(other) && !is_standby(other)).count();
+    let effect = if voter_count.saturating_sub(failing_count) <= voter_count / 2 {
+        "Without a majority of the archives, the log is not trimmed"
+    } else if status.role == NodeRole::Leader {
+        "The log is not trimmed while this node leads. It passes leadership on when a majority has archived more"
+    } else {
+        "The other nodes keep the events, and this node copies them when it can write again"
+    };
+    let advice = format!("{cause}. {effect}");
+    is_failing(status).then(|| finding("the archive can't be written", advice, "archive-has-gaps.md"))
+}

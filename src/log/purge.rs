@@ -1,0 +1,166 @@
+//! Removes the copies of erased events that recycling leaves behind.
+//!
+//! A trimmed file keeps its entries while it waits to be recycled. As a segment, it still has old entries after its end. Nobody knows
+//! which events these are. So an erasure deletes all waiting files, and overwrites the unused rest of each recycled segment with zeros.
+//! Segments with erased events are deleted when they are trimmed. All other files are recycled as before.
+//!
+//! Nothing of this is stored. After each start, the batcher asks for the newest erasure again.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use super::layout::SegmentHeader;
+use crate::base::ids::{LogIndex, Offset};
+use crate::entry::Erasure;
+
+/// All erasures so far.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PurgeRequest {
+    /// The index of the newest one.
+    pub since: LogIndex,
+    /// They concern only events before this offset.
+    pub before: Offset,
+}
+
+impl PurgeRequest {
+    pub fn of(erasures: &[Erasure]) -> Self {
+        Self {
+            since: erasures.iter().map(|erasure| erasure.since).max().unwrap_or_default(),
+            before: erasures.iter().map(|erasure| erasure.before).max().unwrap_or_default(),
+        }
+    }
+}
+
+/// Where the files of the log can still have erased events.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Purged {
+    /// For the erasures up to this index, only the entries of segments can have them.
+    pub since: LogIndex,
+    /// The first event of all segments, also of trimmed ones that are not deleted yet.
+    pub first_offset: Offset,
+}
+
+impl Purged {
+    /// The index of the first erasure of which a file may have a copy that readers don't see. They see the events from
+    /// `first_stored` on.
+    pub fn find_unfinished(&self, erasures: &[Erasure], first_stored: Offset) -> Option<LogIndex> {
+        let is_unfinished = |erasure: &&Erasure| {
+            let is_trimmed = erasure.before <= first_stored;
+            erasure.since > self.since || (is_trimmed && self.first_offset < erasure.before)
+        };
+        erasures.iter().filter(is_unfinished).map(|erasure| erasure.since).min()
+    }
+}
+
+/// The work that remains for the last request.
+#[derive(Default)]
+pub(super) struct Purge {
+    request: PurgeRequest,
+    /// The newest segment at that request. Later ones are made of files without erased events.
+    last_seq: u64,
+    /// The recycled segments with old entries, each with the position up to which it has none.
+    stale_segments: BTreeMap<u64, u64>,
+    stale_files: Vec<PathBuf>,
+    /// A file that was deleted can come back after a power loss.
+    needs_directory_sync: bool,
+    /// The last request that is carried out.
+    finished: LogIndex,
+    reported: Purged,
+}
+
+impl Purge {
+    /// `segments` are all that have a file. `stale_files` wait to be recycled.
+    pub fn begin<'a>(
+        &mut self,
+        request: PurgeRequest,
+        segments: impl Iterator<Item = &'a SegmentHeader>,
+        stale_files: Vec<PathBuf>,
+    ) {
+        self.request = PurgeRequest {
+            since: request.since.max(self.request.since),
+            before: request.before.max(self.request.before),
+        };
+        let checked_seq = self.last_seq;
+        for header in segments.filter(|header| header.seq > checked_seq) {
+            self.last_seq = self.last_seq.max(header.seq);
+            if header.recycled {
+                self.stale_segments.insert(header.seq, 0);
+            }
+        }
+        self.stale_files.extend(stale_files);
+        self.needs_directory_sync = true;
+    }
+
+    pub fn is_requested(&self) -> bool {
+        self.request.since > LogIndex::ZERO
+    }
+
+    pub fn has_work(&self) -> bool {
+        self.finished < self.request.since
+    }
+
+    /// A segment's file leaves the log. Returns whether it is free of erased events.
+    pub fn release(&mut self, header: &SegmentHeader) -> bool {
+        let is_stale = self.stale_segments.remove(&header.seq).is_some();
+        !is_stale && header.base_offset >= self.request.before
+    }
+
+    pub fn take_stale_file(&mut self) -> Option<PathBuf> {
+        self.stale_files.pop()
+    }
+
+    pub fn take_directory_sync(&mut self) -> bool {
+        std::mem::take(&mut self.needs_directory_sync)
+    }
+
+    /// The position up to which this segment has no old entries. `None`: it has none at all.
+    pub fn wiped_position(&self, seq: u64) -> Option<u64> {
+        self.stale_segments.get(&seq).copied()
+    }
+
+    pub fn note_wiped(&mut self, header: &SegmentHeader, position: u64) {
+        if position < header.segment_bytes {
+            self.stale_segments.insert(header.seq, position);
+        } else {
+            self.stale_segments.remove(&header.seq);
+        }
+    }
+
+    /// All changes so far are durable. Only trimmed segments that readers still use can remain.
+    pub fn finish_if_clean(&mut self) {
+        assert!(self.stale_files.is_empty() && !self.needs_directory_sync, "files are deleted first");
+        if self.stale_segments.is_empty() {
+            self.finished = self.request.since;
+        }
+    }
+
+    /// The state for the reader, if it has changed. The first segment on the disk begins at `first_offset`.
+    pub fn take_report(&mut self, first_offset: Offset) -> Option<Purged> {
+        let purged = Purged { since: self.finished, first_offset };
+        (std::mem::replace(&mut self.reported, purged) != purged).then_some(purged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Erasure, LogIndex, Offset, Purged};
+
+    #[test]
+    fn erasure_waits_for_files_that_readers_do_not_see() {
+        let erasure = |index: u64| Erasure {
+            topic_crc: 0,
+            selector: [0; 16],
+            before: Offset(10 * index),
+            since: LogIndex(index),
+        };
+        let find = |since, first_offset, first_stored| {
+            let purged = Purged { since: LogIndex(since), first_offset: Offset(first_offset) };
+            purged.find_unfinished(&[erasure(2), erasure(4)], Offset(first_stored)).map(|index| index.0)
+        };
+        assert_eq!(find(0, 50, 50), Some(2), "after a start");
+        assert_eq!(find(2, 50, 50), Some(4));
+        assert_eq!(find(4, 30, 50), Some(4), "a trimmed segment is still on the disk");
+        assert_eq!(find(4, 30, 30), None, "the log has the events, which `first_stored` shows");
+        assert_eq!(find(4, 40, 50), None);
+    }
+}

@@ -1,0 +1,117 @@
+//! Disk space that a node with an archive sets aside, so that an operator can shorten the archive of a full disk.
+//!
+//! A change of the rules is an entry, and removing events from a file needs a new file. So a node that has used its last byte could
+//! never free any. Empty files hold the space. The log gets one of them when the disk becomes full, and the archive borrows the others.
+//! A measurement of the free space would not do: other programs can take that space, and quotas don't show in it.
+
+use std::collections::BTreeSet;
+
+use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
+use super::files::Files;
+
+/// Who may use the reserved space for now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Borrower {
+    /// It writes a file that allows it to delete others.
+    Archive,
+    /// It appends the entries up to a rule that frees space.
+    Log,
+}
+
+/// The reserve that the batcher asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ReservePlan {
+    /// Each file has the size of a segment.
+    pub file_count: usize,
+    pub borrower: Option<Borrower>,
+}
+
+#[derive(Default)]
+pub(super) struct Reserve {
+    /// The numbers in the names of the files.
+    numbers: BTreeSet<usize>,
+    plan: ReservePlan,
+    /// Why files are missing.
+    refusal: Option<DiskErrorKind>,
+}
+
+const PREFIX: &str = "reserve-";
+
+fn file_name(number: usize) -> String {
+    format!("{PREFIX}{number}")
+}
+
+fn parse_name(name: &str) -> Option<usize> {
+    let number = name.strip_prefix(PREFIX)?.parse().ok()?;
+    (file_name(number) == name).then_some(number)
+}
+
+impl Reserve {
+    /// Keeps the files of the last process, because the archive would take their space at once.
+    pub fn collect<D: Disk>(&mut self, files: &Files<D>, names: &[String]) -> Result<(), DiskError> {
+        for number in names.iter().filter_map(|name| parse_name(name)) {
+            let path = files.path(&file_name(number));
+            if files.disk().open(&path, false)?.len_bytes()? == files.options().segment_bytes() {
+                self.numbers.insert(number);
+            } else {
+                files.disk().remove(&path)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub const fn plan(&self) -> ReservePlan {
+        self.plan
+    }
+
+    pub const fn refusal(&self) -> Option<DiskErrorKind> {
+        self.refusal
+    }
+
+    /// Whether the disk has no space for the whole reserve.
+    pub fn is_short(&self) -> bool {
+        self.refusal == Some(DiskErrorKind::Full)
+    }
+
+    /// Creates or deletes files. A refused file is no error; call this again later.
+    pub fn follow<D: Disk>(&mut self, files: &Files<D>, plan: ReservePlan) -> Result<(), DiskError> {
+        self.plan = plan;
+        self.refusal = plan.borrower.map(|_| DiskErrorKind::Full);
+        let file_count = if plan.borrower.is_some() { 0 } else { plan.file_count };
+        match self.resize(files, file_count) {
+            Err(error) if error.kind().is_refusal() => self.refusal = Some(error.kind()),
+            resized => resized?,
+        }
+        assert!(self.refusal.is_some() || self.numbers.len() == plan.file_count, "a shortage is reported");
+        Ok(())
+    }
+
+    fn resize<D: Disk>(&mut self, files: &Files<D>, file_count: usize) -> Result<(), DiskError> {
+        while self.numbers.len() > file_count {
+            self.delete_file(files)?;
+        }
+        while self.numbers.len() < file_count {
+            let number = self.numbers.last().map_or(0, |last| last + 1);
+            files.disk().recreate(&files.path(&file_name(number)), files.options().segment_bytes())?;
+            self.numbers.insert(number);
+        }
+        Ok(())
+    }
+
+    fn delete_file<D: Disk>(&mut self, files: &Files<D>) -> Result<(), DiskError> {
+        let Some(&number) = self.numbers.last() else { return Ok(()) };
+        files.remove_if_present(&files.path(&file_name(number)))?;
+        self.numbers.remove(&number);
+        Ok(())
+    }
+
+    /// The disk has become full: frees the space of one segment. Returns `false` if the log has had its share.
+    pub fn give_to_log<D: Disk>(&mut self, files: &Files<D>) -> Result<bool, DiskError> {
+        if self.plan.file_count == 0 || self.refusal.is_some() {
+            return Ok(false);
+        }
+        self.delete_file(files)?;
+        self.refusal = Some(DiskErrorKind::Full);
+        Ok(true)
+    }
+}
