@@ -91,12 +91,15 @@ pub use modules::*;
 use modules::*;
 
 pub use base::ids::{ClusterId, Incarnation};
+// For the clients in other languages.
 pub use client::{
     Ack, Batch, Change, Client, Cluster, Consumer, ConsumerStatus, Due, DueTime, Error, ErrorKind, Event,
     Lock, Member, MemberStep, Members, NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher,
     Readable, Reject, Row, ServiceClient, SharedPublisher, StandbyProgress, StartAt, StoredEvent, Subscriber,
     Table, TableStatus, Timer, Timers, Timing, TopicStatus, Waker, Watcher, WorkerStatus, arm, wait,
 };
+#[doc(hidden)]
+pub use client::{LogEnd, Read, ReadFrom, Reading, Until};
 #[cfg(feature = "node")]
 pub use config::{Settings, SettingsBuilder};
 pub use entry::Durability;

@@ -260,7 +260,10 @@ impl User {
         let act = match message {
             ClientMessage::DeleteProducer { name, .. } => format!("deletion of producer '{name}'"),
             ClientMessage::DeleteConsumer { name, .. } => format!("deletion of consumer '{name}'"),
-            ClientMessage::OpenConsumer { name, .. } => format!("reset of consumer '{name}'"),
+            ClientMessage::OpenConsumer { name, .. }
+            | ClientMessage::PlaceConsumer { name, is_new: false, .. } => {
+                format!("reset of consumer '{name}'")
+            }
             ClientMessage::TransferLeadership { .. }
             | ClientMessage::ChangeMember { .. }
             | ClientMessage::AddStandby { .. }

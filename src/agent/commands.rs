@@ -9,7 +9,7 @@ use crate::base::ids::{
     ClusterId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, StartId,
     Term,
 };
-use crate::entry::{Configuration, Entry, EventView, LogBase, Member, RowChange, Span, check_key};
+use crate::entry::{Configuration, Entry, EventView, LogBase, Member, Passing, RowChange, Span, check_key};
 use crate::log::{
     CheckpointRequest, Corruption, DiskErrorKind, PurgeRequest, ReadError, ReplacedLog, ReservePlan,
     SegmentStart, StoredHardState,
@@ -19,7 +19,7 @@ use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest
 use crate::protocol::client::{
     AckRun, COUNTERS_MAX, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage, StatusReply, Waiting,
 };
-use crate::protocol::frame::{Frame, FrameHeader};
+use crate::protocol::frame::{FEATURES_KNOWN, Frame, FrameHeader};
 use crate::protocol::peer::{CheckpointChunk, PeerHello, RepairMessage, Report};
 use crate::raft::Message;
 use crate::stream::TopicFilter;
@@ -279,6 +279,8 @@ pub enum BatcherRequest {
         connection: ConnectionId,
         /// The client, if it may not do everything.
         limited: Option<Arc<LimitedClient>>,
+        /// The features that the client and this node have in common.
+        features: u64,
         header: FrameHeader,
         payload: Vec<u8>,
     },
@@ -286,7 +288,15 @@ pub enum BatcherRequest {
 
 impl BatcherRequest {
     pub fn message(connection: ConnectionId, limited: Option<Arc<LimitedClient>>, frame: Frame<'_>) -> Self {
-        Self::Message { connection, limited, header: frame.header, payload: frame.payload.to_vec() }
+        let payload = frame.payload.to_vec();
+        Self::Message { connection, limited, features: FEATURES_KNOWN, header: frame.header, payload }
+    }
+
+    /// The answers to some messages depend on the client's release.
+    pub const fn set_features(&mut self, of_client: u64) {
+        if let Self::Message { features, .. } = self {
+            *features = of_client;
+        }
     }
 }
 
@@ -561,6 +571,7 @@ pub struct SearchedConsumer {
     pub filter: TopicFilter,
     /// One for each partition.
     pub positions: Vec<Offset>,
+    pub passing: Passing,
     /// The reader works on those that are `Searching`.
     pub result: Waiting,
 }
@@ -589,6 +600,12 @@ pub enum ArchiveQuery {
     /// The first event of the span that was written at this time or later.
     Time {
         span: Span,
+        unix_ns: u64,
+    },
+    /// The same for all stored events of a filter.
+    StoredSince {
+        filter: String,
+        log_start: Offset,
         unix_ns: u64,
     },
     Topics {
@@ -635,8 +652,8 @@ pub struct ColdReadRequest {
 /// What a search is for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Wanted {
-    /// The entries with matching events, for a subscriber that is behind.
-    Entries,
+    /// The entries with matching events, for a subscriber that is behind. It passes these missing events.
+    Entries(Passing),
     /// A row for each matching topic that this client may read.
     Topics(Option<Arc<LimitedClient>>),
 }

@@ -517,7 +517,8 @@ impl<N: Net> Dispatcher<N> {
             client.connection.inbox.consume(frame_bytes);
             frames += 1;
             match handled {
-                Handled::Request(request) => {
+                Handled::Request(mut request) => {
+                    request.set_features(client.features);
                     let ring = match client.purpose {
                         Purpose::Publisher => &mut self.rings.to_batcher,
                         _ => &mut self.rings.control_to_batcher,
@@ -548,6 +549,7 @@ impl<N: Net> Dispatcher<N> {
     ) -> Result<Handled, String> {
         let limited = user.limited().cloned();
         if let ClientMessage::OpenConsumer { name, reset_to: Offset(1..), .. }
+        | ClientMessage::PlaceConsumer { name, is_new: false, .. }
         | ClientMessage::DeleteConsumer { name, .. } = message
         {
             self.workers.note_reset(name);

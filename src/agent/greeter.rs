@@ -177,7 +177,9 @@ impl ClientGreeter {
                     text,
                 })
             }
-            ClientMessage::Subscribe(subscribe) | ClientMessage::SubscribeKeys { subscribe, .. } => {
+            ClientMessage::Subscribe(subscribe)
+            | ClientMessage::SubscribeKeys { subscribe, .. }
+            | ClientMessage::SubscribeStored { subscribe, .. } => {
                 ServerMessage::SubscriptionError(SubscriptionError {
                     subscription: subscribe.subscription,
                     code: SubscriptionErrorCode::NotAllowed,

@@ -22,11 +22,13 @@ mod admin;
 mod cluster;
 mod consumer;
 mod due;
+mod end;
 mod error;
 #[cfg(feature = "cli")]
 mod gateway;
 mod links;
 mod publisher;
+mod read;
 mod requests;
 mod service;
 mod subscriber;
@@ -43,13 +45,15 @@ pub(crate) use self::admin::latency::{Latency, STAGES, SlowEvent};
 pub use self::admin::members::{Member, MemberStep, Members, Producer};
 pub use self::admin::status::{NodeStatus, PeerStatus, StandbyProgress};
 #[cfg(feature = "cli")]
-pub(crate) use self::admin::times::{EndTime, WindowEnd};
+pub(crate) use self::admin::times::WindowEnd;
 pub use self::admin::topics::TopicStatus;
 pub use self::cluster::Cluster;
 pub use self::consumer::{Batch, Consumer, Outputs, Reject};
 pub use self::due::{Due, DueTime, Timing};
 #[cfg(feature = "cli")]
 pub(crate) use self::due::{UNNAMED_PREFIX, check_timer_name, later_table};
+#[cfg(feature = "cli")]
+pub(crate) use self::end::End;
 pub use self::error::Error;
 pub use self::error::kind::ErrorKind;
 #[cfg(feature = "cli")]
@@ -62,6 +66,7 @@ pub(crate) use self::gateway::pool::{Lease, Permit, Pool};
 pub(crate) use self::gateway::position_store::{OpenedConsumer, PositionChange, PositionStore};
 pub use self::links::Waker;
 pub use self::publisher::{Ack, Event, Publisher, SharedPublisher};
+pub use self::read::{LogEnd, Read, ReadFrom, Reading, Until};
 pub use self::service::ServiceClient;
 #[cfg(feature = "node")]
 pub(crate) use self::service::check_service_name;

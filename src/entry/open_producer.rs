@@ -3,6 +3,7 @@
 //! The id and the epoch follow from the log (rule 14). The id is the index of the first entry that opened the name;
 //! the epoch counts the entries that opened it.
 
+use super::archive::Passing;
 use super::error::EntryError;
 use super::names::decode_name;
 use super::trim::LogStart;
@@ -15,12 +16,13 @@ const ANONYMOUS: u8 = 1;
 const CONSUMER: u8 = 2;
 const SERVICE: u8 = 3;
 const FILTERED_CONSUMER: u8 = 4;
+const PASSING_CONSUMER: u8 = 5;
 
 layout! {
     pub(super) struct OpenProducerHeader {
         name_bytes: u8, from 1;
-        /// 0: publisher; 1: anonymous publisher, whose name is used only once; 2: consumer; 3: service; 4: consumer with its filter.
-        kind: u8, to FILTERED_CONSUMER, reserved 6;
+        /// 0: publisher; 1: anonymous publisher, whose name is used only once; 2: consumer; 3: service; 4: consumer with its filter; 5: consumer that passes missing events.
+        kind: u8, to PASSING_CONSUMER, reserved 6;
     }
 }
 
@@ -40,6 +42,8 @@ pub struct OpenProducer<'a> {
     pub consumer: Option<Offset>,
     /// For a consumer that continues: its filter, as in a request. Empty: not known. Only from cluster version 6 on.
     pub filter: &'a str,
+    /// For a consumer with a new position, which can also be new itself: the missing events that it passes. Only from cluster version 9 on.
+    pub passing: Passing,
     /// For a service: where it begins. Only from cluster version 4 on.
     pub service: Option<LogStart>,
 }
@@ -47,7 +51,7 @@ pub struct OpenProducer<'a> {
 impl<'a> From<&'a str> for OpenProducer<'a> {
     /// A name that will be used again.
     fn from(name: &'a str) -> Self {
-        Self { name, is_anonymous: false, consumer: None, filter: "", service: None }
+        Self { name, is_anonymous: false, consumer: None, filter: "", passing: Passing::NONE, service: None }
     }
 }
 
@@ -62,10 +66,14 @@ impl<'a> OpenProducer<'a> {
         let OpenProducerHeader { name_bytes, kind } = OpenProducerHeader::parse(&mut reader)?;
         let name = decode_name(reader.take(usize::from(name_bytes))?)?;
         let (consumer, filter) = match kind {
-            CONSUMER => (Some(Offset(reader.u64()?)), ""),
+            CONSUMER | PASSING_CONSUMER => (Some(Offset(reader.u64()?)), ""),
             FILTERED_CONSUMER => (Some(Offset::ZERO), read_filter(&mut reader)?),
             _ => (None, ""),
         };
+        let passing = if kind == PASSING_CONSUMER { Passing::parse(&mut reader)? } else { Passing::NONE };
+        if kind == PASSING_CONSUMER && (consumer == Some(Offset::ZERO) || passing.is_none()) {
+            return Err(EntryError::Malformed("a consumer passes nothing, or has no position"));
+        }
         let service = if kind == SERVICE { Some(LogStart::parse(&mut reader)?) } else { None };
         if reader.left() != 0 {
             return Err(EntryError::Malformed("bytes follow the last field of open_producer"));
@@ -73,7 +81,7 @@ impl<'a> OpenProducer<'a> {
         if consumer.is_some_and(|position| position.0 > COUNTER_MAX) {
             return Err(EntryError::OutOfRange("position"));
         }
-        Ok(Self { name, is_anonymous: kind == ANONYMOUS, consumer, filter, service })
+        Ok(Self { name, is_anonymous: kind == ANONYMOUS, consumer, filter, passing, service })
     }
 }
 
@@ -95,6 +103,7 @@ pub fn read_filter<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, EntryErro
 pub(super) const fn body_bytes(open: OpenProducer<'_>) -> usize {
     let rest = match (open.consumer, open.service) {
         (Some(_), _) if !open.filter.is_empty() => 2 + open.filter.len(),
+        (Some(_), _) if !open.passing.is_none() => 8 + Passing::BYTES,
         (Some(_), _) => 8,
         (None, Some(_)) => LogStart::BYTES,
         (None, None) => 0,
@@ -107,6 +116,7 @@ pub(super) fn encode_body(out: &mut Vec<u8>, open: OpenProducer<'_>) {
     assert!(open.name.len() <= 255, "the name must be valid");
     let kind = match open.consumer {
         Some(_) if !open.filter.is_empty() => FILTERED_CONSUMER,
+        Some(_) if !open.passing.is_none() => PASSING_CONSUMER,
         Some(_) => CONSUMER,
         None if open.service.is_some() => SERVICE,
         None if open.is_anonymous => ANONYMOUS,
@@ -118,6 +128,9 @@ pub(super) fn encode_body(out: &mut Vec<u8>, open: OpenProducer<'_>) {
         put_filter(out, open.filter);
     } else if let Some(position) = open.consumer {
         out.put_u64(position.0);
+        if kind == PASSING_CONSUMER {
+            out.put(&open.passing.encode());
+        }
     } else if let Some(start) = open.service {
         out.put(&start.encode());
     }

@@ -3,7 +3,7 @@
 use super::frame::{wire_choice, wire_struct};
 use crate::base::ids::{LogIndex, NodeId, Offset};
 use crate::base::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, NODES_MAX};
-use crate::entry::Span;
+use crate::entry::{LOST_SPANS_MAX, Passing, Span, Stored};
 
 /// A report joins further gaps with its last one.
 pub const GAPS_MAX: usize = 32;
@@ -12,6 +12,8 @@ const BYTES_MAX: usize = FRAME_BYTES_MAX - (32 << 10);
 const TEXT_BYTES_MAX: usize = 8 * KEY_BYTES_MAX + 1024;
 
 wire_struct!(Span { first, next });
+wire_struct!(Passing { before, rules_index });
+wire_struct!(Stored { first, passing, lost: list(LOST_SPANS_MAX) });
 
 /// What the archive of a node has on its disk.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -45,6 +47,11 @@ impl ArchiveReport {
     pub fn find_gap(&self, offset: Offset) -> Offset {
         let gap = self.gaps.iter().find(|gap| gap.next > offset);
         gap.map_or(crate::entry::NEVER, |gap| gap.first.max(offset))
+    }
+
+    /// Its gaps are exact only before this offset, because a full report joins the later ones.
+    pub fn find_exact_end(&self) -> Offset {
+        self.gaps.get(GAPS_MAX - 1).map_or(crate::entry::NEVER, |joined| joined.first)
     }
 
     /// The number of offsets before the start of its log that it lacks.
@@ -101,6 +108,23 @@ pub enum ArchiveQuestion<'a> {
     Events {
         request: PieceRequest,
     },
+    /// The stored events of a filter or a consumer, from an offset or a time on. Only the leader answers, as for the next two.
+    Stored {
+        filter: &'a str,
+        consumer: &'a str,
+        offset: Offset,
+        unix_ns: u64,
+    },
+    /// The missing events that one subscription can pass for these partitions of a consumer.
+    Passing {
+        consumer: &'a str,
+        partitions: u64,
+    },
+    /// The consumers that may read a topic, with names after `after`. The reply is the message `consumers`.
+    Consumers {
+        topic: &'a str,
+        after: &'a str,
+    },
 }
 
 wire_choice!(ArchiveQuestion<'a> {
@@ -108,6 +132,9 @@ wire_choice!(ArchiveQuestion<'a> {
     2 => Start { filter: name(TEXT_BYTES_MAX), consumer: name(TEXT_BYTES_MAX), unix_ns },
     3 => Topics { filter: name(TEXT_BYTES_MAX), span },
     4 => Events { request },
+    5 => Stored { filter: name(TEXT_BYTES_MAX), consumer: name(TEXT_BYTES_MAX), offset, unix_ns },
+    6 => Passing { consumer: name(TEXT_BYTES_MAX), partitions },
+    7 => Consumers { topic: name(TEXT_BYTES_MAX), after: name(TEXT_BYTES_MAX) },
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -118,6 +145,19 @@ pub struct MemberArchive {
 }
 
 wire_struct!(MemberArchive { node, report });
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct StoredAnswer {
+    pub stored: Stored,
+    /// The first offset from the requested one on at which a reader can start who passes nothing.
+    pub intact_from: Offset,
+    /// Retention may have deleted matching events from the requested offset or time on.
+    pub has_deleted: bool,
+    /// False for a reader of all topics, which passes nothing.
+    pub can_pass: bool,
+}
+
+wire_struct!(StoredAnswer { stored, intact_from, has_deleted, can_pass });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ArchiveAnswer {
@@ -145,6 +185,12 @@ pub enum ArchiveAnswer {
     Events {
         piece: Piece,
     },
+    Stored {
+        answer: StoredAnswer,
+    },
+    Passing {
+        passing: Passing,
+    },
 }
 
 wire_choice!(ArchiveAnswer {
@@ -152,6 +198,8 @@ wire_choice!(ArchiveAnswer {
     2 => Start { offset, is_complete },
     3 => Topics { next_offset, rows: bytes(BYTES_MAX) },
     4 => Events { piece },
+    5 => Stored { answer },
+    6 => Passing { passing },
 });
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

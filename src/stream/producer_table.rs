@@ -12,7 +12,7 @@ use super::runs::{Run, Runs};
 use crate::base::checksum::{fold64, hash64};
 use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::layout;
-use crate::entry::{ConsumerPosition, LogStart, OpenProducer, StatePart};
+use crate::entry::{ConsumerPosition, LogStart, OpenProducer, Passing, StatePart};
 
 /// Maximum number of producers that are removed or expired per entry, so that a long pause causes no stall. All others
 /// that are due already count as expired.
@@ -53,6 +53,8 @@ pub struct ConsumerState {
     pub attempts: u32,
     /// It was reset since it was last opened.
     pub is_reset: bool,
+    /// The missing events that it passes, as of its start or its last reset.
+    pub passing: Passing,
     /// It is a service. Its position is then the first event that this state doesn't contain.
     pub service: Option<SavedState>,
 }
@@ -64,11 +66,18 @@ impl ConsumerState {
     }
 
     /// Opens the consumer again. `position` is its new position, or zero.
-    fn open(&mut self, position: Offset) {
+    fn open(&mut self, position: Offset, passing: Passing) {
         self.is_reset = position > Offset::ZERO;
         if self.is_reset {
-            (self.position, self.attempts) = (position, 0);
+            self.position = position;
+            self.attempts = 0;
+            self.passing = passing;
         }
+    }
+
+    /// A new consumer has no position, unless it passes missing events.
+    fn of_new(position: Offset, passing: Passing) -> Self {
+        if passing.is_none() { Self::default() } else { Self { position, passing, ..Self::default() } }
     }
 
     /// Within an epoch, a position never moves back: a late copy of an older request changes nothing.
@@ -155,10 +164,15 @@ impl Producer {
         let epoch = u64::from(self.epoch.0) | (u64::from(self.is_anonymous) << 32);
         let words = [epoch, self.next_sequence.0, self.last_active_ns, runs_hash];
         let hash = words.into_iter().fold(fold64(name_hash, id.0), fold64);
-        let Some(ConsumerState { position, attempts, is_reset, service }) = self.consumer else {
+        let Some(ConsumerState { position, attempts, is_reset, passing, service }) = self.consumer else {
             return hash;
         };
         let hash = fold64(fold64(hash, position.0), u64::from(attempts) | (u64::from(is_reset) << 32));
+        let hash = if passing.is_none() {
+            hash
+        } else {
+            fold64(fold64(hash, passing.before.0), passing.rules_index.0)
+        };
         let Some(SavedState { next_index, first_part, bytes }) = service else { return hash };
         [next_index.0, first_part.0, bytes].into_iter().fold(hash, fold64)
     }
@@ -420,7 +434,7 @@ impl ProducerTable {
                     producer.epoch = Epoch(producer.epoch.0.saturating_add(1));
                     producer.is_anonymous &= open.is_anonymous;
                     if let Some(consumer) = &mut producer.consumer {
-                        consumer.open(open.consumer.unwrap_or_default());
+                        consumer.open(open.consumer.unwrap_or_default(), open.passing);
                         if !consumer.is_reset {
                             producer.set_filter(open.filter);
                         }
@@ -438,7 +452,7 @@ impl ProducerTable {
         let mut producer = Producer::new(open.name, Epoch(1), Sequence(1), now_ns);
         if self.log_state.remembers_names() {
             producer.is_anonymous = open.is_anonymous;
-            let consumer = open.consumer.map(|_| ConsumerState::default());
+            let consumer = open.consumer.map(|position| ConsumerState::of_new(position, open.passing));
             producer.consumer = consumer.or(open.service.map(ConsumerState::of_service));
             producer.set_filter(open.filter);
         }

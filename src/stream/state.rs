@@ -14,7 +14,7 @@ use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
 use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::{Layout, LayoutError, layout};
 use crate::base::limits::{IDS_MAX, PRODUCER_RUNS_MAX};
-use crate::entry::{Configuration, put_filter, read_filter, validate_name};
+use crate::entry::{Configuration, Passing, put_filter, read_filter, validate_name};
 
 const FLAG_ANONYMOUS: u8 = 1;
 const FLAG_EXPIRED: u8 = 2;
@@ -22,6 +22,7 @@ const FLAG_CONSUMER: u8 = 4;
 const FLAG_RESET: u8 = 8;
 const FLAG_SERVICE: u8 = 16;
 const FLAG_FILTER: u8 = 32;
+const FLAG_PASSING: u8 = 64;
 
 /// For the tables of `docs/PROTOCOL.md`.
 pub const LAYOUTS: &[Layout] = &[
@@ -58,7 +59,7 @@ layout! {
         epoch: Epoch, from 1;
         name_bytes: u8, from 1;
         run_count: u8, to PRODUCER_RUNS_MAX;
-        /// 1: anonymous; 2: expired; 4: consumer; 8: consumer whose last opening was a reset; 16: consumer that is a service; 32: consumer with a filter. 0 where names are not remembered.
+        /// 1: anonymous; 2: expired; 4: consumer; 8: consumer whose last opening was a reset; 16: consumer that is a service; 32: consumer with a filter; 64: consumer that passes missing events. 0 where names are not remembered.
         flags: u8, reserved 1;
         next_sequence: Sequence;
         /// The log time at which it was last active.
@@ -151,10 +152,13 @@ impl Producers {
             for run in producer.runs.iter() {
                 out.put(&run.encode());
             }
-            if let Some(ConsumerState { position, attempts, service, .. }) = producer.consumer {
+            if let Some(ConsumerState { position, attempts, passing, service, .. }) = producer.consumer {
                 out.put(&ConsumerRow { position, attempts }.encode());
                 service.iter().for_each(|saved| out.put(&saved.encode()));
                 producer.filter.iter().for_each(|filter| put_filter(out, filter));
+                if !passing.is_none() {
+                    out.put(&passing.encode());
+                }
             }
         }
         if self.may_have_tables() {
@@ -247,6 +251,7 @@ fn flags_of(producer: &Producer) -> u8 {
         (producer.consumer.is_some_and(|consumer| consumer.is_reset), FLAG_RESET),
         (producer.saved_state().is_some(), FLAG_SERVICE),
         (producer.filter.is_some(), FLAG_FILTER),
+        (producer.consumer.is_some_and(|consumer| !consumer.passing.is_none()), FLAG_PASSING),
     ];
     flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum()
 }
@@ -256,9 +261,9 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Re
         ProducerRow::parse(reader)?;
     let is_expired = flags & FLAG_EXPIRED != 0;
     // A consumer is neither anonymous nor expired.
-    let is_valid = flags <= FLAG_ANONYMOUS | FLAG_EXPIRED
-        || [0, FLAG_RESET, FLAG_SERVICE, FLAG_FILTER, FLAG_FILTER | FLAG_RESET]
-            .contains(&(flags - FLAG_CONSUMER));
+    let is_consumer = flags & !(FLAG_RESET | FLAG_FILTER | FLAG_PASSING) == FLAG_CONSUMER;
+    let is_valid =
+        flags <= FLAG_ANONYMOUS | FLAG_EXPIRED || is_consumer || flags == FLAG_CONSUMER | FLAG_SERVICE;
     if !is_valid || (flags != 0 && !table.log_state.remembers_names()) || (is_expired && run_count > 0) {
         return Err(StateError::Malformed("a producer has invalid flags or counts"));
     }
@@ -272,12 +277,17 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Re
         let ConsumerRow { position, attempts } = ConsumerRow::parse(reader)?;
         let service = (flags & FLAG_SERVICE != 0).then(|| SavedState::parse(reader)).transpose()?;
         let is_reset = flags & FLAG_RESET != 0;
-        producer.consumer = Some(ConsumerState { position, attempts, is_reset, service });
         if flags & FLAG_FILTER != 0 {
             producer.set_filter(
                 read_filter(reader).map_err(|_| StateError::Malformed("a consumer has an invalid filter"))?,
             );
         }
+        let passing = (flags & FLAG_PASSING != 0).then(|| Passing::parse(reader)).transpose()?;
+        if passing.is_some_and(Passing::is_none) {
+            return Err(StateError::Malformed("a consumer passes nothing"));
+        }
+        let passing = passing.unwrap_or(Passing::NONE);
+        producer.consumer = Some(ConsumerState { position, attempts, is_reset, passing, service });
     }
     let known = id.0 <= table.log_state.index.0 && last_active_ns <= table.log_state.log_time_ns;
     if !known || !table.insert(id, producer) {

@@ -95,7 +95,14 @@ impl TestLog {
     }
 
     pub(super) fn open_anonymous(&mut self, name: &str) -> Entry {
-        let open = OpenProducer { name, is_anonymous: true, consumer: None, filter: "", service: None };
+        let open = OpenProducer {
+            name,
+            is_anonymous: true,
+            consumer: None,
+            filter: "",
+            passing: Default::default(),
+            service: None,
+        };
         let entry = encode_open_producer(&self.context(), open).unwrap();
         self.add(entry)
     }
@@ -178,6 +185,7 @@ pub(super) const fn consumer(reset_to: u64) -> OpenProducer<'static> {
         is_anonymous: false,
         consumer: Some(Offset(reset_to)),
         filter: "",
+        passing: crate::entry::Passing::NONE,
         service: None,
     }
 }

@@ -55,11 +55,15 @@ impl<C: Clock> Batcher<C> {
                 self.publishing.note_closed_consumer(consumer, connection, &self.cx);
             }
             BatcherRequest::PublisherClosed(connection) => self.publishing.note_closed_publisher(connection),
-            BatcherRequest::Message { connection, limited, header, payload } => {
+            BatcherRequest::Message { connection, limited, features, header, payload } => {
                 let message = ClientMessage::decode(Frame { header, payload: &payload });
                 match message.expect("the dispatcher has decoded this frame") {
                     ClientMessage::AskArchive { request_id, question } => {
-                        self.ask_archive(ReplyTo { connection, request_id }, question, limited);
+                        self.ask_archive(ReplyTo { connection, request_id }, question, limited, features);
+                    }
+                    ClientMessage::OpenConsumer { request_id, name, reset_to } => {
+                        let reset_to = self.correct_old_reset(name, reset_to, features);
+                        self.open_consumer(ReplyTo { connection, request_id }, name, reset_to, ("", ""));
                     }
                     message => self.answer(connection, limited.as_deref(), message),
                 }
@@ -77,7 +81,7 @@ impl<C: Clock> Batcher<C> {
         let to = ReplyTo { connection, request_id: message.request_id() };
         match message {
             ClientMessage::OpenProducer { name, is_anonymous, .. } => {
-                let open = OpenProducer { name, is_anonymous, consumer: None, filter: "", service: None };
+                let open = OpenProducer { is_anonymous, ..name.into() };
                 publishing.open_producer(to, open, cx);
             }
             ClientMessage::UseProducer { name } => publishing.note_publisher(connection, name),
@@ -108,8 +112,9 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::ReadTable { is_current, offset, read, .. } => {
                 self.read_table(to, (!is_current).then_some(offset), read, limited);
             }
-            ClientMessage::OpenConsumer { name, reset_to, .. } => {
-                self.open_consumer(to, name, reset_to, ("", ""))
+            ClientMessage::PlaceConsumer { name, position, passing, is_new, .. } => {
+                let open = OpenProducer { consumer: Some(position), passing, ..name.into() };
+                self.place_consumer(to, open, is_new);
             }
             ClientMessage::OpenWithFilter { name, filter, .. } => {
                 self.open_consumer(to, name, Offset::ZERO, (filter, ""));
@@ -119,12 +124,15 @@ impl<C: Clock> Batcher<C> {
             }
             ClientMessage::FindWaiting { names, .. } => self.find_waiting(to, names, limited),
             ClientMessage::DeleteConsumer { name, .. } => self.delete_consumer(to, name),
-            ClientMessage::ListConsumers { after, .. } => publishing.list_consumers(to, after, limited, cx),
+            ClientMessage::ListConsumers { after, .. } => {
+                publishing.list_consumers(to, after, None, limited, cx)
+            }
             ClientMessage::DescribeConsumers { is_single, name, .. } => {
                 self.describe_consumers(to, name, is_single, limited);
             }
             // These take other ways.
             ClientMessage::AskArchive { .. }
+            | ClientMessage::OpenConsumer { .. }
             | ClientMessage::Publish(_)
             | ClientMessage::PublishIf { .. }
             | ClientMessage::Advance(_) => {}
@@ -136,6 +144,7 @@ impl<C: Clock> Batcher<C> {
             | ClientMessage::ListWorkers { .. }
             | ClientMessage::Subscribe(_)
             | ClientMessage::SubscribeKeys { .. }
+            | ClientMessage::SubscribeStored { .. }
             | ClientMessage::SubscribeCredit { .. }
             | ClientMessage::Unsubscribe { .. }
             | ClientMessage::Topics { .. } => {}
@@ -173,9 +182,10 @@ impl<C: Clock> Batcher<C> {
             "" => self.members.obstacle_to("consumers", CONSUMERS_SINCE, &self.peers, &self.cx),
             _ => self.obstacle_to_tables(),
         };
+        let open = OpenProducer { consumer: Some(reset_to), filter, ..name.into() };
         match obstacle.filter(|_| self.cx.raft.is_leader()) {
             Some((code, text)) => self.cx.refuse(reply_to, code, &text),
-            None => self.publishing.open_consumer(reply_to, name, (reset_to, filter), &mut self.cx),
+            None => self.publishing.open_consumer(reply_to, open, false, &mut self.cx),
         }
     }
 

@@ -96,7 +96,8 @@ impl<C: Clock> Batcher<C> {
                 Some(found) => (Waiting::Searching, found),
                 None => (Waiting::Unknown, Default::default()),
             };
-            SearchedConsumer { name: name.to_owned(), filter, positions, result }
+            let passing = self.find_passing(name, u64::MAX);
+            SearchedConsumer { name: name.to_owned(), filter, positions, passing, result }
         };
         let (upto, log_time_ns) = (self.cx.log.readable().0, self.cx.log.log_time_ns(self.cx.now_ns));
         WaitingSearch { reply_to, consumers: names.map(plan).collect(), upto, end, log_time_ns }

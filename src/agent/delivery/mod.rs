@@ -5,11 +5,11 @@
 //! end at the published commit index (PITFALLS 29).
 
 mod reads;
+mod start;
 mod subscription;
 mod window;
 
 use super::Agent;
-use super::archive_rules::CommittedRules;
 use super::clients::{Client, Clients};
 use super::commands::Wanted;
 use super::counter_set::counter_set;
@@ -19,18 +19,13 @@ use crate::base::ids::{LogIndex, Offset, Term};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, Readiness};
 use crate::metrics::Counters;
-use crate::protocol::client::{
-    ClientMessage, CommitAnswer, Purpose, RequestErrorCode, ServerMessage, Subscribe, SubscribeFrom,
-    SubscriptionError, SubscriptionErrorCode,
-};
-use crate::stream::{Cursor, TopicFilter};
+use crate::protocol::client::{ClientMessage, CommitAnswer, Purpose, RequestErrorCode, ServerMessage};
+use crate::stream::TopicFilter;
 
 use self::reads::{Asker, Reads};
+use self::start::{BAD_FILTER, Request, below_log_start, find_start};
 use self::subscription::{Subscription, Target, queue_frames};
 use self::window::Window;
-
-const BAD_FILTER: &str = "invalid filter: use a topic, or a prefix that ends with '*'";
-const BELOW_LOG_START: &str = "retention has removed the next events of this subscription";
 
 #[derive(Clone, Copy, Debug)]
 pub struct DeliveryLimits {
@@ -252,6 +247,7 @@ impl<N: Net> Delivery<N> {
                 connection.outbox.push_bytes(&frame);
                 continue;
             }
+            let mut answers = Vec::new();
             let answer = match message {
                 ClientMessage::Ping { request_id } => Some(ServerMessage::Pong { request_id }),
                 ClientMessage::CommitQuery { request_id, leader_required: false } => {
@@ -272,12 +268,12 @@ impl<N: Net> Delivery<N> {
                     }
                     None
                 }
-                ClientMessage::Subscribe(request) => {
-                    let gets_entries = user.limited().is_none_or(|client| client.may_read_all());
-                    self.subscribe(&mut subscriber.state.subscriptions, (&request, &[]), gets_entries, now_ns)
-                }
-                ClientMessage::SubscribeKeys { subscribe, prefix } => {
-                    self.subscribe(&mut subscriber.state.subscriptions, (&subscribe, prefix), false, now_ns)
+                ClientMessage::Subscribe(_)
+                | ClientMessage::SubscribeKeys { .. }
+                | ClientMessage::SubscribeStored { .. } => {
+                    let request =
+                        Request::of(&message, user.limited().is_none_or(|client| client.may_read_all()));
+                    self.subscribe(&mut subscriber.state.subscriptions, &request, &mut answers, now_ns)
                 }
                 ClientMessage::Unsubscribe { subscription } => {
                     subscriber.state.subscriptions.retain(|it| it.id != subscription);
@@ -306,64 +302,14 @@ impl<N: Net> Delivery<N> {
                 // Subscribers may send no others.
                 _ => None,
             };
-            if let Some(answer) = answer {
-                let mut bytes = Vec::new();
-                answer.encode(self.clients.greeter().group(), &mut bytes);
+            answer.iter().for_each(|answer| answer.encode(self.clients.greeter().group(), &mut answers));
+            if !answers.is_empty() {
                 self.queue_terms(subscriber);
-                subscriber.connection.outbox.push_with(|out| out.extend_from_slice(&bytes));
+                subscriber.connection.outbox.push_bytes(&answers);
             }
             subscriber.connection.inbox.consume(frame_bytes);
         }
         Ok(())
-    }
-
-    /// Returns the answer, unless the reader must search deleted events first.
-    fn subscribe<'a>(
-        &self,
-        subscriptions: &mut Vec<Subscription>,
-        (request, key_prefix): (&Subscribe<'a>, &[u8]),
-        gets_entries: bool,
-        now_ns: u64,
-    ) -> Option<ServerMessage<'a>> {
-        let id = request.subscription;
-        let refuse = |code, text| {
-            Some(ServerMessage::SubscriptionError(SubscriptionError { subscription: id, code, text }))
-        };
-        if subscriptions.iter().any(|s| s.id == id) {
-            return refuse(
-                SubscriptionErrorCode::DuplicateSubscription,
-                "this connection already has a subscription with this number",
-            );
-        }
-        if subscriptions.len() >= self.limits.subscriptions_limit {
-            return refuse(
-                SubscriptionErrorCode::TooManySubscriptions,
-                "too many subscriptions on this connection; open another one",
-            );
-        }
-        let Some(filter) = TopicFilter::parse_list(request.filter) else {
-            return refuse(SubscriptionErrorCode::BadFilter, BAD_FILTER);
-        };
-        let target = self.target(now_ns);
-        let find_start = |offset| find_start(&self.rings.archive_rules, &filter, offset, target.log_start);
-        let start_offset = match request.from {
-            SubscribeFrom::Earliest => find_start(Offset::ZERO),
-            SubscribeFrom::Latest => target.last_offset.next(),
-            SubscribeFrom::Offset(offset) => offset.max(Offset(1)),
-        };
-        let first_offset = find_start(start_offset);
-        let is_deleted = start_offset < first_offset;
-        if is_deleted && filter == TopicFilter::All {
-            return refuse(SubscriptionErrorCode::BelowLogStart { first_offset }, BELOW_LOG_START);
-        }
-        self.counters.subscriptions.increment();
-        let credit_bytes = i64::from(request.credit_bytes);
-        let cursor = Cursor::new(start_offset, filter).with_key_prefix(key_prefix);
-        let mut subscription = Subscription::new(id, cursor, credit_bytes, now_ns);
-        subscription.gets_entries = gets_entries;
-        let answer = if is_deleted { None } else { subscription.confirm(&target) };
-        subscriptions.push(subscription);
-        answer
     }
 
     fn log_start(&self) -> Offset {
@@ -411,9 +357,10 @@ impl<N: Net> Delivery<N> {
                 && it.next_offset() < find_first(it)
         };
         for subscription in subscriber.state.subscriptions.extract_if(.., is_trimmed) {
-            outbox.push_with(|out| {
-                below_log_start(subscription.id, find_first(&subscription)).encode(target.group, out)
-            });
+            let error = below_log_start(subscription.id, find_first(&subscription));
+            for message in subscription.last_progress().into_iter().chain([error]) {
+                outbox.push_with(|out| message.encode(target.group, out));
+            }
         }
         let DeliveryLimits { outbox_bytes_limit, frame_bytes_limit, .. } = self.limits;
         for subscription in &mut subscriber.state.subscriptions {
@@ -442,7 +389,8 @@ impl<N: Net> Delivery<N> {
             if queued.is_cold {
                 let asker = (subscriber.id, Asker::Subscription(subscription.id));
                 let (filter, offset) = (subscription.filter(), subscription.next_offset());
-                subscription.cold = self.request_read(asker, Wanted::Entries, filter, offset, now_ns);
+                subscription.cold =
+                    self.request_read(asker, Wanted::Entries(subscription.passing), filter, offset, now_ns);
                 work += usize::from(subscription.cold.is_some());
             }
             if outbox.len_bytes() >= outbox_bytes_limit {
@@ -451,17 +399,4 @@ impl<N: Net> Delivery<N> {
         }
         work
     }
-}
-
-/// The first offset from this one on at which the archive or the log has all events of a filter.
-fn find_start(rules: &CommittedRules, filter: &TopicFilter, offset: Offset, log_start: Offset) -> Offset {
-    if offset >= log_start || rules.index() == LogIndex::ZERO {
-        return offset.max(log_start);
-    }
-    rules.get().find_start(&filter.to_string(), offset).min(log_start)
-}
-
-const fn below_log_start(subscription: u32, first_offset: Offset) -> ServerMessage<'static> {
-    let code = SubscriptionErrorCode::BelowLogStart { first_offset };
-    ServerMessage::SubscriptionError(SubscriptionError { subscription, code, text: BELOW_LOG_START })
 }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Delivery, below_log_start, find_start};
+use super::Delivery;
+use super::start::{below_log_start, find_start};
 use crate::agent::commands::{ColdReadError, ColdReadReply, ColdReadRequest, ConnectionId, Found, Wanted};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{LogIndex, Offset};
@@ -41,7 +42,8 @@ impl<N: Net> Delivery<N> {
     ) -> Option<u64> {
         let upto = LogIndex(self.rings.commit_tail.readable_index());
         // Committed entries may not be in this node's files yet, and no event announces when they are.
-        let is_stored = wanted != Wanted::Entries || offset.0 <= self.rings.commit_tail.readable_offset();
+        let is_stored =
+            matches!(wanted, Wanted::Topics(_)) || offset.0 <= self.rings.commit_tail.readable_offset();
         let (key, bytes_max) = (self.reads.last_key + 1, self.limits.cold_read_bytes);
         if self.reads.open.len() >= self.limits.cold_reads_limit {
             // Otherwise long searches would keep all reads for themselves.
@@ -103,7 +105,10 @@ impl<N: Net> Delivery<N> {
                 ServerMessage::SubscriptionError(SubscriptionError { subscription: id, code, text })
             }
         };
-        subscriber.connection.outbox.push_with(|out| error.encode(group, out));
+        // The read may end before the missing event.
+        for message in subscription.last_progress().into_iter().chain([error]) {
+            subscriber.connection.outbox.push_with(|out| message.encode(group, out));
+        }
         subscriber.state.subscriptions.swap_remove(place);
     }
 

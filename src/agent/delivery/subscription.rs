@@ -6,7 +6,7 @@ use super::window::Window;
 use crate::agent::commands::Found;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{GroupId, LogIndex, Offset};
-use crate::entry::{Entry, EntryError, EntryView};
+use crate::entry::{Entry, EntryError, EntryView, Passing};
 use crate::net::OutQueue;
 use crate::protocol::client::{Entries, EventRun, Events, ServerMessage};
 use crate::stream::{Cursor, TopicFilter};
@@ -18,11 +18,12 @@ const PROGRESS_INTERVAL_NS: u64 = 100 * NS_PER_MS;
 
 /// A subscription's state.
 ///
-/// Invariant: every committed event below the cursor was sent, or no event in its batch matched.
+/// Invariant: every committed event below the cursor was sent, or no event in its batch matched, or it is missing and may be passed.
 pub(super) struct Subscription {
     /// Number of the subscription, chosen by the client.
     pub id: u32,
     cursor: Cursor,
+    pub passing: Passing,
     /// It gets whole entries. Otherwise it gets only the matching events.
     pub gets_entries: bool,
     /// Bytes of entries or events that may still be sent. The last frame may take it below zero.
@@ -73,6 +74,7 @@ impl Subscription {
             id,
             unconfirmed: Some(cursor.next_offset()),
             cursor,
+            passing: Passing::NONE,
             gets_entries: true,
             credit_bytes,
             cold: None,
@@ -127,6 +129,13 @@ impl Subscription {
         let (subscription, commit_index, last_offset) = (self.id, target.commit, target.last_offset);
         let start_offset = self.unconfirmed.take()?;
         Some(ServerMessage::Subscribed { subscription, start_offset, commit_index, last_offset })
+    }
+
+    /// The message `progress`, to send before an error. `None`: the subscription has not moved.
+    pub(super) fn last_progress(&self) -> Option<ServerMessage<'static>> {
+        let (commit_index, last_offset) = self.filtered_to;
+        let has_moved = self.unconfirmed.is_none() && last_offset > Offset::ZERO;
+        has_moved.then_some(ServerMessage::Progress { subscription: self.id, commit_index, last_offset })
     }
 
     const fn note_report(&mut self, last_offset: Offset, now_ns: u64, progress_pause_ns: u64) {

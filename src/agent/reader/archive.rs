@@ -301,6 +301,9 @@ impl<D: Disk, C: Clock> Reader<D, C> {
                     is_complete: has_earlier || span.first == Offset(1),
                 })
             }
+            ArchiveQuery::StoredSince { filter, log_start, unix_ns } => {
+                super::stored::find_stored_since(archive, filter, *log_start, *unix_ns)
+            }
             ArchiveQuery::Topics { filter, limited, span } => {
                 let is_wanted = |topic: &str| {
                     filter.matches(topic) && limited.as_ref().is_none_or(|client| client.may_read(topic))

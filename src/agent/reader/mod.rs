@@ -4,6 +4,7 @@
 
 mod archive;
 mod search;
+mod stored;
 mod waiting;
 
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::archive::Archive;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::net::Readiness;
-use crate::entry::{Entry, EntryKind, EntryView};
+use crate::entry::{Entry, EntryKind, EntryView, Passing};
 use crate::log::{CatalogChange, Corruption, Disk, ListStep, LogReader, ReadError, SyncTask, TopicLists};
 use crate::metrics::Counters;
 use crate::stream::TopicFilter;
@@ -329,7 +330,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     fn find_waiting(&mut self) -> usize {
         let (results, requests) = &mut self.rings.searches;
         let Some(mut waiting) = (results.slots() > 0).then(|| requests.pop()).flatten() else { return 0 };
-        let (wanted, filter, upto) = (commands::Wanted::Entries, TopicFilter::All, waiting.upto);
+        let (wanted, filter, upto) =
+            (commands::Wanted::Entries(Passing::NONE), TopicFilter::All, waiting.upto);
         let request =
             ColdReadRequest { key: 0, wanted, filter, offset: Offset::ZERO, upto, bytes_max: PIECE_BYTES };
         let mut searched = std::mem::take(&mut self.searched);

@@ -7,7 +7,7 @@ use super::ReaderCounters;
 use crate::agent::commands::{ColdReadError, ColdReadRequest, Found, Wanted};
 use crate::archive::{Archive, ArchiveError, Archived, RunWriter};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
-use crate::entry::{self, Entry, EntryView, TopicCounts, TopicRow};
+use crate::entry::{self, Entry, EntryView, Passing, TopicCounts, TopicRow};
 use crate::log::{Disk, ListError, ListHeader, LogReader, TopicLists};
 use crate::protocol::client::TOPIC_ROWS_BYTES;
 use crate::stream::{Cursor, TopicFilter};
@@ -46,18 +46,21 @@ impl<D: Disk> Search<'_, D> {
         let mut has_time = || steps.next().is_some_and(|step| step == 0 || !is_over());
         let offset = if offset == Offset::ZERO { self.log_start } else { offset };
         let mut found = Found { first_offset: offset, next_offset: offset, ..Found::default() };
-        let Wanted::Topics(limited) = &self.request.wanted else {
-            while has_time() {
-                let has_read_archive = found.next_offset > offset && found.last_index == LogIndex::ZERO
-                    || !found.runs.is_empty();
-                match self.find_events(&mut found) {
-                    Ok(true) => {}
-                    // The events before a gap come first.
-                    Err(error) if !has_read_archive => return Err(error),
-                    Ok(false) | Err(_) => break,
+        let limited = match &self.request.wanted {
+            Wanted::Topics(limited) => limited,
+            Wanted::Entries(passing) => {
+                while has_time() {
+                    let has_read_archive = found.next_offset > offset && found.last_index == LogIndex::ZERO
+                        || !found.runs.is_empty();
+                    match self.find_events(&mut found, *passing) {
+                        Ok(true) => {}
+                        // The events before a gap come first.
+                        Err(error) if !has_read_archive => return Err(error),
+                        Ok(false) | Err(_) => break,
+                    }
                 }
+                return Ok(found);
             }
-            return Ok(found);
         };
         let filter = &self.request.filter;
         let is_wanted = |topic: &str| {
@@ -81,11 +84,13 @@ impl<D: Disk> Search<'_, D> {
     }
 
     /// One step. False: the answer is complete.
-    fn find_events(&mut self, found: &mut Found) -> Result<bool, ColdReadError> {
+    fn find_events(&mut self, found: &mut Found, passing: Passing) -> Result<bool, ColdReadError> {
         let (request, mut runs) = (self.request, RunWriter::default());
         let mut missing = None;
         if found.next_offset < self.log_start && found.entries.is_empty() {
-            match self.read_archive(found.next_offset, &request.filter, |archived| runs.push(archived)) {
+            match self
+                .read_archive(found.next_offset, &request.filter, passing, |archived| runs.push(archived))
+            {
                 Ok(Some(next)) => {
                     found.next_offset = next;
                     found.runs.extend(runs.take());
@@ -104,14 +109,26 @@ impl<D: Disk> Search<'_, D> {
     }
 
     /// Passes the next matching events before the log's start to `take`, and returns the offset after the part that it has read.
-    /// `None`: the rules don't keep all of them.
+    /// `None`: the rules don't keep all of them, and the reader doesn't pass the missing ones.
     pub fn read_archive(
         &mut self,
         first: Offset,
         filter: &TopicFilter,
+        passing: Passing,
         take: impl FnMut(Archived<'_>),
     ) -> Result<Option<Offset>, ColdReadError> {
-        let Some(next) = self.find_kept(first, filter)? else { return Ok(None) };
+        let rules = self.archive.rules();
+        let deleted = entry::Span::new(first, self.log_start);
+        let passable = rules.find_passable(&filter.to_string(), first, passing).clip(deleted);
+        let next = match passable.without(rules.lost.iter().copied()).first() {
+            Some(intact) if intact.first == first => intact.next,
+            Some(intact) => return Ok(Some(intact.first)),
+            None if !passable.is_empty() => return Ok(Some(passable.next)),
+            None => match self.find_kept(first, filter)? {
+                Some(next) => next,
+                None => return Ok(None),
+            },
+        };
         if !self.is_ready {
             return Err(ColdReadError::NotArchived);
         }

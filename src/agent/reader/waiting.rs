@@ -119,7 +119,7 @@ impl<D: Disk> Search<'_, D> {
     fn scan_archive(&mut self, scan: &mut Scan<'_>, log_time_ns: u64) -> Result<(), ColdReadError> {
         let consumer = &*scan.consumer;
         let mut waiting = None;
-        let next = self.read_archive(scan.next, &consumer.filter, |archived| {
+        let next = self.read_archive(scan.next, &consumer.filter, consumer.passing, |archived| {
             if waiting.is_none()
                 && is_waiting(consumer, archived.offset, &archived.event, || archived.producer)
             {

@@ -95,7 +95,7 @@ struct Search {
 
 impl Search {
     fn start(cluster: &Cluster, filter: &str) -> Result<Self, Error> {
-        let subscriber = cluster.subscribe(StartAt::Earliest, filter)?;
+        let subscriber = cluster.subscribe_after_gaps(filter)?;
         Ok(Self {
             is_whole_log: subscriber.position().offset == 1,
             subscriber,

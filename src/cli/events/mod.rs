@@ -2,7 +2,6 @@
 
 pub mod ack_log;
 pub mod duplicates;
-pub mod end;
 pub mod engine;
 pub mod event;
 mod field;

@@ -5,9 +5,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use time::{Date, Month};
 use toml::value::Datetime;
 
+use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::units::parse_duration_ns;
 use crate::cli::terminal::exit::Failure;
-use crate::{Cluster, StartAt};
+use crate::entry::Passing;
+use crate::{Cluster, Position, ReadFrom, StartAt};
 
 /// A start can be this many events in the future. A cluster needs seconds for them.
 const BEYOND_MAX: u64 = 1_000_000;
@@ -15,16 +17,41 @@ const BEYOND_MAX: u64 = 1_000_000;
 const UNIX_SECONDS_END: u64 = 100_000_000_000;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Place {
-    At(StartAt),
-    /// The first event that was written at this time or later.
-    Time(SystemTime),
+/// Where a reader continues who passes missing events. As text, it is the position, and then each field of the passing after a `~`.
+#[derive(Clone, Copy)]
+pub struct Bookmark {
+    pub position: Position,
+    pub passing: Passing,
 }
 
-impl Place {
+impl Bookmark {
+    fn parse(text: &str) -> Option<Self> {
+        let [position, before, rules_index] = Vec::from_iter(text.split('~'))[..] else { return None };
+        let parse_counter = |digits: &str| digits.parse().ok().filter(|counter| *counter <= COUNTER_MAX);
+        let passing = Passing {
+            before: Offset(parse_counter(before)?),
+            rules_index: LogIndex(parse_counter(rules_index)?),
+        };
+        Some(Self { position: position.parse().ok()?, passing })
+    }
+}
+
+impl std::fmt::Display for Bookmark {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Passing { before, rules_index } = self.passing;
+        match self.position.offset < before.0 {
+            true => write!(f, "{}~{before}~{rules_index}", self.position),
+            false => write!(f, "{}", self.position),
+        }
+    }
+}
+
+impl ReadFrom {
     /// The value of `option`.
-    pub fn parse(option: &str, text: &str) -> Result<Self, Failure> {
+    pub(crate) fn parse(option: &str, text: &str) -> Result<Self, Failure> {
+        if let Some(Bookmark { position, passing }) = Bookmark::parse(text) {
+            return Ok(Self::Passing(StartAt::Position(position), passing));
+        }
         let found = text.parse().map(Self::At).or_else(|_| parse_time(text).map(Self::Time));
         found.map_err(|advice| {
             let advice = advice.unwrap_or_else(|| {
@@ -36,21 +63,16 @@ impl Place {
     }
 
     /// Refuses a number that is far beyond the end of the log, because it can only be a time.
-    pub fn find(self, cluster: &Cluster) -> Result<StartAt, Failure> {
-        match self {
-            Self::At(StartAt::Offset(offset)) if offset > BEYOND_MAX => {
-                // Without a leader, the end is not known.
-                let last = cluster.clone().with_timeout(LEADER_TIMEOUT).last_offset();
-                match last.map(Option::unwrap_or_default) {
-                    Ok(last) if offset - BEYOND_MAX > last => Err(Failure::usage(format!(
-                        "offset {offset} is far beyond the end of the log, which is {last}; for a time, use {}",
-                        unix_time_text(offset)
-                    ))),
-                    _ => Ok(StartAt::Offset(offset)),
-                }
-            }
-            Self::At(start) => Ok(start),
-            Self::Time(time) => Ok(StartAt::Offset(cluster.offset_at(time)?)),
+    pub(crate) fn check(self, cluster: &Cluster) -> Result<Self, Failure> {
+        let Self::At(StartAt::Offset(offset @ BEYOND_MAX..)) = self else { return Ok(self) };
+        // Without a leader, the end is not known.
+        let last = cluster.clone().with_timeout(LEADER_TIMEOUT).last_offset();
+        match last.map(Option::unwrap_or_default) {
+            Ok(last) if offset - BEYOND_MAX > last => Err(Failure::usage(format!(
+                "offset {offset} is far beyond the end of the log, which is {last}; for a time, use {}",
+                unix_time_text(offset)
+            ))),
+            _ => Ok(self),
         }
     }
 }
@@ -190,19 +212,23 @@ fn parse_date(text: &str) -> Option<Date> {
 mod tests {
     use std::time::{SystemTime, UNIX_EPOCH};
 
-    use super::{Place, parse_ago, parse_end_time, parse_time, unix_time_text};
+    use super::{ReadFrom, parse_ago, parse_end_time, parse_time, unix_time_text};
     use crate::StartAt;
 
     #[test]
     fn place_is_a_keyword_an_offset_or_a_time() {
-        let parse = |text| Place::parse("--from", text);
+        let parse = |text| ReadFrom::parse("--from", text);
         for (text, start) in
             [("earliest", StartAt::Earliest), ("latest", StartAt::Latest), ("17", StartAt::Offset(17))]
         {
-            assert_eq!(parse(text).unwrap(), Place::At(start));
+            assert_eq!(parse(text).unwrap(), ReadFrom::At(start));
         }
-        assert!(matches!(parse("1f:17").unwrap(), Place::At(StartAt::Position(_))));
-        assert!(matches!(parse("-10m").unwrap(), Place::Time(_)));
+        assert!(matches!(parse("1f:17").unwrap(), ReadFrom::At(StartAt::Position(_))));
+        let position = "1f:17".parse().unwrap();
+        let passing = super::Passing { before: super::Offset(18), rules_index: super::LogIndex(5) };
+        let bookmark = super::Bookmark { position, passing }.to_string();
+        assert_eq!(parse(&bookmark).unwrap(), ReadFrom::Passing(StartAt::Position(position), passing));
+        assert!(matches!(parse("-10m").unwrap(), ReadFrom::Time(_)));
         for bad in [
             "",
             "0",

@@ -43,12 +43,27 @@ impl ArchiveList {
         self.sizes.as_ref().map(|sizes| sizes[rule])
     }
 
+    /// A rule's own age, or for a remnant that of the rules that have taken it over.
+    pub fn find_age_ns(&self, rule: &KeepRule) -> u64 {
+        let of_others = || self.state.rules.find_age_ns(&rule.pattern);
+        rule.is_remnant().then(of_others).flatten().unwrap_or(rule.keeping.age_ns)
+    }
+
     pub fn to_json(&self) -> Value {
         let ArchiveState { rules, log_start, members, .. } = &self.state;
-        let rule = |(at, KeepRule { pattern, keeping, .. }): (usize, &KeepRule)| {
+        let describe = |(at, rule): (usize, &KeepRule)| {
             let (events, bytes) = self.size_of(at).unzip();
-            let (age_ms, first_offset) = (to_age_ms(keeping.age_ns), keeping.first_offset.0);
-            json!({ "pattern": pattern, "age_ms": age_ms, "first_offset": first_offset, "events": events, "bytes": bytes })
+            json!({
+                "pattern": rule.pattern,
+                "age_ms": to_age_ms(self.find_age_ns(rule)),
+                "first_offset": rule.keeping.first_offset.0,
+                "events": events,
+                "bytes": bytes,
+            })
+        };
+        let list = |is_remnant: bool| {
+            let chosen = rules.rules.iter().enumerate().filter(|(_, rule)| rule.is_remnant() == is_remnant);
+            chosen.map(describe).collect::<Value>()
         };
         let nodes = members.iter().map(|member| {
             let missing = count_missing(&member.report);
@@ -60,7 +75,8 @@ impl ArchiveList {
             .iter()
             .map(|lost| json!({ "first_offset": lost.first.0, "last_offset": lost.next.prev().0 }));
         json!({
-            "rules": rules.rules.iter().enumerate().map(rule).collect::<Value>(),
+            "rules": list(false),
+            "taken_over": list(true),
             "log_start": log_start.0,
             "nodes": nodes.collect::<Value>(),
             "lost": lost.collect::<Value>(),

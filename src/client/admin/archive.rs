@@ -1,14 +1,16 @@
 //! The rules of the archive, and what it has (decision 0033).
 
 use super::members::judge_answer;
-use super::{Admin, Verdict};
+use super::{Admin, Verdict, judge_consumer_error};
 use crate::base::bytes::ByteReader;
 use crate::base::ids::{Incarnation, NodeId, Offset};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::entry::{ArchiveRules, ArchivedTopics, Span};
-use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive};
-use crate::protocol::client::{ChangeOutcome, ClientMessage, RequestErrorCode, ServerMessage};
+use crate::entry::{ArchiveRules, ArchivedTopics, FOREVER_NS, Passing, Span};
+use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer};
+use crate::protocol::client::{
+    ChangeOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
+};
 
 /// The archive as the leader knows it.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +25,33 @@ pub struct ArchiveState {
 impl ArchiveState {
     pub const fn is_log_trimmed(&self) -> bool {
         self.retention_bytes.is_some() || self.retention_age_ns.is_some()
+    }
+
+    /// How long the events of a kept topic stay at least. A rule never deletes them earlier than the log does.
+    pub fn find_age_ns(&self, topic: &str) -> Option<u64> {
+        let of_log_ns = match self.retention_bytes {
+            Some(_) => 0,
+            None => self.retention_age_ns.unwrap_or(FOREVER_NS),
+        };
+        self.rules.find_age_ns(topic).map(|age_ns| age_ns.max(of_log_ns))
+    }
+}
+
+/// Who wants to read.
+#[derive(Clone, Copy, Debug)]
+pub(in super::super) enum Reader<'a> {
+    Filter(&'a str),
+    /// The leader knows its filter.
+    Consumer(&'a str),
+}
+
+impl<'a> Reader<'a> {
+    const fn filter(self) -> &'a str {
+        if let Self::Filter(filter) = self { filter } else { "" }
+    }
+
+    const fn consumer(self) -> &'a str {
+        if let Self::Consumer(name) = self { name } else { "" }
     }
 }
 
@@ -72,18 +101,64 @@ impl Admin {
         })
     }
 
-    /// Where a reader of this filter, or this consumer, finds the events from a time on, and whether the archive has all of them.
+    /// Where a reader finds the events from a time on if it passes nothing, and whether the archive has all of them.
     pub(in super::super) fn find_in_archive(
         &mut self,
-        (filter, consumer): (&str, &str),
+        reader: Reader<'_>,
         unix_ns: u64,
     ) -> Result<Option<(u64, bool)>, Error> {
-        unless_old(self.ask_archive(ArchiveQuestion::Start { filter, consumer, unix_ns }, |answer| {
-            match answer {
-                ArchiveAnswer::Start { offset, is_complete } => Some(Verdict::Done((offset.0, *is_complete))),
-                _ => None,
-            }
+        let question =
+            ArchiveQuestion::Start { filter: reader.filter(), consumer: reader.consumer(), unix_ns };
+        unless_old(self.ask_archive(question, |answer| match answer {
+            ArchiveAnswer::Start { offset, is_complete } => Some(Verdict::Done((offset.0, *is_complete))),
+            _ => None,
         }))
+    }
+
+    /// A reader's stored events from an offset or a time on. `None`: the leader is too old to say.
+    pub(in super::super) fn find_stored(
+        &mut self,
+        reader: Reader<'_>,
+        offset: Offset,
+        unix_ns: u64,
+    ) -> Result<Option<StoredAnswer>, Error> {
+        let question =
+            ArchiveQuestion::Stored { filter: reader.filter(), consumer: reader.consumer(), offset, unix_ns };
+        unless_old(self.ask_archive(question, |answer| match answer {
+            ArchiveAnswer::Stored { answer } => Some(Verdict::Done(answer.clone())),
+            _ => None,
+        }))
+    }
+
+    /// What a consumer passes, or for a shared one, these of its partitions together.
+    pub(in super::super) fn find_passing(
+        &mut self,
+        consumer: &str,
+        partitions: u64,
+    ) -> Result<Passing, Error> {
+        let found =
+            self.ask_archive(ArchiveQuestion::Passing { consumer, partitions }, |answer| match answer {
+                ArchiveAnswer::Passing { passing } => Some(Verdict::Done(*passing)),
+                _ => None,
+            });
+        Ok(unless_old(found)?.unwrap_or(Passing::NONE))
+    }
+
+    /// Gives a consumer a position from which it passes missing events. `is_new`: it is created, unless it has a position.
+    pub(in super::super) fn place_consumer(
+        &mut self,
+        name: &str,
+        position: Offset,
+        passing: Passing,
+        is_new: bool,
+    ) -> Result<ConsumerOpened, Error> {
+        self.ask(
+            |request_id, _| ClientMessage::PlaceConsumer { request_id, name, position, passing, is_new },
+            |answer| match answer {
+                ServerMessage::ConsumerOpened(opened) => Some(Verdict::Done(*opened)),
+                answer => judge_consumer_error(name, answer),
+            },
+        )
     }
 
     /// The matching topics of the archived events before this offset.

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::base::ids::Offset;
+use crate::base::ids::{COUNTER_MAX, Offset};
+use crate::client::admin::archive::Reader;
 use crate::client::admin::{Admin, Verdict, judge_consumer_error};
 use crate::client::cluster::Cluster;
 use crate::client::consumer::check_name;
@@ -43,7 +44,7 @@ pub struct ConsumerStatus {
     /// Time since the oldest event was written that it still has to handle: only of its own topics, and not its outputs. Zero: no
     /// event waits. `None`: not known, for example because a program of release 0.3.0 has opened it last.
     pub time_waiting: Option<Duration>,
-    /// Number of unread events that retention has deleted. If there are any, the consumer gets no more events until it is
+    /// Number of unread events that retention has deleted, without those that the consumer passes. It stops at them until it is
     /// [reset](Cluster::reset_consumer).
     pub deleted_unread: u64,
     /// How often the event at `position` was started and not finished, as far as it is stored.
@@ -207,32 +208,11 @@ impl Cluster {
         Ok(all)
     }
 
-    /// Lets a consumer continue somewhere else, and returns the offset. A program that uses it gets an error, and must open it again.
-    /// The name can also be that of one partition, such as `mailer*7`.
-    ///
-    /// # Errors
-    /// No consumer has this name, the log doesn't have that offset, or there is no leader in time. Then only some partitions of a
-    /// shared consumer may have moved, so repeat the call.
-    pub fn reset_consumer(&self, name: &str, to: StartAt) -> Result<u64, Error> {
-        check_name(consumer_of(name))?;
-        let mut admin = Admin::new(self)?;
-        let names = admin.stored_names(name)?;
-        let reader = ("", names.first().map_or(name, String::as_str));
-        let offset = match to {
-            StartAt::Offset(offset) => self.check_offset(offset, reader)?,
-            // A subscriber's node may not know the latest events.
-            StartAt::Latest => self.last_offset()?.unwrap_or(0) + 1,
-            // Not every client may subscribe to all topics.
-            StartAt::Earliest => self.first_offset_for(reader)?,
-            StartAt::Position(_) => self.subscribe(to, "")?.position().offset,
-        };
-        names.iter().try_fold(offset, |_, name| Ok(admin.open_consumer(name, Offset(offset))?.position.0))
-    }
-
-    /// A consumer can continue at each event that is kept, and at the next one. Beyond that, it would leave out new events. The
-    /// leader decides, because other nodes can be behind.
-    pub(in super::super) fn check_offset(&self, offset: u64, reader: (&str, &str)) -> Result<u64, Error> {
-        let (asked, first_offset) = (offset.max(1), self.first_offset_for(reader)?);
+    /// A consumer can start at each event from which on it can read without passing any, and at the next one. Beyond that, it would
+    /// leave out new events. The leader decides, because other nodes can be behind.
+    pub(in super::super) fn check_offset(&self, offset: u64, reader: Reader<'_>) -> Result<u64, Error> {
+        let asked = offset.max(1);
+        let first_offset = self.find_intact(reader, asked)?;
         let last_offset = self.last_offset()?.unwrap_or(0);
         if asked < first_offset {
             Err(Error::Trimmed { asked, first_offset })
@@ -240,6 +220,37 @@ impl Cluster {
             Err(Error::OffsetBeyondEnd { offset, last_offset })
         } else {
             Ok(asked)
+        }
+    }
+
+    /// The first offset from this one on at which a reader can start who passes nothing.
+    pub(in super::super) fn find_intact(&self, reader: Reader<'_>, offset: u64) -> Result<u64, Error> {
+        match Admin::new(self)?.find_stored(reader, Offset(offset.min(COUNTER_MAX)), 0)? {
+            Some(answer) => Ok(answer.intact_from.0),
+            None => Ok(self.first_offset_for(reader)?.max(offset)),
+        }
+    }
+
+    /// The consumers and partitions that may read a topic, with their positions. With a leader of release 0.4, these are all.
+    #[cfg(feature = "cli")]
+    pub(crate) fn find_consumers_of(&self, topic: &str) -> Result<Vec<ConsumerStatus>, Error> {
+        let mut admin = Admin::new(self)?;
+        let mut all: Vec<ConsumerStatus> = Vec::new();
+        loop {
+            let after = all.last().map_or("", |last| &last.name);
+            let question = crate::protocol::archive::ArchiveQuestion::Consumers { topic, after };
+            let asked = admin.ask(
+                |request_id, _| ClientMessage::AskArchive { request_id, question },
+                |answer| judge_rows(after, answer),
+            );
+            let page = match asked {
+                Err(Error::NeedsUpgrade { .. }) => admin.list_consumers(after)?,
+                page => page?,
+            };
+            if page.is_empty() {
+                return Ok(all);
+            }
+            all.extend(page);
         }
     }
 
@@ -356,7 +367,7 @@ impl Admin {
     }
 
     /// The names of a shared consumer's partitions. For others, only this name.
-    pub(super) fn stored_names(&mut self, name: &str) -> Result<Vec<String>, Error> {
+    pub(in super::super) fn stored_names(&mut self, name: &str) -> Result<Vec<String>, Error> {
         let names: Vec<_> = self.partitions_of(name)?.into_iter().map(|row| row.name).collect();
         Ok(if names.is_empty() { vec![name.to_owned()] } else { names })
     }
@@ -394,7 +405,11 @@ impl Admin {
     }
 
     /// Lets an existing consumer continue at this position. Its program must open it again.
-    fn open_consumer(&mut self, name: &str, reset_to: Offset) -> Result<ConsumerOpened, Error> {
+    pub(in super::super) fn open_consumer(
+        &mut self,
+        name: &str,
+        reset_to: Offset,
+    ) -> Result<ConsumerOpened, Error> {
         self.ask(
             |request_id, _| ClientMessage::OpenConsumer { request_id, name, reset_to },
             |answer| match answer {

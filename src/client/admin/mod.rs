@@ -21,7 +21,9 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
 use crate::client::cluster::notice::Notice;
 use crate::client::requests::question::Question;
-use crate::entry::{ARCHIVE_SINCE, CONSUMERS_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE};
+use crate::entry::{
+    ARCHIVE_SINCE, CONSUMERS_SINCE, HISTORY_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE,
+};
 use crate::protocol::archive::ArchiveQuestion;
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, ClientHelloAccept, ClientMessage, CommitAnswer, Leader, MembersAnswer,
@@ -29,8 +31,8 @@ use crate::protocol::client::{
 };
 use crate::protocol::frame::{
     FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3, FEATURE_CLUSTER_VERSION_6,
-    FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8, FEATURE_CONSUMER_DETAILS, FEATURE_FILTERS,
-    FEATURE_TOPICS, FEATURE_WORKERS,
+    FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8, FEATURE_CLUSTER_VERSION_9,
+    FEATURE_CONSUMER_DETAILS, FEATURE_FILTERS, FEATURE_STORED, FEATURE_TOPICS, FEATURE_WORKERS,
 };
 
 const INBOX_BYTES: usize = 32 << 10;
@@ -359,6 +361,12 @@ fn check_features(links: &Links, link: LinkRef, message: &ClientMessage<'_>) -> 
             ClientMessage::AskArchive { .. } | ClientMessage::ChangeArchive { .. },
         ) => explain_old_node("kept topics", ARCHIVE_SINCE, node),
         (FEATURE_CLUSTER_VERSION_8, _) => explain_old_node("standby nodes", STANDBYS_SINCE, node),
+        (FEATURE_CLUSTER_VERSION_9, _) => {
+            explain_old_node("consumers that pass missing events", HISTORY_SINCE, node)
+        }
+        (FEATURE_STORED, _) => {
+            format!("this question about the archive needs a newer release on node {node}; upgrade it")
+        }
         (FEATURE_TOPICS, _) => format!("a list of topics needs a newer release on node {node}; upgrade it"),
         _ => return Err(Error::OldClusterVersion),
     };
@@ -380,6 +388,14 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
         ClientMessage::FindWaiting { .. } | ClientMessage::SetIdsMax { .. } => FEATURE_CLUSTER_VERSION_6,
         ClientMessage::ReadTable { read, .. } if read.kind == ReadKind::Timers => FEATURE_CLUSTER_VERSION_8,
         ClientMessage::ReadTable { .. } => FEATURE_CLUSTER_VERSION_7,
+        ClientMessage::PlaceConsumer { .. } => FEATURE_CLUSTER_VERSION_9,
+        ClientMessage::AskArchive {
+            question:
+                ArchiveQuestion::Stored { .. }
+                | ArchiveQuestion::Passing { .. }
+                | ArchiveQuestion::Consumers { .. },
+            ..
+        } => FEATURE_STORED,
         ClientMessage::AddStandby { .. }
         | ClientMessage::AskArchive { .. }
         | ClientMessage::ChangeArchive { .. } => FEATURE_CLUSTER_VERSION_8,
@@ -436,6 +452,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::Assignment(_)
         | ServerMessage::PublishError(_)
         | ServerMessage::Subscribed { .. }
+        | ServerMessage::Stored { .. }
         | ServerMessage::Entries(_)
         | ServerMessage::Events(_)
         | ServerMessage::Progress { .. }

@@ -1,9 +1,10 @@
 //! Which event was written at a time.
 
 use std::sync::Once;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::units::utc_text;
+use crate::client::admin::archive::Reader;
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::cluster::check::{CHECK_INTERVAL, Check};
@@ -63,29 +64,17 @@ impl Cluster {
     /// The same for a reader of these filters. It also finds the events of kept topics in the archive.
     ///
     /// # Errors
-    /// [`TimeTrimmed`](Error::TimeTrimmed) has the oldest offset that such a reader can get.
+    /// [`TimeTrimmed`](Error::TimeTrimmed) has the oldest offset from which on no event of these filters is missing.
     pub fn offset_since_in(&self, filters: &[&str], time: SystemTime) -> Result<u64, Error> {
-        self.reach_back(time, self.wait_for_time(time)?, (Filter::parse(filters)?.text(), ""))
+        self.offset_since_of(Reader::Filter(Filter::parse(filters)?.text()), time)
     }
 
-    /// The same for the filter of a consumer.
-    #[doc(hidden)]
-    pub fn offset_since_for(&self, consumer: &str, time: SystemTime) -> Result<u64, Error> {
-        let stored = Admin::new(self)?.stored_names(consumer)?;
-        self.reach_back(
-            time,
-            self.wait_for_time(time)?,
-            ("", stored.first().map_or(consumer, String::as_str)),
-        )
-    }
-
-    /// The first event from `time` on for a filter or a consumer. `offset` is the first one in the log.
-    pub(crate) fn reach_back(
+    pub(in super::super) fn offset_since_of(
         &self,
+        reader: Reader<'_>,
         time: SystemTime,
-        offset: u64,
-        reader: (&str, &str),
     ) -> Result<u64, Error> {
+        let offset = self.wait_for_time(time)?;
         let checked = self.check_kept(time, offset);
         let Err(Error::TimeTrimmed { first_offset, .. }) = checked else { return checked.map(|()| offset) };
         match Admin::new(self)?.find_in_archive(reader, unix_ns(time))? {
@@ -97,16 +86,20 @@ impl Cluster {
         }
     }
 
+    /// The same for the filter of a consumer.
+    #[doc(hidden)]
+    pub fn offset_since_for(&self, consumer: &str, time: SystemTime) -> Result<u64, Error> {
+        let names = Admin::new(self)?.stored_names(consumer)?;
+        self.offset_since_of(Reader::Consumer(&names[0]), time)
+    }
+
     /// Turns [`TimeTrimmed`](Error::TimeTrimmed) into a warning, and the oldest offset.
     #[doc(hidden)]
     pub fn start_anyway(found: Result<u64, Error>) -> Result<u64, Error> {
         let Err(Error::TimeTrimmed { time, first_offset }) = found else { return found };
         // This time asks for the oldest event.
         if time != UNIX_EPOCH {
-            warn(format_args!(
-                "warning: the log doesn't reach back to {}: retention has deleted the events before offset {first_offset}",
-                utc_text(time)
-            ));
+            warn(format_args!("warning: {}", explain_deleted_time(time, first_offset)));
         }
         Ok(first_offset)
     }
@@ -144,8 +137,8 @@ impl Cluster {
         }
     }
 
-    /// The oldest event that a reader of this filter, or this consumer, can get.
-    pub(in super::super) fn first_offset_for(&self, reader: (&str, &str)) -> Result<u64, Error> {
+    /// The oldest event from which on none is missing for this reader.
+    pub(in super::super) fn first_offset_for(&self, reader: Reader<'_>) -> Result<u64, Error> {
         let log_start = self.first_offset()?;
         let archived = if log_start > 1 { Admin::new(self)?.find_in_archive(reader, 0)? } else { None };
         Ok(archived.map_or(log_start, |(offset, _)| offset))
@@ -231,43 +224,9 @@ pub(in super::super) fn judge_offset<T>(
     }
 }
 
-/// Events that were written at this time or later aren't printed.
-pub(crate) struct EndTime {
-    time: SystemTime,
-    /// The leader's clock decides. It can be behind this one.
-    ask_at: Instant,
-}
-
-impl EndTime {
-    pub fn new(time: SystemTime) -> Self {
-        Self { time, ask_at: Instant::now() }
-    }
-
-    pub fn is_before(&self, written: SystemTime) -> bool {
-        written >= self.time
-    }
-
-    /// The last offset before the time, once no event can be added there.
-    pub fn find_last(&mut self, cluster: &Cluster) -> Result<Option<u64>, Error> {
-        if !self.pause().is_zero() {
-            return Ok(None);
-        }
-        match cluster.window_end(self.time)? {
-            WindowEnd::At(offset) => Ok(Some(offset - 1)),
-            WindowEnd::In(wait) => {
-                self.ask_after(wait);
-                Ok(None)
-            }
-        }
-    }
-
-    pub fn ask_after(&mut self, pause: Duration) {
-        self.ask_at = Instant::now() + pause;
-    }
-
-    /// Until the leader is to be asked.
-    pub fn pause(&self) -> Duration {
-        let left = self.time.duration_since(SystemTime::now()).unwrap_or_default();
-        left.max(self.ask_at.saturating_duration_since(Instant::now()))
-    }
+pub(in super::super) fn explain_deleted_time(time: SystemTime, first_offset: u64) -> String {
+    format!(
+        "the log doesn't reach back to {}: retention has deleted the events before offset {first_offset}",
+        utc_text(time)
+    )
 }

@@ -7,7 +7,7 @@ use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::subscriber::filter::Filter;
-use crate::entry::{TopicCounts, TopicRow};
+use crate::entry::{Span, TopicCounts, TopicRow};
 use crate::protocol::client::{ClientMessage, Purpose, RequestErrorCode, ServerMessage};
 
 /// The events of a topic that the log and the archive keep.
@@ -69,9 +69,15 @@ impl Cluster {
         offset: Offset,
         log_start: Offset,
     ) -> Option<u64> {
-        let (counts, first) = self.count_topics(filter, offset, log_start).ok()?;
-        let events = counts.into_rows().iter().fold(0, |sum: u64, (_, row)| sum.saturating_add(row.events));
-        (first == offset).then_some(events.min(log_start.0 - offset.0))
+        let rows = self.list_deleted(filter, Span::new(offset, log_start))?;
+        let events = rows.iter().fold(0, |sum: u64, (_, row)| sum.saturating_add(row.events));
+        Some(events.min(log_start.0 - offset.0))
+    }
+
+    /// The matching topics of the deleted events in a span. A row can include later events. `None`: the node can't say.
+    pub(crate) fn list_deleted(&self, filter: &str, span: Span) -> Option<Vec<(Box<str>, TopicRow)>> {
+        let (counts, first) = self.count_topics(filter, span.first, span.next).ok()?;
+        (first == span.first).then(|| counts.into_rows())
     }
 
     /// When the event before `log_start` was written. `None`: the node has no topic list for it.

@@ -9,14 +9,16 @@ use super::readers::Readers;
 use super::worker::Worker;
 use crate::base::ids::Offset;
 use crate::client::admin::Admin;
+use crate::client::admin::archive::Reader;
 use crate::client::cluster::Cluster;
 use crate::client::consumer::standby::Standby;
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
+use crate::client::read::{Read, ReadFrom, explain_skip, log_warnings};
 use crate::client::subscriber::filter::Filter;
 use crate::client::subscriber::{StartAt, Subscriber};
 use crate::client::table::{State, Table};
-use crate::entry::{PARTITIONS, validate_topic};
+use crate::entry::{PARTITIONS, Passing, partition_name, validate_topic};
 
 impl Cluster {
     /// Opens a consumer: a reader whose position the cluster stores. A new one starts at `start`, a known one continues where it
@@ -64,7 +66,7 @@ impl Cluster {
     /// # Errors
     /// The same.
     pub fn consumer_of(&self, name: &str, start: StartAt, filters: &[&str]) -> Result<Consumer, Error> {
-        open(self, (name, false), start, filters, "")
+        self.open_consumer(name, false, &Read::new(filters, ReadFrom::At(start)))
     }
 
     /// Like [`shared_consumer`](Self::shared_consumer), with [several filters](Self::subscribe_to).
@@ -77,7 +79,16 @@ impl Cluster {
         start: StartAt,
         filters: &[&str],
     ) -> Result<Consumer, Error> {
-        open(self, (name, true), start, filters, "")
+        self.open_consumer(name, true, &Read::new(filters, ReadFrom::At(start)))
+    }
+
+    /// Opens a consumer, for each door. A new one starts as [`open_read`](Self::open_read) does. A consumer has no end.
+    ///
+    /// # Errors
+    /// As for [`shared_consumer`](Self::shared_consumer).
+    #[doc(hidden)]
+    pub fn open_consumer(&self, name: &str, is_shared: bool, read: &Read<'_>) -> Result<Consumer, Error> {
+        open(self, &Wanted { name, is_shared, read, table: "" })
     }
 }
 
@@ -99,7 +110,7 @@ impl Table {
     /// # Errors
     /// As for `consumer_of`.
     pub fn consumer(&self, name: &str, start: StartAt, filters: &[&str]) -> Result<Consumer, Error> {
-        open(self.cluster(), (name, false), start, filters, self.name())
+        self.open_consumer(name, false, &Read::new(filters, ReadFrom::At(start)))
     }
 
     /// The same for [`Cluster::shared_consumer_of`]. Each key that an event uses must be the event's own key, or that and `|` and
@@ -108,7 +119,16 @@ impl Table {
     /// # Errors
     /// As for `shared_consumer_of`.
     pub fn shared_consumer(&self, name: &str, start: StartAt, filters: &[&str]) -> Result<Consumer, Error> {
-        open(self.cluster(), (name, true), start, filters, self.name())
+        self.open_consumer(name, true, &Read::new(filters, ReadFrom::At(start)))
+    }
+
+    /// The same for [`Cluster::open_consumer`].
+    ///
+    /// # Errors
+    /// As for `shared_consumer_of`.
+    #[doc(hidden)]
+    pub fn open_consumer(&self, name: &str, is_shared: bool, read: &Read<'_>) -> Result<Consumer, Error> {
+        open(self.cluster(), &Wanted { name, is_shared, read, table: self.name() })
     }
 }
 
@@ -130,53 +150,82 @@ pub(in super::super) fn check_name(name: &str) -> Result<(), Error> {
     })
 }
 
-/// `table` has its state, or is empty.
-fn open(
-    cluster: &Cluster,
-    (name, is_shared): (&str, bool),
-    start: StartAt,
-    filters: &[&str],
-    table: &str,
-) -> Result<Consumer, Error> {
+/// The consumer that a program asks for.
+struct Wanted<'a> {
+    name: &'a str,
+    is_shared: bool,
+    read: &'a Read<'a>,
+    /// The table with its state, or empty.
+    table: &'a str,
+}
+
+fn open(cluster: &Cluster, wanted: &Wanted<'_>) -> Result<Consumer, Error> {
+    let name = wanted.name;
     check_name(name)?;
-    let filter = Filter::parse(filters)?;
+    let filter = Filter::parse(wanted.read.filters)?;
     if filter.names(&dead_letter_topic(name)) {
         warn(format_args!(
             "consumer '{name}' doesn't receive its own dead letters; use another name to read them"
         ));
     }
-    cluster.retry("consumer", name, || open_once(cluster, (name, is_shared), start, &filter, table))
+    cluster.retry("consumer", name, || open_once(cluster, wanted, &filter))
 }
 
-fn open_once(
+/// Subscribes where the partitions without a position begin. If they pass missing events there, the cluster stores that now.
+fn begin_new(
     cluster: &Cluster,
-    (name, is_shared): (&str, bool),
-    wanted: StartAt,
+    admin: &mut Admin,
+    wanted: &Wanted<'_>,
     filter: &Filter,
-    table: &str,
-) -> Result<Consumer, Error> {
+    from: ReadFrom,
+) -> Result<Subscriber, Error> {
+    // Before the name is opened. So if the start or the filter is refused, the name stays as it is.
+    if let ReadFrom::At(StartAt::Offset(offset)) = from {
+        cluster.check_offset(offset, Reader::Filter(filter.text()))?;
+    }
+    let subscriber = cluster.open_start(filter, from, wanted.read.is_strict)?.into_subscriber();
+    let position = Offset(subscriber.position().offset);
+    let passing = subscriber.passing();
+    if passing.is_none() {
+        return Ok(subscriber);
+    }
+    let mut place = |name: &str| admin.place_consumer(name, position, passing, true).map(drop);
+    let placed = match wanted.is_shared {
+        true => (0..PARTITIONS).try_for_each(|partition| place(&partition_name(wanted.name, partition))),
+        false => place(wanted.name),
+    };
+    match placed {
+        Err(Error::NeedsUpgrade { text }) => {
+            log_warnings(&[explain_skip(position.0, passing, &text)]);
+            Subscriber::open(cluster, StartAt::Offset(passing.before.0), filter.clone(), None)
+        }
+        placed => placed.map(|()| subscriber),
+    }
+}
+
+fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<Consumer, Error> {
+    let Wanted { name, is_shared, table, .. } = *wanted;
     let state = (!table.is_empty()).then(|| State::open(cluster, (name, is_shared), table)).transpose()?;
     let mut admin = Admin::new(cluster)?;
-    let start = find_start(&mut admin, name, is_shared, wanted)?;
-    if start == Some(wanted)
-        && wanted != StartAt::Latest
-        && state.as_ref().is_some_and(|(_, has_rows)| *has_rows)
-    {
+    let start = find_start(&mut admin, name, is_shared, wanted.read.from)?;
+    let reads_old_events = start == Some(wanted.read.from) && start != Some(ReadFrom::At(StartAt::Latest));
+    if reads_old_events && state.as_ref().is_some_and(|(_, has_rows)| *has_rows) {
         warn(format_args!(
             "warning: the consumer '{name}' is new and reads old events, but its state '{table}' has rows already; if these include \
              those events, they count twice. Then use a new table, or start at the latest event"
         ));
     }
-    // Before the name is opened. So if the start or the filter is refused, the name stays as it is.
-    if let Some(StartAt::Offset(offset)) = start {
-        cluster.check_offset(offset, (filter.text(), ""))?;
-    }
-    let mut list = vec![Subscriber::open(cluster, start.unwrap_or(StartAt::Latest), filter.clone())?];
+    let mut list = vec![match start {
+        Some(from) => begin_new(cluster, &mut admin, wanted, filter, from)?,
+        None => Subscriber::open(cluster, StartAt::Latest, filter.clone(), None)?,
+    }];
     if start.is_none() {
         list[0].forget_passed();
     }
     let position = list[0].position();
-    if start == Some(StartAt::Earliest) && position.offset > 1 {
+    // Before that offset, it gets only the kept tables.
+    let first_complete = position.offset.max(list[0].passing().before.0);
+    if start == Some(ReadFrom::At(StartAt::Earliest)) && first_complete > 1 {
         cluster.warn_of_deleted_rows(name, |other| other != table && filter.matches(other));
     }
     let expected = Cluster { cluster_id: Some(position.cluster_id), ..cluster.clone() };
@@ -213,8 +262,8 @@ fn find_start(
     admin: &mut Admin,
     name: &str,
     is_shared: bool,
-    start: StartAt,
-) -> Result<Option<StartAt>, Error> {
+    start: ReadFrom,
+) -> Result<Option<ReadFrom>, Error> {
     let position = admin.position_of(name)?;
     if !is_shared {
         return Ok(position.is_none().then_some(start));
@@ -225,7 +274,13 @@ fn find_start(
         )));
     }
     let positions = admin.positions_of(name)?;
+    if positions.len() >= PARTITIONS {
+        return Ok(None);
+    }
+    let Some(first) = positions.into_iter().min().map(StartAt::Offset) else { return Ok(Some(start)) };
     // An earlier worker has stored only some.
-    let start = positions.iter().min().map_or(start, |first| StartAt::Offset(*first));
-    Ok((positions.len() < PARTITIONS).then_some(start))
+    Ok(Some(match admin.find_passing(name, u64::MAX)? {
+        Passing::NONE => ReadFrom::At(first),
+        passing => ReadFrom::Passing(first, passing),
+    }))
 }

@@ -8,7 +8,7 @@ use crate::base::ids::Offset;
 use crate::client::error::Error;
 use crate::client::subscriber::{KeptEvent, Passed, StoredEvent, Subscriber};
 use crate::client::wait::sealed::Wait;
-use crate::entry::partition_of;
+use crate::entry::{Passing, partition_of};
 
 /// The next event of a partition.
 #[derive(Clone, Copy)]
@@ -39,11 +39,13 @@ pub(super) struct Readers {
     first: usize,
     /// Unread events are deleted. The leader has not confirmed the positions since then.
     gap: Option<Error>,
+    /// What the leader has allowed the readers to pass, since a partition was last opened.
+    passing: Passing,
 }
 
 impl Readers {
     pub const fn new(list: Vec<Subscriber>) -> Self {
-        Self { list, kept: BTreeMap::new(), first: FRONT, gap: None }
+        Self { list, kept: BTreeMap::new(), first: FRONT, gap: None, passing: Passing::NONE }
     }
 
     pub fn front(&self) -> &Subscriber {
@@ -187,6 +189,12 @@ impl Readers {
     pub fn note_gap(&mut self, error: Error, partitions: &mut Partitions) {
         self.gap = Some(error);
         self.pause(partitions);
+    }
+
+    /// From their next subscriptions on, the readers pass these missing events. False: they have done that before.
+    pub fn set_passing(&mut self, passing: Passing) -> bool {
+        self.list.iter_mut().for_each(|reader| reader.set_passing(passing));
+        std::mem::replace(&mut self.passing, passing) != passing
     }
 
     pub const fn has_gap(&self) -> bool {

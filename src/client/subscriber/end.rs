@@ -1,9 +1,9 @@
 //! Where a subscriber ends.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use super::Subscriber;
-use crate::client::admin::times::EndTime;
+use crate::client::end::End;
 use crate::client::error::Error;
 
 /// Without a leader, a subscriber continues to read after this long.
@@ -24,49 +24,54 @@ impl Subscriber {
     /// # Ok::<(), tercet::Error>(())
     /// ```
     pub fn end_before(&mut self, offset: u64) {
-        self.end = self.end.min(offset);
+        self.end.limit_to_offset(offset);
     }
 
-    pub(in super::super) const fn remove_end(&mut self) {
-        self.end = u64::MAX;
+    /// Removes its end, and returns that.
+    pub(crate) const fn take_end(&mut self) -> End {
+        std::mem::replace(&mut self.end, End::NEVER)
+    }
+
+    pub(crate) const fn end_mut(&mut self) -> &mut End {
+        &mut self.end
     }
 
     /// Ends before the first event that is written at this time or later. The leader's clock decides, so that needs a leader.
     pub fn end_before_time(&mut self, time: SystemTime) {
-        self.end_time = Some(EndTime::new(time));
+        self.end.limit_to_time(time);
     }
 
     /// Whether it has returned all events before its end.
     #[must_use]
     pub fn has_ended(&self) -> bool {
-        self.feed.position.is_some_and(|position| position.0 >= self.end)
+        self.feed.position.is_some_and(|position| self.end.is_reached(position.0))
     }
 
     /// Moves to the next event before the end. False: none has arrived.
     pub(super) fn has_event_before_end(&mut self) -> Result<bool, Error> {
         let has_event = self.has_event()?;
-        if let Some(end) = &self.end_time
-            && let Some(event) = self.feed.event().filter(|_| has_event)
-            && end.is_before(UNIX_EPOCH + Duration::from_nanos(event.written_unix_ns))
+        if has_event
+            && self.end.has_time()
+            && let Some(event) = self.feed.event()
         {
-            (self.end, self.end_time) = (self.end.min(event.offset), None);
+            self.end.note_event(event.offset, event.written_unix_ns);
         }
         Ok(has_event && !self.has_ended())
     }
 
     /// Asks the leader for the offset of the end, if its time has come.
     pub(super) fn find_end(&mut self) -> Result<(), Error> {
-        let Some(end) = self.end_time.as_mut().filter(|end| end.pause().is_zero()) else { return Ok(()) };
-        match end.find_last(&self.cluster.clone().with_timeout(LEADER_TIMEOUT)) {
-            Ok(Some(last)) => (self.end, self.end_time) = (self.end.min(last + 1), None),
-            Ok(None) => {}
-            Err(error) if error.is_temporary() => end.ask_after(LEADER_TIMEOUT),
-            Err(error) => return Err(error),
+        if !self.until_end_time().is_zero() {
+            return Ok(());
+        }
+        match self.end.ask_leader(&self.cluster.clone().with_timeout(LEADER_TIMEOUT)) {
+            Err(error) if error.is_temporary() => self.end.ask_after(LEADER_TIMEOUT),
+            asked => asked?,
         }
         Ok(())
     }
 
     pub(super) fn until_end_time(&self) -> Duration {
-        self.end_time.as_ref().map_or(Duration::MAX, EndTime::pause)
+        self.end.until_question().unwrap_or(Duration::MAX)
     }
 }

@@ -1,6 +1,7 @@
 //! The subscription: its position, what was verified, and the entries that wait for the caller.
 //!
-//! Invariant: every event below `position` was returned or doesn't match the filter, and no event from there on was. A new
+//! Invariant: every event below `position` was returned, doesn't match the filter, or is missing and may be passed, and no
+//! event from there on was returned. A new
 //! subscription from `position`, at any node, leaves nothing out and repeats nothing.
 
 use std::collections::BTreeMap;
@@ -11,12 +12,16 @@ use crate::base::ids::{EntryId, LogIndex, Offset, ProducerId};
 use crate::client::error::Error;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
 use crate::client::subscriber::filter::Filter;
-use crate::entry::{AttributesView, EntryKind, EntryView, EventView, next_checked, split_partition};
+use crate::entry::{
+    AttributesView, EntryKind, EntryView, EventView, Passing, Stored, next_checked, split_partition,
+};
 use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, Entries, EventRun, Events, ServerMessage, Subscribe, SubscribeFrom,
     SubscriptionError, SubscriptionErrorCode,
 };
-use crate::protocol::frame::{FEATURE_FILTERS, FEATURE_KEY_PREFIX, FEATURE_TERMS};
+use crate::protocol::frame::{
+    FEATURE_CLUSTER_VERSION_8, FEATURE_FILTERS, FEATURE_KEY_PREFIX, FEATURE_STORED, FEATURE_TERMS,
+};
 
 /// Entry bytes that the node can send before the caller takes them.
 const CREDIT_BYTES: u32 = 4 << 20;
@@ -154,6 +159,10 @@ pub(super) struct Feed {
     pub(super) excluded: Option<(String, Option<ProducerId>)>,
     /// Where the first connection starts.
     from: SubscribeFrom,
+    /// The missing events that it passes. `None`: those of `stored`.
+    pub(super) passing: Option<Passing>,
+    /// What the first node has said, for a start at the earliest event.
+    pub(super) stored: Option<Stored>,
     /// The next offset, once the first node has reported it.
     pub(super) position: Option<Offset>,
     /// Offset of the last event that the node has committed.
@@ -195,6 +204,8 @@ impl Feed {
             filter,
             excluded: None,
             from,
+            passing: None,
+            stored: None,
             position: None,
             last_offset: Offset::ZERO,
             link: None,
@@ -233,11 +244,22 @@ impl Feed {
         }
     }
 
+    /// The missing events that it still passes.
+    pub(super) fn passing(&self) -> Passing {
+        let of_node =
+            self.stored.as_ref().filter(|_| !self.filter.matches_all()).map(|stored| stored.passing);
+        let is_ahead = |passing: &Passing| self.position.is_none_or(|position| position < passing.before);
+        self.passing.or(of_node).filter(is_ahead).unwrap_or(Passing::NONE)
+    }
+
     fn subscribe(&mut self, links: &mut Links, link: LinkRef) {
         self.subscription = self.subscription.wrapping_add(1);
         self.drop_frame();
         (self.owed_bytes, self.may_start_before, self.is_subscribed) = (0, true, false);
         self.terms.clear();
+        if self.position.is_none() {
+            self.stored = None;
+        }
         if links.credit_of(link).features & FEATURE_TERMS != 0 {
             links.send(link, &ClientMessage::ListTerms { request_id: 0 });
         }
@@ -247,10 +269,17 @@ impl Feed {
             credit_bytes: self.credit_bytes,
             filter: if self.filters_alone(links, link) { "" } else { self.filter.text() },
         };
+        let has_feature = |feature: u64| links.credit_of(link).features & feature != 0;
+        let asks_for_stored = request.from == SubscribeFrom::Earliest && self.passing.is_none();
+        let passing = self.passing();
         let prefix = &self.filter.key_prefix;
-        let message = match !prefix.is_empty() && links.credit_of(link).features & FEATURE_KEY_PREFIX != 0 {
-            true => ClientMessage::SubscribeKeys { subscribe: request, prefix },
-            false => ClientMessage::Subscribe(request),
+        // An older node passes nothing, so it reports a missing event. Then the next node is tried.
+        let message = if !prefix.is_empty() && has_feature(FEATURE_KEY_PREFIX) {
+            ClientMessage::SubscribeKeys { subscribe: request, prefix }
+        } else if (asks_for_stored || !passing.is_none()) && has_feature(FEATURE_STORED) {
+            ClientMessage::SubscribeStored { subscribe: request, passing }
+        } else {
+            ClientMessage::Subscribe(request)
         };
         links.send(link, &message);
         links.set_silence_limit(link, Some(SILENCE_LIMIT_NS));
@@ -485,11 +514,13 @@ impl Feed {
     }
 
     /// The node has examined everything up to this entry and its `last_offset`, and has sent what matches.
-    fn on_progress(&mut self, index: LogIndex, last_offset: Offset) {
+    fn on_progress(&mut self, index: LogIndex, last_offset: Offset, has_archive: bool) {
         // While a node reads old entries, it has committed more than it reports here.
         self.last_offset = self.last_offset.max(last_offset);
         let next = last_offset.next();
-        if self.position.is_some_and(|position| position < next) && !self.filter.matches_all() {
+        // Even a reader of all topics gets no event that the archive has erased.
+        let may_skip = has_archive || !self.filter.matches_all();
+        if self.position.is_some_and(|position| position < next) && may_skip {
             self.position = Some(next);
             self.passed.note_index(&self.terms, index, last_offset);
         }
@@ -619,7 +650,11 @@ impl Handler for Feed {
                 return Ok(Flow::Keep);
             }
             ServerMessage::Progress { subscription, commit_index, last_offset } if is_own(*subscription) => {
-                self.on_progress(*commit_index, *last_offset);
+                let has_archive = links.credit_of(link).features & FEATURE_CLUSTER_VERSION_8 != 0;
+                self.on_progress(*commit_index, *last_offset, has_archive);
+            }
+            ServerMessage::Stored { subscription, stored } if is_own(*subscription) => {
+                self.stored = Some(Stored::clone(stored));
             }
             ServerMessage::Terms { terms, .. } if self.link == Some(link) => {
                 self.on_terms(links, link, terms)?

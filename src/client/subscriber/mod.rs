@@ -18,18 +18,20 @@ pub(super) use self::feed::KeptEvent;
 pub use self::feed::StoredEvent;
 pub(super) use self::passed::Passed;
 use super::cluster::Cluster;
+use super::end::End;
 use super::error::Error;
 use super::links::{LinkRef, Links, Waker};
 use super::system::ns;
 use super::wait::{Client, sealed::Wait};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{COUNTER_MAX, Offset, ProducerId};
-use crate::client::admin::times::EndTime;
 use crate::client::cluster::notice::Notice;
 use crate::client::consumer::standby::OutputWatch;
 use crate::client::subscriber::filter::Filter;
 use crate::client::subscriber::position::Position;
+use crate::entry::{Passing, Stored};
 use crate::protocol::client::{Purpose, SubscribeFrom};
+use crate::protocol::frame::FEATURE_CLUSTER_VERSION_8;
 
 /// Space for a few frames of entries.
 const INBOX_BYTES: usize = 512 << 10;
@@ -49,7 +51,8 @@ const NEXT_SERVER_AFTER_NS: u64 = 250 * NS_PER_MS;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StartAt {
-    /// The oldest event that the cluster keeps.
+    /// The oldest stored event of the reader's topics. The reader passes the events that were deleted or given up before it began.
+    /// A reader of all topics starts at the oldest event from which on none is missing.
     Earliest,
     /// The next event to be committed.
     Latest,
@@ -89,10 +92,7 @@ pub struct Subscriber {
     /// When that was, in the time of [`Links::now_ns`].
     chosen_ns: u64,
     connected_ns: u64,
-    /// The first offset that it doesn't return.
-    end: u64,
-    /// An end whose offset isn't known yet.
-    end_time: Option<EndTime>,
+    end: End,
     /// It has no connection, and opens none.
     is_paused: bool,
     outputs: OutputWatch,
@@ -121,8 +121,7 @@ impl Subscriber {
             connected_ns: links.active_ns(),
             links,
             feed: Feed::new(filter, from),
-            end: u64::MAX,
-            end_time: None,
+            end: End::NEVER,
             is_paused: false,
             outputs: OutputWatch::default(),
         })
@@ -173,8 +172,39 @@ impl Subscriber {
         !self.is_paused && !self.feed.is_subscribed
     }
 
-    pub(super) fn open(cluster: &Cluster, start: StartAt, filter: Filter) -> Result<Self, Error> {
+    /// What the node has said of the stored events. `None`: it didn't start at the earliest event, or the node is too old.
+    pub(super) const fn stored(&self) -> Option<&Stored> {
+        self.feed.stored.as_ref()
+    }
+
+    /// Whether its node is new enough for an archive.
+    pub(super) fn may_have_archive(&self) -> bool {
+        self.feed
+            .link
+            .is_some_and(|link| self.links.credit_of(link).features & FEATURE_CLUSTER_VERSION_8 != 0)
+    }
+
+    /// The missing events that it still passes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn passing(&self) -> Passing {
+        self.feed.passing()
+    }
+
+    /// From its next subscription on, it passes these missing events.
+    pub(super) const fn set_passing(&mut self, passing: Passing) {
+        self.feed.passing = Some(passing);
+    }
+
+    /// Without `passing`, the earliest event is the first stored one, and other starts pass nothing.
+    pub(super) fn open(
+        cluster: &Cluster,
+        start: StartAt,
+        filter: Filter,
+        passing: Option<Passing>,
+    ) -> Result<Self, Error> {
         let mut subscriber = Self::new(cluster, start, filter)?;
+        subscriber.feed.passing = passing;
         let mut notice = Notice::new(cluster, cluster.timeout);
         while subscriber.feed.position.is_none() {
             if subscriber.feed.link.is_none() {
@@ -237,7 +267,10 @@ impl Subscriber {
         if timeout.is_zero()
             && let Some(link) = self.direct_link()
         {
-            self.links.read_directly(link, &mut self.feed)?;
+            let read = self.links.read_directly(link, &mut self.feed);
+            if !self.has_ended() {
+                read?;
+            }
             return self.has_event_before_end();
         }
         let started_ns = self.links.now_ns();
@@ -250,7 +283,11 @@ impl Subscriber {
             }
             // An earlier call may have noticed a wake.
             let limit = if self.links.is_woken() { Duration::ZERO } else { timeout };
-            self.turn(limit.saturating_sub(waited(&self.links)).min(self.until_end_time()))?;
+            let turned = self.turn(limit.saturating_sub(waited(&self.links)).min(self.until_end_time()));
+            // Events after the end may be missing.
+            if !self.has_ended() {
+                turned?;
+            }
             if self.has_event_before_end()? {
                 return Ok(true);
             }
@@ -262,7 +299,7 @@ impl Subscriber {
 
     /// The connection, if a direct read of it can replace a turn.
     fn direct_link(&self) -> Option<LinkRef> {
-        let is_reading = self.feed.is_subscribed && self.end_time.is_none() && !self.has_ended();
+        let is_reading = self.feed.is_subscribed && self.end.until_question().is_none() && !self.has_ended();
         self.feed
             .link
             .filter(|link| is_reading && self.links.is_live(*link) && self.links.can_read_directly())
@@ -401,35 +438,6 @@ impl Subscriber {
 }
 
 impl Cluster {
-    /// Subscribes to committed events at the first node that answers. `filter` is a topic, or a prefix that ends in
-    /// `*`; an empty one selects everything.
-    ///
-    /// # Errors
-    /// The filter is not allowed, deleted events from that offset on may have matched it, or no node answers in time.
-    pub fn subscribe(&self, from: StartAt, filter: &str) -> Result<Subscriber, Error> {
-        self.subscribe_to(from, &[filter])
-    }
-
-    /// The same for the events that match any of 1 to 32 filters, in the order of the log.
-    ///
-    /// ```no_run
-    /// # let cluster = tercet::Cluster::new("127.0.0.1:9001")?;
-    /// let subscriber = cluster.subscribe_to(tercet::StartAt::Earliest, &["fills", "orders.*"])?;
-    /// # Ok::<(), tercet::Error>(())
-    /// ```
-    ///
-    /// # Errors
-    /// The same. A node of release 0.3.0 sends all events, so there the client must be allowed to read all topics.
-    pub fn subscribe_to(&self, from: StartAt, filters: &[&str]) -> Result<Subscriber, Error> {
-        Subscriber::open(self, from, Filter::parse(filters)?)
-    }
-
-    /// Starts at the oldest event from which on none of this filter is missing. Unlike `earliest`, that can skip stored events.
-    #[cfg(feature = "cli")]
-    pub(crate) fn subscribe_after_gaps(&self, filter: &str) -> Result<Subscriber, Error> {
-        self.subscribe(StartAt::Earliest, filter)
-    }
-
     /// The subscriber can also return events with other keys.
     pub(crate) fn subscribe_to_keys(
         &self,
@@ -439,12 +447,12 @@ impl Cluster {
     ) -> Result<Subscriber, Error> {
         let mut filter = Filter::parse(&[table])?;
         filter.key_prefix = prefix.to_vec();
-        Subscriber::open(self, from, filter)
+        Subscriber::open(self, from, filter, Some(Passing::NONE))
     }
 
     /// Whether the log has events of this producer for `filter`, at `position` or later.
     pub(super) fn has_events_of(&self, producer: &str, position: u64, filter: Filter) -> Result<bool, Error> {
-        let mut later = Subscriber::open(self, StartAt::Offset(position), filter)?;
+        let mut later = Subscriber::open(self, StartAt::Offset(position), filter, None)?;
         later.end_before(self.last_offset()?.unwrap_or(0) + 1);
         while !later.has_ended() {
             if later.next(Duration::MAX)?.is_some_and(|event| event.producer == producer) {

@@ -27,12 +27,16 @@ pub struct Timer {
     pub due: DueTime,
     /// The offset of the event that has set the timer.
     pub offset: u64,
+    /// The attribute `key` of its event.
+    pub(crate) key: Option<Vec<u8>>,
 }
 
 impl Timer {
     fn of(row: Row) -> Option<Self> {
-        let topic = parse_event(&row.delayed).ok()?.0.topic.to_owned();
-        Some(Self { topic, name: row.key, body: row.value, due: row.expiry?, offset: row.offset })
+        let (event, _) = parse_event(&row.delayed).ok()?;
+        let topic = event.topic.to_owned();
+        let key = event.attributes.get(crate::entry::KEY_ATTRIBUTE).map(<[u8]>::to_vec);
+        Some(Self { topic, key, name: row.key, body: row.value, due: row.expiry?, offset: row.offset })
     }
 }
 

@@ -194,7 +194,7 @@ impl Table {
                 _ => {}
             }
         }
-        log.remove_end();
+        log.take_end();
         if !changes.is_empty() {
             pages.rows.retain(|row| !changes.contains_key(&row.key));
             pages.rows.extend(changes.into_values().flatten());

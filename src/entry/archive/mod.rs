@@ -110,6 +110,11 @@ impl ArchiveRules {
         self.rules.iter().filter(|rule| rule.covers(pattern)).map(|rule| rule.keeping.age_ns).max()
     }
 
+    /// The age for which all topics of a filter are kept, or zero.
+    pub fn find_filter_age_ns(&self, filter: &str) -> u64 {
+        split_filter(filter).map(|part| self.find_age_ns(part).unwrap_or(0)).min().unwrap_or(0)
+    }
+
     /// The shortest age of the rules that keep events before this offset.
     pub fn shortest_age_ns(&self, next: Offset) -> u64 {
         let reaching = self.rules.iter().filter(|rule| rule.keeping.first_offset < next);

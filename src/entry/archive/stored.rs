@@ -24,6 +24,10 @@ impl Passing {
     pub const NONE: Self = Self { before: Offset::ZERO, rules_index: LogIndex::ZERO };
     /// For a reader of one topic: it passes each span that is given up, whenever that happens.
     pub const LOSSES: Self = Self { before: NEVER, rules_index: LogIndex(COUNTER_MAX) };
+
+    pub const fn is_none(self) -> bool {
+        self.before.0 == 0
+    }
 }
 
 /// The stored events of a filter, from some offset on.

@@ -11,7 +11,7 @@ use super::allowed::AllowedTopics;
 use super::reset_guard::ResetGuard;
 use crate::base::ids::Offset;
 use crate::client::{Cluster, CountedPart, Error, StartAt, TopicCounter};
-use crate::entry::ArchiveRules;
+use crate::entry::{ArchiveRules, NEVER, Span};
 use crate::kafka::wire::is_valid_topic;
 
 /// Fetches update the table at most this often.
@@ -50,9 +50,22 @@ impl HighWatermarks {
         start.max(self.last_offset(topic) + 1)
     }
 
-    /// The first offset from which on the archive or the log has all events of the topic.
+    /// The first offset from which on the archive or the log has all events of the topic, except those that are given up.
     pub fn start(&self, topic: &str) -> u64 {
-        self.log_start.min(self.rules.find_start(topic, Offset::ZERO).0)
+        self.log_start.min(self.rules.keeps_topic_from(topic).0)
+    }
+
+    pub fn is_kept(&self, topic: &str) -> bool {
+        self.rules.keeps_topic_from(topic) < NEVER
+    }
+
+    /// The spans that are given up, as far as they may have had events of the topic at these offsets.
+    pub fn find_lost(&self, topic: &str, offsets: Range<u64>) -> Vec<Span> {
+        if self.rules.lost.is_empty() {
+            return Vec::new();
+        }
+        let read = Span::new(Offset(offsets.start.max(self.start(topic))), Offset(offsets.end));
+        self.rules.lost.iter().copied().filter(|lost| !lost.clip(read).is_empty()).collect()
     }
 
     /// The offset in the middle of the kept log.

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use super::account::{Account, read_error};
 use super::ends::UPDATE_INTERVAL;
-use super::{Gateway, count};
+use super::{Gateway, count, log};
 use crate::base::budget::Share;
-use crate::client::{Change, Client, Error, Permit, StartAt, StoredEvent, Subscriber};
+use crate::client::{Change, Client, Error, Permit, Read, ReadFrom, StartAt, StoredEvent, Subscriber};
+use crate::entry::Passing;
 use crate::kafka::wire::response::Fetched;
 use crate::kafka::wire::{BatchWriter, Code, Fetch, FetchFrom, Partition, PartitionId, Record};
 
@@ -172,8 +173,10 @@ impl<'a> Fetching<'a> {
             let of_last = || all.iter_mut().rev().find_map(|last| Some(last.subscriber.take()?.1));
             let Some(permit) = pool.permit_new().or_else(of_last) else { continue };
             opened += 1;
-            match account.cluster.subscribe(StartAt::Offset(cursor.position), reading.topic) {
-                Ok(subscriber) => reading.subscriber = Some((subscriber, permit)),
+            // Kafka has no error for a gap, and a client would start again at the topic's first offset.
+            let from = ReadFrom::Passing(StartAt::Offset(cursor.position), Passing::LOSSES);
+            match account.cluster.open_read(&Read::new(&[reading.topic], from)) {
+                Ok(opened) => reading.subscriber = Some((opened.subscriber, permit)),
                 Err(error) => {
                     reading.cursor = Err(read_error(&error));
                     // Each further one could wait as long.
@@ -195,6 +198,15 @@ impl<'a> Fetching<'a> {
         let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
         let watermarks = account.ends.watermarks();
         let (end, log_start) = (watermarks.end(reading.topic), watermarks.start(reading.topic));
+        let passed = asked.unsigned_abs()..quiet_until.unwrap_or(cursor.position);
+        for lost in watermarks.find_lost(reading.topic, passed) {
+            log::warn(format_args!(
+                "a client of the topic '{}' passes the offsets {} to {}, which were given up; it can lack records there",
+                log::shown(reading.topic),
+                lost.first,
+                lost.next.prev()
+            ));
+        }
         drop(watermarks);
         // Retention has moved the end, but has deleted nothing that this client has not read.
         let is_in_gap = asked < end.cast_signed() && quiet_until.unwrap_or(cursor.position) >= end;

@@ -50,11 +50,11 @@ impl Stored<'_> {
     pub fn equal(&self, cluster: &Cluster, records: &Records<'_>) -> Result<Option<bool>, Error> {
         let deadline = cluster.now() + SEARCH_MAX;
         let end = cluster.last_offset()?.unwrap_or(0) + 1;
-        let subscribe = |start| cluster.subscribe(start, self.topic);
-        let mut subscriber = match subscribe(self.offset.map_or(StartAt::Earliest, StartAt::Offset)) {
-            Err(Error::Trimmed { .. }) => subscribe(StartAt::Earliest)?,
-            opened => opened?,
-        };
+        let mut subscriber =
+            match self.offset.map(|offset| cluster.subscribe(StartAt::Offset(offset), self.topic)) {
+                None | Some(Err(Error::Trimmed { .. })) => cluster.subscribe_after_gaps(self.topic)?,
+                Some(opened) => opened?,
+            };
         subscriber.end_before(end);
         let (mut records, mut result) =
             (self.sequences.clone().zip(records.iter().map_while(Result::ok)), None);

@@ -10,7 +10,7 @@ use super::log::{shown, warn};
 use super::produce::read_only;
 use crate::base::clock::NS_PER_MS;
 use crate::client::ArchiveChange;
-use crate::client::{Error, StartAt};
+use crate::client::{Error, Read, ReadFrom, StartAt};
 use crate::entry::FOREVER_NS;
 use crate::kafka::wire::response::{Configs, Found, Metadata};
 use crate::kafka::wire::{Code, ConfigQuery, NewTopic, Partition, Refusal, is_valid_topic};
@@ -251,22 +251,28 @@ pub fn list_offsets<'a>(
 
 /// The topic's first event that the leader has written at this time or later.
 fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Error> {
-    let mut offset = account.ends.offset_at(time_ms.saturating_mul(NS_PER_MS))?;
-    if account.ends.watermarks().start(topic) < offset {
-        let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(u64::MAX / NS_PER_MS));
-        offset = match account.cluster.reach_back(time, offset, (topic, "")) {
-            Err(Error::TimeTrimmed { first_offset, .. }) => first_offset,
-            found => found?,
-        };
-    }
-    if account.ends.watermarks().last_offset(topic) < offset {
+    let in_log = account.ends.offset_at(time_ms.saturating_mul(NS_PER_MS))?;
+    let watermarks = account.ends.watermarks();
+    let may_be_archived = watermarks.start(topic) < in_log && watermarks.is_kept(topic);
+    let last_offset = watermarks.last_offset(topic);
+    drop(watermarks);
+    if last_offset < in_log && !may_be_archived {
         return Ok(Found::default());
     }
-    let mut subscriber = account.cluster.subscribe(StartAt::Offset(offset), topic)?;
-    match subscriber.next(TIMEOUT)? {
-        Some(event) => {
-            Ok(Found { offset: Some(event.offset), timestamp_ms: Some(event.timestamp_unix_ns / NS_PER_MS) })
-        }
-        None => Err(Error::NoProgress { waiting: 1, waited: TIMEOUT }),
+    let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(u64::MAX / NS_PER_MS));
+    let from = if may_be_archived { ReadFrom::Time(time) } else { ReadFrom::At(StartAt::Offset(in_log)) };
+    // Kafka has no warning for a time whose records are deleted.
+    let mut subscriber = account.cluster.open_read(&Read::new(&[topic], from))?.subscriber;
+    subscriber.end_before(last_offset + 1);
+    if let Some(event) = subscriber.next(TIMEOUT)? {
+        return Ok(Found {
+            offset: Some(event.offset),
+            timestamp_ms: Some(event.timestamp_unix_ns / NS_PER_MS),
+        });
+    }
+    if subscriber.has_ended() {
+        Ok(Found::default())
+    } else {
+        Err(Error::NoProgress { waiting: 1, waited: TIMEOUT })
     }
 }

@@ -56,7 +56,7 @@ use crate::base::ids::{EntryId, GroupId, LogIndex, NodeId, Offset};
 use crate::base::limits::{
     FILTERS_MAX, KEY_BYTES_MAX, PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX, TOPIC_BYTES_MAX,
 };
-use crate::entry::Durability;
+use crate::entry::{Durability, Passing, Stored};
 
 use super::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion};
 use super::frame::{
@@ -337,6 +337,19 @@ wire_messages! {
         /// Like `Subscribe`, for the events whose attribute `key` begins with `prefix`. They come in [`ServerMessage::Events`].
         /// Requires the feature `FEATURE_KEY_PREFIX`.
         SUBSCRIBE_KEYS => SubscribeKeys { subscribe: Subscribe<'a>, prefix: &'a [u8] as bytes(KEY_BYTES_MAX) },
+        /// Like `Subscribe`, and passes missing events. For the earliest event, the node chooses which, and first replies with
+        /// [`ServerMessage::Stored`]. Requires the feature `FEATURE_STORED`.
+        SUBSCRIBE_STORED => SubscribeStored { subscribe: Subscribe<'a>, passing: Passing },
+        /// Gives a consumer a position from which it passes missing events. Leader only. The reply is
+        /// [`ServerMessage::ConsumerOpened`]. Requires the feature `FEATURE_CLUSTER_VERSION_9`.
+        PLACE_CONSUMER => PlaceConsumer {
+            request_id: u64,
+            name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
+            position: Offset,
+            passing: Passing,
+            /// It creates the consumer, and changes none that has a position. Otherwise it resets one that exists.
+            is_new: bool,
+        },
         /// Like `AddMember`, and the learner is a standby node. Requires the feature `FEATURE_CLUSTER_VERSION_8`.
         ADD_STANDBY => AddStandby {
             request_id: u64,
@@ -508,6 +521,8 @@ wire_messages! {
         },
         /// The reply to `AskArchive`.
         ARCHIVE_REPLY => ArchiveReply { request_id: u64, answer: Box<ArchiveAnswer> },
+        /// Where a subscription from the earliest event starts, and what it passes. `Subscribed` follows.
+        STORED => Stored { subscription: u32, stored: Box<Stored> },
         /// The reply to `Topics`.
         TOPIC_ROWS => TopicRows {
             request_id: u64,
@@ -569,14 +584,14 @@ impl<'a> ClientMessage<'a> {
             Self::OpenProducer { name, .. } => (&[Publisher], Permission::OpenProducer(name)),
             Self::Publish(publish) => (&[Publisher], Permission::Publish(*publish)),
             Self::DeleteProducer { name, .. } => (&[Publisher, Control], Permission::UseProducer(name)),
-            Self::Subscribe(subscribe) | Self::SubscribeKeys { subscribe, .. } => {
-                (&[Subscriber], Permission::Read(subscribe.filter))
-            }
+            Self::Subscribe(subscribe)
+            | Self::SubscribeKeys { subscribe, .. }
+            | Self::SubscribeStored { subscribe, .. } => (&[Subscriber], Permission::Read(subscribe.filter)),
             // Its events come from a subscription.
             Self::OpenConsumer { name, .. } => (&[Publisher, Control], Permission::UseConsumer(name)),
-            Self::DeleteConsumer { name, .. } | Self::ListWorkers { name, .. } => {
-                (&[Control], Permission::UseConsumer(name))
-            }
+            Self::DeleteConsumer { name, .. }
+            | Self::PlaceConsumer { name, .. }
+            | Self::ListWorkers { name, .. } => (&[Control], Permission::UseConsumer(name)),
             Self::PublishIf { publish, .. } => (&[Publisher], Permission::PublishIf(*publish)),
             Self::ReadTable { read, .. } => match read.kind {
                 // Other tables are left out.
@@ -597,11 +612,12 @@ impl<'a> ClientMessage<'a> {
             Self::Copy { .. } | Self::AskArchive { question: ArchiveQuestion::Events { .. }, .. } => {
                 (&[Control], Permission::Read(""))
             }
-            Self::AskArchive { question: ArchiveQuestion::Start { filter, consumer, .. }, .. }
-                if consumer.is_empty() =>
-            {
-                (&[Control], Permission::Read(filter))
-            }
+            Self::AskArchive {
+                question:
+                    ArchiveQuestion::Start { filter, consumer, .. }
+                    | ArchiveQuestion::Stored { filter, consumer, .. },
+                ..
+            } if consumer.is_empty() => (&[Control], Permission::Read(filter)),
             // The node leaves out what the client may not read.
             Self::AskArchive { .. } => (&[Control], Permission::None),
             // The batcher leaves out producers of others.
@@ -634,6 +650,7 @@ impl<'a> ClientMessage<'a> {
             | Self::AddStandby { request_id, .. }
             | Self::Copy { request_id, .. }
             | Self::OpenConsumer { request_id, .. }
+            | Self::PlaceConsumer { request_id, .. }
             | Self::ListConsumers { request_id, .. }
             | Self::DeleteConsumer { request_id, .. }
             | Self::OffsetAt { request_id, .. }
@@ -658,6 +675,7 @@ impl<'a> ClientMessage<'a> {
             | Self::PublishIf { .. }
             | Self::Subscribe(_)
             | Self::SubscribeKeys { .. }
+            | Self::SubscribeStored { .. }
             | Self::SubscribeCredit { .. }
             | Self::Unsubscribe { .. }
             | Self::UseProducer { .. } => 0,

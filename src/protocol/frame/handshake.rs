@@ -60,8 +60,10 @@ pub const FEATURE_DISK_SPACE: u64 = 1 << 21;
 pub const FEATURE_KEY_PREFIX: u64 = 1 << 22;
 /// The node supports cluster version 8, which standby nodes and due times need, and its settings allow it.
 pub const FEATURE_CLUSTER_VERSION_8: u64 = 1 << 23;
-/// The node supports cluster version 9, and its settings allow it. The client knows rules of the archive with a history.
+/// The node supports cluster version 9, and its settings allow it. Clients may send it `place_consumer`.
 pub const FEATURE_CLUSTER_VERSION_9: u64 = 1 << 24;
+/// Clients may send the node `subscribe_stored`, and the questions 5 to 7 of `ask_archive`. The client knows rules with a history.
+pub const FEATURE_STORED: u64 = 1 << 25;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {
@@ -102,7 +104,8 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_DISK_SPACE
     | FEATURE_KEY_PREFIX
     | FEATURE_CLUSTER_VERSION_8
-    | FEATURE_CLUSTER_VERSION_9;
+    | FEATURE_CLUSTER_VERSION_9
+    | FEATURE_STORED;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.

@@ -9,10 +9,10 @@
 //! | `0x28-0x2a` | services and tables |
 //! | `0x2b-0x2e` | standby nodes and the archive |
 //! | `0x2f-0x3f` | reserved for nodes |
-//! | `0x40-0x57`, `0x60-0x77` | client to node |
-//! | `0x58-0x5f`, `0x78-0x7f` | reserved for clients |
-//! | `0x80-0xa6` | node to client |
-//! | `0xa7-0xbf` | reserved for replies |
+//! | `0x40-0x57`, `0x60-0x79` | client to node |
+//! | `0x58-0x5f`, `0x7a-0x7f` | reserved for clients |
+//! | `0x80-0xa7` | node to client |
+//! | `0xa8-0xbf` | reserved for replies |
 //! | `0x00`, `0xc0-0xff` | never used |
 
 macro_rules! kinds {
@@ -28,7 +28,7 @@ macro_rules! kinds {
                 $($code => $name,)*
                 0x23..=0x3f => "reserved for nodes",
                 0x58..=0x7f => "reserved for clients",
-                0xa7..=0xbf => "reserved for answers",
+                0xa8..=0xbf => "reserved for answers",
                 _ => "unknown",
             }
         }
@@ -135,6 +135,8 @@ kinds! {
     ADD_STANDBY = 0x75, "add_standby";
     ASK_ARCHIVE = 0x76, "ask_archive";
     CHANGE_ARCHIVE = 0x77, "change_archive";
+    SUBSCRIBE_STORED = 0x78, "subscribe_stored";
+    PLACE_CONSUMER = 0x79, "place_consumer";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";
@@ -171,6 +173,7 @@ kinds! {
     TERMS = 0xa4, "terms";
     WAITING = 0xa5, "waiting";
     ARCHIVE_REPLY = 0xa6, "archive_reply";
+    STORED = 0xa7, "stored";
 }
 
 #[cfg(test)]
@@ -180,7 +183,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x2e | 0x40..=0x57 | 0x60..=0x77 | 0x80..=0xa6), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x2e | 0x40..=0x57 | 0x60..=0x79 | 0x80..=0xa7), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

@@ -14,16 +14,16 @@ pub(super) fn keep_briefly(settings: &mut Settings) {
     (settings.log.retention_age_ns, settings.log.recycles_segments) = (Some(1_000_000_000), false);
 }
 
-fn tercet(cluster: &TestCluster, command: &str) -> CommandOutput {
-    run(&[&command.split(' ').collect::<Vec<_>>()[..], &["--servers", &cluster.servers()]].concat())
+pub(super) fn tercet(cluster: &TestCluster, command: &str) -> CommandOutput {
+    run(&[&command.split_whitespace().collect::<Vec<_>>()[..], &["--servers", &cluster.servers()]].concat())
 }
 
-fn client(cluster: &TestCluster) -> Cluster {
+pub(super) fn client(cluster: &TestCluster) -> Cluster {
     Cluster::new(&cluster.servers()).expect("addresses").with_timeout(LIMIT)
 }
 
 /// Publishes an order for each key, between prices. Returns the offsets and bodies of the orders.
-fn publish_orders(cluster: &TestCluster, keys: &[&str]) -> Vec<(u64, String)> {
+pub(super) fn publish_orders(cluster: &TestCluster, keys: &[&str]) -> Vec<(u64, String)> {
     let mut publisher = client(cluster).anonymous_publisher().expect("a leader");
     let mut publish = |key: &&str| {
         let (body, attributes) = (format!("order of {key}"), [("key", key.as_bytes())]);
@@ -35,13 +35,13 @@ fn publish_orders(cluster: &TestCluster, keys: &[&str]) -> Vec<(u64, String)> {
 }
 
 /// The same, and waits until no log has them.
-fn archive_orders(cluster: &TestCluster, keys: &[&str]) -> Vec<(u64, String)> {
+pub(super) fn archive_orders(cluster: &TestCluster, keys: &[&str]) -> Vec<(u64, String)> {
     let orders = publish_orders(cluster, keys);
     cluster.wait_deleted(orders.last().expect("an order").0 + 1);
     orders
 }
 
-fn to_order(line: &Value) -> (u64, String) {
+pub(super) fn to_order(line: &Value) -> (u64, String) {
     (line["offset"].as_u64().expect("an offset"), line["body"].as_str().expect("a text").to_owned())
 }
 
@@ -84,6 +84,17 @@ fn damage(data_dir: &Path, key: &str) {
     fs::write(file, bytes).expect("a file");
 }
 
+/// Damages the blocks with these texts on the only node, and accepts their loss. No two of them may be neighbours.
+pub(super) fn give_up(cluster: &mut TestCluster, texts: &[&str]) {
+    cluster.nodes[0].kill();
+    texts.iter().for_each(|text| damage(&cluster.nodes[0].data_dir, text));
+    cluster.nodes[0].start();
+    wait_for("the lost spans", || {
+        let lost = tercet(cluster, "topic keep --accept-loss --json").expect_code(0).json()["lost"].take();
+        (lost.as_array()?.len() == texts.len()).then_some(())
+    });
+}
+
 fn has_text(dir: &Path, text: &str) -> bool {
     let has = |path: PathBuf| match fs::read(&path) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).contains(text),
@@ -119,8 +130,6 @@ fn readers_pass_from_the_archive_to_the_log() {
     assert_eq!(changes.map(|_| consumer.next(LIMIT).unwrap().unwrap().offset), changes);
     let mixed = nodes.subscribe_to(StartAt::Offset(1), &["orders.*", "prices"]);
     assert!(matches!(mixed.and_then(|mut it| it.next(LIMIT).map(drop)), Err(Error::Trimmed { .. })));
-    let mixed = tercet(&cluster, "subscribe --topic orders.* --topic prices --until-end");
-    mixed.expect_code(0).expect_line("'orders.*' is kept from offset 1 on");
     let topics = tercet(&cluster, "topic list --json").json();
     assert_eq!(
         (&topics["topics"][0]["name"], &topics["topics"][0]["events"]),
@@ -173,10 +182,12 @@ fn last_copy_is_given_up_only_on_request() {
     assert!(tercet(&cluster, "subscribe --topic orders.* --until-end --timeout 1s").code != Some(0));
 
     tercet(&cluster, "member remove --node 3 --accept-loss").expect_code(0);
-    let lost = tercet(&cluster, "topic keep --accept-loss --json").expect_code(0).json()["lost"].clone();
+    let accepted =
+        tercet(&cluster, "topic keep --accept-loss --json").expect_code(0).expect_line("'orders.new' (1)");
+    let lost = accepted.json()["lost"].clone();
     assert!(lost[0]["first_offset"] == orders[1].0 && lost[1].is_null(), "{lost}");
     cluster.nodes.pop();
-    assert_orders(&cluster, &orders[2..]);
+    assert_orders(&cluster, &[orders[0].clone(), orders[2].clone()]);
     let older = tercet(&cluster, "subscribe --topic orders.* --from 1 --until-end").expect_code(1);
     assert_eq!(older.text(), "order of old-key\n");
     let since = client(&cluster).offset_since_in(&["orders.*"], SystemTime::UNIX_EPOCH + LIMIT);
@@ -242,19 +253,109 @@ fn shorter_rule_deletes_old_events() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
     let orders = archive_orders(&cluster, &["old-key"]);
-    tercet(&cluster, "topic keep orders.* --for 2s").expect_code(2).expect_line("--yes");
+    tercet(&cluster, "topic keep orders.* --for 1s").expect_code(2).expect_line("--yes");
+    let shown = tercet(&cluster, "topic keep orders.* --stop").expect_code(2);
+    shown.expect_line("deletes 1 event of 'orders.new' (1), written from 20");
     assert_orders(&cluster, &orders);
     tercet(&cluster, "topic keep orders.* --for 2s --yes").expect_code(0);
     wait_for("the deletion", || (!has_text(&cluster.nodes[0].data_dir, "old-key")).then_some(()));
     let from_start = client(&cluster).subscribe(StartAt::Offset(1), "orders.*");
     let first = from_start.and_then(|mut subscriber| subscriber.next(Duration::from_secs(1)).map(drop));
     assert!(matches!(first, Err(Error::Trimmed { .. })), "{first:?}");
+}
 
-    tercet(&cluster, "topic keep orders.* --stop --yes").expect_code(0);
+#[test]
+fn pitfall_79_wider_rule_takes_over_the_archive() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders.new --forever").expect_code(0);
-    archive_orders(&cluster, &["newer-key"]);
-    tercet(&cluster, "topic keep orders.n* --forever").expect_code(0);
-    tercet(&cluster, "topic keep orders.new --stop --yes").expect_code(0).expect_line("are deleted");
+    let orders = archive_orders(&cluster, &["old-key"]);
+    let wider = tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    assert!(wider.text().contains("matches 1 topic now"), "{}", wider.text());
+    let stopped = tercet(&cluster, "topic keep orders.new --stop --yes --json").expect_code(0);
+    assert_eq!(stopped.json()["deleted"], json!([]));
+    assert_orders(&cluster, &orders);
+    let list = tercet(&cluster, "topic keep --json").json();
+    assert_eq!([&list["rules"][0]["pattern"], &list["taken_over"][0]["pattern"]], ["orders.*", "orders.new"]);
+
+    tercet(&cluster, "topic keep orders.* --stop --yes")
+        .expect_code(0)
+        .expect_line("deleting 1 event of 'orders.new'");
+    wait_for("the deletion", || (!has_text(&cluster.nodes[0].data_dir, "old-key")).then_some(()));
+}
+
+#[test]
+fn short_rule_waits_for_consumers_like_the_log() {
+    let cluster = TestCluster::start_with(1, |settings| {
+        settings.log.retention_age_ns = Some(3_600_000_000_000);
+        settings.log.retention_bytes = Some(8 << 20);
+        settings.log.retention_slack_bytes = Some(64 << 20);
+    });
+    tercet(&cluster, "topic keep orders.* --for 1s").expect_code(0);
+    let orders = publish_orders(&cluster, &["ada", "bob"]);
+    tercet(&cluster, "subscribe --consumer mailer --topic orders.* --count 1").expect_code(0);
+    cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat().repeat(25));
+    wait_for("an archived segment", || {
+        (tercet(&cluster, "topic keep --json").json()["nodes"][0]["files"].as_u64() > Some(1)).then_some(())
+    });
+    assert_eq!(cluster.wait_log_start()[0]["first_offset"], 1);
+    let unread =
+        tercet(&cluster, "subscribe --consumer mailer --topic orders.* --until-end --json").expect_code(0);
+    assert_eq!(Vec::from_iter(unread.json_lines().iter().map(to_order)), orders[1..]);
+}
+
+#[test]
+fn erasure_names_its_readers_and_copies() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep * --forever").expect_code(0);
+    let nodes = client(&cluster);
+    publish_orders(&cluster, &["ada"]);
+    for (name, topic) in [("ledger", "orders.*"), ("charts", "prices")] {
+        tercet(&cluster, &format!("subscribe --consumer {name} --topic {topic} --count 1")).expect_code(0);
+    }
+    let orders = publish_orders(&cluster, &["bob"]);
+    let mut payer = nodes.consumer("payer", StartAt::Offset(orders[0].0), "orders.*").unwrap();
+    payer.begin(LIMIT).unwrap().unwrap();
+    payer.fail(tercet::Reject::new("no money")).and_then(|()| payer.flush()).unwrap();
+    let attributes = [("key", &b"bob"[..])];
+    let reminder = Event::new("orders.new", "reminder").with_attributes(&attributes);
+    let due = tercet::Due::after(1000 * LIMIT).named("remind");
+    nodes.anonymous_publisher().unwrap().publish_later(reminder, due).unwrap();
+
+    let erase = "topic erase orders.new --key bob";
+    let shown = tercet(&cluster, erase).expect_code(2).stderr;
+    for part in [
+        "erased ones: 'ledger'\n",
+        "'remind'",
+        "'payer.dead-letter'",
+        "deletes 1 event of 'orders.new', written from",
+    ] {
+        assert!(shown.contains(part), "'{part}' is not in: {shown}");
+    }
+    let erased = tercet(&cluster, &format!("{erase} --yes --json")).expect_code(0).json();
+    assert_eq!([&erased["unread_by"], &erased["waiting_timers"]], [&json!(["ledger"]), &json!(["remind"])]);
+    assert_eq!(erased["dead_letters"][0]["topic"], "payer.dead-letter");
+}
+
+#[test]
+fn erasure_waits_for_a_node_that_is_down() {
+    let mut cluster = TestCluster::start_with(3, keep_briefly);
+    let orders = publish_orders(&cluster, &["first-key", "second-key"]);
+    tercet(&cluster, "topic erase orders.new --key second-key --yes");
+    cluster.wait_in_sync();
+    let down = (cluster.leader() + 1) % 3;
+    cluster.nodes[down].kill();
+    // On a slow machine, retention has deleted the event, and the command only removes its copies.
+    let erase = "topic erase orders.new --key first-key --json";
+    tercet(&cluster, &format!("{erase} --yes"));
+    cluster.wait_deleted(orders[1].0 + 1);
+    publish_orders(&cluster, &["third-key"]);
+    tercet(&cluster, "topic erase orders.new --key third-key --yes");
+    let holders =
+        |cluster: &TestCluster| tercet(cluster, erase).expect_code(0).json()["nodes_with_copies"].take();
+    wait_for("only the node that is down", || (holders(&cluster) == json!([down + 1])).then_some(()));
+    cluster.nodes[down].start();
+    wait_for("the last copy", || (holders(&cluster) == json!([])).then_some(()));
+    assert!(!has_text(&cluster.nodes[down].data_dir, "first-key"));
 }
 
 #[test]
@@ -271,6 +372,15 @@ fn bad_requests_change_nothing() {
     assert_eq!(tercet(&cluster, "topic keep --json").json()["rules"], json!([]));
     assert!(!cluster.nodes[0].data_dir.join("group-0/archive").exists());
     tercet(&cluster, "topic keep a --for 1d").expect_code(0).expect_line("no effect yet");
+    cluster.publish("1\n");
+    tercet(&cluster, "topic keep t --for 1d").expect_code(0);
+    assert!(tercet(&cluster, "topic list").text().contains("ever"), "the log keeps it for longer");
+    for (pattern, meant) in
+        [("t.>", "'t.*'"), ("t.#", "'t.*'"), ("a,b", "'a' and 'b'"), ("^t.*", "mean 't.*'")]
+    {
+        let kept = tercet(&cluster, &format!("topic keep {pattern} --forever")).expect_code(0);
+        assert!(kept.stderr.contains(meant) && kept.text().contains("matches 0 topics"), "{kept:?}");
+    }
     let old = TestCluster::start_with(1, |settings| settings.cluster_version_max = 7);
     tercet(&old, "topic keep a --forever").expect_code(1).expect_line("upgrade it");
 }

@@ -3,6 +3,7 @@
 mod archive;
 mod archive_backups;
 mod archive_operation;
+mod archive_reads;
 mod arguments;
 mod backup;
 mod bench;

@@ -1,10 +1,14 @@
 //! The next rules of the archive, after a request or as events age. Each error is a line for the client.
+//!
+//! The promise is that an event stays while any rule covers its topic and its age. A rule that was added later doesn't have the older
+//! events of its topics, so it can't keep them by itself. Therefore a rule that deletes first leaves a remnant for the events that
+//! another rule covers. A remnant goes when nothing covers it, or when a covering rule has all its events.
 
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::days_text;
 use crate::entry::{
     ArchiveRules, DEAD_LETTERS_PATTERN, ERASURES_MAX, Erasure, FOREVER_NS, KEEP_RULES_MAX, KeepRule, Keeping,
-    is_keep_pattern,
+    REMNANT_NS, Span, is_keep_pattern,
 };
 
 /// The log before the entry with the next rules.
@@ -16,52 +20,137 @@ pub(super) struct Place {
     pub next_offset: Offset,
 }
 
-/// The age zero removes the rule.
-pub(super) fn keep(
-    next: &mut ArchiveRules,
-    (pattern, age_ns, may_delete): (&str, u64, bool),
-    place: Place,
-) -> Result<(), String> {
+/// A request to add, change or stop a rule.
+#[derive(Clone, Copy)]
+pub(super) struct Keep<'a> {
+    pub pattern: &'a str,
+    /// Zero stops the rule.
+    pub age_ns: u64,
+    pub may_delete: bool,
+}
+
+fn find_rule(rules: &ArchiveRules, pattern: &str) -> Result<usize, usize> {
+    rules.rules.binary_search_by(|rule| rule.pattern.as_str().cmp(pattern))
+}
+
+/// After an error, drop `next`.
+pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> Result<(), String> {
+    let Keep { pattern, age_ns, may_delete } = request;
     if !is_keep_pattern(pattern) {
         return Err(format!(
             "bad pattern '{}': use a topic, a prefix that ends in '*', or '{DEAD_LETTERS_PATTERN}'",
             pattern.escape_debug()
         ));
     }
-    match next.rules.binary_search_by(|rule| rule.pattern.as_str().cmp(pattern)) {
-        Ok(at) if age_ns < next.rules[at].keeping.age_ns && !may_delete => {
-            let age = match next.rules[at].keeping.age_ns {
-                FOREVER_NS => "ever".to_owned(),
-                age_ns => days_text(age_ns),
-            };
-            return Err(format!(
-                "'{pattern}' is kept for {age}, so this deletes events; to do that, add --yes"
-            ));
+    let known = find_rule(next, pattern).map(|at| &next.rules[at]).ok().filter(|rule| !rule.is_remnant());
+    let old_age_ns = known.map_or(0, |rule| rule.keeping.age_ns);
+    if age_ns < old_age_ns && !may_delete {
+        let age = if old_age_ns == FOREVER_NS { "ever".to_owned() } else { days_text(old_age_ns) };
+        return Err(format!("'{pattern}' is kept for {age}, so this deletes events; to do that, add --yes"));
+    }
+    let own_age_ns = age_ns.max(REMNANT_NS + 1);
+    match find_rule(next, pattern) {
+        Ok(at) if age_ns == 0 => {
+            let stopped = next.rules[at].clone();
+            next.rules[at].keeping.age_ns = REMNANT_NS;
+            leave_intersections(next, &stopped, 0);
         }
-        Ok(at) if age_ns == 0 => drop(next.rules.remove(at)),
-        Ok(at) => next.rules[at].keeping.age_ns = age_ns,
+        Ok(at) => next.rules[at].keeping.age_ns = own_age_ns,
         Err(_) if age_ns == 0 => {}
-        Err(_) if next.rules.len() == KEEP_RULES_MAX => {
-            return Err(format!(
-                "there are {KEEP_RULES_MAX} rules already; join some with a prefix that ends in '*'"
-            ));
+        Err(at) => next.rules.insert(at, make_rule(next, pattern, own_age_ns, place)),
+    }
+    if count_own_rules(next) > KEEP_RULES_MAX {
+        take_over(next, pattern, own_age_ns);
+    }
+    drop_remnants(next, place.index);
+    if count_own_rules(next) > KEEP_RULES_MAX {
+        return Err(format!(
+            "there are {KEEP_RULES_MAX} rules already; add a prefix that ends in '*' and has at least their age, which replaces some"
+        ));
+    }
+    check_limits(next, "rules and remnants of stopped rules; stop some that no other rule covers")
+}
+
+fn count_own_rules(rules: &ArchiveRules) -> usize {
+    rules.rules.iter().filter(|rule| !rule.is_remnant()).count()
+}
+
+fn check_limits(rules: &ArchiveRules, what: &str) -> Result<(), String> {
+    match rules.history {
+        _ if rules.is_within_limits() => Ok(()),
+        None => {
+            Err("this needs cluster version 9; upgrade all nodes, and remove cluster_version_max".to_owned())
         }
-        Err(at) => {
-            // It also keeps what a wider rule has archived.
-            let wider = next.rules.iter().filter(|rule| rule.covers(pattern)).map(|rule| rule.keeping);
-            let new = Keeping { age_ns, first_offset: place.log_start, since: place.index };
-            let oldest = wider.chain([new]).min_by_key(|keeping| keeping.first_offset).unwrap_or(new);
-            next.rules.insert(
-                at,
-                KeepRule {
-                    pattern: pattern.to_owned(),
-                    keeping: Keeping { age_ns, ..oldest },
-                    raised: LogIndex::ZERO,
-                },
-            );
+        Some(_) => Err(format!("the cluster can't store more {what}")),
+    }
+}
+
+/// A new rule begins at the log's start, or where a wider one does, which has archived its events already.
+fn make_rule(rules: &ArchiveRules, pattern: &str, age_ns: u64, place: Place) -> KeepRule {
+    let wider = rules.rules.iter().filter(|rule| rule.covers(pattern));
+    let oldest = wider.min_by_key(|rule| rule.keeping.first_offset);
+    let pattern = pattern.to_owned();
+    match oldest.filter(|rule| rule.keeping.first_offset <= place.log_start) {
+        Some(wider) => {
+            KeepRule { pattern, keeping: Keeping { age_ns, ..wider.keeping }, raised: wider.raised }
+        }
+        None => {
+            let keeping = Keeping { age_ns, first_offset: place.log_start, since: place.index };
+            KeepRule { pattern, keeping, raised: LogIndex::ZERO }
         }
     }
-    Ok(())
+}
+
+/// Makes remnants of the rules that add nothing to the one with this pattern and age.
+fn take_over(rules: &mut ArchiveRules, pattern: &str, age_ns: u64) {
+    let Ok(at) = find_rule(rules, pattern) else { return };
+    let wider = rules.rules[at].clone();
+    for rule in &mut rules.rules {
+        if rule.pattern != pattern && wider.covers(&rule.pattern) && rule.keeping.age_ns <= age_ns {
+            rule.keeping.age_ns = REMNANT_NS;
+        }
+    }
+}
+
+/// This rule is about to delete the events that are older than `age_ns`. Leaves remnants for those that it shares with a longer rule.
+fn leave_intersections(rules: &mut ArchiveRules, deleting: &KeepRule, age_ns: u64) {
+    // Release 0.4 can't read such patterns.
+    if rules.history.is_none() {
+        return;
+    }
+    let lacks_events = |other: &&KeepRule| {
+        !other.is_remnant()
+            && other.keeping.age_ns > age_ns
+            && other.keeping.first_offset > deleting.keeping.first_offset
+    };
+    let others = rules.rules.iter().filter(lacks_events);
+    let patterns: Vec<_> = others.filter_map(|other| deleting.intersect(other)).collect();
+    for pattern in patterns {
+        if let Err(at) = find_rule(rules, &pattern) {
+            let keeping = Keeping { age_ns: REMNANT_NS, ..deleting.keeping };
+            rules.rules.insert(at, KeepRule { pattern, keeping, raised: deleting.raised });
+        }
+    }
+}
+
+/// Removes the remnants that aren't needed. `index` is that of the next rules.
+fn drop_remnants(next: &mut ArchiveRules, index: LogIndex) {
+    for at in (0..next.rules.len()).rev() {
+        if !next.rules[at].is_remnant() {
+            continue;
+        }
+        let remnant = next.rules.remove(at);
+        let is_covered = next.rules.iter().any(|rule| !rule.is_remnant() && rule.covers(&remnant.pattern));
+        let has_its_events = |rule: &&mut KeepRule| {
+            rule.covers(&remnant.pattern) && rule.keeping.first_offset <= remnant.keeping.first_offset
+        };
+        match next.rules.iter_mut().find(has_its_events) {
+            // Readers must still notice what the remnant has deleted.
+            Some(heir) => heir.raised = heir.raised.max(remnant.raised),
+            None if is_covered => next.rules.insert(at, remnant),
+            None => next.history.iter_mut().for_each(|history| history.stopped = index),
+        }
+    }
 }
 
 pub(super) fn erase(
@@ -82,59 +171,130 @@ pub(super) fn erase(
     Ok(())
 }
 
-/// `aged` has, for each rule, the offset before which its events are too old. A rule loses no event that the log has.
-pub(super) fn age(next: &mut ArchiveRules, aged: &[Offset], log_start: Offset) {
-    for (rule, aged) in next.rules.iter_mut().zip(aged) {
-        rule.keeping.first_offset = rule.keeping.first_offset.max(log_start.min(*aged));
+/// Gives up these spans, which no member has. After an error, drop `next`.
+pub(super) fn give_up(next: &mut ArchiveRules, lost: &[Span], place: Place) -> Result<(), String> {
+    assert!(lost.iter().all(|span| span.next <= place.log_start), "the log has its own events");
+    if !lost.is_empty() {
+        next.give_up(lost);
+        next.history.iter_mut().for_each(|history| history.given_up = place.index);
     }
+    check_limits(next, "lost spans; restore a backup, or shorten the rules to drop the oldest ones")
+}
+
+/// `aged` has, for each rule, the offset before which its events are too old. A rule loses no event that the log has.
+pub(super) fn age(next: &mut ArchiveRules, aged: &[Offset], place: Place) {
+    assert_eq!(aged.len(), next.rules.len(), "the offsets are those of these rules");
+    let mut deleting = Vec::new();
+    let raised = next.history.map_or(LogIndex::ZERO, |_| place.index);
+    for (rule, aged) in next.rules.iter_mut().zip(aged) {
+        let first_offset = place.log_start.min(*aged);
+        if first_offset > rule.keeping.first_offset {
+            deleting.push(rule.clone());
+            rule.keeping.first_offset = first_offset;
+            rule.raised = raised;
+        }
+    }
+    for rule in deleting {
+        let age_ns = next.find_age_ns(&rule.pattern).expect("a rule covers itself");
+        leave_intersections(next, &rule, age_ns);
+    }
+    drop_remnants(next, place.index);
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ArchiveRules, FOREVER_NS, KEEP_RULES_MAX, LogIndex, Offset, Place, age, erase, keep};
+    use super::{
+        ArchiveRules, FOREVER_NS, KEEP_RULES_MAX, Keep, LogIndex, Offset, Place, age, count_own_rules, erase,
+        keep,
+    };
+    use crate::entry::{History, NEVER};
 
     const fn place(index: u64) -> Place {
         Place { index: LogIndex(index), log_start: Offset(10 * index), next_offset: Offset(10 * index + 5) }
     }
 
-    #[test]
-    fn narrower_rule_inherits_archived_events() {
-        let mut rules = ArchiveRules::default();
-        for (index, pattern, age_ns) in [(1, "orders.*", 5), (2, "orders.new", FOREVER_NS), (3, "o*", 7)] {
-            keep(&mut rules, (pattern, age_ns, false), place(index)).unwrap();
+    /// The first change has the index 1.
+    fn change(changes: &[(&str, u64)]) -> ArchiveRules {
+        let mut rules = ArchiveRules { history: Some(History::default()), ..ArchiveRules::default() };
+        for (index, &(pattern, age_ns)) in (1..).zip(changes) {
+            keep(&mut rules, Keep { pattern, age_ns, may_delete: true }, place(index)).unwrap();
         }
-        let firsts = |rules: &ArchiveRules| {
-            Vec::from_iter(rules.rules.iter().map(|it| (it.keeping.first_offset.0, it.keeping.since.0)))
-        };
-        assert_eq!(firsts(&rules), [(30, 3), (10, 1), (10, 1)]);
-        assert_eq!(["orders.*", "orders.new"].map(|it| rules.find_age_ns(it)), [Some(7), Some(FOREVER_NS)]);
-        age(&mut rules, &[Offset(20), Offset(99), Offset(0)], Offset(40));
-        assert_eq!(firsts(&rules), [(30, 3), (40, 1), (10, 1)]);
+        rules
+    }
+
+    fn firsts(rules: &ArchiveRules) -> Vec<(&str, u64)> {
+        rules.rules.iter().map(|rule| (&*rule.pattern, rule.keeping.first_offset.0)).collect()
     }
 
     #[test]
-    fn refused_changes_change_nothing() {
-        let mut rules = ArchiveRules::default();
-        (0..KEEP_RULES_MAX)
-            .for_each(|number| keep(&mut rules, (&number.to_string(), 9, false), place(1)).unwrap());
-        let before = rules.clone();
-        for (pattern, age_ns, reason) in
-            [("a*b", 9, "bad pattern"), ("7", 8, "--yes"), ("7", 0, "--yes"), ("new", 9, "1024 rules")]
-        {
-            assert!(keep(&mut rules, (pattern, age_ns, false), place(2)).unwrap_err().contains(reason));
+    fn narrower_rule_inherits_archived_events() {
+        let mut rules = change(&[("orders.*", 5), ("orders.new", FOREVER_NS), ("o*", 7)]);
+        assert_eq!(firsts(&rules), [("o*", 30), ("orders.*", 10), ("orders.new", 10)]);
+        assert_eq!(rules.rules[2].keeping.since, LogIndex(1));
+        assert_eq!(["orders.*", "orders.new"].map(|it| rules.find_age_ns(it)), [Some(7), Some(FOREVER_NS)]);
+        age(&mut rules, &[Offset(20), Offset(99), Offset(0)], place(4));
+        assert_eq!(firsts(&rules), [("o*", 30), ("orders.*", 40), ("orders.new", 10)]);
+        assert_eq!(Vec::from_iter(rules.rules.iter().map(|rule| rule.raised.0)), [0, 4, 0]);
+    }
+
+    #[test]
+    fn wider_rule_takes_over_archived_events() {
+        let changes = [("orders.new", FOREVER_NS), ("orders.*", 50), ("orders.new", 0), ("orders.*", 0)];
+        let mut rules = change(&changes[..3]);
+        assert_eq!(rules.keeps_topic_from("orders.new"), Offset(10));
+        assert_eq!(rules.find_age_ns("orders.new"), Some(50));
+        assert_eq!(rules.history, Some(History::default()), "nothing was deleted");
+        age(&mut rules, &[Offset(20), Offset(20)], place(4));
+        assert_eq!(firsts(&rules), [("orders.*", 20)]);
+        assert_eq!(rules.rules[0].raised, LogIndex(4));
+
+        let stopped = change(&changes);
+        assert_eq!(stopped.first_offset(), NEVER);
+        assert_eq!(stopped.history.unwrap().stopped, LogIndex(4));
+    }
+
+    #[test]
+    fn overlapping_rule_takes_over_the_common_topics() {
+        let changes = [("*.dead-letter", 5), ("pay.*", FOREVER_NS), ("*.dead-letter", 0)];
+        let mut aged = change(&changes[..2]);
+        age(&mut aged, &[Offset(30), Offset(0)], place(3));
+        for rules in [aged, change(&changes)] {
+            assert_eq!(rules.keeps_topic_from("pay.dead-letter"), Offset(10));
+            assert_eq!(rules.find_age_ns("pay.*.dead-letter"), Some(FOREVER_NS));
+            assert!(rules.keeps_topic_from("mail.dead-letter") >= Offset(30));
         }
-        assert_eq!(rules, before);
+    }
+
+    #[test]
+    fn prefix_replaces_rules_at_the_limit() {
+        let patterns = Vec::from_iter((0..KEEP_RULES_MAX).map(|number| number.to_string()));
+        let full = change(&Vec::from_iter(patterns.iter().map(|pattern| (&**pattern, 9))));
+        let try_keep = |pattern, age_ns| {
+            let mut rules = full.clone();
+            keep(&mut rules, Keep { pattern, age_ns, may_delete: false }, place(9999)).map(|()| rules)
+        };
+        for (pattern, age_ns, reason) in [
+            ("a*b", 9, "bad pattern"),
+            ("7", 8, "--yes"),
+            ("7", 0, "--yes"),
+            ("new", 9, "1024"),
+            ("7*", 8, "1024"),
+        ] {
+            assert!(try_keep(pattern, age_ns).unwrap_err().contains(reason));
+        }
+        let joined = try_keep("7*", 9).unwrap();
+        assert_eq!(count_own_rules(&joined), KEEP_RULES_MAX + 1 - 111);
+        assert_eq!(joined.keeps_topic_from("77"), full.keeps_topic_from("77"));
     }
 
     #[test]
     fn erasure_stays_while_earlier_events_are_kept() {
-        let mut rules = ArchiveRules::default();
-        keep(&mut rules, ("t", 9, false), place(1)).unwrap();
+        let mut rules = change(&[("t", 9)]);
         [(1, 2), (2, 3), (1, 4)]
             .into_iter()
             .for_each(|(key, index)| erase(&mut rules, 0, [key; 16], place(index)).unwrap());
         for (aged, befores) in [(34, vec![35, 45]), (35, vec![45])] {
-            age(&mut rules, &[Offset(aged)], Offset(90));
+            age(&mut rules, &[Offset(aged)], place(9));
             rules.drop_obsolete(Offset(90));
             assert_eq!(Vec::from_iter(rules.erasures.iter().map(|it| it.before.0)), befores);
         }

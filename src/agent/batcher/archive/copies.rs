@@ -5,7 +5,7 @@ use crate::entry::{NEVER, Span};
 use crate::protocol::archive::ArchiveReport;
 
 /// The parts of a span that fewer than `count` of these archives have.
-pub(super) fn find_rare(span: Span, reports: &[&ArchiveReport], count: usize) -> Vec<Span> {
+fn find_rare(span: Span, reports: &[&ArchiveReport], count: usize) -> Vec<Span> {
     let gaps = reports.iter().flat_map(|report| &report.gaps);
     let mut ends: Vec<_> =
         gaps.flat_map(|gap| [gap.first, gap.next]).filter(|end| span.contains(*end)).collect();
@@ -25,7 +25,29 @@ pub(super) fn find_trim_bound(
     quorum: usize,
 ) -> Offset {
     let rare = find_rare(Span::new(first, NEVER), voters, quorum);
-    rare.first().map_or(NEVER, |rare| rare.first).min(own.find_gap(own.log_start))
+    let bound = rare.first().map_or(NEVER, |rare| rare.first).min(own.find_gap(own.log_start));
+    let has_first = |report: &&&ArchiveReport| report.find_gap(first) > first;
+    assert!(
+        bound <= first || voters.iter().filter(has_first).count() >= quorum,
+        "a majority has what is trimmed"
+    );
+    bound
+}
+
+/// The parts of a span that are proven to be in none of these archives, and in none of their logs.
+pub(super) fn find_lost(span: Span, reports: &[&ArchiveReport]) -> Vec<Span> {
+    // A member can still archive what its log has.
+    let ends = reports.iter().flat_map(|report| [report.first_stored, report.find_exact_end()]);
+    let known = Span::new(span.first, ends.fold(span.next, Offset::min));
+    if known.is_empty() {
+        return Vec::new();
+    }
+    let lost = find_rare(known, reports, 1);
+    for report in reports {
+        let is_lacking = |span: &Span| span.without(report.gaps.iter().copied()).is_empty();
+        assert!(lost.iter().all(is_lacking), "no member has an event that is given up");
+    }
+    lost
 }
 
 /// The first part of a span that a leaving member may have, and that no majority of the remaining voters has.
@@ -43,7 +65,8 @@ pub(super) fn find_needed_copy(
 
 #[cfg(test)]
 mod tests {
-    use super::{ArchiveReport, NEVER, Offset, Span, find_needed_copy, find_trim_bound};
+    use super::{ArchiveReport, NEVER, Offset, Span, find_lost, find_needed_copy, find_trim_bound};
+    use crate::protocol::archive::GAPS_MAX;
 
     /// The last number is where its archive ends.
     fn report(ends: &[u64]) -> ArchiveReport {
@@ -61,6 +84,17 @@ mod tests {
             [10, 10, 20]
         );
         assert_eq!([bound(&own, &[&own, &behind, &late]), bound(&behind, &[&own, &behind, &late])], [50, 20]);
+    }
+
+    #[test]
+    fn only_proven_gaps_are_lost() {
+        let span = |first, next| Span::new(Offset(first), Offset(next));
+        let with_log = |ends: &[u64]| ArchiveReport { first_stored: Offset(900), ..report(ends) };
+        let lost = |reports: &[&ArchiveReport]| find_lost(span(1, 1000), reports);
+        assert_eq!(lost(&[&with_log(&[3, 9, 800]), &with_log(&[5, 20, 850])]), [span(5, 9), span(850, 900)]);
+        let ends = Vec::from_iter((1..2 * GAPS_MAX as u64).map(|number| 10 * number));
+        let full = with_log(&ends);
+        assert_eq!(lost(&[&full]), full.gaps[..GAPS_MAX - 1], "the last gap of a full report joins others");
     }
 
     #[test]

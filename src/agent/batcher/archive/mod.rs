@@ -1,8 +1,14 @@
-//! Connects the archive with the log and the peers: its rules, the reports of the members, and the bound for trims (decision 0033).
+//! Connects the archive with the log and the peers (decision 0033).
+//!
+//! The reader writes the files, but only the leader may decide what is deleted, and it can't see the disks of others. So each member
+//! reports its gaps every second. This file passes rules and reports between the reader and the peers. From them, `trims` decides how
+//! far the log may be trimmed, `changes` makes the next rules, and `readers` says what clients can read.
 
 mod changes;
 mod copies;
+mod readers;
 mod requests;
+mod trims;
 
 use std::sync::Arc;
 
@@ -20,7 +26,6 @@ use crate::metrics::{Counters, names};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_8;
 use crate::protocol::peer::Report;
-use crate::stream::KnownProducer;
 
 /// Nodes report every second. An older report may hide damage that was found since.
 const REPORT_AGE_NS_MAX: u64 = 5 * NS_PER_S;
@@ -79,7 +84,8 @@ impl<C: Clock> Batcher<C> {
         let rules = self.members.configurations().committed().archive;
         if rules != self.archiving.rules {
             self.cx.rings.archive_rules.set(&rules);
-            (self.archiving.rules, self.archiving.aged) = (rules, Vec::new());
+            self.archiving.rules = rules;
+            self.archiving.aged.clear();
             self.tick_archive();
         }
     }
@@ -94,7 +100,8 @@ impl<C: Clock> Batcher<C> {
         *step_ns = (age_ns != FOREVER_NS).then(|| (age_ns / STEPS_PER_AGE).min(STEP_NS_MAX));
         counters.rules.set(rules.rules.len() as u64);
         counters.first_offset.set(if rules.rules.is_empty() { 0 } else { rules.first_offset().0 });
-        let (log, raft) = (&self.cx.log, &self.cx.raft);
+        let log = &self.cx.log;
+        let raft = &self.cx.raft;
         // A leader's first entry follows all that earlier ones have committed.
         let is_caught_up = raft.leader().is_some()
             && log.applied() == log.last()
@@ -206,7 +213,8 @@ impl<C: Clock> Batcher<C> {
 
     /// Asks one of the peers that have the piece. Each failure has raised `turn`.
     fn fetch_piece(&mut self, request: PieceRequest, turn: usize) {
-        let (own, first) = (self.cx.settings.node_id, request.span.first);
+        let own = self.cx.settings.node_id;
+        let first = request.span.first;
         let others = || self.cx.raft.membership().members().filter(move |node| *node != own);
         let mut holders: Vec<_> = others()
             .filter(|node| self.report_of(*node).is_some_and(|it| it.find_gap(first) > first))
@@ -222,77 +230,6 @@ impl<C: Clock> Batcher<C> {
         let boundary = gaps.filter(|gap| gap.contains(first)).map(|gap| gap.next).min().unwrap_or(NEVER);
         let none = Piece { span: Span::new(first, first), boundary, ..Piece::default() };
         let _ = self.cx.rings.archive.0.push(ArchiveTask::Piece(Box::new(none)));
-    }
-
-    /// As leader: the log may begin at this offset, as far as the archive is concerned.
-    pub(super) fn find_archive_bound(&self) -> Offset {
-        let (newest, log_start) =
-            (&self.members.configurations().newest().archive, self.retention.log_start().offset);
-        // A change that removes a rule can be lost.
-        if newest.index != self.archiving.rules.index {
-            return log_start;
-        }
-        if newest.rules.is_empty() {
-            return NEVER;
-        }
-        let Some(own) = self.report_of(self.cx.settings.node_id) else { return log_start };
-        let membership = self.cx.raft.membership();
-        let voters = self.reports_of(membership.voters().iter().copied());
-        // After an installation, this node's log can begin later than those of the others.
-        let first = voters.iter().map(|report| report.log_start).fold(log_start, Offset::min);
-        copies::find_trim_bound(first, own, &voters, membership.quorum())
-    }
-
-    /// As leader: the first event that a consumer still has to read from the log, or a member to archive.
-    pub(super) fn find_needed_offset(&self) -> Offset {
-        let (producers, log_start) = (self.publishing.producers(), self.retention.log_start().offset);
-        if self.archiving.rules.rules.is_empty() {
-            return producers.oldest_position().unwrap_or(NEVER);
-        }
-        let reports = self.reports_of(self.cx.raft.membership().members());
-        let unarchived = reports.into_iter().map(|report| report.find_gap(log_start.max(report.log_start)));
-        let mut positions = producers.consumers_by_position().map(|(name, state)| (name, state.position));
-        let oldest = positions.find(|(name, position)| !self.is_archived_for(name, *position));
-        unarchived.chain(oldest.map(|(_, position)| position)).min().unwrap_or(NEVER)
-    }
-
-    /// The first offset from this one on at which a consumer can read the archive, or [`NEVER`].
-    pub(super) fn find_archive_start(&self, consumer: &str, offset: Offset) -> Offset {
-        let (producers, rules) = (self.publishing.producers(), &self.archiving.rules);
-        let known = (!rules.rules.is_empty()).then(|| producers.find(consumer)).flatten();
-        let filter =
-            |known: KnownProducer<'_>| rules.find_start(producers.filter_of(known.id).unwrap_or(""), offset);
-        known.filter(|known| !known.is_service).map_or(NEVER, filter)
-    }
-
-    pub(super) fn is_archived_for(&self, consumer: &str, position: Offset) -> bool {
-        self.find_archive_start(consumer, position) == position
-    }
-
-    /// How many offsets a consumer at this position can't read any more.
-    pub(super) fn count_deleted_unread(&self, consumer: &str, position: Offset) -> u64 {
-        let deleted = Span::new(position, self.retention.log_start().offset);
-        if deleted.is_empty() {
-            0
-        } else {
-            deleted.clip(Span::new(position, self.find_archive_start(consumer, position))).count()
-        }
-    }
-
-    /// As leader: why this member must stay for now.
-    pub(super) fn obstacle_to_removal(&self, node: NodeId) -> Option<String> {
-        let (rules, membership) = (&self.archiving.rules, self.cx.raft.membership());
-        let remaining = || membership.voters().iter().copied().filter(|voter| *voter != node);
-        let archived = Span::new(rules.first_offset(), self.retention.log_start().offset);
-        let reports = self.reports_of(remaining());
-        let needed =
-            copies::find_needed_copy(archived, self.report_of(node), &reports, remaining().count() / 2 + 1);
-        let Span { first, next } = needed.filter(|_| membership.contains(node))?;
-        Some(format!(
-            "node {node} may have the archived events {first} to {}, which no majority of the other voters has yet; wait until \
-             `tercet topic keep` shows no missing events, or add --accept-loss",
-            next.prev()
-        ))
     }
 
     /// Whether the log needs an entry that only moves its time on.
@@ -311,40 +248,48 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
+    /// A copy of the newest rules. It has a history if the cluster version allows that.
+    fn copy_newest_rules(&self) -> ArchiveRules {
+        let newest = self.members.configurations().newest();
+        let may_have_history = newest.cluster_version >= HISTORY_SINCE;
+        let history = may_have_history.then(|| newest.archive.history_or_worst_case());
+        ArchiveRules { history, ..ArchiveRules::clone(&newest.archive) }
+    }
+
     /// The configuration with these rules. `None`: it has them already.
     fn with_rules(&self, mut rules: ArchiveRules, place: Place) -> Option<Configuration> {
-        let newest = self.members.configurations().newest();
-        if rules == *newest.archive {
+        if rules == self.copy_newest_rules() {
             return None;
         }
         rules.drop_obsolete(place.log_start);
-        if newest.cluster_version >= HISTORY_SINCE {
-            rules.history = Some(rules.history_or_worst_case());
-        }
-        Some(Configuration {
-            archive: Arc::new(ArchiveRules { index: place.index, ..rules }),
-            ..newest.clone()
-        })
+        let newest = self.members.configurations().newest();
+        assert!(place.index > newest.archive.index, "later rules have a higher index");
+        let begin_in_time = rules.rules.iter().all(|rule| rule.keeping.first_offset <= place.next_offset);
+        assert!(begin_in_time, "each rule keeps all future events");
+        let archive = Arc::new(ArchiveRules { index: place.index, ..rules });
+        Some(Configuration { archive, ..newest.clone() })
     }
 
-    /// As leader: appends rules without the events that are too old, if there are any. True: it has done so.
-    pub(super) fn age_archive(&mut self) -> bool {
+    fn is_ageing_due(&self) -> bool {
         let log_start = self.retention.log_start().offset;
         let Archiving { rules, aged, next_ageing_ns, .. } = &self.archiving;
         let has_aged =
             rules.rules.iter().zip(aged).any(|(rule, aged)| log_start.min(*aged) > rule.keeping.first_offset);
-        if !has_aged
-            || self.cx.now_ns < *next_ageing_ns
-            || rules.index != self.members.configurations().newest().archive.index
-            || !self.publishing.has_capacity(&self.cx)
-        {
+        let are_committed = rules.index == self.members.configurations().newest().archive.index;
+        has_aged && are_committed && self.cx.now_ns >= *next_ageing_ns
+    }
+
+    /// As leader: appends rules without the events that are too old, if there are any. True: it has done so.
+    pub(super) fn age_archive(&mut self) -> bool {
+        if !self.is_ageing_due() || !self.publishing.has_capacity(&self.cx) {
             return false;
         }
-        let mut next = ArchiveRules::clone(rules);
-        changes::age(&mut next, aged, log_start);
         let place = self.find_place();
-        let is_appended =
-            self.with_rules(next, place).is_some_and(|next| self.propose_configuration(&next).is_ok());
+        let mut next = self.copy_newest_rules();
+        changes::age(&mut next, &self.archiving.aged, place);
+        // Without space for their remnants, events stay longer.
+        let configuration = next.is_within_limits().then(|| self.with_rules(next, place)).flatten();
+        let is_appended = configuration.is_some_and(|next| self.propose_configuration(&next).is_ok());
         if is_appended {
             self.archiving.next_ageing_ns = self.cx.now_ns + self.archiving.step_ns.unwrap_or(0);
         }

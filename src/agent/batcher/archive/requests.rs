@@ -2,69 +2,138 @@
 
 use std::sync::Arc;
 
-use super::{changes, copies};
+use super::changes::{self, Keep};
+use super::copies;
 use crate::agent::access::LimitedClient;
 use crate::agent::batcher::Batcher;
 use crate::agent::commands::{ArchiveAsker, ArchiveQuery, ArchiveTask, BatcherReply, ReplyTo};
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
-use crate::entry::{ARCHIVE_SINCE, ArchiveRules, NEVER, Span};
-use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive};
+use crate::entry::{ARCHIVE_SINCE, ArchiveRules, NEVER, Passing, Span, Stored};
+use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer};
 use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
+use crate::protocol::frame::FEATURE_STORED;
+use crate::protocol::peer::RetentionSettings;
 use crate::stream::TopicFilter;
 
 type Refusal = (RequestErrorCode, String);
 
+/// The rules answer some questions. For the others, the reader must look at the files.
+enum Handled {
+    Answer(ArchiveAnswer),
+    Query(ArchiveQuery),
+}
+
 impl<C: Clock> Batcher<C> {
+    /// `features` are those of the client.
     pub(in super::super) fn ask_archive(
         &mut self,
         reply_to: ReplyTo,
         question: ArchiveQuestion<'_>,
         limited: Option<Arc<LimitedClient>>,
+        features: u64,
     ) {
-        let (rules, log_start) = (&self.archiving.rules, self.retention.log_start().offset);
-        let query = match question {
-            ArchiveQuestion::State {} | ArchiveQuestion::Start { .. } if !self.cx.raft.is_leader() => {
-                return self.cx.reply(BatcherReply::NotLeader { connection: reply_to.connection });
-            }
-            ArchiveQuestion::State {} | ArchiveQuestion::Start { .. } if !self.has_current_rules() => {
-                return self
-                    .send_answer(reply_to, Err("the new leader has not committed an entry yet".to_owned()));
-            }
-            ArchiveQuestion::State {} => {
-                return self.send_answer(reply_to, Ok(self.describe_archive(limited.as_deref())));
-            }
+        let needs_leader =
+            !matches!(question, ArchiveQuestion::Topics { .. } | ArchiveQuestion::Events { .. });
+        if needs_leader && !self.cx.raft.is_leader() {
+            return self.cx.reply(BatcherReply::NotLeader { connection: reply_to.connection });
+        }
+        if needs_leader && !self.has_current_rules() {
+            return self
+                .send_answer(reply_to, Err("the new leader has not committed an entry yet".to_owned()));
+        }
+        let client = limited.as_deref();
+        let handled = match question {
+            ArchiveQuestion::State {} => Handled::Answer(self.describe_archive(client, features)),
             ArchiveQuestion::Start { filter, consumer, unix_ns } => {
-                let first = match consumer {
-                    "" => rules.find_start(filter, Offset::ZERO),
-                    _ if limited.is_some_and(|client| !client.may_use(consumer)) => NEVER,
-                    _ => self.find_archive_start(consumer, Offset::ZERO),
-                };
-                let span = Span::new(first.min(log_start), log_start);
-                if unix_ns == 0 || span.is_empty() {
-                    let answer =
-                        ArchiveAnswer::Start { offset: span.first, is_complete: span.first == Offset(1) };
-                    return self.send_answer(reply_to, Ok(answer));
-                }
-                ArchiveQuery::Time { span, unix_ns }
+                self.find_start(self.choose_filter(filter, consumer, client), unix_ns)
             }
-            ArchiveQuestion::Topics { span, .. } if rules.first_offset() >= span.next => {
-                return self.send_answer(
-                    reply_to,
-                    Ok(ArchiveAnswer::Topics { next_offset: span.next, rows: Vec::new() }),
-                );
+            ArchiveQuestion::Stored { filter, consumer, offset, unix_ns } => {
+                self.find_stored(self.choose_filter(filter, consumer, client), offset, unix_ns)
+            }
+            ArchiveQuestion::Passing { consumer, partitions } => {
+                let may_use = client.is_none_or(|client| client.may_use(consumer));
+                let passing = if may_use { self.find_passing(consumer, partitions) } else { Passing::NONE };
+                Handled::Answer(ArchiveAnswer::Passing { passing })
+            }
+            ArchiveQuestion::Consumers { topic, after } => {
+                return self.publishing.list_consumers(reply_to, after, Some(topic), client, &mut self.cx);
+            }
+            ArchiveQuestion::Topics { span, .. } if self.archiving.rules.first_offset() >= span.next => {
+                Handled::Answer(ArchiveAnswer::Topics { next_offset: span.next, rows: Vec::new() })
             }
             ArchiveQuestion::Topics { filter, span } => match TopicFilter::parse_list(filter) {
-                Some(filter) => ArchiveQuery::Topics { filter, limited, span },
+                Some(filter) => Handled::Query(ArchiveQuery::Topics { filter, limited, span }),
                 None => {
                     return self.cx.refuse(reply_to, RequestErrorCode::BadFilter, "the filter is not valid");
                 }
             },
-            ArchiveQuestion::Events { request } => ArchiveQuery::Events(request),
+            ArchiveQuestion::Events { request } => Handled::Query(ArchiveQuery::Events(request)),
         };
-        if self.cx.rings.archive.0.push(ArchiveTask::Ask(ArchiveAsker::Client(reply_to), query)).is_err() {
-            self.send_answer(reply_to, Err("the node reads its archive for others".to_owned()));
+        match handled {
+            Handled::Answer(answer) => self.send_answer(reply_to, Ok(answer)),
+            Handled::Query(query) => {
+                let task = ArchiveTask::Ask(ArchiveAsker::Client(reply_to), query);
+                if self.cx.rings.archive.0.push(task).is_err() {
+                    self.send_answer(reply_to, Err("the node reads its archive for others".to_owned()));
+                }
+            }
         }
+    }
+
+    /// The filter of a question, or that of its consumer. `None`: that reader gets nothing from the archive.
+    fn choose_filter<'a>(
+        &'a self,
+        filter: &'a str,
+        consumer: &str,
+        limited: Option<&LimitedClient>,
+    ) -> Option<&'a str> {
+        match consumer {
+            "" => Some(filter),
+            _ if limited.is_some_and(|client| !client.may_use(consumer)) => None,
+            _ => self.find_consumer_filter(consumer),
+        }
+    }
+
+    fn find_start(&self, filter: Option<&str>, unix_ns: u64) -> Handled {
+        let log_start = self.retention.log_start().offset;
+        let first = filter.map_or(NEVER, |filter| self.archiving.rules.find_start(filter, Offset::ZERO));
+        let span = Span::new(first.min(log_start), log_start);
+        if unix_ns == 0 || span.is_empty() {
+            Handled::Answer(ArchiveAnswer::Start { offset: span.first, is_complete: span.first == Offset(1) })
+        } else {
+            Handled::Query(ArchiveQuery::Time { span, unix_ns })
+        }
+    }
+
+    fn find_stored(&self, filter: Option<&str>, offset: Offset, unix_ns: u64) -> Handled {
+        let rules = &self.archiving.rules;
+        let log_start = self.retention.log_start().offset;
+        let offset = offset.max(Offset(1));
+        let in_log = offset.max(log_start);
+        let can_pass = filter.is_some_and(|filter| !matches!(filter, "" | "*"));
+        let answer = match filter.filter(|filter| rules.keeps_any_from(filter) < log_start) {
+            None => StoredAnswer {
+                stored: Stored { first: in_log, ..Stored::default() },
+                can_pass,
+                intact_from: in_log,
+                has_deleted: offset < log_start,
+            },
+            Some(filter) if unix_ns > 0 && can_pass => {
+                return Handled::Query(ArchiveQuery::StoredSince {
+                    filter: filter.to_owned(),
+                    log_start,
+                    unix_ns,
+                });
+            }
+            Some(filter) => StoredAnswer {
+                stored: rules.find_stored(filter, offset, log_start),
+                can_pass,
+                intact_from: rules.find_start(filter, offset).min(in_log),
+                has_deleted: offset < rules.keeps_filter_from(filter).min(log_start),
+            },
+        };
+        Handled::Answer(ArchiveAnswer::Stored { answer })
     }
 
     fn has_current_rules(&self) -> bool {
@@ -80,18 +149,26 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    fn describe_archive(&self, limited: Option<&LimitedClient>) -> ArchiveAnswer {
-        let (mut shown, mut rules) = (ArchiveRules::clone(&self.archiving.rules), Vec::new());
+    /// The largest retention of the voters. Until each one has sent its settings, none are in force, so this includes the own ones.
+    pub(super) fn find_cluster_retention(&self) -> RetentionSettings {
+        let voters = self.voters_retention().into_iter().flatten();
+        voters.fold(self.cx.settings.retention, |all, (_, one)| all.max(one))
+    }
+
+    fn describe_archive(&self, limited: Option<&LimitedClient>, features: u64) -> ArchiveAnswer {
+        let mut shown = match features & FEATURE_STORED {
+            0 => self.archiving.rules.without_history(),
+            _ => ArchiveRules::clone(&self.archiving.rules),
+        };
         if let Some(client) = limited.filter(|client| !client.may_read_all()) {
             shown.rules.retain(|rule| client.may_see(rule));
             shown.erasures.clear();
         }
+        let mut rules = Vec::new();
         shown.encode(&mut rules);
         let describe =
             |node| MemberArchive { node, report: self.report_of(node).cloned().unwrap_or_default() };
-        // Until each voter has sent its settings, none are in force.
-        let own = self.cx.settings.retention;
-        let retention = self.voters_retention().into_iter().flatten().fold(own, |all, (_, one)| all.max(one));
+        let retention = self.find_cluster_retention();
         ArchiveAnswer::State {
             log_start: self.retention.log_start().offset,
             retention_bytes: retention.bytes.unwrap_or(u64::MAX),
@@ -125,10 +202,10 @@ impl<C: Clock> Batcher<C> {
         change: ArchiveChange<'_>,
         place: changes::Place,
     ) -> Result<ArchiveRules, Refusal> {
-        let mut next = ArchiveRules::clone(&self.members.configurations().newest().archive);
+        let mut next = self.copy_newest_rules();
         let changed = match change {
             ArchiveChange::Keep { pattern, age_ns, may_delete } => {
-                changes::keep(&mut next, (pattern, age_ns, may_delete), place)
+                changes::keep(&mut next, Keep { pattern, age_ns, may_delete }, place)
             }
             ArchiveChange::Erase { topic_crc, selector: [low, high] } => changes::erase(
                 &mut next,
@@ -137,20 +214,23 @@ impl<C: Clock> Batcher<C> {
                 place,
             ),
             ArchiveChange::AcceptLoss {} => {
-                let members = || self.cx.raft.membership().members();
-                if let Some(node) = members().find(|node| self.report_of(*node).is_none()) {
-                    let text = format!("node {node} has not reported its archive; start it, or remove it");
-                    return Err((RequestErrorCode::NotReady, text));
-                }
-                let reports = self.reports_of(members());
-                // A member can still archive what its log has.
-                let stored =
-                    reports.iter().map(|report| report.first_stored).fold(place.log_start, Offset::min);
-                let lost = copies::find_rare(Span::new(next.first_offset().min(stored), stored), &reports, 1);
-                next.give_up(&lost);
-                Ok(())
+                let lost = self.find_lost(&next, place).map_err(|text| (RequestErrorCode::NotReady, text))?;
+                changes::give_up(&mut next, &lost, place)
             }
         };
         changed.map(|()| next).map_err(|text| (RequestErrorCode::BadFilter, text))
+    }
+
+    /// The kept events that no member has. The error says why that isn't known yet.
+    fn find_lost(&self, rules: &ArchiveRules, place: changes::Place) -> Result<Vec<Span>, String> {
+        let last_loss = rules.history_or_worst_case().given_up;
+        let mut reports = Vec::new();
+        for node in self.cx.raft.membership().members() {
+            // An older report can be full of the gaps that are given up already.
+            let report = self.report_of(node).filter(|report| report.rules_index >= last_loss);
+            let missing = || format!("node {node} has not reported its archive; start it, or remove it");
+            reports.push(report.ok_or_else(missing)?);
+        }
+        Ok(copies::find_lost(Span::new(rules.first_offset(), place.log_start), &reports))
     }
 }

@@ -12,38 +12,52 @@ use crate::entry::{
     partition_name, split_partition,
 };
 use crate::protocol::client::{
-    AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerRow, PublishErrorCode, RequestErrorCode, ServerMessage,
+    AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerOpened, ConsumerRow, PublishErrorCode, RequestErrorCode,
+    ServerMessage,
 };
-use crate::stream::{Admit, KnownProducer};
+use crate::stream::{Admit, KnownProducer, TopicFilter};
 
 impl<C: Clock> Publishing<C> {
-    /// `reset_to` is the consumer's new position, or zero. `filter` is empty if it is not to be stored.
+    /// Opens a consumer, or gives it a position. `is_new`: it need not exist for that, and keeps a position that it has.
     pub fn open_consumer(
         &mut self,
         reply_to: ReplyTo,
-        name: &str,
-        (reset_to, filter): (Offset, &str),
+        open: OpenProducer<'_>,
+        is_new: bool,
         cx: &mut Context,
     ) {
+        let name = open.name;
+        let is_reset = open.consumer > Some(Offset::ZERO) && !is_new;
         let refusal = match self.producers.find(name) {
             _ if !accepts_events(cx) => None,
             Some(known) if known.is_service => {
-                let text = match reset_to {
-                    Offset::ZERO => "it belongs to a service; choose another name",
-                    _ => "it belongs to a service, whose state would not match another position",
+                let text = match is_reset {
+                    false => "it belongs to a service; choose another name",
+                    true => "it belongs to a service, whose state would not match another position",
                 };
                 Some((RequestErrorCode::OtherKindOfName, text))
             }
             Some(known) if known.consumer.is_none() => {
-                let text = match reset_to {
-                    Offset::ZERO => "it belongs to a publisher; choose another name",
-                    _ => "it belongs to a publisher; `tercet consumer list` shows all consumers",
+                let text = match is_reset {
+                    false => "it belongs to a publisher; choose another name",
+                    true => "it belongs to a publisher; `tercet consumer list` shows all consumers",
                 };
                 Some((RequestErrorCode::OtherKindOfName, text))
             }
-            None if reset_to > Offset::ZERO => {
-                Some((RequestErrorCode::UnknownConsumer, "no consumer has this name"))
+            Some(KnownProducer { id, epoch, next_sequence, consumer: Some(state), .. })
+                if is_new && state.position > Offset::ZERO =>
+            {
+                let opened = ConsumerOpened {
+                    request_id: reply_to.request_id,
+                    producer_id: id,
+                    epoch,
+                    next_sequence,
+                    position: state.position,
+                    attempts: state.attempts,
+                };
+                return cx.answer(reply_to.connection, &ServerMessage::ConsumerOpened(opened));
             }
+            None if is_reset => Some((RequestErrorCode::UnknownConsumer, "no consumer has this name")),
             known => match self.find_namesake(name).filter(|_| known.is_none()) {
                 Some(text) => Some((RequestErrorCode::OtherKindOfName, text)),
                 None => self.obstacle(cx).map(|text| (RequestErrorCode::NotReady, text)),
@@ -51,16 +65,7 @@ impl<C: Clock> Publishing<C> {
         };
         match refusal {
             Some((code, text)) => cx.refuse(reply_to, code, text),
-            None => {
-                let open = OpenProducer {
-                    name,
-                    is_anonymous: false,
-                    consumer: Some(reset_to),
-                    filter,
-                    service: None,
-                };
-                self.open_producer(reply_to, open, cx);
-            }
+            None => self.open_producer(reply_to, open, cx),
         }
     }
 
@@ -77,11 +82,12 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// `limited` gets only its own consumers.
+    /// `limited` gets only its own consumers. With a topic, it leaves out those whose filters don't match.
     pub fn list_consumers(
         &self,
         ReplyTo { connection, request_id }: ReplyTo,
         after: &str,
+        topic: Option<&str>,
         limited: Option<&LimitedClient>,
         cx: &mut Context,
     ) {
@@ -90,7 +96,13 @@ impl<C: Clock> Publishing<C> {
             return cx.reply(BatcherReply::NotLeader { connection });
         }
         let consumers = self.producers.consumers_after(after);
-        let consumers = consumers.filter(|consumer| is_visible(consumer.name));
+        let may_read = |consumer: &KnownProducer<'_>, topic: &str| {
+            let filter = self.producers.filter_of(consumer.id).and_then(TopicFilter::parse_list);
+            filter.is_none_or(|filter| filter.matches(topic))
+        };
+        let consumers = consumers.filter(|consumer| {
+            is_visible(consumer.name) && topic.is_none_or(|topic| may_read(consumer, topic))
+        });
         // The log's time continues while nothing is written.
         let quiet_ns = cx.log.quiet_ns(cx.now_ns);
         let row = |known: KnownProducer<'_>| ConsumerRow {

@@ -8,9 +8,9 @@ use std::time::{Duration, SystemTime};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use crate::ReadFrom;
 use crate::base::units::age_text;
 use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::events::place::Place;
 use crate::cli::events::retry::{Retried, retry};
 use crate::cli::health::ANSWER_TIMEOUT;
 use crate::cli::health::lists::{consumer_json, consumer_with_workers_json, consumers_json};
@@ -18,7 +18,7 @@ use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
 use crate::entry::consumer_of;
-use crate::{Cluster, ConsumerStatus, StartAt};
+use crate::{Cluster, ConsumerStatus};
 
 const CONSUMER_COLUMNS: &str = "POSITION       first event that is not done\n\
 EVENTS BEHIND  events from there to the end of the log, of all topics\n\
@@ -38,6 +38,10 @@ pub enum ConsumerCommand {
     #[command(after_help = CONSUMER_COLUMNS)]
     Show(ConsumerOptions),
     /// Let a consumer continue somewhere else. A program that uses it gets an error, and must open it again
+    #[command(
+        after_help = "`earliest` is the first stored event of the consumer's topics. But if events are missing after its position, it \
+repeats nothing, and continues with its next stored event. To repeat events then, give an offset or a time."
+    )]
     Reset(ConsumerResetOptions),
     /// Delete a consumer. If a program opens it again, it is a new one
     Delete(ConsumerOptions),
@@ -135,17 +139,13 @@ fn find_state(cluster: &Cluster, name: &str) -> Option<String> {
 
 fn reset(options: &ConsumerResetOptions) -> Outcome {
     let ConsumerResetOptions { consumer: ConsumerOptions { name, cluster: options }, to } = options;
-    let (to, cluster) = (Place::parse("--to", to)?, cluster(options)?);
-    if matches!(to, Place::Time(time) if time > SystemTime::now()) {
+    let (to, cluster) = (ReadFrom::parse("--to", to)?, cluster(options)?);
+    if matches!(to, ReadFrom::Time(time) if time > SystemTime::now()) {
         return Err(Failure::usage(
             "the time in --to is in the future; use latest to continue with the next event",
         ));
     }
-    let to = match to {
-        Place::Time(time) => StartAt::Offset(Cluster::start_anyway(cluster.offset_since_for(name, time))?),
-        Place::At(_) => to.find(&cluster)?,
-    };
-    let position = cluster.reset_consumer(name, to)?;
+    let position = cluster.reset_consumer_to(name, to.check(&cluster)?)?;
     if options.json {
         output::print_json(&json!({ "name": name, "position": position }))?;
     } else {

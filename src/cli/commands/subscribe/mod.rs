@@ -6,7 +6,7 @@ mod start;
 
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
 
@@ -14,8 +14,7 @@ use self::confirm::Confirmations;
 use self::source::Source;
 use self::start::wait_for_start;
 use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::events::end::find_end;
-use crate::cli::events::place::{Place, parse_end_time};
+use crate::cli::events::place::parse_end_time;
 use crate::cli::events::print::Printer;
 use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome, UNAVAILABLE};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
@@ -23,8 +22,8 @@ use crate::cli::terminal::output::{
     Stdout, is_broken_pipe, is_stdout_remote, print_stderr, wait_until_stdout_closes,
     wait_until_stdout_is_taken, was_stdout_closed,
 };
-use crate::client::EndTime;
-use crate::{Cluster, StartAt};
+use crate::client::End;
+use crate::{Cluster, ErrorKind, ReadFrom, StartAt};
 
 #[derive(Args)]
 #[command(
@@ -108,7 +107,7 @@ const STDOUT_BYTES: usize = 256 << 10;
 const SETTLE_TIME: Duration = Duration::from_millis(100);
 
 pub fn run(options: &SubscribeOptions) -> Outcome {
-    let from = Place::parse("--from", options.from.as_deref().unwrap_or("earliest"))?;
+    let from = ReadFrom::parse("--from", options.from.as_deref().unwrap_or("earliest"))?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet subscribe", NO_PROGRESS_TIMEOUT)?;
     // The library would print it as a line of a log.
     options
@@ -123,27 +122,20 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
     if options.consumer.is_some() {
         check_stdout(options.confirm)?;
     }
-    // Before the subscription, because the end is the last event at the start of the command.
-    let end = if options.until_end { Some(find_end(&cluster)?) } else { None };
-    let end = end.map(|(end, note)| {
-        note.into_iter().for_each(print_stderr);
-        end
-    });
-    let from = match from {
-        Place::Time(time) => match wait_for_start(time, options, &cluster, &interrupt)? {
-            Some(start) => start,
-            None => return Ok(ExitCode::SUCCESS),
-        },
-        Place::At(_) => from.find(&cluster)?,
-    };
+    if let ReadFrom::Time(time) = from
+        && !wait_for_start(time, options, &cluster, &interrupt)?
+    {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let from = from.check(&cluster)?;
     interrupt.check()?;
-    if let (StartAt::Offset(from), Some(end)) = (from, end)
-        && from > end + 1
+    let (mut source, end) = Source::open(options, &cluster, from)?;
+    if let Some(last) = end.committed_last()
+        && matches!(from, ReadFrom::At(StartAt::Offset(offset)) if offset > last + 1)
         && options.consumer.is_none()
     {
-        print_stderr(explain_gap(from, end));
+        print_stderr(explain_gap(source.position(), last));
     }
-    let mut source = Source::open(options, &cluster, from)?;
     interrupt.add_waker(source.waker());
     let waker = source.waker();
     std::thread::spawn(move || {
@@ -157,14 +149,20 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
         confirmations: options.confirm.then(Confirmations::default),
         remaining: options.count,
         end,
-        until_offset: options.until_offset.unwrap_or(u64::MAX),
         failure: None,
         last_progress: Instant::now(),
         is_noted: false,
         next_offset: 0,
-        end_time: options.until_time.map(EndTime::new),
     };
-    let outcome = output.run(&cluster, &mut source, &interrupt);
+    let outcome = match output.run(&cluster, &mut source, &interrupt) {
+        // Events after the end may be missing.
+        Err(failure)
+            if failure.kind == Some(ErrorKind::NotFound) && output.end.is_reached(source.position()) =>
+        {
+            Ok(())
+        }
+        outcome => outcome,
+    };
     if options.confirm {
         // Exactly the confirmed events are done, whatever has ended.
         source.finish_before(output.next_offset);
@@ -224,10 +222,7 @@ struct Output {
     confirmations: Option<Confirmations>,
     /// Events still to print.
     remaining: Option<u64>,
-    /// The last offset to print.
-    end: Option<u64>,
-    /// The first one not to print. It can be in the future.
-    until_offset: u64,
+    end: End,
     /// The error of the last write to stdout.
     failure: Option<io::Error>,
     /// When the position last changed.
@@ -236,17 +231,14 @@ struct Output {
     is_noted: bool,
     /// Every event before it was printed, and confirmed if necessary, or doesn't match.
     next_offset: u64,
-    end_time: Option<EndTime>,
 }
 
 impl Output {
     /// Prints events until the count or the end is reached, a write fails, or a signal comes.
     fn run(&mut self, cluster: &Cluster, source: &mut Source, interrupt: &Interrupt) -> Result<(), Failure> {
         loop {
-            if let Some(time) = self.end_time.as_mut().filter(|_| self.end.is_none()) {
-                self.end = time.find_last(cluster)?;
-            }
-            if self.failure.is_some() || self.remaining == Some(0) || self.is_past_end(source.position()) {
+            self.end.ask_leader(cluster)?;
+            if self.failure.is_some() || self.remaining == Some(0) || self.end.is_reached(source.position()) {
                 return Ok(());
             }
             if interrupt.is_set() {
@@ -269,14 +261,13 @@ impl Output {
                 if wait_until_stdout_closes(Some(Duration::ZERO)) {
                     return Ok(());
                 }
-                let wait = if self.end.is_some() { END_WAIT } else { WAIT };
-                let until_asked = self.end_time.as_ref().filter(|_| self.end.is_none()).map(EndTime::pause);
-                self.print_next(source, until_asked.map_or(wait, |pause| pause.min(wait)))?;
+                let wait = if self.end.committed_last().is_some() { END_WAIT } else { WAIT };
+                self.print_next(source, self.end.until_question().map_or(wait, |pause| pause.min(wait)))?;
             }
             self.confirm(source, interrupt)?;
             if source.position() != position || position == 0 {
                 (self.last_progress, self.is_noted) = (Instant::now(), false);
-            } else if let Some(end) = self.end {
+            } else if let Some(end) = self.end.committed_last() {
                 self.check_progress(end, source.last_offset().unwrap_or(0))?;
             } else if let Some(end) = source.last_offset()
                 && position > end + 1
@@ -333,21 +324,14 @@ impl Output {
         Ok(())
     }
 
-    fn is_past_end(&self, offset: u64) -> bool {
-        offset >= self.until_offset || self.end.is_some_and(|end| offset > end)
-    }
-
     /// Prints the events that have arrived, or waits for one. False if there was none.
     fn print_next(&mut self, source: &mut Source, wait: Duration) -> Result<bool, Failure> {
         let mut wait = wait;
         for printed in 0..BURST {
             let Some(event) = source.next(wait)? else { return Ok(printed > 0) };
             self.next_offset = event.offset;
-            let written = UNIX_EPOCH + Duration::from_nanos(event.written_unix_ns);
-            if self.end_time.as_ref().is_some_and(|end| end.is_before(written)) {
-                self.remaining = Some(0);
-            }
-            if self.remaining == Some(0) || self.is_past_end(event.offset) {
+            self.end.note_event(event.offset, event.written_unix_ns);
+            if self.end.is_reached(event.offset) {
                 return Ok(true);
             }
             if let Some(confirmations) = &mut self.confirmations {
@@ -388,13 +372,11 @@ mod tests {
             printer: Printer::Raw,
             confirmations: None,
             remaining: None,
-            end: Some(9),
-            until_offset: u64::MAX,
+            end: super::End::NEVER,
             failure: None,
             last_progress: Instant::now(),
             is_noted: false,
             next_offset: 0,
-            end_time: None,
         };
         output.last_progress -= 2 * NOTE_AFTER;
         output.check_progress(9, 5).unwrap();

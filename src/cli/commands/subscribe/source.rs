@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use super::SubscribeOptions;
-use crate::base::ids::Offset;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output::print_stderr;
-use crate::entry::KeepRule;
-use crate::{Cluster, Consumer, Error, StartAt, StoredEvent, Subscriber, Waker};
-
-const RULES_TIMEOUT: Duration = Duration::from_millis(300);
+use crate::client::End;
+use crate::{
+    Cluster, Consumer, Error, LogEnd, Read, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until, Waker,
+};
 
 pub enum Source {
     Subscriber(Box<Subscriber>),
@@ -18,27 +17,34 @@ pub enum Source {
 }
 
 impl Source {
-    /// Says so if `--from` has no effect, because the consumer is known.
-    pub fn open(options: &SubscribeOptions, cluster: &Cluster, from: StartAt) -> Result<Self, Error> {
+    /// Also returns the end of the read. Prints the warnings, and says so if `--from` has no effect, because the consumer is known.
+    pub fn open(options: &SubscribeOptions, cluster: &Cluster, from: ReadFrom) -> Result<(Self, End), Error> {
         let filters: Vec<&str> = options.topic.iter().map(String::as_str).collect();
-        warn_of_skipped_archive(cluster, &filters, from, options.consumer.as_deref());
+        let log_end = if options.until_end { LogEnd::OfAnyNode } else { LogEnd::Follow };
+        let until = Until { offset: options.until_offset, time: options.until_time, log_end };
+        let read = Read { filters: &filters, from, is_strict: options.strict, until };
         let Some(name) = &options.consumer else {
-            let subscriber = cluster.subscribe_to(from, &filters)?;
-            if options.json && from == StartAt::Earliest && subscriber.position().offset > 1 {
+            let Reading { mut subscriber, warnings, .. } = cluster.open_read(&read)?;
+            print_warnings(&warnings);
+            let first_complete = subscriber.position().offset.max(subscriber.passing().before.0);
+            if options.json && from == ReadFrom::At(StartAt::Earliest) && first_complete > 1 {
                 warn_of_deleted_rows(cluster, &filters);
             }
-            return Ok(Self::Subscriber(Box::new(subscriber)));
+            let end = subscriber.take_end();
+            return Ok((Self::Subscriber(Box::new(subscriber)), end));
         };
+        let mut warnings = Vec::new();
+        let end = cluster.find_read_end(&until, &mut warnings)?;
+        print_warnings(&warnings);
         let ignored = options.from.as_ref().filter(|_| cluster.consumer_status(name).is_ok());
-        let open = if options.share { Cluster::shared_consumer_of } else { Cluster::consumer_of };
-        let consumer = open(cluster, name, from, &filters)?;
+        let consumer = cluster.open_consumer(name, options.share, &read)?;
         if let Some((from, position)) = ignored.zip(consumer.position()) {
             tracing::info!(
                 "consumer '{name}' continues at offset {position}: --from is only for new consumers. To start there, first use \
                  `tercet consumer reset {name} --to {from}`"
             );
         }
-        Ok(Self::Consumer(Box::new(consumer)))
+        Ok((Self::Consumer(Box::new(consumer)), end))
     }
 
     pub fn next(&mut self, timeout: Duration) -> Result<Option<StoredEvent<'_>>, Error> {
@@ -107,30 +113,6 @@ fn warn_of_deleted_rows(cluster: &Cluster, filters: &[&str]) {
     }
 }
 
-/// A reader starts only where all its filters are kept, although the archive can have older events for some.
-fn warn_of_skipped_archive(cluster: &Cluster, filters: &[&str], from: StartAt, consumer: Option<&str>) {
-    // A reader needs no leader, so it doesn't wait for one.
-    let quick = cluster.clone().with_timeout(RULES_TIMEOUT);
-    let Some(state) = (from != StartAt::Latest).then(|| quick.archive_state().ok()).flatten() else { return };
-    let is_read = |rule: &&KeepRule| {
-        let covers = |filter: &&str| {
-            KeepRule { pattern: (*filter).to_owned(), ..KeepRule::clone(rule) }.covers(&rule.pattern)
-        };
-        filters.is_empty() || filters.iter().any(|filter| rule.covers(filter) || covers(filter))
-    };
-    let Some(oldest) = state.rules.rules.iter().filter(is_read).min_by_key(|rule| rule.keeping.first_offset)
-    else {
-        return;
-    };
-    let position = consumer.and_then(|name| quick.consumer_status(name).ok()?.position);
-    let asked = position.unwrap_or(if let StartAt::Offset(offset) = from { offset } else { 0 });
-    let start = state.rules.find_start(&filters.join(" "), Offset(asked)).min(state.log_start);
-    let first = oldest.keeping.first_offset.max(Offset(asked));
-    if first < start {
-        print_stderr(format_args!(
-            "warning: '{}' is kept from offset {first} on, but not all events of this reader's topics are kept before offset {start}. \
-             To get the older ones, read that topic alone with --from {first}",
-            oldest.pattern
-        ));
-    }
+fn print_warnings(warnings: &[String]) {
+    warnings.iter().for_each(|warning| print_stderr(format_args!("warning: {warning}")));
 }

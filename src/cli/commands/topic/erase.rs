@@ -1,25 +1,31 @@
 //! `tercet topic erase`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
 
+use super::copies::{Doomed, Target, list_names};
 use crate::archive::Erased;
 use crate::base::ids::Offset;
 use crate::base::units::{days_text, size_text};
 use crate::cli::args::connect::ClusterOptions;
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output;
-use crate::client::{ArchiveChange, ArchiveState};
-use crate::entry::{Erasure, KEY_ATTRIBUTE, validate_topic};
-use crate::{Cluster, Error, StartAt};
+use crate::client::{ArchiveChange, ArchiveReport, ArchiveState};
+use crate::entry::{Erasure, validate_topic};
+use crate::{Cluster, Error};
+
+/// The longest wait for each answer about consumers and other copies. The erasure doesn't depend on them.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 #[command(
-    after_help = "The archive forgets the events at once, and the log when it is trimmed. Without --yes, the command changes nothing, \
-and shows whether the last copy is gone.\nBackups, rows of tables, dead letters and waiting timers stay; see docs/RETENTION.md."
+    after_help = "The archive forgets the events at once, and the log when it is trimmed. Without --yes, the command changes nothing. \
+It shows the events, or whether their last copy is gone.\nBackups, rows of tables, dead letters and waiting timers stay; see docs/RETENTION.md."
 )]
 #[command(group = clap::ArgGroup::new("events").required(true))]
 pub struct EraseOptions {
@@ -48,100 +54,178 @@ fn parse_base64(text: &str) -> Result<OsString, String> {
     data_encoding::BASE64.decode(text.as_bytes()).map(OsString::from_vec).map_err(|error| error.to_string())
 }
 
+/// What else the user must know of an erasure.
+#[derive(Default)]
+struct Affected {
+    unread_by: BTreeSet<String>,
+    timers: Vec<String>,
+    dead_letters: BTreeMap<String, Vec<u64>>,
+}
+
+/// Warns if a search has failed.
+fn unless_failed<T: Default>(what: &str, found: Result<T, Error>) -> T {
+    found.unwrap_or_else(|error| {
+        output::print_stderr(format_args!("warning: cannot find {what}: {error}"));
+        T::default()
+    })
+}
+
+impl Affected {
+    fn find(cluster: &Cluster, target: Target<'_>, doomed: &Doomed) -> Self {
+        let cluster = &cluster.clone().with_timeout(SEARCH_TIMEOUT.min(cluster.timeout));
+        Self {
+            unread_by: unless_failed(
+                "the consumers of these events",
+                doomed.find_unread_by(cluster, target.topic),
+            ),
+            timers: unless_failed("waiting timers with such an event", target.find_timers(cluster)),
+            dead_letters: unless_failed("dead letters with such an event", target.find_dead_letters(cluster)),
+        }
+    }
+
+    fn warn(&self) {
+        let quote = |name: &String| format!("'{}'", name.escape_debug());
+        if !self.unread_by.is_empty() {
+            output::print_stderr(format_args!(
+                "warning: these consumers have not read all of the events, and get no error for erased ones: {}",
+                list_names(self.unread_by.iter().map(quote))
+            ));
+        }
+        if !self.timers.is_empty() {
+            output::print_stderr(format_args!(
+                "warning: these timers wait with such an event, and stay until you use `tercet timer cancel`: {}",
+                list_names(self.timers.iter().map(quote))
+            ));
+        }
+        for (topic, offsets) in &self.dead_letters {
+            output::print_stderr(format_args!(
+                "warning: {} has dead letters with such an event, which stay until you erase them there: offsets {}",
+                quote(topic),
+                list_names(offsets.iter().map(u64::to_string))
+            ));
+        }
+    }
+}
+
+impl Target<'_> {
+    fn find_erasure(&self, state: &ArchiveState) -> Option<Erasure> {
+        let (_, selector) = self.erased.hash(self.topic);
+        state.rules.erasures.iter().find(|erasure| erasure.selector == selector).copied()
+    }
+
+    fn erase(&self, cluster: &Cluster, doomed: &Doomed) -> Result<ArchiveState, Error> {
+        // The nodes find a timer's row by its key, but not by the offset of its event. This erasure comes first, so it ends first.
+        if let Some(table) = self.timer_table().filter(|_| matches!(self.erased, Erased::Offset(_))) {
+            for row in &doomed.timer_rows {
+                cluster.change_archive(ArchiveChange::erase(Erased::Offset(Offset(*row)).hash(&table)))?;
+            }
+        }
+        cluster.change_archive(ArchiveChange::erase(self.erased.hash(self.topic)))?;
+        cluster.archive_state()
+    }
+}
+
 pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
     let EraseOptions { topic, key, key_base64, offset, yes, .. } = options;
     validate_topic(topic)
         .map_err(|error| Failure::usage(format!("bad topic: {error}; name one topic, without '*'")))?;
     let key = key.as_ref().or(key_base64.as_ref()).map(|key| Erased::Key(key.as_bytes()));
     let erased = key.or(offset.map(|offset| Erased::Offset(Offset(offset)))).unwrap_or(Erased::All);
-    let (hash, mut state) = (erased.hash(topic), cluster.archive_state()?);
+    let target = Target { topic, erased };
+    let mut state = cluster.archive_state()?;
     if !state.is_log_trimmed() {
         let text = "the log is never trimmed, so it would keep these events; first set log.retention_age or log.retention_bytes";
         return Err(Failure::new(FAILED, text));
     }
-    let find = |state: &ArchiveState| state.rules.erasures.iter().find(|it| it.selector == hash.1).copied();
-    let has_events = may_have_events(cluster, topic, erased, find(&state).map(|erasure| erasure.before))?;
-    match (find(&state), has_events, yes) {
+    let earlier = target.find_erasure(&state);
+    let doomed = target.find_events(cluster, earlier.map_or(Offset::ZERO, |erasure| erasure.before))?;
+    let affected = Affected::find(cluster, target, &doomed);
+    affected.warn();
+    match (earlier, doomed.may_exist(), yes) {
         (_, true, true) => {
-            cluster.change_archive(ArchiveChange::erase(hash))?;
-            state = cluster.archive_state()?;
+            state = target.erase(cluster, &doomed)?;
+            output::print_stderr(format_args!("erasing {}", doomed.describe(topic)));
         }
         (None, true, false) => {
-            return Err(Failure::usage(format!(
-                "this deletes events of '{topic}' for ever; to do that, add --yes"
-            )));
+            let events = doomed.describe(topic);
+            return Err(Failure::usage(format!("this deletes {events}, for ever; to do that, add --yes")));
         }
         (None, false, true) => {
-            return Err(Failure::new(
-                FAILED,
-                format!("'{topic}' has no such event; check the topic, and its key or offset"),
-            ));
+            let mut line = format!("'{topic}' has no such event; check the topic, and its key or offset");
+            if !find_holders(&state, None).is_empty() {
+                target.erase(cluster, &doomed)?;
+                line += ". If retention has deleted one, its last copies are being erased";
+            }
+            return Err(Failure::new(FAILED, line));
         }
         _ => {}
     }
-    let (erasure, has_later_events) = (find(&state), has_events && !yes);
-    let holders = erasure.map(|erasure| find_holders(&state, &erasure)).unwrap_or_default();
+    report(options, &state, target.find_erasure(&state), &doomed, &affected)
+}
+
+fn report(
+    options: &EraseOptions,
+    state: &ArchiveState,
+    erasure: Option<Erasure>,
+    doomed: &Doomed,
+    affected: &Affected,
+) -> Result<(), Failure> {
+    let topic = &options.topic;
+    let has_later_events = doomed.may_exist() && !options.yes;
+    let holders = find_holders(state, erasure);
     if options.cluster.json {
+        let to_ms = |unix_ns: u64| (doomed.count > 0).then_some(unix_ns / 1_000_000);
+        let letters = affected
+            .dead_letters
+            .iter()
+            .map(|(topic, offsets)| json!({ "topic": topic, "offsets": offsets }));
         return Ok(output::print_json(&json!({
             "before_offset": erasure.map(|erasure| erasure.before.0),
             "is_gone": holders.is_empty(),
             "nodes_with_copies": holders,
             "has_later_events": has_later_events,
+            "events": doomed.count,
+            "first_written_unix_ms": to_ms(doomed.first_unix_ns),
+            "last_written_unix_ms": to_ms(doomed.last_unix_ns),
+            "unread_by": affected.unread_by,
+            "waiting_timers": affected.timers,
+            "dead_letters": Vec::from_iter(letters),
         }))?);
     }
-    let line = match erasure {
-        None => format!("the cluster has no such event of '{topic}'"),
+    let mut line = match erasure {
+        None if holders.is_empty() => format!("the cluster has no such event of '{topic}'"),
+        None => format!(
+            "readers get no such event of '{topic}', but if retention has deleted one, files of the nodes {holders:?} can still have \
+             it. To make sure, add --yes"
+        ),
         Some(Erasure { before, .. }) if holders.is_empty() => format!(
             "the events before offset {before} are erased from all logs and archives. A backup or a table's row can still have a copy"
         ),
         Some(erasure) => {
-            format!(
-                "the events before offset {} are being erased. {}",
-                erasure.before,
-                explain_wait(&state, &erasure, &holders)
-            )
+            let wait = explain_wait(state, &erasure, &holders);
+            format!("the events before offset {} are being erased. {wait}", erasure.before)
         }
     };
-    let later = if has_later_events { ". Later events stay; --yes would erase them too" } else { "" };
-    Ok(output::print_stdout(format_args!("{line}{later}\n"))?)
-}
-
-/// Whether a reader can get a matching event, from this offset on or at all. That is assumed if it can't read all.
-fn may_have_events(
-    cluster: &Cluster,
-    topic: &str,
-    erased: Erased<'_>,
-    first: Option<Offset>,
-) -> Result<bool, Error> {
-    let end = cluster.last_offset()?.unwrap_or(0) + 1;
-    let search = || {
-        let mut subscriber = cluster.subscribe(StartAt::Earliest, topic)?;
-        let (first, end) = match erased {
-            Erased::Offset(offset) => (first.max(Some(offset)), end.min(offset.0.saturating_add(1))),
-            _ => (first, end),
-        };
-        if let Some(first) = first.filter(|first| first.0 > subscriber.position().offset) {
-            subscriber = cluster.subscribe(StartAt::Offset(first.0), topic)?;
-        }
-        subscriber.end_before(end);
-        while let Some(event) = subscriber.next(cluster.timeout)? {
-            if !matches!(erased, Erased::Key(key) if event.attributes.get(KEY_ATTRIBUTE) != Some(key)) {
-                return Ok(true);
-            }
-        }
-        Ok(!subscriber.has_ended())
-    };
-    match search() {
-        Err(Error::Trimmed { .. } | Error::ReadFailed { .. }) => Ok(true),
-        found => found,
+    if has_later_events {
+        line += &format!(". Later events stay; --yes would erase them too: {}", doomed.describe(topic));
     }
+    Ok(output::print_stdout(format_args!("{line}\n"))?)
 }
 
-/// The members that may have a copy.
-fn find_holders(state: &ArchiveState, erasure: &Erasure) -> Vec<u16> {
-    let members = state.members.iter();
-    let holders =
-        members.filter(|it| it.report.first_stored < erasure.before || it.report.clean_index < erasure.since);
+/// The members that may have a copy. One that has not reported counts.
+fn find_holders(state: &ArchiveState, erasure: Option<Erasure>) -> Vec<u16> {
+    let is_clean = |report: &ArchiveReport, erasure: &Erasure| {
+        report.first_stored >= erasure.before && report.clean_index >= erasure.since
+    };
+    // Only an erasure makes a node clear the files that it keeps for reuse. Any erasure does that for all earlier events.
+    let has_no_deleted_events = |report: &ArchiveReport| {
+        let latest = state.rules.erasures.last().filter(|latest| latest.before >= state.log_start);
+        report.clean_index >= state.rules.index && latest.is_some_and(|latest| is_clean(report, latest))
+    };
+    let holders = state.members.iter().filter(|member| match &erasure {
+        Some(erasure) => !is_clean(&member.report, erasure),
+        None => state.log_start > Offset(1) && !has_no_deleted_events(&member.report),
+    });
     holders.map(|member| member.node.0).collect()
 }
 

@@ -3,22 +3,28 @@
 use std::time::Duration;
 
 use clap::Args;
+use serde_json::json;
 
-use crate::Cluster;
-use crate::base::units::show_bytes;
-use crate::base::units::{counted, days_text};
+use super::shortening::{Deleted, to_filter};
+use crate::base::ids::{LogIndex, Offset};
+use crate::base::units::{counted, days_text, show_bytes};
 use crate::cli::args::connect::ClusterOptions;
 use crate::cli::args::parse_delay;
 use crate::cli::health::archive::{ArchiveList, count_missing};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output;
 use crate::client::{ArchiveChange, ArchiveState};
-use crate::entry::{DEAD_LETTERS_PATTERN, FOREVER_NS, NEVER, is_keep_pattern};
+use crate::entry::{DEAD_LETTERS_PATTERN, FOREVER_NS, KeepRule, Keeping, Span, is_keep_pattern};
+use crate::{Cluster, Error};
+
+/// The longest wait for each answer about the events of a rule. A change doesn't depend on them, because it can be the way out of a fault.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Args)]
 #[command(
     after_help = "Without a pattern, this shows the rules. EVENTS and SIZE count the events before the log's start, without \
-compression.\nOf the rules that match a topic, the longest applies. A new rule includes the events that the log still has."
+compression.\nOf the rules that match a topic, the longest applies. A new rule includes the events that the log still has, and takes \
+over those of the rules that it covers."
 )]
 pub struct KeepOptions {
     /// A topic, a prefix that ends in *, or *.dead-letter. Put it in quotes, such as 'orders.*'
@@ -33,7 +39,7 @@ pub struct KeepOptions {
     /// Remove the rule
     #[arg(long, group = "age", requires = "pattern")]
     stop: bool,
-    /// Confirm that a shorter rule, or --stop, deletes events for ever
+    /// Confirm that a shorter rule, or --stop, deletes events for ever. Without it, the command shows them
     #[arg(long)]
     yes: bool,
     /// DANGER: gives up the archived events that no node has. Use only as docs/playbooks/archive-has-gaps.md says
@@ -54,7 +60,7 @@ pub fn describe_age(age_ns: u64) -> String {
 
 pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
     if options.accept_loss {
-        cluster.change_archive(ArchiveChange::AcceptLoss {})?;
+        accept_loss(cluster)?;
     }
     let Some(pattern) = &options.pattern else { return list(cluster, options.cluster.json) };
     if !is_keep_pattern(pattern) {
@@ -65,45 +71,122 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
     }
     let age_ns =
         options.duration.map_or(if options.forever { FOREVER_NS } else { 0 }, |age| age.as_nanos() as u64);
-    let old = cluster.archive_state()?.rules.rules.into_iter().find(|rule| rule.pattern == *pattern);
+    let state = cluster.archive_state()?;
+    let old = find_rule(&state, pattern);
     if options.stop && old.is_none() {
         return Err(Failure::usage(format!(
             "no rule has the pattern '{pattern}'; `tercet topic keep` shows all"
         )));
     }
-    cluster.change_archive(ArchiveChange::Keep { pattern, age_ns, may_delete: options.yes })?;
-    let state = cluster.archive_state()?;
-    let kept_from = state.rules.keeps_filter_from(pattern);
-    let loss =
-        old.filter(|old| kept_from != NEVER && old.keeping.first_offset < kept_from).filter(|_| options.stop);
-    let loss = loss.map(|_| {
-        format!("the events before offset {kept_from} are deleted, because the wider rule begins there")
+    if let Some(warning) = crate::client::take_filter_warning(pattern).filter(|_| !options.stop) {
+        output::print_stderr(format_args!("{warning}{}", guess_patterns(pattern)));
+    }
+    let counting = &cluster.clone().with_timeout(COUNT_TIMEOUT.min(cluster.timeout));
+    let shortened = old.filter(|old| age_ns < old.keeping.age_ns);
+    let deleted = shortened.map(|old| Deleted::find(counting, &state, old, age_ns));
+    let description = deleted.as_ref().map(|deleted| match deleted {
+        Ok(deleted) => deleted.describe(),
+        Err(error) => format!("events that can't be counted now ({error})"),
     });
-    loss.or_else(|| find_warning(&state, pattern, age_ns))
-        .into_iter()
-        .for_each(|it| output::print_stderr(format_args!("warning: {it}")));
-    let first_offset = state
-        .rules
-        .rules
-        .iter()
-        .find(|rule| rule.pattern == *pattern)
-        .map(|rule| rule.keeping.first_offset.0);
-    Ok(match first_offset {
-        _ if options.cluster.json => {
-            output::print_json(&serde_json::json!({ "pattern": pattern, "first_offset": first_offset }))
+    if let Some((old, events)) = shortened.zip(description.as_ref()).filter(|_| !options.yes) {
+        let age = describe_age(old.keeping.age_ns);
+        let line = format!("'{pattern}' is kept for {age}, so this deletes {events}; to do that, add --yes");
+        return Err(Error::BadName(line).into());
+    }
+    cluster.change_archive(ArchiveChange::Keep { pattern, age_ns, may_delete: options.yes })?;
+    if let Some(events) = description.filter(|_| !matches!(&deleted, Some(Ok(deleted)) if deleted.is_empty()))
+    {
+        output::print_stderr(format_args!("deleting {events}"));
+    }
+    let state = cluster.archive_state()?;
+    if let Some(warning) = find_warning(&state, pattern, age_ns) {
+        output::print_stderr(format_args!("warning: {warning}"));
+    }
+    let topics = (!options.stop).then(|| count_topics(counting, pattern)).flatten();
+    let first_offset = find_rule(&state, pattern).map(|rule| rule.keeping.first_offset.0);
+    if options.cluster.json {
+        let deleted = deleted.map_or(Some(json!([])), |deleted| deleted.ok().as_ref().map(Deleted::to_json));
+        let changed =
+            json!({ "pattern": pattern, "first_offset": first_offset, "topics": topics, "deleted": deleted });
+        return Ok(output::print_json(&changed)?);
+    }
+    let line = match (first_offset, topics) {
+        (None, _) => format!("the rule for '{pattern}' is removed"),
+        (Some(first), topics) => format!(
+            "'{pattern}' is kept for {}, from offset {first} on; {}",
+            describe_age(age_ns),
+            topics.map_or_else(
+                || "its topics can't be counted now".to_owned(),
+                |count| format!("it matches {} now", counted(count, "topic", "topics"))
+            )
+        ),
+    };
+    Ok(output::print_stdout(format_args!("{line}\n"))?)
+}
+
+fn find_rule<'a>(state: &'a ArchiveState, pattern: &str) -> Option<&'a KeepRule> {
+    state.rules.rules.iter().find(|rule| rule.pattern == pattern && !rule.is_remnant())
+}
+
+/// The number of topics with events that a pattern matches.
+fn count_topics(cluster: &Cluster, pattern: &str) -> Option<u64> {
+    let keeping = Keeping { age_ns: FOREVER_NS, first_offset: Offset(1), since: LogIndex::ZERO };
+    let rule = KeepRule { pattern: pattern.to_owned(), keeping, raised: LogIndex::ZERO };
+    let topics = cluster.topics(to_filter(pattern)).ok()?;
+    Some(topics.iter().filter(|topic| rule.matches(&topic.name)).count() as u64)
+}
+
+/// A sentence with the patterns that a list or a regular expression stands for, or nothing.
+fn guess_patterns(pattern: &str) -> String {
+    let translate = |part: &str| {
+        part.trim_start_matches('^').trim_end_matches('$').replace("\\..*", ".*").replace("\\.", ".")
+    };
+    let guesses: Vec<_> =
+        pattern.split([',', '|']).map(translate).filter(|guess| is_keep_pattern(guess)).collect();
+    if guesses.is_empty() || guesses == [pattern] {
+        return String::new();
+    }
+    format!(". You probably mean '{}'", guesses.join("' and '"))
+}
+
+/// Gives up what no member has, and says what that was.
+fn accept_loss(cluster: &Cluster) -> Result<(), Failure> {
+    let before = cluster.archive_state()?;
+    let mut state = before.clone();
+    // A report has only the first gaps of a node, so the next ones show only now.
+    let outcome = loop {
+        match cluster.change_archive(ArchiveChange::AcceptLoss {}).and_then(|()| cluster.archive_state()) {
+            Ok(next) if next.rules.lost != state.rules.lost => state = next,
+            ended => break ended,
         }
-        Some(first) => output::print_stdout(format_args!(
-            "'{pattern}' is kept for {}, from offset {first} on\n",
-            describe_age(age_ns)
-        )),
-        None => output::print_stdout(format_args!("the rule for '{pattern}' is removed\n")),
-    }?)
+    };
+    let lost = state.rules.lost.iter().flat_map(|span| span.without(before.rules.lost.iter().copied()));
+    let lost: Vec<Span> = lost.collect();
+    if let Some((first, last)) = lost.first().zip(lost.last()) {
+        let offsets = counted(lost.iter().map(|span| span.count()).sum(), "offset", "offsets");
+        let counting = &cluster.clone().with_timeout(COUNT_TIMEOUT.min(cluster.timeout));
+        let events = match Deleted::find_lost(counting, &state, &lost) {
+            Some(deleted) if deleted.is_empty() => "they had no kept event".to_owned(),
+            Some(deleted) => format!("they had up to {}", deleted.describe()),
+            None => "their topics and times are not known any more".to_owned(),
+        };
+        output::print_stderr(format_args!(
+            "gave up {offsets} from {} to {}; {events}",
+            first.first,
+            last.next.prev()
+        ));
+    }
+    Ok(outcome.map(drop)?)
 }
 
 /// Why events stay longer than this rule says.
 fn find_warning(state: &ArchiveState, pattern: &str, age_ns: u64) -> Option<String> {
-    let longest =
-        state.rules.rules.iter().filter(|rule| rule.covers(pattern)).max_by_key(|rule| rule.keeping.age_ns);
+    let longest = state
+        .rules
+        .rules
+        .iter()
+        .filter(|rule| rule.covers(pattern) && !rule.is_remnant())
+        .max_by_key(|rule| rule.keeping.age_ns);
     let reason = match (longest.filter(|rule| rule.keeping.age_ns > age_ns), state.retention_age_ns) {
         (Some(rule), _) => format!(
             "the rule '{}' keeps these events for {}",
@@ -119,7 +202,7 @@ fn find_warning(state: &ArchiveState, pattern: &str, age_ns: u64) -> Option<Stri
         }
         _ => return None,
     };
-    Some(format!("this has no effect yet, because {reason}"))
+    Some(if age_ns == 0 { reason } else { format!("this has no effect yet, because {reason}") })
 }
 
 fn list(cluster: &Cluster, is_json: bool) -> Result<(), Failure> {
@@ -133,8 +216,12 @@ fn list(cluster: &Cluster, is_json: bool) -> Result<(), Failure> {
     for (at, rule) in rules.rules.iter().enumerate() {
         let size = list.size_of(at).map(|(events, bytes)| [events.to_string(), show_bytes(bytes)]);
         let cells = [
-            rule.pattern.escape_debug().to_string(),
-            describe_age(rule.keeping.age_ns),
+            format!(
+                "{}{}",
+                rule.pattern.escape_debug(),
+                if rule.is_remnant() { " (taken over)" } else { "" }
+            ),
+            describe_age(list.find_age_ns(rule)),
             rule.keeping.first_offset.to_string(),
         ];
         rows.push(

@@ -1,7 +1,9 @@
 //! `tercet topic`.
 
+mod copies;
 mod erase;
 mod keep;
+mod shortening;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -15,7 +17,7 @@ use crate::cli::health::lists::{topic_idle, topics_json};
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
-use crate::entry::ArchiveRules;
+use crate::client::ArchiveState;
 use crate::{Cluster, Error, TopicStatus};
 
 #[derive(Subcommand)]
@@ -65,14 +67,14 @@ fn list(
     }
     let head = ["TOPIC", "EVENTS", "FIRST OFFSET", "LAST OFFSET", "IDLE"].map(str::to_owned).to_vec();
     let mut rows: Vec<Vec<String>> = std::iter::once(head).chain(topics.iter().map(to_cells)).collect();
-    let rules = match cluster.archive_state() {
-        Err(Error::NeedsUpgrade { .. }) => ArchiveRules::default(),
-        state => state?.rules,
+    let state = match cluster.archive_state() {
+        Err(Error::NeedsUpgrade { .. }) => ArchiveState::default(),
+        state => state?,
     };
-    if !rules.rules.is_empty() {
+    if !state.rules.rules.is_empty() {
         rows[0].extend(["KEPT FOR", "ARCHIVED"].map(str::to_owned));
         for (row, topic) in rows[1..].iter_mut().zip(&topics) {
-            let kept = rules
+            let kept = state
                 .find_age_ns(&topic.name)
                 .map(|age_ns| [keep::describe_age(age_ns), show_bytes(topic.archived_bytes)]);
             row.extend(kept.unwrap_or_else(|| ["-"; 2].map(str::to_owned)));

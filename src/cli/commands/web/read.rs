@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
@@ -10,16 +10,14 @@ use super::LINES;
 use super::error::{STOPS, WebError};
 use super::parameters::Parameters;
 use super::search::search;
-use super::selection::Selection;
-use crate::cli::events::end::find_end;
-use crate::cli::events::place::{Place, parse_end_time};
+use super::selection::{Selection, add_warning, add_warnings};
+use crate::cli::events::place::{Bookmark, parse_end_time};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output::print_stderr;
-use crate::client::EndTime;
 use crate::entry::find_foreign_wildcard;
 use crate::http::{Exchange, Stream};
 use crate::node::raise_file_limit;
-use crate::{Cluster, Position, StartAt, StoredEvent, Subscriber};
+use crate::{Cluster, LogEnd, Position, ReadFrom, StartAt, StoredEvent, Subscriber, Until};
 
 /// Answers that continue at the end of the log.
 const STREAMS_MAX: usize = 128;
@@ -118,9 +116,8 @@ impl Drop for Opened<'_> {
 
 /// Where an answer begins and ends.
 pub struct Range {
-    from: Place,
-    until: Option<SystemTime>,
-    until_offset: Option<u64>,
+    from: ReadFrom,
+    until: Until,
     count: Option<u64>,
     follows: bool,
     keeps_alive: bool,
@@ -128,9 +125,9 @@ pub struct Range {
 
 impl Range {
     /// A reading without an end, for a subscriber that is open already.
-    pub const fn endless(keeps_alive: bool) -> Self {
-        let from = Place::At(StartAt::Latest);
-        Self { from, until: None, until_offset: None, count: None, follows: true, keeps_alive }
+    pub fn endless(keeps_alive: bool) -> Self {
+        let from = ReadFrom::At(StartAt::Latest);
+        Self { from, until: Until::default(), count: None, follows: true, keeps_alive }
     }
 }
 
@@ -142,32 +139,32 @@ pub fn read(
 ) -> Result<(), WebError> {
     let selection = Selection::take(&mut parameters)?;
     if let Some(mistake) = selection.topics.iter().find_map(|topic| find_foreign_wildcard(topic)) {
-        exchange.add_header("Tercet-Warning", &mistake.replace(|it: char| !matches!(it, ' '..='~'), "?"));
+        add_warning(exchange, &mistake);
     }
     let from = parameters.take("from");
-    let from = from.map(|from| Place::parse("from", &from)).transpose()?;
+    let from = from.map(|from| ReadFrom::parse("from", &from)).transpose()?;
     let (last, before) = (parameters.take_number("last")?, parameters.take("before"));
     if last.is_some() || before.is_some() {
         parameters.finish()?;
-        let before = before.map(|before| Place::parse("before", &before)).transpose()?;
+        let before = before.map(|before| ReadFrom::parse("before", &before)).transpose()?;
         let _search = streams.searching.open(SEARCHES_MAX, "searches", SEARCH_TIMEOUT)?;
         return search(exchange, cluster, &selection, last, (from, before));
     }
     let accepted = exchange.request.accepts("text/event-stream");
     let last_id = exchange.request.header("last-event-id").filter(|id| accepted && !id.is_empty());
-    let last_id = last_id.map(|id| Place::parse("Last-Event-ID", id)).transpose()?;
+    let last_id = last_id.map(|id| ReadFrom::parse("Last-Event-ID", id)).transpose()?;
     let until = parameters.take("until_time").map(|text| {
         let bad = |error| WebError::bad_input(format!("bad until_time '{}': {error}", text.escape_debug()));
         parse_end_time(&text).map_err(bad)
     });
-    let (until, until_offset) = (until.transpose()?, parameters.take_number("until_offset")?);
+    let time = until.transpose()?;
+    let offset = parameters.take_number("until_offset")?;
     let follows = parameters.take_flag("follow")? || accepted;
     // At the end of an answer, spaces would be a line without JSON.
-    let keeps_alive =
-        parameters.take_flag_or("keep_alive", follows && until.is_none() && until_offset.is_none())?;
-    let from = last_id.or(from).unwrap_or(Place::At(StartAt::Earliest));
-    let range =
-        Range { from, until, until_offset, count: parameters.take_number("count")?, follows, keeps_alive };
+    let keeps_alive = parameters.take_flag_or("keep_alive", follows && time.is_none() && offset.is_none())?;
+    let from = last_id.or(from).unwrap_or(ReadFrom::At(StartAt::Earliest));
+    let until = Until { offset, time, log_end: if follows { LogEnd::Follow } else { LogEnd::OfAnyNode } };
+    let range = Range { from, until, count: parameters.take_number("count")?, follows, keeps_alive };
     parameters.finish()?;
     if exchange.request.method == "HEAD" {
         return Ok(exchange.start_stream(if accepted { EVENT_STREAM } else { LINES })?.finish()?);
@@ -176,27 +173,14 @@ pub fn read(
     if accepted {
         return serve_event_source(exchange, cluster, streams, &selection, &range);
     }
-    let end = if range.follows { None } else { Some(find_end(cluster)?.0) };
-    let mut subscriber = subscribe(cluster, &selection, &range, Some(exchange))?;
+    let mut reading = selection.open(cluster, range.from, range.until)?;
+    add_warnings(exchange, &reading);
     let mut output = Output::new(exchange.start_stream(LINES)?, &selection, &range, streams);
-    output.end = end;
-    match output.run(cluster, &mut subscriber) {
+    match output.run(cluster, &mut reading.subscriber) {
         Ok(()) => Ok(output.stream.finish()?),
         // The status is sent already. The connection closes, so the client sees that the answer is incomplete.
         Err(error) => Err(error.end(&mut output.stream)),
     }
-}
-
-fn subscribe(
-    cluster: &Cluster,
-    selection: &Selection,
-    range: &Range,
-    exchange: Option<&mut Exchange>,
-) -> Result<Subscriber, WebError> {
-    let mut subscriber =
-        selection.subscribe(cluster, selection.find_start(cluster, range.from, exchange)?)?;
-    range.until_offset.into_iter().for_each(|offset| subscriber.end_before(offset));
-    Ok(subscriber)
 }
 
 /// An `EventSource` connects again after a lost connection, but gives up at any status except 200. So if no node can be reached, it
@@ -209,19 +193,24 @@ fn serve_event_source(
     range: &Range,
 ) -> Result<(), WebError> {
     let cluster = &cluster.clone().with_timeout(EVENT_SOURCE_TIMEOUT);
-    let mut subscriber = match subscribe(cluster, selection, range, Some(exchange)) {
+    let open = || selection.open(cluster, range.from, range.until);
+    let mut reading = match open() {
         Err(error) if !error.is_temporary() => return Err(error),
         opened => opened.ok(),
     };
+    reading.iter().for_each(|reading| add_warnings(exchange, reading));
     let mut output = Output::new(exchange.start_stream(EVENT_STREAM)?, selection, range, streams);
     output.is_event_source = true;
     loop {
-        let is_finished = match &mut subscriber {
+        let is_finished = match &mut reading {
             // After an error, it continues where it was.
-            Some(subscriber) => output.run(cluster, subscriber).map(|()| true),
-            None => subscribe(cluster, selection, range, None).map(|opened| {
-                subscriber = Some(opened);
-                false
+            Some(reading) => output.run(cluster, &mut reading.subscriber).map(|()| true),
+            None => open().and_then(|opened| {
+                // The headers are sent already.
+                for warning in &reading.insert(opened).warnings {
+                    output.send_comment(&format!("warning: {warning}"))?;
+                }
+                Ok(false)
             }),
         };
         match is_finished {
@@ -244,9 +233,6 @@ pub struct Output<'a> {
     pub is_event_source: bool,
     /// Events still to send.
     remaining: Option<u64>,
-    /// The last offset to send.
-    end: Option<u64>,
-    end_time: Option<EndTime>,
     has_unsent: bool,
     last_sent: Option<Instant>,
 }
@@ -260,8 +246,6 @@ impl<'a> Output<'a> {
             streams,
             is_event_source: false,
             remaining: range.count,
-            end: None,
-            end_time: range.until.map(EndTime::new),
             has_unsent: false,
             last_sent: None,
         }
@@ -271,42 +255,38 @@ impl<'a> Output<'a> {
     pub fn run(&mut self, cluster: &Cluster, subscriber: &mut Subscriber) -> Result<(), WebError> {
         let (mut progress, mut taken) = ((subscriber.position().offset, Instant::now()), 0);
         loop {
-            if let Some(time) = &mut self.end_time
-                && let Some(last) = time.find_last(cluster)?
-            {
-                self.end = Some(self.end.map_or(last, |end| end.min(last)));
-                self.end_time = None;
-            }
-            let position = subscriber.position();
-            if self.remaining == Some(0)
-                || subscriber.has_ended()
-                || self.end.is_some_and(|end| position.offset > end)
-            {
+            subscriber.end_mut().ask_leader(cluster)?;
+            if self.remaining == Some(0) || subscriber.has_ended() {
                 return Ok(());
             }
+            let position = subscriber.position();
+            let bookmark = Bookmark { position, passing: subscriber.passing() };
             if self.must_stop() {
-                return Err(WebError::unavailable(format!(
-                    "{STOPS}; continue with from={}",
-                    position.offset
-                )));
+                let from = if bookmark.passing.is_none() {
+                    position.offset.to_string()
+                } else {
+                    bookmark.to_string()
+                };
+                return Err(WebError::unavailable(format!("{STOPS}; continue with from={from}")));
             }
-            self.keep_alive(position)?;
-            let wait = if self.end.is_some() { END_WAIT } else { WAIT };
+            self.keep_alive(bookmark)?;
+            let has_committed_end = subscriber.end_mut().committed_last().is_some();
+            let wait = if has_committed_end { END_WAIT } else { WAIT };
             let wait = if self.has_unsent { Duration::ZERO } else { wait };
             taken = (taken + 1) % BURST;
             let event = if taken == 0 { None } else { subscriber.next(wait)? };
             if let Some(event) = event {
-                let id = Position { offset: event.offset + 1, ..position };
+                let id = Bookmark { position: Position { offset: event.offset + 1, ..position }, ..bookmark };
                 if !self.send(&event, id)? {
                     return Ok(());
                 }
             } else if std::mem::take(&mut self.has_unsent) {
                 self.flush()?;
-            } else if self.end.is_none() && self.stream.is_abandoned() {
+            } else if !has_committed_end && self.stream.is_abandoned() {
                 return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
             } else if position.offset != progress.0 {
                 progress = (position.offset, Instant::now());
-            } else if self.end.is_some() && progress.1.elapsed() > NO_PROGRESS_TIMEOUT {
+            } else if has_committed_end && progress.1.elapsed() > NO_PROGRESS_TIMEOUT {
                 let text =
                     format!("the node makes no progress at offset {}; check its state", position.offset);
                 return Err(WebError::unavailable(text));
@@ -314,14 +294,8 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// False: the event is behind the end. `id` is the place after it.
-    fn send(&mut self, event: &StoredEvent<'_>, id: Position) -> io::Result<bool> {
-        let written = UNIX_EPOCH + Duration::from_nanos(event.written_unix_ns);
-        if self.end_time.as_ref().is_some_and(|end| end.is_before(written))
-            || self.end.is_some_and(|end| event.offset > end)
-        {
-            return Ok(false);
-        }
+    /// False: the count is reached. `id` is the place after the event.
+    fn send(&mut self, event: &StoredEvent<'_>, id: Bookmark) -> io::Result<bool> {
         if !self.selection.matches(event) {
             return Ok(true);
         }
@@ -341,7 +315,7 @@ impl<'a> Output<'a> {
         self.streams.must_stop(self.range.follows)
     }
 
-    fn keep_alive(&mut self, position: Position) -> io::Result<()> {
+    fn keep_alive(&mut self, position: Bookmark) -> io::Result<()> {
         if self.has_unsent || self.last_sent.is_some_and(|at| at.elapsed() < KEEP_ALIVE_INTERVAL) {
             return Ok(());
         }

@@ -9,10 +9,10 @@ use super::read::{EVENT_SOURCE_TIMEOUT, EVENT_STREAM, Opened, Output, Range, Str
 use super::selection::Selection;
 use super::tables::Tables;
 use crate::base::limits::KEY_BYTES_MAX;
-use crate::cli::events::place::Place;
 use crate::cli::events::rows::{write_change, write_row};
 use crate::http::{Exchange, Request};
 use crate::{Change, Cluster, Row, StartAt, Subscriber};
+use crate::{ReadFrom, Until};
 
 /// The id of an `EventSource` that can't continue in the log, and needs all rows.
 const NO_POSITION: &str = "0";
@@ -53,15 +53,15 @@ pub fn read(exchange: &mut Exchange, name: &str, tables: &Tables, streams: &Stre
     if is_page {
         return Err(WebError::bad_input("a stream has all rows; remove count and after, or follow"));
     }
-    let from = parameters.take("from").map(|from| Place::parse("from", &from)).transpose()?;
-    if from.is_some_and(|from| !matches!(from, Place::At(StartAt::Offset(_) | StartAt::Latest))) {
+    let from = parameters.take("from").map(|from| ReadFrom::parse("from", &from)).transpose()?;
+    if from.is_some_and(|from| !matches!(from, ReadFrom::At(StartAt::Offset(_) | StartAt::Latest))) {
         return Err(WebError::bad_input(
             "bad from: deleted changes would be missing; use an offset, or leave it out for all rows",
         ));
     }
     let from = match exchange.request.header("last-event-id").filter(|id| is_event_source && !id.is_empty()) {
         Some(NO_POSITION) => None,
-        Some(id) => Some(Place::parse("Last-Event-ID", id)?),
+        Some(id) => Some(ReadFrom::parse("Last-Event-ID", id)?),
         None => from,
     };
     let range = Range::endless(parameters.take_flag_or("keep_alive", true)?);
@@ -147,18 +147,19 @@ impl<'a> Wanted<'a> {
         &self,
         cluster: &Cluster,
         selection: &Selection,
-        from: Option<Place>,
+        from: Option<ReadFrom>,
     ) -> Result<Start<'a>, WebError> {
         if let Some(from) = from {
-            return Ok((None, selection.subscribe(cluster, selection.find_start(cluster, from, None)?)?));
+            return Ok((None, selection.open(cluster, from, Until::default())?.subscriber));
         }
         let page = cluster.table(self.name)?.read_page(&self.prefix, &[])?;
         let snapshot = self.complete(cluster, page)?;
-        let subscriber = selection.subscribe(cluster, StartAt::Offset(snapshot.offset + 1))?;
+        let subscriber =
+            cluster.subscribe_to_keys(StartAt::Offset(snapshot.offset + 1), self.name, &self.prefix)?;
         Ok((Some(snapshot), subscriber))
     }
 
-    fn follow(&self, exchange: &mut Exchange, from: Option<Place>, range: &Range) -> Result<(), WebError> {
+    fn follow(&self, exchange: &mut Exchange, from: Option<ReadFrom>, range: &Range) -> Result<(), WebError> {
         let (cluster, selection) = (&self.tables.cluster, Selection::of_changes(self.name, &self.prefix));
         let mut start = self.start(cluster, &selection, from).map_err(WebError::for_watcher)?;
         let mut output = Output::new(exchange.start_stream(LINES)?, &selection, range, self.streams);
@@ -170,7 +171,7 @@ impl<'a> Wanted<'a> {
     fn serve_event_source(
         &self,
         exchange: &mut Exchange,
-        from: Option<Place>,
+        from: Option<ReadFrom>,
         range: &Range,
     ) -> Result<(), WebError> {
         let cluster = &self.tables.cluster.clone().with_timeout(EVENT_SOURCE_TIMEOUT);

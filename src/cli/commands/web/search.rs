@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 
 use super::LINES;
 use super::error::WebError;
-use super::selection::Selection;
-use crate::cli::events::end::find_end;
-use crate::cli::events::place::Place;
+use super::selection::{Selection, add_warning, add_warnings};
+use crate::entry::Passing;
 use crate::http::Exchange;
-use crate::{Cluster, Error, Position, StartAt};
+use crate::{Cluster, Error, LogEnd, Position, ReadFrom, StartAt, Until};
 
 const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: usize = 1_000;
@@ -36,31 +35,46 @@ pub fn search(
     cluster: &Cluster,
     selection: &Selection,
     count: Option<usize>,
-    (from, before): (Option<Place>, Option<Place>),
+    (from, before): (Option<ReadFrom>, Option<ReadFrom>),
 ) -> Result<(), WebError> {
     let count = count.unwrap_or(COUNT_DEFAULT);
     if !(1..=COUNT_MAX).contains(&count) {
         return Err(WebError::bad_input(format!("bad last '{count}': use 1 to {COUNT_MAX}")));
     }
-    let log_end = find_end(cluster)?.0 + 1;
-    let to_offset = |start| match start {
-        StartAt::Earliest => 1,
-        StartAt::Latest => log_end,
-        StartAt::Offset(offset) | StartAt::Position(Position { offset, .. }) => offset.clamp(1, log_end),
+    let mut warnings = Vec::new();
+    let until = Until { log_end: LogEnd::OfAnyNode, ..Until::default() };
+    let log_end = cluster.find_read_end(&until, &mut warnings)?.committed_last().unwrap_or(0) + 1;
+    warnings.iter().for_each(|warning| add_warning(exchange, warning));
+    let to_offset = |place: ReadFrom| {
+        let offset = match place.check(cluster)? {
+            ReadFrom::Time(time) => selection.find_time(cluster, time)?,
+            ReadFrom::At(start) | ReadFrom::Passing(start, _) => match start {
+                StartAt::Earliest => 1,
+                StartAt::Latest => log_end,
+                StartAt::Offset(offset) | StartAt::Position(Position { offset, .. }) => offset,
+            },
+        };
+        Ok::<_, WebError>(offset.clamp(1, log_end))
     };
-    let first = from
-        .map(|from| selection.find_start(cluster, from, Some(exchange)))
-        .transpose()?
-        .map_or(1, to_offset);
-    let end =
-        before.map(|before| selection.find_end(cluster, before)).transpose()?.map_or(log_end, to_offset);
+    // A search gets all stored events of its range, also from an offset.
+    let is_time = |from: &ReadFrom| matches!(from, ReadFrom::Time(_));
+    let oldest = selection.open(
+        cluster,
+        from.filter(is_time).unwrap_or(ReadFrom::At(StartAt::Earliest)),
+        Until::default(),
+    )?;
+    let passing = oldest.subscriber.passing();
+    let first_stored = oldest.subscriber.position().offset;
+    let first = from.filter(|from| !is_time(from)).map_or(Ok(1), to_offset)?.max(first_stored);
+    let end = before.map_or(Ok(log_end), to_offset)?;
     let (mut searched_from, mut step, mut found) = (end, FIRST_STEP, Found::default());
     let started = Instant::now();
     let mut deadline = started + FIRST_STEP_TIMEOUT;
     while searched_from > first && found.lines.len() < count && found.bytes < BYTES_MAX {
         let start = searched_from.saturating_sub(step).max(first);
         let limits = (count - found.lines.len(), BYTES_MAX - found.bytes);
-        let Some((older, from)) = search_step(cluster, selection, start..searched_from, limits, deadline)?
+        let Some((older, from)) =
+            search_step(cluster, selection, passing, start..searched_from, limits, deadline)?
         else {
             break;
         };
@@ -71,6 +85,9 @@ pub fn search(
         if from > start {
             break;
         }
+    }
+    if oldest.deleted_before.is_some() || searched_from <= first_stored.max(passing.before.0) {
+        add_warnings(exchange, &oldest);
     }
     exchange.add_header("Tercet-Searched-From", &searched_from.to_string());
     exchange.add_header("Tercet-Next-Offset", &end.to_string());
@@ -83,30 +100,31 @@ pub fn search(
 fn search_step(
     cluster: &Cluster,
     selection: &Selection,
+    passing: Passing,
     range: std::ops::Range<u64>,
     limits: (usize, usize),
     deadline: Instant,
 ) -> Result<Option<(Found, u64)>, Error> {
+    let subscribe =
+        |offset| selection.subscribe(cluster, ReadFrom::Passing(StartAt::Offset(offset), passing));
     let (mut found, mut from) = (Found::default(), range.start);
-    let mut subscriber = match selection.subscribe(cluster, StartAt::Offset(from)) {
+    let mut subscriber = match subscribe(from) {
         // Retention has deleted the first events of the range, or all.
         Err(Error::Trimmed { first_offset, .. }) if first_offset >= range.end => {
             return Ok(Some((found, range.end)));
         }
         Err(Error::Trimmed { first_offset, .. }) => {
             from = first_offset;
-            selection.subscribe(cluster, StartAt::Offset(first_offset))?
+            subscribe(first_offset)?
         }
         opened => opened?,
     };
-    while subscriber.position().offset < range.end {
+    subscriber.end_before(range.end);
+    while !subscriber.has_ended() {
         if Instant::now() >= deadline {
             return Ok(None);
         }
         let Some(event) = subscriber.next(WAIT)? else { continue };
-        if event.offset >= range.end {
-            break;
-        }
         if !selection.matches(&event) {
             continue;
         }

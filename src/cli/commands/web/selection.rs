@@ -1,14 +1,26 @@
 //! Which events a request wants.
 
 use std::io::{self, Write};
+use std::time::SystemTime;
 
 use super::error::WebError;
 use super::parameters::Parameters;
-use crate::cli::events::place::Place;
 use crate::cli::events::print::Printer;
 use crate::cli::events::rows::write_change;
 use crate::http::Exchange;
-use crate::{Change, Cluster, Error, StartAt, StoredEvent, Subscriber};
+use crate::{Change, Cluster, Error, Read, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until};
+
+pub fn add_warning(exchange: &mut Exchange, warning: &str) {
+    exchange.add_header("Tercet-Warning", &warning.replace(|it: char| !matches!(it, ' '..='~'), "?"));
+}
+
+/// Adds the headers that say what a read can lack.
+pub fn add_warnings(exchange: &mut Exchange, reading: &Reading) {
+    if let Some(offset) = reading.deleted_before {
+        exchange.add_header("Tercet-Deleted-Before", &offset.to_string());
+    }
+    reading.warnings.iter().for_each(|warning| add_warning(exchange, warning));
+}
 
 /// Which events, and how they are printed.
 pub struct Selection {
@@ -38,39 +50,34 @@ impl Selection {
         Self { topics, is_strict: true, text: None, printer: Printer::Json, prefix }
     }
 
-    pub fn subscribe(&self, cluster: &Cluster, from: StartAt) -> Result<Subscriber, Error> {
-        if let (Some(prefix), [table]) = (&self.prefix, &self.topics[..]) {
-            return cluster.subscribe_to_keys(from, table, prefix);
-        }
-        let filters: Vec<&str> = self.topics.iter().map(String::as_str).collect();
-        cluster.subscribe_to(from, if filters.is_empty() { &[""] } else { &filters })
+    fn list_filters(&self) -> Vec<&str> {
+        if self.topics.is_empty() { vec![""] } else { self.topics.iter().map(String::as_str).collect() }
     }
 
-    /// If the place is a time whose events are deleted, a header says so.
-    pub fn find_start(
-        &self,
-        cluster: &Cluster,
-        from: Place,
-        exchange: Option<&mut Exchange>,
-    ) -> Result<StartAt, WebError> {
-        let Place::Time(time) = from else { return Ok(from.find(cluster)?) };
-        let filters: Vec<&str> = self.topics.iter().map(String::as_str).collect();
-        Ok(StartAt::Offset(
-            match cluster.offset_since_in(if filters.is_empty() { &[""] } else { &filters }, time) {
-                Err(Error::TimeTrimmed { first_offset, .. }) if !self.is_strict => {
-                    exchange
-                        .into_iter()
-                        .for_each(|it| it.add_header("Tercet-Deleted-Before", &first_offset.to_string()));
-                    first_offset
-                }
-                found => found?,
-            },
-        ))
+    pub fn open(&self, cluster: &Cluster, from: ReadFrom, until: Until) -> Result<Reading, WebError> {
+        let filters = &self.list_filters();
+        let from = from.check(cluster)?;
+        let Some(prefix) = &self.prefix else {
+            return Ok(cluster.open_read(&Read { filters, from, is_strict: self.is_strict, until })?);
+        };
+        // A watcher must get each change, so it passes nothing.
+        let start = match from {
+            ReadFrom::At(start) | ReadFrom::Passing(start, _) => start,
+            ReadFrom::Time(time) => StartAt::Offset(cluster.offset_since_in(filters, time)?),
+        };
+        let subscriber = cluster.subscribe_to_keys(start, filters[0], prefix)?;
+        Ok(Reading { subscriber, deleted_before: None, warnings: Vec::new() })
     }
 
-    pub fn find_end(&self, cluster: &Cluster, before: Place) -> Result<StartAt, WebError> {
-        let lenient = Self { topics: self.topics.clone(), is_strict: false, ..Self::of_changes("", &[]) };
-        lenient.find_start(cluster, before, None)
+    /// Like [`open`](Self::open), for a part of a read whose warnings are known.
+    pub fn subscribe(&self, cluster: &Cluster, from: ReadFrom) -> Result<Subscriber, Error> {
+        Ok(cluster.open_read(&Read::new(&self.list_filters(), from))?.subscriber)
+    }
+
+    /// The first stored event of this selection from a time on.
+    pub fn find_time(&self, cluster: &Cluster, time: SystemTime) -> Result<u64, WebError> {
+        let reading = cluster.open_read(&Read::new(&self.list_filters(), ReadFrom::Time(time)))?;
+        Ok(reading.subscriber.position().offset)
     }
 
     pub fn matches(&self, event: &StoredEvent<'_>) -> bool {

@@ -4,11 +4,16 @@ use std::time::Duration;
 
 use super::{Engine, Mode};
 use crate::base::ids::Offset;
+use crate::client::admin::Admin;
+use crate::client::admin::archive::Reader;
 use crate::client::consumer::leader_queue::Deadline;
 use crate::client::consumer::partitions::State;
 use crate::client::consumer::readers::{Found, Readers};
 use crate::client::error::Error;
-use crate::entry::partitions_in;
+use crate::entry::{Passing, partitions_in};
+
+/// Even a call without a timeout waits this long for the leader to say what the consumer passes.
+const PASSING_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 impl Engine {
     /// `None`: the time is over, or a waker has ended the wait. `is_hurried`: a failed event comes again without its pause.
@@ -63,6 +68,9 @@ impl Engine {
 
     pub(super) fn arrange(&mut self, readers: &mut Readers) {
         if self.is_plan_due() {
+            if std::mem::take(&mut self.has_new_partition) {
+                readers.set_passing(Passing::NONE);
+            }
             let requests = self.leader.requests();
             if !requests.worker().is_shared() {
                 let (name, id) = (requests.worker().name(), requests.advances()[0].producer_id());
@@ -167,10 +175,29 @@ impl Engine {
         Ok(T::default())
     }
 
-    /// The leader has confirmed the positions. `Ok`: the deleted events belong to partitions that this program doesn't have any more.
-    pub(super) fn explain_gap(&self, readers: &Readers, error: Error, limit: Duration) -> Result<(), Error> {
+    /// Asks the leader what the open partitions pass. True: the readers have not tried that yet.
+    fn update_passing(&mut self, readers: &mut Readers, limit: Duration) -> Result<bool, Error> {
+        let timeout = limit.max(PASSING_TIMEOUT_MIN).min(self.cluster().timeout);
+        let mut admin = Admin::new(&self.cluster().clone().with_timeout(timeout))?;
+        let passing = admin.find_passing(self.worker().name(), self.partitions.all_in(State::Open))?;
+        self.has_new_partition = false;
+        Ok(readers.set_passing(passing) && !passing.is_none())
+    }
+
+    /// The leader has confirmed the positions. `Ok`: the consumer passes the deleted events, or they belong to partitions that this
+    /// program doesn't have any more.
+    pub(super) fn explain_gap(
+        &mut self,
+        readers: &mut Readers,
+        error: Error,
+        limit: Duration,
+    ) -> Result<(), Error> {
         let Error::Trimmed { first_offset, .. } = error else { return Err(error) };
-        let (partitions, requests) = (&self.partitions, self.leader.requests());
+        if self.update_passing(readers, limit)? {
+            return Ok(());
+        }
+        let partitions = &self.partitions;
+        let requests = self.leader.requests();
         let Some((position, lowest)) = partitions.lowest().filter(|(lowest, _)| lowest.0 < first_offset)
         else {
             return Ok(());
@@ -187,7 +214,9 @@ impl Engine {
         let cluster = (!limit.is_zero()).then(|| cluster.clone().with_timeout(limit.min(cluster.timeout)));
         // The reader's node may be behind, and its answer comes only after the events that were sent before it.
         let filter = readers.front().filter();
-        let newest = cluster.as_ref().and_then(|cluster| cluster.first_offset_for((filter.text(), "")).ok());
+        let newest = cluster
+            .as_ref()
+            .and_then(|cluster| cluster.find_intact(Reader::Filter(filter.text()), position.0).ok());
         let first_offset = first_offset.max(newest.unwrap_or(0));
         let matching = cluster
             .filter(|_| newest.is_some() && !filter.matches_all())

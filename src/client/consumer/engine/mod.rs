@@ -75,6 +75,8 @@ pub(super) struct Engine {
     search: Search,
     /// The number of events that are done since a partition was last opened.
     done_since_opening: usize,
+    /// A partition was opened since the readers were last arranged. It may have been reset, so it may pass other events.
+    has_new_partition: bool,
     /// No event starts before all requests are answered.
     is_draining: bool,
     mode: Mode,
@@ -99,6 +101,7 @@ impl Engine {
             policy: Attempts::default(),
             search: Search::default(),
             done_since_opening: 0,
+            has_new_partition: false,
             is_draining: false,
             mode: Mode::Active,
             takeover: Takeover::None,
@@ -293,6 +296,7 @@ impl Engine {
         // The program may read its own outputs at the next event.
         (self.takeover, self.is_draining) = (Takeover::Opened, true);
         (self.done_since_opening, self.stored_ns) = (0, self.leader.now_ns());
+        self.has_new_partition = true;
         self.worker_mut().note_opened(position);
         self.standby.upgrade().iter().for_each(|standby| standby.note_takeover());
         // Otherwise a restart could begin elsewhere.

@@ -1,6 +1,7 @@
 //! Several filters, an end, and a time whose events are deleted.
 
 use super::Web;
+use crate::cli::archive::{archive_orders, keep_briefly, tercet};
 use crate::cli::selections::{publish_names, start_trimmed};
 use crate::cluster::TestCluster;
 
@@ -35,4 +36,37 @@ fn deleted_start_time_has_a_header() {
     }
     let path = format!("/v1/events?topic=kept&from={kept}&strict=true");
     assert_eq!(header(&web, &path, "Tercet-Deleted-Before"), None);
+}
+
+#[test]
+fn mixed_read_is_continued_in_the_archive() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    archive_orders(&cluster, &["ada", "bob"]);
+    let web = Web::start(&cluster, &[]);
+    let path = "/v1/events?topic=orders.*&topic=prices";
+    for more in ["", "&last=5"] {
+        assert_eq!(web.bodies(&format!("{path}{more}")), ["order of ada", "order of bob"]);
+    }
+    let read_one = |id: &str| {
+        let headers = [("Accept", "text/event-stream"), ("Last-Event-ID", id)];
+        let mut response = web.send("GET", &format!("{path}&count=1"), &headers, b"");
+        response.body_mut().read_to_string().expect("an answer")
+    };
+    let first = read_one("");
+    let id = first.lines().rev().find_map(|line| line.strip_prefix("id: ")).expect("an id");
+    assert!(first.contains("order of ada") && read_one(id).contains("order of bob"), "{first}");
+}
+
+#[test]
+fn node_without_a_leader_has_a_warning() {
+    let mut cluster = TestCluster::start(2);
+    publish_names(&cluster, &["a"]);
+    cluster.wait_in_sync();
+    cluster.nodes[1].kill();
+    let web = Web::start(&cluster, &[]);
+    for path in ["/v1/events", "/v1/events?last=5"] {
+        let warning = header(&web, path, "Tercet-Warning");
+        assert!(warning.as_ref().is_some_and(|text| text.contains("no leader within")), "{warning:?}");
+    }
 }

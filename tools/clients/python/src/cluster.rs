@@ -148,18 +148,13 @@ impl Cluster {
         until: Option<Until>,
         until_end: bool,
     ) -> PyResult<Subscriber> {
+        let filters = &filter.list();
+        let read =
+            client::Read { filters, from: start.0, is_strict: strict, until: Until::join(until, until_end) };
         let (subscriber, is_start_deleted) = call(py, || {
-            let (start, is_start_deleted) = start.find(&self.cluster, strict, None, Some(&filter.list()))?;
-            let mut subscriber = self.cluster.subscribe_to(start, &filter.list())?;
-            match until {
-                Some(Until::Offset(offset)) => subscriber.end_before(offset),
-                Some(Until::Time(Time(time))) => subscriber.end_before_time(time),
-                None => {}
-            }
-            if until_end {
-                subscriber.end_before(self.cluster.last_offset()?.unwrap_or(0) + 1);
-            }
-            Ok((subscriber, is_start_deleted))
+            let reading = self.cluster.open_read(&read)?;
+            let is_start_deleted = reading.deleted_before.is_some();
+            Ok((reading.into_subscriber(), is_start_deleted))
         })?;
         Ok(Subscriber::new(subscriber, until_end || until.is_some(), is_start_deleted))
     }
@@ -186,12 +181,11 @@ impl Cluster {
         attempts: Option<u32>,
         state: Option<&str>,
     ) -> PyResult<Consumer> {
-        let opened = call(py, || {
-            let (start, _) = start.find(&self.cluster, strict, Some(name), Some(&filter.list()))?;
-            match state {
-                Some(table) => self.cluster.table(table)?.consumer(name, start, &filter.list()),
-                None => self.cluster.consumer_of(name, start, &filter.list()),
-            }
+        let filters = &filter.list();
+        let read = client::Read { is_strict: strict, ..client::Read::new(filters, start.0) };
+        let opened = call(py, || match state {
+            Some(table) => self.cluster.table(table)?.open_consumer(name, false, &read),
+            None => self.cluster.open_consumer(name, false, &read),
         })?;
         Ok(Consumer::new(opened, attempts, state.is_some()))
     }
@@ -213,12 +207,11 @@ impl Cluster {
         attempts: Option<u32>,
         state: Option<&str>,
     ) -> PyResult<Consumer> {
-        let opened = call(py, || {
-            let (start, _) = start.find(&self.cluster, strict, Some(name), Some(&filter.list()))?;
-            match state {
-                Some(table) => self.cluster.table(table)?.shared_consumer(name, start, &filter.list()),
-                None => self.cluster.shared_consumer_of(name, start, &filter.list()),
-            }
+        let filters = &filter.list();
+        let read = client::Read { is_strict: strict, ..client::Read::new(filters, start.0) };
+        let opened = call(py, || match state {
+            Some(table) => self.cluster.table(table)?.open_consumer(name, true, &read),
+            None => self.cluster.open_consumer(name, true, &read),
         })?;
         Ok(Consumer::new(opened, attempts, state.is_some()))
     }
@@ -287,7 +280,7 @@ impl Cluster {
     /// Lets a consumer continue somewhere else, and returns the offset. `to` is one of the starts of
     /// `subscribe`. A program that uses the consumer gets an error, and must open it again.
     fn reset_consumer(&self, py: Python<'_>, name: &str, to: Start) -> PyResult<u64> {
-        call(py, || self.cluster.reset_consumer(name, to.find(&self.cluster, false, Some(name), None)?.0))
+        call(py, || self.cluster.reset_consumer_to(name, to.0))
     }
 
     /// Deletes a consumer, and returns what was known of it. If a program opens the name again, it is a new

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use client::{Error, StartAt};
+use client::{LogEnd, ReadFrom, StartAt};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDateTime, PyString, PyTzInfoAccess};
@@ -65,6 +65,18 @@ pub enum Until {
 }
 
 impl Until {
+    /// The end of a read with the arguments `until` and `until_end`.
+    pub fn join(until: Option<Self>, until_end: bool) -> client::Until {
+        let log_end = if until_end { LogEnd::OfLeader } else { LogEnd::Follow };
+        let mut joined = client::Until { log_end, ..client::Until::default() };
+        match until {
+            Some(Self::Offset(offset)) => joined.offset = Some(offset),
+            Some(Self::Time(Time(time))) => joined.time = Some(time),
+            None => {}
+        }
+        joined
+    }
+
     /// `expected` is the text for other types.
     fn parse(place: Borrowed<'_, '_, PyAny>, expected: &str) -> PyResult<Self> {
         // Also the numbers of numpy.
@@ -89,42 +101,10 @@ impl FromPyObject<'_, '_> for Until {
 
 /// Where a reader starts.
 #[derive(Clone, Copy)]
-pub enum Start {
-    At(StartAt),
-    Time(Time),
-}
+pub struct Start(pub ReadFrom);
 
 impl Start {
-    pub const EARLIEST: Self = Self::At(StartAt::Earliest);
-
-    /// Also returns whether retention has deleted events of the time. That doesn't matter for a consumer with a position. Without
-    /// filters, those of the consumer apply.
-    pub fn find(
-        self,
-        cluster: &client::Cluster,
-        is_strict: bool,
-        consumer: Option<&str>,
-        filters: Option<&[&str]>,
-    ) -> Result<(StartAt, bool), Error> {
-        let time = match self {
-            Self::At(start) => return Ok((start, false)),
-            Self::Time(Time(time)) => time,
-        };
-        let has_position = |name| cluster.consumer_status(name).is_ok_and(|known| known.position.is_some());
-        let found = match filters {
-            Some(filters) => cluster.offset_since_in(filters, time),
-            None => cluster.offset_since_for(consumer.unwrap_or_default(), time),
-        };
-        match found {
-            Err(Error::TimeTrimmed { .. }) if filters.is_some() && consumer.is_some_and(has_position) => {
-                Ok((StartAt::Earliest, true))
-            }
-            Err(Error::TimeTrimmed { .. }) if !is_strict => {
-                Ok((StartAt::Offset(client::Cluster::start_anyway(found)?), true))
-            }
-            found => Ok((StartAt::Offset(found?), false)),
-        }
-    }
+    pub const EARLIEST: Self = Self(ReadFrom::At(StartAt::Earliest));
 }
 
 impl FromPyObject<'_, '_> for Start {
@@ -132,11 +112,11 @@ impl FromPyObject<'_, '_> for Start {
 
     fn extract(start: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
         if let Ok(text) = start.extract::<&str>() {
-            return text.parse().map(Self::At).map_err(to_exception);
+            return text.parse().map(ReadFrom::At).map(Self).map_err(to_exception);
         }
         Ok(match Until::parse(start, "start must be str, int or datetime")? {
-            Until::Offset(offset) => Self::At(StartAt::Offset(offset)),
-            Until::Time(time) => Self::Time(time),
+            Until::Offset(offset) => Self(ReadFrom::At(StartAt::Offset(offset))),
+            Until::Time(Time(time)) => Self(ReadFrom::Time(time)),
         })
     }
 }

@@ -6,8 +6,8 @@ use tercet::base::ids::{
 };
 use tercet::base::service::ServiceCondition;
 use tercet::entry::{
-    Durability, Entry, EventParts, LogBase, POSITION_ATTRIBUTE, SealContext, StatePart, TopicCounts,
-    TopicRow, encode_event, encode_noop,
+    Durability, Entry, EventParts, LogBase, POSITION_ATTRIBUTE, Passing, SealContext, StatePart, Stored,
+    TopicCounts, TopicRow, encode_event, encode_noop,
 };
 use tercet::entry::{FOREVER_NS, NEVER, Span};
 use tercet::protocol::archive::{
@@ -524,6 +524,9 @@ fn server_samples(entry: &Entry) -> Vec<(&'static str, ServerMessage<'_>)> {
     ));
     let answer = Box::new(ArchiveAnswer::Start { offset: Offset(1), is_complete: true });
     all.push(("", ServerMessage::ArchiveReply { request_id: 5, answer }));
+    let stored =
+        Stored { first: Offset(20), passing: PASSING, lost: vec![Span::new(Offset(90), Offset(100))] };
+    all.push(("", ServerMessage::Stored { subscription: 1, stored: Box::new(stored) }));
     let code = SubscriptionErrorCode::BelowLogStart { first_offset: Offset(500) };
     let text = "offset 1 is gone; the log begins at 500";
     all.push(("", ServerMessage::SubscriptionError(SubscriptionError { subscription: 1, code, text })));
@@ -650,7 +653,31 @@ fn topic_rows() -> ServerMessage<'static> {
 const KEEP: ArchiveChange<'_> =
     ArchiveChange::Keep { pattern: "fills", age_ns: FOREVER_NS, may_delete: false };
 
-const ARCHIVE_REQUESTS: [(&str, ClientMessage<'_>); 2] = [
+const PASSING: Passing = Passing { before: Offset(500), rules_index: LogIndex(7) };
+
+const ARCHIVE_REQUESTS: [(&str, ClientMessage<'_>); 4] = [
+    (
+        "",
+        ClientMessage::SubscribeStored {
+            subscribe: Subscribe {
+                subscription: 1,
+                from: SubscribeFrom::Offset(Offset(20)),
+                credit_bytes: 1 << 20,
+                filter: "fills prices",
+            },
+            passing: PASSING,
+        },
+    ),
+    (
+        "",
+        ClientMessage::PlaceConsumer {
+            request_id: 5,
+            name: "mailer",
+            position: Offset(20),
+            passing: PASSING,
+            is_new: true,
+        },
+    ),
     ("", ClientMessage::AskArchive { request_id: 5, question: ArchiveQuestion::State {} }),
     ("", ClientMessage::ChangeArchive { request_id: 5, change: KEEP }),
 ];

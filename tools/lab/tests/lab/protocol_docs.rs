@@ -106,8 +106,14 @@ fn entries() -> [(&'static str, Entry); 11] {
     let after =
         |index, before: &Entry| SealContext { base_offset: Offset(3), ..context(index, before.chain()) };
     let names = encode_configuration(&after(6, &events), &remembering()).expect("within the limits");
-    let anonymous =
-        OpenProducer { name: "publish-1", is_anonymous: true, consumer: None, filter: "", service: None };
+    let anonymous = OpenProducer {
+        name: "publish-1",
+        is_anonymous: true,
+        consumer: None,
+        filter: "",
+        passing: Default::default(),
+        service: None,
+    };
     let anonymous = encode_open_producer(&after(7, &names), anonymous).expect("within the limits");
     let deleted = encode_delete_producer(&after(8, &anonymous), ProducerId(7));
     let addresses = encode_configuration(&after(9, &deleted), &with_addresses()).expect("within the limits");
@@ -116,6 +122,7 @@ fn entries() -> [(&'static str, Entry); 11] {
         is_anonymous: false,
         consumer: Some(Offset(0)),
         filter: "",
+        passing: Default::default(),
         service: None,
     };
     let consumer = encode_open_producer(&after(10, &addresses), consumer).expect("within the limits");

@@ -13,6 +13,7 @@ mod election_safety;
 mod exactly_once;
 mod ids;
 mod kafka;
+mod kept_rules;
 mod leader_append_only;
 mod leader_completeness;
 mod leader_votes;
@@ -250,6 +251,7 @@ impl Invariants {
             Box::new(attempts::Attempts::default()),
             Box::new(readers::Readers::default()),
             Box::new(subscriptions::Subscriptions::default()),
+            Box::new(kept_rules::KeptRules),
             Box::new(topics::Topics::default()),
             Box::new(linearizable::Linearizable::default()),
             Box::new(retention::Retention::new(retention)),

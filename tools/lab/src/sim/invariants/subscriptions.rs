@@ -1,22 +1,38 @@
 //! A subscription gets every matching event once, in order and without a gap, up to the position that the node
-//! reports as complete.
+//! reports as complete. One that passes missing events gets those that the rules kept when it began.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
 
 use super::archive::is_erased;
 use super::{End, Invariant};
 use crate::sim::workload::{SubscriptionStart, parse_filter};
 use tercet::base::ids::Offset;
-use tercet::entry::EntryKind;
+use tercet::entry::{ArchiveRules, EntryKind, Passing};
 use tercet::protocol::client::SubscribeFrom;
 
 /// The events of one subscription.
 struct Subscription {
     filter: &'static str,
     start: Offset,
+    passing: Passing,
     /// The node has reported that all matching events up to this offset were sent.
     through: Offset,
     got: Vec<Offset>,
+}
+
+impl Subscription {
+    /// Whether it had to get this matching event. `all_rules` are those of the whole log.
+    fn needs(&self, offset: Offset, topic: &str, all_rules: &[Arc<ArchiveRules>]) -> bool {
+        let was_kept = || {
+            let rules = all_rules.iter().find(|rules| rules.index == self.passing.rules_index);
+            rules.is_some_and(|it| {
+                it.rules.iter().any(|rule| rule.matches(topic) && rule.keeping.first_offset <= offset)
+            })
+        };
+        // The files of the log can still have a deleted event.
+        offset >= self.passing.before || self.got.binary_search(&offset).is_ok() || was_kept()
+    }
 }
 
 #[derive(Default)]
@@ -38,7 +54,8 @@ impl Invariant for Subscriptions {
     }
 
     fn check_subscription_start(&mut self, beginning: &SubscriptionStart) -> Result<(), String> {
-        let SubscriptionStart { subscription_id, from, filter, start, last_offset, received } = *beginning;
+        let SubscriptionStart { subscription_id, from, filter, start, last_offset, received, passing } =
+            *beginning;
         let is_right = match from {
             SubscribeFrom::Latest => start == last_offset.next() && start > received,
             SubscribeFrom::Earliest => start >= Offset(1) && start <= last_offset.next(),
@@ -49,8 +66,10 @@ impl Invariant for Subscriptions {
                 "a subscription from {from:?} began at {start}; the log ends at {last_offset}, and the client had received {received}"
             ));
         }
-        self.subscriptions
-            .insert(subscription_id, Subscription { filter, start, through: start.prev(), got: Vec::new() });
+        self.subscriptions.insert(
+            subscription_id,
+            Subscription { filter, start, passing, through: start.prev(), got: Vec::new() },
+        );
         Ok(())
     }
 
@@ -76,14 +95,16 @@ impl Invariant for Subscriptions {
     }
 
     fn finish(&mut self, end: &End) -> Result<(), String> {
-        let mut wanted: BTreeMap<&'static str, Vec<Offset>> = BTreeMap::new();
+        let mut wanted: BTreeMap<&'static str, Vec<(Offset, &str)>> = BTreeMap::new();
         for subscription in self.subscriptions.values() {
             wanted.entry(subscription.filter).or_default();
         }
         // Readers get an erased event while it is in the log, and may get it until each node knows the erasure.
         let configurations = end.log().iter().filter(|entry| entry.header().kind == EntryKind::Configuration);
         let rules = configurations.filter_map(|entry| entry.view().configuration().ok()).map(|it| it.archive);
-        let erasures = Vec::from_iter(rules.flat_map(|rules| rules.erasures.clone()).collect::<HashSet<_>>());
+        let all_rules: Vec<_> = rules.collect();
+        let erasures =
+            Vec::from_iter(all_rules.iter().flat_map(|rules| rules.erasures.clone()).collect::<HashSet<_>>());
         let events =
             end.log().iter().filter(|_| !erasures.is_empty()).filter_map(|entry| entry.events().ok());
         let mut erased = BTreeSet::new();
@@ -98,16 +119,22 @@ impl Invariant for Subscriptions {
             for entry in end.log() {
                 let Ok(events) = entry.events() else { continue };
                 offsets.extend(
-                    events.iter().filter(|(_, event)| filter.matches(event.topic)).map(|(offset, _)| offset),
+                    events
+                        .iter()
+                        .filter(|(_, event)| filter.matches(event.topic))
+                        .map(|(offset, event)| (offset, event.topic)),
                 );
             }
-            offsets.retain(|offset| !erased.contains(offset));
+            offsets.retain(|(offset, _)| !erased.contains(offset));
         }
         for (number, subscription) in &self.subscriptions {
             let offsets = &wanted[subscription.filter];
-            let first = offsets.partition_point(|offset| *offset < subscription.start);
-            let end = offsets.partition_point(|offset| *offset <= subscription.through).max(first);
-            let due = &offsets[first..end];
+            let first = offsets.partition_point(|(offset, _)| *offset < subscription.start);
+            let end = offsets.partition_point(|(offset, _)| *offset <= subscription.through).max(first);
+            let needed = offsets[first..end]
+                .iter()
+                .filter(|(offset, topic)| subscription.needs(*offset, topic, &all_rules));
+            let due: Vec<_> = needed.map(|(offset, _)| *offset).collect();
             if due != subscription.got {
                 let place = due.iter().zip(&subscription.got).take_while(|(due, got)| due == got).count();
                 return Err(format!(

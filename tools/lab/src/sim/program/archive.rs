@@ -7,15 +7,16 @@ use crate::sim::workload::{Delivered, Fact, SubscriptionStart, event_hash, is_in
 use tercet::archive::Erased;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{LogIndex, NodeId, Offset, Sequence};
-use tercet::entry::FOREVER_NS;
+use tercet::entry::{FOREVER_NS, KeepRule};
 use tercet::protocol::archive::ArchiveChange;
 use tercet::protocol::client::SubscribeFrom;
-use tercet::{Cluster, Error, StartAt};
+use tercet::{Cluster, Error, Read, ReadFrom, StartAt};
 
 const PATTERNS: [&str; 5] = ["quakes", "t/*", "t/a", "flights", "q*"];
 /// No consumer reads this topic alone, so only subscribers must allow for its erased events.
 const ERASED_TOPIC: &str = "flights";
-const FILTERS: [&str; 6] = ["quakes", "t/*", "t/a", "flights", "t/rare", "quakes t/b"];
+const FILTERS: [&str; 8] =
+    ["quakes", "t/*", "t/a", "flights", "t/rare", "quakes t/b", "quakes t/* flights", "q* t/*"];
 
 pub fn change_rules(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     while machine.check().is_ok() && !machine.record.borrow().is_stopping {
@@ -25,6 +26,18 @@ pub fn change_rules(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
             ArchiveChange::Keep { pattern, age_ns, may_delete: true }
         };
         let erase = |erased: Erased<'_>| ArchiveChange::erase(erased.hash(ERASED_TOPIC));
+        let rules = &state.rules.rules;
+        let is_covered = |rule: &&KeepRule| {
+            let covers = |wider: &KeepRule| wider.pattern != rule.pattern && wider.covers(&rule.pattern);
+            !rule.is_remnant() && rules.iter().any(covers)
+        };
+        if let Some(rule) = rules.iter().find(is_covered).filter(|_| machine.chance(300_000)) {
+            cluster.change_archive(ArchiveChange::Keep {
+                pattern: &rule.pattern,
+                age_ns: 0,
+                may_delete: true,
+            })?;
+        }
         cluster.change_archive(match machine.between(0, 19) {
             0..8 => keep(FOREVER_NS),
             8..13 => keep(machine.between(300, 4000) * NS_PER_MS),
@@ -51,7 +64,7 @@ pub fn read_history(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     }
     match ended {
         // A backup was restored.
-        Err(Error::WrongCluster { .. }) => Ok(()),
+        Err(Error::WrongCluster { .. } | Error::WrongPosition { .. }) => Ok(()),
         ended => ended,
     }
 }
@@ -63,16 +76,35 @@ fn read(
     start: Option<Offset>,
 ) -> Result<(), Error> {
     let from = start.map_or(StartAt::Earliest, |start| StartAt::Offset(start.0));
-    let mut subscriber = cluster.subscribe_to(from, &Vec::from_iter(filter.split(' ')))?;
+    let filters = Vec::from_iter(filter.split(' '));
+    let mut subscriber = cluster.open_read(&Read::new(&filters, ReadFrom::At(from)))?.subscriber;
+    let position = subscriber.position();
+    let passing = subscriber.passing();
+    // No event is stored before the start of a reader that passes missing ones.
+    let start = if passing.is_none() { Offset(position.offset) } else { Offset(1) };
+    if !passing.is_none() && machine.chance(700_000) {
+        // Like a consumer that is stopped while the rules change.
+        drop(subscriber);
+        machine.sleep(machine.between(0, 2000) * NS_PER_MS);
+        let from = ReadFrom::Passing(StartAt::Position(position), passing);
+        subscriber = cluster.open_read(&Read::new(&filters, from))?.subscriber;
+    }
     let (subscription_id, mut has_begun) = (machine.between(1 << 62, 1 << 63), false);
     let end_ns = machine.now_ns() + machine.between(50, 1500) * NS_PER_MS;
     while machine.check().is_ok() && machine.now_ns() < end_ns {
         let Some(event) = subscriber.next(Duration::from_nanos(end_ns - machine.now_ns()))? else { continue };
         let (facts, offset) = (&mut machine.record.borrow_mut().facts, Offset(event.offset));
         if !std::mem::replace(&mut has_begun, true) {
-            let (start, last_offset, received) = (start.unwrap_or(offset), offset, Offset::ZERO);
             let from = SubscribeFrom::Offset(start);
-            let began = SubscriptionStart { subscription_id, from, filter, start, last_offset, received };
+            let began = SubscriptionStart {
+                subscription_id,
+                from,
+                filter,
+                start,
+                last_offset: offset,
+                received: Offset::ZERO,
+                passing,
+            };
             facts.push(Fact::SubscriptionBegan(began));
         }
         facts.push(Fact::Delivered(Delivered {

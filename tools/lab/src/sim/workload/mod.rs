@@ -136,6 +136,8 @@ pub struct SubscriptionStart {
     pub last_offset: Offset,
     /// The last offset that this connection had received when it sent the request.
     pub received: Offset,
+    /// The missing events that it may pass.
+    pub passing: tercet::entry::Passing,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

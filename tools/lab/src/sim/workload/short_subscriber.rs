@@ -263,6 +263,7 @@ impl ShortSubscriber {
         (subscription.start, subscription.next_offset) = (start, start);
         let ShortSubscription { subscription_id, from, filter, received, .. } = *subscription;
         facts.push(Fact::SubscriptionBegan(SubscriptionStart {
+            passing: tercet::entry::Passing::NONE,
             subscription_id,
             from,
             filter,

@@ -1,0 +1,120 @@
+//! What a consumer can read before the log's start.
+//!
+//! A consumer's program reads through a plain subscription, which doesn't know the consumer. So the leader stores what the consumer
+//! passes, and the program asks for that when it meets a missing event.
+
+use crate::agent::batcher::Batcher;
+use crate::agent::commands::ReplyTo;
+use crate::base::clock::Clock;
+use crate::base::ids::Offset;
+use crate::entry::{HISTORY_SINCE, NEVER, OpenProducer, Passing, Span, partition_name, partitions_in};
+use crate::protocol::client::RequestErrorCode;
+use crate::protocol::frame::FEATURE_CLUSTER_VERSION_8;
+use crate::stream::ConsumerState;
+
+/// What one subscription may pass for all these consumers. None of them reads the events before its own position.
+fn join_passings(consumers: &[ConsumerState]) -> Passing {
+    let before = consumers.iter().map(|state| state.passing.before.max(state.position)).min();
+    let passing = consumers.iter().filter(|state| !state.passing.is_none());
+    let rules_index = passing.map(|state| state.passing.rules_index).min();
+    before.zip(rules_index).map_or(Passing::NONE, |(before, rules_index)| Passing { before, rules_index })
+}
+
+impl<C: Clock> Batcher<C> {
+    /// The filter with which a consumer reads the archive. If none is stored, that is all topics. `None`: it reads only the log.
+    pub(super) fn find_consumer_filter(&self, consumer: &str) -> Option<&str> {
+        let producers = self.publishing.producers();
+        let known = producers.find(consumer).filter(|known| !known.is_service)?;
+        Some(producers.filter_of(known.id).unwrap_or(""))
+    }
+
+    /// The first offset from this one on at which a consumer can read the archive without passing anything, or [`NEVER`].
+    pub(super) fn find_archive_start(&self, consumer: &str, offset: Offset) -> Offset {
+        self.find_consumer_filter(consumer)
+            .map_or(NEVER, |filter| self.archiving.rules.find_start(filter, offset))
+    }
+
+    pub(in super::super) fn is_archived_for(&self, consumer: &str, position: Offset) -> bool {
+        self.find_archive_start(consumer, position) == position
+    }
+
+    /// What a consumer passes, or for a shared one, these of its partitions together.
+    pub(in super::super) fn find_passing(&self, consumer: &str, partitions: u64) -> Passing {
+        let find = |name: &str| self.publishing.producers().find(name)?.consumer;
+        if let Some(state) = find(consumer) {
+            return state.passing;
+        }
+        let names = partitions_in(partitions).map(|partition| partition_name(consumer, partition));
+        join_passings(&Vec::from_iter(names.filter_map(|name| find(&name))))
+    }
+
+    /// How many offsets a consumer at this position can't read any more. Those that it passes don't count.
+    pub(in super::super) fn count_deleted_unread(&self, consumer: &str, position: Offset) -> u64 {
+        let log_start = self.retention.log_start().offset;
+        if position >= log_start {
+            return 0;
+        }
+        let passing = self.find_passing(consumer, 0);
+        // A new consumer has its position before its filter.
+        let filter = self.find_consumer_filter(consumer).unwrap_or("");
+        let stop = self.archiving.rules.find_passable(filter, position, passing).next;
+        Span::new(stop, self.find_archive_start(consumer, stop).min(log_start)).count()
+    }
+
+    /// A client of release 0.3 takes the log's start for the earliest event. Such a reset must not skip unread events of the archive.
+    pub(in super::super) fn correct_old_reset(
+        &self,
+        consumer: &str,
+        reset_to: Offset,
+        features: u64,
+    ) -> Offset {
+        let producers = self.publishing.producers();
+        let is_old = features & FEATURE_CLUSTER_VERSION_8 == 0;
+        if !is_old || reset_to != self.retention.log_start().offset {
+            return reset_to;
+        }
+        // The offsets of Kafka's groups have no filter, and their gateway means exactly that offset.
+        let known = producers.find(consumer).filter(|known| producers.filter_of(known.id).is_some());
+        let position = known.and_then(|known| known.consumer).map_or(reset_to, |state| state.position);
+        self.find_archive_start(consumer, position).min(reset_to)
+    }
+
+    /// Gives a consumer a position from which it passes missing events.
+    pub(in super::super) fn place_consumer(
+        &mut self,
+        reply_to: ReplyTo,
+        open: OpenProducer<'_>,
+        is_new: bool,
+    ) {
+        if open.consumer == Some(Offset::ZERO) || open.passing.is_none() {
+            let text = "a consumer is placed with a position, and with events to pass";
+            return self.cx.refuse(reply_to, RequestErrorCode::BadFilter, text);
+        }
+        let what = "consumers that pass missing events";
+        let obstacle = self.members.obstacle_to(what, HISTORY_SINCE, &self.peers, &self.cx);
+        match obstacle.filter(|_| self.cx.raft.is_leader()) {
+            // The client can do without, so it doesn't wait for a node that is down.
+            Some((_, text)) => self.cx.refuse(reply_to, RequestErrorCode::NeedsUpgrade, &text),
+            None => self.publishing.open_consumer(reply_to, open, is_new, &mut self.cx),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ConsumerState, Offset, Passing, join_passings};
+    use crate::base::ids::LogIndex;
+
+    #[test]
+    fn subscription_passes_only_what_all_its_partitions_do() {
+        let passing = |before, index| Passing { before: Offset(before), rules_index: LogIndex(index) };
+        let at = |position, passing| ConsumerState {
+            position: Offset(position),
+            passing,
+            ..ConsumerState::default()
+        };
+        assert_eq!(join_passings(&[at(5, Passing::NONE), at(9, Passing::NONE)]), Passing::NONE);
+        assert_eq!(join_passings(&[at(5, passing(90, 7)), at(9, passing(80, 8))]), passing(80, 7));
+        assert_eq!(join_passings(&[at(5, passing(90, 7)), at(40, Passing::NONE)]), passing(40, 7));
+    }
+}

@@ -1,0 +1,74 @@
+//! What the archive asks of the log's retention, and of changes of the members.
+//!
+//! A trim deletes the log's copy of kept events on all nodes, so a majority must have archived them first. That is a hard bound.
+//! Consumers and slow members only delay a trim, within the slack of the retention.
+
+use super::copies;
+use crate::agent::batcher::Batcher;
+use crate::base::clock::Clock;
+use crate::base::ids::{NodeId, Offset};
+use crate::entry::{ArchiveRules, FOREVER_NS, NEVER, Span};
+
+/// Whether the archive keeps a filter's events for at least as long as the log would wait for their consumer.
+fn outlasts_log(rules: &ArchiveRules, filter: &str, retention_age_ns: Option<u64>) -> bool {
+    // Without a limit of age, the log waits until it has grown by its slack, however long that takes.
+    let longest_wait_ns = retention_age_ns.map_or(FOREVER_NS, |age_ns| age_ns.saturating_mul(3));
+    rules.find_filter_age_ns(filter) >= longest_wait_ns
+}
+
+impl<C: Clock> Batcher<C> {
+    /// As leader: the log may begin at this offset, as far as the archive is concerned.
+    pub(in super::super) fn find_archive_bound(&self) -> Offset {
+        let newest = &self.members.configurations().newest().archive;
+        let log_start = self.retention.log_start().offset;
+        // A change that removes a rule can be lost.
+        if newest.index != self.archiving.rules.index {
+            return log_start;
+        }
+        if newest.rules.is_empty() {
+            return NEVER;
+        }
+        let Some(own) = self.report_of(self.cx.settings.node_id) else { return log_start };
+        let membership = self.cx.raft.membership();
+        let voters = self.reports_of(membership.voters().iter().copied());
+        // After an installation, this node's log can begin later than those of the others.
+        let first = voters.iter().map(|report| report.log_start).fold(log_start, Offset::min);
+        copies::find_trim_bound(first, own, &voters, membership.quorum())
+    }
+
+    /// As leader: the first event that a consumer still has to read from the log, or a member to archive.
+    pub(in super::super) fn find_needed_offset(&self) -> Offset {
+        let producers = self.publishing.producers();
+        let rules = &self.archiving.rules;
+        if rules.rules.is_empty() {
+            return producers.oldest_position().unwrap_or(NEVER);
+        }
+        let log_start = self.retention.log_start().offset;
+        let reports = self.reports_of(self.cx.raft.membership().members());
+        let unarchived = reports.into_iter().map(|report| report.find_gap(log_start.max(report.log_start)));
+        let retention_age_ns = self.find_cluster_retention().age_ns;
+        let needs_log = |consumer: &str, position: Offset| {
+            let Some(filter) = self.find_consumer_filter(consumer) else { return true };
+            rules.find_start(filter, position) != position || !outlasts_log(rules, filter, retention_age_ns)
+        };
+        let mut consumers = producers.consumers_by_position();
+        let oldest = consumers.find(|(name, state)| needs_log(name, state.position));
+        unarchived.chain(oldest.map(|(_, state)| state.position)).min().unwrap_or(NEVER)
+    }
+
+    /// As leader: why this member must stay for now.
+    pub(in super::super) fn obstacle_to_removal(&self, node: NodeId) -> Option<String> {
+        let membership = self.cx.raft.membership();
+        let remaining = || membership.voters().iter().copied().filter(|voter| *voter != node);
+        let quorum = remaining().count() / 2 + 1;
+        let archived = Span::new(self.archiving.rules.first_offset(), self.retention.log_start().offset);
+        let reports = self.reports_of(remaining());
+        let needed = copies::find_needed_copy(archived, self.report_of(node), &reports, quorum);
+        let Span { first, next } = needed.filter(|_| membership.contains(node))?;
+        Some(format!(
+            "node {node} may have the archived events {first} to {}, which no majority of the other voters has yet; wait until \
+             `tercet topic keep` shows no missing events, or add --accept-loss",
+            next.prev()
+        ))
+    }
+}

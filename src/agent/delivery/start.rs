@@ -1,0 +1,126 @@
+//! Where a subscription starts, and whether the node accepts it.
+
+use super::Delivery;
+use super::subscription::Subscription;
+use crate::agent::archive_rules::CommittedRules;
+use crate::base::ids::{LogIndex, Offset};
+use crate::base::net::Net;
+use crate::entry::{Passing, Stored};
+use crate::protocol::client::{
+    ClientMessage, ServerMessage, Subscribe, SubscribeFrom, SubscriptionError, SubscriptionErrorCode,
+};
+use crate::stream::{Cursor, TopicFilter};
+
+pub(super) const BAD_FILTER: &str = "invalid filter: use a topic, or a prefix that ends with '*'";
+const BELOW_LOG_START: &str = "retention has removed the next events of this subscription";
+
+/// One of the messages that start a subscription.
+pub(super) struct Request<'a> {
+    subscribe: Subscribe<'a>,
+    key_prefix: &'a [u8],
+    /// `None`: the message is older than that field, so its earliest event is the first one after all missing ones.
+    passing: Option<Passing>,
+    gets_entries: bool,
+}
+
+impl<'a> Request<'a> {
+    pub fn of(message: &ClientMessage<'a>, may_read_all: bool) -> Self {
+        let plain =
+            |subscribe| Self { subscribe, key_prefix: &[], passing: None, gets_entries: may_read_all };
+        match *message {
+            ClientMessage::Subscribe(subscribe) => plain(subscribe),
+            ClientMessage::SubscribeStored { subscribe, passing } => {
+                Self { passing: Some(passing), ..plain(subscribe) }
+            }
+            ClientMessage::SubscribeKeys { subscribe, prefix } => {
+                Self { key_prefix: prefix, gets_entries: false, ..plain(subscribe) }
+            }
+            _ => unreachable!("the caller has matched one of these"),
+        }
+    }
+}
+
+impl<N: Net> Delivery<N> {
+    /// Returns the answer, unless the reader must search deleted events first. A message before that answer goes to `out`.
+    pub(super) fn subscribe(
+        &self,
+        subscriptions: &mut Vec<Subscription>,
+        request: &Request<'_>,
+        out: &mut Vec<u8>,
+        now_ns: u64,
+    ) -> Option<ServerMessage<'static>> {
+        let Subscribe { subscription: id, from, credit_bytes, filter } = request.subscribe;
+        let refuse = |code, text| {
+            Some(ServerMessage::SubscriptionError(SubscriptionError { subscription: id, code, text }))
+        };
+        if subscriptions.iter().any(|known| known.id == id) {
+            let text = "this connection already has a subscription with this number";
+            return refuse(SubscriptionErrorCode::DuplicateSubscription, text);
+        }
+        if subscriptions.len() >= self.limits.subscriptions_limit {
+            let text = "too many subscriptions on this connection; open another one";
+            return refuse(SubscriptionErrorCode::TooManySubscriptions, text);
+        }
+        let Some(filter) = TopicFilter::parse_list(filter) else {
+            return refuse(SubscriptionErrorCode::BadFilter, BAD_FILTER);
+        };
+        let target = self.target(now_ns);
+        let rules = &self.rings.archive_rules;
+        // A reader of all topics takes each jump for a loss, so it passes nothing.
+        let is_filtered = filter != TopicFilter::All;
+        let mut passing = request.passing.filter(|_| is_filtered).unwrap_or(Passing::NONE);
+        let mut start = match from {
+            SubscribeFrom::Earliest => find_start(rules, &filter, Offset::ZERO, target.log_start),
+            SubscribeFrom::Latest => target.last_offset.next(),
+            SubscribeFrom::Offset(offset) => offset.max(Offset(1)),
+        };
+        let mut first_offset = find_start(rules, &filter, start, target.log_start);
+        if from == SubscribeFrom::Earliest && request.passing.is_some() {
+            let stored = find_stored(rules, &filter, target.log_start);
+            if is_filtered {
+                start = stored.first;
+                first_offset = stored.first;
+                passing = stored.passing;
+            }
+            ServerMessage::Stored { subscription: id, stored: Box::new(stored) }.encode(target.group, out);
+        }
+        let may_pass = || !rules.get().find_passable(&filter.to_string(), start, passing).is_empty();
+        let is_deleted = start < first_offset && !may_pass();
+        if is_deleted && !is_filtered {
+            return Some(below_log_start(id, first_offset));
+        }
+        self.counters.subscriptions.increment();
+        let cursor = Cursor::new(start, filter).with_key_prefix(request.key_prefix);
+        let mut subscription = Subscription::new(id, cursor, credit_bytes.into(), now_ns);
+        subscription.gets_entries = request.gets_entries;
+        subscription.passing = passing;
+        let answer = if is_deleted { None } else { subscription.confirm(&target) };
+        subscriptions.push(subscription);
+        answer
+    }
+}
+
+/// The first offset from this one on at which the archive or the log has all events of a filter.
+pub(super) fn find_start(
+    rules: &CommittedRules,
+    filter: &TopicFilter,
+    offset: Offset,
+    log_start: Offset,
+) -> Offset {
+    if offset >= log_start || rules.index() == LogIndex::ZERO {
+        return offset.max(log_start);
+    }
+    rules.get().find_start(&filter.to_string(), offset).min(log_start)
+}
+
+fn find_stored(rules: &CommittedRules, filter: &TopicFilter, log_start: Offset) -> Stored {
+    if rules.index() == LogIndex::ZERO {
+        return Stored { first: log_start, ..Stored::default() };
+    }
+    rules.get().find_stored(&filter.to_string(), Offset::ZERO, log_start)
+}
+
+pub(super) const fn below_log_start(subscription: u32, first_offset: Offset) -> ServerMessage<'static> {
+    let code = SubscriptionErrorCode::BelowLogStart { first_offset };
+    ServerMessage::SubscriptionError(SubscriptionError { subscription, code, text: BELOW_LOG_START })
+}

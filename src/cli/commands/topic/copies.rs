@@ -1,0 +1,223 @@
+//! What an erasure deletes, who has not read it, and which copies it leaves.
+//!
+//! The nodes know an erasure only by a hash, so they can't say any of this. The command reads the events instead.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::archive::Erased;
+use crate::base::ids::Offset;
+use crate::base::units::{counted, utc_text};
+use crate::entry::{
+    KEY_ATTRIBUTE, LATER_PREFIX, TIMERS_PRODUCER, consumer_of, delayed_attributes, partition_of,
+    split_partition, validate_topic,
+};
+use crate::{Cluster, Error, LogEnd, Read, ReadFrom, StartAt, StoredEvent, Until};
+
+/// A line names this many things, and counts the others.
+const NAMES_MAX: usize = 10;
+
+pub fn list_names(names: impl ExactSizeIterator<Item = String>) -> String {
+    let others = names.len().saturating_sub(NAMES_MAX);
+    let listed = Vec::from_iter(names.take(NAMES_MAX)).join(", ");
+    if others == 0 { listed } else { format!("{listed} and {others} more") }
+}
+
+pub fn to_time(unix_ns: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_nanos(unix_ns)
+}
+
+/// Passes each stored event of a topic to `take`, up to the offset `until`.
+fn visit_stored(
+    cluster: &Cluster,
+    topic: &str,
+    until: Option<u64>,
+    mut take: impl FnMut(&StoredEvent<'_>),
+) -> Result<(), Error> {
+    let until = Until { offset: until, time: None, log_end: LogEnd::OfLeader };
+    let mut subscriber = cluster
+        .open_read(&Read { until, ..Read::new(&[topic], ReadFrom::At(StartAt::Earliest)) })?
+        .subscriber;
+    let mut position = subscriber.position();
+    while !subscriber.has_ended() {
+        if let Some(event) = subscriber.next(cluster.timeout)? {
+            take(&event);
+        } else if subscriber.position() == position && !subscriber.has_ended() {
+            return Err(Error::NoProgress { waiting: 1, waited: cluster.timeout });
+        }
+        position = subscriber.position();
+    }
+    Ok(())
+}
+
+fn find_attribute<'a>(
+    mut attributes: impl Iterator<Item = (&'a str, &'a [u8])>,
+    name: &str,
+) -> Option<&'a [u8]> {
+    attributes.find(|(found, _)| *found == name).map(|(_, value)| value)
+}
+
+/// The stored events that an erasure would delete.
+#[derive(Default)]
+pub struct Doomed {
+    pub count: u64,
+    /// When the first and the last one were written.
+    pub first_unix_ns: u64,
+    pub last_unix_ns: u64,
+    /// The last one in each partition of a shared consumer.
+    last_offsets: BTreeMap<usize, u64>,
+    /// The offsets of the rows in which they have waited as timers.
+    pub timer_rows: Vec<u64>,
+    /// Why there can be more.
+    pub unreadable: Option<Error>,
+}
+
+/// The events that a user names.
+#[derive(Clone, Copy)]
+pub struct Target<'a> {
+    pub topic: &'a str,
+    pub erased: Erased<'a>,
+}
+
+impl Target<'_> {
+    /// `offset` is that of the event, if it has one yet.
+    fn matches(&self, key: Option<&[u8]>, offset: Option<u64>) -> bool {
+        match self.erased {
+            Erased::All => true,
+            Erased::Key(erased) => key == Some(erased),
+            Erased::Offset(erased) => offset == Some(erased.0),
+        }
+    }
+
+    /// The table in which its delayed events wait. `None`: the topic is too long for timers.
+    pub fn timer_table(&self) -> Option<String> {
+        Some(format!("{LATER_PREFIX}{}", self.topic)).filter(|table| validate_topic(table).is_ok())
+    }
+
+    /// Its stored events from the offset `first` on.
+    pub fn find_events(&self, cluster: &Cluster, first: Offset) -> Result<Doomed, Error> {
+        let mut doomed = Doomed::default();
+        match self.count_events(cluster, first, &mut doomed) {
+            Err(error @ (Error::Trimmed { .. } | Error::ReadFailed { .. } | Error::NoProgress { .. })) => {
+                doomed.unreadable = Some(error);
+            }
+            counted => counted?,
+        }
+        Ok(doomed)
+    }
+
+    fn count_events(&self, cluster: &Cluster, first: Offset, doomed: &mut Doomed) -> Result<(), Error> {
+        let until =
+            if let Erased::Offset(offset) = self.erased { Some(offset.0.saturating_add(1)) } else { None };
+        // A delayed event that is named by its offset has the body and the timestamp of its row.
+        let mut delayed = None;
+        visit_stored(cluster, self.topic, until, |event| {
+            if event.offset < first.0
+                || !self.matches(event.attributes.get(KEY_ATTRIBUTE), Some(event.offset))
+            {
+                return;
+            }
+            if doomed.count == 0 {
+                doomed.first_unix_ns = event.written_unix_ns;
+            }
+            doomed.count += 1;
+            doomed.last_unix_ns = event.written_unix_ns;
+            doomed.last_offsets.insert(partition_of(Offset(event.offset), event.attributes), event.offset);
+            if until.is_some() && event.producer == TIMERS_PRODUCER {
+                delayed = Some((event.timestamp_unix_ns, event.body.to_vec()));
+            }
+        })?;
+        let Some(table) = self.timer_table().filter(|_| until.is_none() || delayed.is_some()) else {
+            return Ok(());
+        };
+        visit_stored(cluster, &table, until, |row| {
+            let is_match = match &delayed {
+                Some((timestamp_unix_ns, body)) => {
+                    row.timestamp_unix_ns == *timestamp_unix_ns && row.body == body
+                }
+                None => self.matches(
+                    find_attribute(delayed_attributes(row.attributes).into_iter(), KEY_ATTRIBUTE),
+                    None,
+                ),
+            };
+            if is_match && row.offset >= first.0 && row.producer != TIMERS_PRODUCER {
+                doomed.timer_rows.push(row.offset);
+            }
+        })
+    }
+
+    /// The names of the timers that will publish such an event.
+    pub fn find_timers(&self, cluster: &Cluster) -> Result<Vec<String>, Error> {
+        if self.timer_table().is_none() || matches!(self.erased, Erased::Offset(_)) {
+            return Ok(Vec::new());
+        }
+        let timers = cluster.timers().list(self.topic, usize::MAX)?.into_iter();
+        let matching = timers.filter(|timer| self.matches(timer.key.as_deref(), None));
+        Ok(matching.map(|timer| String::from_utf8_lossy(&timer.name).into_owned()).collect())
+    }
+
+    /// The offsets of the dead letters with such an event, by their topics.
+    pub fn find_dead_letters(&self, cluster: &Cluster) -> Result<BTreeMap<String, Vec<u64>>, Error> {
+        let mut found = BTreeMap::new();
+        let topics = cluster.topics("")?.into_iter().map(|topic| topic.name);
+        for topic in topics.filter(|topic| topic.ends_with(".dead-letter")) {
+            let mut offsets = Vec::new();
+            visit_stored(cluster, &topic, None, |letter| {
+                let attribute = |name| find_attribute(letter.attributes(), name);
+                let offset =
+                    attribute("tercet.offset").and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
+                if attribute("tercet.topic") == Some(self.topic.as_bytes())
+                    && self.matches(attribute(KEY_ATTRIBUTE), offset)
+                {
+                    offsets.push(letter.offset);
+                }
+            })?;
+            if !offsets.is_empty() {
+                found.insert(topic, offsets);
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl Doomed {
+    pub const fn may_exist(&self) -> bool {
+        self.count > 0 || !self.timer_rows.is_empty() || self.unreadable.is_some()
+    }
+
+    pub fn describe(&self, topic: &str) -> String {
+        let least = if self.unreadable.is_some() { "at least " } else { "" };
+        let mut text = format!("{least}{} of '{topic}'", counted(self.count, "event", "events"));
+        if self.count > 0 {
+            let first = utc_text(to_time(self.first_unix_ns));
+            text += &format!(", written from {first} to {}", utc_text(to_time(self.last_unix_ns)));
+        }
+        if !self.timer_rows.is_empty() {
+            text += &format!(
+                ", and {}",
+                counted(self.timer_rows.len() as u64, "row of a timer", "rows of timers")
+            );
+        }
+        text
+    }
+
+    /// The consumers and services that have not read all of them.
+    pub fn find_unread_by(&self, cluster: &Cluster, topic: &str) -> Result<BTreeSet<String>, Error> {
+        let mut names = BTreeSet::new();
+        if self.count == 0 && self.unreadable.is_none() {
+            return Ok(names);
+        }
+        for consumer in cluster.find_consumers_of(topic)? {
+            let last = match split_partition(&consumer.name) {
+                // Any event that the command could not read may be one.
+                _ if self.unreadable.is_some() => cluster.last_offset()?,
+                Some((_, partition)) => self.last_offsets.get(&partition).copied(),
+                None => self.last_offsets.values().copied().max(),
+            };
+            if consumer.position.is_some_and(|position| Some(position) <= last) {
+                names.insert(consumer_of(&consumer.name).to_owned());
+            }
+        }
+        Ok(names)
+    }
+}

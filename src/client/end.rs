@@ -1,0 +1,91 @@
+//! Where a read ends: before an offset, or before the first event of a time.
+//!
+//! Only the leader knows when no further event of a time can come. But it searches only its log, so for an older time it answers with
+//! the log's start. Its answer is therefore a limit, and the time of each event is checked as well.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use super::admin::times::WindowEnd;
+use super::cluster::Cluster;
+use super::error::Error;
+use super::system::unix_ns;
+
+#[derive(Clone, Copy, Debug)]
+pub struct End {
+    /// The first offset that isn't read. It can be in the future.
+    before: u64,
+    /// No later event is read, and the cluster has committed this one. So a node that doesn't reach it is behind.
+    committed_last: Option<u64>,
+    time: Option<SystemTime>,
+    /// When to ask the leader for the offset of that time. `None`: it has answered.
+    ask_at: Option<Instant>,
+}
+
+impl End {
+    pub const NEVER: Self = Self { before: u64::MAX, committed_last: None, time: None, ask_at: None };
+
+    pub fn limit_to_offset(&mut self, before: u64) {
+        self.before = self.before.min(before);
+    }
+
+    pub fn limit_to_committed(&mut self, last: u64) {
+        self.committed_last = Some(self.committed_last.map_or(last, |known| known.min(last)));
+        self.limit_to_offset(last + 1);
+    }
+
+    pub fn limit_to_time(&mut self, time: SystemTime) {
+        self.time = Some(time);
+        self.ask_at = Some(Instant::now());
+    }
+
+    pub const fn committed_last(&self) -> Option<u64> {
+        self.committed_last
+    }
+
+    /// Whether a reader at this offset has all its events.
+    pub const fn is_reached(&self, offset: u64) -> bool {
+        offset >= self.before
+    }
+
+    pub const fn has_time(&self) -> bool {
+        self.time.is_some()
+    }
+
+    /// Call this for each event, before [`is_reached`](Self::is_reached).
+    pub fn note_event(&mut self, offset: u64, written_unix_ns: u64) {
+        if self.time.is_some_and(|time| written_unix_ns >= unix_ns(time)) {
+            self.limit_to_offset(offset);
+            self.time = None;
+            self.ask_at = None;
+        }
+    }
+
+    /// The time until the leader is to be asked. `None`: that isn't needed.
+    pub fn until_question(&self) -> Option<Duration> {
+        let until_retry = self.ask_at?.saturating_duration_since(Instant::now());
+        let until_time = self.time?.duration_since(SystemTime::now()).unwrap_or_default();
+        Some(until_time.max(until_retry))
+    }
+
+    /// Asks the leader for the offset of the time, if that is due. The leader's clock decides, and it can be behind this one.
+    ///
+    /// # Errors
+    /// There is no leader in time.
+    pub fn ask_leader(&mut self, cluster: &Cluster) -> Result<(), Error> {
+        let Some(time) = self.time.filter(|_| self.until_question() == Some(Duration::ZERO)) else {
+            return Ok(());
+        };
+        match cluster.window_end(time)? {
+            WindowEnd::At(offset) => {
+                self.limit_to_committed(offset - 1);
+                self.ask_at = None;
+            }
+            WindowEnd::In(wait) => self.ask_after(wait),
+        }
+        Ok(())
+    }
+
+    pub fn ask_after(&mut self, pause: Duration) {
+        self.ask_at = Some(Instant::now() + pause);
+    }
+}

@@ -1,0 +1,56 @@
+//! Finds the end of the log, also without a leader.
+
+use std::time::Duration;
+
+use crate::client::admin::status::NodeStatus;
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
+
+/// How long to look for a leader before the commit index of a node is used.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for a node that is starting.
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The counter of a node's status with the number of voters that it has never connected to.
+const VOTERS_UNMET: &str = "batcher_voters_unmet";
+
+/// Such a node refuses subscribers.
+fn waits_for_cluster(status: &NodeStatus) -> bool {
+    status.counters.iter().any(|(name, count)| name == VOTERS_UNMET && *count > 0)
+}
+
+impl Cluster {
+    /// The last committed offset, or zero. Without a leader, it asks the listed nodes, and adds a warning.
+    pub(super) fn find_log_end(&self, warnings: &mut Vec<String>) -> Result<u64, Error> {
+        match self.clone().with_timeout(LEADER_TIMEOUT).last_offset() {
+            Err(error) if error.is_temporary() => {}
+            found => return found.map(Option::unwrap_or_default),
+        }
+        let started = self.start_stopwatch();
+        loop {
+            let answers = self.status()?.into_iter().map(|(_, answer)| answer);
+            let error = match answers.reduce(Result::or).expect("a cluster has at least one server") {
+                Ok(status) if waits_for_cluster(&status) => Error::NotReady {
+                    text: format!(
+                        "node {} still waits for its cluster, so it has no events yet; `tercet status` says what is missing",
+                        status.node_id
+                    ),
+                },
+                Ok(status) => {
+                    let last = status.last_offset.unwrap_or(0);
+                    warnings.push(format!(
+                        "no leader within {LEADER_TIMEOUT:?}; stopping at offset {last}, the last one that node {} knows to be \
+                         committed",
+                        status.node_id
+                    ));
+                    return Ok(last);
+                }
+                Err(error) => error,
+            };
+            if started.elapsed() >= NODE_TIMEOUT {
+                return Err(error);
+            }
+            std::thread::sleep(RETRY_PAUSE);
+        }
+    }
+}

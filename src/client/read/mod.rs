@@ -1,0 +1,190 @@
+//! Decides where a read starts and ends, and what its user is warned of.
+//!
+//! Each door has its own way to say 'from 9 o'clock until now', and each one that worked out the offsets itself got some case wrong.
+//! So a door only fills in a [`Read`], calls [`Cluster::open_read`], and shows the warnings in its own way.
+
+mod log_end;
+mod reset;
+mod start;
+
+use std::time::SystemTime;
+
+use self::start::Start;
+pub(super) use self::start::explain_skip;
+use super::admin::archive::Reader;
+use super::cluster::Cluster;
+use super::end::End;
+use super::error::Error;
+use super::error::warn::warn;
+use super::subscriber::filter::Filter;
+use super::subscriber::{StartAt, Subscriber};
+use crate::entry::Passing;
+
+/// Where a read starts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReadFrom {
+    /// A place in the log.
+    At(StartAt),
+    /// The first stored event that was written at this time or later.
+    Time(SystemTime),
+    /// The reader passes exactly these missing events, for example because it continues an earlier read.
+    Passing(StartAt, Passing),
+}
+
+/// Whether a read ends with the events that exist at its start, and who says which those are.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum LogEnd {
+    /// It also gets later events.
+    #[default]
+    Follow,
+    /// Without a leader, the read fails.
+    OfLeader,
+    /// Without a leader, it ends with what a node knows, and warns.
+    OfAnyNode,
+}
+
+/// A read ends at the first of these.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Until {
+    /// The first offset that isn't read.
+    pub offset: Option<u64>,
+    /// No event that was written at this time or later is read.
+    pub time: Option<SystemTime>,
+    /// The end of the log.
+    pub log_end: LogEnd,
+}
+
+/// What a user wants to read.
+#[derive(Clone, Copy, Debug)]
+pub struct Read<'a> {
+    /// As for [`Cluster::subscribe_to`].
+    pub filters: &'a [&'a str],
+    /// Where it starts.
+    pub from: ReadFrom,
+    /// If events of the time in `from` may be missing, that is an error and not a warning.
+    pub is_strict: bool,
+    /// Where it ends.
+    pub until: Until,
+}
+
+impl<'a> Read<'a> {
+    /// A read without an end.
+    #[must_use]
+    pub fn new(filters: &'a [&'a str], from: ReadFrom) -> Self {
+        Self { filters, from, is_strict: false, until: Until::default() }
+    }
+}
+
+/// A read that has begun.
+#[derive(Debug)]
+pub struct Reading {
+    /// It has the end of the read.
+    pub subscriber: Subscriber,
+    /// Events from the start's time on may be missing, up to this offset.
+    pub deleted_before: Option<u64>,
+    /// Lines for the user, without the word 'warning'.
+    pub warnings: Vec<String>,
+}
+
+impl Reading {
+    /// Logs the warnings.
+    #[must_use]
+    pub fn into_subscriber(self) -> Subscriber {
+        log_warnings(&self.warnings);
+        self.subscriber
+    }
+}
+
+pub(super) fn log_warnings(warnings: &[String]) {
+    warnings.iter().for_each(|warning| warn(format_args!("warning: {warning}")));
+}
+
+impl Cluster {
+    /// Subscribes to committed events at the first node that answers. `filter` is a topic, or a prefix that ends in
+    /// `*`; an empty one selects everything.
+    ///
+    /// # Errors
+    /// The filter is not allowed, deleted events from that offset on may have matched it, or no node answers in time.
+    pub fn subscribe(&self, from: StartAt, filter: &str) -> Result<Subscriber, Error> {
+        self.subscribe_to(from, &[filter])
+    }
+
+    /// The same for the events that match any of 1 to 32 filters, in the order of the log.
+    ///
+    /// ```no_run
+    /// # let cluster = tercet::Cluster::new("127.0.0.1:9001")?;
+    /// let subscriber = cluster.subscribe_to(tercet::StartAt::Earliest, &["fills", "orders.*"])?;
+    /// # Ok::<(), tercet::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The same. A node of release 0.3.0 sends all events, so there the client must be allowed to read all topics.
+    pub fn subscribe_to(&self, from: StartAt, filters: &[&str]) -> Result<Subscriber, Error> {
+        Ok(self.open_read(&Read::new(filters, ReadFrom::At(from)))?.into_subscriber())
+    }
+
+    /// Starts at the oldest event from which on none of this filter is missing. Unlike `earliest`, that can skip stored events.
+    #[cfg(feature = "cli")]
+    pub(crate) fn subscribe_after_gaps(&self, filter: &str) -> Result<Subscriber, Error> {
+        let from = ReadFrom::Passing(StartAt::Earliest, Passing::NONE);
+        Ok(self.open_read(&Read::new(&[filter], from))?.subscriber)
+    }
+
+    /// Begins a read, for each door.
+    ///
+    /// # Errors
+    /// As for [`subscribe_to`](Self::subscribe_to). A time, and the end of the log, need a leader.
+    #[doc(hidden)]
+    pub fn open_read(&self, read: &Read<'_>) -> Result<Reading, Error> {
+        let filter = Filter::parse(read.filters)?;
+        let mut warnings = Vec::new();
+        // Before the subscription, because the end is the last event at the time of this call.
+        let end = self.find_read_end(&read.until, &mut warnings)?;
+        let mut reading = self.open_start(&filter, read.from, read.is_strict)?;
+        *reading.subscriber.end_mut() = end;
+        reading.warnings.splice(..0, warnings);
+        Ok(reading)
+    }
+
+    /// The end of [`open_read`](Self::open_read). A consumer has none of its own, so its caller checks this one.
+    pub(crate) fn find_read_end(&self, until: &Until, warnings: &mut Vec<String>) -> Result<End, Error> {
+        let mut end = End::NEVER;
+        match until.log_end {
+            LogEnd::Follow => {}
+            LogEnd::OfLeader => end.limit_to_committed(self.last_offset()?.unwrap_or(0)),
+            LogEnd::OfAnyNode => end.limit_to_committed(self.find_log_end(warnings)?),
+        }
+        until.offset.into_iter().for_each(|offset| end.limit_to_offset(offset));
+        until.time.into_iter().for_each(|time| end.limit_to_time(time));
+        Ok(end)
+    }
+
+    /// The start of [`open_read`](Self::open_read).
+    pub(super) fn open_start(
+        &self,
+        filter: &Filter,
+        from: ReadFrom,
+        is_strict: bool,
+    ) -> Result<Reading, Error> {
+        let open = |start, passing| Subscriber::open(self, start, filter.clone(), passing);
+        match from {
+            ReadFrom::At(start) => {
+                let subscriber = open(start, None)?;
+                let is_earliest = start == StartAt::Earliest;
+                let warning = is_earliest.then(|| self.find_earliest_warning(&subscriber)).flatten();
+                Ok(Reading { subscriber, deleted_before: None, warnings: Vec::from_iter(warning) })
+            }
+            ReadFrom::Passing(start, passing) => Ok(Reading {
+                subscriber: open(start, Some(passing))?,
+                deleted_before: None,
+                warnings: Vec::new(),
+            }),
+            ReadFrom::Time(time) => {
+                let Start { offset, passing, deleted_before, warnings } =
+                    self.find_start_at_time(Reader::Filter(filter.text()), time, is_strict)?;
+                let subscriber = open(StartAt::Offset(offset), Some(passing))?;
+                Ok(Reading { subscriber, deleted_before, warnings })
+            }
+        }
+    }
+}

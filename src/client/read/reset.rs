@@ -1,0 +1,151 @@
+//! Where a consumer continues after a reset.
+//!
+//! The error of a consumer that retention has stopped advises a reset to the earliest event. If the archive has years of its topics,
+//! that must not repeat them. So such a consumer stays where it is, and from then on passes what is missing.
+
+use super::start::{Start, explain_losses, explain_unfiltered};
+use super::{ReadFrom, log_warnings};
+use crate::base::ids::Offset;
+use crate::client::admin::Admin;
+use crate::client::admin::archive::Reader;
+use crate::client::cluster::Cluster;
+use crate::client::consumer::check_name;
+use crate::client::error::Error;
+use crate::client::subscriber::StartAt;
+use crate::entry::{Passing, Span, Stored, consumer_of};
+use crate::protocol::archive::StoredAnswer;
+
+/// The first offset from this one on that is stored, as far as the rules say.
+fn find_next_stored(stored: &Stored, offset: u64) -> u64 {
+    let pass = |offset: Offset, lost: &Span| if lost.contains(offset) { lost.next } else { offset };
+    stored.lost.iter().fold(stored.first.max(Offset(offset)), pass).0
+}
+
+/// The new start of a consumer, for each name under which it has a position.
+struct Reset {
+    start: Start,
+    /// If not all names continue at the offset of `start`: the ones that move, each with its offset.
+    moves: Option<Vec<(String, u64)>>,
+}
+
+impl From<Start> for Reset {
+    fn from(start: Start) -> Self {
+        Self { start, moves: None }
+    }
+}
+
+impl Cluster {
+    /// Lets a consumer continue somewhere else, and returns the offset. A program that uses it gets an error, and must open it again.
+    /// The name can also be that of one partition, such as `mailer*7`.
+    ///
+    /// [`Earliest`](StartAt::Earliest) is the first stored event of its topics. But if events are missing after its position, it
+    /// repeats nothing, and continues with its next stored event. From an offset, it passes what retention has deleted by now.
+    ///
+    /// # Errors
+    /// No consumer has this name, no event is stored at that offset, or there is no leader in time. Then only some partitions of a
+    /// shared consumer may have moved, so repeat the call.
+    pub fn reset_consumer(&self, name: &str, to: StartAt) -> Result<u64, Error> {
+        self.reset_consumer_to(name, ReadFrom::At(to))
+    }
+
+    /// The same, also to a time.
+    ///
+    /// # Errors
+    /// The same.
+    #[doc(hidden)]
+    pub fn reset_consumer_to(&self, name: &str, to: ReadFrom) -> Result<u64, Error> {
+        check_name(consumer_of(name))?;
+        let mut admin = Admin::new(self)?;
+        let names = admin.stored_names(name)?;
+        let Reset { mut start, moves } = self.plan_reset(&mut admin, &names, to)?;
+        let moves = moves.unwrap_or_else(|| names.into_iter().map(|name| (name, start.offset)).collect());
+        let mut lowest = u64::MAX;
+        for (name, offset) in moves {
+            lowest = lowest.min(move_consumer(&mut admin, &name, offset, &mut start)?);
+        }
+        if !start.passing.is_none() {
+            start.warnings.push(format!(
+                "consumer '{name}' passes the events before offset {0} that are not stored. A program with the library of release \
+                 0.4 or earlier can't do that; upgrade it, or skip the stored ones too with a reset to offset {0}",
+                start.passing.before
+            ));
+        }
+        log_warnings(&start.warnings);
+        Ok(lowest)
+    }
+
+    fn plan_reset(&self, admin: &mut Admin, names: &[String], to: ReadFrom) -> Result<Reset, Error> {
+        let reader = Reader::Consumer(&names[0]);
+        let to = match to {
+            ReadFrom::Time(time) => return self.find_start_at_time(reader, time, false).map(Reset::from),
+            ReadFrom::At(to) | ReadFrom::Passing(to, _) => to,
+        };
+        Ok(match to {
+            StartAt::Earliest => return self.plan_reset_to_earliest(admin, names),
+            // A subscriber's node may not know the latest events.
+            StartAt::Latest => Start::complete(self.last_offset()?.unwrap_or(0) + 1),
+            StartAt::Offset(offset) => self.plan_reset_to_offset(admin, reader, offset)?,
+            // The subscription checks the cluster's id, and that the position isn't beyond the end.
+            StartAt::Position(position) => match self.subscribe(to, "") {
+                Err(Error::Trimmed { .. }) => self.plan_reset_to_offset(admin, reader, position.offset)?,
+                opened => Start::complete(opened?.position().offset),
+            },
+        }
+        .into())
+    }
+
+    fn plan_reset_to_earliest(&self, admin: &mut Admin, names: &[String]) -> Result<Reset, Error> {
+        let reader = Reader::Consumer(&names[0]);
+        let answer = admin.find_stored(reader, Offset::ZERO, 0)?;
+        let Some(StoredAnswer { stored, can_pass: true, .. }) = answer else {
+            let mut start = Start::complete(self.first_offset_for(reader)?);
+            start
+                .warnings
+                .extend(answer.and_then(|answer| explain_unfiltered(start.offset, answer.stored.first)));
+            return Ok(start.into());
+        };
+        let mut stopped = Vec::new();
+        if !stored.passing.is_none() {
+            for name in names {
+                let position =
+                    admin.position_of(name)?.filter(|position| *position < stored.passing.before.0);
+                stopped.extend(position.map(|position| (name.clone(), position)));
+            }
+        }
+        let lowest = stopped.iter().map(|(_, position)| *position).min().unwrap_or(0);
+        let lost = Vec::from_iter(stored.lost.iter().copied().filter(|lost| lost.next.0 > lowest));
+        let warnings = Vec::from_iter(explain_losses(&lost));
+        let start = Start { passing: stored.passing, warnings, ..Start::complete(stored.first.0) };
+        let moves = stopped.into_iter().map(|(name, position)| (name, find_next_stored(&stored, position)));
+        Ok(Reset { start, moves: Some(Vec::from_iter(moves)).filter(|moves| !moves.is_empty()) })
+    }
+
+    /// The operator has chosen the offset, so the consumer passes what retention has deleted. It still stops at a loss.
+    fn plan_reset_to_offset(
+        &self,
+        admin: &mut Admin,
+        reader: Reader<'_>,
+        offset: u64,
+    ) -> Result<Start, Error> {
+        let answer = admin.find_stored(reader, Offset(offset), 0)?;
+        let Some(StoredAnswer { stored, has_deleted: true, can_pass: true, .. }) = answer else {
+            return self.check_offset(offset, reader).map(Start::complete);
+        };
+        if stored.first.0 > offset.max(1) {
+            return Err(Error::Trimmed { asked: offset.max(1), first_offset: stored.first.0 });
+        }
+        let before = stored.lost.iter().map(|lost| lost.first).fold(stored.passing.before, Offset::min);
+        Ok(Start { passing: Passing { before, ..stored.passing }, ..Start::complete(stored.first.0) })
+    }
+}
+
+/// Resets one name, and returns its position.
+fn move_consumer(admin: &mut Admin, name: &str, offset: u64, start: &mut Start) -> Result<u64, Error> {
+    if !start.passing.is_none() {
+        match admin.place_consumer(name, Offset(offset), start.passing, false) {
+            Err(Error::NeedsUpgrade { text }) => start.skip_to_complete(&text),
+            placed => return placed.map(|opened| opened.position.0),
+        }
+    }
+    admin.open_consumer(name, Offset(offset.max(start.offset))).map(|opened| opened.position.0)
+}

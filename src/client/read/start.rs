@@ -1,0 +1,122 @@
+//! Starts before the log's start, and their warnings.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::base::ids::Offset;
+use crate::base::units::counted;
+use crate::client::admin::Admin;
+use crate::client::admin::archive::Reader;
+use crate::client::admin::times::explain_deleted_time;
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
+use crate::client::subscriber::Subscriber;
+use crate::client::system::unix_ns;
+use crate::entry::{Passing, Span};
+use crate::protocol::archive::StoredAnswer;
+
+/// A subscriber needs no leader, so it waits only this long for a warning.
+const RULES_TIMEOUT: Duration = Duration::from_millis(300);
+
+pub(super) struct Start {
+    pub offset: u64,
+    pub passing: Passing,
+    /// As in [`Reading`](super::Reading).
+    pub deleted_before: Option<u64>,
+    pub warnings: Vec<String>,
+}
+
+impl Start {
+    /// No event is missing from this offset on.
+    pub const fn complete(offset: u64) -> Self {
+        Self { offset, passing: Passing::NONE, deleted_before: None, warnings: Vec::new() }
+    }
+
+    /// The cluster can't store what a consumer passes, for this reason. So the consumer starts after all missing events.
+    pub fn skip_to_complete(&mut self, reason: &str) {
+        self.warnings.push(explain_skip(self.offset, self.passing, reason));
+        self.offset = self.passing.before.0;
+        self.passing = Passing::NONE;
+    }
+}
+
+pub(in super::super) fn explain_skip(first: u64, passing: Passing, reason: &str) -> String {
+    format!("the consumer skips the stored events from offset {first} to {}: {reason}", passing.before.prev())
+}
+
+pub(super) fn explain_losses(lost: &[Span]) -> Option<String> {
+    let (first, others) = lost.split_first()?;
+    let others = match others.len() {
+        0 => String::new(),
+        count => format!(", and {},", counted(count as u64, "later span", "later spans")),
+    };
+    Some(format!(
+        "the offsets {} to {}{others} were given up, so the reader can lack events there; `tercet topic keep` shows all such offsets",
+        first.first,
+        first.next.prev()
+    ))
+}
+
+/// `None`: the reader starts at the first stored event.
+pub(super) fn explain_unfiltered(start: u64, first_stored: Offset) -> Option<String> {
+    (first_stored.0 < start).then(|| {
+        format!(
+            "a reader of all topics starts at offset {start}, but kept topics can have events from offset {first_stored} on; to get \
+             those, name the topics"
+        )
+    })
+}
+
+impl Cluster {
+    /// What the user should know about a subscriber that has just started at the earliest event.
+    pub(super) fn find_earliest_warning(&self, subscriber: &Subscriber) -> Option<String> {
+        let start = subscriber.position().offset;
+        let filter = subscriber.filter();
+        match subscriber.stored() {
+            Some(stored) if filter.matches_all() => explain_unfiltered(start, stored.first),
+            Some(stored) => explain_losses(&stored.lost),
+            None if start == 1 || !subscriber.may_have_archive() => None,
+            None => {
+                let state = self.clone().with_timeout(RULES_TIMEOUT).archive_state();
+                let first = state.map(|state| state.rules.keeps_any_from(filter.text()).0);
+                (!first.is_ok_and(|first| first >= start)).then(|| {
+                    format!(
+                        "the node runs release 0.4, so this reader starts at offset {start}, and can skip kept events; upgrade the \
+                         nodes"
+                    )
+                })
+            }
+        }
+    }
+
+    /// The first stored event of a reader from this time on.
+    pub(super) fn find_start_at_time(
+        &self,
+        reader: Reader<'_>,
+        time: SystemTime,
+        is_strict: bool,
+    ) -> Result<Start, Error> {
+        let complete_from = match self.offset_since_of(reader, time) {
+            Err(Error::TimeTrimmed { first_offset, .. }) if !is_strict => first_offset,
+            found => return found.map(Start::complete),
+        };
+        let mut start = Start { deleted_before: Some(complete_from), ..Start::complete(complete_from) };
+        let mut has_deleted = true;
+        if let Some(answer) = Admin::new(self)?.find_stored(reader, Offset::ZERO, unix_ns(time))? {
+            let StoredAnswer { stored, .. } = &answer;
+            if answer.can_pass {
+                start.offset = stored.first.0;
+                start.passing = stored.passing;
+                start.warnings.extend(explain_losses(&stored.lost));
+                has_deleted = answer.has_deleted;
+            } else {
+                start.warnings.extend(explain_unfiltered(complete_from, stored.first));
+            }
+        }
+        // This time asks for the oldest event.
+        if time != UNIX_EPOCH && (has_deleted || start.warnings.is_empty()) {
+            let exception = if start.offset < complete_from { ", except those that are kept" } else { "" };
+            start.warnings.insert(0, explain_deleted_time(time, complete_from) + exception);
+        }
+        Ok(start)
+    }
+}

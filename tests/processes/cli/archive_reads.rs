@@ -1,0 +1,205 @@
+//! Readers get all that is stored, also beside deleted and lost events. The model in `tests/clients` checks this for all doors.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::time::{Duration, SystemTime};
+
+use tercet::base::ids::{ClusterId, GroupId, Offset};
+use tercet::protocol::client::{ClientHello, ClientMessage, Purpose};
+use tercet::protocol::frame::{ProtocolOffer, cluster_version_features};
+use tercet::{Cluster, Error, Event, StartAt, Subscriber};
+
+use super::archive::{archive_orders, client, give_up, keep_briefly, publish_orders, tercet, to_order};
+use crate::cluster::{CommandOutput, LIMIT, TestCluster, wait_for};
+
+const MIXED: &str = "--topic orders.* --topic prices";
+
+fn start_keeping() -> TestCluster {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    cluster
+}
+
+fn read(cluster: &TestCluster, options: &str) -> CommandOutput {
+    tercet(cluster, &format!("subscribe --until-end --json {options}"))
+}
+
+fn list_orders(output: &CommandOutput) -> Vec<(u64, String)> {
+    output.json_lines().iter().map(to_order).collect()
+}
+
+fn read_offsets(mut subscriber: Subscriber) -> Result<Vec<u64>, Error> {
+    let mut offsets = Vec::new();
+    while !subscriber.has_ended() {
+        offsets.extend(subscriber.next(LIMIT)?.map(|event| event.offset));
+    }
+    Ok(offsets)
+}
+
+fn reset(cluster: &TestCluster, name: &str, to: &str) -> CommandOutput {
+    tercet(cluster, &format!("consumer reset {name} --to {to} --json"))
+}
+
+#[test]
+fn old_time_window_has_its_end() {
+    let cluster = start_keeping();
+    let nodes = client(&cluster);
+    publish_orders(&cluster, &["ada"]);
+    let from = SystemTime::now();
+    let orders = publish_orders(&cluster, &["bob", "cyd"]);
+    let until = SystemTime::now();
+    archive_orders(&cluster, &["dan", "eve"]);
+    let start = nodes.offset_since_in(&["orders.*"], from).unwrap();
+    let mut window = nodes.subscribe(StartAt::Offset(start), "orders.*").unwrap();
+    window.end_before_time(until);
+    assert_eq!(read_offsets(window), Ok(vec![orders[0].0, orders[1].0]));
+
+    let [from, until] = [from, until].map(|time| time.duration_since(SystemTime::UNIX_EPOCH).unwrap());
+    let to_text = |time: Duration| format!("@{}.{:09}", time.as_secs(), time.subsec_nanos());
+    let window = format!("subscribe --json {MIXED} --from {} --until-time {}", to_text(from), to_text(until));
+    let mixed = tercet(&cluster, &window).expect_code(0).expect_line("except those that are kept");
+    assert_eq!(list_orders(&mixed), orders);
+    tercet(&cluster, &format!("{window} --strict")).expect_code(1);
+}
+
+#[test]
+fn pitfall_78_mixed_reader_gets_all_stored_events() {
+    let cluster = start_keeping();
+    let mut orders = publish_orders(&cluster, &["ada"]);
+    tercet(&cluster, &format!("subscribe --consumer stopped {MIXED} --count 1")).expect_code(0);
+    orders.extend(archive_orders(&cluster, &["bob", "cyd"]));
+
+    let all = read(&cluster, MIXED).expect_code(0);
+    assert_eq!((list_orders(&all), &*all.stderr), (orders.clone(), ""));
+    read(&cluster, "").expect_code(0).expect_line("name the topics");
+    read(&cluster, &format!("{MIXED} --from 1")).expect_code(1);
+
+    // A new consumer passes the deleted prices also after its own restart, and after that of the node.
+    let first =
+        tercet(&cluster, &format!("subscribe --json --consumer new {MIXED} --count 1")).expect_code(0);
+    assert_eq!(list_orders(&first), orders[..1]);
+    let mut cluster = cluster;
+    cluster.kill_and_restart();
+    assert_eq!(client(&cluster).consumer_status("new").unwrap().deleted_unread, 0);
+    assert_eq!(list_orders(&read(&cluster, &format!("--consumer new {MIXED}")).expect_code(0)), orders[1..]);
+    let shared = tercet(&cluster, &format!("subscribe --json --consumer shared --share {MIXED} --count 3"));
+    let mut divided = list_orders(&shared.expect_code(0));
+    divided.sort();
+    assert_eq!(divided, orders);
+
+    let stopped = format!("--consumer stopped {MIXED}");
+    read(&cluster, &stopped).expect_code(1).expect_line("--to earliest");
+    let positions =
+        [0; 2].map(|_| reset(&cluster, "stopped", "earliest").expect_code(0).json()["position"].clone());
+    assert_eq!(positions, [orders[0].0 + 1; 2], "the same command again repeats nothing either");
+    assert_eq!(list_orders(&read(&cluster, &stopped).expect_code(0)), orders[1..]);
+    reset(&cluster, "stopped", &orders[2].0.to_string()).expect_code(0).expect_line("passes the events");
+    assert_eq!(list_orders(&read(&cluster, &stopped).expect_code(0)), orders[2..]);
+}
+
+#[test]
+fn consumer_stops_at_events_deleted_after_its_start() {
+    let cluster = start_keeping();
+    tercet(&cluster, "topic keep prices --forever").expect_code(0);
+    archive_orders(&cluster, &["ada", "bob"]);
+    let consumer = format!("--consumer late {MIXED} --topic quotes");
+    tercet(&cluster, &format!("subscribe {consumer} --count 1")).expect_code(0);
+    tercet(&cluster, "topic keep prices --stop --yes").expect_code(0);
+    assert!(client(&cluster).consumer_status("late").unwrap().deleted_unread > 0);
+    assert_eq!(read(&cluster, &consumer).expect_code(1).expect_line("--to earliest").text(), "");
+}
+
+#[test]
+fn readers_continue_between_losses() {
+    let mut cluster = start_keeping();
+    let keys = ["first-key", "second-key", "third-key", "fourth-key", "fifth-key"];
+    let orders = keys.map(|key| archive_orders(&cluster, &[key])).concat();
+    tercet(&cluster, "subscribe --consumer mailer --topic orders.* --count 1").expect_code(0);
+    give_up(&mut cluster, &["second-key", "fourth-key"]);
+
+    let all = read(&cluster, "--topic orders.*").expect_code(0).expect_line("given up");
+    assert_eq!(list_orders(&all), [0, 2, 4].map(|at| orders[at].clone()));
+    let first_lost = tercet(&cluster, "topic keep --json").json()["lost"][0]["first_offset"].take();
+    let before_loss = format!("subscribe --topic orders.* --from 1 --until-offset {first_lost}");
+    assert_eq!(tercet(&cluster, &before_loss).expect_code(0).text(), "order of first-key\n");
+
+    let mailer = "--consumer mailer --topic orders.*";
+    reset(&cluster, "mailer", &orders[1].0.to_string()).expect_code(1);
+    reset(&cluster, "mailer", &orders[2].0.to_string()).expect_code(0);
+    assert_eq!(list_orders(&read(&cluster, mailer).expect_code(1)), orders[2..3]);
+    reset(&cluster, "mailer", "earliest").expect_code(0);
+    assert_eq!(list_orders(&read(&cluster, mailer).expect_code(0)), orders[4..]);
+
+    let erase = "topic erase orders.new --key first-key --json";
+    assert_eq!(tercet(&cluster, &format!("{erase} --yes")).expect_code(0).json()["events"], 1);
+    wait_for("the last copy", || (tercet(&cluster, erase).json()["is_gone"] == true).then_some(()));
+    assert_eq!(read(&cluster, "--topic orders.* --from 1").text(), "");
+}
+
+#[test]
+fn read_of_all_topics_ends_after_erased_events() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep * --forever").expect_code(0);
+    let orders = archive_orders(&cluster, &["ada"]);
+    tercet(&cluster, "topic erase prices --all --yes").expect_code(0);
+    assert_eq!(list_orders(&read(&cluster, "").expect_code(0)), orders);
+}
+
+/// Resets a consumer as the command of release 0.3.1 does for `earliest`.
+fn reset_as_old_client(cluster: &TestCluster, nodes: &Cluster, name: &str) {
+    let reset_to = Offset(nodes.offset_at(SystemTime::UNIX_EPOCH).expect("a leader"));
+    let offer = ProtocolOffer { features: cluster_version_features(7), ..ProtocolOffer::OURS };
+    let hello = ClientHello { offer, purpose: Purpose::Control, cluster_id: ClusterId(0), name: "old" };
+    let mut frames = Vec::new();
+    ClientMessage::Hello(hello).encode(GroupId(0), &mut frames);
+    ClientMessage::OpenConsumer { request_id: 1, name, reset_to }.encode(GroupId(0), &mut frames);
+    let epoch = || nodes.consumer_status(name).expect("a leader").epoch;
+    let before = epoch();
+    let mut stream = TcpStream::connect(cluster.server(0)).expect("a node");
+    stream.write_all(&frames).expect("a node");
+    wait_for("a new epoch", || (epoch() > before).then_some(()));
+}
+
+#[test]
+fn old_reset_skips_no_archived_event() {
+    let cluster = start_keeping();
+    let orders = archive_orders(&cluster, &["ada", "bob"]);
+    tercet(&cluster, "subscribe --consumer mailer --topic orders.* --count 1").expect_code(0);
+    reset_as_old_client(&cluster, &client(&cluster), "mailer");
+    assert_eq!(
+        list_orders(&read(&cluster, "--consumer mailer --topic orders.*").expect_code(0)),
+        orders[1..]
+    );
+}
+
+#[test]
+fn old_cluster_version_warns_of_skipped_events() {
+    let cluster = TestCluster::start_with(1, |settings| {
+        keep_briefly(settings);
+        settings.cluster_version_max = 8;
+    });
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    let orders = archive_orders(&cluster, &["ada"]);
+    assert_eq!(list_orders(&read(&cluster, MIXED).expect_code(0)), orders);
+    read(&cluster, &format!("--consumer new {MIXED}")).expect_code(0).expect_line("skips the stored events");
+}
+
+#[test]
+fn only_damaged_blocks_are_given_up() {
+    const LOST: usize = 70;
+    let mut cluster = start_keeping();
+    let mut publisher = client(&cluster).anonymous_publisher().unwrap();
+    let keys = Vec::from_iter(
+        (0..2 * LOST).map(|number| format!("<{:x}>", 0x1b3d_5f79_2ace_u64 * (number as u64 + 1))),
+    );
+    for key in &keys {
+        // Each event fills a block.
+        publisher.send(Event::new("orders.new", &[key.as_bytes(), &[0; 140_000]].concat())).unwrap();
+    }
+    publisher.flush().unwrap();
+    cluster.wait_deleted(keys.len() as u64);
+    give_up(&mut cluster, &Vec::from_iter(keys.iter().step_by(2).map(String::as_str)));
+    let mut intact = client(&cluster).subscribe(StartAt::Earliest, "orders.*").unwrap();
+    intact.end_before(keys.len() as u64 + 1);
+    assert_eq!(read_offsets(intact), Ok(Vec::from_iter((1..=LOST as u64).map(|number| 2 * number))));
+}
