@@ -37,13 +37,13 @@ pub struct BackupOptions {
     #[command(flatten)]
     pub tls: TlsOptions,
     /// New or empty directory for the copy
-    #[arg(long, required_unless_present = "update")]
+    #[arg(long, required_unless_present_any = ["update", "prune"])]
     pub output: Option<PathBuf>,
     /// Replace the backup in this directory. Of the archive, it copies only what is new. The old backup stays valid until then
     #[arg(long, value_name = "DIR", conflicts_with = "output")]
     pub update: Option<PathBuf>,
     /// After the update, delete the previous backups in DIR. An update keeps one if a rule for kept topics was stopped or shortened
-    #[arg(long, conflicts_with = "output")]
+    #[arg(long, requires = "update", conflicts_with = "output")]
     pub prune: bool,
     /// Give up if no node answers for this long
     #[arg(long, default_value = "30s", value_parser = parse_timeout)]
