@@ -16,7 +16,9 @@ use crate::base::limits::{
     EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, ROW_OVERHEAD_BYTES, TIME_OVERHEAD_BYTES,
 };
 use crate::base::service::ServiceKind;
-use crate::entry::{DueClock, EventView, RowChange, RowTime, encode_delayed, parse_event, strip_later};
+use crate::entry::{
+    DueClock, EventView, RowChange, RowTime, encode_delayed, parse_event, strip_later, validate_topic,
+};
 use crate::protocol::client::{ReadKind, RowDue, RowRef, TableRead, encode_page, encode_timed_page};
 use crate::stream::{TABLES_NAME, TopicFilter};
 
@@ -258,6 +260,9 @@ impl Tables {
             return Err(io::Error::other("a newer release has saved it"));
         }
         while let RowRef { key: name @ [_, ..], offset: count, .. } = read_row(state, &mut name)? {
+            if !str::from_utf8(name).is_ok_and(|name| validate_topic(name).is_ok()) {
+                return Err(io::Error::other("the name of a table is not valid"));
+            }
             for _ in 0..count {
                 let row = read_row(state, &mut buffer)?;
                 self.set(name, row.key, Some(row.value), row.offset);
@@ -268,7 +273,16 @@ impl Tables {
         {
             self.read_time(row).ok_or_else(|| io::Error::other("a due time is not valid"))?;
         }
+        if self.due.len() > 0 && self.count_due_rows() != self.due.len() {
+            return Err(io::Error::other("two rows have the same offset"));
+        }
         Ok(())
+    }
+
+    fn count_due_rows(&self) -> usize {
+        let tables = self.tables.iter_from::<[u8]>(Bound::Unbounded);
+        let rows = tables.flat_map(|(_, table)| table.rows_from(Bound::Unbounded));
+        rows.filter(|row| self.due.find(row.offset).is_some()).count()
     }
 
     fn read_time(&mut self, row: RowRef<'_>) -> Option<()> {

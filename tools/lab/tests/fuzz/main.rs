@@ -17,6 +17,7 @@
 #![cfg_attr(fuzzing, allow(dead_code))]
 
 mod alloc;
+mod archive;
 mod bounded;
 mod checksums;
 mod directory;
@@ -30,6 +31,7 @@ mod seeds;
 mod settings;
 mod stored;
 mod table_memory;
+mod tables;
 mod wire;
 
 use bounded::Target;
@@ -74,6 +76,9 @@ targets! {
     checkpoint_file: stored::checkpoint_file, 20_000, 8192;
     segment: directory::segment, 2_000, 8192;
     directory: directory::directory, 1_200, 256;
+    archive_file: archive::file, 4_000, 4096;
+    archive_piece: archive::piece, 4_000, 4096;
+    tables_snapshot: tables::snapshot, 20_000, 2048;
     settings: settings::settings, 4_000, 4096;
     kafka_request: kafka::request, 100_000, 4096;
     kafka_batch: kafka::batch, 30_000, 4096;

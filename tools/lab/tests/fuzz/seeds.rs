@@ -7,7 +7,7 @@ use tercet::entry::EntryHeader;
 use tercet::log::{Identity, Pin, StoredHardState};
 
 use crate::bounded::{Target, corpus, corpus_dir};
-use crate::{directory, docs, kafka, stored};
+use crate::{archive, directory, docs, kafka, stored, tables};
 
 /// Prefix of the names of seeds. Fuzzing found the other files of a corpus; they never change.
 const SEED: &str = "seed-";
@@ -66,6 +66,11 @@ fn seeds() -> BTreeMap<(&'static str, String), Vec<u8>> {
     }
     add("entry", "log", log);
     stored_seeds(&mut add);
+    add("archive_piece", "events", archive::piece_seed());
+    add("archive_file", "events", archive::file_seed(&archive::piece_seed()));
+    add("archive_file", "empty", archive::file_seed(&[]));
+    add("tables_snapshot", "rows", tables::seed(false));
+    add("tables_snapshot", "times", tables::seed(true));
     kafka::request_seeds().into_iter().for_each(|(name, bytes)| add("kafka_request", &name, bytes));
     kafka::batch_seeds().into_iter().for_each(|(name, bytes)| add("kafka_batch", &name, bytes));
     seeds
