@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::RetentionSettings;
 use crate::agent::counter_set::counter_set;
 use crate::agent::service::ServiceLimits;
+use crate::archive::ErasureLimits;
 use crate::base::ids::{ClusterId, Incarnation, NodeId};
 use crate::base::settings::{BatchLimits, ElectionSettings};
 use crate::entry::MemberAddresses;
@@ -30,6 +31,7 @@ pub struct BatcherLimits {
     pub service: ServiceLimits,
     /// The setting `tables.bytes_max`.
     pub tables_bytes_max: u64,
+    pub erasures: ErasureLimits,
 }
 
 impl Default for BatcherLimits {
@@ -44,6 +46,7 @@ impl Default for BatcherLimits {
             checkpoint_bytes_limit: 1 << 20,
             service: ServiceLimits::default(),
             tables_bytes_max: u64::MAX,
+            erasures: ErasureLimits::default(),
         }
     }
 }

@@ -136,10 +136,9 @@ impl ArchiveRules {
         self.history.unwrap_or(worst_case)
     }
 
-    /// Forgets the erasures and losses that concern no event any more. The log begins at `log_start`.
-    pub fn drop_obsolete(&mut self, log_start: Offset) {
+    /// Forgets the losses that concern no event any more. The log begins at `log_start`.
+    pub fn drop_obsolete_losses(&mut self, log_start: Offset) {
         let first = self.first_offset().min(log_start);
-        self.erasures.retain(|erasure| erasure.before > first);
         self.lost.retain(|lost| lost.next > first);
     }
 

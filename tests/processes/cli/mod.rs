@@ -2,6 +2,7 @@
 
 mod archive;
 mod archive_backups;
+mod archive_files;
 mod archive_operation;
 mod archive_reads;
 mod arguments;

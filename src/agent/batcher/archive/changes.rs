@@ -7,8 +7,8 @@
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::days_text;
 use crate::entry::{
-    ArchiveRules, DEAD_LETTERS_PATTERN, ERASURES_MAX, Erasure, FOREVER_NS, KEEP_RULES_MAX, KeepRule, Keeping,
-    REMNANT_NS, Span, is_keep_pattern,
+    ArchiveRules, DEAD_LETTERS_PATTERN, FOREVER_NS, KEEP_RULES_MAX, KeepRule, Keeping, REMNANT_NS, Span,
+    is_keep_pattern,
 };
 
 /// The log before the entry with the next rules.
@@ -153,24 +153,6 @@ fn drop_remnants(next: &mut ArchiveRules, index: LogIndex) {
     }
 }
 
-pub(super) fn erase(
-    next: &mut ArchiveRules,
-    topic_crc: u32,
-    selector: [u8; 16],
-    place: Place,
-) -> Result<(), String> {
-    next.erasures.retain(|erasure| erasure.selector != selector);
-    next.drop_obsolete(place.log_start);
-    if next.erasures.len() == ERASURES_MAX {
-        return Err(format!(
-            "the cluster remembers {ERASURES_MAX} erasures already, each until no rule keeps an earlier event; shorten the rule with \
-             the oldest events"
-        ));
-    }
-    next.erasures.push(Erasure { topic_crc, selector, before: place.next_offset, since: place.index });
-    Ok(())
-}
-
 /// Gives up these spans, which no member has. After an error, drop `next`.
 pub(super) fn give_up(next: &mut ArchiveRules, lost: &[Span], place: Place) -> Result<(), String> {
     assert!(lost.iter().all(|span| span.next <= place.log_start), "the log has its own events");
@@ -204,8 +186,7 @@ pub(super) fn age(next: &mut ArchiveRules, aged: &[Offset], place: Place) {
 #[cfg(test)]
 mod tests {
     use super::{
-        ArchiveRules, FOREVER_NS, KEEP_RULES_MAX, Keep, LogIndex, Offset, Place, age, count_own_rules, erase,
-        keep,
+        ArchiveRules, FOREVER_NS, KEEP_RULES_MAX, Keep, LogIndex, Offset, Place, age, count_own_rules, keep,
     };
     use crate::entry::{History, NEVER};
 
@@ -285,18 +266,5 @@ mod tests {
         let joined = try_keep("7*", 9).unwrap();
         assert_eq!(count_own_rules(&joined), KEEP_RULES_MAX + 1 - 111);
         assert_eq!(joined.keeps_topic_from("77"), full.keeps_topic_from("77"));
-    }
-
-    #[test]
-    fn erasure_stays_while_earlier_events_are_kept() {
-        let mut rules = change(&[("t", 9)]);
-        [(1, 2), (2, 3), (1, 4)]
-            .into_iter()
-            .for_each(|(key, index)| erase(&mut rules, 0, [key; 16], place(index)).unwrap());
-        for (aged, befores) in [(34, vec![35, 45]), (35, vec![45])] {
-            age(&mut rules, &[Offset(aged)], place(9));
-            rules.drop_obsolete(Offset(90));
-            assert_eq!(Vec::from_iter(rules.erasures.iter().map(|it| it.before.0)), befores);
-        }
     }
 }

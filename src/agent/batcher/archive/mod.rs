@@ -2,10 +2,11 @@
 //!
 //! The reader writes the files, but only the leader may decide what is deleted, and it can't see the disks of others. So each member
 //! reports its gaps every second. This file passes rules and reports between the reader and the peers. From them, `trims` decides how
-//! far the log may be trimmed, `changes` makes the next rules, and `readers` says what clients can read.
+//! far the log may be trimmed, `changes` and `erasures` make the next rules, and `readers` says what clients can read.
 
 mod changes;
 mod copies;
+mod erasures;
 mod readers;
 mod requests;
 mod trims;
@@ -256,12 +257,30 @@ impl<C: Clock> Batcher<C> {
         ArchiveRules { history, ..ArchiveRules::clone(&newest.archive) }
     }
 
+    /// Whether the next erasure has to wait until the rules have a history, and the members have reported under it.
+    fn needs_history(&self) -> bool {
+        let newest = self.members.configurations().newest();
+        let is_full = newest.archive.erasures.len() >= self.cx.settings.limits.erasures.records_max;
+        is_full && newest.archive.history.is_none() && newest.cluster_version >= HISTORY_SINCE
+    }
+
+    fn list_member_reports(&self) -> Vec<erasures::Member<'_>> {
+        let members = self.cx.raft.membership().members();
+        members.map(|node| erasures::Member { node, report: self.report_of(node) }).collect()
+    }
+
     /// The configuration with these rules. `None`: it has them already.
     fn with_rules(&self, mut rules: ArchiveRules, place: Place) -> Option<Configuration> {
-        if rules == self.copy_newest_rules() {
+        if rules == self.copy_newest_rules() && !self.needs_history() {
             return None;
         }
-        rules.drop_obsolete(place.log_start);
+        rules.drop_obsolete_losses(place.log_start);
+        erasures::drop_obsolete(
+            &mut rules,
+            place.log_start,
+            &self.list_member_reports(),
+            &self.cx.settings.limits.erasures,
+        );
         let newest = self.members.configurations().newest();
         assert!(place.index > newest.archive.index, "later rules have a higher index");
         let begin_in_time = rules.rules.iter().all(|rule| rule.keeping.first_offset <= place.next_offset);
@@ -279,14 +298,17 @@ impl<C: Clock> Batcher<C> {
         has_aged && are_committed && self.cx.now_ns >= *next_ageing_ns
     }
 
-    /// As leader: appends rules without the events that are too old, if there are any. True: it has done so.
+    /// As leader: appends rules without the events that are too old, if there are any, or with a history. True: it has done so.
     pub(super) fn age_archive(&mut self) -> bool {
-        if !self.is_ageing_due() || !self.publishing.has_capacity(&self.cx) {
+        let is_ageing_due = self.is_ageing_due();
+        if !(is_ageing_due || self.needs_history()) || !self.publishing.has_capacity(&self.cx) {
             return false;
         }
         let place = self.find_place();
         let mut next = self.copy_newest_rules();
-        changes::age(&mut next, &self.archiving.aged, place);
+        if is_ageing_due {
+            changes::age(&mut next, &self.archiving.aged, place);
+        }
         // Without space for their remnants, events stay longer.
         let configuration = next.is_within_limits().then(|| self.with_rules(next, place)).flatten();
         let is_appended = configuration.is_some_and(|next| self.propose_configuration(&next).is_ok());

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use super::changes::{self, Keep};
 use super::copies;
+use super::erasures::{self, Obstacle};
 use crate::agent::access::LimitedClient;
 use crate::agent::batcher::Batcher;
 use crate::agent::commands::{ArchiveAsker, ArchiveQuery, ArchiveTask, BatcherReply, ReplyTo};
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
-use crate::entry::{ARCHIVE_SINCE, ArchiveRules, NEVER, Passing, Span, Stored};
+use crate::entry::{ARCHIVE_SINCE, ArchiveRules, Erasure, NEVER, Passing, Span, Stored};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer};
 use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
 use crate::protocol::frame::FEATURE_STORED;
@@ -207,18 +208,41 @@ impl<C: Clock> Batcher<C> {
             ArchiveChange::Keep { pattern, age_ns, may_delete } => {
                 changes::keep(&mut next, Keep { pattern, age_ns, may_delete }, place)
             }
-            ArchiveChange::Erase { topic_crc, selector: [low, high] } => changes::erase(
-                &mut next,
-                topic_crc,
-                (u128::from(high) << 64 | u128::from(low)).to_le_bytes(),
-                place,
-            ),
+            ArchiveChange::Erase { topic_crc, selector: [low, high] } => {
+                let selector = (u128::from(high) << 64 | u128::from(low)).to_le_bytes();
+                let erasure = Erasure { topic_crc, selector, before: place.next_offset, since: place.index };
+                return self.add_erasure(next, erasure, place);
+            }
             ArchiveChange::AcceptLoss {} => {
                 let lost = self.find_lost(&next, place).map_err(|text| (RequestErrorCode::NotReady, text))?;
                 changes::give_up(&mut next, &lost, place)
             }
         };
         changed.map(|()| next).map_err(|text| (RequestErrorCode::BadFilter, text))
+    }
+
+    fn add_erasure(
+        &self,
+        mut next: ArchiveRules,
+        erasure: Erasure,
+        place: changes::Place,
+    ) -> Result<ArchiveRules, Refusal> {
+        if self.needs_history() {
+            return Err((
+                RequestErrorCode::NotReady,
+                "the leader upgrades the rules of the archive".to_owned(),
+            ));
+        }
+        let members = self.list_member_reports();
+        let limits = &self.cx.settings.limits.erasures;
+        erasures::drop_obsolete(&mut next, place.log_start, &members, limits);
+        match erasures::add(&mut next, erasure, &members, limits) {
+            Ok(()) => Ok(next),
+            Err(obstacle @ Obstacle::NoHistory) => {
+                Err((RequestErrorCode::BadFilter, obstacle.explain(limits)))
+            }
+            Err(obstacle) => Err((RequestErrorCode::NotReady, obstacle.explain(limits))),
+        }
     }
 
     /// The kept events that no member has. The error says why that isn't known yet.

@@ -4,14 +4,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::cluster::Cluster;
+use super::coverage::rare;
 use super::disk::SimDisk;
-use super::invariants::{Archives, End, is_erased};
+use super::invariants::{Archives, End, FilesState, is_erased};
 use super::node::{DATA_DIR, SimNode};
 use super::report::Violation;
 use super::workload::event_hash;
-use tercet::archive::{ARCHIVE_NAME, Archive};
+use tercet::archive::{ARCHIVE_NAME, Archive, FileName};
 use tercet::base::ids::{LogIndex, Offset};
-use tercet::entry::{ArchiveRules, NEVER, Span};
+use tercet::entry::{ArchiveRules, Erasure, FOREVER_NS, KeepRule, Keeping, NEVER, Span};
 use tercet::log::Disk;
 use tercet::node::{NodeFailure, fill_archive, find_gaps, open_archive, visit_archive, write_backup_rules};
 
@@ -35,13 +36,52 @@ fn find_overlap(spans: &[Span], gaps: &[Span]) -> Option<Span> {
     spans.iter().flat_map(|span| gaps.iter().map(|gap| gap.clip(*span))).find(|both| !both.is_empty())
 }
 
+/// These rules show each event from this offset on that is left in a file.
+fn show_all(index: LogIndex, first_offset: Offset) -> Arc<ArchiveRules> {
+    let keeping = Keeping { age_ns: FOREVER_NS, first_offset, since: LogIndex::ZERO };
+    let rules = vec![KeepRule { pattern: "*".to_owned(), keeping, raised: LogIndex::ZERO }];
+    Arc::new(ArchiveRules { index, rules, ..ArchiveRules::default() })
+}
+
+/// An event that one of these erasures matches, in any file of a node's archive.
+fn find_erased(node: &SimNode, erasures: &[Erasure]) -> Option<Offset> {
+    let mut found = None;
+    for path in node.disk.files() {
+        let name = path.file_name().and_then(|name| FileName::parse(name.to_str()?));
+        let Some(header) = name.map(|name| name.header).filter(|header| header.has_events()) else {
+            continue;
+        };
+        // Beside the others, an overlapped file would not be read.
+        let alone = SimDisk::new(0);
+        alone.create_dir_all(path.parent().expect("it has one")).expect("a new disk has no faults");
+        alone.put(&path, &node.disk.bytes(&path));
+        let mut archive = open(&alone, &show_all(header.newest_rules, Offset(1)));
+        let read = visit_archive(&mut archive, header.span(), |archived| {
+            if is_erased(erasures, archived.event.topic, archived.offset) {
+                found = Some(archived.offset);
+            }
+        });
+        read.expect("a new disk has no faults");
+    }
+    found
+}
+
+fn find_forgotten(rules: &ArchiveRules) -> LogIndex {
+    rules.history_or_worst_case().forgotten
+}
+
 impl Cluster {
     /// Checks a node after one of its turns.
     pub(super) fn check_archive(&mut self, place: usize) -> Result<(), Violation> {
         let Some(serving) = self.nodes[place].serving() else { return Ok(()) };
+        let held = self.archives.held.entry(place).or_default();
+        held.first_stored = held.first_stored.max(serving.reader.first_stored());
         let (committed, log_start) = serving.batcher.archive_rules();
         if committed.index > self.archives.rules.index {
-            self.archives.rules = Arc::clone(committed);
+            let configuration = serving.batcher.configurations().committed();
+            self.archives.members = configuration.members().map(|member| member.node_id).collect();
+            self.follow_rules(Arc::clone(committed))
+                .map_err(|what| Violation::new("no member with erased events is forgotten", what))?;
         }
         let trimmed = Span::new(self.archives.log_start, log_start);
         self.archives.log_start = self.archives.log_start.max(log_start);
@@ -49,7 +89,54 @@ impl Cluster {
             return Ok(());
         }
         self.check_copies(trimmed).map_err(|what| Violation::new("kept events are on a majority", what))?;
+        self.check_clean(place)
+            .map_err(|what| Violation::new("clean archives have no erased event", what))?;
         self.check_files(place).map_err(|what| Violation::new("archives lose no kept event", what))
+    }
+
+    /// Checks the members for each erasure whose record these rules have dropped.
+    fn follow_rules(&mut self, rules: Arc<ArchiveRules>) -> Result<(), String> {
+        let old = std::mem::replace(&mut self.archives.rules, Arc::clone(&rules));
+        let Archives { members, erasures, held, .. } = &mut self.archives;
+        erasures.extend(rules.erasures.iter().filter(|erasure| erasure.since > old.index));
+        let has_forgotten = find_forgotten(&rules) > find_forgotten(&old);
+        if has_forgotten {
+            self.coverage.count(rare::ERASURE_FORGOTTEN);
+        }
+        let is_dropped =
+            |old: &Erasure| rules.erasures.iter().all(|erasure| erasure.selector != old.selector);
+        let dropped = Vec::from_iter(old.erasures.iter().copied().filter(is_dropped));
+        let Some(before) = dropped.iter().map(|erasure| erasure.before).max() else { return Ok(()) };
+        for (place, node) in self.nodes.iter().enumerate() {
+            let held = held.entry(place).or_default();
+            if !members.contains(&node.id) || !self.adversary.damaged_disks.is_whole(place) {
+                // It may have to refuse its files.
+                held.spans.clear();
+            } else if held.first_stored < before {
+                return Err(format!("the log of node {} has events before offset {before}", node.id));
+            } else if let Some(offset) = find_erased(node, &dropped) {
+                return Err(format!("the archive of node {} has the erased event {offset}", node.id));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the files of a node whenever its report covers further erasures.
+    fn check_clean(&mut self, place: usize) -> Result<(), String> {
+        let node = &self.nodes[place];
+        let Archives { erasures, held, .. } = &mut self.archives;
+        let serving = node.serving().filter(|_| !erasures.is_empty());
+        let report = serving.and_then(|serving| serving.reader.archive().report(Offset::ZERO, Offset::ZERO));
+        let clean_index = report.map(|report| report.clean_index).unwrap_or_default();
+        let clean_count = erasures.partition_point(|erasure| erasure.since <= clean_index);
+        let checked_count = std::mem::replace(&mut held.entry(place).or_default().clean_count, clean_count);
+        if clean_count <= checked_count || !self.adversary.damaged_disks.is_whole(place) {
+            return Ok(());
+        }
+        match find_erased(node, &erasures[..clean_count]) {
+            Some(offset) => Err(format!("node {} is clean up to {clean_index}, but has {offset}", node.id)),
+            None => Ok(()),
+        }
     }
 
     fn check_copies(&self, trimmed: Span) -> Result<(), String> {
@@ -79,13 +166,14 @@ impl Cluster {
         let (node, Archives { rules, held, .. }) = (&self.nodes[place], &mut self.archives);
         let Some(reader) = node.serving().map(|serving| &serving.reader) else { return Ok(()) };
         let (archive, held) = (reader.archive(), held.entry(place).or_default());
-        let (disk, size) =
-            ((node.incarnation, node.archive_damage), (archive.measure(), node.disk.count_names()));
+        let disk = (node.incarnation, node.archive_damage);
+        let name_count = node.disk.count_names();
+        let files = FilesState { size: archive.measure(), name_count, forgotten: find_forgotten(rules) };
         if std::mem::replace(&mut held.disk, disk) != disk || !self.adversary.damaged_disks.is_whole(place) {
             held.spans.clear();
             return Ok(());
         }
-        if std::mem::replace(&mut held.size, size) == size {
+        if std::mem::replace(&mut held.files, files) == files {
             return Ok(());
         }
         let gaps = find_durable_gaps(node, rules);
@@ -125,7 +213,7 @@ impl Cluster {
 
     /// Each archive has exactly the events of the log that the last rules keep.
     pub(super) fn check_final_archives(&self, end: &End) -> Result<(), String> {
-        let Archives { rules, log_start, .. } = &self.archives;
+        let Archives { rules, erasures, log_start, .. } = &self.archives;
         let mut kept = Vec::new();
         for events in
             end.log().iter().filter_map(|entry| entry.events().ok()).filter(|_| !rules.rules.is_empty())
@@ -135,19 +223,14 @@ impl Cluster {
                     rules.rules.iter().any(|it| it.matches(event.topic) && offset >= it.keeping.first_offset);
                 let producer =
                     events.producers().get(event.producer_slot).map_or("", |producer| producer.name);
-                if is_kept && !is_erased(&rules.erasures, event.topic, offset) {
+                if is_kept && !is_erased(erasures, event.topic, offset) {
                     kept.push((offset, event_hash(producer, event.sequence, event.body)));
                 }
             }
         }
-        // These rules would show each event that is left in a file.
-        let mut all = ArchiveRules { erasures: Vec::new(), ..ArchiveRules::clone(rules) };
-        if let Some(mut rule) = all.rules.iter().min_by_key(|rule| rule.keeping.first_offset).cloned() {
-            "*".clone_into(&mut rule.pattern);
-            all.rules = vec![rule];
-        }
+        let all = show_all(rules.index, rules.first_offset());
         for node in self.nodes.iter().filter(|_| rules.index > LogIndex::ZERO) {
-            let (mut archive, mut found) = (open(&node.disk.snapshot(0), &Arc::new(all.clone())), Vec::new());
+            let (mut archive, mut found) = (open(&node.disk.snapshot(0), &all), Vec::new());
             let read = visit_archive(&mut archive, Span::new(Offset(1), *log_start), |it| {
                 found.push((it.offset, event_hash(it.producer, it.event.sequence, it.event.body)));
             });

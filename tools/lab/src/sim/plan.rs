@@ -15,7 +15,7 @@ use super::workload::{PublisherPlan, ServiceKind};
 use tercet::agent::batcher::{BatcherLimits, RetentionSettings};
 use tercet::agent::delivery::DeliveryLimits;
 use tercet::agent::dispatcher::DispatcherLimits;
-use tercet::archive::ArchiveLimits;
+use tercet::archive::{ArchiveLimits, ErasureLimits};
 use tercet::base::checksum::hash64;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::NodeId;
@@ -23,6 +23,9 @@ use tercet::base::prng::Prng;
 use tercet::base::settings::ElectionSettings;
 use tercet::entry::{BatchLimits, Durability, PARTITIONS};
 use tercet::log::ListLimits;
+
+/// With these limits, the rules soon forget erasures.
+const FEW_ERASURES: ErasureLimits = ErasureLimits { records_max: 3, recent: 0, lag: 2 };
 
 /// Something that a run has or not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -253,8 +256,9 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
                 merged_bytes: prng.between(32 << 10, 512 << 10),
                 step_bytes: prng.between(8 << 10, 256 << 10),
                 scrub_pause_ns: NS_PER_S,
-                ..ArchiveLimits::default()
+                erasures: [ErasureLimits::default(), FEW_ERASURES, FEW_ERASURES][prng.below(3) as usize],
             };
+            shape.batcher.erasures = shape.archive.erasures;
         }
         // Each epoch has a name. If it expired, its last batches could be stored twice.
         Feature::Kafka => (shape.names_max, shape.producers_window_ns) = (1000, 3600 * NS_PER_S),

@@ -364,6 +364,8 @@ fn assert_released_archive(cluster: &TestCluster) {
     assert_eq!([&rules[0]["pattern"], &rules[1]["pattern"]], ["*", "orders.*"]);
     let orders = run_on(cluster, "subscribe --topic orders.* --until-end");
     assert_eq!(orders.text(), "order of ada\norder of dan\n");
+    let timers = run_on(cluster, "subscribe --topic tercet.later.orders.new --until-end");
+    assert_eq!(timers.text().trim(), "a late order", "the timer of cyd's order is erased");
     let client = tercet::Cluster::new(&cluster.servers()).unwrap().with_timeout(LIMIT);
     assert_eq!(client.timers().list("orders.*", 2).unwrap()[0].body, b"a late order");
     assert!(client.table("sessions").unwrap().get("ada").unwrap().unwrap().expiry.is_some());

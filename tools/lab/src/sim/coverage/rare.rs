@@ -27,6 +27,8 @@ pub const LOSS_ACCEPTED: &str = "loss_accepted";
 pub const MINORITY_ILL: &str = "minority_stayed_ill";
 /// Faults stayed on a minority, but the other nodes needed it.
 pub const MINORITY_NEEDED: &str = "minority_needed";
+/// The rules dropped the record of an erasure at their limit.
+pub const ERASURE_FORGOTTEN: &str = "erasure_forgotten";
 /// All disks were lost, and a new cluster began with the backup.
 pub const RESTORED: &str = "cluster_restored";
 /// The new cluster began with the data directory of the standby node.

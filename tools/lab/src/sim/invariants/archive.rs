@@ -4,13 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tercet::archive::Erased;
-use tercet::base::ids::{Incarnation, Offset};
+use tercet::base::ids::{Incarnation, LogIndex, NodeId, Offset};
 use tercet::entry::{ArchiveRules, Erasure, Span};
 
 #[derive(Default)]
 pub struct Archives {
     /// The newest ones that any node has committed.
     pub rules: Arc<ArchiveRules>,
+    /// The members when these rules were committed.
+    pub members: Vec<NodeId>,
+    /// Each committed erasure, in order. The rules drop their records.
+    pub erasures: Vec<Erasure>,
     /// The latest one of any node.
     pub log_start: Offset,
     pub held: BTreeMap<usize, Held>,
@@ -21,10 +25,23 @@ pub struct Archives {
 pub struct Held {
     /// Its disk, and how often that was damaged.
     pub disk: (Incarnation, u64),
-    /// The files and bytes of its archive, and the number of all names on its disk.
-    pub size: ((u64, u64), usize),
+    pub files: FilesState,
     /// The archived parts that were not in its log.
     pub spans: Vec<Span>,
+    /// Its log has deleted the files with earlier events.
+    pub first_stored: Offset,
+    /// The number of erasures of which it has reported to be clean.
+    pub clean_count: usize,
+}
+
+/// While this stays the same, the same files count.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub struct FilesState {
+    /// The files and bytes of the archive.
+    pub size: (u64, u64),
+    /// The number of all names on the disk.
+    pub name_count: usize,
+    pub forgotten: LogIndex,
 }
 
 /// The events of publishers have no key.

@@ -32,7 +32,7 @@ mod time;
 mod topics;
 mod votes;
 
-pub use self::archive::{Archives, is_erased};
+pub use self::archive::{Archives, FilesState, is_erased};
 pub use self::consumers::{READER, READER_TOPICS, check_reader};
 pub use self::kafka::{IDEMPOTENT_TOPIC, KAFKA_TOPICS, KafkaHistory, Seen};
 pub use self::tables::{FILLER, History, LIMIT_KEY, Operation, ROWS, Request, STATE};

@@ -25,7 +25,6 @@ pub fn change_rules(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
             let pattern = PATTERNS[machine.between(0, PATTERNS.len() as u64 - 1) as usize];
             ArchiveChange::Keep { pattern, age_ns, may_delete: true }
         };
-        let erase = |erased: Erased<'_>| ArchiveChange::erase(erased.hash(ERASED_TOPIC));
         let rules = &state.rules.rules;
         let is_covered = |rule: &&KeepRule| {
             let covers = |wider: &KeepRule| wider.pattern != rule.pattern && wider.covers(&rule.pattern);
@@ -38,16 +37,29 @@ pub fn change_rules(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
                 may_delete: true,
             })?;
         }
-        cluster.change_archive(match machine.between(0, 19) {
-            0..8 => keep(FOREVER_NS),
-            8..13 => keep(machine.between(300, 4000) * NS_PER_MS),
-            13 => keep(0),
-            14 => erase(Erased::All),
-            _ => erase(Erased::Offset(Offset(machine.between(1, state.log_start.0 + 50)))),
-        })?;
+        let erase_some = || {
+            let offset = || Offset(machine.between(1, state.log_start.0 + 50));
+            // Several erasures in a row reach the limit of their records.
+            (0..machine.between(1, 3)).try_for_each(|_| erase(cluster, Erased::Offset(offset())))
+        };
+        match machine.between(0, 19) {
+            0..8 => cluster.change_archive(keep(FOREVER_NS)),
+            8..13 => cluster.change_archive(keep(machine.between(300, 4000) * NS_PER_MS)),
+            13 => cluster.change_archive(keep(0)),
+            14 => erase(cluster, Erased::All),
+            _ => erase_some(),
+        }?;
         machine.sleep(machine.between(0, if state.rules.rules.len() < 2 { 20 } else { 900 }) * NS_PER_MS);
     }
     Ok(())
+}
+
+fn erase(cluster: &Cluster, erased: Erased<'_>) -> Result<(), Error> {
+    match cluster.change_archive(ArchiveChange::erase(erased.hash(ERASED_TOPIC))) {
+        // Before cluster version 9, no record can go at the limit.
+        Err(Error::BadName(text)) if text.contains("upgrade all nodes") => Ok(()),
+        erased => erased,
+    }
 }
 
 /// Reads one filter for a while, from its first kept event or from any offset.
