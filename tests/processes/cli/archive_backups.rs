@@ -149,6 +149,28 @@ fn unrecorded_retry_that_was_erased_is_doubtful() {
 }
 
 #[test]
+fn retry_passes_a_loss_between_its_letters() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep * --forever").expect_code(0);
+    for key in ["ada", "lost-key", "cyd"] {
+        let attributes = [("tercet.topic", &b"pay"[..])];
+        let letter = Event::new("scores.dead-letter", key).with_attributes(&attributes);
+        client(&cluster).anonymous_publisher().unwrap().publish(letter).unwrap();
+        wait_archived(&client(&cluster));
+    }
+    let backup = back_up(&cluster);
+    for file in fs::read_dir(backup.join("group-0/archive")).unwrap().map(Result::unwrap) {
+        if String::from_utf8_lossy(&fs::read(file.path()).unwrap()).contains("lost-key") {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
+    restore(&mut cluster, &backup, &["--accept-loss"]).expect_code(0).expect_line("from offset 2 to 2");
+    cluster.nodes[0].start();
+    assert_eq!(tercet(&cluster, "consumer retry scores --json").expect_code(0).json()["published"], 2);
+    assert_eq!(read(&cluster, "pay"), "ada\ncyd\n");
+}
+
+#[test]
 fn update_keeps_the_backup_of_a_stopped_rule() {
     let mut cluster = TestCluster::start_with(1, keep_briefly);
     let client = client(&cluster);

@@ -146,11 +146,19 @@ fn send_all(
 ) -> Result<(), Failure> {
     let batch = Batch::of(wanted);
     let mut rest = wanted.iter().map(|letter| letter.offset).peekable();
-    let subscriber = cluster.subscribe(StartAt::Offset(batch.first), letters.topic())?;
-    read(subscriber, batch.last, |letter| match rest.next_if_eq(&letter.offset) {
-        Some(_) => letters::send(publisher, &letter),
-        None => Ok(()),
-    })?;
+    while let Some(&first) = rest.peek() {
+        let subscriber = cluster.subscribe(StartAt::Offset(first), letters.topic())?;
+        let sent = read(subscriber, batch.last, |letter| match rest.next_if_eq(&letter.offset) {
+            Some(_) => letters::send(publisher, &letter),
+            None => Ok(()),
+        });
+        match sent {
+            // A span between two letters was given up. The next read starts after it.
+            Err(failure) if failure.kind == Some(ErrorKind::NotFound) && rest.peek() != Some(&first) => {}
+            Err(failure) => return Err(failure),
+            Ok(()) => break,
+        }
+    }
     publisher.flush()?;
     match rest.next() {
         Some(offset) => {
