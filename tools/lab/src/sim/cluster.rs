@@ -60,12 +60,14 @@ fn draw_consumers(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
 
 /// The programs of tables, timers and the archive.
 fn draw_programs(plan: &Plan) -> Vec<((Kind, u16), Host)> {
-    use Kind::{Historian, Keeper, Lock, Reminder, Table, Timers, Watcher};
+    use Kind::{Eraser, Historian, Keeper, Lock, Reminder, Table, Timers, Watcher};
     let state = Kind::State { is_shared: plan.generator("state").chance(300_000) };
+    let forgets_erasures = plan.shape.archive.erasures.records_max < tercet::entry::ERASURES_MAX;
+    let helper = if forgets_erasures { Eraser } else { Historian };
     let groups: [(_, _, &[Kind]); 3] = [
         (Feature::Tables, TABLES, &[Table, Table, Table, Watcher, state, state]),
         (Feature::Timers, TIMERS, &[Timers, Timers, Reminder, Lock, Lock, Lock]),
-        (Feature::Archive, ARCHIVE, &[Keeper, Historian, Historian]),
+        (Feature::Archive, ARCHIVE, &[Keeper, Historian, helper]),
     ];
     let drawn = groups.into_iter().filter(|(feature, ..)| plan.has(*feature));
     let programs = drawn.flat_map(|(_, first, kinds)| kinds.iter().zip(first..));

@@ -25,7 +25,7 @@ use tercet::entry::{BatchLimits, Durability, PARTITIONS};
 use tercet::log::ListLimits;
 
 /// With these limits, the rules soon forget erasures.
-const FEW_ERASURES: ErasureLimits = ErasureLimits { records_max: 3, recent: 0, lag: 2 };
+pub(super) const FEW_ERASURES: ErasureLimits = ErasureLimits { records_max: 3, recent: 0, lag: 2 };
 
 /// Something that a run has or not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -256,7 +256,7 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
                 merged_bytes: prng.between(32 << 10, 512 << 10),
                 step_bytes: prng.between(8 << 10, 256 << 10),
                 scrub_pause_ns: NS_PER_S,
-                erasures: [ErasureLimits::default(), FEW_ERASURES, FEW_ERASURES][prng.below(3) as usize],
+                erasures: if prng.chance(250_000) { FEW_ERASURES } else { ErasureLimits::default() },
             };
             shape.batcher.erasures = shape.archive.erasures;
         }

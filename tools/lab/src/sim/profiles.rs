@@ -259,6 +259,19 @@ const STORAGE: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "erasures",
+        about: "events are erased all the time while nodes go down, and the rules remember only three erasures",
+        features: &[Feature::Archive],
+        faults: &[fault::KILL, fault::POWER_LOSS_MID_WRITE],
+        adjust: |plan| {
+            delete_soon(plan);
+            plan.shape.archive.erasures = super::plan::FEW_ERASURES;
+            plan.shape.batcher.erasures = super::plan::FEW_ERASURES;
+        },
+        reaches: &["archive_written", rare::ERASURE_FORGOTTEN],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "topic-lists",
         about: "topic lists are damaged while subscribers read old events",
         features: &[Feature::Readers],

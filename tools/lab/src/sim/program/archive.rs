@@ -37,19 +37,29 @@ pub fn change_rules(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
                 may_delete: true,
             })?;
         }
-        let erase_some = || {
-            let offset = || Offset(machine.between(1, state.log_start.0 + 50));
-            // Several erasures in a row reach the limit of their records.
-            (0..machine.between(1, 3)).try_for_each(|_| erase(cluster, Erased::Offset(offset())))
-        };
         match machine.between(0, 19) {
             0..8 => cluster.change_archive(keep(FOREVER_NS)),
             8..13 => cluster.change_archive(keep(machine.between(300, 4000) * NS_PER_MS)),
             13 => cluster.change_archive(keep(0)),
             14 => erase(cluster, Erased::All),
-            _ => erase_some(),
+            _ => erase(cluster, Erased::Offset(Offset(machine.between(1, state.log_start.0 + 50)))),
         }?;
         machine.sleep(machine.between(0, if state.rules.rules.len() < 2 { 20 } else { 900 }) * NS_PER_MS);
+    }
+    Ok(())
+}
+
+/// Soon reaches the limit of the records, because it keeps the erased topic for ever.
+pub fn erase_often(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
+    cluster.change_archive(ArchiveChange::Keep {
+        pattern: ERASED_TOPIC,
+        age_ns: FOREVER_NS,
+        may_delete: false,
+    })?;
+    while machine.check().is_ok() && !machine.record.borrow().is_stopping {
+        let offset = Offset(machine.between(1, cluster.archive_state()?.log_start.0 + 50));
+        erase(cluster, if machine.chance(100_000) { Erased::All } else { Erased::Offset(offset) })?;
+        machine.sleep(machine.between(0, 200) * NS_PER_MS);
     }
     Ok(())
 }

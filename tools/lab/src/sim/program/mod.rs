@@ -62,6 +62,8 @@ pub enum Kind {
     Lock,
     /// It changes the rules of the archive.
     Keeper,
+    /// It erases events all the time.
+    Eraser,
     /// It reads kept topics from old offsets.
     Historian,
     /// The numbers of these three are their places: of the gateway, or of the topic.
@@ -307,6 +309,7 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             Kind::Reminder => (time::remind(machine, &cluster), 600),
             Kind::Lock => (time::take_turns(machine, &cluster), 100),
             Kind::Keeper => (archive::change_rules(machine, &cluster), 100),
+            Kind::Eraser => (archive::erase_often(machine, &cluster), 100),
             Kind::Historian => (archive::read_history(machine, &cluster), 200),
             Kind::Watcher => (table::watch(machine, &cluster), 50),
             Kind::State { is_shared } => (table::count_changes(machine, &cluster, is_shared), 600),
