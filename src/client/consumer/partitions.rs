@@ -39,6 +39,8 @@ pub(super) struct Failure {
 struct Partition {
     /// All events before it are done.
     position: Offset,
+    /// The last event that the program has got. It can have all from `position` to this one at once.
+    last_started: Offset,
     /// How often the next event was started and not finished.
     attempts: u32,
     /// The position and attempts of the last request.
@@ -222,6 +224,7 @@ impl Partitions {
         if self.running & 1 << partition == 0 {
             self.list[partition].position = offset;
         }
+        self.list[partition].last_started = offset;
         self.running |= 1 << partition;
     }
 
@@ -263,7 +266,8 @@ impl Partitions {
     /// All events that the program has are done, except `repeated`.
     pub fn finish_running(&mut self, repeated: Option<(usize, Offset)>) {
         for partition in partitions_in(self.running & self.all_in(State::Open)) {
-            self.finish_event(partition, self.list[partition].position);
+            let Partition { position, last_started, .. } = self.list[partition];
+            self.finish_event(partition, position.max(last_started));
         }
         if let Some((partition, offset)) = repeated {
             self.detach(1 << partition);
@@ -303,6 +307,13 @@ impl Partitions {
         let waiting = |reader: usize| (self.read_by[reader] & !self.running) & 1 << partition != 0;
         let passed = [FRONT, BEHIND].into_iter().find(|reader| waiting(*reader));
         self.list[partition].position.max(passed.map_or(Offset::ZERO, |reader| self.read_at[reader]))
+    }
+
+    /// The first event that the program has not got.
+    pub fn first_unread(&self, partition: usize) -> Offset {
+        let position = self.position(partition);
+        let is_running = self.running & 1 << partition != 0;
+        if is_running { position.max(self.list[partition].last_started.next()) } else { position }
     }
 
     /// The lowest position. `None`: no partition is open.
@@ -414,6 +425,22 @@ mod tests {
         plan(partitions);
         (partitions.running, partitions.read_at[FRONT]) = (1, Offset(20));
         assert_eq!([0, 1].map(|it| partitions.position(it).0), [7, 20]);
+    }
+
+    #[test]
+    fn running_events_are_all_done_also_without_their_reader() {
+        let partitions = &mut Partitions::new(1);
+        open(partitions, 0, 44);
+        plan(partitions);
+        for offset in [44, 45] {
+            partitions.start_event(0, Offset(offset));
+            partitions.note_passed(Some(FRONT), Offset(offset));
+        }
+        partitions.detach(1);
+        assert_eq!([partitions.position(0), partitions.first_unread(0)], [Offset(44), Offset(46)]);
+        partitions.finish_running(None);
+        partitions.end_events();
+        assert_eq!(partitions.position(0), Offset(46));
     }
 
     #[test]

@@ -166,16 +166,27 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
     if options.confirm {
         // Exactly the confirmed events are done, whatever has ended.
         source.finish_before(output.next_offset);
-        return outcome.and_then(|()| source.close(&interrupt)).map(|()| ExitCode::SUCCESS);
+        return close(&mut source, outcome, &interrupt);
     }
     let written = output.finish(&mut source, &interrupt, SETTLE_TIME);
     let Err(error) = written else {
-        return outcome.and_then(|()| source.close(&interrupt)).map(|()| ExitCode::SUCCESS);
+        return close(&mut source, outcome, &interrupt);
     };
     // Dropping a consumer would store its position, but nobody may have read the last events.
     std::mem::forget(source);
     // The reader closed the pipe, as `| head` does.
     if is_broken_pipe(&error) { Ok(ExitCode::SUCCESS) } else { Err(explain_write_error(&error)) }
+}
+
+/// Stores a consumer's position. After missing events, the leader is there to take it, so that doesn't depend on the short wait of a drop.
+fn close(
+    source: &mut Source,
+    outcome: Result<(), Failure>,
+    interrupt: &Interrupt,
+) -> Result<ExitCode, Failure> {
+    let is_stopped = outcome.as_ref().is_err_and(|failure| failure.kind == Some(ErrorKind::NotFound));
+    let closed = if outcome.is_ok() || is_stopped { source.close(interrupt) } else { Ok(()) };
+    outcome.and(closed).map(|()| ExitCode::SUCCESS)
 }
 
 fn explain_write_error(error: &io::Error) -> Failure {

@@ -198,13 +198,13 @@ impl Engine {
         }
         let partitions = &self.partitions;
         let requests = self.leader.requests();
-        let Some((position, lowest)) = partitions.lowest().filter(|(lowest, _)| lowest.0 < first_offset)
-        else {
+        let open = partitions.all_in(State::Open);
+        let unread = || partitions_in(open).map(|partition| (partitions.first_unread(partition), partition));
+        let Some((position, lowest)) = unread().min().filter(|(lowest, _)| lowest.0 < first_offset) else {
             return Ok(());
         };
         // A reset of the whole consumer would repeat the events of the other partitions.
-        let open = partitions.all_in(State::Open);
-        let are_all = partitions_in(open).all(|partition| partitions.position(partition).0 < first_offset);
+        let are_all = unread().all(|(offset, _)| offset.0 < first_offset);
         let name = if are_all && open.count_ones() > 1 {
             requests.worker().name().to_owned()
         } else {
