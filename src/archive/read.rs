@@ -209,8 +209,11 @@ impl<D: Disk> Archive<D> {
         let header = |archive: &Self, part: &Part| archive.catalog.files[part.file].header;
         let parts = self.catalog.parts_from(span.first).iter().take_while(|part| part.span.first < span.next);
         let earlier = parts.take_while(|part| header(self, part).written_unix_ns < unix_ns);
-        if let Some(last) = earlier.filter(|part| header(self, part).has_events()).last() {
-            (first, has_earlier) = (last.span.next, last.span.first >= span.first);
+        // A file that begins before the span can have all its events there.
+        let within = earlier.filter(|part| part.span.first >= span.first && header(self, part).has_events());
+        if let Some(last) = within.last() {
+            first = last.span.next;
+            has_earlier = true;
         }
         while first < span.next {
             let part = self.find_part(Span::new(first, span.next))?;

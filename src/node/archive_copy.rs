@@ -220,6 +220,7 @@ pub(super) fn restart_rules(rules: &ArchiveRules, index: LogIndex, next_offset: 
             *earlier = index.min(*earlier);
         }
     }
+    rules.stops.iter_mut().for_each(|stop| stop.index = stop.index.min(index));
     rules.lost = Vec::from_iter(rules.lost.iter().map(|lost| lost.clip(Span::new(Offset(1), next_offset))));
     rules.lost.retain(|lost| !lost.is_empty());
     rules

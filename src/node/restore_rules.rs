@@ -98,16 +98,7 @@ impl<D: Disk + Clone> Input<'_, D> {
     /// These rules for the entry after the point. The later indexes will belong to other entries.
     fn restart(&self, rules: &ArchiveRules) -> ArchiveRules {
         let index = self.point.header.index.next();
-        let mut rules = restart_rules(rules, index, self.point.header.next_offset());
-        for rule in &mut rules.rules {
-            rule.raised = rule.raised.min(index);
-        }
-        if let Some(history) = &mut rules.history {
-            history.stopped = history.stopped.min(index);
-            history.given_up = history.given_up.min(index);
-            history.forgotten = history.forgotten.min(index);
-        }
-        rules
+        restart_rules(rules, index, self.point.header.next_offset())
     }
 
     /// Zero if the new rules follow from those at the point. Otherwise equal logs don't make the same cluster.

@@ -23,6 +23,7 @@ const RULES_BYTES_MAX: usize = 448 << 10;
 pub const ERASURES_MAX: usize = 16_384;
 pub const LOST_SPANS_MAX: usize = 4096;
 const LOST_SPANS_WITHOUT_HISTORY_MAX: usize = 64;
+const STOPS_MAX: usize = 16;
 /// The stored number of rules has this bit if a history follows.
 const HAS_HISTORY: u16 = 1 << 15;
 
@@ -45,7 +46,7 @@ layout! {
     /// Each field is the index of earlier rules, or 0.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
     pub struct History {
-        /// The last ones that have deleted events by removing a rule.
+        /// The last ones that have deleted events by removing a rule whose pattern is not listed.
         pub stopped: LogIndex;
         /// The last ones that have given up a span.
         pub given_up: LogIndex;
@@ -53,6 +54,14 @@ layout! {
         /// can have erased events.
         pub forgotten: LogIndex;
     }
+}
+
+/// A rule that was removed, with its events. Only readers of its topics must notice that.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Stop {
+    pub pattern: String,
+    /// The index of the first rules without it.
+    pub index: LogIndex,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -67,6 +76,8 @@ pub struct ArchiveRules {
     pub lost: Vec<Span>,
     /// `None`: they were last changed before cluster version 9.
     pub history: Option<History>,
+    /// The latest ones, as a part of the history. The oldest one is first.
+    pub stops: Vec<Stop>,
 }
 
 /// The parts of a filter, as in a request.
@@ -142,6 +153,16 @@ impl ArchiveRules {
         self.lost.retain(|lost| lost.next > first);
     }
 
+    /// The rules of this index remove the one with this pattern, and delete its events.
+    pub fn note_stop(&mut self, pattern: String, index: LogIndex) {
+        let Some(history) = &mut self.history else { return };
+        self.stops.retain(|stop| stop.pattern != pattern);
+        self.stops.push(Stop { pattern, index });
+        if self.stops.len() > STOPS_MAX {
+            history.stopped = history.stopped.max(self.stops.remove(0).index);
+        }
+    }
+
     /// Adds to the parts that are given up. Afterwards, check that the rules are [within their limits](Self::is_within_limits).
     pub fn give_up(&mut self, spans: &[Span]) {
         self.lost.extend(spans);
@@ -163,7 +184,7 @@ impl ArchiveRules {
 
     /// The rules as a client of release 0.4 can decode them. They can promise fewer events than these, but never more.
     pub fn without_history(&self) -> Self {
-        let mut released = Self { history: None, ..self.clone() };
+        let mut released = Self { history: None, stops: Vec::new(), ..self.clone() };
         released.rules.retain(|rule| is_keep_pattern(&rule.pattern));
         let mut excess = released.rules.len().saturating_sub(KEEP_RULES_MAX);
         released.rules.retain(|rule| {
@@ -192,6 +213,7 @@ impl ArchiveRules {
         };
         let is_valid = self.is_within_limits()
             && self.rules.iter().all(is_valid_rule)
+            && self.stops.len() <= self.history.map_or(0, |_| STOPS_MAX)
             && self.rules.is_sorted_by(|one, next| one.pattern < next.pattern)
             && self.lost.is_sorted_by(|one, next| one.next <= next.first)
             && self.index.0 <= COUNTER_MAX
@@ -213,6 +235,11 @@ impl ArchiveRules {
         if let Some(history) = self.history {
             out.put(&history.encode());
             self.rules.iter().for_each(|rule| out.put_u64(rule.raised.0));
+            out.put_u8(self.stops.len() as u8);
+            for stop in &self.stops {
+                out.put_u64(stop.index.0);
+                put_name(out, &stop.pattern);
+            }
         }
     }
 
@@ -232,6 +259,10 @@ impl ArchiveRules {
             parsed.history = Some(History::parse(reader)?);
             for rule in &mut parsed.rules {
                 rule.raised = LogIndex(reader.u64()?);
+            }
+            for _ in 0..reader.u8()? {
+                let index = LogIndex(reader.u64()?);
+                parsed.stops.push(Stop { pattern: read_name(reader)?.to_owned(), index });
             }
         }
         parsed.check().map(|()| parsed)
@@ -310,6 +341,8 @@ mod tests {
     fn released_clients_get_rules_within_their_limits() {
         let mut rules = rules();
         rules.history = Some(History { stopped: LogIndex(1), given_up: LogIndex(2), forgotten: LogIndex(3) });
+        (4..30).for_each(|index| rules.note_stop(index.to_string(), LogIndex(index)));
+        assert_eq!([rules.history.unwrap().stopped.0, rules.stops[0].index.0], [13, 14]);
         let keeping = Keeping { age_ns: REMNANT_NS, ..rules.rules[0].keeping };
         let numbered = (0..KEEP_RULES_MAX).map(|number| format!("t{number:04}"));
         let patterns = ["t*.dead-letter".to_owned()].into_iter().chain(numbered);

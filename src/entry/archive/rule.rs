@@ -60,6 +60,13 @@ fn selects(pattern: &str, topic: &str) -> bool {
     }
 }
 
+/// The same for any topic of another pattern, or part of a filter.
+pub(super) fn have_common_topic(pattern: &str, other: &str) -> bool {
+    let Some((other_prefix, _)) = other.split_once('*') else { return selects(pattern, other) };
+    let Some((prefix, _)) = pattern.split_once('*') else { return selects(other, pattern) };
+    matches_prefix(other_prefix, prefix) || matches_prefix(prefix, other_prefix)
+}
+
 impl KeepRule {
     pub const fn is_remnant(&self) -> bool {
         self.keeping.age_ns == REMNANT_NS
@@ -79,9 +86,7 @@ impl KeepRule {
 
     /// Whether it can match a topic of this pattern, or of this part of a filter.
     pub fn overlaps(&self, other: &str) -> bool {
-        let Some((other_prefix, _)) = other.split_once('*') else { return self.matches(other) };
-        let Some((prefix, _)) = self.pattern.split_once('*') else { return selects(other, &self.pattern) };
-        matches_prefix(other_prefix, prefix) || matches_prefix(prefix, other_prefix)
+        have_common_topic(&self.pattern, other)
     }
 
     /// The pattern for the topics of both rules. `None`: they have none in common, or one rule covers the other.

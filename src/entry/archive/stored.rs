@@ -5,6 +5,7 @@
 //! A reader therefore starts at the first stored event, and carries a [`Passing`]. That lets it pass exactly what was missing when it
 //! began. An event that goes missing later is an error, as for any reader.
 
+use super::rule::have_common_topic;
 use super::{ArchiveRules, KeepRule, NEVER, Span, split_filter};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::layout::layout;
@@ -73,6 +74,10 @@ impl ArchiveRules {
         if offset >= passing.before || offset < self.keeps_any_from(filter) || is_later(history.stopped) {
             return nothing;
         }
+        let mut later_stops = self.stops.iter().filter(|stop| is_later(stop.index));
+        if later_stops.any(|stop| split_filter(filter).any(|part| have_common_topic(&stop.pattern, part))) {
+            return nothing;
+        }
         let has_overtaken = |rule: &KeepRule| {
             let kept_from = self.first_offset_of(|wider| wider.covers(&rule.pattern));
             is_later(rule.raised) && kept_from > offset
@@ -135,6 +140,11 @@ mod tests {
         rules.history = Some(History { given_up: later, ..History::default() });
         assert_eq!([50, 65, 70].map(|offset| end(&rules, offset)), [60, 65, 100]);
 
+        for (pattern, expected) in [("payments", 100), ("pri*", 70)] {
+            rules.note_stop(pattern.to_owned(), later);
+            assert_eq!(end(&rules, 70), expected, "{pattern} is stopped");
+        }
+        rules.stops.clear();
         for history in [Some(History { stopped: later, ..History::default() }), None] {
             rules.history = history;
             assert_eq!(end(&rules, 70), 70);

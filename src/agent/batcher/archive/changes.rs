@@ -50,11 +50,7 @@ pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> 
     }
     let own_age_ns = age_ns.max(REMNANT_NS + 1);
     match find_rule(next, pattern) {
-        Ok(at) if age_ns == 0 => {
-            let stopped = next.rules[at].clone();
-            next.rules[at].keeping.age_ns = REMNANT_NS;
-            leave_intersections(next, &stopped, 0);
-        }
+        Ok(at) if age_ns == 0 => next.rules[at].keeping.age_ns = REMNANT_NS,
         Ok(at) => next.rules[at].keeping.age_ns = own_age_ns,
         Err(_) if age_ns == 0 => {}
         Err(at) => next.rules.insert(at, make_rule(next, pattern, own_age_ns, place)),
@@ -126,29 +122,42 @@ fn leave_intersections(rules: &mut ArchiveRules, deleting: &KeepRule, age_ns: u6
     let others = rules.rules.iter().filter(lacks_events);
     let patterns: Vec<_> = others.filter_map(|other| deleting.intersect(other)).collect();
     for pattern in patterns {
-        if let Err(at) = find_rule(rules, &pattern) {
-            let keeping = Keeping { age_ns: REMNANT_NS, ..deleting.keeping };
-            rules.rules.insert(at, KeepRule { pattern, keeping, raised: deleting.raised });
+        let keeping = Keeping { age_ns: REMNANT_NS, ..deleting.keeping };
+        let remnant = KeepRule { pattern, keeping, raised: deleting.raised };
+        match find_rule(rules, &remnant.pattern) {
+            Ok(at) if rules.rules[at].keeping.first_offset <= keeping.first_offset => {}
+            Ok(at) => rules.rules[at] = remnant,
+            Err(at) => rules.rules.insert(at, remnant),
         }
     }
 }
 
+/// Whether a rule with an age of its own covers this pattern.
+fn has_own_rule(rules: &ArchiveRules, pattern: &str) -> bool {
+    rules.rules.iter().any(|rule| !rule.is_remnant() && rule.covers(pattern))
+}
+
 /// Removes the remnants that aren't needed. `index` is that of the next rules.
 fn drop_remnants(next: &mut ArchiveRules, index: LogIndex) {
+    let uncovered = next.rules.iter().filter(|rule| rule.is_remnant() && !has_own_rule(next, &rule.pattern));
+    // These go first, so that none of them becomes an heir.
+    for remnant in Vec::from_iter(uncovered.cloned()) {
+        next.rules.retain(|rule| rule.pattern != remnant.pattern);
+        leave_intersections(next, &remnant, 0);
+        next.note_stop(remnant.pattern, index);
+    }
     for at in (0..next.rules.len()).rev() {
         if !next.rules[at].is_remnant() {
             continue;
         }
         let remnant = next.rules.remove(at);
-        let is_covered = next.rules.iter().any(|rule| !rule.is_remnant() && rule.covers(&remnant.pattern));
         let has_its_events = |rule: &&mut KeepRule| {
             rule.covers(&remnant.pattern) && rule.keeping.first_offset <= remnant.keeping.first_offset
         };
         match next.rules.iter_mut().find(has_its_events) {
             // Readers must still notice what the remnant has deleted.
             Some(heir) => heir.raised = heir.raised.max(remnant.raised),
-            None if is_covered => next.rules.insert(at, remnant),
-            None => next.history.iter_mut().for_each(|history| history.stopped = index),
+            None => next.rules.insert(at, remnant),
         }
     }
 }
@@ -185,6 +194,8 @@ pub(super) fn age(next: &mut ArchiveRules, aged: &[Offset], place: Place) {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::{prop, proptest};
+
     use super::{
         ArchiveRules, FOREVER_NS, KEEP_RULES_MAX, Keep, LogIndex, Offset, Place, age, count_own_rules, keep,
     };
@@ -224,14 +235,14 @@ mod tests {
         let mut rules = change(&changes[..3]);
         assert_eq!(rules.keeps_topic_from("orders.new"), Offset(10));
         assert_eq!(rules.find_age_ns("orders.new"), Some(50));
-        assert_eq!(rules.history, Some(History::default()), "nothing was deleted");
+        assert_eq!(rules.stops, [], "nothing was deleted");
         age(&mut rules, &[Offset(20), Offset(20)], place(4));
         assert_eq!(firsts(&rules), [("orders.*", 20)]);
         assert_eq!(rules.rules[0].raised, LogIndex(4));
 
         let stopped = change(&changes);
         assert_eq!(stopped.first_offset(), NEVER);
-        assert_eq!(stopped.history.unwrap().stopped, LogIndex(4));
+        assert_eq!(Vec::from_iter(stopped.stops.iter().map(|stop| stop.index.0)), [4, 4]);
     }
 
     #[test]
@@ -243,6 +254,64 @@ mod tests {
             assert_eq!(rules.keeps_topic_from("pay.dead-letter"), Offset(10));
             assert_eq!(rules.find_age_ns("pay.*.dead-letter"), Some(FOREVER_NS));
             assert!(rules.keeps_topic_from("mail.dead-letter") >= Offset(30));
+        }
+    }
+
+    #[test]
+    fn remnant_leaves_the_common_topics_too() {
+        let rules = change(&[("pay.*", 9), ("p*", 9), ("pay.*", 0), ("*.dead-letter", 9), ("p*", 0)]);
+        assert_eq!(
+            ["pay.dead-letter", "pay.new"].map(|topic| rules.keeps_topic_from(topic)),
+            [Offset(10), NEVER]
+        );
+    }
+
+    const PATTERNS: [&str; 8] =
+        ["*", "p*", "pay.*", "pay.eu.*", "pay.eu.dead-letter", "pay.new", "*.dead-letter", "mail.*"];
+    const TOPICS: [&str; 7] = [
+        "pay.new",
+        "pay.eu.new",
+        "pay.dead-letter",
+        "pay.eu.dead-letter",
+        "p.dead-letter",
+        "mail.dead-letter",
+        "z",
+    ];
+
+    /// The longest age that users have given this topic.
+    fn find_own_age(rules: &ArchiveRules, topic: &str) -> Option<u64> {
+        let own = rules.rules.iter().filter(|rule| !rule.is_remnant() && rule.matches(topic));
+        own.map(|rule| rule.keeping.age_ns).max()
+    }
+
+    proptest! {
+        #![proptest_config(proptest::test_runner::Config { cases: 3000, ..crate::base::prng::seeded() })]
+
+        /// Here an age is a number of offsets.
+        #[test]
+        fn event_stays_while_any_rule_covers_it(
+            changes in prop::collection::vec(
+                (prop::sample::select(&PATTERNS[..]), prop::sample::select(&[0, 0, 25, 60, FOREVER_NS][..])),
+                1..16,
+            ),
+        ) {
+            let mut rules = change(&[]);
+            let mut promised = [NEVER; TOPICS.len()];
+            for (index, (pattern, age_ns)) in (1..).zip(changes) {
+                let place = place(index);
+                let to_offset = |age: u64| Offset(place.log_start.0.saturating_sub(age));
+                keep(&mut rules, Keep { pattern, age_ns, may_delete: true }, place).unwrap();
+                let ages = rules.rules.iter().map(|rule| rules.find_age_ns(&rule.pattern).unwrap());
+                let aged = Vec::from_iter(ages.map(to_offset));
+                age(&mut rules, &aged, place);
+                for (topic, first) in TOPICS.iter().zip(&mut promised) {
+                    let age = find_own_age(&rules, topic);
+                    *first = age.map_or(NEVER, |age| place.log_start.min(*first).max(to_offset(age)));
+                    let kept_from = rules.keeps_topic_from(topic);
+                    assert!(kept_from <= *first, "{topic} is not kept from {first} in {:?}", firsts(&rules));
+                    assert_eq!(kept_from == NEVER, age.is_none(), "{topic} in {:?}", firsts(&rules));
+                }
+            }
         }
     }
 

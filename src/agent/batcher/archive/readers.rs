@@ -9,7 +9,7 @@ use crate::base::clock::Clock;
 use crate::base::ids::Offset;
 use crate::entry::{HISTORY_SINCE, NEVER, OpenProducer, Passing, Span, partition_name, partitions_in};
 use crate::protocol::client::RequestErrorCode;
-use crate::protocol::frame::FEATURE_CLUSTER_VERSION_8;
+use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_8, FEATURE_STORED};
 use crate::stream::ConsumerState;
 
 /// What one subscription may pass for all these consumers. None of them reads the events before its own position.
@@ -69,6 +69,9 @@ impl<C: Clock> Batcher<C> {
         features: u64,
     ) -> Offset {
         let producers = self.publishing.producers();
+        if features & FEATURE_STORED == 0 {
+            self.warn_of_skipped_events(consumer, reset_to);
+        }
         let is_old = features & FEATURE_CLUSTER_VERSION_8 == 0;
         if !is_old || reset_to != self.retention.log_start().offset {
             return reset_to;
@@ -77,6 +80,22 @@ impl<C: Clock> Batcher<C> {
         let known = producers.find(consumer).filter(|known| producers.filter_of(known.id).is_some());
         let position = known.and_then(|known| known.consumer).map_or(reset_to, |state| state.position);
         self.find_archive_start(consumer, position).min(reset_to)
+    }
+
+    /// An older client's earliest event follows all missing ones. Its program can't pass them, so the leader must do as it is told.
+    fn warn_of_skipped_events(&self, consumer: &str, reset_to: Offset) {
+        let producers = self.publishing.producers();
+        let Some(known) = producers.find(consumer) else { return };
+        let Some((filter, state)) = producers.filter_of(known.id).zip(known.consumer) else { return };
+        let stored =
+            self.archiving.rules.find_stored(filter, state.position, self.retention.log_start().offset);
+        if !stored.passing.is_none() && reset_to == stored.passing.before {
+            tracing::warn!(
+                "an older client resets consumer '{consumer}' to offset {reset_to}, which can skip kept events from offset {0} on; to \
+                 get them, upgrade its program, and run `tercet consumer reset {consumer} --to {0}` of this release",
+                stored.first
+            );
+        }
     }
 
     /// Gives a consumer a position from which it passes missing events.

@@ -1,5 +1,6 @@
 //! The requests of clients about the archive.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::changes::{self, Keep};
@@ -8,9 +9,10 @@ use super::erasures::{self, Obstacle};
 use crate::agent::access::LimitedClient;
 use crate::agent::batcher::Batcher;
 use crate::agent::commands::{ArchiveAsker, ArchiveQuery, ArchiveTask, BatcherReply, ReplyTo};
+use crate::base::checksum::crc32;
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
-use crate::entry::{ARCHIVE_SINCE, ArchiveRules, Erasure, NEVER, Passing, Span, Stored};
+use crate::entry::{ARCHIVE_SINCE, ArchiveRules, Erasure, NEVER, Passing, Span, Stored, consumer_of};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer};
 use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
 use crate::protocol::frame::FEATURE_STORED;
@@ -156,6 +158,19 @@ impl<C: Clock> Batcher<C> {
         voters.fold(self.cx.settings.retention, |all, (_, one)| all.max(one))
     }
 
+    /// The checksums of the topics with the dead letters of this client's consumers.
+    fn find_letter_topics(&self, client: &LimitedClient) -> BTreeSet<u32> {
+        if self.archiving.rules.erasures.is_empty() {
+            return BTreeSet::new();
+        }
+        let consumers = self.publishing.producers().consumers_after("");
+        let topics = consumers.map(|known| format!("{}.dead-letter", consumer_of(known.name)));
+        let readable = client.readable_topics();
+        let topics =
+            topics.filter(|topic| client.may_read(topic)).chain(readable.split(' ').map(str::to_owned));
+        topics.filter(|topic| topic.ends_with(".dead-letter")).map(|topic| crc32(topic.as_bytes())).collect()
+    }
+
     fn describe_archive(&self, limited: Option<&LimitedClient>, features: u64) -> ArchiveAnswer {
         let mut shown = match features & FEATURE_STORED {
             0 => self.archiving.rules.without_history(),
@@ -163,7 +178,10 @@ impl<C: Clock> Batcher<C> {
         };
         if let Some(client) = limited.filter(|client| !client.may_read_all()) {
             shown.rules.retain(|rule| client.may_see(rule));
-            shown.erasures.clear();
+            shown.stops.clear();
+            // `tercet consumer retry` must not publish an erased dead letter.
+            let letters = self.find_letter_topics(client);
+            shown.erasures.retain(|erasure| letters.contains(&erasure.topic_crc));
         }
         let mut rules = Vec::new();
         shown.encode(&mut rules);
