@@ -17,30 +17,35 @@ const BEYOND_MAX: u64 = 1_000_000;
 const UNIX_SECONDS_END: u64 = 100_000_000_000;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Where a reader continues who passes missing events. As text, it is the position, and then each field of the passing after a `~`.
+/// Where a reader continues who passes missing events.
 #[derive(Clone, Copy)]
 pub struct Bookmark {
     pub position: Position,
     pub passing: Passing,
 }
 
-impl Bookmark {
-    fn parse(text: &str) -> Option<Self> {
-        let [position, before, rules_index] = Vec::from_iter(text.split('~'))[..] else { return None };
-        let parse_counter = |digits: &str| digits.parse().ok().filter(|counter| *counter <= COUNTER_MAX);
-        let passing = Passing {
-            before: Offset(parse_counter(before)?),
-            rules_index: LogIndex(parse_counter(rules_index)?),
-        };
-        Some(Self { position: position.parse().ok()?, passing })
-    }
+/// The text that follows a place, to say what the reader passes from there on.
+pub fn passing_suffix(Passing { before, rules_index }: Passing) -> String {
+    format!("~{before}~{rules_index}")
+}
+
+/// A position or an offset with such a suffix.
+fn parse_with_passing(text: &str) -> Option<ReadFrom> {
+    let [start, before, rules_index] = Vec::from_iter(text.split('~'))[..] else { return None };
+    let parse_counter = |digits: &str| digits.parse().ok().filter(|counter| *counter <= COUNTER_MAX);
+    let passing = Passing {
+        before: Offset(parse_counter(before)?),
+        rules_index: LogIndex(parse_counter(rules_index)?),
+    };
+    let start =
+        start.parse().ok().filter(|start| matches!(start, StartAt::Offset(_) | StartAt::Position(_)))?;
+    Some(ReadFrom::Passing(start, passing))
 }
 
 impl std::fmt::Display for Bookmark {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Passing { before, rules_index } = self.passing;
-        match self.position.offset < before.0 {
-            true => write!(f, "{}~{before}~{rules_index}", self.position),
+        match self.position.offset < self.passing.before.0 {
+            true => write!(f, "{}{}", self.position, passing_suffix(self.passing)),
             false => write!(f, "{}", self.position),
         }
     }
@@ -49,8 +54,8 @@ impl std::fmt::Display for Bookmark {
 impl ReadFrom {
     /// The value of `option`.
     pub(crate) fn parse(option: &str, text: &str) -> Result<Self, Failure> {
-        if let Some(Bookmark { position, passing }) = Bookmark::parse(text) {
-            return Ok(Self::Passing(StartAt::Position(position), passing));
+        if let Some(from) = parse_with_passing(text) {
+            return Ok(from);
         }
         let found = text.parse().map(Self::At).or_else(|_| parse_time(text).map(Self::Time));
         found.map_err(|advice| {

@@ -383,7 +383,7 @@ pub enum Error {
     },
     /// Retention has deleted the events at this offset.
     #[error(
-        "offset {asked} is no longer kept; the oldest is {first_offset}: start there, or at the earliest"
+        "offset {asked} is no longer kept; start at the earliest to get all stored events, or at {first_offset}, from where none is missing"
     )]
     Trimmed {
         /// The requested offset.
@@ -396,7 +396,7 @@ pub enum Error {
     ChangesDeleted,
     /// Retention has deleted events that were written at the start time or later.
     #[error(
-        "retention has deleted events since {}; start at a later time, or at the earliest event, which has offset {first_offset}",
+        "retention has deleted events since {}; start at a later time, at the earliest to get all stored events, or at offset {first_offset}, from where none is missing",
         utc_text(*time)
     )]
     #[non_exhaustive]

@@ -38,7 +38,7 @@ impl Cluster {
     /// Lets a consumer continue somewhere else, and returns the offset. A program that uses it gets an error, and must open it again.
     /// The name can also be that of one partition, such as `mailer*7`.
     ///
-    /// [`Earliest`](StartAt::Earliest) is the first stored event of its topics. But if events are missing after its position, it
+    /// [`Earliest`](StartAt::Earliest) is the first stored event of its topics. But if events may be missing after its position, it
     /// repeats nothing, and continues with its next stored event. From an offset, it passes what retention has deleted by now.
     ///
     /// # Errors
@@ -107,14 +107,26 @@ impl Cluster {
         let mut stopped = Vec::new();
         if !stored.passing.is_none() {
             for name in names {
-                let position =
-                    admin.position_of(name)?.filter(|position| *position < stored.passing.before.0);
+                let position = find_stopped_position(admin, name, stored.passing.before)?;
                 stopped.extend(position.map(|position| (name.clone(), position)));
             }
         }
         let lowest = stopped.iter().map(|(_, position)| *position).min().unwrap_or(0);
         let lost = Vec::from_iter(stored.lost.iter().copied().filter(|lost| lost.next.0 > lowest));
-        let warnings = Vec::from_iter(explain_losses(&lost));
+        let mut warnings = Vec::from_iter(explain_losses(&lost));
+        if lowest > stored.first.0 {
+            warnings.push(format!(
+                "events may be missing at the consumer's position, so it continues with its next stored event. To repeat all \
+                 stored events instead, reset it to offset {}",
+                stored.first
+            ));
+        }
+        if stopped.is_empty() && stored.first.0 < self.first_offset()? {
+            warnings.push(format!(
+                "the consumer starts again at offset {} in the archive, so it repeats each stored event that it has handled",
+                stored.first
+            ));
+        }
         let start = Start { passing: stored.passing, warnings, ..Start::complete(stored.first.0) };
         let moves = stopped.into_iter().map(|(name, position)| (name, find_next_stored(&stored, position)));
         Ok(Reset { start, moves: Some(Vec::from_iter(moves)).filter(|moves| !moves.is_empty()) })
@@ -137,6 +149,13 @@ impl Cluster {
         let before = stored.lost.iter().map(|lost| lost.first).fold(stored.passing.before, Offset::min);
         Ok(Start { passing: Passing { before, ..stored.passing }, ..Start::complete(stored.first.0) })
     }
+}
+
+/// The position of this name, if it is before the end of the missing events, or if an earlier reset has moved it to that end.
+fn find_stopped_position(admin: &mut Admin, name: &str, end: Offset) -> Result<Option<u64>, Error> {
+    let Some(position) = admin.position_of(name)? else { return Ok(None) };
+    let is_stopped = position < end.0 || (position == end.0 && admin.find_passing(name, 0)?.before == end);
+    Ok(is_stopped.then_some(position))
 }
 
 /// Resets one name, and returns its position.

@@ -61,7 +61,7 @@ pub(super) fn explain_unfiltered(start: u64, first_stored: Offset) -> Option<Str
     (first_stored.0 < start).then(|| {
         format!(
             "a reader of all topics starts at offset {start}, but kept topics can have events from offset {first_stored} on; to get \
-             those, name the topics"
+             those, name the topics, without '*'"
         )
     })
 }

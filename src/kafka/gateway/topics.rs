@@ -252,10 +252,10 @@ pub fn list_offsets<'a>(
 /// The topic's first event that the leader has written at this time or later.
 fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Error> {
     let in_log = account.ends.offset_at(time_ms.saturating_mul(NS_PER_MS))?;
-    let watermarks = account.ends.watermarks();
-    let may_be_archived = watermarks.start(topic) < in_log && watermarks.is_kept(topic);
-    let last_offset = watermarks.last_offset(topic);
-    drop(watermarks);
+    let is_kept = account.ends.watermarks().is_kept(topic);
+    // The log's start is read after that offset, because it can move.
+    let may_be_archived = is_kept && in_log <= account.ends.offset_at(0)?;
+    let last_offset = account.ends.watermarks().last_offset(topic);
     if last_offset < in_log && !may_be_archived {
         return Ok(Found::default());
     }

@@ -334,6 +334,28 @@ fn erasure_names_its_readers_and_copies() {
     let erased = tercet(&cluster, &format!("{erase} --yes --json")).expect_code(0).json();
     assert_eq!([&erased["unread_by"], &erased["waiting_timers"]], [&json!(["ledger"]), &json!(["remind"])]);
     assert_eq!(erased["dead_letters"][0]["topic"], "payer.dead-letter");
+
+    assert!(nodes.timers().cancel("orders.new", "remind").unwrap());
+    let again = tercet(&cluster, &format!("{erase} --yes --json")).expect_code(0).json();
+    assert!(again["before_offset"].as_u64() > erased["before_offset"].as_u64(), "{again}");
+}
+
+#[test]
+fn retry_leaves_out_erased_letters() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    publish_orders(&cluster, &["ada", "bob", "cyd"]);
+    let mut payer = client(&cluster).consumer("payer", StartAt::Earliest, "orders.*").unwrap();
+    for _ in 0..3 {
+        payer.begin(LIMIT).unwrap().unwrap();
+        payer.fail(tercet::Reject::new("no money")).unwrap();
+    }
+    payer.flush().unwrap();
+    tercet(&cluster, "topic erase payer.dead-letter --key bob --yes").expect_code(0);
+    tercet(&cluster, "consumer retry payer").expect_code(0).expect_line("1 dead letter that is erased");
+    let retried = tercet(&cluster, "subscribe --topic orders.* --from 7 --until-end").expect_code(0);
+    assert_eq!(retried.text(), "order of ada\norder of cyd\n");
+    let shown = tercet(&cluster, "topic erase orders.new --offset 5").expect_code(2).stderr;
+    assert!(shown.contains("copies of this event, which stay until you erase them: offsets 11\n"), "{shown}");
 }
 
 #[test]
@@ -374,6 +396,10 @@ fn bad_requests_change_nothing() {
     tercet(&cluster, "topic keep a --for 1d").expect_code(0).expect_line("no effect yet");
     cluster.publish("1\n");
     tercet(&cluster, "topic keep t --for 1d").expect_code(0);
+    for change in ["--stop", "--for 1s"] {
+        let shown = || tercet(&cluster, &format!("topic keep t {change}")).expect_code(2).stderr;
+        wait_for("an event that is too old", || shown().contains("deletes 1 event of 't' (1)").then_some(()));
+    }
     assert!(tercet(&cluster, "topic list").text().contains("ever"), "the log keeps it for longer");
     for (pattern, meant) in
         [("t.>", "'t.*'"), ("t.#", "'t.*'"), ("a,b", "'a' and 'b'"), ("^t.*", "mean 't.*'")]

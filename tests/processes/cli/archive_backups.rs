@@ -225,6 +225,7 @@ fn ageing_and_wider_rules_keep_no_backup() {
     wait_for("ageing", || {
         (client.archive_state().ok()?.rules.keeps_topic_from("quotes").0 > quote).then_some(())
     });
+    update(&cluster, "").expect_line("erasing from the backup 1 event of 'orders.new', written");
     assert_eq!(update(&cluster, "").stderr, "");
     assert_eq!(export(&backup), ["ada"]);
 }

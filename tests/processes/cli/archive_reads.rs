@@ -89,6 +89,7 @@ fn pitfall_78_mixed_reader_gets_all_stored_events() {
 
     let stopped = format!("--consumer stopped {MIXED}");
     read(&cluster, &stopped).expect_code(1).expect_line("--to earliest");
+    assert!(reset(&cluster, "stopped", "earliest").stderr.contains("To repeat all stored events instead"));
     let positions =
         [0; 2].map(|_| reset(&cluster, "stopped", "earliest").expect_code(0).json()["position"].clone());
     assert_eq!(positions, [orders[0].0 + 1; 2], "the same command again repeats nothing either");
@@ -127,7 +128,9 @@ fn readers_continue_between_losses() {
     reset(&cluster, "mailer", &orders[1].0.to_string()).expect_code(1);
     reset(&cluster, "mailer", &orders[2].0.to_string()).expect_code(0);
     assert_eq!(list_orders(&read(&cluster, mailer).expect_code(1)), orders[2..3]);
-    reset(&cluster, "mailer", "earliest").expect_code(0);
+    for _ in 0..2 {
+        reset(&cluster, "mailer", "earliest").expect_code(0);
+    }
     assert_eq!(list_orders(&read(&cluster, mailer).expect_code(0)), orders[4..]);
 
     let erase = "topic erase orders.new --key first-key --json";
@@ -182,6 +185,10 @@ fn old_cluster_version_warns_of_skipped_events() {
     let orders = archive_orders(&cluster, &["ada"]);
     assert_eq!(list_orders(&read(&cluster, MIXED).expect_code(0)), orders);
     read(&cluster, &format!("--consumer new {MIXED}")).expect_code(0).expect_line("skips the stored events");
+    tercet(&cluster, "topic keep o* --forever").expect_code(0);
+    tercet(&cluster, "topic keep orders.* --stop").expect_code(2).expect_line("deletes up to 1 event");
+    let erased = tercet(&cluster, "topic erase orders.new --all --yes").expect_code(0);
+    assert!(erased.stderr.contains("a node of release 0.4 keeps erased events"), "{}", erased.stderr);
 }
 
 #[test]

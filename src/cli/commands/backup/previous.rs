@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::update::{delete_backup, lock, move_durably};
-use crate::archive::ARCHIVE_NAME;
+use crate::archive::{ARCHIVE_NAME, Sieve};
 use crate::base::ids::{GroupId, Offset};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output::print_stderr;
@@ -80,6 +80,34 @@ pub(super) fn is_needed(previous: &Path, dir: &Path) -> bool {
         Ok(removals) => !removals.shortened.is_empty() || removals.has_young_events,
         // If damage hides the answer, the previous backup stays. The warning then names the damage.
         Err(_) => true,
+    }
+}
+
+/// The kept events of the previous backup that later erasures remove.
+fn find_erased(previous: &Path, dir: &Path) -> Result<EventSummary, NodeFailure> {
+    let old = read_rules(previous)?;
+    let new = read_rules(dir)?;
+    let later = new.erasures.iter().filter(|erasure| erasure.since > old.index);
+    let mut erased = EventSummary::default();
+    if let Some(end) = later.map(|erasure| erasure.before).max() {
+        let sieve = Sieve::new(new);
+        visit_kept(&RealDisk, previous, &old, end, |kept| {
+            if sieve.is_erased(kept.offset, &kept.event) {
+                erased.add(kept);
+            }
+        })?;
+    }
+    Ok(erased)
+}
+
+/// Shows the erased events whose last copy goes with the previous backup.
+pub(super) fn show_erased(previous: &Path, dir: &Path) {
+    match find_erased(previous, dir) {
+        Ok(erased) if erased.is_empty() => {}
+        Ok(erased) => print_stderr(format_args!("erasing from the backup {erased}")),
+        Err(error) => {
+            print_stderr(format_args!("warning: cannot count the erased events of the old backup: {error}"))
+        }
     }
 }
 

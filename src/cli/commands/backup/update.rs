@@ -170,6 +170,8 @@ impl OldBackup {
             move_durably(&old_log, &log_of(&self.dir)).map_err(|error| self.explain(&error))?;
         } else if is_backup && previous::is_needed(&self.replaced_dir, &self.dir) {
             return previous::keep(&self.replaced_dir, &self.dir).map_err(|error| self.explain(&error));
+        } else if is_backup {
+            previous::show_erased(&self.replaced_dir, &self.dir);
         }
         delete_backup(&self.replaced_dir).map_err(|error| self.explain(&error))
     }

@@ -39,7 +39,7 @@ pub enum ConsumerCommand {
     Show(ConsumerOptions),
     /// Let a consumer continue somewhere else. A program that uses it gets an error, and must open it again
     #[command(
-        after_help = "`earliest` is the first stored event of the consumer's topics. But if events are missing after its position, it \
+        after_help = "`earliest` is the first stored event of the consumer's topics. But if events may be missing after its position, it \
 repeats nothing, and continues with its next stored event. To repeat events then, give an offset or a time."
     )]
     Reset(ConsumerResetOptions),

@@ -8,11 +8,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::archive::Erased;
 use crate::base::ids::Offset;
 use crate::base::units::{counted, utc_text};
+use crate::cli::health::counter;
+use crate::client::ArchiveState;
 use crate::entry::{
-    KEY_ATTRIBUTE, LATER_PREFIX, TIMERS_PRODUCER, consumer_of, delayed_attributes, partition_of,
-    split_partition, validate_topic,
+    DEAD_LETTER_ATTRIBUTE, HISTORY_SINCE, KEY_ATTRIBUTE, LATER_PREFIX, TIMERS_PRODUCER, consumer_of,
+    delayed_attributes, partition_of, split_partition, validate_topic,
 };
-use crate::{Cluster, Error, LogEnd, Read, ReadFrom, StartAt, StoredEvent, Until};
+use crate::metrics::names;
+use crate::{Cluster, Error, LogEnd, NodeStatus, Read, ReadFrom, StartAt, StoredEvent, Until};
 
 /// A line names this many things, and counts the others.
 const NAMES_MAX: usize = 10;
@@ -23,21 +26,29 @@ pub fn list_names(names: impl ExactSizeIterator<Item = String>) -> String {
     if others == 0 { listed } else { format!("{listed} and {others} more") }
 }
 
+/// Whether a member may still run release 0.4, or the cluster can't store all that later releases do.
+pub fn is_cluster_old(cluster: &Cluster, state: &ArchiveState) -> bool {
+    let is_new = |status: &NodeStatus| counter(status, names::CLUSTER_VERSION) >= HISTORY_SINCE.into();
+    let has_new_node =
+        || cluster.status().is_ok_and(|all| all.iter().any(|(_, status)| status.as_ref().is_ok_and(is_new)));
+    state.rules.history.is_none() && !has_new_node()
+}
+
 pub fn to_time(unix_ns: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_nanos(unix_ns)
 }
 
-/// Passes each stored event of a topic to `take`, up to the offset `until`.
-fn visit_stored(
+/// Passes each stored event of a filter to `take`, up to the offset `until`.
+pub fn visit_stored(
     cluster: &Cluster,
-    topic: &str,
+    filter: &str,
+    from: StartAt,
     until: Option<u64>,
     mut take: impl FnMut(&StoredEvent<'_>),
 ) -> Result<(), Error> {
     let until = Until { offset: until, time: None, log_end: LogEnd::OfLeader };
-    let mut subscriber = cluster
-        .open_read(&Read { until, ..Read::new(&[topic], ReadFrom::At(StartAt::Earliest)) })?
-        .subscriber;
+    let mut subscriber =
+        cluster.open_read(&Read { until, ..Read::new(&[filter], ReadFrom::At(from)) })?.subscriber;
     let mut position = subscriber.position();
     while !subscriber.has_ended() {
         if let Some(event) = subscriber.next(cluster.timeout)? {
@@ -111,7 +122,7 @@ impl Target<'_> {
             if let Erased::Offset(offset) = self.erased { Some(offset.0.saturating_add(1)) } else { None };
         // A delayed event that is named by its offset has the body and the timestamp of its row.
         let mut delayed = None;
-        visit_stored(cluster, self.topic, until, |event| {
+        visit_stored(cluster, self.topic, StartAt::Earliest, until, |event| {
             if event.offset < first.0
                 || !self.matches(event.attributes.get(KEY_ATTRIBUTE), Some(event.offset))
             {
@@ -130,7 +141,7 @@ impl Target<'_> {
         let Some(table) = self.timer_table().filter(|_| until.is_none() || delayed.is_some()) else {
             return Ok(());
         };
-        visit_stored(cluster, &table, until, |row| {
+        visit_stored(cluster, &table, StartAt::Earliest, until, |row| {
             let is_match = match &delayed {
                 Some((timestamp_unix_ns, body)) => {
                     row.timestamp_unix_ns == *timestamp_unix_ns && row.body == body
@@ -162,13 +173,8 @@ impl Target<'_> {
         let topics = cluster.topics("")?.into_iter().map(|topic| topic.name);
         for topic in topics.filter(|topic| topic.ends_with(".dead-letter")) {
             let mut offsets = Vec::new();
-            visit_stored(cluster, &topic, None, |letter| {
-                let attribute = |name| find_attribute(letter.attributes(), name);
-                let offset =
-                    attribute("tercet.offset").and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
-                if attribute("tercet.topic") == Some(self.topic.as_bytes())
-                    && self.matches(attribute(KEY_ATTRIBUTE), offset)
-                {
+            visit_stored(cluster, &topic, StartAt::Earliest, None, |letter| {
+                if self.is_in_letter(letter) {
                     offsets.push(letter.offset);
                 }
             })?;
@@ -178,16 +184,47 @@ impl Target<'_> {
         }
         Ok(found)
     }
+
+    /// The dead letter of a dead letter names several events, each by its topic and then its offset.
+    fn is_in_letter(&self, letter: &StoredEvent<'_>) -> bool {
+        let key = letter.attributes.get(KEY_ATTRIBUTE);
+        let names_topic =
+            |(name, value): &(&str, &[u8])| *name == "tercet.topic" && *value == self.topic.as_bytes();
+        letter.attributes().enumerate().filter(|(_, attribute)| names_topic(attribute)).any(|(at, _)| {
+            let digits = find_attribute(letter.attributes().skip(at), "tercet.offset");
+            self.matches(key, digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok()))
+        })
+    }
+
+    /// The offsets at which `consumer retry` has published the event again. Only an erasure by offset leaves such copies.
+    pub fn find_retried(&self, cluster: &Cluster) -> Result<Vec<u64>, Error> {
+        let Erased::Offset(offset) = self.erased else { return Ok(Vec::new()) };
+        // The dead letter that links them may be gone, so the copies are found by their key and body.
+        let to_content = |event: &StoredEvent<'_>| {
+            (event.attributes.get(KEY_ATTRIBUTE).map(<[u8]>::to_vec), event.body.to_vec())
+        };
+        let mut content = None;
+        let mut copies = Vec::new();
+        visit_stored(cluster, self.topic, StartAt::Earliest, None, |event| {
+            if event.offset == offset.0 {
+                content = Some(to_content(event));
+            } else if event.attributes.get(DEAD_LETTER_ATTRIBUTE).is_some()
+                && content == Some(to_content(event))
+            {
+                copies.push(event.offset);
+            }
+        })?;
+        Ok(copies)
+    }
 }
 
 impl Doomed {
-    pub const fn may_exist(&self) -> bool {
-        self.count > 0 || !self.timer_rows.is_empty() || self.unreadable.is_some()
+    pub const fn are_found(&self) -> bool {
+        self.count > 0 || !self.timer_rows.is_empty()
     }
 
     pub fn describe(&self, topic: &str) -> String {
-        let least = if self.unreadable.is_some() { "at least " } else { "" };
-        let mut text = format!("{least}{} of '{topic}'", counted(self.count, "event", "events"));
+        let mut text = format!("{} of '{topic}'", counted(self.count, "event", "events"));
         if self.count > 0 {
             let first = utc_text(to_time(self.first_unix_ns));
             text += &format!(", written from {first} to {}", utc_text(to_time(self.last_unix_ns)));
@@ -197,6 +234,9 @@ impl Doomed {
                 ", and {}",
                 counted(self.timer_rows.len() as u64, "row of a timer", "rows of timers")
             );
+        }
+        if let Some(error) = &self.unreadable {
+            text += &format!(", and any that can't be read now ({error})");
         }
         text
     }

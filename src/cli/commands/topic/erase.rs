@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::copies::{Doomed, Target, list_names};
+use super::copies::{Doomed, Target, is_cluster_old, list_names};
 use crate::archive::Erased;
 use crate::base::ids::Offset;
 use crate::base::units::{days_text, size_text};
@@ -60,6 +60,7 @@ struct Affected {
     unread_by: BTreeSet<String>,
     timers: Vec<String>,
     dead_letters: BTreeMap<String, Vec<u64>>,
+    retried: Vec<u64>,
 }
 
 /// Warns if a search has failed.
@@ -80,6 +81,7 @@ impl Affected {
             ),
             timers: unless_failed("waiting timers with such an event", target.find_timers(cluster)),
             dead_letters: unless_failed("dead letters with such an event", target.find_dead_letters(cluster)),
+            retried: unless_failed("retried copies of the event", target.find_retried(cluster)),
         }
     }
 
@@ -93,7 +95,7 @@ impl Affected {
         }
         if !self.timers.is_empty() {
             output::print_stderr(format_args!(
-                "warning: these timers wait with such an event, and stay until you use `tercet timer cancel`: {}",
+                "warning: these timers wait with such an event; use `tercet timer cancel`, and then erase again: {}",
                 list_names(self.timers.iter().map(quote))
             ));
         }
@@ -102,6 +104,12 @@ impl Affected {
                 "warning: {} has dead letters with such an event, which stay until you erase them there: offsets {}",
                 quote(topic),
                 list_names(offsets.iter().map(u64::to_string))
+            ));
+        }
+        if !self.retried.is_empty() {
+            output::print_stderr(format_args!(
+                "warning: `tercet consumer retry` has published copies of this event, which stay until you erase them: offsets {}",
+                list_names(self.retried.iter().map(u64::to_string))
             ));
         }
     }
@@ -141,11 +149,19 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
     let doomed = target.find_events(cluster, earlier.map_or(Offset::ZERO, |erasure| erasure.before))?;
     let affected = Affected::find(cluster, target, &doomed);
     affected.warn();
-    match (earlier, doomed.may_exist(), yes) {
+    if is_cluster_old(cluster, &state) {
+        output::print_stderr(
+            "warning: a node of release 0.4 keeps erased events in recycled files and in the rows of timers, and doesn't report \
+             that; upgrade all nodes to cluster version 9",
+        );
+    }
+    match (earlier, doomed.are_found() || doomed.unreadable.is_some(), yes) {
         (_, true, true) => {
             state = target.erase(cluster, &doomed)?;
             output::print_stderr(format_args!("erasing {}", doomed.describe(topic)));
         }
+        // Files can have later copies that no reader gets, such as a snapshot with a timer that is cancelled by now.
+        (Some(_), false, true) => state = target.erase(cluster, &doomed)?,
         (None, true, false) => {
             let events = doomed.describe(topic);
             return Err(Failure::usage(format!("this deletes {events}, for ever; to do that, add --yes")));
@@ -171,7 +187,7 @@ fn report(
     affected: &Affected,
 ) -> Result<(), Failure> {
     let topic = &options.topic;
-    let has_later_events = doomed.may_exist() && !options.yes;
+    let has_later_events = (doomed.are_found() || doomed.unreadable.is_some()) && !options.yes;
     let holders = find_holders(state, erasure);
     if options.cluster.json {
         let to_ms = |unix_ns: u64| (doomed.count > 0).then_some(unix_ns / 1_000_000);
@@ -190,6 +206,7 @@ fn report(
             "unread_by": affected.unread_by,
             "waiting_timers": affected.timers,
             "dead_letters": Vec::from_iter(letters),
+            "retried_offsets": affected.retried,
         }))?);
     }
     let mut line = match erasure {
@@ -207,7 +224,7 @@ fn report(
         }
     };
     if has_later_events {
-        line += &format!(". Later events stay; --yes would erase them too: {}", doomed.describe(topic));
+        line += &format!(". Later events stay; --yes would also erase {}", doomed.describe(topic));
     }
     Ok(output::print_stdout(format_args!("{line}\n"))?)
 }

@@ -99,7 +99,7 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
         output::print_stderr(format_args!("deleting {events}"));
     }
     let state = cluster.archive_state()?;
-    if let Some(warning) = find_warning(&state, pattern, age_ns) {
+    if let Some(warning) = find_warning(&state, pattern, age_ns, shortened.is_some()) {
         output::print_stderr(format_args!("warning: {warning}"));
     }
     let topics = (!options.stop).then(|| count_topics(counting, pattern)).flatten();
@@ -180,7 +180,7 @@ fn accept_loss(cluster: &Cluster) -> Result<(), Failure> {
 }
 
 /// Why events stay longer than this rule says.
-fn find_warning(state: &ArchiveState, pattern: &str, age_ns: u64) -> Option<String> {
+fn find_warning(state: &ArchiveState, pattern: &str, age_ns: u64, is_shortened: bool) -> Option<String> {
     let longest = state
         .rules
         .rules
@@ -202,7 +202,7 @@ fn find_warning(state: &ArchiveState, pattern: &str, age_ns: u64) -> Option<Stri
         }
         _ => return None,
     };
-    Some(if age_ns == 0 { reason } else { format!("this has no effect yet, because {reason}") })
+    Some(if is_shortened { reason } else { format!("this has no effect yet, because {reason}") })
 }
 
 fn list(cluster: &Cluster, is_json: bool) -> Result<(), Failure> {

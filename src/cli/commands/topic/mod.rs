@@ -30,7 +30,7 @@ The leader counts the events, or the node in --servers if there is only one."
     List(TopicListOptions),
     /// Keep topics longer than the log, or show these rules
     Keep(keep::KeepOptions),
-    /// Delete events of a kept topic before their time
+    /// Delete events of a topic before their time
     Erase(erase::EraseOptions),
 }
 

@@ -1,16 +1,16 @@
-//! The archived events that a change of the rules deletes or gives up.
+//! The stored events that a change of the rules deletes or gives up.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 
-use super::copies::{list_names, to_time};
+use super::copies::{is_cluster_old, list_names, to_time, visit_stored};
 use crate::base::ids::Offset;
 use crate::base::units::{counted, utc_text};
 use crate::client::ArchiveState;
-use crate::entry::{KeepRule, Span, TopicRow};
-use crate::{Cluster, Error, Read, ReadFrom, StartAt};
+use crate::entry::{ArchivedTopics, KeepRule, Span, TopicRow};
+use crate::{Cluster, Error, Read, ReadFrom, StartAt, TopicStatus};
 
 /// Events by their topics.
 #[derive(Default)]
@@ -18,6 +18,8 @@ pub struct Deleted {
     topics: BTreeMap<String, TopicRow>,
     /// When the oldest one was written, if that is known.
     first_unix_ns: Option<u64>,
+    /// Other rules may take some over.
+    may_be_fewer: bool,
 }
 
 /// The filter with the topics of a pattern. It can have more.
@@ -25,47 +27,80 @@ pub fn to_filter(pattern: &str) -> &str {
     if pattern.starts_with('*') { "" } else { pattern }
 }
 
+fn to_row(topic: &TopicStatus) -> TopicRow {
+    let last_written = topic.last_written.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    TopicRow {
+        events: topic.events,
+        first_offset: Offset(topic.first_offset),
+        last_offset: Offset(topic.last_offset),
+        last_written_unix_ns: last_written.as_nanos() as u64,
+    }
+}
+
+/// The stored events before `end`. The log's topic lists can't stop at an offset, so this reads that part of the log.
+fn count_before(
+    cluster: &Cluster,
+    filter: &str,
+    log_start: Offset,
+    end: Offset,
+) -> Result<ArchivedTopics, Error> {
+    let mut topics = cluster.count_archived(filter, end.min(log_start))?;
+    if end > log_start {
+        visit_stored(cluster, filter, StartAt::Offset(log_start.0), Some(end.0), |event| {
+            let offset = Offset(event.offset);
+            let row = TopicRow {
+                events: 1,
+                first_offset: offset,
+                last_offset: offset,
+                last_written_unix_ns: event.written_unix_ns,
+            };
+            topics.add(event.topic, row, 0);
+        })?;
+    }
+    Ok(topics)
+}
+
 impl Deleted {
-    /// The archived events that no rule keeps any more if `rule` gets this age.
+    /// The stored events that no rule keeps any more if `rule` gets this age. Those in the log go when it is trimmed.
     pub fn find(
         cluster: &Cluster,
         state: &ArchiveState,
         rule: &KeepRule,
         age_ns: u64,
     ) -> Result<Self, Error> {
+        // Before cluster version 9, a rule may not take over the events from before its own start.
+        let takes_over = !is_cluster_old(cluster, state);
+        let has_events =
+            |other: &&KeepRule| takes_over || other.keeping.first_offset <= rule.keeping.first_offset;
         let find_new_age_ns = |topic: &str| {
             let others =
                 state.rules.rules.iter().filter(|other| other.pattern != rule.pattern && !other.is_remnant());
             others
+                .filter(has_events)
                 .filter(|other| other.matches(topic))
                 .map(|other| other.keeping.age_ns)
                 .fold(age_ns, u64::max)
         };
         let filter = to_filter(&rule.pattern);
-        let archived = cluster.count_archived(filter, state.log_start)?.rows;
-        let mut by_age: BTreeMap<u64, Vec<(&str, TopicRow)>> = BTreeMap::new();
-        for (topic, (row, _)) in archived.iter().filter(|(topic, _)| rule.matches(topic)) {
-            by_age.entry(find_new_age_ns(topic)).or_default().push((topic, *row));
+        let mut by_age: BTreeMap<u64, BTreeMap<String, TopicRow>> = BTreeMap::new();
+        for topic in cluster.topics(filter)?.into_iter().filter(|topic| rule.matches(&topic.name)) {
+            let row = to_row(&topic);
+            by_age.entry(find_new_age_ns(&topic.name)).or_default().insert(topic.name, row);
         }
-        let mut deleted = Self::default();
+        let mut deleted = Self {
+            topics: by_age.remove(&0).unwrap_or_default(),
+            first_unix_ns: None,
+            may_be_fewer: !takes_over,
+        };
         for (age_ns, topics) in by_age.range(..rule.keeping.age_ns) {
             let (oldest, _) =
                 topics.iter().min_by_key(|(_, row)| row.first_offset).expect("each age has a topic");
             let Some(time) = SystemTime::now().checked_sub(Duration::from_nanos(*age_ns)) else { continue };
-            let end = match age_ns {
-                0 => state.log_start,
-                _ => Offset(
-                    cluster
-                        .open_read(&Read::new(&[oldest], ReadFrom::Time(time)))?
-                        .subscriber
-                        .position()
-                        .offset,
-                ),
-            };
-            let older = cluster.count_archived(filter, end.min(state.log_start))?.rows;
-            let rows =
-                topics.iter().filter_map(|(topic, _)| Some(((*topic).to_owned(), older.get(*topic)?.0)));
-            deleted.topics.extend(rows);
+            let end =
+                cluster.open_read(&Read::new(&[oldest], ReadFrom::Time(time)))?.subscriber.position().offset;
+            let older = count_before(cluster, filter, state.log_start, Offset(end))?.rows.into_iter();
+            let older = older.map(|(topic, (row, _))| (String::from(topic), row));
+            deleted.topics.extend(older.filter(|(topic, _)| topics.contains_key(topic)));
         }
         if let Some((oldest, _)) = deleted.topics.iter().min_by_key(|(_, row)| row.first_offset) {
             let mut reading = cluster.open_read(&Read::new(&[oldest], ReadFrom::At(StartAt::Earliest)))?;
@@ -97,7 +132,7 @@ impl Deleted {
     pub fn describe(&self) -> String {
         let rows = || self.topics.values();
         let Some(last_unix_ns) = rows().map(|row| row.last_written_unix_ns).max() else {
-            return "no archived event yet".to_owned();
+            return "no event yet".to_owned();
         };
         let events = counted(rows().map(|row| row.events).sum(), "event", "events");
         let topics =
@@ -105,7 +140,9 @@ impl Deleted {
         let from = self
             .first_unix_ns
             .map_or_else(String::new, |first| format!(" from {}", utc_text(to_time(first))));
-        format!("{events} of {}, written{from} until {}", list_names(topics), utc_text(to_time(last_unix_ns)))
+        let limit = if self.may_be_fewer { "up to " } else { "" };
+        let until = utc_text(to_time(last_unix_ns));
+        format!("{limit}{events} of {}, written{from} until {until}", list_names(topics))
     }
 
     pub fn to_json(&self) -> Value {

@@ -28,8 +28,50 @@ struct Found {
     bytes: usize,
 }
 
-/// Answers with the `count` newest matches in a range. It searches backwards in steps that double, for a limited time. The headers say
-/// where the search has ended, and where a search for newer events begins.
+/// Where a search ends, and what it passes on its way there.
+struct Oldest {
+    offset: u64,
+    passing: Passing,
+    /// It knows where the stored events begin.
+    is_known: bool,
+}
+
+impl Oldest {
+    /// Finds the first stored event from `from` on, and adds the warnings of that read.
+    fn find(
+        exchange: &mut Exchange,
+        cluster: &Cluster,
+        selection: &Selection,
+        from: ReadFrom,
+    ) -> Result<Self, WebError> {
+        let mut reading = selection.open(cluster, from, Until::default())?;
+        let passing = reading.subscriber.passing();
+        // Otherwise the answer would claim to be complete there.
+        reading.deleted_before = reading.deleted_before.or((!passing.is_none()).then_some(passing.before.0));
+        add_warnings(exchange, &reading);
+        Ok(Self { offset: reading.subscriber.position().offset, passing, is_known: true })
+    }
+}
+
+fn find_offset(
+    cluster: &Cluster,
+    selection: &Selection,
+    place: ReadFrom,
+    log_end: u64,
+) -> Result<u64, WebError> {
+    let offset = match place.check(cluster)? {
+        ReadFrom::Time(time) => selection.find_time(cluster, time)?,
+        ReadFrom::At(start) | ReadFrom::Passing(start, _) => match start {
+            StartAt::Earliest => 1,
+            StartAt::Latest => log_end,
+            StartAt::Offset(offset) | StartAt::Position(Position { offset, .. }) => offset,
+        },
+    };
+    Ok(offset.clamp(1, log_end))
+}
+
+/// Answers with the `count` newest stored matches in a range. It searches backwards in steps that double, for a limited time. The headers
+/// say where the search has ended, and where a search for newer events begins.
 pub fn search(
     exchange: &mut Exchange,
     cluster: &Cluster,
@@ -45,49 +87,50 @@ pub fn search(
     let until = Until { log_end: LogEnd::OfAnyNode, ..Until::default() };
     let log_end = cluster.find_read_end(&until, &mut warnings)?.committed_last().unwrap_or(0) + 1;
     warnings.iter().for_each(|warning| add_warning(exchange, warning));
-    let to_offset = |place: ReadFrom| {
-        let offset = match place.check(cluster)? {
-            ReadFrom::Time(time) => selection.find_time(cluster, time)?,
-            ReadFrom::At(start) | ReadFrom::Passing(start, _) => match start {
-                StartAt::Earliest => 1,
-                StartAt::Latest => log_end,
-                StartAt::Offset(offset) | StartAt::Position(Position { offset, .. }) => offset,
-            },
-        };
-        Ok::<_, WebError>(offset.clamp(1, log_end))
+    let earliest = ReadFrom::At(StartAt::Earliest);
+    let mut oldest = match from.unwrap_or(earliest) {
+        from @ ReadFrom::Time(_) => Oldest::find(exchange, cluster, selection, from)?,
+        from => Oldest {
+            offset: find_offset(cluster, selection, from, log_end)?,
+            passing: Passing::NONE,
+            is_known: false,
+        },
     };
-    // A search gets all stored events of its range, also from an offset.
-    let is_time = |from: &ReadFrom| matches!(from, ReadFrom::Time(_));
-    let oldest = selection.open(
-        cluster,
-        from.filter(is_time).unwrap_or(ReadFrom::At(StartAt::Earliest)),
-        Until::default(),
-    )?;
-    let passing = oldest.subscriber.passing();
-    let first_stored = oldest.subscriber.position().offset;
-    let first = from.filter(|from| !is_time(from)).map_or(Ok(1), to_offset)?.max(first_stored);
-    let end = before.map_or(Ok(log_end), to_offset)?;
-    let (mut searched_from, mut step, mut found) = (end, FIRST_STEP, Found::default());
+    let end = before.map_or(Ok(log_end), |before| find_offset(cluster, selection, before, log_end))?;
+    let mut searched_from = end;
+    let mut step = FIRST_STEP;
+    let mut found = Found::default();
     let started = Instant::now();
     let mut deadline = started + FIRST_STEP_TIMEOUT;
-    while searched_from > first && found.lines.len() < count && found.bytes < BYTES_MAX {
-        let start = searched_from.saturating_sub(step).max(first);
+    while searched_from > oldest.offset && found.lines.len() < count && found.bytes < BYTES_MAX {
+        let start = searched_from.saturating_sub(step).max(oldest.offset);
         let limits = (count - found.lines.len(), BYTES_MAX - found.bytes);
-        let Some((older, from)) =
-            search_step(cluster, selection, passing, start..searched_from, limits, deadline)?
-        else {
-            break;
-        };
+        let (older, from) =
+            match search_step(cluster, selection, oldest.passing, start..searched_from, limits, deadline) {
+                // Most searches end within the log, and needn't read the oldest events.
+                Err(Error::Trimmed { .. }) if !oldest.is_known => {
+                    let stored = Oldest::find(exchange, cluster, selection, earliest)?;
+                    oldest = Oldest { offset: oldest.offset.max(stored.offset), ..stored };
+                    continue;
+                }
+                // Retention has deleted more meanwhile.
+                Err(Error::Trimmed { first_offset, .. }) if first_offset > oldest.offset => {
+                    oldest.offset = first_offset;
+                    continue;
+                }
+                Ok(Some(searched)) => searched,
+                Ok(None) => break,
+                Err(error) => return Err(error.into()),
+            };
         found.bytes += older.bytes;
         older.lines.into_iter().rev().for_each(|line| found.lines.push_front(line));
-        (searched_from, step, deadline) = (from, 2 * step, started + SEARCH_TIME);
-        // There is nothing older, or the answer is full.
+        searched_from = from;
+        step *= 2;
+        deadline = started + SEARCH_TIME;
+        // The answer is full.
         if from > start {
             break;
         }
-    }
-    if oldest.deleted_before.is_some() || searched_from <= first_stored.max(passing.before.0) {
-        add_warnings(exchange, &oldest);
     }
     exchange.add_header("Tercet-Searched-From", &searched_from.to_string());
     exchange.add_header("Tercet-Next-Offset", &end.to_string());
@@ -105,20 +148,9 @@ fn search_step(
     limits: (usize, usize),
     deadline: Instant,
 ) -> Result<Option<(Found, u64)>, Error> {
-    let subscribe =
-        |offset| selection.subscribe(cluster, ReadFrom::Passing(StartAt::Offset(offset), passing));
-    let (mut found, mut from) = (Found::default(), range.start);
-    let mut subscriber = match subscribe(from) {
-        // Retention has deleted the first events of the range, or all.
-        Err(Error::Trimmed { first_offset, .. }) if first_offset >= range.end => {
-            return Ok(Some((found, range.end)));
-        }
-        Err(Error::Trimmed { first_offset, .. }) => {
-            from = first_offset;
-            subscribe(first_offset)?
-        }
-        opened => opened?,
-    };
+    let mut found = Found::default();
+    let mut from = range.start;
+    let mut subscriber = selection.subscribe(cluster, ReadFrom::Passing(StartAt::Offset(from), passing))?;
     subscriber.end_before(range.end);
     while !subscriber.has_ended() {
         if Instant::now() >= deadline {

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use super::error::WebError;
 use super::parameters::Parameters;
+use crate::cli::events::place::passing_suffix;
 use crate::cli::events::print::Printer;
 use crate::cli::events::rows::write_change;
 use crate::http::Exchange;
@@ -18,6 +19,10 @@ pub fn add_warning(exchange: &mut Exchange, warning: &str) {
 pub fn add_warnings(exchange: &mut Exchange, reading: &Reading) {
     if let Some(offset) = reading.deleted_before {
         exchange.add_header("Tercet-Deleted-Before", &offset.to_string());
+    }
+    let passing = reading.subscriber.passing();
+    if !passing.is_none() {
+        exchange.add_header("Tercet-From-Suffix", &passing_suffix(passing));
     }
     reading.warnings.iter().for_each(|warning| add_warning(exchange, warning));
 }

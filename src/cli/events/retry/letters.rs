@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::{attribute, read};
+use crate::archive::Erased;
+use crate::base::ids::Offset;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure};
-use crate::entry::{DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, validate_topic};
-use crate::{Cluster, ErrorKind, Event, Publisher, StartAt, StoredEvent};
+use crate::entry::{DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, validate_topic};
+use crate::{Cluster, Error, ErrorKind, Event, Publisher, StartAt, StoredEvent};
 
 /// The topic where the event of a dead letter was.
 const TOPIC: &str = "tercet.topic";
@@ -29,6 +31,8 @@ pub(super) struct Letter {
     pub topic: String,
     /// This command has put the letter back into its topic, after a consumer of the letters had given it up.
     pub is_copy: bool,
+    /// Only the log still has it, until that is trimmed.
+    pub is_erased: bool,
 }
 
 #[derive(Default)]
@@ -42,6 +46,8 @@ pub(super) struct Letters {
     pub(super) invalid: BTreeSet<u64>,
     /// The offset of the only letter that the user wants.
     pub(super) single: Option<u64>,
+    /// For the selector of each erasure: the offset before which it applies.
+    pub(super) erasures: BTreeMap<[u8; 16], u64>,
 }
 
 impl Letters {
@@ -49,6 +55,11 @@ impl Letters {
     pub(super) fn find(cluster: &Cluster, name: &str, single: Option<u64>) -> Result<Self, Failure> {
         let mut letters = Self { topic: format!("{name}.dead-letter"), single, ..Self::default() };
         let last = cluster.last_offset()?.unwrap_or(0);
+        let erasures = match cluster.archive_state() {
+            Err(Error::NeedsUpgrade { .. }) => Vec::new(),
+            state => state?.rules.erasures,
+        };
+        letters.erasures = erasures.iter().map(|erasure| (erasure.selector, erasure.before.0)).collect();
         let subscriber = cluster.subscribe(StartAt::Earliest, &letters.topic)?;
         letters.offsets = subscriber.position().offset..last + 1;
         read(subscriber, last, |letter| letters.add(&letter))?;
@@ -86,9 +97,31 @@ impl Letters {
         // A letter that doesn't name its event stands for itself.
         let event = attribute(letter, OFFSET).and_then(|text| text.parse().ok()).unwrap_or(u64::MAX - offset);
         let is_copy = letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE);
+        let is_erased = self.is_erased(letter);
+        let topic = topic.to_owned();
         self.by_offset
-            .insert(offset, Letter { offset, index: letter.index, event, topic: topic.to_owned(), is_copy });
+            .insert(offset, Letter { offset, index: letter.index, event, topic, is_copy, is_erased });
         Ok(())
+    }
+
+    fn is_erased(&self, letter: &StoredEvent<'_>) -> bool {
+        let key = letter.attributes.get(KEY_ATTRIBUTE).map(Erased::Key);
+        let mut selections = key.into_iter().chain([Erased::All, Erased::Offset(Offset(letter.offset))]);
+        let applies = |erased: Erased<'_>| {
+            let (_, selector) = erased.hash(&self.topic);
+            self.erasures.get(&selector).is_some_and(|before| letter.offset < *before)
+        };
+        !self.erasures.is_empty() && selections.any(applies)
+    }
+
+    pub(super) fn describe_erased(&self) -> Option<String> {
+        let count = self.all().filter(|letter| letter.is_erased).count() as u64;
+        (count > 0).then(|| {
+            format!(
+                "left out {}",
+                counted(count, "dead letter that is erased", "dead letters that are erased")
+            )
+        })
     }
 
     pub(super) fn topic(&self) -> &str {
@@ -120,7 +153,7 @@ impl Letters {
     pub(super) fn choose(&self) -> Vec<&Letter> {
         let wanted = self.single.map(|offset| self.find_events(offset..offset.saturating_add(1)));
         let mut by_event = BTreeMap::new();
-        for letter in self.all() {
+        for letter in self.all().filter(|letter| !letter.is_erased) {
             let is_wanted = wanted.as_ref().is_none_or(|events| events.contains(&letter.event));
             if is_wanted && !(letter.is_copy && by_event.contains_key(&letter.event)) {
                 by_event.insert(letter.event, letter);

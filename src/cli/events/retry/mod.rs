@@ -70,6 +70,7 @@ pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retri
     let mut retried = if is_empty { Retried::default() } else { publish(cluster, name, &mut letters)? };
     // They stay in the log, so they must not make each later command fail.
     retried.warnings.extend(letters.describe_invalid());
+    retried.warnings.extend(letters.describe_erased());
     Ok(retried)
 }
 

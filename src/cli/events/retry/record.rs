@@ -336,8 +336,14 @@ mod tests {
 
     /// The published letters and the end of the doubt. `found` has the sequence and the letter of each copy that is left.
     fn resume(facts: &[Fact], stored: &[u64], next_sequence: u64, found: &[(u64, u64)]) -> (Vec<u64>, u64) {
-        let letter =
-            |offset| Letter { offset, index: offset, event: offset, topic: String::new(), is_copy: false };
+        let letter = |offset| Letter {
+            offset,
+            index: offset,
+            event: offset,
+            topic: String::new(),
+            is_copy: false,
+            is_erased: false,
+        };
         let by_offset = stored.iter().map(|offset| (*offset, letter(*offset))).collect();
         let copy = |&(sequence, letter): &(u64, u64)| (sequence, FoundCopy { offset: 50 + sequence, letter });
         let copies = Copies {

@@ -48,6 +48,9 @@ fn mixed_read_is_continued_in_the_archive() {
     for more in ["", "&last=5"] {
         assert_eq!(web.bodies(&format!("{path}{more}")), ["order of ada", "order of bob"]);
     }
+    assert!(header(&web, &format!("{path}&last=5"), "Tercet-Deleted-Before").is_some());
+    let suffix = header(&web, &format!("{path}&count=1"), "Tercet-From-Suffix").expect("a suffix");
+    assert_eq!(web.bodies(&format!("{path}&from=2{suffix}")), ["order of bob"]);
     let read_one = |id: &str| {
         let headers = [("Accept", "text/event-stream"), ("Last-Event-ID", id)];
         let mut response = web.send("GET", &format!("{path}&count=1"), &headers, b"");

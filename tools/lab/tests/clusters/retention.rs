@@ -78,7 +78,7 @@ fn retention_moves_the_log_start() {
         let subscribe =
             |from: &str| run(&["subscribe", "--servers", &server, "--from", from, "--until-end", "--json"]);
         let refused = subscribe("1").expect_code(1);
-        assert!(refused.stderr.contains(&format!("the oldest is {first}")), "{}", refused.stderr);
+        assert!(refused.stderr.contains(&format!("or at {first}, ")), "{}", refused.stderr);
         subscribe(&(first - 1).to_string()).expect_code(1);
         for from in ["earliest", &first.to_string()] {
             let got = subscribe(from).expect_code(0).json_lines();
@@ -163,7 +163,7 @@ fn follower_behind_log_start_gets_checkpoint() {
         let server = cluster.server(position);
         let read = run(&["subscribe", "--servers", &server, "--until-end", "--json"]);
         // A late trim can delete the first events while they are read.
-        (!read.stderr.contains("; the oldest is ")).then(|| read.expect_code(0).stdout)
+        (!read.stderr.contains(" is no longer kept; ")).then(|| read.expect_code(0).stdout)
     };
     wait_for("the follower has the leader's events", || {
         let (got, leader) = (read(away)?, cluster.leader());
