@@ -118,6 +118,32 @@ static std::uint64_t put(const std::string &key, const std::string &value, const
   return table->put_if(key, value, std::stoull(condition));
 }
 
+/// The field begins with '@'.
+static std::chrono::system_clock::time_point parse_time(const std::string &field) {
+  const std::chrono::nanoseconds since_1970(std::stoll(field.substr(1)));
+  return std::chrono::system_clock::time_point(since_1970);
+}
+
+static void close_reader() {
+  subscriber.reset();
+  consumer.reset();
+}
+
+static void open_reader(const std::string &name, std::string start, const std::string &end,
+                        const fields &filters) {
+  close_reader();
+  if (start[0] == '@') start = std::to_string(cluster->offset_since_in(filters, parse_time(start)));
+  if (!name.empty()) {
+    consumer = cluster->consumer_of(name, start, filters);
+    return;
+  }
+  subscriber = cluster->subscribe_to(start, filters);
+  if (end[0] == '@')
+    subscriber->end_before_time(parse_time(end));
+  else
+    subscriber->end_before(end == "end" ? cluster->last_offset().value_or(0) + 1 : std::stoull(end));
+}
+
 using command = std::function<std::string(const fields &)>;
 
 /// A command whose answer has no fields.
@@ -170,6 +196,8 @@ static const std::map<std::string, command> commands{
        subscriber.reset();
        subscriber = cluster->subscribe(f.at(1), f.at(2));
      })},
+    {"reader", plain([](auto &f) { open_reader(f.at(1), f.at(2), f.at(3), {f.begin() + 4, f.end()}); })},
+    {"close_reader", plain([](auto &) { close_reader(); })},
     {"next",
      [](auto &f) {
        auto event = with_timeout(f.at(1), *subscriber, &tercet::subscriber::next, &tercet::subscriber::next_for);

@@ -4,6 +4,7 @@ import math
 import os
 import sys
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TypeVar
 from urllib.parse import quote, unquote_to_bytes
@@ -32,6 +33,17 @@ def with_event(call: Callable[..., Result], fields: tuple[bytes, ...]) -> Result
     attributes = [(name.decode(), value) for name, value in zip(rest[::2], rest[1::2], strict=True)]
     timestamp_ns = int(timestamp) or None
     return call(topic.decode(), body, attributes=attributes, priority=int(priority), timestamp_ns=timestamp_ns)
+
+
+def parse_place(field: bytes) -> int | datetime:
+    """An offset, or a time."""
+    if field.isdigit():
+        return int(field)
+    return datetime.fromtimestamp(0, UTC) + timedelta(microseconds=int(field[1:]) // 1000)
+
+
+def parse_start(field: bytes) -> str | int | datetime:
+    return field.decode() if field.isalpha() else parse_place(field)
 
 
 def show(event: tercet.Event | None) -> str:
@@ -132,6 +144,26 @@ class Driver:
     def do_subscriber(self, start: bytes, filter: bytes) -> None:
         self.drop("subscriber")
         self.subscriber = self.cluster.subscribe(filter.decode(), start=start.decode())
+
+    def do_reader(self, name: bytes, start: bytes, end: bytes, *filters: bytes) -> str:
+        self.do_close_reader()
+        topics = [part.decode() for part in filters]
+        is_strict = start.startswith(b"@")
+        if name:
+            self.consumer = self.cluster.consumer(name.decode(), topics, start=parse_start(start), strict=is_strict)
+            return "ok"
+        until = None if end == b"end" else parse_place(end)
+        self.subscriber = self.cluster.subscribe(
+            topics, start=parse_start(start), strict=is_strict, until=until, until_end=until is None
+        )
+        return f"ok {self.subscriber.is_start_deleted:d}"
+
+    def do_close_reader(self) -> None:
+        for client in ["subscriber", "outputs", "consumer"]:
+            self.drop(client)
+
+    def do_reset(self, name: bytes, to: bytes) -> None:
+        self.cluster.reset_consumer(name.decode(), parse_start(to))
 
     def do_next(self, timeout: bytes) -> str:
         return show(self.subscriber.next(float(timeout) / 1000))

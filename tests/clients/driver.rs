@@ -77,7 +77,11 @@ pub fn event(topic: &str, body: &str) -> Vec<Vec<u8>> {
 impl Driver {
     /// Starts a driver, and waits until it is ready.
     pub fn start(start: Start) -> Self {
-        let mut command = start();
+        Self::spawn(&mut start())
+    }
+
+    /// The same for a command that the caller has changed.
+    pub fn spawn(command: &mut Command) -> Self {
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the driver starts");
         let stdout = BufReader::new(child.stdout.take().expect("a pipe"));

@@ -39,6 +39,9 @@
 //! | `reject REASON` | `ok` | |
 //! | `run TOPIC LAST` | `ok` | see below |
 //! | `flush_consumer` | `ok` | |
+//! | `reader NAME START END FILTER…` | `ok` | opens a consumer, or with an empty name a subscriber; see below |
+//! | `close_reader` | `ok` | drops the subscriber and the consumer |
+//! | `reset NAME START` | `ok` | only in Python |
 //! | `table NAME` | `ok` | |
 //! | `tables` | `ok NAME ROWS BYTES …` | |
 //! | `get KEY OFFSET` | `ok KEY VALUE OFFSET` or `none` | the offset 0: none |
@@ -56,6 +59,10 @@
 //!
 //! `EVENT…` stands for the fields `TOPIC BODY PRIORITY TIMESTAMP`, and then a name and a value for each attribute. The timestamp 0 means
 //! now. `event …` has the fields `OFFSET SEQUENCE TIMESTAMP PRIORITY TOPIC PRODUCER BODY`, and then the attributes.
+//!
+//! The start of `reader` can also be `@` and a Unix time in nanoseconds, which is strict. Python also takes `~` and a time, which is not,
+//! and its subscriber answers `ok IS_START_DELETED`. The end is `end` for that of the log, an offset, or `@` and a time. For a consumer,
+//! it is empty.
 //!
 //! `run` calls the consumer's function of this name. Its handler publishes each event again, to `TOPIC` and with nothing but the body.
 //! If the body begins with `bad`, it then fails with the error `bad event`, as usual in the language. With the body `LAST`, it calls the
@@ -83,6 +90,7 @@ mod needs;
 mod polling;
 mod python;
 mod python_programs;
+mod reads;
 mod rust;
 mod services;
 mod time;
@@ -102,7 +110,8 @@ fn driver_in_rust() {
 
 fn start_rust() -> Command {
     let mut program = Command::new(std::env::current_exe().expect("this program"));
-    program.args(["--exact", "driver_in_rust", "--nocapture"]).env(DRIVES, "1");
+    // With more threads, the test runner writes a line to stdout after a minute.
+    program.args(["--exact", "driver_in_rust", "--nocapture", "--test-threads=1"]).env(DRIVES, "1");
     program
 }
 

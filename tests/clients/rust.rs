@@ -3,7 +3,7 @@
 use std::error::Error as StdError;
 use std::ffi::c_int;
 use std::io::{BufRead, Write};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tercet::{
     Change, Cluster, Consumer, Error, Event, Outputs, Publisher, Reject, Row, StartAt, StoredEvent,
@@ -59,6 +59,11 @@ fn number(field: &[u8]) -> u64 {
 
 fn text(field: &[u8]) -> &str {
     part(std::str::from_utf8(field).ok())
+}
+
+/// `None`: the field is no time.
+fn time(field: &[u8]) -> Option<SystemTime> {
+    field.strip_prefix(b"@").map(|unix_ns| UNIX_EPOCH + Duration::from_nanos(number(unix_ns)))
 }
 
 fn show(event: &StoredEvent<'_>) -> String {
@@ -138,6 +143,10 @@ impl Clients {
                 let cluster = part(self.cluster.as_ref());
                 self.subscriber = Some(cluster.subscribe(text(start).parse()?, text(filter))?);
             }
+            ("reader", [name, start, end, filters @ ..]) => {
+                self.open_reader(text(name), start, end, filters)?
+            }
+            ("close_reader", []) => self.close_reader(),
             ("next", [time]) => {
                 let event = part(self.subscriber.as_mut()).next(timeout(time))?;
                 return Ok(event.as_ref().map_or_else(|| "none".to_owned(), show));
@@ -154,6 +163,33 @@ impl Clients {
             }
         }
         Ok("ok".to_owned())
+    }
+
+    fn open_reader(&mut self, name: &str, start: &[u8], end: &[u8], filters: &[&[u8]]) -> Result<(), Error> {
+        self.close_reader();
+        let cluster = part(self.cluster.as_ref());
+        let filters = Vec::from_iter(filters.iter().map(|filter| text(filter)));
+        let start = match time(start) {
+            Some(time) => StartAt::Offset(cluster.offset_since_in(&filters, time)?),
+            None => text(start).parse()?,
+        };
+        if !name.is_empty() {
+            self.consumer = Some(cluster.consumer_of(name, start, &filters)?);
+            return Ok(());
+        }
+        let subscriber = self.subscriber.insert(cluster.subscribe_to(start, &filters)?);
+        match time(end) {
+            Some(time) => subscriber.end_before_time(time),
+            None if end == b"end" => subscriber.end_before(cluster.last_offset()?.unwrap_or(0) + 1),
+            None => subscriber.end_before(number(end)),
+        }
+        Ok(())
+    }
+
+    fn close_reader(&mut self) {
+        self.subscriber = None;
+        self.outputs = None;
+        self.consumer = None;
     }
 
     /// `None`: it is another command.
