@@ -13,8 +13,8 @@
 use super::catalog::File;
 use super::file::FileName;
 use super::sieve::Removal;
-use super::work::{FILES_MAX, Stop, Syncing};
-use super::{Archive, ArchiveError, Step};
+use super::step::{FILES_MAX, Step, Stop, Syncing};
+use super::{Archive, ArchiveError};
 use crate::base::ids::LogIndex;
 use crate::entry::{ERASURES_MAX, Span};
 use crate::log::Disk;

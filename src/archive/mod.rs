@@ -14,6 +14,7 @@ mod file;
 mod read;
 mod runs;
 mod sieve;
+mod step;
 #[cfg(test)]
 mod tests;
 mod times;
@@ -32,9 +33,9 @@ pub use self::read::ArchiveError;
 use self::read::Opened;
 pub use self::runs::{Archived, RunWriter, visit_runs};
 pub use self::sieve::{Erased, Sieve};
+pub use self::step::{LogSource, Step};
 use self::times::Moment;
 use self::work::Work;
-pub use self::work::{LogSource, Step};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchiveRules, NEVER, Span};
 use crate::log::{Disk, DiskError, DiskErrorKind, LogReader, ReadError, ReplacedLog};

@@ -8,56 +8,13 @@ use std::sync::Arc;
 use super::catalog::{File, Part, Proof};
 use super::clean::Scan;
 use super::file::{DRAFT_NAME, FileName};
+use super::step::{FILES_MAX, LogSource, Step, Stop, Syncing};
 use super::write::{Draft, Source};
 use super::{Archive, ArchiveError};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchivedTopics, Entry, NEVER, Span};
 use crate::log::{Disk, DiskError, DiskErrorKind, LogReader, ReadError, SyncTask};
 use crate::protocol::archive::PieceRequest;
-
-/// Files that are deleted, renamed or checked in one step.
-pub(super) const FILES_MAX: usize = 64;
-
-/// The log from which a node archives.
-pub struct LogSource<'a, F> {
-    pub reader: &'a mut LogReader<F>,
-    /// The entries up to this one are committed, and flushed on this node.
-    pub committed: LogIndex,
-    /// The first event that retention keeps.
-    pub start: Offset,
-}
-
-/// What a step has done, or needs.
-#[derive(Debug)]
-pub enum Step {
-    Worked,
-    /// It has worked, and further segments wait. So the next step should follow at once.
-    Behind,
-    /// A new file, or the deletion of some, is durable.
-    Stored,
-    /// Somebody must run this sync.
-    Sync(Arc<SyncTask>),
-    /// It waits for that sync.
-    Syncing,
-    /// It needs this piece from a peer.
-    Wants(PieceRequest),
-    /// A segment has ended, but is not committed yet.
-    Waiting,
-    /// Nothing is to do until the files, the rules or the log change.
-    Idle,
-    /// It has found damage, which it repairs in later steps.
-    Damaged(String),
-    /// The step can be repeated later.
-    Failed(DiskError),
-}
-
-/// What the sync in progress makes durable.
-pub(super) enum Syncing {
-    Draft(FileName),
-    Name(FileName),
-    /// Files were deleted or renamed. Until that is durable, the archive is clean only up to this index.
-    Directory(LogIndex),
-}
 
 pub(super) struct Work<F> {
     pub draft: Option<Draft<F>>,
@@ -131,31 +88,6 @@ struct Unarchived {
     span: Span,
     /// An entry at or after the last one.
     last_index: LogIndex,
-}
-
-/// Why a step has ended early.
-pub(super) enum Stop {
-    Disk(DiskError),
-    Log(ReadError),
-    Archive(ArchiveError),
-}
-
-impl From<DiskError> for Stop {
-    fn from(error: DiskError) -> Self {
-        Self::Disk(error)
-    }
-}
-
-impl From<ReadError> for Stop {
-    fn from(error: ReadError) -> Self {
-        Self::Log(error)
-    }
-}
-
-impl From<ArchiveError> for Stop {
-    fn from(error: ArchiveError) -> Self {
-        Self::Archive(error)
-    }
 }
 
 impl<D: Disk> Archive<D> {

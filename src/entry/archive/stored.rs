@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn reader_passes_only_what_was_missing_at_its_start() {
+    fn pitfall_78_reader_passes_only_what_was_missing_at_its_start() {
         const FILTER: &str = "fills orders.new prices";
         let passing = with_history().find_stored(FILTER, Offset::ZERO, LOG_START).passing;
         let end = |rules: &ArchiveRules, offset| rules.find_passable(FILTER, Offset(offset), passing).next.0;

@@ -265,7 +265,7 @@ fn shorter_rule_deletes_old_events() {
 }
 
 #[test]
-fn pitfall_79_wider_rule_takes_over_the_archive() {
+fn wider_rule_takes_over_the_archive() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders.new --forever").expect_code(0);
     let orders = archive_orders(&cluster, &["old-key"]);

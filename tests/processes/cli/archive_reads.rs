@@ -63,7 +63,7 @@ fn old_time_window_has_its_end() {
 }
 
 #[test]
-fn pitfall_78_mixed_reader_gets_all_stored_events() {
+fn mixed_reader_gets_all_stored_events() {
     let cluster = start_keeping();
     let mut orders = publish_orders(&cluster, &["ada"]);
     tercet(&cluster, &format!("subscribe --consumer stopped {MIXED} --count 1")).expect_code(0);

@@ -289,7 +289,7 @@ mod tests {
 
         /// Here an age is a number of offsets.
         #[test]
-        fn event_stays_while_any_rule_covers_it(
+        fn pitfall_79_event_stays_while_any_rule_covers_it(
             changes in prop::collection::vec(
                 (prop::sample::select(&PATTERNS[..]), prop::sample::select(&[0, 0, 25, 60, FOREVER_NS][..])),
                 1..16,

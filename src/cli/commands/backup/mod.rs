@@ -1,6 +1,7 @@
 //! `tercet backup` and `tercet restore`.
 
 mod archive;
+mod files;
 mod previous;
 mod update;
 

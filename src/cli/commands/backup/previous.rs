@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::update::{delete_backup, lock, move_durably};
+use super::files::{delete_backup, lock, move_durably};
 use crate::archive::{ARCHIVE_NAME, Sieve};
 use crate::base::ids::{GroupId, Offset};
 use crate::cli::terminal::exit::{FAILED, Failure};

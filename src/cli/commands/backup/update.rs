@@ -9,16 +9,17 @@
 //!
 //! Commands that read a backup use [`find_backup`](crate::node::find_backup).
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::files::{copy_durably, delete_backup, lock, move_durably, sync_dir};
 use super::previous;
 use crate::archive::{ARCHIVE_NAME, FileHeader};
 use crate::base::ids::{ClusterId, GroupId, LogIndex};
 use crate::cli::terminal::exit::{FAILED, Failure};
-use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, LOCK_NAME, group_dir};
-use crate::log::{Disk, DiskErrorKind, Identity, Lock, RealDisk};
+use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, group_dir};
+use crate::log::{Disk, Identity, Lock, RealDisk};
 use crate::node::{NO_NODE, REPLACED_NAME};
 
 const NEW_NAME: &str = "update";
@@ -34,43 +35,6 @@ pub(super) struct OldBackup {
 
 fn log_of(dir: &Path) -> PathBuf {
     group_dir(dir, GroupId(0))
-}
-
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
-}
-
-/// Renames a file or a directory, and makes that durable.
-pub(super) fn move_durably(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-    [to, from].into_iter().filter_map(Path::parent).try_for_each(sync_dir)
-}
-
-fn copy_durably(from: &Path, to: &Path) -> io::Result<()> {
-    // `fs::copy` also sets the permissions, which SMB can refuse.
-    let mut copy = File::create(to)?;
-    io::copy(&mut File::open(from)?, &mut copy)?;
-    copy.sync_all()
-}
-
-/// Locks a backup against other commands.
-pub(super) fn lock(dir: &Path) -> Result<Lock, Failure> {
-    RealDisk.lock(&dir.join(LOCK_NAME), true).map_err(|error| match error.kind() {
-        DiskErrorKind::Locked => Failure::usage(format!(
-            "{} is in use by another backup or a restore; wait until that has ended",
-            dir.display()
-        )),
-        _ => Failure::usage(error),
-    })
-}
-
-/// Deletes a backup. Its identity goes first, so that no command uses the rest after a kill.
-pub(super) fn delete_backup(dir: &Path) -> io::Result<()> {
-    match fs::remove_file(dir.join(IDENTITY_NAME)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => sync_dir(dir)?,
-    }
-    fs::remove_dir_all(dir)
 }
 
 impl OldBackup {

@@ -1,0 +1,78 @@
+//! What a step of the archive's work gets, and how it ends.
+
+use std::sync::Arc;
+
+use super::ArchiveError;
+use super::file::FileName;
+use crate::base::ids::{LogIndex, Offset};
+use crate::log::{DiskError, LogReader, ReadError, SyncTask};
+use crate::protocol::archive::PieceRequest;
+
+/// Files that are deleted, renamed or checked in one step.
+pub(super) const FILES_MAX: usize = 64;
+
+/// The log from which a node archives.
+pub struct LogSource<'a, F> {
+    pub reader: &'a mut LogReader<F>,
+    /// The entries up to this one are committed, and flushed on this node.
+    pub committed: LogIndex,
+    /// The first event that retention keeps.
+    pub start: Offset,
+}
+
+/// What a step has done, or needs.
+#[derive(Debug)]
+pub enum Step {
+    Worked,
+    /// It has worked, and further segments wait. So the next step should follow at once.
+    Behind,
+    /// A new file, or the deletion of some, is durable.
+    Stored,
+    /// Somebody must run this sync.
+    Sync(Arc<SyncTask>),
+    /// It waits for that sync.
+    Syncing,
+    /// It needs this piece from a peer.
+    Wants(PieceRequest),
+    /// A segment has ended, but is not committed yet.
+    Waiting,
+    /// Nothing is to do until the files, the rules or the log change.
+    Idle,
+    /// It has found damage, which it repairs in later steps.
+    Damaged(String),
+    /// The step can be repeated later.
+    Failed(DiskError),
+}
+
+/// What the sync in progress makes durable.
+pub(super) enum Syncing {
+    Draft(FileName),
+    Name(FileName),
+    /// Files were deleted or renamed. Until that is durable, the archive is clean only up to this index.
+    Directory(LogIndex),
+}
+
+/// Why a step has ended early.
+pub(super) enum Stop {
+    Disk(DiskError),
+    Log(ReadError),
+    Archive(ArchiveError),
+}
+
+impl From<DiskError> for Stop {
+    fn from(error: DiskError) -> Self {
+        Self::Disk(error)
+    }
+}
+
+impl From<ReadError> for Stop {
+    fn from(error: ReadError) -> Self {
+        Self::Log(error)
+    }
+}
+
+impl From<ArchiveError> for Stop {
+    fn from(error: ArchiveError) -> Self {
+        Self::Archive(error)
+    }
+}

@@ -1,0 +1,46 @@
+//! Durable changes to the files of a backup.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use crate::cli::terminal::exit::Failure;
+use crate::log::layout::{IDENTITY_NAME, LOCK_NAME};
+use crate::log::{Disk, DiskErrorKind, Lock, RealDisk};
+
+pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// Renames a file or a directory, and makes that durable.
+pub(super) fn move_durably(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    [to, from].into_iter().filter_map(Path::parent).try_for_each(sync_dir)
+}
+
+pub(super) fn copy_durably(from: &Path, to: &Path) -> io::Result<()> {
+    // `fs::copy` also sets the permissions, which SMB can refuse.
+    let mut copy = File::create(to)?;
+    io::copy(&mut File::open(from)?, &mut copy)?;
+    copy.sync_all()
+}
+
+/// Locks a backup against other commands.
+pub(super) fn lock(dir: &Path) -> Result<Lock, Failure> {
+    RealDisk.lock(&dir.join(LOCK_NAME), true).map_err(|error| match error.kind() {
+        DiskErrorKind::Locked => Failure::usage(format!(
+            "{} is in use by another backup or a restore; wait until that has ended",
+            dir.display()
+        )),
+        _ => Failure::usage(error),
+    })
+}
+
+/// Deletes a backup. Its identity goes first, so that no command uses the rest after a kill.
+pub(super) fn delete_backup(dir: &Path) -> io::Result<()> {
+    match fs::remove_file(dir.join(IDENTITY_NAME)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => sync_dir(dir)?,
+    }
+    fs::remove_dir_all(dir)
+}
