@@ -100,7 +100,9 @@ impl<D: Disk> Search<'_, D> {
                 Err(error) => missing = Some(error),
             }
         }
-        if !found.runs.is_empty() {
+        // A reader of all topics must first learn that it has passed erased events. It takes a jump to an entry for a loss.
+        let has_passed_archive = found.entries.is_empty() && found.next_offset > found.first_offset;
+        if !found.runs.is_empty() || (has_passed_archive && request.filter == TopicFilter::All) {
             return Ok(false);
         }
         // The files of the log may still have what the archive lacks. Otherwise another node may have it.

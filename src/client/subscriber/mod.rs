@@ -210,12 +210,17 @@ impl Subscriber {
             if subscriber.feed.link.is_none() {
                 notice.give_when_due(|waited| subscriber.links.explain_no_connection(waited));
             }
-            subscriber.turn(TURN_MAX).map_err(|error| match (error, start) {
-                (Error::WrongCluster { server, .. }, StartAt::Position(position)) => {
-                    Error::WrongPosition { server, position }
+            match (subscriber.turn(TURN_MAX), start) {
+                (Err(Error::WrongCluster { server, .. }), StartAt::Position(position)) => {
+                    return Err(Error::WrongPosition { server, position });
                 }
-                (error, _) => error,
-            })?;
+                // The missing events come after the start, and may be beyond the caller's end. Otherwise `next` finds them again.
+                (
+                    Err(Error::Trimmed { asked, .. }),
+                    StartAt::Offset(offset) | StartAt::Position(Position { offset, .. }),
+                ) if asked > offset.max(1) => {}
+                (turned, _) => turned?,
+            }
         }
         subscriber.links.tolerate_refusals();
         if let StartAt::Position(position) = start {

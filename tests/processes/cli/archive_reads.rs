@@ -148,6 +148,23 @@ fn read_of_all_topics_ends_after_erased_events() {
     assert_eq!(list_orders(&read(&cluster, "").expect_code(0)), orders);
 }
 
+#[test]
+fn read_of_all_topics_continues_after_erased_events() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep * --forever").expect_code(0);
+    archive_orders(&cluster, &["ada"]);
+    for topic in client(&cluster).topics("").unwrap() {
+        tercet(&cluster, &format!("topic erase {} --all --yes", topic.name)).expect_code(0);
+    }
+    let orders = publish_orders(&cluster, &["bob"]);
+    let first = client(&cluster)
+        .subscribe(StartAt::Earliest, "")
+        .unwrap()
+        .next(LIMIT)
+        .map(|it| it.map(|it| it.offset));
+    assert_eq!(first, Ok(Some(orders[0].0)));
+}
+
 /// Resets a consumer as the command of release 0.3.1 does for `earliest`.
 fn reset_as_old_client(cluster: &TestCluster, nodes: &Cluster, name: &str) {
     let reset_to = Offset(nodes.offset_at(SystemTime::UNIX_EPOCH).expect("a leader"));
