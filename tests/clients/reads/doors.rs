@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::LazyLock;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::NamedTempFile;
@@ -429,9 +429,19 @@ impl<'a> Doors<'a> {
             _ if output.stderr.contains("Offset out of range") => Some(Failure::Missing(output.stderr)),
             _ => Some(Failure::Other(output.stderr)),
         };
-        // The gateway need not repeat its warning for each client.
-        let text = read_log(&self.kafka.log);
-        let warnings = Warnings { given_up: text.contains(GIVEN_UP).into(), is_start_deleted: false, text };
-        Outcome { events, failure, warnings }
+        Outcome { events, failure, warnings: Warnings::default() }
+    }
+
+    /// The gateway doesn't repeat a warning for each client, and another thread writes its log. So this waits for an expected one.
+    pub fn find_kafka_warnings(&self, is_expected: bool) -> Warnings {
+        let started = Instant::now();
+        loop {
+            let text = read_log(&self.kafka.log);
+            let has_warned = text.contains(GIVEN_UP);
+            if has_warned || !is_expected || started.elapsed() > LIMIT {
+                return Warnings { given_up: has_warned.into(), is_start_deleted: false, text };
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
     }
 }

@@ -7,7 +7,7 @@ use tercet::Cluster;
 use super::choices::Choices;
 use super::doors::{Door, Doors, Failure, Outcome, Read, Warnings};
 use super::history::StoppedConsumer;
-use super::model::{End, Fate, Model, Reader, Start};
+use super::model::{End, Fate, Model, Need, Reader, Start};
 
 /// What a run has tried.
 #[derive(Default, Debug)]
@@ -96,7 +96,7 @@ impl Trial<'_> {
 
     fn read(&mut self, read: &Read<'_>, reader: &Reader) -> Result<Outcome, Disagreement> {
         let expected = self.model.read(reader, read.end);
-        let outcome = self.doors.read(read);
+        let mut outcome = self.doors.read(read);
         let offsets = Vec::from_iter(outcome.events.iter().map(|event| event.offset));
         self.counts.reads += 1;
         self.counts.events += offsets.len();
@@ -122,6 +122,9 @@ impl Trial<'_> {
         }
         let has_started = outcome.failure.is_none() || !offsets.is_empty();
         if has_started {
+            if read.door == Door::Kafka {
+                outcome.warnings = self.doors.find_kafka_warnings(reader.given_up_warning == Need::Always);
+            }
             self.check_warnings(read, reader, &outcome.warnings)?;
         }
         Ok(outcome)
