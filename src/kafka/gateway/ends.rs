@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::allowed::AllowedTopics;
+use super::log::warn;
 use super::reset_guard::ResetGuard;
 use crate::base::ids::Offset;
 use crate::client::{Cluster, CountedPart, Error, StartAt, TopicCounter};
@@ -17,6 +18,8 @@ use crate::kafka::wire::is_valid_topic;
 /// Fetches update the table at most this often.
 pub const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 const LOG_START_INTERVAL: Duration = Duration::from_secs(1);
+/// After a failure to list the archived topics, the next attempt waits this long.
+const ARCHIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Beyond this number of topics, the table gets only those that clients ask for.
 const TOPICS_MAX: usize = if cfg!(test) { 3 } else { 100_000 };
 
@@ -45,7 +48,7 @@ impl HighWatermarks {
 
     /// The offset after the topic's last event, and at least its start.
     pub fn end(&self, topic: &str) -> u64 {
-        let is_counted = self.first_counted <= self.archived_before && self.knows(topic);
+        let is_counted = self.has_archived_topics() && self.knows(topic);
         let start = if is_counted { self.start(topic) } else { self.log_start };
         start.max(self.last_offset(topic) + 1)
     }
@@ -85,6 +88,15 @@ impl HighWatermarks {
     fn skip_quiet(&self, topic: &str, offset: u64) -> Option<u64> {
         let is_known = self.log_end > 0 && offset >= self.first_counted && self.knows(topic);
         (is_known && self.last_offset(topic) < offset).then(|| offset.max(self.log_end))
+    }
+
+    const fn has_archived_topics(&self) -> bool {
+        self.first_counted <= self.archived_before
+    }
+
+    fn add_archived(&mut self, last_offsets: Vec<(String, u64)>) {
+        self.archived_before = self.first_counted;
+        self.add_topics(last_offsets);
     }
 
     fn knows(&self, topic: &str) -> bool {
@@ -149,6 +161,8 @@ struct Updater {
     last: Option<(Duration, Result<(), Error>)>,
     /// When the last update began that has read the start of the log.
     log_start_read: Option<Duration>,
+    /// When the last update began that has tried again to list the archived topics.
+    archive_tried: Option<Duration>,
 }
 
 impl Ends {
@@ -240,6 +254,11 @@ impl Ends {
     fn run(&self, updater: &mut Updater, topics: &[&str], log_start_age_max: Duration) -> Result<(), Error> {
         let began = self.cluster.now();
         let reads_log_start = updater.log_start_read.is_none_or(|read| began >= read + log_start_age_max);
+        let retries_archive = !self.watermarks().has_archived_topics()
+            && updater.archive_tried.is_none_or(|tried| began >= tried + ARCHIVE_INTERVAL);
+        if retries_archive {
+            updater.archive_tried = Some(began);
+        }
         let result = self.with_counter(updater, |counter| {
             // The count comes first: it confirms the leader, and a new one may not have applied the last trim before that.
             self.count(counter, topics)?;
@@ -253,6 +272,12 @@ impl Ends {
                 let mut watermarks = self.watermarks.write();
                 watermarks.set_log_start(log_start);
                 watermarks.rules = rules;
+            }
+            if retries_archive {
+                let first_counted = self.watermarks().first_counted;
+                if let Some(archived) = count_archived(counter, first_counted) {
+                    self.watermarks.write().add_archived(archived);
+                }
             }
             Ok(())
         });
@@ -284,10 +309,8 @@ impl Ends {
             while watermarks.log_end < end {
                 watermarks.add(counter.count(watermarks.log_end)?);
             }
-            // With a gap in the archive, some topics are not listed, but the gateway works.
-            if let Ok(archived) = counter.count_archived(watermarks.first_counted) {
-                watermarks.archived_before = watermarks.first_counted;
-                watermarks.add_topics(archived);
+            if let Some(archived) = count_archived(counter, watermarks.first_counted) {
+                watermarks.add_archived(archived);
             }
             self.readable.forget();
             *self.watermarks.write() = watermarks;
@@ -303,6 +326,17 @@ impl Ends {
         let mut counter = updater.counter.take().map_or_else(|| TopicCounter::new(&self.cluster), Ok)?;
         work(&mut counter).inspect(|_| updater.counter = Some(counter))
     }
+}
+
+/// The last offset of each archived topic. With a gap in the archive, some topics are not listed, but the gateway works.
+fn count_archived(counter: &mut TopicCounter, end: u64) -> Option<Vec<(String, u64)>> {
+    let counted = counter.count_archived(end);
+    if let Err(error) = &counted {
+        warn(format_args!(
+            "cannot list the topics of the archive, so clients may not see them for now: {error}"
+        ));
+    }
+    counted.ok()
 }
 
 #[cfg(test)]

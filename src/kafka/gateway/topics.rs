@@ -263,7 +263,8 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
     let from = if may_be_archived { ReadFrom::Time(time) } else { ReadFrom::At(StartAt::Offset(in_log)) };
     // Kafka has no warning for a time whose records are deleted.
     let mut subscriber = account.cluster.open_read(&Read::new(&[topic], from))?.subscriber;
-    subscriber.end_before(last_offset + 1);
+    // The table can lack the archived events.
+    subscriber.end_before(in_log.max(last_offset + 1));
     if let Some(event) = subscriber.next(TIMEOUT)? {
         return Ok(Found {
             offset: Some(event.offset),
