@@ -74,15 +74,18 @@ impl ArchiveRules {
         if offset >= passing.before || offset < self.keeps_any_from(filter) || is_later(history.stopped) {
             return nothing;
         }
-        let mut later_stops = self.stops.iter().filter(|stop| is_later(stop.index));
-        if later_stops.any(|stop| split_filter(filter).any(|part| have_common_topic(&stop.pattern, part))) {
-            return nothing;
-        }
-        let has_overtaken = |rule: &KeepRule| {
-            let kept_from = self.first_offset_of(|wider| wider.covers(&rule.pattern));
-            is_later(rule.raised) && kept_from > offset
+        // A part of the filter that a rule still keeps as a whole has lost nothing, whatever other rules have deleted.
+        let is_exposed = |part: &&str| self.first_offset_of(|rule| rule.covers(part)) > offset;
+        let affects_reader = |pattern: &str| {
+            split_filter(filter).filter(is_exposed).any(|part| have_common_topic(pattern, part))
         };
-        if self.overlapping(filter).any(has_overtaken) {
+        let has_overtaken = |rule: &KeepRule| {
+            is_later(rule.raised)
+                && affects_reader(&rule.pattern)
+                && self.first_offset_of(|wider| wider.covers(&rule.pattern)) > offset
+        };
+        let is_stopped = self.stops.iter().any(|stop| is_later(stop.index) && affects_reader(&stop.pattern));
+        if is_stopped || self.rules.iter().any(has_overtaken) {
             return nothing;
         }
         let new_loss =
@@ -121,6 +124,15 @@ mod tests {
             let expected = Stored { first: Offset(first), passing, lost: spans(lost) };
             assert_eq!(rules.find_stored(filter, Offset(offset), LOG_START), expected, "{filter}");
         }
+    }
+
+    #[test]
+    fn aged_dead_letters_stop_no_reader_of_a_kept_prefix() {
+        let mut rules = with_history();
+        let passing = Passing { before: LOG_START, rules_index: rules.index };
+        rules.rules[0].raised = LogIndex(60);
+        let end = |filter| rules.find_passable(filter, Offset(25), passing).next.0;
+        assert_eq!(["orders.* prices", "orders.* prices.*"].map(end), [100, 25]);
     }
 
     #[test]
