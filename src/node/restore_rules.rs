@@ -158,6 +158,7 @@ impl<D: Disk + Clone> Input<'_, D> {
                 "the new cluster erases {erased}, because they were erased after that point. {ADVICE}"
             ));
         }
+        warnings.extend(self.explain_removed(newest, &self.find_rewritten()?));
         Ok(warnings)
     }
 
@@ -197,18 +198,21 @@ impl<D: Disk + Clone> Input<'_, D> {
             warnings
                 .push(format!("the new cluster keeps {erased}, although they were erased after that point"));
         }
+        warnings.extend(self.explain_removed(newest, &rewritten));
+        archive = open_archive(self.disk.clone(), self.dir, Arc::new(rules))?;
+        Ok(Some(archive))
+    }
+
+    /// A warning if later erasures may have removed events from these files, where nothing can count them any more.
+    fn explain_removed(&self, newest: &ArchiveRules, rewritten: &[Span]) -> Option<String> {
         let point_index = self.configuration.archive.index;
         let has_later_erasure = newest.erasures.iter().any(|erasure| erasure.since > point_index)
             || newest.history.is_some_and(|history| history.forgotten > point_index);
-        if let Some(end) = rewritten.iter().map(|span| span.next).max().filter(|_| has_later_erasure) {
-            warnings.push(format!(
-                "{} may have already removed erased events before offset {end}, and those don't come back. For them, use an older \
-                 backup",
-                self.dir.display()
-            ));
-        }
-        archive = open_archive(self.disk.clone(), self.dir, Arc::new(rules))?;
-        Ok(Some(archive))
+        let end = rewritten.iter().map(|span| span.next).max().filter(|_| has_later_erasure)?;
+        Some(format!(
+            "{} may have already removed erased events before offset {end}, and those don't come back. For them, use an older backup",
+            self.dir.display()
+        ))
     }
 
     /// The parts before the log's start whose files were written under later rules than those of the point.

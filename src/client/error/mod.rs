@@ -324,7 +324,7 @@ pub enum Error {
     },
     /// Retention has deleted events that the consumer had not read. One of them matched its filter, or no node can rule that out.
     #[error(
-        "consumer '{name}' is at offset {position}, but the log starts at {first_offset}: {} continue with 'tercet consumer \
+        "consumer '{name}' is at offset {position}, but can continue only at {first_offset}: {} continue with 'tercet consumer \
          reset {name} --to earliest'",
         describe_deleted(first_offset.saturating_sub(*position), filter, *matching)
     )]
@@ -383,7 +383,7 @@ pub enum Error {
     },
     /// Retention has deleted the events at this offset.
     #[error(
-        "offset {asked} is no longer kept; start at the earliest to get all stored events, or at {first_offset}, from where none is missing"
+        "offset {asked} is no longer kept; start at the earliest to get all stored events, or at {first_offset}, after the missing ones"
     )]
     Trimmed {
         /// The requested offset.

@@ -104,24 +104,25 @@ impl Cluster {
                 .extend(answer.and_then(|answer| explain_unfiltered(start.offset, answer.stored.first)));
             return Ok(start.into());
         };
+        let is_archived = stored.first.0 < self.first_offset()?;
         let mut stopped = Vec::new();
-        if !stored.passing.is_none() {
+        if is_archived || !stored.passing.is_none() {
             for name in names {
-                let position = find_stopped_position(admin, name, stored.passing.before)?;
+                let position = find_stopped_position(admin, name, stored.passing.before.max(stored.first))?;
                 stopped.extend(position.map(|position| (name.clone(), position)));
             }
         }
         let lowest = stopped.iter().map(|(_, position)| *position).min().unwrap_or(0);
         let lost = Vec::from_iter(stored.lost.iter().copied().filter(|lost| lost.next.0 > lowest));
         let mut warnings = Vec::from_iter(explain_losses(&lost));
-        if lowest > stored.first.0 {
+        if lowest > stored.first.0 || (1..names.len()).contains(&stopped.len()) {
             warnings.push(format!(
                 "events may be missing at the consumer's position, so it continues with its next stored event. To repeat all \
                  stored events instead, reset it to offset {}",
                 stored.first
             ));
         }
-        if stopped.is_empty() && stored.first.0 < self.first_offset()? {
+        if stopped.is_empty() && is_archived {
             warnings.push(format!(
                 "the consumer starts again at offset {} in the archive, so it repeats each stored event that it has handled",
                 stored.first

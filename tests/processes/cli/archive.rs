@@ -356,6 +356,37 @@ fn retry_leaves_out_erased_letters() {
     assert_eq!(retried.text(), "order of ada\norder of cyd\n");
     let shown = tercet(&cluster, "topic erase orders.new --offset 5").expect_code(2).stderr;
     assert!(shown.contains("copies of this event, which stay until you erase them: offsets 11\n"), "{shown}");
+    let find_copies = |offset: u64| {
+        let erase = format!("topic erase orders.new --offset {offset} --yes --json");
+        tercet(&cluster, &erase).expect_code(0).json()["retried_offsets"].take()
+    };
+    assert_eq!([10, 5, 5].map(find_copies), [json!([1]), json!([11]), json!([11])]);
+}
+
+#[test]
+fn erasure_names_a_row_and_trusts_no_other_erasure() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    let mut users = client(&cluster).table("users").unwrap();
+    let [_, bob] = ["ada", "bob"].map(|key| users.put(key, "secret").unwrap());
+    for (selection, has_row) in
+        [("--key ada", true), (&format!("--offset {bob}"), true), ("--key ada", false)]
+    {
+        if !has_row {
+            users.delete("ada").unwrap();
+        }
+        let erased = tercet(&cluster, &format!("topic erase users {selection} --yes --json"));
+        assert_eq!(erased.stderr.contains("is still its row"), has_row, "{erased:?}");
+    }
+    let is_gone =
+        |key| tercet(&cluster, &format!("topic erase users --key {key} --json")).json()["is_gone"] == true;
+    wait_for("the last copy", || is_gone("ada").then_some(()));
+    assert!(!is_gone("cyd"));
+
+    let erase_next =
+        format!("topic erase users --offset {}", client(&cluster).last_offset().unwrap().unwrap() + 1);
+    tercet(&cluster, &format!("{erase_next} --yes")).expect_code(1);
+    users.put("dan", "secret").unwrap();
+    tercet(&cluster, &erase_next).expect_code(2);
 }
 
 #[test]

@@ -231,6 +231,16 @@ fn ageing_and_wider_rules_keep_no_backup() {
 }
 
 #[test]
+fn update_keeps_the_backup_from_before_a_stopped_rule() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    publish(&client(&cluster), "late", &["ada"]);
+    let backup = back_up(&cluster);
+    tercet(&cluster, "topic keep late --forever").expect_code(0);
+    tercet(&cluster, "topic keep late --stop --yes").expect_code(0);
+    assert_eq!(update(&cluster, "").json()["previous_backups"], json!([backup.join("previous-1")]));
+}
+
+#[test]
 fn restore_shows_and_undoes_later_rules() {
     let mut cluster =
         TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(u64::MAX / 4));

@@ -111,6 +111,20 @@ fn consumer_stops_at_events_deleted_after_its_start() {
 }
 
 #[test]
+fn reset_moves_only_the_stopped_partitions() {
+    let cluster = start_keeping();
+    archive_orders(&cluster, &["ada"]);
+    let next = "subscribe --json --consumer shared --share --topic orders.* --count 1";
+    tercet(&cluster, next).expect_code(0);
+    reset(&cluster, "shared*3", "1").expect_code(0);
+    tercet(&cluster, "topic keep orders.* --stop --yes").expect_code(0);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    archive_orders(&cluster, &["bob"]);
+    reset(&cluster, "shared*7", "latest").expect_code(0);
+    reset(&cluster, "shared", "earliest").expect_code(0).expect_line("continues with its next stored event");
+}
+
+#[test]
 fn readers_continue_between_losses() {
     let mut cluster = start_keeping();
     let keys = ["first-key", "second-key", "third-key", "fourth-key", "fifth-key"];

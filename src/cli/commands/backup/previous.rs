@@ -3,6 +3,7 @@
 //! An update applies the cluster's rules to the backup. After a mistaken `--stop`, it would delete the last copy of the kept events. So
 //! if anything but their age or an erasure removes events, the previous backup stays in a subdirectory `previous-N`, until `--prune`.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -39,7 +40,7 @@ fn read_rules(dir: &Path) -> Result<Arc<ArchiveRules>, NodeFailure> {
 /// What the rules of a new backup remove from a previous one, apart from erasures.
 struct Removals {
     /// The patterns of the rules that were stopped or shortened.
-    shortened: Vec<String>,
+    shortened: BTreeSet<String>,
     events: EventSummary,
     /// Some of the events are not old enough for the previous rules. So a rule was changed and changed back, or they were given up.
     has_young_events: bool,
@@ -48,7 +49,10 @@ struct Removals {
 impl Removals {
     fn find(previous: &Path, new: &ArchiveRules) -> Result<Self, NodeFailure> {
         let old = read_rules(previous)?;
-        let shortened = find_shortened(&old, new).into_iter().map(str::to_owned).collect();
+        // The log of the previous backup can have the events of a rule that was added and stopped since.
+        let stopped =
+            new.stops.iter().filter(|stop| stop.index > old.index).map(|stop| stop.pattern.as_str());
+        let shortened = find_shortened(&old, new).into_iter().chain(stopped).map(str::to_owned).collect();
         let mut removals = Self { shortened, events: EventSummary::default(), has_young_events: false };
         let new_losses: Vec<_> =
             new.lost.iter().flat_map(|lost| lost.without(old.lost.iter().copied())).collect();

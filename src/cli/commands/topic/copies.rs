@@ -68,6 +68,20 @@ fn find_attribute<'a>(
     attributes.find(|(found, _)| *found == name).map(|(_, value)| value)
 }
 
+fn parse_offset(digits: &[u8]) -> Option<u64> {
+    str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// The dead letter from which `consumer retry` has published this event.
+fn find_letter(event: &StoredEvent<'_>) -> Option<u64> {
+    event.attributes.get(DEAD_LETTER_ATTRIBUTE).and_then(parse_offset)
+}
+
+/// The key and the body.
+fn to_content(event: &StoredEvent<'_>) -> (Option<Vec<u8>>, Vec<u8>) {
+    (event.attributes.get(KEY_ATTRIBUTE).map(<[u8]>::to_vec), event.body.to_vec())
+}
+
 /// The stored events that an erasure would delete.
 #[derive(Default)]
 pub struct Doomed {
@@ -192,29 +206,50 @@ impl Target<'_> {
             |(name, value): &(&str, &[u8])| *name == "tercet.topic" && *value == self.topic.as_bytes();
         letter.attributes().enumerate().filter(|(_, attribute)| names_topic(attribute)).any(|(at, _)| {
             let digits = find_attribute(letter.attributes().skip(at), "tercet.offset");
-            self.matches(key, digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok()))
+            self.matches(key, digits.and_then(parse_offset))
         })
     }
 
-    /// The offsets at which `consumer retry` has published the event again. Only an erasure by offset leaves such copies.
-    pub fn find_retried(&self, cluster: &Cluster) -> Result<Vec<u64>, Error> {
-        let Erased::Offset(offset) = self.erased else { return Ok(Vec::new()) };
-        // The dead letter that links them may be gone, so the copies are found by their key and body.
-        let to_content = |event: &StoredEvent<'_>| {
-            (event.attributes.get(KEY_ATTRIBUTE).map(<[u8]>::to_vec), event.body.to_vec())
-        };
-        let mut content = None;
+    /// The offsets of the other copies, if `consumer retry` has repeated the event. Only an erasure by offset leaves them.
+    pub fn find_retried(
+        &self,
+        cluster: &Cluster,
+        letters: &BTreeMap<String, Vec<u64>>,
+    ) -> Result<Vec<u64>, Error> {
+        let Erased::Offset(Offset(offset)) = self.erased else { return Ok(Vec::new()) };
+        // The event or its dead letter may be gone. So either one shows the copies.
+        let mut erased = None;
+        visit_stored(cluster, self.topic, StartAt::Earliest, Some(offset.saturating_add(1)), |event| {
+            if event.offset == offset {
+                erased = Some((to_content(event), find_letter(event).is_some()));
+            }
+        })?;
         let mut copies = Vec::new();
         visit_stored(cluster, self.topic, StartAt::Earliest, None, |event| {
-            if event.offset == offset.0 {
-                content = Some(to_content(event));
-            } else if event.attributes.get(DEAD_LETTER_ATTRIBUTE).is_some()
-                && content == Some(to_content(event))
-            {
+            let letter = find_letter(event);
+            let is_linked = letter.is_some_and(|letter| letters.values().flatten().any(|it| *it == letter));
+            let is_equal = erased.as_ref().is_some_and(|(content, is_copy)| {
+                (*is_copy || letter.is_some()) && *content == to_content(event)
+            });
+            if event.offset != offset && (is_linked || is_equal) {
                 copies.push(event.offset);
             }
         })?;
         Ok(copies)
+    }
+
+    /// Whether a table has such an event as a row. An erasure doesn't reach it there.
+    pub fn has_table_row(&self, cluster: &Cluster) -> Result<bool, Error> {
+        if !cluster.tables()?.iter().any(|table| table.name == self.topic && table.rows > 0) {
+            return Ok(false);
+        }
+        match self.erased {
+            Erased::All => Ok(true),
+            Erased::Key(key) => Ok(cluster.table(self.topic)?.get(key)?.is_some()),
+            Erased::Offset(offset) => {
+                Ok(cluster.table(self.topic)?.list("")?.iter().any(|row| row.offset == offset.0))
+            }
+        }
     }
 }
 

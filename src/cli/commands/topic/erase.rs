@@ -61,6 +61,7 @@ struct Affected {
     timers: Vec<String>,
     dead_letters: BTreeMap<String, Vec<u64>>,
     retried: Vec<u64>,
+    has_table_row: bool,
 }
 
 /// Warns if a search has failed.
@@ -74,14 +75,20 @@ fn unless_failed<T: Default>(what: &str, found: Result<T, Error>) -> T {
 impl Affected {
     fn find(cluster: &Cluster, target: Target<'_>, doomed: &Doomed) -> Self {
         let cluster = &cluster.clone().with_timeout(SEARCH_TIMEOUT.min(cluster.timeout));
+        let dead_letters =
+            unless_failed("dead letters with such an event", target.find_dead_letters(cluster));
         Self {
             unread_by: unless_failed(
                 "the consumers of these events",
                 doomed.find_unread_by(cluster, target.topic),
             ),
             timers: unless_failed("waiting timers with such an event", target.find_timers(cluster)),
-            dead_letters: unless_failed("dead letters with such an event", target.find_dead_letters(cluster)),
-            retried: unless_failed("retried copies of the event", target.find_retried(cluster)),
+            retried: unless_failed(
+                "retried copies of the event",
+                target.find_retried(cluster, &dead_letters),
+            ),
+            dead_letters,
+            has_table_row: unless_failed("a table's row with such an event", target.has_table_row(cluster)),
         }
     }
 
@@ -106,6 +113,11 @@ impl Affected {
                 list_names(offsets.iter().map(u64::to_string))
             ));
         }
+        if self.has_table_row {
+            output::print_stderr(
+                "warning: this topic is a table, and such an event is still its row; use `tercet table delete`, and then erase again",
+            );
+        }
         if !self.retried.is_empty() {
             output::print_stderr(format_args!(
                 "warning: `tercet consumer retry` has published copies of this event, which stay until you erase them: offsets {}",
@@ -118,7 +130,9 @@ impl Affected {
 impl Target<'_> {
     fn find_erasure(&self, state: &ArchiveState) -> Option<Erasure> {
         let (_, selector) = self.erased.hash(self.topic);
-        state.rules.erasures.iter().find(|erasure| erasure.selector == selector).copied()
+        let erasure = state.rules.erasures.iter().find(|erasure| erasure.selector == selector).copied();
+        // An offset names one event. An erasure from before that event says nothing about it.
+        erasure.filter(|erasure| !matches!(self.erased, Erased::Offset(offset) if offset >= erasure.before))
     }
 
     fn erase(&self, cluster: &Cluster, doomed: &Doomed) -> Result<ArchiveState, Error> {
@@ -161,7 +175,12 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
             output::print_stderr(format_args!("erasing {}", doomed.describe(topic)));
         }
         // Files can have later copies that no reader gets, such as a snapshot with a timer that is cancelled by now.
-        (Some(_), false, true) => state = target.erase(cluster, &doomed)?,
+        (Some(_), false, true) => {
+            state = target.erase(cluster, &doomed)?;
+            output::print_stderr(format_args!(
+                "'{topic}' has no further such event. If the first erasure found none either, check the topic, and its key or offset"
+            ));
+        }
         (None, true, false) => {
             let events = doomed.describe(topic);
             return Err(Failure::usage(format!("this deletes {events}, for ever; to do that, add --yes")));
@@ -207,6 +226,7 @@ fn report(
             "waiting_timers": affected.timers,
             "dead_letters": Vec::from_iter(letters),
             "retried_offsets": affected.retried,
+            "has_table_row": affected.has_table_row,
         }))?);
     }
     let mut line = match erasure {
@@ -234,14 +254,10 @@ fn find_holders(state: &ArchiveState, erasure: Option<Erasure>) -> Vec<u16> {
     let is_clean = |report: &ArchiveReport, erasure: &Erasure| {
         report.first_stored >= erasure.before && report.clean_index >= erasure.since
     };
-    // Only an erasure makes a node clear the files that it keeps for reuse. Any erasure does that for all earlier events.
-    let has_no_deleted_events = |report: &ArchiveReport| {
-        let latest = state.rules.erasures.last().filter(|latest| latest.before >= state.log_start);
-        report.clean_index >= state.rules.index && latest.is_some_and(|latest| is_clean(report, latest))
-    };
     let holders = state.members.iter().filter(|member| match &erasure {
         Some(erasure) => !is_clean(&member.report, erasure),
-        None => state.log_start > Offset(1) && !has_no_deleted_events(&member.report),
+        // Snapshots and recycled files can have an event that retention has deleted. Only its own erasure rules that out.
+        None => state.log_start > Offset(1),
     });
     holders.map(|member| member.node.0).collect()
 }
