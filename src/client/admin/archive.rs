@@ -1,7 +1,7 @@
 //! The rules of the archive, and what it has (decision 0033).
 
 use super::members::judge_answer;
-use super::{Admin, Verdict, judge_consumer_error};
+use super::{Admin, Pending, Verdict, judge_consumer_error};
 use crate::base::bytes::ByteReader;
 use crate::base::ids::{Incarnation, NodeId, Offset};
 use crate::client::cluster::Cluster;
@@ -142,6 +142,31 @@ impl Admin {
                 _ => None,
             });
         Ok(unless_old(found)?.unwrap_or(Passing::NONE))
+    }
+
+    /// The same without waiting. `None`: call it again.
+    pub(in super::super) fn poll_passing(
+        &mut self,
+        pending: &mut Pending,
+        consumer: &str,
+        partitions: u64,
+    ) -> Result<Option<Passing>, Error> {
+        let question = ArchiveQuestion::Passing { consumer, partitions };
+        let found = self.poll(
+            pending,
+            |request_id, _| ClientMessage::AskArchive { request_id, question },
+            |answer| match answer {
+                ServerMessage::ArchiveReply { answer, .. } => match **answer {
+                    ArchiveAnswer::Passing { passing } => Some(Verdict::Done(passing)),
+                    _ => None,
+                },
+                ServerMessage::RequestError { code: RequestErrorCode::NotReady, .. } => {
+                    Some(Verdict::Retry(None))
+                }
+                _ => None,
+            },
+        );
+        Ok(unless_old(found)?.unwrap_or(Some(Passing::NONE)))
     }
 
     /// Gives a consumer a position from which it passes missing events. `is_new`: it is created, unless it has a position.

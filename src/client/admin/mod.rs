@@ -104,17 +104,7 @@ impl Admin {
         judge: impl Fn(&ServerMessage<'_>) -> Option<Verdict<T>>,
     ) -> Result<T, Error> {
         let (links, timeout, started) = (&mut self.links, self.timeout, self.cluster.start_stopwatch());
-        let mut round = Round {
-            cluster: &self.cluster,
-            notice: Notice::new(&self.cluster, timeout),
-            request,
-            judge,
-            sent: None,
-            is_repeated: false,
-            not_before_ns: 0,
-            last_error: None,
-            result: None,
-        };
+        let mut round = Round::new(&self.cluster, timeout, request, judge);
         if let Some(result) = round.ask(links, || timeout.saturating_sub(started.elapsed()))? {
             return result;
         }
@@ -125,6 +115,29 @@ impl Admin {
             (None, None) => explain_no_answer(links, &self.cluster, timeout),
         })
     }
+
+    /// Like [`ask`](Self::ask), but never waits. `None`: call it again with the same arguments.
+    pub(super) fn poll<'a, T>(
+        &mut self,
+        pending: &mut Pending,
+        request: impl Fn(u64, NodeId) -> ClientMessage<'a>,
+        judge: impl Fn(&ServerMessage<'_>) -> Option<Verdict<T>>,
+    ) -> Result<Option<T>, Error> {
+        let mut round = Round::new(&self.cluster, self.timeout, request, judge);
+        round.sent = pending.sent;
+        round.not_before_ns = pending.not_before_ns;
+        round.step(&mut self.links);
+        self.links.run_once(&mut round, Duration::ZERO)?;
+        *pending = Pending { sent: round.sent, not_before_ns: round.not_before_ns };
+        round.result.transpose()
+    }
+}
+
+/// What a request remembers between two calls of [`Admin::poll`].
+#[derive(Default)]
+pub(super) struct Pending {
+    sent: Option<(LinkRef, u64)>,
+    not_before_ns: u64,
 }
 
 impl Cluster {
@@ -153,11 +166,25 @@ struct Round<'c, R, J, T> {
     result: Option<Result<T, Error>>,
 }
 
-impl<'m, R, J, T> Round<'_, R, J, T>
+impl<'c, 'm, R, J, T> Round<'c, R, J, T>
 where
     R: Fn(u64, NodeId) -> ClientMessage<'m>,
     J: Fn(&ServerMessage<'_>) -> Option<Verdict<T>>,
 {
+    fn new(cluster: &'c Cluster, timeout: Duration, request: R, judge: J) -> Self {
+        Self {
+            cluster,
+            notice: Notice::new(cluster, timeout),
+            request,
+            judge,
+            sent: None,
+            is_repeated: false,
+            not_before_ns: 0,
+            last_error: None,
+            result: None,
+        }
+    }
+
     fn step(&mut self, links: &mut Links) {
         let is_waiting = self.sent.is_some_and(|(link, _)| links.is_live(link));
         if is_waiting || links.now_ns() < self.not_before_ns || self.result.is_some() {

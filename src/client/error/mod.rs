@@ -324,7 +324,7 @@ pub enum Error {
     },
     /// Retention has deleted events that the consumer had not read. One of them matched its filter, or no node can rule that out.
     #[error(
-        "consumer '{name}' is at offset {position}, but can continue only at {first_offset}: {} continue with 'tercet consumer \
+        "consumer '{name}' is at offset {position}, but events before {first_offset} are missing: {} continue with 'tercet consumer \
          reset {name} --to earliest'",
         describe_deleted(first_offset.saturating_sub(*position), filter, *matching)
     )]

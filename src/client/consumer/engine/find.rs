@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
-use super::{Engine, Mode};
+use super::{Engine, Mode, PassingQuestion};
 use crate::base::ids::Offset;
-use crate::client::admin::Admin;
 use crate::client::admin::archive::Reader;
+use crate::client::admin::{Admin, Pending};
 use crate::client::consumer::leader_queue::Deadline;
 use crate::client::consumer::partitions::State;
 use crate::client::consumer::readers::{Found, Readers};
 use crate::client::error::Error;
 use crate::entry::{Passing, partitions_in};
 
-/// Even a call without a timeout waits this long for the leader to say what the consumer passes.
+/// A call with a short timeout waits this long for the leader to say what the consumer passes.
 const PASSING_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// A call without a timeout doesn't wait for that. The program's descriptor doesn't show the answer, so it calls again after this time.
+const PASSING_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Engine {
     /// `None`: the time is over, or a waker has ended the wait. `is_hurried`: a failed event comes again without its pause.
@@ -40,6 +42,9 @@ impl Engine {
             }
             if let Some(error) = readers.take_gap() {
                 self.explain_gap(readers, error, self.leader.until(deadline))?;
+                if readers.has_gap() {
+                    return Ok(None);
+                }
             }
             let is_allowed = self.leader.is_allowed();
             match found {
@@ -66,11 +71,16 @@ impl Engine {
         self.partitions.is_plan_due() && self.leader.requests().opening() == 0
     }
 
+    fn forget_old_passing(&mut self, readers: &mut Readers) {
+        if std::mem::take(&mut self.has_new_partition) {
+            readers.set_passing(Passing::NONE);
+            self.passing_question = None;
+        }
+    }
+
     pub(super) fn arrange(&mut self, readers: &mut Readers) {
         if self.is_plan_due() {
-            if std::mem::take(&mut self.has_new_partition) {
-                readers.set_passing(Passing::NONE);
-            }
+            self.forget_old_passing(readers);
             let requests = self.leader.requests();
             if !requests.worker().is_shared() {
                 let (name, id) = (requests.worker().name(), requests.advances()[0].producer_id());
@@ -134,6 +144,7 @@ impl Engine {
             () if self.needs_answers() => Some(leader.until_no_progress()),
             // An event that the program has comes again only if the program gives it up, so it is no reason to wake it.
             () if self.held.is_attempt() => Some(Duration::MAX),
+            () if self.passing_question.is_some() => Some(PASSING_POLL_INTERVAL),
             () if readers.has_gap() || self.is_plan_due() => Some(Duration::ZERO),
             () if leader.is_allowed() => None,
             // Once this time is over, only a waiting event makes the call fail.
@@ -175,17 +186,35 @@ impl Engine {
         Ok(T::default())
     }
 
-    /// Asks the leader what the open partitions pass. True: the readers have not tried that yet.
-    fn update_passing(&mut self, readers: &mut Readers, limit: Duration) -> Result<bool, Error> {
-        let timeout = limit.max(PASSING_TIMEOUT_MIN).min(self.cluster().timeout);
-        let mut admin = Admin::new(&self.cluster().clone().with_timeout(timeout))?;
-        let passing = admin.find_passing(self.worker().name(), self.partitions.all_in(State::Open))?;
-        self.has_new_partition = false;
-        Ok(readers.set_passing(passing) && !passing.is_none())
+    /// Asks the leader what the open partitions pass. `None`: `limit` is zero, and the answer has not arrived yet.
+    fn ask_passing(&mut self, limit: Duration) -> Result<Option<Passing>, Error> {
+        let open = self.partitions.all_in(State::Open);
+        let timeout = self.cluster().timeout;
+        let question = self.passing_question.take();
+        if !limit.is_zero() {
+            let cluster = self.cluster().clone().with_timeout(limit.max(PASSING_TIMEOUT_MIN).min(timeout));
+            return Admin::new(&cluster)?.find_passing(self.worker().name(), open).map(Some);
+        }
+        let mut question = match question {
+            Some(question) => question,
+            None => Box::new(PassingQuestion {
+                admin: Admin::new(self.cluster())?,
+                pending: Pending::default(),
+                deadline: self.leader.deadline_after(timeout),
+            }),
+        };
+        let passing = question.admin.poll_passing(&mut question.pending, self.worker().name(), open)?;
+        if passing.is_none() {
+            if self.leader.until(question.deadline).is_zero() {
+                return Err(Error::NoProgress { waiting: 1, waited: timeout });
+            }
+            self.passing_question = Some(question);
+        }
+        Ok(passing)
     }
 
     /// The leader has confirmed the positions. `Ok`: the consumer passes the deleted events, or they belong to partitions that this
-    /// program doesn't have any more.
+    /// program doesn't have any more. Or the readers still have the gap, because a call without a timeout can't wait for the leader.
     pub(super) fn explain_gap(
         &mut self,
         readers: &mut Readers,
@@ -193,7 +222,12 @@ impl Engine {
         limit: Duration,
     ) -> Result<(), Error> {
         let Error::Trimmed { first_offset, .. } = error else { return Err(error) };
-        if self.update_passing(readers, limit)? {
+        self.forget_old_passing(readers);
+        let Some(passing) = self.ask_passing(limit)? else {
+            readers.note_gap(error, &mut self.partitions);
+            return Ok(());
+        };
+        if readers.set_passing(passing) && !passing.is_none() {
             return Ok(());
         }
         let partitions = &self.partitions;

@@ -18,7 +18,7 @@ use super::reports::Reports;
 use super::worker::Worker;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
-use crate::client::admin::Admin;
+use crate::client::admin::{Admin, Pending};
 use crate::client::cluster::Cluster;
 use crate::client::consumer::standby::Standby;
 use crate::client::error::Error;
@@ -60,6 +60,13 @@ enum Takeover {
     Begun,
 }
 
+/// Calls without a timeout are asking the leader what the consumer passes.
+struct PassingQuestion {
+    admin: Admin,
+    pending: Pending,
+    deadline: Deadline,
+}
+
 pub(super) struct Engine {
     leader: LeaderQueue,
     partitions: Partitions,
@@ -77,6 +84,7 @@ pub(super) struct Engine {
     done_since_opening: usize,
     /// A partition was opened since the readers were last arranged. It may have been reset, so it may pass other events.
     has_new_partition: bool,
+    passing_question: Option<Box<PassingQuestion>>,
     /// No event starts before all requests are answered.
     is_draining: bool,
     mode: Mode,
@@ -102,6 +110,7 @@ impl Engine {
             search: Search::default(),
             done_since_opening: 0,
             has_new_partition: false,
+            passing_question: None,
             is_draining: false,
             mode: Mode::Active,
             takeover: Takeover::None,
