@@ -356,11 +356,47 @@ fn retry_leaves_out_erased_letters() {
     assert_eq!(retried.text(), "order of ada\norder of cyd\n");
     let shown = tercet(&cluster, "topic erase orders.new --offset 5").expect_code(2).stderr;
     assert!(shown.contains("copies of this event, which stay until you erase them: offsets 11\n"), "{shown}");
+    let shown = tercet(&cluster, "topic erase orders.new --offset 11").expect_code(2).stderr;
+    assert!(shown.contains("until you erase them there: offsets 9\n"), "{shown}");
     let find_copies = |offset: u64| {
         let erase = format!("topic erase orders.new --offset {offset} --yes --json");
         tercet(&cluster, &erase).expect_code(0).json()["retried_offsets"].take()
     };
     assert_eq!([10, 5, 5].map(find_copies), [json!([1]), json!([11]), json!([11])]);
+}
+
+#[test]
+fn erasure_counts_the_events_that_arrive_meanwhile() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    let mut publisher = client(&cluster).anonymous_publisher().unwrap();
+    publisher.publish(Event::new("orders", "first")).unwrap();
+    let erased = std::thread::scope(|scope| {
+        let servers = cluster.servers();
+        let erasing = scope.spawn(move || {
+            run(&["topic", "erase", "orders", "--all", "--yes", "--json", "--servers", &servers])
+        });
+        while !erasing.is_finished() {
+            publisher.publish(Event::new("orders", "later")).unwrap();
+        }
+        erasing.join().unwrap().expect_code(0).json()
+    });
+    assert_eq!(erased["events"].as_u64().unwrap() + 1, erased["before_offset"]);
+}
+
+#[test]
+fn erasure_finds_the_timer_of_a_deleted_event() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep tercet.later.* --forever").expect_code(0);
+    let nodes = client(&cluster);
+    let mut subscriber = nodes.subscribe(StartAt::Earliest, "reminders").unwrap();
+    let due = tercet::Due::after(std::time::Duration::from_millis(1));
+    nodes.anonymous_publisher().unwrap().publish_later(Event::new("reminders", "secret"), due).unwrap();
+    let fired = subscriber.next(LIMIT).unwrap().unwrap().offset;
+    cluster.wait_deleted(fired);
+    let erased = tercet(&cluster, &format!("topic erase reminders --offset {fired} --yes")).expect_code(0);
+    assert!(erased.stderr.contains("1 row of a timer"), "{erased:?}");
+    let rows = tercet(&cluster, "subscribe --topic tercet.later.reminders --until-end").expect_code(0);
+    assert!(!rows.text().contains("secret"), "{rows:?}");
 }
 
 #[test]

@@ -208,7 +208,7 @@ fn free_full_disks(mebibytes: &[u32], command: &str) {
     tercet(&cluster, "topic keep orders --forever").expect_code(0);
     tercet(&cluster, "topic keep audit --forever").expect_code(0);
     let (servers, input) = (cluster.servers(), cluster.path("input"));
-    fs::write(&input, random_lines(96)).unwrap();
+    fs::write(&input, random_lines(96)).expect("space for the input");
     let is_full = || tercet(&cluster, "status").stderr.contains("the cluster accepts no events: disk full");
     let mut audit = Vec::new();
     while !is_full() {
@@ -222,7 +222,7 @@ fn free_full_disks(mebibytes: &[u32], command: &str) {
     }
     // Another program takes what is left.
     for node in &cluster.nodes {
-        let mut ballast = fs::File::create(node.data_dir.join("ballast")).unwrap();
+        let mut ballast = fs::File::create(node.data_dir.join("ballast")).expect("a new file");
         while ballast.write_all(&[1; 64 << 10]).is_ok() {}
     }
     let mut waiting = spawn(&["publish", "--servers", &servers, "--topic", "prices"]);

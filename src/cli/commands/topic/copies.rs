@@ -11,8 +11,8 @@ use crate::base::units::{counted, utc_text};
 use crate::cli::health::counter;
 use crate::client::ArchiveState;
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, HISTORY_SINCE, KEY_ATTRIBUTE, LATER_PREFIX, TIMERS_PRODUCER, consumer_of,
-    delayed_attributes, partition_of, split_partition, validate_topic,
+    DEAD_LETTER_ATTRIBUTE, EXPIRED_ATTRIBUTE, HISTORY_SINCE, KEY_ATTRIBUTE, LATER_PREFIX, Span,
+    TIMERS_PRODUCER, consumer_of, delayed_attributes, partition_of, split_partition, validate_topic,
 };
 use crate::metrics::names;
 use crate::{Cluster, Error, LogEnd, NodeStatus, Read, ReadFrom, StartAt, StoredEvent, Until};
@@ -114,6 +114,30 @@ impl Target<'_> {
         }
     }
 
+    fn is_event(&self, event: &StoredEvent<'_>) -> bool {
+        self.matches(event.attributes.get(KEY_ATTRIBUTE), Some(event.offset))
+    }
+
+    const fn erased_offset(&self) -> Option<u64> {
+        if let Erased::Offset(offset) = self.erased { Some(offset.0) } else { None }
+    }
+
+    /// The event that is named by its offset, as `describe` shows it. `None`: it isn't stored.
+    fn find_event<T>(
+        &self,
+        cluster: &Cluster,
+        describe: impl Fn(&StoredEvent<'_>) -> T,
+    ) -> Result<Option<T>, Error> {
+        let Some(offset) = self.erased_offset() else { return Ok(None) };
+        let mut found = None;
+        visit_stored(cluster, self.topic, StartAt::Earliest, Some(offset.saturating_add(1)), |event| {
+            if event.offset == offset {
+                found = Some(describe(event));
+            }
+        })?;
+        Ok(found)
+    }
+
     /// The table in which its delayed events wait. `None`: the topic is too long for timers.
     pub fn timer_table(&self) -> Option<String> {
         Some(format!("{LATER_PREFIX}{}", self.topic)).filter(|table| validate_topic(table).is_ok())
@@ -132,43 +156,48 @@ impl Target<'_> {
     }
 
     fn count_events(&self, cluster: &Cluster, first: Offset, doomed: &mut Doomed) -> Result<(), Error> {
-        let until =
-            if let Erased::Offset(offset) = self.erased { Some(offset.0.saturating_add(1)) } else { None };
-        // A delayed event that is named by its offset has the body and the timestamp of its row.
-        let mut delayed = None;
+        let until = self.erased_offset().map(|offset| offset.saturating_add(1));
         visit_stored(cluster, self.topic, StartAt::Earliest, until, |event| {
-            if event.offset < first.0
-                || !self.matches(event.attributes.get(KEY_ATTRIBUTE), Some(event.offset))
-            {
-                return;
-            }
-            if doomed.count == 0 {
-                doomed.first_unix_ns = event.written_unix_ns;
-            }
-            doomed.count += 1;
-            doomed.last_unix_ns = event.written_unix_ns;
-            doomed.last_offsets.insert(partition_of(Offset(event.offset), event.attributes), event.offset);
-            if until.is_some() && event.producer == TIMERS_PRODUCER {
-                delayed = Some((event.timestamp_unix_ns, event.body.to_vec()));
+            if event.offset >= first.0 && self.is_event(event) {
+                doomed.add(event);
             }
         })?;
-        let Some(table) = self.timer_table().filter(|_| until.is_none() || delayed.is_some()) else {
-            return Ok(());
-        };
+        let Some(table) = self.timer_table() else { return Ok(()) };
+        let mut rows = Vec::new();
+        let mut fired_row = None;
         visit_stored(cluster, &table, StartAt::Earliest, until, |row| {
-            let is_match = match &delayed {
-                Some((timestamp_unix_ns, body)) => {
-                    row.timestamp_unix_ns == *timestamp_unix_ns && row.body == body
+            let key = find_attribute(delayed_attributes(row.attributes).into_iter(), KEY_ATTRIBUTE);
+            if row.producer == TIMERS_PRODUCER {
+                // A delayed event follows the delete of its row. That shows the row also if retention has deleted the event.
+                if self.erased_offset() == Some(row.offset + 1) {
+                    fired_row = row.attributes.get(EXPIRED_ATTRIBUTE).and_then(parse_offset);
                 }
-                None => self.matches(
-                    find_attribute(delayed_attributes(row.attributes).into_iter(), KEY_ATTRIBUTE),
-                    None,
-                ),
-            };
-            if is_match && row.offset >= first.0 && row.producer != TIMERS_PRODUCER {
-                doomed.timer_rows.push(row.offset);
+            } else if row.offset >= first.0 && (until.is_some() || self.matches(key, None)) {
+                rows.push(row.offset);
             }
-        })
+        })?;
+        rows.retain(|row| until.is_none() || fired_row == Some(*row));
+        doomed.timer_rows = rows;
+        Ok(())
+    }
+
+    /// Adds the events that were written between the count and the erasure, and returns their number. The log still has them.
+    pub fn count_late_events(
+        &self,
+        cluster: &Cluster,
+        late: Span,
+        doomed: &mut Doomed,
+    ) -> Result<u64, Error> {
+        let first = doomed.last_offsets.values().map(|last| last + 1).fold(late.first.0, u64::max);
+        let counted = doomed.count;
+        if first < late.next.0 {
+            visit_stored(cluster, self.topic, StartAt::Offset(first), Some(late.next.0), |event| {
+                if self.is_event(event) {
+                    doomed.add(event);
+                }
+            })?;
+        }
+        Ok(doomed.count - counted)
     }
 
     /// The names of the timers that will publish such an event.
@@ -183,12 +212,13 @@ impl Target<'_> {
 
     /// The offsets of the dead letters with such an event, by their topics.
     pub fn find_dead_letters(&self, cluster: &Cluster) -> Result<BTreeMap<String, Vec<u64>>, Error> {
+        let retried_from = self.find_event(cluster, find_letter)?.flatten();
         let mut found = BTreeMap::new();
         let topics = cluster.topics("")?.into_iter().map(|topic| topic.name);
         for topic in topics.filter(|topic| topic.ends_with(".dead-letter")) {
             let mut offsets = Vec::new();
             visit_stored(cluster, &topic, StartAt::Earliest, None, |letter| {
-                if self.is_in_letter(letter) {
+                if retried_from == Some(letter.offset) || self.is_in_letter(letter) {
                     offsets.push(letter.offset);
                 }
             })?;
@@ -216,14 +246,9 @@ impl Target<'_> {
         cluster: &Cluster,
         letters: &BTreeMap<String, Vec<u64>>,
     ) -> Result<Vec<u64>, Error> {
-        let Erased::Offset(Offset(offset)) = self.erased else { return Ok(Vec::new()) };
+        let Some(offset) = self.erased_offset() else { return Ok(Vec::new()) };
         // The event or its dead letter may be gone. So either one shows the copies.
-        let mut erased = None;
-        visit_stored(cluster, self.topic, StartAt::Earliest, Some(offset.saturating_add(1)), |event| {
-            if event.offset == offset {
-                erased = Some((to_content(event), find_letter(event).is_some()));
-            }
-        })?;
+        let erased = self.find_event(cluster, |event| (to_content(event), find_letter(event).is_some()))?;
         let mut copies = Vec::new();
         visit_stored(cluster, self.topic, StartAt::Earliest, None, |event| {
             let letter = find_letter(event);
@@ -254,8 +279,17 @@ impl Target<'_> {
 }
 
 impl Doomed {
-    pub const fn are_found(&self) -> bool {
-        self.count > 0 || !self.timer_rows.is_empty()
+    fn add(&mut self, event: &StoredEvent<'_>) {
+        if self.count == 0 {
+            self.first_unix_ns = event.written_unix_ns;
+        }
+        self.count += 1;
+        self.last_unix_ns = event.written_unix_ns;
+        self.last_offsets.insert(partition_of(Offset(event.offset), event.attributes), event.offset);
+    }
+
+    pub const fn may_exist(&self) -> bool {
+        self.count > 0 || !self.timer_rows.is_empty() || self.unreadable.is_some()
     }
 
     pub fn describe(&self, topic: &str) -> String {

@@ -11,12 +11,12 @@ use serde_json::json;
 use super::copies::{Doomed, Target, is_cluster_old, list_names};
 use crate::archive::Erased;
 use crate::base::ids::Offset;
-use crate::base::units::{days_text, size_text};
+use crate::base::units::{counted, days_text, size_text};
 use crate::cli::args::connect::ClusterOptions;
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output;
 use crate::client::{ArchiveChange, ArchiveReport, ArchiveState};
-use crate::entry::{Erasure, validate_topic};
+use crate::entry::{Erasure, Span, validate_topic};
 use crate::{Cluster, Error};
 
 /// The longest wait for each answer about consumers and other copies. The erasure doesn't depend on them.
@@ -92,6 +92,22 @@ impl Affected {
         }
     }
 
+    /// An erasure takes all events up to its own place in the log, also those that were written after they were counted.
+    fn add_late_events(&mut self, cluster: &Cluster, target: Target<'_>, late: Span, doomed: &mut Doomed) {
+        let what = "the events that were written while this command ran, which are erased too";
+        let count = unless_failed(what, target.count_late_events(cluster, late, doomed));
+        if count > 0 {
+            output::print_stderr(format_args!(
+                "warning: this also erases {} written while the command ran",
+                counted(count, "event that was", "events that were")
+            ));
+            let unread_by = unless_failed("their consumers", doomed.find_unread_by(cluster, target.topic));
+            let later = Self { unread_by: &unread_by - &self.unread_by, ..Self::default() };
+            later.warn();
+            self.unread_by.extend(unread_by);
+        }
+    }
+
     fn warn(&self) {
         let quote = |name: &String| format!("'{}'", name.escape_debug());
         if !self.unread_by.is_empty() {
@@ -160,8 +176,9 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
         return Err(Failure::new(FAILED, text));
     }
     let earlier = target.find_erasure(&state);
-    let doomed = target.find_events(cluster, earlier.map_or(Offset::ZERO, |erasure| erasure.before))?;
-    let affected = Affected::find(cluster, target, &doomed);
+    let counted_end = Offset(cluster.last_offset()?.unwrap_or(0) + 1);
+    let mut doomed = target.find_events(cluster, earlier.map_or(Offset::ZERO, |erasure| erasure.before))?;
+    let mut affected = Affected::find(cluster, target, &doomed);
     affected.warn();
     if is_cluster_old(cluster, &state) {
         output::print_stderr(
@@ -169,14 +186,17 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
              that; upgrade all nodes to cluster version 9",
         );
     }
-    match (earlier, doomed.are_found() || doomed.unreadable.is_some(), yes) {
-        (_, true, true) => {
-            state = target.erase(cluster, &doomed)?;
-            output::print_stderr(format_args!("erasing {}", doomed.describe(topic)));
-        }
-        // Files can have later copies that no reader gets, such as a snapshot with a timer that is cancelled by now.
+    // Files can have copies that no reader gets, such as a snapshot with a timer that is cancelled by now.
+    let may_have_copies = earlier.is_some() || !find_holders(&state, None).is_empty();
+    if *yes && (doomed.may_exist() || may_have_copies) {
+        state = target.erase(cluster, &doomed)?;
+        let late =
+            Span::new(counted_end, target.find_erasure(&state).map_or(counted_end, |erasure| erasure.before));
+        affected.add_late_events(cluster, target, late, &mut doomed);
+    }
+    match (earlier, doomed.may_exist(), yes) {
+        (_, true, true) => output::print_stderr(format_args!("erasing {}", doomed.describe(topic))),
         (Some(_), false, true) => {
-            state = target.erase(cluster, &doomed)?;
             output::print_stderr(format_args!(
                 "'{topic}' has no further such event. If the first erasure found none either, check the topic, and its key or offset"
             ));
@@ -187,8 +207,7 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
         }
         (None, false, true) => {
             let mut line = format!("'{topic}' has no such event; check the topic, and its key or offset");
-            if !find_holders(&state, None).is_empty() {
-                target.erase(cluster, &doomed)?;
+            if may_have_copies {
                 line += ". If retention has deleted one, its last copies are being erased";
             }
             return Err(Failure::new(FAILED, line));
@@ -206,7 +225,7 @@ fn report(
     affected: &Affected,
 ) -> Result<(), Failure> {
     let topic = &options.topic;
-    let has_later_events = (doomed.are_found() || doomed.unreadable.is_some()) && !options.yes;
+    let has_later_events = doomed.may_exist() && !options.yes;
     let holders = find_holders(state, erasure);
     if options.cluster.json {
         let to_ms = |unix_ns: u64| (doomed.count > 0).then_some(unix_ns / 1_000_000);
