@@ -99,7 +99,9 @@ fn publish_missing(
     let (before, mut missing): (Vec<_>, Vec<_>) =
         letters.choose().into_iter().partition(|letter| progress.published.contains(&letter.event));
     let doubtful_events = letters.find_events(0..progress.doubt_before);
-    let is_doubtful = |letter: &Letter| doubtful_events.contains(&letter.event);
+    let forgotten = progress.forgotten;
+    let is_doubtful =
+        |letter: &Letter| doubtful_events.contains(&letter.event) || forgotten.contains(letter.event);
     let doubtful: Vec<_> = missing.iter().copied().filter(|letter| is_doubtful(letter)).collect();
     if !letters.is_single() {
         missing.retain(|letter| !is_doubtful(letter));

@@ -4,8 +4,8 @@
 //! would delay retention, and a table would need other permissions.
 //!
 //! ```text
-//! scores/retry/done-4-90-0                      each letter from offset 4 to 90 was published
-//! scores/retry/state-3-7-51-1-95-120-12-80317   the sequences from 51 on are for the 12 letters from offset 95 to 120
+//! scores/retry/done-4-90-8-2-88-0                         the 8 letters from offset 4 to 90, of the events 2 to 88, were published
+//! scores/retry/state-3-7-51-1-0-0-95-120-12-93-117-80317  the sequences from 51 on are for the 12 letters from offset 95 to 120
 //! ```
 //!
 //! A name is a fact that stays true. New names are added before the old ones are deleted, so a kill at any step loses nothing. But an
@@ -21,12 +21,46 @@ use crate::client::PositionStore;
 use crate::{Cluster, Error, ErrorKind, Publisher};
 
 /// What is known of earlier commands.
-#[derive(PartialEq, Eq, Debug)]
+#[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Progress {
     /// The events that were published again, by their original offsets.
     pub published: BTreeSet<u64>,
     /// Other letters before this offset may have been published too.
     pub doubt_before: u64,
+    /// Some of these events were published from letters that are deleted. After a reset, such an event can get another letter.
+    pub forgotten: Events,
+}
+
+/// The lowest and the highest original offset of some events. Zeros: there is none.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(super) struct Events {
+    lowest: u64,
+    highest: u64,
+}
+
+impl Events {
+    fn of(letter: &Letter) -> Self {
+        // A real event precedes its letter. Any other letter stands only for itself.
+        match letter.event < letter.offset {
+            true => Self { lowest: letter.event, highest: letter.event },
+            false => Self::default(),
+        }
+    }
+
+    const fn is_empty(self) -> bool {
+        self.highest == 0
+    }
+
+    pub(super) fn contains(self, event: u64) -> bool {
+        !self.is_empty() && (self.lowest..=self.highest).contains(&event)
+    }
+
+    fn join(self, other: Self) -> Self {
+        if self.is_empty() || other.is_empty() {
+            return self.max(other);
+        }
+        Self { lowest: self.lowest.min(other.lowest), highest: self.highest.max(other.highest) }
+    }
 }
 
 /// All letters from one offset to another. Each gets one sequence, in their order.
@@ -35,13 +69,25 @@ pub(super) struct Batch {
     pub first: u64,
     pub last: u64,
     pub count: u64,
+    events: Events,
 }
 
 impl Batch {
     pub(super) fn of(letters: &[&Letter]) -> Self {
         let first = letters.first().expect("a batch has a letter").offset;
         let last = letters.last().expect("a batch has a letter").offset;
-        Self { first, last, count: letters.len() as u64 }
+        let events = letters.iter().map(|letter| Events::of(letter)).fold(Events::default(), Events::join);
+        Self { first, last, count: letters.len() as u64, events }
+    }
+
+    fn to_text(self) -> String {
+        let Self { first, last, count, events } = self;
+        format!("{first}-{last}-{count}-{}-{}", events.lowest, events.highest)
+    }
+
+    fn parse(numbers: &[u64]) -> Option<Self> {
+        let &[first, last, count, lowest, highest] = numbers else { return None };
+        Some(Self { first, last, count, events: Events { lowest, highest } })
     }
 }
 
@@ -54,6 +100,8 @@ struct State {
     /// Each earlier sequence was for a letter that is done, or that precedes `doubt_before`.
     sequence: u64,
     doubt_before: u64,
+    /// As in [`Progress`].
+    forgotten: Events,
     /// The letters that get the sequences from `sequence` on.
     batch: Batch,
     /// The checksum of the first [`Fact::Done`], or [`CHAIN_END`].
@@ -65,10 +113,9 @@ const CHAIN_END: u64 = 0;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Fact {
-    /// The event of each letter from one offset to another was published. `link` is the checksum of the next such fact.
+    /// The event of each of these letters was published. `link` is the checksum of the next such fact.
     Done {
-        first: u64,
-        last: u64,
+        letters: Batch,
         link: u64,
     },
     State(State),
@@ -77,10 +124,13 @@ enum Fact {
 impl Fact {
     fn to_text(self) -> String {
         match self {
-            Self::Done { first, last, link } => format!("done-{first}-{last}-{link}"),
-            Self::State(State { producer_id, epoch, sequence, doubt_before, batch, link }) => {
-                let Batch { first, last, count } = batch;
-                format!("state-{producer_id}-{epoch}-{sequence}-{doubt_before}-{first}-{last}-{count}-{link}")
+            Self::Done { letters, link } => format!("done-{}-{link}", letters.to_text()),
+            Self::State(State { producer_id, epoch, sequence, doubt_before, forgotten, batch, link }) => {
+                let Events { lowest, highest } = forgotten;
+                let batch = batch.to_text();
+                format!(
+                    "state-{producer_id}-{epoch}-{sequence}-{doubt_before}-{lowest}-{highest}-{batch}-{link}"
+                )
             }
         }
     }
@@ -94,10 +144,22 @@ impl Fact {
         let parse_number = |number: &str| number.parse().ok().filter(|number| *number < u64::MAX);
         let numbers = numbers.split('-').map(parse_number).collect::<Option<Vec<u64>>>()?;
         match (kind, &numbers[..]) {
-            ("done", &[first, last, link]) => Some(Self::Done { first, last, link }),
-            ("state", &[producer_id, epoch, sequence, doubt_before, first, last, count, link]) => {
-                let batch = Batch { first, last, count };
-                Some(Self::State(State { producer_id, epoch, sequence, doubt_before, batch, link }))
+            ("done", &[ref letters @ .., link]) => Some(Self::Done { letters: Batch::parse(letters)?, link }),
+            (
+                "state",
+                &[producer_id, epoch, sequence, doubt_before, lowest, highest, ref batch @ .., link],
+            ) => {
+                let forgotten = Events { lowest, highest };
+                let batch = Batch::parse(batch)?;
+                Some(Self::State(State {
+                    producer_id,
+                    epoch,
+                    sequence,
+                    doubt_before,
+                    forgotten,
+                    batch,
+                    link,
+                }))
             }
             _ => None,
         }
@@ -179,13 +241,17 @@ impl<'a> Record<'a> {
 
     /// It needs the copies unless it [explains](Self::explains) all sequences.
     pub(super) fn find_progress(&self, letters: &Letters, copies: Option<&Copies>) -> Progress {
-        let mut progress = Progress { published: BTreeSet::new(), doubt_before: 0 };
+        let mut progress = Progress::default();
         for fact in &self.facts {
             match *fact {
-                Fact::Done { first, last, .. } => {
-                    progress.published.extend(letters.find_events(first..last + 1))
+                Fact::Done { letters: done, .. } => {
+                    progress.published.extend(letters.find_events(done.first..done.last + 1));
+                    progress.add_deleted_letters(done, letters);
                 }
-                Fact::State(state) => progress.add_doubt(state.doubt_before),
+                Fact::State(state) => {
+                    progress.add_doubt(state.doubt_before);
+                    progress.forgotten = progress.forgotten.join(state.forgotten);
+                }
             }
         }
         let Some(copies) = copies else { return progress };
@@ -194,6 +260,7 @@ impl<'a> Record<'a> {
         // The sequence of a deleted producer no longer shows how far its batch got.
         for state in self.states().filter(|state| state.producer_id != self.producer_id) {
             progress.add_doubt(copies.complete_from.min(state.batch.last + 1));
+            progress.add_deleted_letters(state.batch, letters);
         }
         if let Some(state) = self.find_state().filter(|state| !self.is_whole(*state)) {
             progress.add_doubt(copies.find_doubt(1..state.sequence));
@@ -220,13 +287,22 @@ impl<'a> Record<'a> {
         let mut facts = BTreeSet::new();
         let mut link = CHAIN_END;
         // A command changes the first series most often, and no other fact links to that one.
-        for Batch { first, last, .. } in find_done(letters, progress).into_iter().rev() {
-            let done = Fact::Done { first, last, link };
+        for letters in find_done(letters, progress).into_iter().rev() {
+            let done = Fact::Done { letters, link };
             link = done.checksum();
             facts.insert(done);
         }
         let Self { producer_id, epoch, .. } = *self;
-        facts.insert(Fact::State(State { producer_id, epoch, sequence, doubt_before, batch, link }));
+        let forgotten = progress.forgotten;
+        facts.insert(Fact::State(State {
+            producer_id,
+            epoch,
+            sequence,
+            doubt_before,
+            forgotten,
+            batch,
+            link,
+        }));
         match self.replace(&facts) {
             Ok(()) => self.facts = facts,
             // The leader has an older release and this client has few permissions, or there is no space for the name.
@@ -271,6 +347,14 @@ impl Progress {
         self.doubt_before = self.doubt_before.max(before);
     }
 
+    /// If a letter of the batch is deleted, nothing shows any more which event it had.
+    fn add_deleted_letters(&mut self, batch: Batch, letters: &Letters) {
+        let stored = letters.within(batch.first..batch.last + 1).count() as u64;
+        if stored < batch.count {
+            self.forgotten = self.forgotten.join(batch.events);
+        }
+    }
+
     /// Adds the part of an interrupted batch that was published. Returns the first sequence that is still unexplained.
     fn add_batch(&mut self, state: State, letters: &Letters, copies: &Copies) -> u64 {
         let State { sequence, batch, .. } = state;
@@ -289,6 +373,9 @@ impl Progress {
             || !found.all(|(at, copy)| fits((at - sequence) as usize, copy.letter))
         {
             return sequence;
+        }
+        if sent > 0 {
+            self.add_deleted_letters(batch, letters);
         }
         let certain = sent.saturating_sub(gone);
         self.published.extend(stored.iter().take(certain).map(|letter| letter.event));
@@ -322,7 +409,7 @@ fn list_facts(store: &mut PositionStore, producer: &str) -> Result<BTreeSet<Fact
 #[cfg(test)]
 mod tests {
     use super::super::copies::FoundCopy;
-    use super::{Batch, CHAIN_END, Cluster, Copies, Fact, Letter, Letters, Record, State};
+    use super::{Batch, CHAIN_END, Cluster, Copies, Events, Fact, Letter, Letters, Record, State};
 
     /// The sequences from 5 on are for the letters 10, 20, 30 and 40.
     const STATE: State = State {
@@ -330,9 +417,14 @@ mod tests {
         epoch: 2,
         sequence: 5,
         doubt_before: 0,
-        batch: Batch { first: 10, last: 40, count: 4 },
+        forgotten: Events { lowest: 1, highest: 2 },
+        batch: batch(10, 40, 4),
         link: CHAIN_END,
     };
+
+    const fn batch(first: u64, last: u64, count: u64) -> Batch {
+        Batch { first, last, count, events: Events { lowest: first - 1, highest: last - 1 } }
+    }
 
     /// The published letters and the end of the doubt. `found` has the sequence and the letter of each copy that is left.
     fn resume(facts: &[Fact], stored: &[u64], next_sequence: u64, found: &[(u64, u64)]) -> (Vec<u64>, u64) {
@@ -374,7 +466,7 @@ mod tests {
 
     #[test]
     fn state_of_a_replaced_command_is_ignored() {
-        let late = State { epoch: 1, batch: Batch { first: 40, last: 40, count: 1 }, ..STATE };
+        let late = State { epoch: 1, batch: batch(40, 40, 1), ..STATE };
         assert_eq!(
             resume(&[Fact::State(STATE), Fact::State(late)], &[10, 20, 30, 40], 6, &[]),
             (vec![10], 0)
@@ -394,7 +486,7 @@ mod tests {
 
     #[test]
     fn deleted_fact_causes_doubt() {
-        let done = Fact::Done { first: 3, last: 4, link: CHAIN_END };
+        let done = Fact::Done { letters: batch(3, 4, 2), link: CHAIN_END };
         let state = Fact::State(State { link: done.checksum(), ..STATE });
         assert_eq!(resume(&[done, state], &[3, 4, 10, 20, 30, 40], 5, &[]), (vec![3, 4], 0));
         assert_eq!(resume(&[state], &[3, 4, 10, 20, 30, 40], 5, &[]), (vec![], 99));
@@ -402,7 +494,7 @@ mod tests {
 
     #[test]
     fn facts_are_parsed_from_their_names() {
-        for fact in [Fact::Done { first: 4, last: 90, link: 7 }, Fact::State(STATE)] {
+        for fact in [Fact::Done { letters: batch(4, 90, 8), link: 7 }, Fact::State(STATE)] {
             assert_eq!(Fact::parse(&fact.to_text()), Some(fact));
         }
         assert_eq!(["done-4", "done-4-x-0", "other-4-5-0", ""].map(Fact::parse), [None; 4]);
