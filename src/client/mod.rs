@@ -66,6 +66,8 @@ pub(crate) use self::gateway::pool::{Lease, Permit, Pool};
 pub(crate) use self::gateway::position_store::{OpenedConsumer, PositionChange, PositionStore};
 pub use self::links::Waker;
 pub use self::publisher::{Ack, Event, Publisher, SharedPublisher};
+#[cfg(feature = "cli")]
+pub(crate) use self::read::explain_start_beyond_end;
 pub use self::read::{LogEnd, Read, ReadFrom, Reading, Until};
 pub use self::service::ServiceClient;
 #[cfg(feature = "node")]

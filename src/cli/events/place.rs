@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use time::{Date, Month};
 use toml::value::Datetime;
 
-use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
+use crate::base::ids::{COUNTER_MAX, ClusterId, LogIndex, Offset};
 use crate::base::units::parse_duration_ns;
 use crate::cli::terminal::exit::Failure;
 use crate::entry::Passing;
@@ -24,28 +24,28 @@ pub struct Bookmark {
     pub passing: Passing,
 }
 
-/// The text that follows a place, to say what the reader passes from there on.
-pub fn passing_suffix(Passing { before, rules_index }: Passing) -> String {
-    format!("~{before}~{rules_index}")
+/// The text that follows a plain offset, to say what the reader passes from there on. That holds only in one cluster.
+pub fn passing_suffix(cluster_id: ClusterId, Passing { before, rules_index }: Passing) -> String {
+    format!("~{cluster_id}~{before}~{rules_index}")
 }
 
-/// A position or an offset with such a suffix.
+/// An offset with such a suffix.
 fn parse_with_passing(text: &str) -> Option<ReadFrom> {
-    let [start, before, rules_index] = Vec::from_iter(text.split('~'))[..] else { return None };
+    let [offset, cluster_id, before, rules_index] = Vec::from_iter(text.split('~'))[..] else { return None };
     let parse_counter = |digits: &str| digits.parse().ok().filter(|counter| *counter <= COUNTER_MAX);
     let passing = Passing {
         before: Offset(parse_counter(before)?),
         rules_index: LogIndex(parse_counter(rules_index)?),
     };
-    let start =
-        start.parse().ok().filter(|start| matches!(start, StartAt::Offset(_) | StartAt::Position(_)))?;
-    Some(ReadFrom::Passing(start, passing))
+    let position = format!("{cluster_id}:{offset}").parse().ok()?;
+    Some(ReadFrom::Passing(StartAt::Position(position), passing))
 }
 
 impl std::fmt::Display for Bookmark {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.position.offset < self.passing.before.0 {
-            true => write!(f, "{}{}", self.position, passing_suffix(self.passing)),
+        let Position { cluster_id, offset } = self.position;
+        match offset < self.passing.before.0 {
+            true => write!(f, "{offset}{}", passing_suffix(cluster_id, self.passing)),
             false => write!(f, "{}", self.position),
         }
     }

@@ -95,6 +95,14 @@ impl Reading {
     }
 }
 
+/// The log can end there, or the node doesn't know more yet.
+pub(crate) fn explain_start_beyond_end(start: u64, last: u64) -> String {
+    format!(
+        "the next event to print is {start}, but the last one known to be committed is {last}; `tercet status` shows what each \
+         node knows"
+    )
+}
+
 pub(super) fn log_warnings(warnings: &[String]) {
     warnings.iter().for_each(|warning| warn(format_args!("warning: {warning}")));
 }
@@ -141,6 +149,11 @@ impl Cluster {
         // Before the subscription, because the end is the last event at the time of this call.
         let end = self.find_read_end(&read.until, &mut warnings)?;
         let mut reading = self.open_start(&filter, read.from, read.is_strict)?;
+        if let (ReadFrom::At(StartAt::Offset(offset)), Some(last)) = (read.from, end.committed_last())
+            && offset > last + 1
+        {
+            warnings.push(explain_start_beyond_end(offset, last));
+        }
         *reading.subscriber.end_mut() = end;
         reading.warnings.splice(..0, warnings);
         Ok(reading)

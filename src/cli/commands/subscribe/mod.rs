@@ -22,8 +22,8 @@ use crate::cli::terminal::output::{
     Stdout, is_broken_pipe, is_stdout_remote, print_stderr, wait_until_stdout_closes,
     wait_until_stdout_is_taken, was_stdout_closed,
 };
-use crate::client::End;
-use crate::{Cluster, ErrorKind, ReadFrom, StartAt};
+use crate::client::{End, explain_start_beyond_end};
+use crate::{Cluster, ErrorKind, ReadFrom};
 
 #[derive(Args)]
 #[command(
@@ -130,12 +130,6 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
     let from = from.check(&cluster)?;
     interrupt.check()?;
     let (mut source, end) = Source::open(options, &cluster, from)?;
-    if let Some(last) = end.committed_last()
-        && matches!(from, ReadFrom::At(StartAt::Offset(offset)) if offset > last + 1)
-        && options.consumer.is_none()
-    {
-        print_stderr(explain_gap(source.position(), last));
-    }
     interrupt.add_waker(source.waker());
     let waker = source.waker();
     std::thread::spawn(move || {
@@ -217,14 +211,6 @@ fn explain_several_lines(offset: u64) -> Failure {
     ))
 }
 
-/// The log can end there, or the node doesn't know more yet.
-fn explain_gap(next: u64, end: u64) -> String {
-    format!(
-        "tercet: the next event to print is {next}, but the last one known to be committed is {end}; `tercet status` shows \
-         what each node knows"
-    )
-}
-
 /// Writes a subscription's events to stdout.
 struct Output {
     out: BufWriter<Stdout>,
@@ -285,7 +271,7 @@ impl Output {
                 && self.last_progress.elapsed() > NOTE_AFTER
                 && !std::mem::replace(&mut self.is_noted, true)
             {
-                print_stderr(explain_gap(position, end));
+                print_stderr(format_args!("tercet: {}", explain_start_beyond_end(position, end)));
             }
         }
     }

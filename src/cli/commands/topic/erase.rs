@@ -255,7 +255,7 @@ fn report(
              it. To make sure, add --yes"
         ),
         Some(Erasure { before, .. }) if holders.is_empty() => format!(
-            "the events before offset {before} are erased from all logs and archives. A backup or a table's row can still have a copy"
+            "the events before offset {before} are erased from all logs and archives. A backup, a removed node or a table's row can still have a copy"
         ),
         Some(erasure) => {
             let wait = explain_wait(state, &erasure, &holders);

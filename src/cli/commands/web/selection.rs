@@ -22,7 +22,8 @@ pub fn add_warnings(exchange: &mut Exchange, reading: &Reading) {
     }
     let passing = reading.subscriber.passing();
     if !passing.is_none() {
-        exchange.add_header("Tercet-From-Suffix", &passing_suffix(passing));
+        let cluster_id = reading.subscriber.position().cluster_id;
+        exchange.add_header("Tercet-From-Suffix", &passing_suffix(cluster_id, passing));
     }
     reading.warnings.iter().for_each(|warning| add_warning(exchange, warning));
 }

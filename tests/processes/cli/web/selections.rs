@@ -51,6 +51,12 @@ fn mixed_read_is_continued_in_the_archive() {
     assert!(header(&web, &format!("{path}&last=5"), "Tercet-Deleted-Before").is_some());
     let suffix = header(&web, &format!("{path}&count=1"), "Tercet-From-Suffix").expect("a suffix");
     assert_eq!(web.bodies(&format!("{path}&from=2{suffix}")), ["order of bob"]);
+    let (_, passing) = suffix[1..].split_once('~').expect("the cluster's id comes first");
+    let of_other_cluster = web.get(&format!("{path}&from=2~1f~{passing}")).0;
+    assert_eq!(of_other_cluster, web.get(&format!("{path}&from=1f:2")).0);
+    assert_ne!(of_other_cluster, 200);
+    let beyond = header(&web, &format!("{path}&from=100"), "Tercet-Warning").expect("a warning");
+    assert!(beyond.contains("the next event to print is 100"), "{beyond}");
     let read_one = |id: &str| {
         let headers = [("Accept", "text/event-stream"), ("Last-Event-ID", id)];
         let mut response = web.send("GET", &format!("{path}&count=1"), &headers, b"");
