@@ -90,7 +90,10 @@ pub use topics::{
     ListError, ListHeader, ListLimits, ListStep, TOPICS_NAME, TopicLists, copy_deleted_lists,
     write_deleted_lists,
 };
-pub use verify::{SegmentReport, VerifyReport, find_last_row, read_checkpoints, read_configuration, verify};
+pub use verify::{
+    SegmentReport, VerifyReport, find_last_row, read_checkpoints, read_configuration, read_first_offset,
+    verify,
+};
 pub use watermark::IDLE_WATERMARK_NS;
 pub use zeros::PREPARE_SLICE_BYTES;
 

@@ -135,6 +135,21 @@ pub fn read_configuration<D: Disk>(disk: &D, data_dir: &Path, options: &LogOptio
     found.newest
 }
 
+/// The offset at which the oldest segment begins. Takes no lock and changes nothing.
+///
+/// # Errors
+/// The headers of the segments, or the entries after the checkpoint, can't be read.
+pub fn read_first_offset<D: Disk>(
+    disk: &D,
+    data_dir: &Path,
+    options: &LogOptions,
+) -> Result<Offset, LogError> {
+    let identity = Identity::read(disk, data_dir)?;
+    let log_directory = LogDirectory::new(disk, data_dir, options, identity.cluster_id);
+    let survey = log_directory.survey(Depth::FromCheckpoint(0), &mut EntriesOnly(&mut |_, _| {}))?;
+    Ok(survey.live.first().map_or(survey.tail.next_offset, |oldest| oldest.segment.header().base_offset))
+}
+
 /// The intact checkpoints of a stopped node, the older one first.
 pub fn read_checkpoints<D: Disk>(
     disk: &D,

@@ -35,7 +35,9 @@ pub use format::{Formatted, NO_NODE, find_formatted, format, format_to_join};
 pub use handle::{Node, NodeBuilder, NodeError};
 pub use monitor::{FAMILIES, Family};
 pub(crate) use open_files::raise_file_limit;
-pub use removals::{EventSummary, KeptEvent, find_kept_from, find_shortened, list_names, visit_kept};
+pub use removals::{
+    EventSummary, KeptEvent, find_kept_from, find_shortened, list_names, read_first_stored, visit_stored,
+};
 pub use restore_point::{NoPoint, Point, PointSearch, Until};
 pub use restore_rules::ArchivePolicy;
 pub use security::check_security;

@@ -34,7 +34,7 @@ pub(super) fn time_text(unix_ns: u64) -> String {
     utc_text(UNIX_EPOCH + Duration::from_nanos(unix_ns))
 }
 
-/// An event that the rules of its directory keep.
+/// An event in the archive or the log of a directory.
 pub struct KeptEvent<'a> {
     pub offset: Offset,
     pub written_unix_ns: u64,
@@ -104,12 +104,29 @@ pub fn visit_kept<D: Disk + Clone>(
     end: Offset,
     mut take: impl FnMut(&KeptEvent<'_>),
 ) -> Result<(), NodeFailure> {
-    let mut archive = open_archive(disk.clone(), dir, rules.clone().into())?;
     let mut sieve = Sieve::new(rules.clone().into());
-    let options = LogOptions::new(GROUP, SEGMENT_BYTES_MIN).expect("the minimum is valid");
+    visit_stored(disk, dir, rules, end, |stored| {
+        if sieve.keeps(stored.offset, &stored.event, LogIndex::ZERO) {
+            take(stored);
+        }
+    })
+}
+
+/// The same, but with all events of the log, also those that no rule keeps.
+///
+/// # Errors
+/// The same.
+pub fn visit_stored<D: Disk + Clone>(
+    disk: &D,
+    dir: &Path,
+    rules: &ArchiveRules,
+    end: Offset,
+    mut take: impl FnMut(&KeptEvent<'_>),
+) -> Result<(), NodeFailure> {
+    let mut archive = open_archive(disk.clone(), dir, rules.clone().into())?;
     let mut archived = None;
     let mut next = Offset::ZERO;
-    let verified = log::verify(disk, dir, &options, &mut |entry, _| {
+    let verified = log::verify(disk, dir, &log_options(), &mut |entry, _| {
         let header = entry.header();
         // Only the first entry shows where the log begins.
         archived.get_or_insert_with(|| {
@@ -120,7 +137,7 @@ pub fn visit_kept<D: Disk + Clone>(
         next = header.next_offset();
         let Ok(events) = entry.events() else { return };
         for (offset, event) in events.iter() {
-            if offset < end && sieve.keeps(offset, &event, LogIndex::ZERO) {
+            if offset < end {
                 take(&KeptEvent { offset, written_unix_ns: header.timestamp_unix_ns, event });
             }
         }
@@ -129,4 +146,16 @@ pub fn visit_kept<D: Disk + Clone>(
         verified?;
     }
     archived.unwrap_or(Ok(()))
+}
+
+/// The first offset in the files of a directory's log.
+///
+/// # Errors
+/// The log can't be read.
+pub fn read_first_stored<D: Disk>(disk: &D, dir: &Path) -> Result<Offset, NodeFailure> {
+    Ok(log::read_first_offset(disk, dir, &log_options())?)
+}
+
+fn log_options() -> LogOptions {
+    LogOptions::new(GROUP, SEGMENT_BYTES_MIN).expect("the minimum is valid")
 }

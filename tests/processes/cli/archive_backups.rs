@@ -16,6 +16,8 @@ use crate::cluster::{
 };
 use crate::needs::{Skip, require, skip};
 
+const HOUR_NS: u64 = 3600 * 1_000_000_000;
+
 fn tercet(cluster: &TestCluster, command: &str) -> CommandOutput {
     run(&[&command.split(' ').collect::<Vec<_>>()[..], &["--servers", &cluster.servers()]].concat())
 }
@@ -149,6 +151,33 @@ fn unrecorded_retry_that_was_erased_is_doubtful() {
 }
 
 #[test]
+fn second_letter_is_doubtful_after_the_first_is_erased() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    let client = client(&cluster);
+    tercet(&cluster, "topic keep * --forever").expect_code(0);
+    let mut publisher = client.anonymous_publisher().unwrap();
+    let mut add_letter = |event: u64| {
+        let event = event.to_string();
+        let attributes = [("tercet.topic", &b"pay"[..]), ("tercet.offset", event.as_bytes())];
+        publisher.publish(Event::new("scores.dead-letter", &event).with_attributes(&attributes)).unwrap();
+    };
+    publish(&client, "other", &["ada", "bob"]);
+    add_letter(1);
+    assert_eq!(tercet(&cluster, "consumer retry scores --json").expect_code(0).json()["published"], 1);
+    tercet(&cluster, "topic erase scores.dead-letter --all --yes").expect_code(0);
+    wait_archived(&client);
+
+    // The consumer was reset, and gives up the first event again.
+    add_letter(1);
+    add_letter(2);
+    for _ in 0..2 {
+        let retried = tercet(&cluster, "consumer retry scores").expect_code(0);
+        retried.expect_line("1 dead letter from offset 5 on may have been published before");
+    }
+    assert_eq!(read(&cluster, "pay"), "1\n2\n");
+}
+
+#[test]
 fn retry_passes_a_loss_between_its_letters() {
     let mut cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep * --forever").expect_code(0);
@@ -231,6 +260,25 @@ fn ageing_and_wider_rules_keep_no_backup() {
 }
 
 #[test]
+fn update_shows_erased_events_when_its_log_loses_them() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
+    publish(&client(&cluster), "mail", &["ada", "bob"]);
+    let backup = back_up(&cluster);
+    tercet(&cluster, "topic erase mail --key bob --yes").expect_code(0);
+    update(&cluster, "").expect_line("the log of this backup can have erased events");
+    assert_eq!(export(&backup), ["ada", "bob"]);
+
+    cluster.nodes[0].kill();
+    let settings = fs::read_to_string(cluster.nodes[0].config()).unwrap();
+    let shorten = |line| if str::starts_with(line, "retention_age") { "retention_age = '1s'" } else { line };
+    fs::write(cluster.nodes[0].config(), Vec::from_iter(settings.lines().map(shorten)).join("\n")).unwrap();
+    cluster.nodes[0].start();
+    wait_archived(&client(&cluster));
+    update(&cluster, "").expect_line("erasing from the backup 1 event of 'mail', written");
+    assert_eq!(update(&cluster, "").stderr, "");
+}
+
+#[test]
 fn update_keeps_the_backup_from_before_a_stopped_rule() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     publish(&client(&cluster), "late", &["ada"]);
@@ -238,6 +286,25 @@ fn update_keeps_the_backup_from_before_a_stopped_rule() {
     tercet(&cluster, "topic keep late --forever").expect_code(0);
     tercet(&cluster, "topic keep late --stop --yes").expect_code(0);
     assert_eq!(update(&cluster, "").json()["previous_backups"], json!([backup.join("previous-1")]));
+}
+
+#[test]
+fn update_keeps_the_backup_from_before_a_shortened_rule() {
+    let cluster = TestCluster::start_with(1, |settings| {
+        keep_briefly(settings);
+        settings.log.retention_age_ns = Some(3_000_000_000);
+    });
+    let client = client(&cluster);
+    let last = publish(&client, "late", &["ada"]);
+    let backup = back_up(&cluster);
+    tercet(&cluster, "topic keep late --forever").expect_code(0);
+    tercet(&cluster, "topic keep late --for 1s --yes").expect_code(0);
+    wait_for("ageing", || {
+        (client.archive_state().ok()?.rules.keeps_topic_from("late").0 > last).then_some(())
+    });
+    let updated = update(&cluster, "");
+    assert_eq!(updated.json()["previous_backups"], json!([backup.join("previous-1")]));
+    assert_says(&updated, &["1 event of 'late', written"]);
 }
 
 #[test]

@@ -48,5 +48,10 @@ pub(super) fn copy(
         Ok::<_, Failure>(piece)
     })?;
     write_backup_rules(&RealDisk, dir, archive.rules())?;
+    if archive.rules().erasures.iter().any(|erasure| erasure.before > needs.first_stored) {
+        output::print_stderr(
+            "note: the log of this backup can have erased events. Update it when `tercet topic erase` reports that they are gone",
+        );
+    }
     Ok(bytes)
 }

@@ -11,15 +11,15 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::files::{delete_backup, lock, move_durably};
 use crate::archive::{ARCHIVE_NAME, Sieve};
-use crate::base::ids::{GroupId, Offset};
+use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output::print_stderr;
-use crate::entry::ArchiveRules;
+use crate::entry::{ArchiveRules, Erasure, FOREVER_NS, KeepRule};
 use crate::log::layout::{IDENTITY_NAME, group_dir};
 use crate::log::{Disk, LogError, RealDisk};
 use crate::node::{
     ArchiveNeeds, EventSummary, KeptEvent, NodeFailure, find_kept_from, find_shortened, list_names,
-    visit_kept,
+    read_first_stored, visit_stored,
 };
 
 const PREFIX: &str = "previous-";
@@ -59,19 +59,29 @@ impl Removals {
         let raised = old.rules.iter().filter_map(|rule| {
             Some(find_kept_from(new, &rule.pattern)).filter(|first| *first > rule.keeping.first_offset)
         });
-        let Some(end) = raised.chain(new_losses.iter().map(|lost| lost.next)).max() else {
+        // Such a rule may have had a longer age at first. Then it has kept events that are in the log of the previous backup.
+        let is_added = |rule: &&KeepRule| rule.keeping.since > old.index && rule.raised > old.index;
+        let added: Vec<_> = new.rules.iter().filter(is_added).collect();
+        let ends = raised.chain(added.iter().map(|rule| rule.keeping.first_offset));
+        let Some(end) = ends.chain(new_losses.iter().map(|lost| lost.next)).max() else {
             return Ok(removals);
         };
         let now_ns = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
         let is_given_up = |offset: Offset| new_losses.iter().any(|lost| lost.contains(offset));
         let is_young = |kept: &KeptEvent<'_>| {
-            let age_ns = old.find_age_ns(kept.event.topic).unwrap_or(0);
+            let age_ns = old.find_age_ns(kept.event.topic).unwrap_or(FOREVER_NS);
             now_ns.saturating_sub(kept.written_unix_ns) < age_ns - age_ns / AGE_TOLERANCE_PARTS
         };
-        visit_kept(&RealDisk, previous, &old, end, |kept| {
-            if kept.offset < new.keeps_topic_from(kept.event.topic) || is_given_up(kept.offset) {
-                removals.events.add(kept);
-                removals.has_young_events = removals.has_young_events || is_young(kept);
+        let mut old_sieve = Sieve::new(Arc::clone(&old));
+        visit_stored(&RealDisk, previous, &old, end, |stored| {
+            let KeptEvent { offset, event, .. } = stored;
+            let is_removed = *offset < new.keeps_topic_from(event.topic) || is_given_up(*offset);
+            let was_kept = old_sieve.keeps(*offset, event, LogIndex::ZERO)
+                || (added.iter().any(|rule| rule.matches(event.topic))
+                    && !old_sieve.is_erased(*offset, event));
+            if is_removed && was_kept {
+                removals.events.add(stored);
+                removals.has_young_events = removals.has_young_events || is_young(stored);
             }
         })?;
         Ok(removals)
@@ -87,17 +97,23 @@ pub(super) fn is_needed(previous: &Path, dir: &Path) -> bool {
     }
 }
 
-/// The kept events of the previous backup that later erasures remove.
+/// The erased events that the previous backup has, and the new one lacks.
 fn find_erased(previous: &Path, dir: &Path) -> Result<EventSummary, NodeFailure> {
     let old = read_rules(previous)?;
     let new = read_rules(dir)?;
-    let later = new.erasures.iter().filter(|erasure| erasure.since > old.index);
     let mut erased = EventSummary::default();
-    if let Some(end) = later.map(|erasure| erasure.before).max() {
+    if new.erasures.is_empty() {
+        return Ok(erased);
+    }
+    // A log has all its events, whether they are erased or not.
+    let old_log_start = read_first_stored(&RealDisk, previous)?;
+    let new_log_start = read_first_stored(&RealDisk, dir)?;
+    let may_match = |erasure: &&Erasure| erasure.since > old.index || erasure.before > old_log_start;
+    if let Some(end) = new.erasures.iter().filter(may_match).map(|erasure| erasure.before).max() {
         let sieve = Sieve::new(new);
-        visit_kept(&RealDisk, previous, &old, end, |kept| {
-            if sieve.is_erased(kept.offset, &kept.event) {
-                erased.add(kept);
+        visit_stored(&RealDisk, previous, &old, end.min(new_log_start), |stored| {
+            if sieve.is_erased(stored.offset, &stored.event) {
+                erased.add(stored);
             }
         })?;
     }
