@@ -268,7 +268,7 @@ pub fn deleted_events_are_reported(start: Start) {
         Answer::Error(7, text) => Some(text),
         _ => None,
     });
-    assert!(text.contains("start there, or at the earliest"), "{text}");
+    assert!(text.contains("start at the earliest to get all stored events"), "{text}");
     let (kind, text) = driver.error("consumer", ["mailer", "earliest", "t", "0"]);
     // The second form: the segment was deleted before it had a topic list.
     let forms =

@@ -169,7 +169,7 @@ fn consumer_stops_only_for_its_own_deleted_events() {
     consume("on-1", &cluster.server(1))
         .expect_line(": 1 event of 'orders.*' was deleted unread; continue with");
     let stopped =
-        consume("risk", &cluster.server(2)).expect_line("consumer 'risk' is at offset 2, but the log");
+        consume("risk", &cluster.server(2)).expect_line("consumer 'risk' is at offset 2, but events before");
     assert_eq!(stopped.expect_line(": up to 2 events of 'orders.*' were deleted unread;").text(), "");
 }
 
