@@ -118,6 +118,8 @@ pub struct Cluster {
     pub acknowledgements: u64,
     /// Places of the nodes that stay faulty for a while after all other faults have ended.
     pub faulty: Vec<usize>,
+    /// The place of a node that the invariants don't see, because it still has a log that the cluster has given up.
+    pub unchecked: Option<usize>,
     /// Publishers send ids, as soon as the cluster version allows that.
     pub has_ids: bool,
     /// A node has got a log without the service's state for a valid reason. It can pass that log on.
@@ -190,6 +192,7 @@ impl Cluster {
             coverage: Coverage::default(),
             acknowledgements: 0,
             faulty: Vec::new(),
+            unchecked: None,
             has_ids: plan.has(Feature::Ids),
             may_lack_state: false,
             narrate: false,
@@ -414,7 +417,7 @@ impl Cluster {
 
     fn check_node(&mut self, place: usize) -> Result<(), Violation> {
         let node = &self.nodes[place];
-        let Some(serving) = node.serving() else { return Ok(()) };
+        let Some(serving) = node.serving().filter(|_| self.unchecked != Some(place)) else { return Ok(()) };
         let version = serving.batcher.configurations().newest().cluster_version;
         if version > node.cluster_version_max {
             let what = format!("node {} does not support cluster version {version}", node.id);

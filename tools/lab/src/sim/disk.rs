@@ -93,6 +93,8 @@ struct State {
     has_given_up: bool,
     /// Creating and opening files fails with this error.
     refuses_files: Option<Errno>,
+    /// No file can be created in this directory.
+    blocked_dir: Option<PathBuf>,
 }
 
 /// The simulated disk. Clones share it.
@@ -242,6 +244,7 @@ impl SimDisk {
             read_only: false,
             has_given_up: false,
             refuses_files: None,
+            blocked_dir: None,
         };
         Self { state: Arc::new(Mutex::new(state)) }
     }
@@ -261,6 +264,7 @@ impl SimDisk {
             crashes_after_rename: false,
             read_errors: state.read_errors.clone(),
             refuses_files: None,
+            blocked_dir: None,
             ..*state
         };
         Self { state: Arc::new(Mutex::new(copy)) }
@@ -348,6 +352,7 @@ impl SimDisk {
         state.read_only = false;
         state.capacity_bytes = u64::MAX;
         state.refuses_files = None;
+        state.blocked_dir = None;
     }
 
     /// Makes reads fail with EIO if they touch this range of the file.
@@ -363,6 +368,11 @@ impl SimDisk {
     /// Makes creating and opening files fail with this error, for example `EMFILE`. `None` ends that.
     pub fn refuse_files(&self, errno: Option<Errno>) {
         self.state.lock().refuses_files = errno;
+    }
+
+    /// Makes the creation of files in this directory fail with EACCES.
+    pub fn block_dir(&self, dir: &Path) {
+        self.state.lock().blocked_dir = Some(dir.to_owned());
     }
 
     /// Makes every change fail with EROFS.
@@ -630,6 +640,9 @@ impl Disk for SimDisk {
     fn create(&self, path: &Path, len: u64) -> Result<SimFile, DiskError> {
         let mut state = self.state.lock();
         state.check_can_open("create", path)?;
+        if state.blocked_dir.as_ref().is_some_and(|dir| path.starts_with(dir)) {
+            return Err(failure("create", path, Errno::ACCESS));
+        }
         let pass = state.begin_change("create", path)?;
         if state.names.contains_key(path) {
             return Err(failure("create", path, Errno::EXIST));

@@ -9,6 +9,7 @@
 //! randomness, or depend on the order of a hash map.
 
 mod archive;
+mod archive_scenarios;
 pub mod cluster;
 pub mod command;
 mod convergence;

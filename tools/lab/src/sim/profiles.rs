@@ -1,6 +1,7 @@
 //! Profiles: named sets of features and faults. Random faults reach some states only once in thousands of runs, and a profile
 //! reaches them in a few. Each injected bug names a profile that finds it.
 
+use super::archive_scenarios::ARCHIVE_SCENARIOS;
 use super::coverage::rare;
 use super::faults::{Focus, fault};
 use super::plan::{Feature, Plan};
@@ -434,7 +435,9 @@ const CLIENTS: &[Profile] = &[
 impl Profile {
     /// All profiles and scenarios.
     pub fn all() -> impl Iterator<Item = &'static Self> {
-        [GENERAL, CONSENSUS, STORAGE, CLIENTS, SCENARIOS, ROUND_TRIPS, STANDBY].into_iter().flatten()
+        [GENERAL, CONSENSUS, STORAGE, CLIENTS, SCENARIOS, ROUND_TRIPS, STANDBY, ARCHIVE_SCENARIOS]
+            .into_iter()
+            .flatten()
     }
 
     #[must_use]

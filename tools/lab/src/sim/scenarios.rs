@@ -319,7 +319,7 @@ impl Cluster {
     }
 
     /// `is_done` gets the place of the leader.
-    fn repeat_job(
+    pub(super) fn repeat_job(
         &mut self,
         state: &str,
         job: Job,

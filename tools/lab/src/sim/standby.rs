@@ -90,7 +90,7 @@ pub(super) const STANDBY: &[Profile] = &[
     },
 ];
 
-fn keep_little(plan: &mut Plan) {
+pub(super) fn keep_little(plan: &mut Plan) {
     plan.shape.segment_bytes = 64 << 10;
     plan.shape.retention = [RetentionSettings { bytes: Some(128 << 10), age_ns: None, slack_bytes: 0 }; 2];
 }
@@ -131,6 +131,26 @@ impl Cluster {
             (0..=FAR).all(|place| count_members(cluster, place) == Some((3, 1)))
         })?;
         self.reach_leader()
+    }
+
+    /// The cluster has lost all entries after the one with this chain value. The node at `place` has appended the others.
+    pub(super) fn begin_invariants_after(&mut self, place: usize, mut chain: u64) -> Result<(), Violation> {
+        let mut terms = Vec::new();
+        while chain != 0 {
+            let entry = self.nodes[place].appended.get(&chain).ok_or_else(|| {
+                Violation::new(
+                    "a restored log is a prefix of a leader's",
+                    format!("no entry has the chain {chain:016x}"),
+                )
+            })?;
+            terms.push(entry.term());
+            chain = entry.header().prev_chain;
+        }
+        terms.reverse();
+        let shape = &self.shape;
+        self.invariants = Invariants::new(true, shape.batcher, shape.segment_bytes, shape.retention);
+        self.invariants.begin_after(&terms);
+        Ok(())
     }
 
     fn find_term(&self) -> Option<u64> {
@@ -182,21 +202,8 @@ fn take_over(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.publishers.clear();
     cluster.subscribers.iter().for_each(|subscriber| subscriber.record_mut().last_read = Offset::ZERO);
     cluster.programs.iter().chain(&cluster.subscribers).for_each(Program::crash);
-    let (mut chain, mut terms) = (cluster.restore_all(&copy, until)?.chain, Vec::new());
-    while chain != 0 {
-        let entry = cluster.nodes[leader].appended.get(&chain).ok_or_else(|| {
-            Violation::new(
-                "a restored log is a prefix of a leader's",
-                format!("no entry has the chain {chain:016x}"),
-            )
-        })?;
-        terms.push(entry.term());
-        chain = entry.header().prev_chain;
-    }
-    terms.reverse();
-    let shape = &cluster.shape;
-    cluster.invariants = Invariants::new(true, shape.batcher, shape.segment_bytes, shape.retention);
-    cluster.invariants.begin_after(&terms);
+    let chain = cluster.restore_all(&copy, until)?.chain;
+    cluster.begin_invariants_after(leader, chain)?;
     cluster.coverage.count(rare::TAKEN_OVER);
     cluster.run_for(8 * NS_PER_S)
 }

@@ -70,6 +70,10 @@ pub const REPORT_LOST: &str = "report_lost";
 pub const TAKEN_OVER: &str = "taken_over";
 pub const SETTLED_WITHOUT_STANDBY: &str = "settled_without_standby";
 pub const TORN_BESIDE_STANDBY: &str = "torn_beside_standby";
+pub const TRIMMED_WITHOUT_ARCHIVE: &str = "trimmed_without_archive";
+pub const FULL_ARCHIVES_FREED: &str = "full_archives_freed";
+pub const QUIET_LOG_TRIMMED: &str = "quiet_log_trimmed";
+pub const ARCHIVED_OFFSETS_REUSED: &str = "archived_offsets_reused";
 
 /// All states that must occur with the default profile. One row of recovery's table is left out: `row_durable_no_room` needs a forged
 /// watermark, so `tests/lab/log/recovery_rules.rs` covers it.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{End, Invariant, View};
 use crate::sim::workload::{TopicsCounted, hash_topics, parse_filter};
-use tercet::base::ids::LogIndex;
+use tercet::base::ids::{LogIndex, Term};
 use tercet::entry::TopicRow;
 
 #[derive(Default)]
@@ -27,6 +27,10 @@ impl Invariant for Topics {
             ));
         }
         Ok(())
+    }
+
+    fn begin_after(&mut self, terms: &[Term]) {
+        self.committed = LogIndex(terms.len() as u64);
     }
 
     fn note_topics(&mut self, counted: &TopicsCounted) {

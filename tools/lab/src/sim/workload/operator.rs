@@ -8,6 +8,7 @@ use crate::sim::report::Violation;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{Incarnation, NodeId};
 use tercet::base::prng::Prng;
+use tercet::protocol::archive::ArchiveChange;
 use tercet::protocol::client::{
     ChangeKind, ChangeOutcome, ClientHelloReply, ClientMessage, MemberChange, Purpose, ServerMessage,
     TransferOutcome,
@@ -24,6 +25,10 @@ pub enum Job {
     AddStandby(NodeId),
     Change(MemberChange),
     SetIdsMax(u32),
+    /// Sets the rule for all topics. The age zero stops it.
+    KeepAll {
+        age_ns: u64,
+    },
 }
 
 enum Step {
@@ -207,6 +212,10 @@ impl Operator {
             }
             Job::Change(change) => link.send(&ClientMessage::ChangeMember { request_id, change }),
             Job::SetIdsMax(ids_max) => link.send(&ClientMessage::SetIdsMax { request_id, ids_max }),
+            Job::KeepAll { age_ns } => {
+                let change = ArchiveChange::Keep { pattern: "*", age_ns, may_delete: true };
+                link.send(&ClientMessage::ChangeArchive { request_id, change });
+            }
             Job::Add(node) | Job::AddStandby(node) => {
                 let (client, peer) = (&client_address(node).to_string(), &peer_address(node).to_string());
                 link.send(&match job {
@@ -234,7 +243,9 @@ impl Operator {
 
     fn changed(&mut self, outcome: &ChangeOutcome<'_>) -> Step {
         match outcome {
-            ChangeOutcome::Done if matches!(self.job, Some(Job::SetIdsMax(_))) => Step::Leave,
+            ChangeOutcome::Done if matches!(self.job, Some(Job::SetIdsMax(_) | Job::KeepAll { .. })) => {
+                Step::Leave
+            }
             ChangeOutcome::Done => {
                 let kind = match self.job {
                     Some(Job::Change(change)) => Some(change.kind),

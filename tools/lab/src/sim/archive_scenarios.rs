@@ -1,0 +1,217 @@
+//! Scenarios in which the archive could stop the cluster, or keep events that the cluster has given up.
+
+use std::path::Path;
+
+use super::cluster::Cluster;
+use super::coverage::rare;
+use super::invariants::Archives;
+use super::node::{Crash, DATA_DIR};
+use super::plan::{Feature, Plan};
+use super::profile::Profile;
+use super::report::Violation;
+use super::scenarios::{commit_index, count_members, last_index};
+use super::standby::keep_little;
+use super::workload::{Job, Publisher};
+use tercet::agent::batcher::RetentionSettings;
+use tercet::archive::ARCHIVE_NAME;
+use tercet::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet::base::ids::{GroupId, Offset};
+use tercet::base::prng::Prng;
+use tercet::entry::FOREVER_NS;
+use tercet::log::layout::group_dir;
+
+pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
+    Profile {
+        name: "failing-archive",
+        about: "the leader can write its log, but not its archive",
+        adjust: keep_little_of_one_publisher,
+        script: Some(block_archive_of_leader),
+        reaches: &[rare::TRIMMED_WITHOUT_ARCHIVE],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "full-archives",
+        about: "the archives fill all disks, and the operator stops the rule",
+        adjust: keep_little_of_one_publisher,
+        script: Some(fill_disks_and_stop_rule),
+        reaches: &[rare::FULL_ARCHIVES_FREED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "quiet-archive",
+        about: "a log with few events is trimmed by age, while the segments of the nodes end at different times",
+        adjust: |plan| {
+            plan.publishers.truncate(1);
+            let by_age = RetentionSettings { bytes: None, age_ns: Some(QUIET_AGE_NS), slack_bytes: 0 };
+            plan.shape.retention = [by_age; 2];
+        },
+        script: Some(trim_quiet_log),
+        reaches: &[rare::QUIET_LOG_TRIMMED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "given-up-archive",
+        about: "the only voter loses events that the standby node has archived, and uses their offsets again",
+        features: &[Feature::Standby],
+        adjust: |plan| {
+            keep_little(plan);
+            plan.shape.nodes = 2;
+            plan.shape.founders = 1;
+            plan.shape.standby = plan.shape.ids().last();
+        },
+        script: Some(reuse_archived_offsets),
+        reaches: &[rare::ARCHIVED_OFFSETS_REUSED],
+        ..Profile::PLAIN
+    },
+];
+
+const QUIET_AGE_NS: u64 = 500 * NS_PER_MS;
+const QUIET_ROUNDS: usize = 6;
+/// Each of the promises below must come true within this time.
+const PATIENCE_NS: u64 = 20 * NS_PER_S;
+
+fn keep_little_of_one_publisher(plan: &mut Plan) {
+    keep_little(plan);
+    plan.publishers.truncate(1);
+}
+
+impl Cluster {
+    fn has_rule(&self, place: usize) -> bool {
+        self.nodes[place].serving().is_some_and(|it| !it.batcher.archive_rules().0.rules.is_empty())
+    }
+
+    fn find_next_offset(&self, place: usize) -> Offset {
+        self.nodes[place].serving().map_or(Offset::ZERO, |it| it.batcher.applied_next_offset())
+    }
+
+    /// Keeps all topics for ever. Returns the place of the leader.
+    fn keep_all(&mut self) -> Result<usize, Violation> {
+        // Any node can lack a part of the archive for a while.
+        self.world.borrow_mut().causes.has_bad_disks = true;
+        self.reach_leader()?;
+        self.repeat_job("a rule", Job::KeepAll { age_ns: FOREVER_NS }, Self::has_rule)?;
+        self.reach_leader()
+    }
+
+    /// Like [`reach`](Self::reach), for a state that the product promises.
+    fn expect(
+        &mut self,
+        promise: &'static str,
+        what: &str,
+        is_true: impl Fn(&Self) -> bool,
+    ) -> Result<(), Violation> {
+        self.advance(self.now_ns() + PATIENCE_NS, &is_true)?;
+        if is_true(self) { Ok(()) } else { Err(Violation::new(promise, what)) }
+    }
+}
+
+fn block_archive_of_leader(cluster: &mut Cluster) -> Result<(), Violation> {
+    let leader = cluster.keep_all()?;
+    let archive = group_dir(Path::new(DATA_DIR), GroupId(0)).join(ARCHIVE_NAME);
+    cluster.nodes[leader].disk.block_dir(&archive);
+    let unarchived = cluster.find_next_offset(leader);
+    cluster.expect("a majority of archives is enough", "the log is not trimmed", |cluster| {
+        cluster.archives.log_start > unarchived
+    })?;
+    cluster.coverage.count(rare::TRIMMED_WITHOUT_ARCHIVE);
+    Ok(())
+}
+
+fn fill_disks_and_stop_rule(cluster: &mut Cluster) -> Result<(), Violation> {
+    const PROMISE: &str = "a rule can be stopped on full disks";
+    cluster.keep_all()?;
+    cluster.reach("a trim", |cluster| cluster.archives.log_start > Offset(1))?;
+    let mut prng = Prng::new(cluster.world.borrow().trace());
+    for node in &cluster.nodes {
+        node.disk.set_capacity(node.disk.allocated_bytes() + prng.between(300 << 10, 400 << 10));
+    }
+    let mut acknowledged = 0;
+    while acknowledged < cluster.acknowledgements {
+        acknowledged = cluster.acknowledgements;
+        cluster.run_for(3 * NS_PER_S)?;
+    }
+    let stopped =
+        cluster.repeat_job("", Job::KeepAll { age_ns: 0 }, |cluster, leader| !cluster.has_rule(leader));
+    if stopped.is_err() && !cluster.archives.rules.rules.is_empty() {
+        return Err(Violation::new(PROMISE, "no leader commits the change"));
+    }
+    stopped?;
+    cluster
+        .expect(PROMISE, "publishers still wait", |cluster| cluster.acknowledgements > acknowledged + 200)?;
+    cluster.coverage.count(rare::FULL_ARCHIVES_FREED);
+    Ok(())
+}
+
+/// A node that restarts counts the age of its segment anew.
+fn trim_quiet_log(cluster: &mut Cluster) -> Result<(), Violation> {
+    cluster.keep_all()?;
+    cluster.publishers.iter_mut().for_each(Publisher::stop_new_events);
+    let mut prng = Prng::new(cluster.world.borrow().trace());
+    for _ in 0..QUIET_ROUNDS {
+        cluster.reach("a leader", |cluster| cluster.leading_place().is_some())?;
+        let leader = cluster.leading_place().unwrap_or_default();
+        cluster.publishers[0].publish_more(3);
+        cluster.reach("acknowledged events", |cluster| cluster.publishers[0].is_done())?;
+        let next_offset = cluster.find_next_offset(leader);
+        let now_ns = cluster.now_ns();
+        for follower in [(leader + 1) % 3, (leader + 2) % 3] {
+            cluster.nodes[follower].crash(Crash::Killed);
+            cluster.nodes[follower].restart_at_ns = Some(now_ns + prng.below(3 * QUIET_AGE_NS));
+        }
+        cluster.expect("a quiet log is trimmed", "events stay for 40 times their age", |cluster| {
+            cluster.archives.log_start >= next_offset
+        })?;
+    }
+    cluster.coverage.count(rare::QUIET_LOG_TRIMMED);
+    Ok(())
+}
+
+/// The voter loses acknowledged events, so the invariants begin again. At the end of the run, each archive must have exactly the
+/// events of the new log.
+fn reuse_archived_offsets(cluster: &mut Cluster) -> Result<(), Violation> {
+    const VOTER: usize = 0;
+    const STANDBY: usize = 1;
+    cluster.publishers[0].stop_new_events();
+    cluster.reach("a standby node", |cluster| count_members(cluster, STANDBY) == Some((1, 1)))?;
+    cluster.keep_all()?;
+    cluster.publishers[1].stop_new_events();
+    cluster.reach("a quiet log", |cluster| {
+        cluster.publishers[1].is_done() && commit_index(cluster, VOTER) == last_index(cluster, VOTER)
+    })?;
+    let before_loss = cluster.nodes[VOTER].disk.snapshot(0);
+    let first_lost = cluster.find_next_offset(VOTER);
+    let chain = cluster.nodes[VOTER].serving().map_or(0, |it| it.batcher.applied().1);
+
+    cluster.publishers[1].resume();
+    cluster.reach("archived events that will be lost", |cluster| {
+        let archive = cluster.nodes[STANDBY].serving().map(|it| it.reader.archive());
+        let report = archive.and_then(|archive| archive.report(Offset::ZERO, Offset::ZERO));
+        report.is_some_and(|report| report.find_gap(first_lost) > first_lost)
+    })?;
+    let standby_end = last_index(cluster, STANDBY);
+    cluster.nodes.iter_mut().for_each(|node| node.crash(Crash::Killed));
+    before_loss.kill();
+    cluster.nodes[VOTER].disk = before_loss;
+    cluster.nodes[VOTER].restart_at_ns = Some(cluster.now_ns());
+    cluster.nodes[STANDBY].restart_at_ns = None;
+    cluster.publishers.pop();
+    cluster.publishers[0].resume();
+    cluster.subscribers.iter().for_each(|subscriber| subscriber.record_mut().last_read = Offset::ZERO);
+    cluster.subscribers.iter().for_each(super::program::Program::crash);
+    let far_subscriber = cluster.subscribers.pop();
+    cluster.archives = Archives::default();
+    cluster.begin_invariants_after(VOTER, chain)?;
+    cluster.reach("a log that begins after the standby node's", |cluster| {
+        let voter = cluster.nodes[VOTER].serving();
+        voter.is_some_and(|it| it.writer.store().first_index() > standby_end.next())
+    })?;
+
+    // Its old log contradicts the new one, until the leader's checkpoint replaces it.
+    cluster.unchecked = Some(STANDBY);
+    cluster.nodes[STANDBY].restart_at_ns = Some(cluster.now_ns());
+    cluster.reach("a new log on the standby node", |cluster| last_index(cluster, STANDBY) > standby_end)?;
+    cluster.unchecked = None;
+    cluster.subscribers.extend(far_subscriber);
+    cluster.coverage.count(rare::ARCHIVED_OFFSETS_REUSED);
+    Ok(())
+}
