@@ -98,6 +98,10 @@ impl Subscription {
 
     /// Takes the reader's answer.
     pub(super) fn set_fetched(&mut self, found: Found) {
+        // The archive can end within an entry that the log's files still have. Only the first entry may begin before the cursor.
+        let has_moved = self.filtered_to.1 > Offset::ZERO;
+        let is_partly_sent = |entry: &Entry| has_moved && entry.header().base_offset < self.next_offset();
+        self.gets_entries &= !found.entries.first().is_some_and(is_partly_sent);
         self.searched_to = Some((found.last_index, found.next_offset));
         self.fetched = found.entries.into();
         self.archived = (found.runs, found.first_offset);
