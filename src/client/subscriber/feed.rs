@@ -514,17 +514,21 @@ impl Feed {
     }
 
     /// The node has examined everything up to this entry and its `last_offset`, and has sent what matches.
-    fn on_progress(&mut self, index: LogIndex, last_offset: Offset, has_archive: bool) {
+    fn on_progress(&mut self, links: &Links, link: LinkRef, index: LogIndex, last_offset: Offset) {
+        let has_archive = links.credit_of(link).features & FEATURE_CLUSTER_VERSION_8 != 0;
         // While a node reads old entries, it has committed more than it reports here.
         self.last_offset = self.last_offset.max(last_offset);
         let next = last_offset.next();
         // Even a reader of all topics gets no event that the archive has erased.
         let may_skip = has_archive || !self.filter.matches_all();
-        if self.position.is_some_and(|position| position < next) && may_skip {
+        let has_moved = self.position.is_some_and(|position| position < next) && may_skip;
+        if has_moved {
             self.position = Some(next);
             self.passed.note_index(&self.terms, index, last_offset);
         }
-        if last_offset > Offset::ZERO && self.position <= Some(next) {
+        // A node that is cut off accepts a subscription at its end. That must not hide what the other nodes have answered.
+        let can_continue = has_moved || links.leaderless_ns(link) == 0;
+        if can_continue && last_offset > Offset::ZERO && self.position <= Some(next) {
             self.unable.clear();
         }
     }
@@ -650,8 +654,7 @@ impl Handler for Feed {
                 return Ok(Flow::Keep);
             }
             ServerMessage::Progress { subscription, commit_index, last_offset } if is_own(*subscription) => {
-                let has_archive = links.credit_of(link).features & FEATURE_CLUSTER_VERSION_8 != 0;
-                self.on_progress(*commit_index, *last_offset, has_archive);
+                self.on_progress(links, link, *commit_index, *last_offset);
             }
             ServerMessage::Stored { subscription, stored } if is_own(*subscription) => {
                 self.stored = Some(Stored::clone(stored));
