@@ -8,9 +8,9 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::allowed::AllowedTopics;
-use super::log::warn;
+use super::log::{shown, warn};
 use super::reset_guard::ResetGuard;
-use crate::base::ids::Offset;
+use crate::base::ids::{LogIndex, Offset};
 use crate::client::{Cluster, CountedPart, Error, StartAt, TopicCounter};
 use crate::entry::{ArchiveRules, NEVER, Span};
 use crate::kafka::wire::is_valid_topic;
@@ -62,13 +62,25 @@ impl HighWatermarks {
         self.rules.keeps_topic_from(topic) < NEVER
     }
 
-    /// The spans that are given up, as far as they may have had events of the topic at these offsets.
-    pub fn find_lost(&self, topic: &str, offsets: Range<u64>) -> Vec<Span> {
+    /// A client has passed these offsets. Kafka has no warning for those that were given up, so the gateway logs them.
+    pub fn log_passed_losses(&self, topic: &str, offsets: Range<u64>) {
         if self.rules.lost.is_empty() {
-            return Vec::new();
+            return;
         }
-        let read = Span::new(Offset(offsets.start.max(self.start(topic))), Offset(offsets.end));
-        self.rules.lost.iter().copied().filter(|lost| !lost.clip(read).is_empty()).collect()
+        let passed = Span::new(Offset(offsets.start.max(self.start(topic))), Offset(offsets.end));
+        for lost in self.rules.lost.iter().filter(|lost| !lost.clip(passed).is_empty()) {
+            warn(format_args!(
+                "a client of the topic '{}' passes the offsets {} to {}, which were given up; it can lack records there",
+                shown(topic),
+                lost.first,
+                lost.next.prev()
+            ));
+        }
+    }
+
+    /// It grows with each erasure.
+    pub fn last_erasure(&self) -> LogIndex {
+        self.rules.erasures.last().map_or(LogIndex::ZERO, |erasure| erasure.since)
     }
 
     /// The offset in the middle of the kept log.

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use super::account::{Account, read_error};
 use super::ends::UPDATE_INTERVAL;
-use super::{Gateway, count, log};
+use super::{Gateway, count};
 use crate::base::budget::Share;
+use crate::base::ids::LogIndex;
 use crate::client::{Change, Client, Error, Permit, Read, ReadFrom, StartAt, StoredEvent, Subscriber};
 use crate::entry::Passing;
 use crate::kafka::wire::response::Fetched;
@@ -35,6 +36,8 @@ struct Cursor {
     /// The topic has no event from there up to this offset.
     position: u64,
     last_event: Duration,
+    /// The last erasure before its subscriber was opened.
+    last_erasure: LogIndex,
 }
 
 type Answer<'r> = Partition<&'r str, Result<Fetched, Code>>;
@@ -132,7 +135,8 @@ impl<'a> Fetching<'a> {
             let cursor = known.map(Ok).unwrap_or_else(|| {
                 let offset = offset?;
                 new_places.push(all.len());
-                Ok(Cursor { expected: offset, position: offset, last_event: account.cluster.now() })
+                let last_event = account.cluster.now();
+                Ok(Cursor { expected: offset, position: offset, last_event, last_erasure: LogIndex::ZERO })
             });
             let (bytes_max, batches) = (size(asked.value.bytes_max), BatchWriter::default());
             all.push(Reading { id: key.1, topic, bytes_max, cursor, subscriber, batches });
@@ -156,6 +160,10 @@ impl<'a> Fetching<'a> {
         while let Some(reading) = all.split_off_first_mut() {
             let Ok(cursor) = &mut reading.cursor else { continue };
             let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
+            // A subscriber reads ahead, so it can have events that are erased by now.
+            let last_erasure = account.ends.watermarks().last_erasure();
+            reading.subscriber.take_if(|_| last_erasure > cursor.last_erasure);
+            cursor.last_erasure = last_erasure;
             if reading.subscriber.is_some() {
                 let is_needed =
                     quiet_until.is_none() || account.cluster.now() < cursor.last_event + QUIET_AFTER;
@@ -199,14 +207,7 @@ impl<'a> Fetching<'a> {
         let watermarks = account.ends.watermarks();
         let (end, log_start) = (watermarks.end(reading.topic), watermarks.start(reading.topic));
         let passed = asked.unsigned_abs()..quiet_until.unwrap_or(cursor.position);
-        for lost in watermarks.find_lost(reading.topic, passed) {
-            log::warn(format_args!(
-                "a client of the topic '{}' passes the offsets {} to {}, which were given up; it can lack records there",
-                log::shown(reading.topic),
-                lost.first,
-                lost.next.prev()
-            ));
-        }
+        watermarks.log_passed_losses(reading.topic, passed);
         drop(watermarks);
         // Retention has moved the end, but has deleted nothing that this client has not read.
         let is_in_gap = asked < end.cast_signed() && quiet_until.unwrap_or(cursor.position) >= end;
@@ -300,7 +301,8 @@ impl Reading<'_, '_> {
             self.batches.push(event.offset, &record);
             response.bytes += self.batches.len_bytes() - before;
             response.records += 1;
-            *cursor = Cursor { expected: event.offset + 1, position: event.offset + 1, last_event: now };
+            *cursor =
+                Cursor { expected: event.offset + 1, position: event.offset + 1, last_event: now, ..*cursor };
             true
         };
         let is_full = loop {

@@ -263,13 +263,18 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
     let from = if may_be_archived { ReadFrom::Time(time) } else { ReadFrom::At(StartAt::Offset(in_log)) };
     // Kafka has no warning for a time whose records are deleted.
     let mut subscriber = account.cluster.open_read(&Read::new(&[topic], from))?.subscriber;
+    let start = subscriber.position().offset;
     // The table can lack the archived events.
     subscriber.end_before(in_log.max(last_offset + 1));
-    if let Some(event) = subscriber.next(TIMEOUT)? {
-        return Ok(Found {
-            offset: Some(event.offset),
-            timestamp_ms: Some(event.timestamp_unix_ns / NS_PER_MS),
-        });
+    let found = subscriber.next(TIMEOUT)?.map(|event| Found {
+        offset: Some(event.offset),
+        timestamp_ms: Some(event.timestamp_unix_ns / NS_PER_MS),
+    });
+    // The times in a span that was given up are not known, so one that ends at the start can have such records too.
+    let passed = start.saturating_sub(1)..subscriber.position().offset;
+    account.ends.watermarks().log_passed_losses(topic, passed);
+    if let Some(found) = found {
+        return Ok(found);
     }
     if subscriber.has_ended() {
         Ok(Found::default())

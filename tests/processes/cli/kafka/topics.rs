@@ -4,6 +4,7 @@ use tercet::kafka::wire::Api;
 
 use super::Gateway;
 use super::raw::{Client, batch, request};
+use crate::cli::archive::{archive_orders, give_up, keep_briefly, tercet};
 use crate::cluster::{TestCluster, run, unused_address};
 
 fn names(client: &mut Client) -> Vec<String> {
@@ -43,7 +44,7 @@ fn changelog_is_unknown_and_refused_with_retention() {
 
 #[test]
 fn compacted_topic_is_kept_for_ever() {
-    let cluster = TestCluster::start_with(1, crate::cli::archive::keep_briefly);
+    let cluster = TestCluster::start_with(1, keep_briefly);
     let start = || Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--allow-keep"]);
     let (gateway, topic) = (start(), "app-changelog");
     let mut client = gateway.connect();
@@ -65,6 +66,36 @@ fn compacted_topic_is_kept_for_ever() {
         assert_eq!(client.read(topic, offset as u64, 1), [(offset as u64, "a".to_owned())]);
         assert_eq!(client.setting(topic, "retention.ms"), "-1");
     }
+}
+
+#[test]
+fn fetch_leaves_out_what_was_erased_after_the_last_one() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    let orders = archive_orders(&cluster, &["ada", "bob", "cyd"]);
+    let gateway = Gateway::start(&cluster);
+    let mut client = gateway.connect();
+    let one_record = request(Api::Fetch, 4, |w| {
+        w.i32(-1).i32(10_000).i32(1).i32(1).i8(0);
+        w.i32(1).string("orders.new").i32(1).i32(0).i64(1).i32(1)
+    });
+    client.send(&one_record);
+    client.receive(|response| response.take(response.rest().len()).map(drop));
+    tercet(&cluster, "topic erase orders.new --key bob --yes").expect_code(0);
+    // This lets the gateway read the rules at once.
+    gateway.connect().list_offset("orders.new", -1).expect("an offset");
+    assert_eq!(client.read("orders.new", orders[0].0 + 1, 1), orders[2..]);
+}
+
+#[test]
+fn time_after_a_loss_is_logged() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    let orders = ["first-key", "second-key"].map(|key| archive_orders(&cluster, &[key])).concat();
+    give_up(&mut cluster, &["first-key"]);
+    let gateway = Gateway::start(&cluster);
+    assert_eq!(gateway.connect().list_offset("orders.new", 1), Ok(orders[1].0 as i64));
+    gateway.wait_log("which were given up");
 }
 
 #[test]
