@@ -99,9 +99,10 @@ impl Cluster {
         let answer = admin.find_stored(reader, Offset::ZERO, 0)?;
         let Some(StoredAnswer { stored, can_pass: true, .. }) = answer else {
             let mut start = Start::complete(self.first_offset_for(reader)?);
-            start
-                .warnings
-                .extend(answer.and_then(|answer| explain_unfiltered(start.offset, answer.stored.first)));
+            start.warnings.extend(answer.and_then(|answer| explain_unfiltered(start.offset, &answer.stored)));
+            if start.offset < self.first_offset()? {
+                start.warnings.push(explain_repetition(start.offset));
+            }
             return Ok(start.into());
         };
         let is_archived = stored.first.0 < self.first_offset()?;
@@ -123,10 +124,7 @@ impl Cluster {
             ));
         }
         if stopped.is_empty() && is_archived {
-            warnings.push(format!(
-                "the consumer starts again at offset {} in the archive, so it repeats each stored event that it has handled",
-                stored.first
-            ));
+            warnings.push(explain_repetition(stored.first.0));
         }
         let start = Start { passing: stored.passing, warnings, ..Start::complete(stored.first.0) };
         let moves = stopped.into_iter().map(|(name, position)| (name, find_next_stored(&stored, position)));
@@ -150,6 +148,12 @@ impl Cluster {
         let before = stored.lost.iter().map(|lost| lost.first).fold(stored.passing.before, Offset::min);
         Ok(Start { passing: Passing { before, ..stored.passing }, ..Start::complete(stored.first.0) })
     }
+}
+
+fn explain_repetition(start: u64) -> String {
+    format!(
+        "the consumer starts again at offset {start} in the archive, so it repeats each stored event that it has handled"
+    )
 }
 
 /// The position of this name, if it is before the end of the missing events, or if an earlier reset has moved it to that end.

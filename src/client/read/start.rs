@@ -11,7 +11,7 @@ use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::subscriber::Subscriber;
 use crate::client::system::unix_ns;
-use crate::entry::{Passing, Span};
+use crate::entry::{Passing, Span, Stored};
 use crate::protocol::archive::StoredAnswer;
 
 /// A subscriber needs no leader, so it waits only this long for a warning.
@@ -56,14 +56,16 @@ pub(super) fn explain_losses(lost: &[Span]) -> Option<String> {
     ))
 }
 
-/// `None`: the reader starts at the first stored event.
-pub(super) fn explain_unfiltered(start: u64, first_stored: Offset) -> Option<String> {
-    (first_stored.0 < start).then(|| {
-        format!(
-            "a reader of all topics starts at offset {start}, but kept topics can have events from offset {first_stored} on; to get \
-             those, name the topics, without '*'"
-        )
-    })
+/// A reader of all topics starts after all missing events. `None`: that skips no stored event, and no loss.
+pub(super) fn explain_unfiltered(start: u64, stored: &Stored) -> Option<String> {
+    if stored.first.0 >= start {
+        return explain_losses(&stored.lost);
+    }
+    Some(format!(
+        "a reader of all topics starts at offset {start}, but kept topics can have events from offset {} on; to get those, name the \
+         topics, without '*'",
+        stored.first
+    ))
 }
 
 impl Cluster {
@@ -72,7 +74,7 @@ impl Cluster {
         let start = subscriber.position().offset;
         let filter = subscriber.filter();
         match subscriber.stored() {
-            Some(stored) if filter.matches_all() => explain_unfiltered(start, stored.first),
+            Some(stored) if filter.matches_all() => explain_unfiltered(start, stored),
             Some(stored) => explain_losses(&stored.lost),
             None if start == 1 || !subscriber.may_have_archive() => None,
             None => {
@@ -109,7 +111,7 @@ impl Cluster {
                 start.warnings.extend(explain_losses(&stored.lost));
                 has_deleted = answer.has_deleted;
             } else {
-                start.warnings.extend(explain_unfiltered(complete_from, stored.first));
+                start.warnings.extend(explain_unfiltered(complete_from, stored));
             }
         }
         // This time asks for the oldest event.

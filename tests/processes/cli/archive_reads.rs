@@ -154,6 +154,21 @@ fn readers_continue_between_losses() {
 }
 
 #[test]
+fn readers_of_all_topics_report_a_first_loss() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep * --forever").expect_code(0);
+    let orders = ["first-key", "second-key"].map(|key| archive_orders(&cluster, &[key])).concat();
+    give_up(&mut cluster, &["first-key"]);
+    let all = read(&cluster, "--consumer all").expect_code(0).expect_line("were given up");
+    assert!(list_orders(&all).contains(&orders[1]));
+    let warnings = reset(&cluster, "all", "earliest").expect_code(0).stderr;
+    assert!(
+        warnings.contains("were given up") && warnings.contains("repeats each stored event"),
+        "{warnings}"
+    );
+}
+
+#[test]
 fn read_of_all_topics_ends_after_erased_events() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep * --forever").expect_code(0);
