@@ -90,7 +90,10 @@ pub(super) fn give_up(cluster: &mut TestCluster, texts: &[&str]) {
     texts.iter().for_each(|text| damage(&cluster.nodes[0].data_dir, text));
     cluster.nodes[0].start();
     wait_for("the lost spans", || {
-        let lost = tercet(cluster, "topic keep --accept-loss --json").expect_code(0).json()["lost"].take();
+        // It can't list the rules if the node has found the next damage meanwhile.
+        let accepted =
+            Some(tercet(cluster, "topic keep --accept-loss --json")).filter(|it| it.code != Some(3))?;
+        let lost = accepted.expect_code(0).json()["lost"].take();
         (lost.as_array()?.len() == texts.len()).then_some(())
     });
 }
@@ -417,6 +420,14 @@ fn erasure_names_a_row_and_trusts_no_other_erasure() {
         |key| tercet(&cluster, &format!("topic erase users --key {key} --json")).json()["is_gone"] == true;
     wait_for("the last copy", || is_gone("ada").then_some(()));
     assert!(!is_gone("cyd"));
+    users.delete("bob").unwrap();
+    let erase_bob = format!("topic erase users --offset {bob}");
+    assert!(tercet(&cluster, &erase_bob).text().contains("repeat this command with --yes"));
+    tercet(&cluster, &format!("{erase_bob} --yes")).expect_code(0);
+    wait_for("the last snapshot", || {
+        (tercet(&cluster, &format!("{erase_bob} --json")).json()["is_gone"] == true).then_some(())
+    });
+    assert!(!has_text(&cluster.nodes[0].data_dir, "secret"));
 
     let erase_next =
         format!("topic erase users --offset {}", client(&cluster).last_offset().unwrap().unwrap() + 1);

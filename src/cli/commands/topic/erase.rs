@@ -21,6 +21,8 @@ use crate::{Cluster, Error};
 
 /// The longest wait for each answer about consumers and other copies. The erasure doesn't depend on them.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// An erasure of this topic, which has no events, notes that another erasure is incomplete.
+const INCOMPLETE_TOPIC: &str = "tercet.incomplete-erasure";
 
 #[derive(Args)]
 #[command(
@@ -108,6 +110,11 @@ impl Affected {
         }
     }
 
+    /// Whether the nodes write the event into each further snapshot.
+    const fn is_in_snapshots(&self) -> bool {
+        self.has_table_row || !self.timers.is_empty()
+    }
+
     fn warn(&self) {
         let quote = |name: &String| format!("'{}'", name.escape_debug());
         if !self.unread_by.is_empty() {
@@ -118,7 +125,7 @@ impl Affected {
         }
         if !self.timers.is_empty() {
             output::print_stderr(format_args!(
-                "warning: these timers wait with such an event; use `tercet timer cancel`, and then erase again: {}",
+                "warning: these timers wait with such an event; use `tercet timer cancel`, and then erase again with --yes: {}",
                 list_names(self.timers.iter().map(quote))
             ));
         }
@@ -131,7 +138,7 @@ impl Affected {
         }
         if self.has_table_row {
             output::print_stderr(
-                "warning: this topic is a table, and such an event is still its row; use `tercet table delete`, and then erase again",
+                "warning: this topic is a table, and such an event is still its row; use `tercet table delete`, and then erase again with --yes",
             );
         }
         if !self.retried.is_empty() {
@@ -151,7 +158,19 @@ impl Target<'_> {
         erasure.filter(|erasure| !matches!(self.erased, Erased::Offset(offset) if offset >= erasure.before))
     }
 
-    fn erase(&self, cluster: &Cluster, doomed: &Doomed) -> Result<ArchiveState, Error> {
+    fn hash_incomplete(&self) -> (u32, [u8; 16]) {
+        let (_, selector) = self.erased.hash(self.topic);
+        Erased::Key(&selector).hash(INCOMPLETE_TOPIC)
+    }
+
+    /// An erasure removes only earlier files. If a row or a timer has outlasted it, later snapshots have a copy, also when that is
+    /// deleted by now. Only another erasure removes those.
+    fn is_incomplete(&self, state: &ArchiveState, erasure: &Erasure) -> bool {
+        let (_, selector) = self.hash_incomplete();
+        state.rules.erasures.iter().any(|note| note.selector == selector && note.since > erasure.since)
+    }
+
+    fn erase(&self, cluster: &Cluster, doomed: &Doomed, affected: &Affected) -> Result<ArchiveState, Error> {
         // The nodes find a timer's row by its key, but not by the offset of its event. This erasure comes first, so it ends first.
         if let Some(table) = self.timer_table().filter(|_| matches!(self.erased, Erased::Offset(_))) {
             for row in &doomed.timer_rows {
@@ -159,6 +178,9 @@ impl Target<'_> {
             }
         }
         cluster.change_archive(ArchiveChange::erase(self.erased.hash(self.topic)))?;
+        if affected.is_in_snapshots() {
+            cluster.change_archive(ArchiveChange::erase(self.hash_incomplete()))?;
+        }
         cluster.archive_state()
     }
 }
@@ -189,7 +211,7 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
     // Files can have copies that no reader gets, such as a snapshot with a timer that is cancelled by now.
     let may_have_copies = earlier.is_some() || !find_holders(&state, None).is_empty();
     if *yes && (doomed.may_exist() || may_have_copies) {
-        state = target.erase(cluster, &doomed)?;
+        state = target.erase(cluster, &doomed, &affected)?;
         let late =
             Span::new(counted_end, target.find_erasure(&state).map_or(counted_end, |erasure| erasure.before));
         affected.add_late_events(cluster, target, late, &mut doomed);
@@ -214,19 +236,24 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
         }
         _ => {}
     }
-    report(options, &state, target.find_erasure(&state), &doomed, &affected)
+    report(options, &state, target, &doomed, &affected)
 }
 
 fn report(
     options: &EraseOptions,
     state: &ArchiveState,
-    erasure: Option<Erasure>,
+    target: Target<'_>,
     doomed: &Doomed,
     affected: &Affected,
 ) -> Result<(), Failure> {
     let topic = &options.topic;
     let has_later_events = doomed.may_exist() && !options.yes;
-    let holders = find_holders(state, erasure);
+    let erasure = target.find_erasure(state);
+    let is_incomplete = erasure.is_some_and(|erasure| target.is_incomplete(state, &erasure));
+    let holders = match is_incomplete || affected.is_in_snapshots() {
+        true => Vec::from_iter(state.members.iter().map(|member| member.node.0)),
+        false => find_holders(state, erasure),
+    };
     if options.cluster.json {
         let to_ms = |unix_ns: u64| (doomed.count > 0).then_some(unix_ns / 1_000_000);
         let letters = affected
@@ -254,8 +281,12 @@ fn report(
             "readers get no such event of '{topic}', but if retention has deleted one, files of the nodes {holders:?} can still have \
              it. To make sure, add --yes"
         ),
+        Some(Erasure { before, .. }) if is_incomplete || affected.is_in_snapshots() => format!(
+            "the events before offset {before} are being erased, but snapshots can have one as a row or a timer. When that row or \
+             timer is deleted, repeat this command with --yes"
+        ),
         Some(Erasure { before, .. }) if holders.is_empty() => format!(
-            "the events before offset {before} are erased from all logs and archives. A backup, a removed node or a table's row can still have a copy"
+            "the events before offset {before} are erased from all logs and archives. A backup or a removed node can still have a copy"
         ),
         Some(erasure) => {
             let wait = explain_wait(state, &erasure, &holders);
@@ -290,7 +321,7 @@ fn explain_wait(state: &ArchiveState, erasure: &Erasure, holders: &[u16]) -> Str
     ];
     let wait = if state.log_start < erasure.before {
         format!(
-            "The log has them until it is trimmed: {}",
+            "The log can have them until it is trimmed: {}",
             Vec::from_iter(limits.into_iter().flatten()).join(", or ")
         )
     } else {

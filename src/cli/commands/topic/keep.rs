@@ -193,10 +193,11 @@ fn find_warning(state: &ArchiveState, pattern: &str, age_ns: u64, is_shortened: 
             rule.pattern,
             describe_age(rule.keeping.age_ns)
         ),
-        _ if age_ns == 0 => return None,
+        _ if age_ns == 0 && !is_shortened => return None,
         _ if !state.is_log_trimmed() => {
             "the log keeps all events; set log.retention_age or log.retention_bytes".to_owned()
         }
+        _ if age_ns == 0 => return None,
         (_, Some(log_ns)) if log_ns >= age_ns => {
             format!("the log keeps events for {}", days_text(log_ns))
         }

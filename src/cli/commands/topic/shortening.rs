@@ -20,6 +20,8 @@ pub struct Deleted {
     first_unix_ns: Option<u64>,
     /// Other rules may take some over.
     may_be_fewer: bool,
+    /// The topics' counts can include events outside of these offsets.
+    offset_count: Option<u64>,
 }
 
 /// The filter with the topics of a pattern. It can have more.
@@ -91,6 +93,7 @@ impl Deleted {
             topics: by_age.remove(&0).unwrap_or_default(),
             first_unix_ns: None,
             may_be_fewer: !takes_over,
+            offset_count: None,
         };
         for (age_ns, topics) in by_age.range(..rule.keeping.age_ns) {
             let (oldest, _) =
@@ -112,7 +115,8 @@ impl Deleted {
 
     /// The kept events that these spans can have had, as far as the topic lists say. `None`: a node has no list for one.
     pub fn find_lost(cluster: &Cluster, state: &ArchiveState, spans: &[Span]) -> Option<Self> {
-        let mut deleted = Self::default();
+        let offset_count = Some(spans.iter().map(|span| span.count()).sum());
+        let mut deleted = Self { offset_count, ..Self::default() };
         for span in spans {
             for (topic, row) in cluster.list_deleted("", *span)? {
                 if row.first_offset < span.next && state.rules.keeps_topic_from(&topic) < span.next {
@@ -134,7 +138,8 @@ impl Deleted {
         let Some(last_unix_ns) = rows().map(|row| row.last_written_unix_ns).max() else {
             return "no event yet".to_owned();
         };
-        let events = counted(rows().map(|row| row.events).sum(), "event", "events");
+        let count: u64 = rows().map(|row| row.events).sum();
+        let events = counted(count.min(self.offset_count.unwrap_or(count)), "event", "events");
         let topics =
             self.topics.iter().map(|(topic, row)| format!("'{}' ({})", topic.escape_debug(), row.events));
         let from = self
