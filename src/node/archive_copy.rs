@@ -215,8 +215,8 @@ pub(super) fn restart_rules(rules: &ArchiveRules, index: LogIndex, next_offset: 
         erasure.since = index;
     }
     // The input can have later rules than the restored point. The new files are clean up to `index`.
-    if let Some(History { stopped, given_up, forgotten }) = &mut rules.history {
-        for earlier in [stopped, given_up, forgotten] {
+    if let Some(History { stopped, given_up, forgotten, shortened }) = &mut rules.history {
+        for earlier in [stopped, given_up, forgotten, shortened] {
             *earlier = index.min(*earlier);
         }
     }

@@ -18,7 +18,9 @@ use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, Sieve};
 use crate::base::checksum::crc32;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::counted;
-use crate::entry::{ARCHIVE_SINCE, ArchiveRules, Configuration, HISTORY_SINCE, Span, is_keep_pattern};
+use crate::entry::{
+    ARCHIVE_SINCE, ArchiveRules, Configuration, HISTORY_SINCE, KeepRule, Span, is_keep_pattern,
+};
 use crate::log::layout::group_dir;
 use crate::log::{Disk, DiskErrorKind, LogError};
 
@@ -158,8 +160,27 @@ impl<D: Disk + Clone> Input<'_, D> {
                 "the new cluster erases {erased}, because they were erased after that point. {ADVICE}"
             ));
         }
+        if newest.was_shortened_after(self.configuration.archive.index) {
+            warnings.extend(self.explain_shortened(&at_point, newest));
+        }
         warnings.extend(self.explain_removed(newest, &self.find_rewritten()?));
         Ok(warnings)
+    }
+
+    /// A rule can have its age again, and the input can have deleted its events already. Then only its first offset shows the change.
+    fn explain_shortened(&self, at_point: &ArchiveRules, newest: &ArchiveRules) -> Option<String> {
+        let begins_later = |rule: &&KeepRule| {
+            rule.keeping.first_offset < self.log_start.min(find_kept_from(newest, &rule.pattern))
+        };
+        let mut patterns =
+            at_point.rules.iter().filter(begins_later).map(|rule| rule.pattern.as_str()).peekable();
+        patterns.peek()?;
+        Some(format!(
+            "a rule was stopped or shortened after that point, so {} may have already deleted archived events of {}. For them, \
+             use an older backup",
+            self.dir.display(),
+            list_names(patterns)
+        ))
     }
 
     /// The archive under the rules of the point. Each rule begins after the last event that the input may have lost since.

@@ -53,6 +53,9 @@ layout! {
         /// The `since` of the newest erasure that was dropped while earlier events are kept. A file that is not clean up to this index
         /// can have erased events.
         pub forgotten: LogIndex;
+        /// The last ones that have lowered the age of a topic, by stopping or shortening a rule. A later change can hide that in the
+        /// rules themselves, so backups and restores look here.
+        pub shortened: LogIndex;
     }
 }
 
@@ -143,8 +146,15 @@ impl ArchiveRules {
 
     /// Without a history, the last change may have deleted anything.
     pub fn history_or_worst_case(&self) -> History {
-        let worst_case = History { stopped: self.index, given_up: self.index, forgotten: LogIndex::ZERO };
+        let index = self.index;
+        let worst_case =
+            History { stopped: index, given_up: index, forgotten: LogIndex::ZERO, shortened: index };
         self.history.unwrap_or(worst_case)
+    }
+
+    /// Whether a rule was stopped or shortened after the rules of this index. Rules without a history don't show it.
+    pub fn was_shortened_after(&self, index: LogIndex) -> bool {
+        self.history.is_some_and(|history| history.shortened > index)
     }
 
     /// Forgets the losses that concern no event any more. The log begins at `log_start`.
@@ -340,7 +350,12 @@ mod tests {
     #[test]
     fn released_clients_get_rules_within_their_limits() {
         let mut rules = rules();
-        rules.history = Some(History { stopped: LogIndex(1), given_up: LogIndex(2), forgotten: LogIndex(3) });
+        rules.history = Some(History {
+            stopped: LogIndex(1),
+            given_up: LogIndex(2),
+            forgotten: LogIndex(3),
+            shortened: LogIndex(4),
+        });
         (4..30).for_each(|index| rules.note_stop(index.to_string(), LogIndex(index)));
         assert_eq!([rules.history.unwrap().stopped.0, rules.stops[0].index.0], [13, 14]);
         let keeping = Keeping { age_ns: REMNANT_NS, ..rules.rules[0].keeping };

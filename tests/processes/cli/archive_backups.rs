@@ -308,6 +308,56 @@ fn update_keeps_the_backup_from_before_a_shortened_rule() {
 }
 
 #[test]
+fn shortening_is_noticed_when_the_rule_has_its_age_again() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    let client = client(&cluster);
+    tercet(&cluster, "topic keep orders --for 30d").expect_code(0);
+    let order = publish(&client, "orders", &["ada"]);
+    wait_archived(&client);
+    let backup = back_up(&cluster);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    tercet(&cluster, "topic keep orders --for 30d --yes").expect_code(0);
+    update(&cluster, "").expect_line("A rule was stopped or shortened after it was made");
+    assert!(backup.join("previous-1").exists());
+
+    let point = publish(&client, "other", &["bob"]).to_string();
+    tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
+    tercet(&cluster, "topic keep orders --for 30d").expect_code(0);
+    cluster.nodes[0].kill();
+    let old = cluster.path("old");
+    copy_dir(&cluster.nodes[0].data_dir, &old);
+    let restored = restore(&mut cluster, &old, &["--until", &point]).expect_code(0);
+    assert_says(&restored, &["may have already deleted archived events of 'orders'"]);
+
+    fs::remove_dir_all(backup.join("group-0/archive")).unwrap();
+    let exported = run(&["log", "export", "--data-dir", &backup.display().to_string()]).expect_code(4);
+    assert_says(&exported, &[&format!("lacks the kept events from offset {order}")]);
+}
+
+#[test]
+fn update_refuses_another_history() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    let (data_dir, older) = (cluster.nodes[0].data_dir.clone(), cluster.path("older"));
+    cluster.nodes[0].kill();
+    copy_dir(&data_dir, &older);
+    cluster.nodes[0].start();
+    publish(&client(&cluster), "orders", &["ada"]);
+    wait_archived(&client(&cluster));
+    let backup = back_up(&cluster);
+    cluster.nodes[0].kill();
+    fs::remove_dir_all(&data_dir).unwrap();
+    fs::rename(&older, &data_dir).unwrap();
+    cluster.nodes[0].start();
+    for (topic, key) in [("other", "bob"), ("orders", "cyd")] {
+        publish(&client(&cluster), topic, &[key]);
+        let refused = tercet(&cluster, &format!("backup --update {}", backup.display())).expect_code(1);
+        refused.expect_line("has at offset 1, so it has lost events");
+    }
+    assert_eq!(export(&backup), ["ada"]);
+}
+
+#[test]
 fn restore_shows_and_undoes_later_rules() {
     let mut cluster =
         TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(u64::MAX / 4));

@@ -49,6 +49,7 @@ pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> 
         return Err(format!("'{pattern}' is kept for {age}, so this deletes events; to do that, add --yes"));
     }
     let own_age_ns = age_ns.max(REMNANT_NS + 1);
+    let applied_age_ns = next.find_age_ns(pattern);
     match find_rule(next, pattern) {
         Ok(at) if age_ns == 0 => next.rules[at].keeping.age_ns = REMNANT_NS,
         Ok(at) => next.rules[at].keeping.age_ns = own_age_ns,
@@ -59,6 +60,9 @@ pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> 
         take_over(next, pattern, own_age_ns);
     }
     drop_remnants(next, place.index);
+    if next.find_age_ns(pattern) < applied_age_ns {
+        next.history.iter_mut().for_each(|history| history.shortened = place.index);
+    }
     if count_own_rules(next) > KEEP_RULES_MAX {
         return Err(format!(
             "there are {KEEP_RULES_MAX} rules already; add a prefix that ends in '*' and has at least their age, which replaces some"
@@ -236,6 +240,7 @@ mod tests {
         assert_eq!(rules.keeps_topic_from("orders.new"), Offset(10));
         assert_eq!(rules.find_age_ns("orders.new"), Some(50));
         assert_eq!(rules.stops, [], "nothing was deleted");
+        assert_eq!([2, 3].map(|index| rules.was_shortened_after(LogIndex(index))), [true, false]);
         age(&mut rules, &[Offset(20), Offset(20)], place(4));
         assert_eq!(firsts(&rules), [("orders.*", 20)]);
         assert_eq!(rules.rules[0].raised, LogIndex(4));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::{Destination, PROGRESS_INTERVAL};
+use crate::Cluster;
 use crate::base::ids::{COUNTER_MAX, LogIndex};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::interrupt::Interrupt;
@@ -14,6 +15,7 @@ use crate::node::{ArchiveNeeds, fill_archive, find_damage, open_archive, write_b
 
 /// The backup has its log already. Returns the bytes that the nodes have sent.
 pub(super) fn copy(
+    cluster: &Cluster,
     needs: &mut ArchiveNeeds,
     Destination { dir, old }: Destination<'_>,
     source: &mut LogSource,
@@ -24,7 +26,10 @@ pub(super) fn copy(
     }
     let rules = source.read_rules()?;
     let end = needs.log_start(LogIndex(COUNTER_MAX));
-    old.iter().try_for_each(|old| old.share_archive(rules.index))?;
+    if let Some(old) = old {
+        old.check_history(cluster, &rules)?;
+        old.share_archive(rules.index)?;
+    }
     let mut archive = open_archive(RealDisk, dir, Arc::new(rules))?;
     for damage in find_damage(&mut archive)? {
         output::print_stderr(format_args!("warning: in the old backup, {damage}; copying them again"));

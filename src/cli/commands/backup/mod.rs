@@ -167,7 +167,7 @@ fn copy_log(
         let Some(mut copied) = fill(&mut copy, &mut needs, entries, end, source, interrupt)? else {
             return Ok(None);
         };
-        copied.bytes += archive::copy(&mut needs, destination, source, interrupt)?;
+        copied.bytes += archive::copy(cluster, &mut needs, destination, source, interrupt)?;
         copy.finish()?;
         Ok(Some(copied))
     };

@@ -14,7 +14,7 @@ use crate::archive::{ARCHIVE_NAME, Sieve};
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output::print_stderr;
-use crate::entry::{ArchiveRules, Erasure, FOREVER_NS, KeepRule};
+use crate::entry::{ArchiveRules, Erasure, KeepRule};
 use crate::log::layout::{IDENTITY_NAME, group_dir};
 use crate::log::{Disk, LogError, RealDisk};
 use crate::node::{
@@ -39,7 +39,9 @@ fn read_rules(dir: &Path) -> Result<Arc<ArchiveRules>, NodeFailure> {
 
 /// What the rules of a new backup remove from a previous one, apart from erasures.
 struct Removals {
-    /// The patterns of the rules that were stopped or shortened.
+    /// A rule was stopped or shortened, also if it has its earlier age again.
+    was_shortened: bool,
+    /// The patterns of those rules, as far as they are known.
     shortened: BTreeSet<String>,
     events: EventSummary,
     /// Some of the events are not old enough for the previous rules. So a rule was changed and changed back, or they were given up.
@@ -52,14 +54,17 @@ impl Removals {
         // The log of the previous backup can have the events of a rule that was added and stopped since.
         let stopped =
             new.stops.iter().filter(|stop| stop.index > old.index).map(|stop| stop.pattern.as_str());
-        let shortened = find_shortened(&old, new).into_iter().chain(stopped).map(str::to_owned).collect();
-        let mut removals = Self { shortened, events: EventSummary::default(), has_young_events: false };
+        let shortened: BTreeSet<_> =
+            find_shortened(&old, new).into_iter().chain(stopped).map(str::to_owned).collect();
+        let was_shortened = new.was_shortened_after(old.index) || !shortened.is_empty();
+        let mut removals =
+            Self { was_shortened, shortened, events: EventSummary::default(), has_young_events: false };
         let new_losses: Vec<_> =
             new.lost.iter().flat_map(|lost| lost.without(old.lost.iter().copied())).collect();
         let raised = old.rules.iter().filter_map(|rule| {
             Some(find_kept_from(new, &rule.pattern)).filter(|first| *first > rule.keeping.first_offset)
         });
-        // Such a rule may have had a longer age at first. Then it has kept events that are in the log of the previous backup.
+        // Such a rule has kept events that are only in the log of the previous backup.
         let is_added = |rule: &&KeepRule| rule.keeping.since > old.index && rule.raised > old.index;
         let added: Vec<_> = new.rules.iter().filter(is_added).collect();
         let ends = raised.chain(added.iter().map(|rule| rule.keeping.first_offset));
@@ -69,7 +74,7 @@ impl Removals {
         let now_ns = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
         let is_given_up = |offset: Offset| new_losses.iter().any(|lost| lost.contains(offset));
         let is_young = |kept: &KeptEvent<'_>| {
-            let age_ns = old.find_age_ns(kept.event.topic).unwrap_or(FOREVER_NS);
+            let age_ns = old.find_age_ns(kept.event.topic).unwrap_or(0);
             now_ns.saturating_sub(kept.written_unix_ns) < age_ns - age_ns / AGE_TOLERANCE_PARTS
         };
         let mut old_sieve = Sieve::new(Arc::clone(&old));
@@ -91,7 +96,7 @@ impl Removals {
 /// Whether the backup in `dir` lacks events of the previous one, or will lack them, for another reason than their age or an erasure.
 pub(super) fn is_needed(previous: &Path, dir: &Path) -> bool {
     match read_rules(dir).and_then(|rules| Removals::find(previous, &rules)) {
-        Ok(removals) => !removals.shortened.is_empty() || removals.has_young_events,
+        Ok(removals) => removals.was_shortened || removals.has_young_events,
         // If damage hides the answer, the previous backup stays. The warning then names the damage.
         Err(_) => true,
     }
@@ -160,6 +165,9 @@ fn describe(previous: &Path, rules: &ArchiveRules) -> String {
         false => format!("The cluster no longer keeps its {}", removals.events),
     };
     match removals.shortened.is_empty() {
+        true if removals.was_shortened => {
+            format!("A rule was stopped or shortened after it was made. {events}")
+        }
         true => events,
         false => {
             let patterns = list_names(removals.shortened.iter().map(String::as_str));

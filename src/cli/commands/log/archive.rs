@@ -13,7 +13,7 @@ use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output::print_stderr;
 use crate::entry::{NEVER, Span};
 use crate::log::layout::group_dir;
-use crate::log::{RealDisk, read_checkpoints};
+use crate::log::{RealDisk, read_checkpoints, read_configuration};
 use crate::node::{ArchiveNeeds, NodeFailure, find_damage, find_gaps, visit_archive};
 
 pub(super) struct Checked {
@@ -94,10 +94,12 @@ pub(super) fn export(
     offsets: &RangeInclusive<u64>,
     take: impl FnMut(Archived<'_>),
 ) -> Result<(), Failure> {
-    if !group_dir(data_dir, GroupId(0)).join(ARCHIVE_NAME).exists() {
+    // The export of the log reports what is wrong with it.
+    let has_rules = read_configuration(&RealDisk, data_dir, &read_options())
+        .is_some_and(|configuration| !configuration.archive.rules.is_empty());
+    if !has_rules && !group_dir(data_dir, GroupId(0)).join(ARCHIVE_NAME).exists() {
         return Ok(());
     }
-    // The export of the log reports what is wrong with it.
     let mut needs =
         ArchiveNeeds::new(&read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default());
     let _ = check(data_dir, &mut |entry, _| needs.note(entry));
