@@ -260,6 +260,20 @@ const STORAGE: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "changing-rules",
+        about: "one node without faults has time for many changes of the rules, and for readers that pause meanwhile",
+        features: &[Feature::Archive],
+        adjust: |plan| {
+            delete_soon(plan);
+            publish_little(plan);
+            plan.shape.nodes = 1;
+            plan.shape.founders = 1;
+        },
+        script: Some(|cluster| cluster.run_for(20_000 * NS_PER_MS)),
+        reaches: &["archive_written", "trim"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "erasures",
         about: "events are erased all the time while nodes go down, and the rules remember only three erasures",
         features: &[Feature::Archive],
