@@ -142,7 +142,7 @@ fn fill_disks_and_stop_rule(cluster: &mut Cluster) -> Result<(), Violation> {
     Ok(())
 }
 
-/// A node that restarts counts the age of its segment anew.
+/// After a restart, a node's segment ends later than the leader's.
 fn trim_quiet_log(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.keep_all()?;
     cluster.publishers.iter_mut().for_each(Publisher::stop_new_events);
