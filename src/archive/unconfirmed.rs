@@ -85,7 +85,7 @@ mod tests {
     use crate::entry::LogStart;
 
     #[test]
-    fn only_events_of_the_old_log_are_unconfirmed() {
+    fn pitfall_81_events_of_the_old_log_are_unconfirmed() {
         let new_start = LogStart { index: LogIndex(8), offset: Offset(80) };
         let replaced = ReplacedLog { old_start: Offset(20), new_start };
         assert_eq!(ReplacedLog::from_name(&replaced.name()), Some(replaced));

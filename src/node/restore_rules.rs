@@ -157,7 +157,8 @@ impl<D: Disk + Clone> Input<'_, D> {
         }
         if !erased.is_empty() {
             warnings.push(format!(
-                "the new cluster erases {erased}, because they were erased after that point. {ADVICE}"
+                "the new cluster erases {erased}, because they were erased after that point. Those in its log stay readable until \
+                 retention trims it. {ADVICE}"
             ));
         }
         if newest.was_shortened_after(self.configuration.archive.index) {

@@ -90,6 +90,12 @@ impl Cluster {
         }
     }
 
+    /// Where a reader of this topic starts for a time. A subscriber's position can already be beyond the events of other topics.
+    #[cfg(feature = "cli")]
+    pub(crate) fn find_start_offset(&self, topic: &str, time: SystemTime) -> Result<u64, Error> {
+        Ok(self.find_start_at_time(Reader::Filter(topic), time, false)?.offset)
+    }
+
     /// The first stored event of a reader from this time on.
     pub(super) fn find_start_at_time(
         &self,

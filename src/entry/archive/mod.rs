@@ -7,8 +7,8 @@ mod rule;
 mod span;
 mod stored;
 
-use self::rule::is_intersection;
 pub use self::rule::{DEAD_LETTERS_PATTERN, FOREVER_NS, KeepRule, Keeping, REMNANT_NS, is_keep_pattern};
+use self::rule::{is_intersection, selects};
 pub use self::span::{NEVER, Span};
 pub use self::stored::{Passing, Stored};
 use super::error::EntryError;
@@ -65,6 +65,12 @@ pub struct Stop {
     pub pattern: String,
     /// The index of the first rules without it.
     pub index: LogIndex,
+}
+
+impl Stop {
+    pub fn matches(&self, topic: &str) -> bool {
+        selects(&self.pattern, topic)
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]

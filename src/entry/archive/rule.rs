@@ -53,7 +53,7 @@ pub(super) fn is_intersection(pattern: &str) -> bool {
 
 /// Whether a pattern, or one part of a filter, selects this topic.
 #[inline]
-fn selects(pattern: &str, topic: &str) -> bool {
+pub(super) fn selects(pattern: &str, topic: &str) -> bool {
     match pattern.split_once('*') {
         Some((prefix, suffix)) => matches_prefix(topic, prefix) && topic.ends_with(suffix),
         None => topic == pattern,
@@ -97,7 +97,15 @@ impl KeepRule {
         let (prefix, _) = self.pattern.split_once('*')?;
         let (other_prefix, _) = other.pattern.split_once('*')?;
         let longer = if prefix.len() > other_prefix.len() { prefix } else { other_prefix };
-        Some(format!("{longer}{DEAD_LETTERS_PATTERN}")).filter(|pattern| is_intersection(pattern))
+        let pattern = format!("{longer}{DEAD_LETTERS_PATTERN}");
+        if is_intersection(&pattern) {
+            return Some(pattern);
+        }
+        // The prefix is so long that it leaves no space for other characters before the suffix.
+        let suffix = &DEAD_LETTERS_PATTERN[1..];
+        let mut topics =
+            (0..=longer.len()).rev().filter_map(|end| Some(format!("{}{suffix}", longer.get(..end)?)));
+        topics.find(|topic| validate_topic(topic).is_ok() && self.matches(topic) && other.matches(topic))
     }
 }
 
@@ -128,5 +136,8 @@ mod tests {
             }
         }
         assert_eq!(rule("a.*").intersect(&rule("*.dead-letter")).unwrap(), "a.*.dead-letter");
+        let longest = "x".repeat(243);
+        let both = rule(&format!("{longest}*")).intersect(&rule("*.dead-letter"));
+        assert_eq!(both, Some(format!("{longest}.dead-letter")));
     }
 }

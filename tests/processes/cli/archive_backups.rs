@@ -285,7 +285,23 @@ fn update_keeps_the_backup_from_before_a_stopped_rule() {
     let backup = back_up(&cluster);
     tercet(&cluster, "topic keep late --forever").expect_code(0);
     tercet(&cluster, "topic keep late --stop --yes").expect_code(0);
-    assert_eq!(update(&cluster, "").json()["previous_backups"], json!([backup.join("previous-1")]));
+    let updated = update(&cluster, "").expect_line("1 event of 'late', written");
+    assert_eq!(updated.json()["previous_backups"], json!([backup.join("previous-1")]));
+}
+
+#[test]
+fn update_keeps_the_backup_of_events_that_were_given_up() {
+    let mut cluster = TestCluster::start_with(1, |settings| {
+        keep_briefly(settings);
+        settings.log.retention_age_ns = Some(3_000_000_000);
+    });
+    publish(&client(&cluster), "late", &["lost-key"]);
+    let backup = back_up(&cluster);
+    tercet(&cluster, "topic keep late --forever").expect_code(0);
+    wait_archived(&client(&cluster));
+    super::archive::give_up(&mut cluster, &["lost-key"]);
+    update(&cluster, "").expect_line("1 event of 'late', written");
+    assert_eq!(export(&backup.join("previous-1")), ["lost-key"]);
 }
 
 #[test]

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_asks_healthy_voters_in_turn() {
+    fn pitfall_80_leader_asks_healthy_voters_in_turn() {
         assert_eq!(list_transfers(|_| 10, [20, 30]), [(2, 3), (12, 2), (22, 3)]);
     }
 

@@ -14,7 +14,7 @@ use crate::archive::{ARCHIVE_NAME, Sieve};
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output::print_stderr;
-use crate::entry::{ArchiveRules, Erasure, KeepRule};
+use crate::entry::{ArchiveRules, Erasure};
 use crate::log::layout::{IDENTITY_NAME, group_dir};
 use crate::log::{Disk, LogError, RealDisk};
 use crate::node::{
@@ -44,8 +44,8 @@ struct Removals {
     /// The patterns of those rules, as far as they are known.
     shortened: BTreeSet<String>,
     events: EventSummary,
-    /// Some of the events are not old enough for the previous rules. So a rule was changed and changed back, or they were given up.
-    has_young_events: bool,
+    /// Some of the events were given up, or are too young for the previous rules. Only that shows a shortening in rules without a history.
+    has_lost_events: bool,
 }
 
 impl Removals {
@@ -58,16 +58,20 @@ impl Removals {
             find_shortened(&old, new).into_iter().chain(stopped).map(str::to_owned).collect();
         let was_shortened = new.was_shortened_after(old.index) || !shortened.is_empty();
         let mut removals =
-            Self { was_shortened, shortened, events: EventSummary::default(), has_young_events: false };
+            Self { was_shortened, shortened, events: EventSummary::default(), has_lost_events: false };
         let new_losses: Vec<_> =
             new.lost.iter().flat_map(|lost| lost.without(old.lost.iter().copied())).collect();
         let raised = old.rules.iter().filter_map(|rule| {
             Some(find_kept_from(new, &rule.pattern)).filter(|first| *first > rule.keeping.first_offset)
         });
-        // Such a rule has kept events that are only in the log of the previous backup.
-        let is_added = |rule: &&KeepRule| rule.keeping.since > old.index && rule.raised > old.index;
-        let added: Vec<_> = new.rules.iter().filter(is_added).collect();
+        // These rules have kept events that are only in the log of the previous backup.
+        let added = Vec::from_iter(new.rules.iter().filter(|rule| rule.keeping.since > old.index));
+        let stops = Vec::from_iter(new.stops.iter().filter(|stop| stop.index > old.index));
+        let was_kept_later = |topic: &str| {
+            added.iter().any(|rule| rule.matches(topic)) || stops.iter().any(|stop| stop.matches(topic))
+        };
         let ends = raised.chain(added.iter().map(|rule| rule.keeping.first_offset));
+        let ends = ends.chain(stops.iter().map(|stop| find_kept_from(new, &stop.pattern)));
         let Some(end) = ends.chain(new_losses.iter().map(|lost| lost.next)).max() else {
             return Ok(removals);
         };
@@ -82,11 +86,11 @@ impl Removals {
             let KeptEvent { offset, event, .. } = stored;
             let is_removed = *offset < new.keeps_topic_from(event.topic) || is_given_up(*offset);
             let was_kept = old_sieve.keeps(*offset, event, LogIndex::ZERO)
-                || (added.iter().any(|rule| rule.matches(event.topic))
-                    && !old_sieve.is_erased(*offset, event));
+                || (was_kept_later(event.topic) && !old_sieve.is_erased(*offset, event));
             if is_removed && was_kept {
                 removals.events.add(stored);
-                removals.has_young_events = removals.has_young_events || is_young(stored);
+                removals.has_lost_events =
+                    removals.has_lost_events || is_given_up(*offset) || is_young(stored);
             }
         })?;
         Ok(removals)
@@ -96,7 +100,7 @@ impl Removals {
 /// Whether the backup in `dir` lacks events of the previous one, or will lack them, for another reason than their age or an erasure.
 pub(super) fn is_needed(previous: &Path, dir: &Path) -> bool {
     match read_rules(dir).and_then(|rules| Removals::find(previous, &rules)) {
-        Ok(removals) => removals.was_shortened || removals.has_young_events,
+        Ok(removals) => removals.was_shortened || removals.has_lost_events,
         // If damage hides the answer, the previous backup stays. The warning then names the damage.
         Err(_) => true,
     }

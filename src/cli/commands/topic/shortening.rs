@@ -99,8 +99,7 @@ impl Deleted {
             let (oldest, _) =
                 topics.iter().min_by_key(|(_, row)| row.first_offset).expect("each age has a topic");
             let Some(time) = SystemTime::now().checked_sub(Duration::from_nanos(*age_ns)) else { continue };
-            let end =
-                cluster.open_read(&Read::new(&[oldest], ReadFrom::Time(time)))?.subscriber.position().offset;
+            let end = cluster.find_start_offset(oldest, time)?;
             let older = count_before(cluster, filter, state.log_start, Offset(end))?.rows.into_iter();
             let older = older.map(|(topic, (row, _))| (String::from(topic), row));
             deleted.topics.extend(older.filter(|(topic, _)| topics.contains_key(topic)));
