@@ -263,7 +263,7 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
     let from = if may_be_archived { ReadFrom::Time(time) } else { ReadFrom::At(StartAt::Offset(in_log)) };
     // Kafka has no warning for a time whose records are deleted.
     let mut subscriber = account.cluster.open_read(&Read::new(&[topic], from))?.subscriber;
-    let start = subscriber.position().offset;
+    let start = if may_be_archived { account.cluster.find_start_offset(topic, time)? } else { in_log };
     // The table can lack the archived events.
     subscriber.end_before(in_log.max(last_offset + 1));
     let found = subscriber.next(TIMEOUT)?.map(|event| Found {
