@@ -21,6 +21,7 @@ use tercet::base::prng::Prng;
 use tercet::log::disk::{Directory, Disk, DiskError, DiskFile, Lock, Mapping};
 
 use super::inode::{BLANK, Inode, PAGE_BYTES, page_of, set_page};
+use super::names::{NameChange, Names, Node};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
@@ -34,44 +35,12 @@ pub enum Fault {
     Crash,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Node {
-    Dir,
-    File(usize),
-}
-
-#[derive(Clone, Debug)]
-enum NameChange {
-    Created(PathBuf, usize),
-    Renamed(PathBuf, PathBuf, usize),
-    Removed(PathBuf),
-}
-
-impl NameChange {
-    fn dir(&self) -> Option<&Path> {
-        match self {
-            Self::Created(path, _) | Self::Renamed(_, path, _) | Self::Removed(path) => path.parent(),
-        }
-    }
-
-    fn apply(&self, names: &mut BTreeMap<PathBuf, Node>) {
-        match self {
-            Self::Created(path, inode) => drop(names.insert(path.clone(), Node::File(*inode))),
-            Self::Renamed(from, to, inode) => {
-                names.remove(from);
-                names.insert(to.clone(), Node::File(*inode));
-            }
-            Self::Removed(path) => drop(names.remove(path)),
-        }
-    }
-}
-
 #[derive(Debug)]
 struct State {
     prng: Prng,
     inodes: Vec<Inode>,
-    names: BTreeMap<PathBuf, Node>,
-    durable_names: BTreeMap<PathBuf, Node>,
+    names: Names,
+    durable_names: Names,
     unsynced_names: Vec<NameChange>,
     locks: BTreeSet<PathBuf>,
     /// Restarts of the process so far. Handles from before the last one are invalid.
@@ -178,7 +147,7 @@ impl State {
     }
 
     fn allocated_bytes(&self) -> u64 {
-        let files = self.names.values().filter_map(|node| match node {
+        let files = self.names.iter().filter_map(|(_, node)| match node {
             Node::File(inode) => Some(self.inodes[*inode].len),
             Node::Dir => None,
         });
@@ -226,8 +195,8 @@ impl SimDisk {
         let state = State {
             prng: Prng::new(seed),
             inodes: Vec::new(),
-            names: BTreeMap::new(),
-            durable_names: BTreeMap::new(),
+            names: Names::default(),
+            durable_names: Names::default(),
             unsynced_names: Vec::new(),
             locks: BTreeSet::new(),
             process: 0,
@@ -387,27 +356,27 @@ impl SimDisk {
             .names
             .iter()
             .filter(|(_, node)| matches!(node, Node::File(_)))
-            .map(|(path, _)| path.clone())
+            .map(|(path, _)| path.to_owned())
             .collect()
     }
 
     /// The number of files and directories.
     #[must_use]
     pub fn count_names(&self) -> usize {
-        self.state.lock().names.len()
+        self.state.lock().names.iter().len()
     }
 
     /// The files that each power loss would leave as they are.
     #[must_use]
     pub fn durable_files(&self) -> Vec<PathBuf> {
         let state = self.state.lock();
-        let is_durable = |(path, node): &(&PathBuf, &Node)| match (node, state.durable_names.get(*path)) {
+        let is_durable = |(path, node): &(&Path, &Node)| match (node, state.durable_names.get(path)) {
             (Node::File(inode), Some(Node::File(durable))) => {
                 [inode, durable].iter().all(|inode| state.inodes[**inode].dirty.is_empty())
             }
             _ => false,
         };
-        state.names.iter().filter(is_durable).map(|(path, _)| path.clone()).collect()
+        state.names.iter().filter(is_durable).map(|(path, _)| path.to_owned()).collect()
     }
 
     /// The contents of a file as a read would see them; empty if there is no such file.
@@ -514,8 +483,8 @@ impl SimDisk {
         let mut state = self.state.lock();
         let inode = Node::File(state.inodes.len());
         state.inodes.push(Inode::default());
-        state.names.insert(path.to_owned(), inode);
-        state.durable_names.insert(path.to_owned(), inode);
+        state.names.insert(path, inode);
+        state.durable_names.insert(path, inode);
         drop(state);
         self.poke(path, 0, bytes);
     }
@@ -644,7 +613,7 @@ impl Disk for SimDisk {
             return Err(failure("create", path, Errno::ACCESS));
         }
         let pass = state.begin_change("create", path)?;
-        if state.names.contains_key(path) {
+        if state.names.contains(path) {
             return Err(failure("create", path, Errno::EXIST));
         }
         if state.allocated_bytes().saturating_add(len) > state.capacity_bytes {
@@ -702,7 +671,7 @@ impl Disk for SimDisk {
         if state.names.get(dir) != Some(&Node::Dir) {
             return Err(failure("list", dir, Errno::NOENT));
         }
-        let inside = state.names.keys().filter(|path| path.parent() == Some(dir));
+        let inside = state.names.iter().map(|(path, _)| path).filter(|path| path.parent() == Some(dir));
         Ok(inside
             .filter_map(|path| path.file_name())
             .map(|name| name.to_string_lossy().into_owned())
@@ -713,8 +682,8 @@ impl Disk for SimDisk {
         let mut state = self.state.lock();
         state.begin_change("create directory", dir)?;
         for path in dir.ancestors().filter(|path| !path.as_os_str().is_empty()) {
-            state.names.insert(path.to_owned(), Node::Dir);
-            state.durable_names.insert(path.to_owned(), Node::Dir);
+            state.names.insert(path, Node::Dir);
+            state.durable_names.insert(path, Node::Dir);
         }
         Ok(())
     }
@@ -728,13 +697,13 @@ impl Disk for SimDisk {
     fn exists(&self, path: &Path) -> Result<bool, DiskError> {
         let state = self.state.lock();
         state.check_power("look for", path)?;
-        Ok(state.names.contains_key(path))
+        Ok(state.names.contains(path))
     }
 
     fn lock(&self, path: &Path, create: bool) -> Result<Lock, DiskError> {
         let mut state = self.state.lock();
         state.check_power("lock", path)?;
-        if !state.names.contains_key(path) {
+        if !state.names.contains(path) {
             if !create {
                 return Err(failure("open", path, Errno::NOENT));
             }

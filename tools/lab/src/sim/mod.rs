@@ -19,6 +19,7 @@ mod erased;
 pub mod faults;
 mod inode;
 pub mod invariants;
+mod names;
 pub mod net;
 pub mod node;
 pub mod plan;
