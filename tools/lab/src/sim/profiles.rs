@@ -268,6 +268,8 @@ const STORAGE: &[Profile] = &[
             publish_little(plan);
             plan.shape.nodes = 1;
             plan.shape.founders = 1;
+            // With a file for every ten events, so long a run would leave more than a thousand files to merge.
+            plan.shape.archive.rows_bytes = 1 << 20;
         },
         script: Some(|cluster| cluster.run_for(20_000 * NS_PER_MS)),
         reaches: &["archive_written", "trim"],
