@@ -181,7 +181,7 @@ fn second_letter_is_doubtful_after_the_first_is_erased() {
 fn retry_passes_a_loss_between_its_letters() {
     let mut cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep * --forever").expect_code(0);
-    for key in ["ada", "lost-key", "cyd"] {
+    for key in ["ada", "lost-order", "cyd"] {
         let attributes = [("tercet.topic", &b"pay"[..])];
         let letter = Event::new("scores.dead-letter", key).with_attributes(&attributes);
         client(&cluster).anonymous_publisher().unwrap().publish(letter).unwrap();
@@ -189,7 +189,7 @@ fn retry_passes_a_loss_between_its_letters() {
     }
     let backup = back_up(&cluster);
     for file in fs::read_dir(backup.join("group-0/archive")).unwrap().map(Result::unwrap) {
-        if String::from_utf8_lossy(&fs::read(file.path()).unwrap()).contains("lost-key") {
+        if String::from_utf8_lossy(&fs::read(file.path()).unwrap()).contains("lost-order") {
             fs::remove_file(file.path()).unwrap();
         }
     }
@@ -295,13 +295,13 @@ fn update_keeps_the_backup_of_events_that_were_given_up() {
         keep_briefly(settings);
         settings.log.retention_age_ns = Some(3_000_000_000);
     });
-    publish(&client(&cluster), "late", &["lost-key"]);
+    publish(&client(&cluster), "late", &["lost-order"]);
     let backup = back_up(&cluster);
     tercet(&cluster, "topic keep late --forever").expect_code(0);
     wait_archived(&client(&cluster));
-    super::archive::give_up(&mut cluster, &["lost-key"]);
+    super::archive::give_up(&mut cluster, &["lost-order"]);
     update(&cluster, "").expect_line("1 event of 'late', written");
-    assert_eq!(export(&backup.join("previous-1")), ["lost-key"]);
+    assert_eq!(export(&backup.join("previous-1")), ["lost-order"]);
 }
 
 #[test]
