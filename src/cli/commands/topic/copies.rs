@@ -11,7 +11,7 @@ use crate::base::units::{counted, utc_text};
 use crate::cli::health::counter;
 use crate::client::ArchiveState;
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, EXPIRED_ATTRIBUTE, HISTORY_SINCE, KEY_ATTRIBUTE, LATER_PREFIX, Span,
+    DEAD_LETTER_ATTRIBUTE, EXPIRED_ATTRIBUTE, HISTORY_SINCE, KEY_ATTRIBUTE, LATER_PREFIX, NEVER, Span,
     TIMERS_PRODUCER, consumer_of, delayed_attributes, partition_of, split_partition, validate_topic,
 };
 use crate::metrics::names;
@@ -19,6 +19,7 @@ use crate::{Cluster, Error, LogEnd, NodeStatus, Read, ReadFrom, StartAt, StoredE
 
 /// A line names this many things, and counts the others.
 const NAMES_MAX: usize = 10;
+const WHOLE_LOG: Span = Span::new(Offset(1), NEVER);
 
 pub fn list_names(names: impl ExactSizeIterator<Item = String>) -> String {
     let others = names.len().saturating_sub(NAMES_MAX);
@@ -38,17 +39,33 @@ pub fn to_time(unix_ns: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_nanos(unix_ns)
 }
 
-/// Passes each stored event of a filter to `take`, up to the offset `until`.
-pub fn visit_stored(
+/// Passes each stored event of a filter in this span to `take`. Like a read from `earliest`, it passes the missing ones.
+fn visit_stored(
     cluster: &Cluster,
     filter: &str,
-    from: StartAt,
-    until: Option<u64>,
+    span: Span,
+    take: impl FnMut(&StoredEvent<'_>),
+) -> Result<(), Error> {
+    if span.first.0 > cluster.last_offset()?.unwrap_or(0) {
+        return Ok(());
+    }
+    let earliest = cluster.open_read(&Read::new(&[filter], ReadFrom::At(StartAt::Earliest)))?.subscriber;
+    let first = earliest.position().offset.max(span.first.0);
+    let from = ReadFrom::Passing(StartAt::Offset(first), earliest.passing());
+    drop(earliest);
+    visit_events(cluster, filter, from, span.next, take)
+}
+
+/// Passes each event of a filter to `take`, up to the offset `until` or the end of the log.
+pub fn visit_events(
+    cluster: &Cluster,
+    filter: &str,
+    from: ReadFrom,
+    until: Offset,
     mut take: impl FnMut(&StoredEvent<'_>),
 ) -> Result<(), Error> {
-    let until = Until { offset: until, time: None, log_end: LogEnd::OfLeader };
-    let mut subscriber =
-        cluster.open_read(&Read { until, ..Read::new(&[filter], ReadFrom::At(from)) })?.subscriber;
+    let until = Until { offset: Some(until.0), time: None, log_end: LogEnd::OfLeader };
+    let mut subscriber = cluster.open_read(&Read { until, ..Read::new(&[filter], from) })?.subscriber;
     let mut position = subscriber.position();
     while !subscriber.has_ended() {
         if let Some(event) = subscriber.next(cluster.timeout)? {
@@ -122,19 +139,24 @@ impl Target<'_> {
         if let Erased::Offset(offset) = self.erased { Some(offset.0) } else { None }
     }
 
+    /// The offsets at which its events can be.
+    fn span(&self) -> Span {
+        match self.erased {
+            Erased::Offset(offset) => Span::new(offset, Offset(offset.0.saturating_add(1))),
+            Erased::All | Erased::Key(_) => WHOLE_LOG,
+        }
+    }
+
     /// The event that is named by its offset, as `describe` shows it. `None`: it isn't stored.
     fn find_event<T>(
         &self,
         cluster: &Cluster,
         describe: impl Fn(&StoredEvent<'_>) -> T,
     ) -> Result<Option<T>, Error> {
-        let Some(offset) = self.erased_offset() else { return Ok(None) };
         let mut found = None;
-        visit_stored(cluster, self.topic, StartAt::Earliest, Some(offset.saturating_add(1)), |event| {
-            if event.offset == offset {
-                found = Some(describe(event));
-            }
-        })?;
+        if self.erased_offset().is_some() {
+            visit_stored(cluster, self.topic, self.span(), |event| found = Some(describe(event)))?;
+        }
         Ok(found)
     }
 
@@ -156,27 +178,28 @@ impl Target<'_> {
     }
 
     fn count_events(&self, cluster: &Cluster, first: Offset, doomed: &mut Doomed) -> Result<(), Error> {
-        let until = self.erased_offset().map(|offset| offset.saturating_add(1));
-        visit_stored(cluster, self.topic, StartAt::Earliest, until, |event| {
-            if event.offset >= first.0 && self.is_event(event) {
+        let Span { first: own_first, next } = self.span();
+        visit_stored(cluster, self.topic, Span::new(first.max(own_first), next), |event| {
+            if self.is_event(event) {
                 doomed.add(event);
             }
         })?;
         let Some(table) = self.timer_table() else { return Ok(()) };
         let mut rows = Vec::new();
         let mut fired_row = None;
-        visit_stored(cluster, &table, StartAt::Earliest, until, |row| {
+        let has_offset = self.erased_offset().is_some();
+        visit_stored(cluster, &table, Span::new(Offset(1), next), |row| {
             let key = find_attribute(delayed_attributes(row.attributes).into_iter(), KEY_ATTRIBUTE);
             if row.producer == TIMERS_PRODUCER {
                 // A delayed event follows the delete of its row. That shows the row also if retention has deleted the event.
                 if self.erased_offset() == Some(row.offset + 1) {
                     fired_row = row.attributes.get(EXPIRED_ATTRIBUTE).and_then(parse_offset);
                 }
-            } else if row.offset >= first.0 && (until.is_some() || self.matches(key, None)) {
+            } else if row.offset >= first.0 && (has_offset || self.matches(key, None)) {
                 rows.push(row.offset);
             }
         })?;
-        rows.retain(|row| until.is_none() || fired_row == Some(*row));
+        rows.retain(|row| !has_offset || fired_row == Some(*row));
         doomed.timer_rows = rows;
         Ok(())
     }
@@ -191,7 +214,7 @@ impl Target<'_> {
         let first = doomed.last_offsets.values().map(|last| last + 1).fold(late.first.0, u64::max);
         let counted = doomed.count;
         if first < late.next.0 {
-            visit_stored(cluster, self.topic, StartAt::Offset(first), Some(late.next.0), |event| {
+            visit_events(cluster, self.topic, ReadFrom::At(StartAt::Offset(first)), late.next, |event| {
                 if self.is_event(event) {
                     doomed.add(event);
                 }
@@ -217,7 +240,7 @@ impl Target<'_> {
         let topics = cluster.topics("")?.into_iter().map(|topic| topic.name);
         for topic in topics.filter(|topic| topic.ends_with(".dead-letter")) {
             let mut offsets = Vec::new();
-            visit_stored(cluster, &topic, StartAt::Earliest, None, |letter| {
+            visit_stored(cluster, &topic, WHOLE_LOG, |letter| {
                 if retried_from == Some(letter.offset) || self.is_in_letter(letter) {
                     offsets.push(letter.offset);
                 }
@@ -249,8 +272,11 @@ impl Target<'_> {
         let Some(offset) = self.erased_offset() else { return Ok(Vec::new()) };
         // The event or its dead letter may be gone. So either one shows the copies.
         let erased = self.find_event(cluster, |event| (to_content(event), find_letter(event).is_some()))?;
+        // Copies follow their original.
+        let is_original = matches!(erased, Some((_, false)));
+        let span = if is_original { Span::new(Offset(offset), NEVER) } else { WHOLE_LOG };
         let mut copies = Vec::new();
-        visit_stored(cluster, self.topic, StartAt::Earliest, None, |event| {
+        visit_stored(cluster, self.topic, span, |event| {
             let letter = find_letter(event);
             let is_linked = letter.is_some_and(|letter| letters.values().flatten().any(|it| *it == letter));
             let is_equal = erased.as_ref().is_some_and(|(content, is_copy)| {

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 
-use super::copies::{is_cluster_old, list_names, to_time, visit_stored};
+use super::copies::{is_cluster_old, list_names, to_time, visit_events};
 use crate::base::ids::Offset;
 use crate::base::units::{counted, utc_text};
 use crate::client::ArchiveState;
@@ -48,7 +48,7 @@ fn count_before(
 ) -> Result<ArchivedTopics, Error> {
     let mut topics = cluster.count_archived(filter, end.min(log_start))?;
     if end > log_start {
-        visit_stored(cluster, filter, StartAt::Offset(log_start.0), Some(end.0), |event| {
+        visit_events(cluster, filter, ReadFrom::At(StartAt::Offset(log_start.0)), end, |event| {
             let offset = Offset(event.offset);
             let row = TopicRow {
                 events: 1,
