@@ -82,11 +82,17 @@ pub struct Reading {
     pub subscriber: Subscriber,
     /// Events from the start's time on may be missing, up to this offset.
     pub deleted_before: Option<u64>,
+    /// The first offset that was given up, and that may be from the start's time or later.
+    pub first_lost: Option<u64>,
     /// Lines for the user, without the word 'warning'.
     pub warnings: Vec<String>,
 }
 
 impl Reading {
+    pub(crate) const fn new(subscriber: Subscriber, warnings: Vec<String>) -> Self {
+        Self { subscriber, deleted_before: None, first_lost: None, warnings }
+    }
+
     /// Logs the warnings.
     #[must_use]
     pub fn into_subscriber(self) -> Subscriber {
@@ -185,18 +191,14 @@ impl Cluster {
                 let subscriber = open(start, None)?;
                 let is_earliest = start == StartAt::Earliest;
                 let warning = is_earliest.then(|| self.find_earliest_warning(&subscriber)).flatten();
-                Ok(Reading { subscriber, deleted_before: None, warnings: Vec::from_iter(warning) })
+                Ok(Reading::new(subscriber, Vec::from_iter(warning)))
             }
-            ReadFrom::Passing(start, passing) => Ok(Reading {
-                subscriber: open(start, Some(passing))?,
-                deleted_before: None,
-                warnings: Vec::new(),
-            }),
+            ReadFrom::Passing(start, passing) => Ok(Reading::new(open(start, Some(passing))?, Vec::new())),
             ReadFrom::Time(time) => {
-                let Start { offset, passing, deleted_before, warnings } =
+                let Start { offset, passing, deleted_before, first_lost, warnings } =
                     self.find_start_at_time(Reader::Filter(filter.text()), time, is_strict)?;
                 let subscriber = open(StartAt::Offset(offset), Some(passing))?;
-                Ok(Reading { subscriber, deleted_before, warnings })
+                Ok(Reading { subscriber, deleted_before, first_lost, warnings })
             }
         }
     }

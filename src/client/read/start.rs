@@ -22,13 +22,14 @@ pub(super) struct Start {
     pub passing: Passing,
     /// As in [`Reading`](super::Reading).
     pub deleted_before: Option<u64>,
+    pub first_lost: Option<u64>,
     pub warnings: Vec<String>,
 }
 
 impl Start {
     /// No event is missing from this offset on.
     pub const fn complete(offset: u64) -> Self {
-        Self { offset, passing: Passing::NONE, deleted_before: None, warnings: Vec::new() }
+        Self { offset, passing: Passing::NONE, deleted_before: None, first_lost: None, warnings: Vec::new() }
     }
 
     /// The cluster can't store what a consumer passes, for this reason. So the consumer starts after all missing events.
@@ -114,6 +115,7 @@ impl Cluster {
             if answer.can_pass {
                 start.offset = stored.first.0;
                 start.passing = stored.passing;
+                start.first_lost = stored.lost.first().map(|lost| lost.first.0);
                 start.warnings.extend(explain_losses(&stored.lost));
                 has_deleted = answer.has_deleted;
             } else {

@@ -10,7 +10,7 @@ use super::log::{shown, warn};
 use super::produce::read_only;
 use crate::base::clock::NS_PER_MS;
 use crate::client::ArchiveChange;
-use crate::client::{Error, Read, ReadFrom, StartAt};
+use crate::client::{Error, Read, ReadFrom, Reading, StartAt};
 use crate::entry::FOREVER_NS;
 use crate::kafka::wire::response::{Configs, Found, Metadata};
 use crate::kafka::wire::{Code, ConfigQuery, NewTopic, Partition, Refusal, is_valid_topic};
@@ -262,17 +262,16 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
     let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(u64::MAX / NS_PER_MS));
     let from = if may_be_archived { ReadFrom::Time(time) } else { ReadFrom::At(StartAt::Offset(in_log)) };
     // Kafka has no warning for a time whose records are deleted.
-    let mut subscriber = account.cluster.open_read(&Read::new(&[topic], from))?.subscriber;
-    let start = if may_be_archived { account.cluster.find_start_offset(topic, time)? } else { in_log };
+    let Reading { mut subscriber, first_lost, .. } = account.cluster.open_read(&Read::new(&[topic], from))?;
     // The table can lack the archived events.
     subscriber.end_before(in_log.max(last_offset + 1));
     let found = subscriber.next(TIMEOUT)?.map(|event| Found {
         offset: Some(event.offset),
         timestamp_ms: Some(event.timestamp_unix_ns / NS_PER_MS),
     });
-    // The times in a span that was given up are not known, so one that ends at the start can have such records too.
-    let passed = start.saturating_sub(1)..subscriber.position().offset;
-    account.ends.watermarks().log_passed_losses(topic, passed);
+    if let Some(first_lost) = first_lost {
+        account.ends.watermarks().log_passed_losses(topic, first_lost..subscriber.position().offset);
+    }
     if let Some(found) = found {
         return Ok(found);
     }

@@ -72,7 +72,7 @@ impl Selection {
             ReadFrom::Time(time) => StartAt::Offset(cluster.offset_since_in(filters, time)?),
         };
         let subscriber = cluster.subscribe_to_keys(start, filters[0], prefix)?;
-        Ok(Reading { subscriber, deleted_before: None, warnings: Vec::new() })
+        Ok(Reading::new(subscriber, Vec::new()))
     }
 
     /// Like [`open`](Self::open), for a part of a read whose warnings are known.
