@@ -7,10 +7,10 @@ use crate::sim::workload::{Delivered, Fact, SubscriptionStart, event_hash, is_in
 use tercet::archive::Erased;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{LogIndex, NodeId, Offset, Sequence};
-use tercet::entry::{FOREVER_NS, KeepRule};
+use tercet::entry::{FOREVER_NS, KeepRule, Passing};
 use tercet::protocol::archive::ArchiveChange;
 use tercet::protocol::client::SubscribeFrom;
-use tercet::{Cluster, Error, Read, ReadFrom, StartAt};
+use tercet::{Cluster, Error, Read, ReadFrom, Reading, StartAt};
 
 const PATTERNS: [&str; 5] = ["quakes", "t/*", "t/a", "flights", "q*"];
 /// No consumer reads this topic alone, so only subscribers must allow for its erased events.
@@ -99,11 +99,10 @@ fn read(
 ) -> Result<(), Error> {
     let from = start.map_or(StartAt::Earliest, |start| StartAt::Offset(start.0));
     let filters = Vec::from_iter(filter.split(' '));
-    let mut subscriber = cluster.open_read(&Read::new(&filters, ReadFrom::At(from)))?.subscriber;
+    let Reading { mut subscriber, warnings, .. } =
+        cluster.open_read(&Read::new(&filters, ReadFrom::At(from)))?;
     let position = subscriber.position();
-    let passing = subscriber.passing();
-    // No event is stored before the start of a reader that passes missing ones.
-    let start = if passing.is_none() { Offset(position.offset) } else { Offset(1) };
+    let mut passing = subscriber.passing();
     if !passing.is_none() && machine.chance(700_000) {
         // Like a consumer that is stopped while the rules change.
         drop(subscriber);
@@ -111,6 +110,12 @@ fn read(
         let from = ReadFrom::Passing(StartAt::Position(position), passing);
         subscriber = cluster.open_read(&Read::new(&filters, from))?.subscriber;
     }
+    // Without a warning, `earliest` claims that no kept event precedes its start. Later rules keep no more of those events.
+    if start.is_none() && passing.is_none() && warnings.is_empty() {
+        let rules_index = cluster.archive_state()?.rules.index;
+        passing = Passing { before: Offset(position.offset), rules_index };
+    }
+    let start = if passing.is_none() { Offset(position.offset) } else { Offset(1) };
     let (subscription_id, mut has_begun) = (machine.between(1 << 62, 1 << 63), false);
     let end_ns = machine.now_ns() + machine.between(50, 1500) * NS_PER_MS;
     while machine.check().is_ok() && machine.now_ns() < end_ns {
