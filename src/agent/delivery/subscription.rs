@@ -338,3 +338,32 @@ fn queue_progress(subscription: &mut Subscription, outbox: &mut OutQueue<Entry>,
     subscription.note_report(last_offset, target.now_ns, pause_ns);
     next_second_ns(target.now_ns)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Cursor, Entry, Found, LogIndex, Offset, Subscription, TopicFilter};
+    use crate::base::ids::Term;
+    use crate::entry::{SealContext, encode_noop};
+
+    fn entry_at(base_offset: u64) -> Entry {
+        encode_noop(&SealContext {
+            term: Term(1),
+            index: LogIndex(7),
+            prev_chain: 0,
+            base_offset: Offset(base_offset),
+            log_time_ns: 0,
+            timestamp_unix_ns: 0,
+        })
+    }
+
+    #[test]
+    fn entry_that_the_archive_has_begun_is_not_sent_whole() {
+        for (base_offset, gets_entries) in [(10, false), (12, true)] {
+            let mut subscription = Subscription::new(1, Cursor::new(Offset(1), TopicFilter::All), 1000, 0);
+            subscription.advance(LogIndex::ZERO, Offset(12));
+            let entries = vec![entry_at(base_offset)];
+            subscription.set_fetched(Found { last_index: LogIndex(7), entries, ..Found::default() });
+            assert_eq!(subscription.gets_entries, gets_entries, "an entry from offset {base_offset}");
+        }
+    }
+}

@@ -466,6 +466,19 @@ fn slow_node_is_asked_before_events_count_as_deleted() {
 }
 
 #[test]
+fn node_without_a_leader_hides_no_deletion() {
+    let cluster = FakeCluster::start(3);
+    fill(&cluster, 4, 5);
+    // Node 3 ends at 15, and accepts a subscription at 16. The others have deleted that event.
+    cluster.state().first_offset = 17;
+    cluster.state().behind = vec![(3, 3)];
+    cluster.state().hello_leader = Some((1, None));
+    let subscribed = cluster.client().subscribe(StartAt::Offset(16), "t*");
+    let read = subscribed.and_then(|mut subscriber| subscriber.next(TIMEOUT).map(|event| event.is_some()));
+    assert_eq!(read, Err(Error::Trimmed { asked: 16, first_offset: 17 }));
+}
+
+#[test]
 fn time_between_calls_is_no_timeout() {
     let cluster = FakeCluster::start(1);
     fill(&cluster, 2, 5);
