@@ -91,8 +91,8 @@ pub use topics::{
     write_deleted_lists,
 };
 pub use verify::{
-    SegmentReport, VerifyReport, find_last_row, read_checkpoints, read_configuration, read_first_offset,
-    verify,
+    SegmentReport, VerifyReport, find_last_row, read_checkpoints, read_configuration, read_entries,
+    read_first_offset, read_last_entry, verify,
 };
 pub use watermark::IDLE_WATERMARK_NS;
 pub use zeros::PREPARE_SLICE_BYTES;

@@ -150,6 +150,36 @@ pub fn read_first_offset<D: Disk>(
     Ok(survey.live.first().map_or(survey.tail.next_offset, |oldest| oldest.segment.header().base_offset))
 }
 
+/// The id and the chain value of the last entry. Takes no lock and changes nothing.
+///
+/// # Errors
+/// As for [`read_first_offset`].
+pub fn read_last_entry<D: Disk>(
+    disk: &D,
+    data_dir: &Path,
+    options: &LogOptions,
+) -> Result<(EntryId, u64), LogError> {
+    let identity = Identity::read(disk, data_dir)?;
+    let log_directory = LogDirectory::new(disk, data_dir, options, identity.cluster_id);
+    let survey = log_directory.survey(Depth::FromCheckpoint(0), &mut EntriesOnly(&mut |_, _| {}))?;
+    Ok((survey.tail.id, survey.tail.chain))
+}
+
+/// Passes each entry to `visitor`. Takes no lock and changes nothing.
+///
+/// # Errors
+/// The log is damaged. The visitor has got the entries before the damage.
+pub fn read_entries<D: Disk>(
+    disk: &D,
+    data_dir: &Path,
+    options: &LogOptions,
+    visitor: &mut dyn FnMut(&EntryView<'_>, LogIndex),
+) -> Result<(), LogError> {
+    let identity = Identity::read(disk, data_dir)?;
+    let log_directory = LogDirectory::new(disk, data_dir, options, identity.cluster_id);
+    log_directory.survey(Depth::All, &mut EntriesOnly(visitor)).map(drop)
+}
+
 /// The intact checkpoints of a stopped node, the older one first.
 pub fn read_checkpoints<D: Disk>(
     disk: &D,

@@ -36,8 +36,8 @@ pub use handle::{Node, NodeBuilder, NodeError};
 pub use monitor::{FAMILIES, Family};
 pub(crate) use open_files::raise_file_limit;
 pub use removals::{
-    EventSummary, KeptEvent, LastArchived, find_kept_from, find_last_archived, find_shortened, list_names,
-    read_first_stored, visit_stored,
+    EventSummary, KeptEvent, find_kept_from, find_shortened, list_names, log_options, read_first_stored,
+    visit_stored,
 };
 pub use restore_point::{NoPoint, Point, PointSearch, Until};
 pub use restore_rules::ArchivePolicy;

@@ -9,12 +9,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::archive_copy::{open_archive, visit_archive};
 use super::{GROUP, NodeFailure};
-use crate::archive::{ARCHIVE_NAME, FileHeader, Sieve};
+use crate::archive::Sieve;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::limits::SEGMENT_BYTES_MIN;
 use crate::base::units::{counted, utc_text};
 use crate::entry::{ArchiveRules, EventView, Span};
-use crate::log::layout::group_dir;
 use crate::log::{self, Disk, LogOptions};
 
 /// A message names at most this many topics or patterns.
@@ -157,44 +156,6 @@ pub fn read_first_stored<D: Disk>(disk: &D, dir: &Path) -> Result<Offset, NodeFa
     Ok(log::read_first_offset(disk, dir, &log_options())?)
 }
 
-fn log_options() -> LogOptions {
+pub fn log_options() -> LogOptions {
     LogOptions::new(GROUP, SEGMENT_BYTES_MIN).expect("the minimum is valid")
-}
-
-/// The newest event in the archive of a directory that the rules of `rules_index` keep.
-pub struct LastArchived {
-    pub offset: Offset,
-    pub topic: String,
-    pub written_unix_ns: u64,
-    pub rules_index: LogIndex,
-}
-
-/// It passes over damage.
-///
-/// # Errors
-/// The system refuses to open a file.
-pub fn find_last_archived<D: Disk + Clone>(
-    disk: &D,
-    dir: &Path,
-    rules: &ArchiveRules,
-) -> Result<Option<LastArchived>, NodeFailure> {
-    let names = disk.list(&group_dir(dir, GROUP).join(ARCHIVE_NAME)).unwrap_or_default();
-    let headers = names.iter().filter_map(|name| FileHeader::from_name(name));
-    let mut headers = Vec::from_iter(headers.filter(|header| header.has_events()));
-    headers.sort_by_key(|header| header.next_offset);
-    // With the index of the newest file, the archive also reads the files that are from later rules.
-    let index = headers.iter().map(|header| header.newest_rules).fold(rules.index, LogIndex::max);
-    let mut archive = open_archive(disk.clone(), dir, ArchiveRules { index, ..rules.clone() }.into())?;
-    let mut last = None;
-    while let Some(header) = headers.pop().filter(|_| last.is_none()) {
-        visit_archive(&mut archive, header.span(), |it| {
-            last = Some(LastArchived {
-                offset: it.offset,
-                topic: it.event.topic.to_owned(),
-                written_unix_ns: it.written_unix_ns,
-                rules_index: rules.index,
-            });
-        })?;
-    }
-    Ok(last)
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use super::history::HistoryCheck;
 use super::{Destination, PROGRESS_INTERVAL};
 use crate::Cluster;
 use crate::base::ids::{COUNTER_MAX, LogIndex};
@@ -18,16 +19,19 @@ pub(super) fn copy(
     cluster: &Cluster,
     needs: &mut ArchiveNeeds,
     Destination { dir, old }: Destination<'_>,
+    history: Option<&HistoryCheck>,
     source: &mut LogSource,
     interrupt: &Interrupt,
 ) -> Result<u64, Failure> {
     if needs.open(RealDisk, dir)?.is_none() {
         return Ok(0);
     }
+    if let Some(history) = history {
+        history.check_archive(cluster, source)?;
+    }
     let rules = source.read_rules()?;
     let end = needs.log_start(LogIndex(COUNTER_MAX));
     if let Some(old) = old {
-        old.check_history(cluster, &rules)?;
         old.share_archive(rules.index)?;
     }
     let mut archive = open_archive(RealDisk, dir, Arc::new(rules))?;

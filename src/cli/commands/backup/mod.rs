@@ -2,6 +2,7 @@
 
 mod archive;
 mod files;
+mod history;
 mod previous;
 mod update;
 
@@ -156,18 +157,23 @@ fn copy_log(
     let cluster_id = source.cluster_id().expect("a node has answered");
     let topics = read_deleted_topics(cluster, entries[0].header().base_offset);
     let mut needs = ArchiveNeeds::new(checkpoint.as_slice());
-    let mut copy = match old {
-        Some(old) => {
-            LogCopy::create_like(RealDisk, dir, old.check_cluster(cluster_id)?, &entries[0], checkpoint)?
-        }
+    let identity = old.map(|old| old.check_cluster(cluster_id)).transpose()?;
+    let mut history = old.map(|old| old.begin_history_check(end)).transpose()?;
+    let mut copy = match identity {
+        Some(identity) => LogCopy::create_like(RealDisk, dir, identity, &entries[0], checkpoint)?,
         None => LogCopy::create(RealDisk, dir, cluster_id, &entries[0], checkpoint)?,
     };
     let complete = || {
         add_deleted_topics(dir, &entries[0], &topics)?;
-        let Some(mut copied) = fill(&mut copy, &mut needs, entries, end, source, interrupt)? else {
+        let append = |entry: &Entry| {
+            history.iter_mut().try_for_each(|history| history.check_entry(entry))?;
+            needs.note(&entry.view());
+            Ok(copy.append(entry.clone())?)
+        };
+        let Some(mut copied) = fill(append, entries, end, source, interrupt)? else {
             return Ok(None);
         };
-        copied.bytes += archive::copy(cluster, &mut needs, destination, source, interrupt)?;
+        copied.bytes += archive::copy(cluster, &mut needs, destination, history.as_ref(), source, interrupt)?;
         copy.finish()?;
         Ok(Some(copied))
     };
@@ -200,8 +206,7 @@ fn read_deleted_topics(cluster: &Cluster, end: Offset) -> Vec<(Offset, Vec<u8>)>
 }
 
 fn fill(
-    copy: &mut LogCopy,
-    needs: &mut ArchiveNeeds,
+    mut append: impl FnMut(&Entry) -> Result<(), Failure>,
     mut entries: Vec<Entry>,
     end: LogIndex,
     source: &mut LogSource,
@@ -216,8 +221,7 @@ fn fill(
                 return Ok(None);
             }
             bytes += entry.len_bytes() as u64;
-            needs.note(&entry.view());
-            copy.append(entry.clone())?;
+            append(&entry)?;
             if next == end {
                 return Ok(Some(Copied { last: entry, bytes }));
             }

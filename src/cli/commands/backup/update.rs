@@ -14,16 +14,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::files::{copy_durably, delete_backup, lock, move_durably, sync_dir};
+use super::history::HistoryCheck;
 use super::previous;
 use crate::archive::{ARCHIVE_NAME, FileHeader};
 use crate::base::ids::{ClusterId, GroupId, LogIndex};
 use crate::cli::terminal::exit::{FAILED, Failure};
-use crate::entry::ArchiveRules;
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, group_dir};
 use crate::log::{Disk, Identity, Lock, RealDisk};
-use crate::node::{LastArchived, find_last_archived};
 use crate::node::{NO_NODE, REPLACED_NAME};
-use crate::{Cluster, Error, StartAt};
 
 const NEW_NAME: &str = "update";
 
@@ -73,21 +71,9 @@ impl OldBackup {
         Some(self.identity).filter(|identity| identity.cluster_id == cluster_id).ok_or_else(other)
     }
 
-    /// A cluster that has lost events uses their offsets again. The update would then mix the old archive with the new events. All
-    /// events after such a loss differ, so it is enough to compare the last one.
-    pub(super) fn check_history(&self, cluster: &Cluster, rules: &ArchiveRules) -> Result<(), Failure> {
-        let Some(last) = find_last_archived(&RealDisk, &self.dir, rules)? else { return Ok(()) };
-        let has_offset = cluster.last_offset()? >= Some(last.offset.0);
-        if has_offset && is_same_event(cluster, &last)? {
-            return Ok(());
-        }
-        let what = format!(
-            "the cluster lacks the event that {} has at offset {}, so it has lost events, or was started from an older copy. Keep \
-             this backup, and make a new one with --output",
-            self.dir.display(),
-            last.offset
-        );
-        Err(Failure::new(FAILED, what))
+    /// `end` is the cluster's commit index.
+    pub(super) fn begin_history_check(&self, end: LogIndex) -> Result<HistoryCheck, Failure> {
+        HistoryCheck::begin(&self.dir, end)
     }
 
     fn explain(&self, error: &io::Error) -> Failure {
@@ -165,25 +151,5 @@ impl Drop for OldBackup {
     fn drop(&mut self) {
         // The next update tries again.
         let _ = fs::remove_dir_all(&self.new_dir);
-    }
-}
-
-/// Also true if the cluster has deleted or erased the event just now.
-fn is_same_event(cluster: &Cluster, last: &LastArchived) -> Result<bool, Failure> {
-    let read = || {
-        let mut subscriber = cluster.subscribe(StartAt::Offset(last.offset.0), &last.topic)?;
-        subscriber.end_before(last.offset.0 + 1);
-        match subscriber.next(cluster.timeout)?.map(|event| event.written_unix_ns) {
-            None if !subscriber.has_ended() => Err(Error::NoProgress { waiting: 1, waited: cluster.timeout }),
-            written_unix_ns => Ok(written_unix_ns),
-        }
-    };
-    match read() {
-        Ok(Some(written_unix_ns)) => Ok(written_unix_ns == last.written_unix_ns),
-        Ok(None) => Ok(cluster.archive_state()?.rules.index > last.rules_index),
-        Err(Error::Trimmed { .. }) => Ok(true),
-        // The nodes have a gap there, and this backup may have the last copy.
-        Err(Error::ReadFailed { .. }) => Ok(true),
-        Err(error) => Err(error.into()),
     }
 }

@@ -1,0 +1,213 @@
+//! Checks that a cluster continues the history of the backup that an update replaces.
+//!
+//! A cluster that has lost events, or was started from an older copy, keeps its id and uses the same offsets again. An update would
+//! then delete the last copy of the lost events, and mix the old archive with the new events.
+//!
+//! If the cluster's log still has the backup's last entry, its chain value decides. Otherwise only the kept events can be compared.
+//! All events after a loss differ, so the end is enough: the cluster must have the backup's last kept event, and no further one up
+//! to the backup's last offset.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, Sieve, visit_runs};
+use crate::base::ids::{GroupId, LogIndex, Offset};
+use crate::cli::terminal::exit::{FAILED, Failure};
+use crate::client::{ArchiveState, LogSource};
+use crate::entry::{ArchiveRules, Entry, NEVER, Span};
+use crate::log::layout::group_dir;
+use crate::log::{self, Disk, RealDisk};
+use crate::node::{NodeFailure, log_options, open_archive, visit_archive};
+use crate::protocol::archive::PieceRequest;
+use crate::{Cluster, Error};
+
+/// Enough of an event to tell it from one of another history.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct EventStamp {
+    offset: Offset,
+    written_unix_ns: u64,
+}
+
+/// The end of a backup, as some rules see it.
+struct KeptEnd {
+    /// The last event that the rules keep.
+    last: Option<EventStamp>,
+    /// The parts from that event on in which the backup has each kept event.
+    complete: Vec<Span>,
+}
+
+impl KeptEnd {
+    /// It passes over damage, which the update repairs.
+    fn read(dir: &Path, rules: &ArchiveRules) -> Result<Self, NodeFailure> {
+        let names = RealDisk.list(&group_dir(dir, GroupId(0)).join(ARCHIVE_NAME)).unwrap_or_default();
+        let headers = Vec::from_iter(names.iter().filter_map(|name| FileHeader::from_name(name)));
+        // With the index of the newest file, the archive also reads the files that are from later rules.
+        let index = headers.iter().map(|header| header.newest_rules).fold(rules.index, LogIndex::max);
+        let mut archive = open_archive(RealDisk, dir, ArchiveRules { index, ..rules.clone() }.into())?;
+        let (in_log, last_in_log) = read_log(dir, rules);
+        let last = match last_in_log {
+            Some(last) => Some(last),
+            None => find_last_archived(&mut archive, headers)?,
+        };
+        let first = last.map_or(rules.first_offset(), |last| last.offset);
+        let gaps = Vec::from_iter(archive.gaps().iter().flat_map(|gap| gap.without([in_log])));
+        Ok(Self { last, complete: Span::new(first, NEVER).without(gaps) })
+    }
+}
+
+/// The offsets that can be compared in the log of a backup, and its last kept event.
+fn read_log(dir: &Path, rules: &ArchiveRules) -> (Span, Option<EventStamp>) {
+    let forgotten = rules.history_or_worst_case().forgotten;
+    let mut sieve = Sieve::new(Arc::new(rules.clone()));
+    let mut first = None;
+    let mut next = Offset::ZERO;
+    let mut last = None;
+    // After damage, the earlier entries still count.
+    let _ = log::read_entries(&RealDisk, dir, &log_options(), &mut |entry, _| {
+        let header = entry.header();
+        // The rules no longer say which of its events are erased.
+        if header.index < forgotten {
+            return;
+        }
+        first.get_or_insert(header.base_offset);
+        next = header.next_offset();
+        let Ok(events) = entry.events() else { return };
+        let kept = events.iter().filter(|(offset, event)| sieve.keeps(*offset, event, LogIndex::ZERO));
+        if let Some((offset, _)) = kept.last() {
+            last = Some(EventStamp { offset, written_unix_ns: header.timestamp_unix_ns });
+        }
+    });
+    (Span::new(first.unwrap_or(next), next), last)
+}
+
+fn find_last_archived(
+    archive: &mut Archive<RealDisk>,
+    mut headers: Vec<FileHeader>,
+) -> Result<Option<EventStamp>, NodeFailure> {
+    headers.retain(FileHeader::has_events);
+    headers.sort_by_key(|header| header.next_offset);
+    let mut last = None;
+    while let Some(header) = headers.pop().filter(|_| last.is_none()) {
+        visit_archive(archive, header.span(), |archived| {
+            last = Some(EventStamp { offset: archived.offset, written_unix_ns: archived.written_unix_ns });
+        })?;
+    }
+    Ok(last)
+}
+
+/// The parts before the log's start that no member has. The backup may have their last copy.
+fn find_common_gaps(state: &ArchiveState) -> Vec<Span> {
+    let mut common = vec![Span::new(Offset(1), state.log_start)];
+    for member in state.members.iter().filter(|member| member.report.rules_index > LogIndex::ZERO) {
+        let clip = |span: Span| member.report.gaps.iter().map(move |gap| gap.clip(span));
+        common = common.into_iter().flat_map(clip).filter(|span| !span.is_empty()).collect();
+    }
+    common
+}
+
+/// How the cluster's archive differs from the end of a backup.
+enum Difference {
+    /// The cluster has another event at this offset.
+    Other(Offset),
+    /// The cluster lacks the backup's last kept event. Later rules may have removed it.
+    Missing(EventStamp),
+}
+
+fn compare(end: &KeptEnd, state: &ArchiveState, source: &mut LogSource) -> Result<Option<Difference>, Error> {
+    let mut sieve = Sieve::new(Arc::new(state.rules.clone()));
+    let common_gaps = find_common_gaps(state);
+    let mut newest = state.rules.clone();
+    let mut next = Offset(1);
+    loop {
+        let rest = Span::new(next.max(newest.first_offset()), state.log_start);
+        let parts = end.complete.iter().flat_map(|part| part.clip(rest).without(common_gaps.iter().copied()));
+        let Some(span) = parts.flat_map(|part| part.without(newest.lost.iter().copied())).next() else {
+            return Ok(None);
+        };
+        let Some(piece) = source.read_archive(PieceRequest { rules_index: newest.index, span })? else {
+            newest = source.read_rules()?;
+            continue;
+        };
+        let mut events = Vec::new();
+        let visited = visit_runs(&piece.runs, |archived| {
+            if sieve.keeps(archived.offset, &archived.event, LogIndex::ZERO) {
+                events
+                    .push(EventStamp { offset: archived.offset, written_unix_ns: archived.written_unix_ns });
+            }
+        });
+        visited.map_err(|error| Error::BadCopy { text: error.to_string() })?;
+        if let Some(other) = events.iter().find(|event| Some(**event) != end.last) {
+            return Ok(Some(Difference::Other(other.offset)));
+        }
+        if let Some(last) = end.last.filter(|last| piece.span.contains(last.offset) && events.is_empty()) {
+            return Ok(Some(Difference::Missing(last)));
+        }
+        next = piece.span.next;
+    }
+}
+
+#[derive(Clone, Copy)]
+struct LastEntry {
+    index: LogIndex,
+    chain: u64,
+}
+
+pub(super) struct HistoryCheck {
+    dir: PathBuf,
+    /// `None`: the log of the backup is damaged.
+    last: Option<LastEntry>,
+    /// The cluster has sent that entry.
+    is_proven: bool,
+}
+
+impl HistoryCheck {
+    /// `end` is the cluster's commit index.
+    pub(super) fn begin(dir: &Path, end: LogIndex) -> Result<Self, Failure> {
+        let last = log::read_last_entry(&RealDisk, dir, &log_options()).ok();
+        let last = last.map(|(id, chain)| LastEntry { index: id.index, chain });
+        let check = Self { dir: dir.to_owned(), last, is_proven: false };
+        match last.filter(|last| last.index > end) {
+            Some(LastEntry { index, .. }) => Err(check.refuse(&format!("lacks its entry at index {index}"))),
+            None => Ok(check),
+        }
+    }
+
+    /// Call this for each entry that the cluster sends.
+    pub(super) fn check_entry(&mut self, entry: &Entry) -> Result<(), Failure> {
+        let Some(last) = self.last.filter(|last| last.index == entry.index()) else { return Ok(()) };
+        self.is_proven = last.chain == entry.chain();
+        match self.is_proven {
+            true => Ok(()),
+            false => Err(self.refuse(&format!("has another entry at index {}", last.index))),
+        }
+    }
+
+    /// Call this after the last entry, if the cluster has rules.
+    pub(super) fn check_archive(&self, cluster: &Cluster, source: &mut LogSource) -> Result<(), Failure> {
+        let mut missing = None;
+        while !self.is_proven {
+            let state = cluster.archive_state()?;
+            let end = KeptEnd::read(&self.dir, &state.rules)?;
+            if let Some(missing) = missing.filter(|missing| Some(*missing) == end.last) {
+                return Err(self.refuse(&format!("lacks its event at offset {}", missing.offset)));
+            }
+            match compare(&end, &state, source)? {
+                None => break,
+                Some(Difference::Missing(last)) => missing = Some(last),
+                Some(Difference::Other(offset)) => {
+                    return Err(self.refuse(&format!("has another event at offset {offset}")));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn refuse(&self, difference: &str) -> Failure {
+        let what = format!(
+            "{} is not updated, because the cluster {difference}. So the cluster has lost events, or was started from an older copy. \
+             Keep this backup, and make a new one with --output",
+            self.dir.display()
+        );
+        Failure::new(FAILED, what)
+    }
+}
