@@ -52,7 +52,8 @@ pub(super) struct Archiving {
     aged: Vec<Offset>,
     /// How often the log needs an entry, or the rules a change, so that events age.
     step_ns: Option<u64>,
-    next_ageing_ns: u64,
+    /// The step can become shorter after this time, so the next one has no fixed deadline.
+    last_ageing_ns: Option<u64>,
     counters: ArchiveCounters,
 }
 
@@ -63,7 +64,7 @@ impl Archiving {
             own: None,
             aged: Vec::new(),
             step_ns: None,
-            next_ageing_ns: 0,
+            last_ageing_ns: None,
             counters: ArchiveCounters::new(counters),
         }
     }
@@ -291,11 +292,13 @@ impl<C: Clock> Batcher<C> {
 
     fn is_ageing_due(&self) -> bool {
         let log_start = self.retention.log_start().offset;
-        let Archiving { rules, aged, next_ageing_ns, .. } = &self.archiving;
+        let Archiving { rules, aged, step_ns, last_ageing_ns, .. } = &self.archiving;
         let has_aged =
             rules.rules.iter().zip(aged).any(|(rule, aged)| log_start.min(*aged) > rule.keeping.first_offset);
         let are_committed = rules.index == self.members.configurations().newest().archive.index;
-        has_aged && are_committed && self.cx.now_ns >= *next_ageing_ns
+        let is_step_over =
+            last_ageing_ns.is_none_or(|last_ns| self.cx.now_ns >= last_ns + step_ns.unwrap_or(0));
+        has_aged && are_committed && is_step_over
     }
 
     /// As leader: appends rules without the events that are too old, if there are any, or with a history. True: it has done so.
@@ -313,7 +316,7 @@ impl<C: Clock> Batcher<C> {
         let configuration = next.is_within_limits().then(|| self.with_rules(next, place)).flatten();
         let is_appended = configuration.is_some_and(|next| self.propose_configuration(&next).is_ok());
         if is_appended {
-            self.archiving.next_ageing_ns = self.cx.now_ns + self.archiving.step_ns.unwrap_or(0);
+            self.archiving.last_ageing_ns = Some(self.cx.now_ns);
         }
         is_appended
     }
