@@ -33,6 +33,8 @@ pub(super) struct Letter {
     pub is_copy: bool,
     /// Only the log still has it, until that is trimmed.
     pub is_erased: bool,
+    /// Its event is erased from the topic where it was.
+    pub is_event_erased: bool,
 }
 
 #[derive(Default)]
@@ -97,19 +99,26 @@ impl Letters {
         // A letter that doesn't name its event stands for itself.
         let event = attribute(letter, OFFSET).and_then(|text| text.parse().ok()).unwrap_or(u64::MAX - offset);
         let is_copy = letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE);
-        let is_erased = self.is_erased(letter);
-        let topic = topic.to_owned();
-        self.by_offset
-            .insert(offset, Letter { offset, index: letter.index, event, topic, is_copy, is_erased });
+        let key = letter.attributes.get(KEY_ATTRIBUTE);
+        let found = Letter {
+            offset,
+            index: letter.index,
+            event,
+            topic: topic.to_owned(),
+            is_copy,
+            is_erased: self.is_erased(&self.topic, offset, key),
+            is_event_erased: self.is_erased(topic, event, key),
+        };
+        self.by_offset.insert(offset, found);
         Ok(())
     }
 
-    fn is_erased(&self, letter: &StoredEvent<'_>) -> bool {
-        let key = letter.attributes.get(KEY_ATTRIBUTE).map(Erased::Key);
-        let mut selections = key.into_iter().chain([Erased::All, Erased::Offset(Offset(letter.offset))]);
+    fn is_erased(&self, topic: &str, offset: u64, key: Option<&[u8]>) -> bool {
+        let mut selections =
+            key.map(Erased::Key).into_iter().chain([Erased::All, Erased::Offset(Offset(offset))]);
         let applies = |erased: Erased<'_>| {
-            let (_, selector) = erased.hash(&self.topic);
-            self.erasures.get(&selector).is_some_and(|before| letter.offset < *before)
+            let (_, selector) = erased.hash(topic);
+            self.erasures.get(&selector).is_some_and(|before| offset < *before)
         };
         !self.erasures.is_empty() && selections.any(applies)
     }

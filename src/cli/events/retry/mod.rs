@@ -113,6 +113,7 @@ fn publish_missing(
     }
     record.save(letters, &progress, publisher.next_sequence(), Batch::default())?;
     let mut warnings = Vec::from_iter(describe_doubt(&doubtful, letters.is_single()));
+    warnings.extend(describe_return_of_erased(&missing));
     warnings.extend(record.describe_refusal().filter(|_| !missing.is_empty()));
     Ok(Retried { published: missing.len(), published_before: before.len(), warnings })
 }
@@ -169,6 +170,17 @@ fn send_all(
         }
         None => Ok(()),
     }
+}
+
+fn describe_return_of_erased(published: &[&Letter]) -> Option<String> {
+    let erased = Vec::from_iter(published.iter().filter(|letter| letter.is_event_erased));
+    let first = erased.first()?;
+    Some(format!(
+        "this has published {} again, the first one from offset {} of '{}'; if that was a mistake, erase the copies and their dead letters",
+        counted(erased.len() as u64, "erased event", "erased events"),
+        first.event,
+        first.topic.escape_debug()
+    ))
 }
 
 fn describe_doubt(doubtful: &[&Letter], is_published: bool) -> Option<String> {
