@@ -34,6 +34,8 @@ struct Oldest {
     passing: Passing,
     /// It knows where the stored events begin.
     is_known: bool,
+    /// Events that the request wants may be deleted before this offset.
+    deleted_before: Option<u64>,
 }
 
 impl Oldest {
@@ -46,10 +48,11 @@ impl Oldest {
     ) -> Result<Self, WebError> {
         let mut reading = selection.open(cluster, from, Until::default())?;
         let passing = reading.subscriber.passing();
-        // Otherwise the answer would claim to be complete there.
-        reading.deleted_before = reading.deleted_before.or((!passing.is_none()).then_some(passing.before.0));
+        // The search can find further deletions, so it adds this header at its end.
+        let deleted_before =
+            reading.deleted_before.take().or((!passing.is_none()).then_some(passing.before.0));
         add_warnings(exchange, &reading);
-        Ok(Self { offset: reading.subscriber.position().offset, passing, is_known: true })
+        Ok(Self { offset: reading.subscriber.position().offset, passing, is_known: true, deleted_before })
     }
 }
 
@@ -94,6 +97,7 @@ pub fn search(
             offset: find_offset(cluster, selection, from, log_end)?,
             passing: Passing::NONE,
             is_known: false,
+            deleted_before: None,
         },
     };
     let end = before.map_or(Ok(log_end), |before| find_offset(cluster, selection, before, log_end))?;
@@ -108,14 +112,16 @@ pub fn search(
         let (older, from) =
             match search_step(cluster, selection, oldest.passing, start..searched_from, limits, deadline) {
                 // Most searches end within the log, and needn't read the oldest events.
-                Err(Error::Trimmed { .. }) if !oldest.is_known => {
+                Err(Error::Trimmed { first_offset, .. }) if !oldest.is_known => {
                     let stored = Oldest::find(exchange, cluster, selection, earliest)?;
-                    oldest = Oldest { offset: oldest.offset.max(stored.offset), ..stored };
+                    let deleted_before = stored.deleted_before.max(Some(first_offset));
+                    oldest = Oldest { offset: oldest.offset.max(stored.offset), deleted_before, ..stored };
                     continue;
                 }
                 // Retention has deleted more meanwhile.
                 Err(Error::Trimmed { first_offset, .. }) if first_offset > oldest.offset => {
                     oldest.offset = first_offset;
+                    oldest.deleted_before = oldest.deleted_before.max(Some(first_offset));
                     continue;
                 }
                 Ok(Some(searched)) => searched,
@@ -131,6 +137,9 @@ pub fn search(
         if from > start {
             break;
         }
+    }
+    if let Some(offset) = oldest.deleted_before {
+        exchange.add_header("Tercet-Deleted-Before", &offset.to_string());
     }
     exchange.add_header("Tercet-Searched-From", &searched_from.to_string());
     exchange.add_header("Tercet-Next-Offset", &end.to_string());

@@ -39,6 +39,18 @@ fn deleted_start_time_has_a_header() {
 }
 
 #[test]
+fn search_of_deleted_events_has_a_header() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    archive_orders(&cluster, &["ada"]);
+    let web = Web::start(&cluster, &[]);
+    for range in ["from=1", "before=3"] {
+        let path = format!("/v1/events?topic=prices&last=5&{range}");
+        crate::cluster::wait_for("deleted files", || web.bodies(&path).is_empty().then_some(()));
+        assert_eq!(header(&web, &path, "Tercet-Deleted-Before").as_deref(), Some("3"), "{range}");
+    }
+}
+
+#[test]
 fn mixed_read_is_continued_in_the_archive() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
