@@ -11,6 +11,7 @@
 mod catalog;
 mod clean;
 mod file;
+pub mod incomplete;
 mod read;
 mod runs;
 mod sieve;

@@ -10,13 +10,14 @@ use super::archive_copy::{ArchiveNeeds, copy_archive, open_archive};
 use super::format::{NO_NODE, log_options, random_incarnation};
 use super::restore_point::{Found, Point, PointSearch, Until};
 use super::restore_rules::{ArchivePolicy, Input};
+use super::service_needs::ServiceNeeds;
 use super::{GROUP, NodeFailure};
 use crate::archive::ARCHIVE_NAME;
 use crate::base::checksum::fold64;
 use crate::base::ids::{ClusterId, EntryId, Incarnation, LogIndex, NodeId, Offset, Term};
 use crate::base::limits::SEGMENT_BYTES_MIN;
 use crate::config::Settings;
-use crate::entry::{Configuration, Entry, EntryView, LogBase, SealContext, encode_configuration};
+use crate::entry::{Configuration, Entry, EntryKind, EntryView, LogBase, SealContext, encode_configuration};
 use crate::log::hard_state::HardStateFile;
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, IDENTITY_TEMPORARY, LOCK_NAME, group_dir};
 use crate::log::{
@@ -259,8 +260,15 @@ pub fn restore_to<D: Disk + Clone>(
         find_point(source, input, &place.options, until)?;
     let last = point.header;
     let log_start = read.archive.log_start(last.index);
-    let restored_input =
-        Input { disk: source, dir: input, point: &point, configuration: &configuration, log_start };
+    let has_tables = read.tables_since.is_some_and(|since| since <= last.index);
+    let restored_input = Input {
+        disk: source,
+        dir: input,
+        point: &point,
+        configuration: &configuration,
+        log_start,
+        has_tables,
+    };
     let newest = read.archive.open(source.clone(), input)?;
     let mut archive = restored_input.plan_archive(newest, place.archive_policy)?;
     let cluster_id =
@@ -321,6 +329,8 @@ struct Read {
     last: Option<LogIndex>,
     is_from_node: bool,
     archive: ArchiveNeeds,
+    /// The entry that begins the tables. Zero: it is deleted.
+    tables_since: Option<LogIndex>,
 }
 
 fn find_point<D: Disk>(
@@ -343,12 +353,18 @@ fn find_point<D: Disk>(
     let is_from_node =
         Identity::read(source, input).map_err(|error| explain(error.into()))?.node_id != NO_NODE;
     let checkpoints = log::read_checkpoints(source, input, options).map_err(explain)?;
-    let (mut archive, mut search) = (ArchiveNeeds::new(&checkpoints), PointSearch::new(until, checkpoints));
+    let mut tables_since =
+        ServiceNeeds::new(LogIndex::ZERO, checkpoints.last()).has_tables().then_some(LogIndex::ZERO);
+    let mut archive = ArchiveNeeds::new(&checkpoints);
+    let mut search = PointSearch::new(until, checkpoints);
     let mut first = None;
     let verified = log::verify(source, input, options, &mut |entry, _| {
         search.note(entry);
         archive.note(entry);
         first.get_or_insert(entry.header().index);
+        if entry.header().kind == EntryKind::BeginTables {
+            tables_since = Some(entry.header().index);
+        }
     });
     let last = match (verified, search.newest()) {
         // A backup gets its hard state at the end.
@@ -368,7 +384,7 @@ fn find_point<D: Disk>(
         (Err(error), _) => return Err(explain(error)),
     };
     let found = search.finish().map_err(|why| unusable(&why.to_string()))?;
-    Ok((found, Read { first: first.unwrap_or_default(), last, is_from_node, archive }))
+    Ok((found, Read { first: first.unwrap_or_default(), last, is_from_node, archive, tables_since }))
 }
 
 fn has_started<D: Disk>(place: &NewNode<'_, D>) -> Result<bool, NodeFailure> {

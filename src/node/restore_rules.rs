@@ -14,7 +14,7 @@ use super::archive_copy::{find_damage, find_gaps, open_archive, restart_rules};
 use super::removals::{EventSummary, find_kept_from, find_shortened, list_names, time_text, visit_kept};
 use super::restore_point::Point;
 use super::{GROUP, NodeFailure};
-use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, Sieve};
+use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, Sieve, incomplete};
 use crate::base::checksum::crc32;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::counted;
@@ -45,6 +45,8 @@ pub(super) struct Input<'a, D> {
     pub configuration: &'a Configuration,
     /// The start of the log at the point.
     pub log_start: Offset,
+    /// The cluster has used tables or timers by then.
+    pub has_tables: bool,
 }
 
 /// The archive of the new cluster.
@@ -81,6 +83,14 @@ impl<D: Disk + Clone> Input<'_, D> {
             return Ok(RestoredArchive { source: None, rules: Arc::default(), cluster_version, warnings });
         };
         let mut rules = self.restart(source.rules());
+        if self.has_tables && self.has_later_erasure(source.rules()) {
+            incomplete::add_restore_note(&mut rules, self.point.header.next_offset());
+            warnings.push(
+                "events were erased after that point, but rows and timers are those of the point, also erased ones. Repeat each later \
+                 `tercet topic erase` in the new cluster: it names such rows and timers, and the events of timers that have fired"
+                    .to_owned(),
+            );
+        }
         find_damage(&mut source)?;
         let gaps = find_gaps(&source, self.log_start);
         if !gaps.is_empty() {
@@ -95,6 +105,12 @@ impl<D: Disk + Clone> Input<'_, D> {
             cluster_version = needed;
         }
         Ok(RestoredArchive { source: Some(source), rules: Arc::new(rules), cluster_version, warnings })
+    }
+
+    fn has_later_erasure(&self, rules: &ArchiveRules) -> bool {
+        let point_index = self.configuration.archive.index;
+        rules.erasures.iter().any(|erasure| erasure.since > point_index)
+            || rules.history.is_some_and(|history| history.forgotten > point_index)
     }
 
     /// These rules for the entry after the point. The later indexes will belong to other entries.
@@ -227,10 +243,7 @@ impl<D: Disk + Clone> Input<'_, D> {
 
     /// A warning if later erasures may have removed events from these files, where nothing can count them any more.
     fn explain_removed(&self, newest: &ArchiveRules, rewritten: &[Span]) -> Option<String> {
-        let point_index = self.configuration.archive.index;
-        let has_later_erasure = newest.erasures.iter().any(|erasure| erasure.since > point_index)
-            || newest.history.is_some_and(|history| history.forgotten > point_index);
-        let end = rewritten.iter().map(|span| span.next).max().filter(|_| has_later_erasure)?;
+        let end = rewritten.iter().map(|span| span.next).max().filter(|_| self.has_later_erasure(newest))?;
         Some(format!(
             "{} may have already removed erased events before offset {end}, and those don't come back. For them, use an older backup",
             self.dir.display()

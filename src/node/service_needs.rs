@@ -45,6 +45,10 @@ impl ServiceNeeds {
         }
     }
 
+    pub(super) const fn has_tables(&self) -> bool {
+        self.needs[ServiceKind::Tables as usize].is_some()
+    }
+
     /// Whether the log is complete if it ends after the last entry so far.
     pub(super) fn are_met(&self) -> bool {
         self.needs.iter().flatten().all(|(_, needed)| *needed >= self.first)

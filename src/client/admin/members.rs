@@ -397,7 +397,7 @@ impl Admin {
         Ok(members)
     }
 
-    fn leader_status(&mut self) -> Result<NodeStatus, Error> {
+    pub(super) fn leader_status(&mut self) -> Result<NodeStatus, Error> {
         let formatted_id = self.cluster_id().unwrap_or(ClusterId(0));
         self.ask(
             |request_id, _| ClientMessage::StatusQuery { request_id },

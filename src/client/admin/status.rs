@@ -259,6 +259,11 @@ impl Cluster {
         Ok(answers.filter_map(|(address, answer)| Some((address?, answer))).collect())
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) fn leader_status(&self) -> Result<NodeStatus, Error> {
+        super::Admin::new(self)?.leader_status()
+    }
+
     /// Like [`status`](Self::status), but with all servers. Those that answer have an address, the others are called as in
     /// the list.
     #[cfg(feature = "cli")]

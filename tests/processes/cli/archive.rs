@@ -268,6 +268,38 @@ fn shorter_rule_deletes_old_events() {
 }
 
 #[test]
+fn short_rule_does_not_wait_for_the_step_of_a_long_one() {
+    let cluster = TestCluster::start_with(1, |settings| {
+        keep_briefly(settings);
+        settings.log.retention_age_ns = Some(2_000_000_000);
+    });
+    // Its events age in steps of an hour.
+    tercet(&cluster, "topic keep prices --for 30d").expect_code(0);
+    archive_orders(&cluster, &["first-key"]);
+    tercet(&cluster, "topic keep orders.* --for 1s").expect_code(0);
+    // It delays the trim, so the orders are too old at the moment when the log deletes them.
+    tercet(&cluster, "subscribe --consumer slow --topic orders.* --count 0").expect_code(0);
+    for key in ["second-key", "third-key"] {
+        let orders = archive_orders(&cluster, &[key]);
+        wait_for("the deletion", || {
+            let rules = client(&cluster).archive_state().ok()?.rules;
+            (rules.keeps_topic_from("orders.new").0 > orders[0].0).then_some(())
+        });
+    }
+}
+
+#[test]
+fn preview_of_a_shorter_rule_leaves_out_young_events() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    archive_orders(&cluster, &["ada"]);
+    let mut publisher = client(&cluster).anonymous_publisher().unwrap();
+    publisher.publish(Event::new("orders.paid", "young")).unwrap();
+    let shown = tercet(&cluster, "topic keep orders.* --for 1h").expect_code(2);
+    shown.expect_line("deletes no event yet");
+}
+
+#[test]
 fn wider_rule_takes_over_the_archive() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders.new --forever").expect_code(0);
@@ -366,6 +398,52 @@ fn retry_leaves_out_erased_letters() {
         tercet(&cluster, &erase).expect_code(0).json()["retried_offsets"].take()
     };
     assert_eq!([10, 5, 5].map(find_copies), [json!([1]), json!([11]), json!([11])]);
+}
+
+#[test]
+fn retry_warns_of_an_erased_event() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    publish_orders(&cluster, &["ada"]);
+    let mut payer = client(&cluster).consumer("payer", StartAt::Earliest, "orders.*").unwrap();
+    payer.begin(LIMIT).unwrap().unwrap();
+    payer.fail(tercet::Reject::new("no money")).and_then(|()| payer.flush()).unwrap();
+    tercet(&cluster, "topic erase orders.new --key ada --yes").expect_code(0);
+    let retried = tercet(&cluster, "consumer retry payer").expect_code(0);
+    retried.expect_line("published 1 erased event again, the first one from offset 1 of 'orders.new'");
+}
+
+#[test]
+fn erasure_waits_for_a_running_snapshot() {
+    let cluster = TestCluster::start_with(1, |settings| {
+        keep_briefly(settings);
+        settings.log.retention_age_ns = Some(3_000_000_000);
+    });
+    let nodes = client(&cluster);
+    let mut users = nodes.table("users").unwrap();
+    users.put("ada", "secret").unwrap();
+    // These rows come first in a snapshot.
+    let mut images = nodes.table("images").unwrap();
+    for key in 0..40 {
+        images.put(key.to_string(), vec![0; 400_000]).unwrap();
+    }
+    wait_for("a snapshot", || {
+        let (_, status) = nodes.status().ok()?.pop()?;
+        status.ok()?.counters.iter().find(|(name, ms)| name == "tables_saving_ms" && *ms > 0).map(drop)
+    });
+    users.delete("ada").unwrap();
+    wait_for("a complete erasure", || {
+        let erased = tercet(&cluster, "topic erase users --key ada --yes").expect_code(0);
+        if !erased.stderr.contains("a snapshot of the tables") {
+            return Some(());
+        }
+        assert!(erased.text().contains("snapshots can have one"), "{erased:?}");
+        publish_orders(&cluster, &["bob"]);
+        None
+    });
+    wait_for("the last copy", || {
+        (tercet(&cluster, "topic erase users --key ada --json").json()["is_gone"] == true).then_some(())
+    });
+    assert!(!has_text(&cluster.nodes[0].data_dir, "secret"));
 }
 
 #[test]

@@ -350,27 +350,103 @@ fn shortening_is_noticed_when_the_rule_has_its_age_again() {
     assert_says(&exported, &[&format!("lacks the kept events from offset {order}")]);
 }
 
-#[test]
-fn update_refuses_another_history() {
-    let mut cluster = TestCluster::start_with(1, keep_briefly);
-    tercet(&cluster, "topic keep orders --forever").expect_code(0);
-    let (data_dir, older) = (cluster.nodes[0].data_dir.clone(), cluster.path("older"));
+/// Makes a backup after `write`, and then starts the only node from a copy of the time before `write`.
+fn back_up_and_roll_back(cluster: &mut TestCluster, write: impl Fn(&Cluster)) -> PathBuf {
+    let data_dir = cluster.nodes[0].data_dir.clone();
+    let older = cluster.path("older");
     cluster.nodes[0].kill();
     copy_dir(&data_dir, &older);
     cluster.nodes[0].start();
+    write(&client(cluster));
+    let backup = back_up(cluster);
+    cluster.nodes[0].kill();
+    fs::remove_dir_all(&data_dir).expect("a data directory");
+    fs::rename(&older, &data_dir).expect("its copy");
+    cluster.nodes[0].start();
+    backup
+}
+
+fn assert_update_is_refused(cluster: &TestCluster, difference: &str) {
+    let command = format!("backup --update {}", cluster.path("backup").display());
+    tercet(cluster, &command).expect_code(1).expect_line(&format!("because the cluster {difference}"));
+}
+
+/// Writes more entries than the backup has, and waits until the log has deleted them.
+fn pass_the_backup(cluster: &TestCluster) {
+    publish(&client(cluster), "other", &["filler"; 40]);
+    wait_archived(&client(cluster));
+}
+
+#[test]
+fn update_refuses_another_log() {
+    let mut cluster = TestCluster::start(1);
+    let backup = back_up_and_roll_back(&mut cluster, |client| {
+        publish(client, "orders", &["ada", "bob"]);
+    });
+    assert_update_is_refused(&cluster, "lacks its entry");
+    publish(&client(&cluster), "orders", &["cyd"; 9]);
+    assert_update_is_refused(&cluster, "has another entry");
+    assert_eq!(export(&backup), ["ada", "bob"]);
+}
+
+#[test]
+fn update_refuses_a_cluster_without_the_last_kept_event() {
+    for is_archived in [false, true] {
+        let mut cluster = TestCluster::start_with(1, |settings| {
+            keep_briefly(settings);
+            settings.log.retention_age_ns = Some(2_000_000_000);
+        });
+        tercet(&cluster, "topic keep orders --forever").expect_code(0);
+        let backup = back_up_and_roll_back(&mut cluster, |client| {
+            publish(client, "orders", &["ada"]);
+            if is_archived {
+                wait_archived(client);
+            }
+        });
+        pass_the_backup(&cluster);
+        assert_update_is_refused(&cluster, "lacks its event at offset 1.");
+        assert_eq!(export(&backup), ["ada"]);
+    }
+}
+
+#[test]
+fn update_refuses_kept_events_that_the_backup_would_hide() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
     publish(&client(&cluster), "orders", &["ada"]);
     wait_archived(&client(&cluster));
-    let backup = back_up(&cluster);
-    cluster.nodes[0].kill();
-    fs::remove_dir_all(&data_dir).unwrap();
-    fs::rename(&older, &data_dir).unwrap();
-    cluster.nodes[0].start();
-    for (topic, key) in [("other", "bob"), ("orders", "cyd")] {
-        publish(&client(&cluster), topic, &[key]);
-        let refused = tercet(&cluster, &format!("backup --update {}", backup.display())).expect_code(1);
-        refused.expect_line("has at offset 1, so it has lost events");
+    back_up_and_roll_back(&mut cluster, |client| {
+        publish(client, "prices", &["1.08", "1.09"]);
+        wait_archived(client);
+    });
+    publish(&client(&cluster), "orders", &["bob"]);
+    pass_the_backup(&cluster);
+    assert_update_is_refused(&cluster, "has another event at offset 2.");
+}
+
+#[test]
+fn restored_erasure_is_incomplete_while_snapshots_can_have_its_row() {
+    for is_before_erasure in [false, true] {
+        let mut cluster =
+            TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
+        let mut users = client(&cluster).table("users").unwrap();
+        let point = users.put("ada", "secret").unwrap().to_string();
+        if is_before_erasure {
+            users.delete("ada").unwrap();
+        }
+        tercet(&cluster, "topic erase users --key ada --yes").expect_code(0);
+        let backup = back_up(&cluster);
+        let flags = if is_before_erasure { &["--until", &point][..] } else { &[] };
+        let restored = restore(&mut cluster, &backup, flags).expect_code(0);
+        assert_eq!(restored.stderr.contains("rows and timers are those of the point"), is_before_erasure);
+        cluster.nodes[0].start();
+        client(&cluster).table("users").unwrap().delete("ada").unwrap();
+        let is_incomplete = |flags: &str| {
+            let erased = tercet(&cluster, &format!("topic erase users --key ada{flags}")).expect_code(0);
+            erased.text().contains("snapshots can have one")
+        };
+        assert_eq!(["", " --yes", ""].map(is_incomplete), [true, false, false]);
     }
-    assert_eq!(export(&backup), ["ada"]);
 }
 
 #[test]

@@ -31,6 +31,8 @@ pub(super) struct SaveSchedule {
     request: Option<(NodeId, u64)>,
     /// The nodes that were asked for the next state.
     asked: Vec<NodeId>,
+    /// The log has parts after the last valid state.
+    has_parts: bool,
     /// A small state could free each new segment. Such saves begin only after this time.
     rest_end_ns: u64,
 }
@@ -40,8 +42,17 @@ impl SaveSchedule {
         match part {
             None => self.grown_bytes += entry.len_bytes() as u64,
             Some(part) if part.is_last() => *self = Self { rest_end_ns: pause_end_ns, ..Self::default() },
-            Some(_) => (self.pause_end_ns, self.request) = (pause_end_ns, None),
+            Some(_) => {
+                self.pause_end_ns = pause_end_ns;
+                self.request = None;
+                self.has_parts = true;
+            }
         }
+    }
+
+    /// Whether parts of a save may still arrive, also from a node that is frozen now.
+    pub(super) const fn is_unfinished(&self) -> bool {
+        self.has_parts || !self.asked.is_empty()
     }
 }
 

@@ -225,7 +225,8 @@ impl Target<'_> {
 
     /// The names of the timers that will publish such an event.
     pub fn find_timers(&self, cluster: &Cluster) -> Result<Vec<String>, Error> {
-        if self.timer_table().is_none() || matches!(self.erased, Erased::Offset(_)) {
+        let can_have_timers = self.timer_table().is_some() && !self.topic.starts_with(LATER_PREFIX);
+        if !can_have_timers || matches!(self.erased, Erased::Offset(_)) {
             return Ok(Vec::new());
         }
         let timers = cluster.timers().list(self.topic, usize::MAX)?.into_iter();

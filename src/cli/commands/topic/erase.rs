@@ -3,26 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde_json::json;
 
 use super::copies::{Doomed, Target, is_cluster_old, list_names};
-use crate::archive::Erased;
+use crate::archive::{Erased, incomplete};
 use crate::base::ids::Offset;
 use crate::base::units::{counted, days_text, size_text};
 use crate::cli::args::connect::ClusterOptions;
+use crate::cli::health::counter;
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output;
 use crate::client::{ArchiveChange, ArchiveReport, ArchiveState};
 use crate::entry::{Erasure, Span, validate_topic};
+use crate::metrics::names;
 use crate::{Cluster, Error};
 
 /// The longest wait for each answer about consumers and other copies. The erasure doesn't depend on them.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// An erasure of this topic, which has no events, notes that another erasure is incomplete.
-const INCOMPLETE_TOPIC: &str = "tercet.incomplete-erasure";
+const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Args)]
 #[command(
@@ -64,6 +65,7 @@ struct Affected {
     dead_letters: BTreeMap<String, Vec<u64>>,
     retried: Vec<u64>,
     has_table_row: bool,
+    has_service: bool,
 }
 
 /// Warns if a search has failed.
@@ -91,6 +93,10 @@ impl Affected {
             ),
             dead_letters,
             has_table_row: unless_failed("a table's row with such an event", target.has_table_row(cluster)),
+            has_service: unless_failed(
+                "the cluster's service",
+                cluster.leader_status().map(|status| counter(&status, names::SERVICE_SAVED_AT) > 0),
+            ),
         }
     }
 
@@ -141,6 +147,11 @@ impl Affected {
                 "warning: this topic is a table, and such an event is still its row; use `tercet table delete`, and then erase again with --yes",
             );
         }
+        if self.has_service {
+            output::print_stderr(
+                "warning: the state of the cluster's service, and its snapshots, can have data of such an event; see docs/RETENTION.md",
+            );
+        }
         if !self.retried.is_empty() {
             output::print_stderr(format_args!(
                 "warning: `tercet consumer retry` has published copies of this event, which stay until you erase them: offsets {}",
@@ -158,18 +169,6 @@ impl Target<'_> {
         erasure.filter(|erasure| !matches!(self.erased, Erased::Offset(offset) if offset >= erasure.before))
     }
 
-    fn hash_incomplete(&self) -> (u32, [u8; 16]) {
-        let (_, selector) = self.erased.hash(self.topic);
-        Erased::Key(&selector).hash(INCOMPLETE_TOPIC)
-    }
-
-    /// An erasure removes only earlier files. If a row or a timer has outlasted it, later snapshots have a copy, also when that is
-    /// deleted by now. Only another erasure removes those.
-    fn is_incomplete(&self, state: &ArchiveState, erasure: &Erasure) -> bool {
-        let (_, selector) = self.hash_incomplete();
-        state.rules.erasures.iter().any(|note| note.selector == selector && note.since > erasure.since)
-    }
-
     fn erase(&self, cluster: &Cluster, doomed: &Doomed, affected: &Affected) -> Result<ArchiveState, Error> {
         // The nodes find a timer's row by its key, but not by the offset of its event. This erasure comes first, so it ends first.
         if let Some(table) = self.timer_table().filter(|_| matches!(self.erased, Erased::Offset(_))) {
@@ -177,12 +176,31 @@ impl Target<'_> {
                 cluster.change_archive(ArchiveChange::erase(Erased::Offset(Offset(*row)).hash(&table)))?;
             }
         }
-        cluster.change_archive(ArchiveChange::erase(self.erased.hash(self.topic)))?;
-        if affected.is_in_snapshots() {
-            cluster.change_archive(ArchiveChange::erase(self.hash_incomplete()))?;
+        let (topic_crc, selector) = self.erased.hash(self.topic);
+        let may_be_saved = affected.is_in_snapshots() || !wait_for_snapshot(cluster)?;
+        cluster.change_archive(ArchiveChange::erase((topic_crc, selector)))?;
+        if may_be_saved {
+            cluster.change_archive(ArchiveChange::erase(incomplete::hash_note(selector)))?;
         }
         cluster.archive_state()
     }
+}
+
+/// A snapshot that has begun can have a row or a timer that is deleted by now. An erasure reaches all its parts only if it has ended,
+/// and an event has followed. False: that has not happened in time.
+fn wait_for_snapshot(cluster: &Cluster) -> Result<bool, Error> {
+    let started = Instant::now();
+    while counter(&cluster.leader_status()?, names::TABLES_HAS_LATE_PARTS) > 0 {
+        if started.elapsed() >= SEARCH_TIMEOUT {
+            output::print_stderr(
+                "warning: a snapshot of the tables can have a deleted row or timer with such an event. Erase again with --yes when \
+                 that snapshot has ended, and any event has followed it",
+            );
+            return Ok(false);
+        }
+        std::thread::sleep(SNAPSHOT_CHECK_INTERVAL);
+    }
+    Ok(true)
 }
 
 pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
@@ -249,7 +267,7 @@ fn report(
     let topic = &options.topic;
     let has_later_events = doomed.may_exist() && !options.yes;
     let erasure = target.find_erasure(state);
-    let is_incomplete = erasure.is_some_and(|erasure| target.is_incomplete(state, &erasure));
+    let is_incomplete = erasure.is_some_and(|erasure| incomplete::is_incomplete(&state.rules, &erasure));
     let holders = match is_incomplete || affected.is_in_snapshots() {
         true => Vec::from_iter(state.members.iter().map(|member| member.node.0)),
         false => find_holders(state, erasure),
@@ -282,8 +300,8 @@ fn report(
              it. To make sure, add --yes"
         ),
         Some(Erasure { before, .. }) if is_incomplete || affected.is_in_snapshots() => format!(
-            "the events before offset {before} are being erased, but snapshots can have one as a row or a timer. When that row or \
-             timer is deleted, repeat this command with --yes"
+            "the events before offset {before} are being erased, but snapshots can have one as a row or a timer. When no such \
+             row or timer is left, repeat this command with --yes"
         ),
         Some(Erasure { before, .. }) if holders.is_empty() => format!(
             "the events before offset {before} are erased from all logs and archives. A backup or a removed node can still have a copy"

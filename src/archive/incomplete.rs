@@ -1,0 +1,40 @@
+//! Notes that say that an erasure is incomplete.
+//!
+//! An erasure removes only what precedes it in the log. If the tables still have an erased event as a row or a timer, later snapshots
+//! have a copy, also when that is deleted by now. Only another erasure removes those, and until then nobody may report 'gone'.
+//!
+//! A note is itself an erasure, of a topic that has no events. So each release stores it, and it follows its erasure through backups
+//! and restores. A repeated erasure moves to the end of the list, and then no note follows it.
+
+use super::Erased;
+use crate::base::ids::Offset;
+use crate::entry::{ArchiveRules, ERASURES_MAX, Erasure};
+
+const TOPIC: &str = "tercet.incomplete-erasure";
+
+/// The hash of the note for the erasure with this selector.
+pub fn hash_note(selector: [u8; 16]) -> (u32, [u8; 16]) {
+    Erased::Key(&selector).hash(TOPIC)
+}
+
+/// The hash of the note for all erasures that end at this offset.
+fn hash_restore_note(before: Offset) -> (u32, [u8; 16]) {
+    Erased::Offset(before).hash(TOPIC)
+}
+
+/// For a restored cluster that has erasures from after its point, and the tables of that point. The log continues at `next_offset`.
+pub fn add_restore_note(rules: &mut ArchiveRules, next_offset: Offset) {
+    let (topic_crc, selector) = hash_restore_note(next_offset);
+    rules.erasures.retain(|erasure| erasure.selector != selector);
+    // At the limit, only the warning of the restore says so.
+    if rules.erasures.len() < ERASURES_MAX {
+        rules.erasures.push(Erasure { topic_crc, selector, before: next_offset, since: rules.index });
+    }
+}
+
+/// Whether a note follows this erasure. A restore gives all records the same index, so only their order counts.
+pub fn is_incomplete(rules: &ArchiveRules, erasure: &Erasure) -> bool {
+    let notes = [hash_note(erasure.selector), hash_restore_note(erasure.before)];
+    let mut later = rules.erasures.iter().skip_while(|record| *record != erasure);
+    later.any(|record| notes.contains(&(record.topic_crc, record.selector)))
+}
