@@ -184,22 +184,24 @@ impl HistoryCheck {
 
     /// Call this after the last entry, if the cluster has rules.
     pub(super) fn check_archive(&self, cluster: &Cluster, source: &mut LogSource) -> Result<(), Failure> {
+        if self.is_proven {
+            return Ok(());
+        }
         let mut missing = None;
-        while !self.is_proven {
+        loop {
             let state = cluster.archive_state()?;
             let end = KeptEnd::read(&self.dir, &state.rules)?;
             if let Some(missing) = missing.filter(|missing| Some(*missing) == end.last) {
                 return Err(self.refuse(&format!("lacks its event at offset {}", missing.offset)));
             }
             match compare(&end, &state, source)? {
-                None => break,
+                None => return Ok(()),
                 Some(Difference::Missing(last)) => missing = Some(last),
                 Some(Difference::Other(offset)) => {
                     return Err(self.refuse(&format!("has another event at offset {offset}")));
                 }
             }
         }
-        Ok(())
     }
 
     fn refuse(&self, difference: &str) -> Failure {
