@@ -49,8 +49,9 @@ impl<D: Disk> Search<'_, D> {
         let limited = match &self.request.wanted {
             Wanted::Topics(limited) => limited,
             Wanted::Entries(passing) => {
+                let mut has_read_archive = false;
                 while has_time() {
-                    let has_read_archive = found.next_offset > offset && found.last_index == LogIndex::ZERO
+                    has_read_archive |= found.next_offset > offset && found.last_index == LogIndex::ZERO
                         || !found.runs.is_empty();
                     match self.find_events(&mut found, *passing) {
                         Ok(true) => {}
