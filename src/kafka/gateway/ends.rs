@@ -78,9 +78,8 @@ impl HighWatermarks {
         }
     }
 
-    /// It grows with each erasure.
-    pub fn last_erasure(&self) -> LogIndex {
-        self.rules.erasures.last().map_or(LogIndex::ZERO, |erasure| erasure.since)
+    pub fn rules_index(&self) -> LogIndex {
+        self.rules.index
     }
 
     /// The offset in the middle of the kept log.

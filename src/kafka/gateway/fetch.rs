@@ -36,8 +36,8 @@ struct Cursor {
     /// The topic has no event from there up to this offset.
     position: u64,
     last_event: Duration,
-    /// The last erasure before its subscriber was opened.
-    last_erasure: LogIndex,
+    /// The rules of the archive when its subscriber was opened.
+    rules_index: LogIndex,
 }
 
 type Answer<'r> = Partition<&'r str, Result<Fetched, Code>>;
@@ -136,7 +136,7 @@ impl<'a> Fetching<'a> {
                 let offset = offset?;
                 new_places.push(all.len());
                 let last_event = account.cluster.now();
-                Ok(Cursor { expected: offset, position: offset, last_event, last_erasure: LogIndex::ZERO })
+                Ok(Cursor { expected: offset, position: offset, last_event, rules_index: LogIndex::ZERO })
             });
             let (bytes_max, batches) = (size(asked.value.bytes_max), BatchWriter::default());
             all.push(Reading { id: key.1, topic, bytes_max, cursor, subscriber, batches });
@@ -160,10 +160,10 @@ impl<'a> Fetching<'a> {
         while let Some(reading) = all.split_off_first_mut() {
             let Ok(cursor) = &mut reading.cursor else { continue };
             let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
-            // A subscriber reads ahead, so it can have events that are erased by now.
-            let last_erasure = account.ends.watermarks().last_erasure();
-            reading.subscriber.take_if(|_| last_erasure > cursor.last_erasure);
-            cursor.last_erasure = last_erasure;
+            // A subscriber reads ahead, so it can have events that later rules erase. A limited client can't see which ones do.
+            let rules_index = account.ends.watermarks().rules_index();
+            reading.subscriber.take_if(|_| rules_index > cursor.rules_index);
+            cursor.rules_index = rules_index;
             if reading.subscriber.is_some() {
                 let is_needed =
                     quiet_until.is_none() || account.cluster.now() < cursor.last_event + QUIET_AFTER;
@@ -206,11 +206,14 @@ impl<'a> Fetching<'a> {
         let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
         let watermarks = account.ends.watermarks();
         let (end, log_start) = (watermarks.end(reading.topic), watermarks.start(reading.topic));
-        let passed = asked.unsigned_abs()..quiet_until.unwrap_or(cursor.position);
+        // A client at the topic's end never gets to a later loss, which can have had the last records.
+        let reached = quiet_until.unwrap_or(cursor.position);
+        let passed =
+            asked.unsigned_abs()..if reached >= end { reached.max(watermarks.log_start) } else { reached };
         watermarks.log_passed_losses(reading.topic, passed);
         drop(watermarks);
         // Retention has moved the end, but has deleted nothing that this client has not read.
-        let is_in_gap = asked < end.cast_signed() && quiet_until.unwrap_or(cursor.position) >= end;
+        let is_in_gap = asked < end.cast_signed() && reached >= end;
         // A client is at the end only if its own offset equals the high watermark, and only batches move that on.
         let high_watermark = match quiet_until {
             _ if is_in_gap && batches.is_empty() && takes_empty_batches => {
