@@ -89,7 +89,17 @@ impl<N: Net> Delivery<N> {
         subscription.cold = None;
         // The window may have served the subscription meanwhile.
         let is_trimmed = reply.offset == subscription.next_offset() && reply.offset < log_start;
+        // These rules are at least as new as those of the reader.
+        let may_lack_changes = subscription.is_watcher
+            && reply.offset < log_start
+            && self
+                .rings
+                .archive_rules
+                .get()
+                .may_erase_from(&subscription.filter().to_string(), reply.offset);
         let error = match reply.found {
+            Ok(_) if may_lack_changes && is_trimmed => below_log_start(id, log_start),
+            Ok(_) if may_lack_changes => return,
             Ok(found) => return subscription.set_fetched(found),
             Err(ColdReadError::Trimmed) if is_trimmed => {
                 // The search may have passed events before it met the deleted one.

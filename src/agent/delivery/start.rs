@@ -17,7 +17,7 @@ const BELOW_LOG_START: &str = "retention has removed the next events of this sub
 /// One of the messages that start a subscription.
 pub(super) struct Request<'a> {
     subscribe: Subscribe<'a>,
-    key_prefix: &'a [u8],
+    key_prefix: Option<&'a [u8]>,
     /// `None`: the message is older than that field, so its earliest event is the first one after all missing ones.
     passing: Option<Passing>,
     gets_entries: bool,
@@ -26,14 +26,14 @@ pub(super) struct Request<'a> {
 impl<'a> Request<'a> {
     pub fn of(message: &ClientMessage<'a>, may_read_all: bool) -> Self {
         let plain =
-            |subscribe| Self { subscribe, key_prefix: &[], passing: None, gets_entries: may_read_all };
+            |subscribe| Self { subscribe, key_prefix: None, passing: None, gets_entries: may_read_all };
         match *message {
             ClientMessage::Subscribe(subscribe) => plain(subscribe),
             ClientMessage::SubscribeStored { subscribe, passing } => {
                 Self { passing: Some(passing), ..plain(subscribe) }
             }
             ClientMessage::SubscribeKeys { subscribe, prefix } => {
-                Self { key_prefix: prefix, gets_entries: false, ..plain(subscribe) }
+                Self { key_prefix: Some(prefix), gets_entries: false, ..plain(subscribe) }
             }
             _ => unreachable!("the caller has matched one of these"),
         }
@@ -90,10 +90,11 @@ impl<N: Net> Delivery<N> {
             return Some(below_log_start(id, first_offset));
         }
         self.counters.subscriptions.increment();
-        let cursor = Cursor::new(start, filter).with_key_prefix(request.key_prefix);
+        let cursor = Cursor::new(start, filter).with_key_prefix(request.key_prefix.unwrap_or_default());
         let mut subscription = Subscription::new(id, cursor, credit_bytes.into(), now_ns);
         subscription.gets_entries = request.gets_entries;
         subscription.passing = passing;
+        subscription.is_watcher = request.key_prefix.is_some();
         let answer = if is_deleted { None } else { subscription.confirm(&target) };
         subscriptions.push(subscription);
         answer

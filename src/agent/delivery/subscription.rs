@@ -24,6 +24,8 @@ pub(super) struct Subscription {
     pub id: u32,
     cursor: Cursor,
     pub passing: Passing,
+    /// It follows the rows of a table. If it missed an erased delete, it would keep that row for ever.
+    pub is_watcher: bool,
     /// It gets whole entries. Otherwise it gets only the matching events.
     pub gets_entries: bool,
     /// Bytes of entries or events that may still be sent. The last frame may take it below zero.
@@ -75,6 +77,7 @@ impl Subscription {
             unconfirmed: Some(cursor.next_offset()),
             cursor,
             passing: Passing::NONE,
+            is_watcher: false,
             gets_entries: true,
             credit_bytes,
             cold: None,

@@ -272,9 +272,11 @@ impl Feed {
         let has_feature = |feature: u64| links.credit_of(link).features & feature != 0;
         let asks_for_stored = request.from == SubscribeFrom::Earliest && self.passing.is_none();
         let passing = self.passing();
-        let prefix = &self.filter.key_prefix;
+        // With this message, a node since release 0.5 also stops a watcher at erased changes.
+        let needs_keys = |prefix: &&[u8]| !prefix.is_empty() || has_feature(FEATURE_STORED);
+        let prefix = self.filter.key_prefix.as_deref().filter(needs_keys);
         // An older node passes nothing, so it reports a missing event. Then the next node is tried.
-        let message = if !prefix.is_empty() && has_feature(FEATURE_KEY_PREFIX) {
+        let message = if let Some(prefix) = prefix.filter(|_| has_feature(FEATURE_KEY_PREFIX)) {
             ClientMessage::SubscribeKeys { subscribe: request, prefix }
         } else if (asks_for_stored || !passing.is_none()) && has_feature(FEATURE_STORED) {
             ClientMessage::SubscribeStored { subscribe: request, passing }

@@ -14,8 +14,8 @@ pub(in super::super) struct Filter {
     of_timers: Vec<String>,
     /// As in a request. No topic contains a space.
     text: String,
-    /// Nodes can leave out events whose keys don't begin with this. Those of release 0.3.1 send them.
-    pub key_prefix: Vec<u8>,
+    /// Only for the watcher of a table. Nodes can leave out events whose keys don't begin with this. Those of release 0.3.1 send them.
+    pub key_prefix: Option<Vec<u8>>,
 }
 
 impl Filter {
@@ -48,7 +48,7 @@ impl Filter {
         if let Some(all) = parts.iter().position(|part| matches!(&**part, "" | "*")) {
             parts = vec![parts.swap_remove(all)];
         }
-        Ok(Self { text: parts.join(" "), parts, of_timers, key_prefix: Vec::new() })
+        Ok(Self { text: parts.join(" "), parts, of_timers, key_prefix: None })
     }
 
     pub fn error(text: &str) -> Error {

@@ -451,7 +451,7 @@ impl Cluster {
         prefix: &[u8],
     ) -> Result<Subscriber, Error> {
         let mut filter = Filter::parse(&[table])?;
-        filter.key_prefix = prefix.to_vec();
+        filter.key_prefix = Some(prefix.to_vec());
         Subscriber::open(self, from, filter, Some(Passing::NONE))
     }
 

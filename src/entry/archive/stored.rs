@@ -7,8 +7,10 @@
 
 use super::rule::have_common_topic;
 use super::{ArchiveRules, KeepRule, NEVER, Span, split_filter};
+use crate::base::checksum::crc32;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::layout::layout;
+use crate::entry::find_target;
 
 layout! {
     /// The missing events that a reader passes.
@@ -50,6 +52,17 @@ impl ArchiveRules {
     /// The offset from which on any topic of a filter is kept, or [`NEVER`].
     pub fn keeps_any_from(&self, filter: &str) -> Offset {
         self.overlapping(filter).map(|rule| rule.keeping.first_offset).min().unwrap_or(NEVER)
+    }
+
+    /// Whether an erasure can match an event of this topic at this offset or later.
+    pub fn may_erase_from(&self, topic: &str, offset: Offset) -> bool {
+        let has_forgotten = self.history_or_worst_case().forgotten > LogIndex::ZERO;
+        if has_forgotten && self.erasures.first().is_none_or(|oldest| offset < oldest.before) {
+            return true;
+        }
+        // The rows of timers are erased with the events of their topic.
+        let topic_crcs = [topic, find_target(topic).unwrap_or(topic)].map(|topic| crc32(topic.as_bytes()));
+        self.erasures.iter().any(|erasure| offset < erasure.before && topic_crcs.contains(&erasure.topic_crc))
     }
 
     /// The stored events of a filter from `offset` on. The log begins at `log_start`.

@@ -1,5 +1,7 @@
 //! Several filters, an end, and a time whose events are deleted.
 
+use std::io::{BufRead, BufReader};
+
 use super::Web;
 use crate::cli::archive::{archive_orders, keep_briefly, tercet};
 use crate::cli::selections::{publish_names, start_trimmed};
@@ -48,6 +50,23 @@ fn search_of_deleted_events_has_a_header() {
         crate::cluster::wait_for("deleted files", || web.bodies(&path).is_empty().then_some(()));
         assert_eq!(header(&web, &path, "Tercet-Deleted-Before").as_deref(), Some("3"), "{range}");
     }
+}
+
+#[test]
+fn watcher_does_not_pass_an_erased_delete() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep users --forever").expect_code(0);
+    tercet(&cluster, "table put users ada admin").expect_code(0);
+    tercet(&cluster, "table delete users ada").expect_code(0);
+    archive_orders(&cluster, &["bob"]);
+    let web = Web::start(&cluster, &[]);
+    let read_first_line = || {
+        let answer = web.send("GET", "/v1/tables/users?follow=true&from=2", &[], b"");
+        BufReader::new(answer.into_body().into_reader()).lines().next().expect("a line").expect("a text")
+    };
+    assert!(read_first_line().contains(r#""delete""#));
+    tercet(&cluster, "topic erase users --key ada --yes").expect_code(0);
+    assert!(read_first_line().contains("forget all rows"));
 }
 
 #[test]
