@@ -2,7 +2,7 @@
 
 const PREVIEW = 200, BODY_MAX = 65_536, LIST_MAX = 1000;
 let selection = {}; // What the address contains: topic, text, at, live and event.
-const found = { key: "", isComplete: false, from: null, next: null, note: "" };
+const found = { key: "", isComplete: false, from: null, next: null, note: "", lack: "" };
 
 const select = changes => {
   const wanted = Object.entries({ ...selection, ...changes }).filter(([, value]) => value);
@@ -20,6 +20,7 @@ const readEvents = async (parameters, signal) => {
   return {
     events: lines.map(line => JSON.parse(line)).reverse(),
     from: header("Tercet-Searched-From"), next: header("Tercet-Next-Offset"),
+    warning: answer.headers.get("Tercet-Warning"), deletedBefore: header("Tercet-Deleted-Before"),
   };
 };
 
@@ -37,7 +38,8 @@ const findOlder = async signal => {
     const { topic, text } = selection, at = (selection.at ?? "").trim().replaceAll(",", "").replace(/ UTC$/, "Z");
     const start = /^\d+$/.test(at) ? Number(at) + 1 : at;
     const parameters = { last: 100, body_max: PREVIEW, topic, contains: text, before: found.from ?? start };
-    const { events, from, next } = await readEvents(parameters, signal);
+    const { events, from, next, warning, deletedBefore } = await readEvents(parameters, signal);
+    if (warning || deletedBefore) found.lack = warning ?? `events before ${count(deletedBefore)} may be deleted`;
     found.next ??= next;
     const before = found.from;
     found.from = from;
@@ -50,6 +52,7 @@ const findOlder = async signal => {
     if (before === null) $("list").querySelector("[aria-pressed=true]")?.scrollIntoView({ block: "center" });
     const isEmpty = eventRows().length === 0;
     found.note = isEnd ? (isEmpty ? "no events" : "no older events") : `searched back to ${count(found.from)}`;
+    if (found.lack) found.note += `; ${found.lack}`;
     showSearch(found.note);
     if (!isEmpty || isEnd) break;
   }
@@ -62,7 +65,7 @@ const findNewer = async signal => {
   const { events, from, next } = await readEvents(parameters, signal);
   const gap = from > found.next ? [make("p", { class: "dim" }, "… more events, too fast to show")] : [];
   found.next = next;
-  if (events.length && found.note === "no events") found.note = "";
+  if (events.length && found.note.startsWith("no events")) found.note = "";
   showSearch(found.note);
   $("list").prepend(...events.map(eventRow), ...gap);
   [...$("list").children].slice(LIST_MAX).forEach(row => row !== eventBox && row.remove());
@@ -83,7 +86,7 @@ const search = {
 const showEvents = () => {
   const { topic = "", text = "", at = "", live = "", event = "" } = selection, key = [topic, text, at, live].join("\n");
   if (found.key !== key) {
-    Object.assign(found, { key, isComplete: false, from: null, next: null });
+    Object.assign(found, { key, isComplete: false, from: null, next: null, lack: "" });
     for (const [name, value] of [["topic", topic], ["text", text], ["at", at]]) $("search").elements[name].value = value;
     $("newest").setAttribute("aria-pressed", !at && !live);
     $("live").setAttribute("aria-pressed", Boolean(live));
