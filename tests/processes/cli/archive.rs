@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tercet::config::Settings;
 use tercet::{Cluster, Error, Event, StartAt};
 
-use crate::cluster::{CommandOutput, LIMIT, TestCluster, copy_dir, run, wait_for};
+use crate::cluster::{CommandOutput, LIMIT, TestCluster, copy_dir, run, run_with, wait_for};
 
 pub(super) fn keep_briefly(settings: &mut Settings) {
     (settings.log.retention_age_ns, settings.log.recycles_segments) = (Some(1_000_000_000), false);
@@ -398,6 +398,22 @@ fn retry_leaves_out_erased_letters() {
         tercet(&cluster, &erase).expect_code(0).json()["retried_offsets"].take()
     };
     assert_eq!([10, 5, 5].map(find_copies), [json!([1]), json!([11]), json!([11])]);
+}
+
+#[test]
+fn erasure_by_the_offset_of_a_timer_names_it() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    let set = |flags: &str| {
+        let publish = format!("publish --topic mail --servers {} {flags}", cluster.servers());
+        run_with(&Vec::from_iter(publish.split(' ')), b"secret\n").expect_code(0);
+    };
+    set("--after 1h --name late");
+    let erased = tercet(&cluster, "topic erase mail --offset 1 --yes --json").expect_code(0).json();
+    assert_eq!([&erased["waiting_timers"], &erased["is_gone"]], [&json!(["late"]), &json!(false)]);
+    set("--after 1ms --name soon");
+    let fired = tercet(&cluster, "subscribe --topic mail --count 1 --json").json()["offset"].take();
+    let erased = tercet(&cluster, "topic erase mail --offset 2 --yes --json").expect_code(0);
+    assert_eq!(erased.json()["fired_offset"], fired);
 }
 
 #[test]

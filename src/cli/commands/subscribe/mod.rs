@@ -36,8 +36,8 @@ The position is stored once a second, after 500 events, and at the end:\n\
 --confirm, or --count to get only some events.\n\
 - After a full disk, events since the stored position come again. Before you continue in the same file, remove \
 its incomplete last line.\n\
-- The position also passes events of other topics. So another --topic does not bring back older events. For that, use \
-`tercet consumer reset`.\n\n\
+- The position also passes events of other topics. So another --topic does not bring back older events. For that, run it once \
+with the new topics, and then use `tercet consumer reset`.\n\n\
 With --confirm, an event is done when your program has written a line to stdin. Any line confirms, so write one after each event, and \
 nothing else. If the program ends, the event comes again. Events with several lines need --json. In bash:\n\n  \
 coproc tercet subscribe --consumer mailer --confirm\n  \

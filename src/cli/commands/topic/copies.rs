@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::archive::Erased;
 use crate::base::ids::Offset;
+use crate::base::limits::ATTRIBUTES_BYTES_MAX;
 use crate::base::units::{counted, utc_text};
 use crate::cli::health::counter;
 use crate::client::ArchiveState;
@@ -110,8 +111,36 @@ pub struct Doomed {
     last_offsets: BTreeMap<usize, u64>,
     /// The offsets of the rows in which they have waited as timers.
     pub timer_rows: Vec<u64>,
+    /// The offset that names it is that of its timer, which has published it at this offset.
+    pub fired_at: Option<u64>,
     /// Why there can be more.
     pub unreadable: Option<Error>,
+}
+
+/// Finds the row of a delayed event. Its offset is that at which it has fired, or that of its row, which its publisher has got.
+fn find_timer_of_offset(
+    cluster: &Cluster,
+    table: &str,
+    offset: u64,
+    doomed: &mut Doomed,
+) -> Result<(), Error> {
+    let mut rows = BTreeSet::new();
+    let mut wanted_row = offset;
+    visit_stored(cluster, table, WHOLE_LOG, |row| {
+        if row.producer != TIMERS_PRODUCER {
+            rows.insert(row.offset);
+            return;
+        }
+        // A delayed event follows the delete of its row. That shows the row also if retention has deleted the event.
+        let fired_row = row.attributes.get(EXPIRED_ATTRIBUTE).and_then(parse_offset);
+        if row.offset + 1 == offset {
+            wanted_row = fired_row.unwrap_or(offset);
+        } else if fired_row == Some(offset) {
+            doomed.fired_at = Some(row.offset + 1);
+        }
+    })?;
+    doomed.timer_rows.extend(rows.get(&wanted_row));
+    Ok(())
 }
 
 /// The events that a user names.
@@ -185,22 +214,16 @@ impl Target<'_> {
             }
         })?;
         let Some(table) = self.timer_table() else { return Ok(()) };
-        let mut rows = Vec::new();
-        let mut fired_row = None;
-        let has_offset = self.erased_offset().is_some();
-        visit_stored(cluster, &table, Span::new(Offset(1), next), |row| {
-            let key = find_attribute(delayed_attributes(row.attributes).into_iter(), KEY_ATTRIBUTE);
-            if row.producer == TIMERS_PRODUCER {
-                // A delayed event follows the delete of its row. That shows the row also if retention has deleted the event.
-                if self.erased_offset() == Some(row.offset + 1) {
-                    fired_row = row.attributes.get(EXPIRED_ATTRIBUTE).and_then(parse_offset);
+        match self.erased_offset() {
+            Some(offset) => find_timer_of_offset(cluster, &table, offset, doomed)?,
+            None => visit_stored(cluster, &table, WHOLE_LOG, |row| {
+                let key = find_attribute(delayed_attributes(row.attributes).into_iter(), KEY_ATTRIBUTE);
+                if row.producer != TIMERS_PRODUCER && self.matches(key, None) {
+                    doomed.timer_rows.push(row.offset);
                 }
-            } else if row.offset >= first.0 && (has_offset || self.matches(key, None)) {
-                rows.push(row.offset);
-            }
-        })?;
-        rows.retain(|row| !has_offset || fired_row == Some(*row));
-        doomed.timer_rows = rows;
+            })?,
+        }
+        doomed.timer_rows.retain(|row| *row >= first.0);
         Ok(())
     }
 
@@ -226,11 +249,11 @@ impl Target<'_> {
     /// The names of the timers that will publish such an event.
     pub fn find_timers(&self, cluster: &Cluster) -> Result<Vec<String>, Error> {
         let can_have_timers = self.timer_table().is_some() && !self.topic.starts_with(LATER_PREFIX);
-        if !can_have_timers || matches!(self.erased, Erased::Offset(_)) {
+        if !can_have_timers {
             return Ok(Vec::new());
         }
         let timers = cluster.timers().list(self.topic, usize::MAX)?.into_iter();
-        let matching = timers.filter(|timer| self.matches(timer.key.as_deref(), None));
+        let matching = timers.filter(|timer| self.matches(timer.key.as_deref(), Some(timer.offset)));
         Ok(matching.map(|timer| String::from_utf8_lossy(&timer.name).into_owned()).collect())
     }
 
@@ -255,7 +278,12 @@ impl Target<'_> {
 
     /// The dead letter of a dead letter names several events, each by its topic and then its offset.
     fn is_in_letter(&self, letter: &StoredEvent<'_>) -> bool {
-        let key = letter.attributes.get(KEY_ATTRIBUTE);
+        // A dead letter leaves out a key that doesn't fit beside its own attributes.
+        let long_key = match self.erased {
+            Erased::Key(key) if key.len() > ATTRIBUTES_BYTES_MAX / 2 => Some(key),
+            _ => None,
+        };
+        let key = letter.attributes.get(KEY_ATTRIBUTE).or(long_key);
         let names_topic =
             |(name, value): &(&str, &[u8])| *name == "tercet.topic" && *value == self.topic.as_bytes();
         letter.attributes().enumerate().filter(|(_, attribute)| names_topic(attribute)).any(|(at, _)| {

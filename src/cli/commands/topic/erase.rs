@@ -65,7 +65,10 @@ struct Affected {
     dead_letters: BTreeMap<String, Vec<u64>>,
     retried: Vec<u64>,
     has_table_row: bool,
+    /// The search for rows or timers has failed.
+    may_have_row: bool,
     has_service: bool,
+    fired_at: Option<u64>,
 }
 
 /// Warns if a search has failed.
@@ -81,18 +84,22 @@ impl Affected {
         let cluster = &cluster.clone().with_timeout(SEARCH_TIMEOUT.min(cluster.timeout));
         let dead_letters =
             unless_failed("dead letters with such an event", target.find_dead_letters(cluster));
+        let timers = target.find_timers(cluster);
+        let has_table_row = target.has_table_row(cluster);
         Self {
+            may_have_row: timers.is_err() || has_table_row.is_err(),
             unread_by: unless_failed(
                 "the consumers of these events",
                 doomed.find_unread_by(cluster, target.topic),
             ),
-            timers: unless_failed("waiting timers with such an event", target.find_timers(cluster)),
+            timers: unless_failed("waiting timers with such an event", timers),
             retried: unless_failed(
                 "retried copies of the event",
                 target.find_retried(cluster, &dead_letters),
             ),
             dead_letters,
-            has_table_row: unless_failed("a table's row with such an event", target.has_table_row(cluster)),
+            fired_at: doomed.fired_at,
+            has_table_row: unless_failed("a table's row with such an event", has_table_row),
             has_service: unless_failed(
                 "the cluster's service",
                 cluster.leader_status().map(|status| counter(&status, names::SERVICE_SAVED_AT) > 0),
@@ -118,7 +125,7 @@ impl Affected {
 
     /// Whether the nodes write the event into each further snapshot.
     const fn is_in_snapshots(&self) -> bool {
-        self.has_table_row || !self.timers.is_empty()
+        self.has_table_row || self.may_have_row || !self.timers.is_empty()
     }
 
     fn warn(&self) {
@@ -133,6 +140,11 @@ impl Affected {
             output::print_stderr(format_args!(
                 "warning: these timers wait with such an event; use `tercet timer cancel`, and then erase again with --yes: {}",
                 list_names(self.timers.iter().map(quote))
+            ));
+        }
+        if let Some(offset) = self.fired_at {
+            output::print_stderr(format_args!(
+                "warning: this is the offset of a timer, which has published its event at offset {offset}; erase that offset too"
             ));
         }
         for (topic, offsets) in &self.dead_letters {
@@ -288,6 +300,7 @@ fn report(
             "last_written_unix_ms": to_ms(doomed.last_unix_ns),
             "unread_by": affected.unread_by,
             "waiting_timers": affected.timers,
+            "fired_offset": affected.fired_at,
             "dead_letters": Vec::from_iter(letters),
             "retried_offsets": affected.retried,
             "has_table_row": affected.has_table_row,

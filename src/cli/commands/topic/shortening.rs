@@ -146,6 +146,10 @@ impl Deleted {
             .map_or_else(String::new, |first| format!(" from {}", utc_text(to_time(first))));
         let limit = if self.may_be_fewer { "up to " } else { "" };
         let until = utc_text(to_time(last_unix_ns));
+        if self.offset_count.is_some() {
+            // The topic lists can include later events.
+            return format!("{events} of {}, written at {until} or earlier", list_names(topics));
+        }
         format!("{limit}{events} of {}, written{from} until {until}", list_names(topics))
     }
 
