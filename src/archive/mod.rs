@@ -33,7 +33,7 @@ pub use self::file::{Block, FileHeader, FileName};
 pub use self::read::ArchiveError;
 use self::read::Opened;
 pub use self::runs::{Archived, RunWriter, visit_runs};
-pub use self::sieve::{Erased, Sieve};
+pub use self::sieve::{Erased, Sieve, list_selectors};
 pub use self::step::{LogSource, Step};
 use self::times::Moment;
 use self::work::Work;

@@ -42,6 +42,12 @@ impl Erased<'_> {
     }
 }
 
+/// The selectors of all erasures that can match this event.
+pub fn list_selectors(topic: &str, offset: Offset, key: Option<&[u8]>) -> Vec<[u8; 16]> {
+    let selections = key.map(Erased::Key).into_iter().chain([Erased::All, Erased::Offset(offset)]);
+    selections.map(|erased| erased.to_selector(topic)).collect()
+}
+
 /// The highest values among the erasures of a topic.
 #[derive(Clone, Copy, Default)]
 struct Reach {

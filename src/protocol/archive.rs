@@ -2,7 +2,7 @@
 
 use super::frame::{wire_choice, wire_struct};
 use crate::base::ids::{LogIndex, NodeId, Offset};
-use crate::base::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, NODES_MAX};
+use crate::base::limits::{ATTRIBUTES_BYTES_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, NODES_MAX};
 use crate::entry::{LOST_SPANS_MAX, Passing, Span, Stored};
 
 /// A report joins further gaps with its last one.
@@ -125,6 +125,13 @@ pub enum ArchiveQuestion<'a> {
         topic: &'a str,
         after: &'a str,
     },
+    /// Whether an erasure matches this event. It is for clients that get the rules without their erasures. Only the leader answers.
+    Erased {
+        topic: &'a str,
+        offset: Offset,
+        has_key: bool,
+        key: &'a [u8],
+    },
 }
 
 wire_choice!(ArchiveQuestion<'a> {
@@ -135,6 +142,7 @@ wire_choice!(ArchiveQuestion<'a> {
     5 => Stored { filter: name(TEXT_BYTES_MAX), consumer: name(TEXT_BYTES_MAX), offset, unix_ns },
     6 => Passing { consumer: name(TEXT_BYTES_MAX), partitions },
     7 => Consumers { topic: name(TEXT_BYTES_MAX), after: name(TEXT_BYTES_MAX) },
+    8 => Erased { topic: name(TEXT_BYTES_MAX), offset, has_key, key: bytes(ATTRIBUTES_BYTES_MAX) },
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -191,6 +199,9 @@ pub enum ArchiveAnswer {
     Passing {
         passing: Passing,
     },
+    Erased {
+        is_erased: bool,
+    },
 }
 
 wire_choice!(ArchiveAnswer {
@@ -200,6 +211,7 @@ wire_choice!(ArchiveAnswer {
     4 => Events { piece },
     5 => Stored { answer },
     6 => Passing { passing },
+    8 => Erased { is_erased },
 });
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,6 +5,8 @@ pub(super) mod archive;
 pub(super) mod backup;
 pub(super) mod consumers;
 #[cfg(feature = "cli")]
+pub(super) mod erasures;
+#[cfg(feature = "cli")]
 pub(super) mod latency;
 pub(super) mod members;
 pub(super) mod status;
@@ -420,7 +422,8 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
             question:
                 ArchiveQuestion::Stored { .. }
                 | ArchiveQuestion::Passing { .. }
-                | ArchiveQuestion::Consumers { .. },
+                | ArchiveQuestion::Consumers { .. }
+                | ArchiveQuestion::Erased { .. },
             ..
         } => FEATURE_STORED,
         ClientMessage::AddStandby { .. }

@@ -335,7 +335,7 @@ wire_messages! {
             table: &'a str as name(TOPIC_BYTES_MAX),
         },
         /// Like `Subscribe`, for the events whose attribute `key` begins with `prefix`. They come in [`ServerMessage::Events`].
-        /// Requires the feature `FEATURE_KEY_PREFIX`.
+        /// Where the archive may lack erased ones, the node reports them as deleted. Requires the feature `FEATURE_KEY_PREFIX`.
         SUBSCRIBE_KEYS => SubscribeKeys { subscribe: Subscribe<'a>, prefix: &'a [u8] as bytes(KEY_BYTES_MAX) },
         /// Like `Subscribe`, and passes missing events. For the earliest event, the node chooses which, and first replies with
         /// [`ServerMessage::Stored`]. Requires the feature `FEATURE_STORED`.
@@ -618,6 +618,9 @@ impl<'a> ClientMessage<'a> {
                     | ArchiveQuestion::Stored { filter, consumer, .. },
                 ..
             } if consumer.is_empty() => (&[Control], Permission::Read(filter)),
+            Self::AskArchive { question: ArchiveQuestion::Erased { topic, .. }, .. } => {
+                (&[Control], Permission::Read(topic))
+            }
             // The node leaves out what the client may not read.
             Self::AskArchive { .. } => (&[Control], Permission::None),
             // The batcher leaves out producers of others.

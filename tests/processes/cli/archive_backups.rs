@@ -119,6 +119,16 @@ fn erased_retry_is_not_repeated() {
     let producers = client.producers().unwrap();
     let record = producers.iter().filter(|producer| producer.name.starts_with("scores/retry/"));
     assert_eq!(record.count(), 2, "{producers:?}");
+
+    // The clerk gets the rules without their erasures.
+    publish(&client, "pay", &["dan", "eve"]);
+    // The two copies fail again too.
+    reject(&client, "pay", 4);
+    tercet(&cluster, "topic erase scores.dead-letter --key dan --yes").expect_code(0);
+    tercet(&cluster, "topic erase pay --key eve --yes").expect_code(0);
+    let retried = retry("");
+    assert_eq!(retried["published"], 3);
+    assert!(retried["warnings"].to_string().contains("1 erased event again"), "{retried}");
     assert!(!cluster.nodes[0].stderr().contains("refused"), "{}", cluster.nodes[0].stderr());
 }
 

@@ -1,6 +1,5 @@
 //! The requests of clients about the archive.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::changes::{self, Keep};
@@ -9,10 +8,10 @@ use super::erasures::{self, Obstacle};
 use crate::agent::access::LimitedClient;
 use crate::agent::batcher::Batcher;
 use crate::agent::commands::{ArchiveAsker, ArchiveQuery, ArchiveTask, BatcherReply, ReplyTo};
-use crate::base::checksum::crc32;
+use crate::archive::list_selectors;
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
-use crate::entry::{ARCHIVE_SINCE, ArchiveRules, Erasure, NEVER, Passing, Span, Stored, consumer_of};
+use crate::entry::{ARCHIVE_SINCE, ArchiveRules, Erasure, NEVER, Passing, Span, Stored};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer};
 use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
 use crate::protocol::frame::FEATURE_STORED;
@@ -58,6 +57,13 @@ impl<C: Clock> Batcher<C> {
                 let may_use = client.is_none_or(|client| client.may_use(consumer));
                 let passing = if may_use { self.find_passing(consumer, partitions) } else { Passing::NONE };
                 Handled::Answer(ArchiveAnswer::Passing { passing })
+            }
+            ArchiveQuestion::Erased { topic, offset, has_key, key } => {
+                let erasures = &self.archiving.rules.erasures;
+                let selectors = list_selectors(topic, offset, has_key.then_some(key));
+                let is_erased =
+                    erasures.iter().any(|it| offset < it.before && selectors.contains(&it.selector));
+                Handled::Answer(ArchiveAnswer::Erased { is_erased })
             }
             ArchiveQuestion::Consumers { topic, after } => {
                 return self.publishing.list_consumers(reply_to, after, Some(topic), client, &mut self.cx);
@@ -158,19 +164,6 @@ impl<C: Clock> Batcher<C> {
         voters.fold(self.cx.settings.retention, |all, (_, one)| all.max(one))
     }
 
-    /// The checksums of the topics with the dead letters of this client's consumers.
-    fn find_letter_topics(&self, client: &LimitedClient) -> BTreeSet<u32> {
-        if self.archiving.rules.erasures.is_empty() {
-            return BTreeSet::new();
-        }
-        let consumers = self.publishing.producers().consumers_after("");
-        let topics = consumers.map(|known| format!("{}.dead-letter", consumer_of(known.name)));
-        let readable = client.readable_topics();
-        let topics =
-            topics.filter(|topic| client.may_read(topic)).chain(readable.split(' ').map(str::to_owned));
-        topics.filter(|topic| topic.ends_with(".dead-letter")).map(|topic| crc32(topic.as_bytes())).collect()
-    }
-
     fn describe_archive(&self, limited: Option<&LimitedClient>, features: u64) -> ArchiveAnswer {
         let mut shown = match features & FEATURE_STORED {
             0 => self.archiving.rules.without_history(),
@@ -179,9 +172,8 @@ impl<C: Clock> Batcher<C> {
         if let Some(client) = limited.filter(|client| !client.may_read_all()) {
             shown.rules.retain(|rule| client.may_see(rule));
             shown.stops.clear();
-            // `tercet consumer retry` must not publish an erased dead letter.
-            let letters = self.find_letter_topics(client);
-            shown.erasures.retain(|erasure| letters.contains(&erasure.topic_crc));
+            // Their hashes would confirm the keys of other topics.
+            shown.erasures.clear();
         }
         let mut rules = Vec::new();
         shown.encode(&mut rules);

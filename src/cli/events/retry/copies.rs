@@ -72,14 +72,13 @@ pub(super) fn search(
         Err(Error::NeedsUpgrade { .. }) => ArchiveRules::default(),
         state => state?.rules,
     };
-    copies.complete_from = first_kept.max(find_erased_before(&rules, letters, cluster.credentials.is_some()));
+    copies.complete_from =
+        first_kept.max(find_erased_before(&rules, letters, cluster.may_hide_erasures(&rules)));
     Ok(copies)
 }
 
 /// An erasure may have removed the copy of a letter before the returned offset.
-fn find_erased_before(rules: &ArchiveRules, letters: &Letters, may_be_limited: bool) -> u64 {
-    // A client with limited permissions gets the rules without their erasures.
-    let are_hidden = may_be_limited && rules.erasures.is_empty();
+fn find_erased_before(rules: &ArchiveRules, letters: &Letters, are_hidden: bool) -> u64 {
     let forgotten = rules.history.map_or(LogIndex::ZERO, |history| history.forgotten);
     let unknown_until = if are_hidden { rules.index } else { forgotten };
     let mut erased_before = BTreeMap::new();

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::{attribute, read};
-use crate::archive::Erased;
 use crate::base::ids::Offset;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure};
+use crate::client::ErasureCheck;
 use crate::entry::{DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, validate_topic};
-use crate::{Cluster, Error, ErrorKind, Event, Publisher, StartAt, StoredEvent};
+use crate::{Cluster, ErrorKind, Event, Publisher, StartAt, StoredEvent};
 
 /// The topic where the event of a dead letter was.
 const TOPIC: &str = "tercet.topic";
@@ -35,6 +35,8 @@ pub(super) struct Letter {
     pub is_erased: bool,
     /// Its event is erased from the topic where it was.
     pub is_event_erased: bool,
+    /// The cluster doesn't tell this client whether the letter or its event is erased.
+    pub may_be_erased: bool,
 }
 
 #[derive(Default)]
@@ -48,8 +50,6 @@ pub(super) struct Letters {
     pub(super) invalid: BTreeSet<u64>,
     /// The offset of the only letter that the user wants.
     pub(super) single: Option<u64>,
-    /// For the selector of each erasure: the offset before which it applies.
-    pub(super) erasures: BTreeMap<[u8; 16], u64>,
 }
 
 impl Letters {
@@ -57,18 +57,14 @@ impl Letters {
     pub(super) fn find(cluster: &Cluster, name: &str, single: Option<u64>) -> Result<Self, Failure> {
         let mut letters = Self { topic: format!("{name}.dead-letter"), single, ..Self::default() };
         let last = cluster.last_offset()?.unwrap_or(0);
-        let erasures = match cluster.archive_state() {
-            Err(Error::NeedsUpgrade { .. }) => Vec::new(),
-            state => state?.rules.erasures,
-        };
-        letters.erasures = erasures.iter().map(|erasure| (erasure.selector, erasure.before.0)).collect();
+        let erasures = &mut ErasureCheck::open(cluster)?;
         let subscriber = cluster.subscribe(StartAt::Earliest, &letters.topic)?;
         letters.offsets = subscriber.position().offset..last + 1;
-        read(subscriber, last, |letter| letters.add(&letter))?;
+        read(subscriber, last, |letter| letters.add(&letter, erasures))?;
         // A node can still have a letter before the earliest offset.
         if let Some(offset) = single.filter(|offset| *offset < letters.offsets.start) {
             let subscriber = cluster.subscribe(StartAt::Offset(offset), &letters.topic)?;
-            read(subscriber, offset, |letter| letters.add(&letter))?;
+            read(subscriber, offset, |letter| letters.add(&letter, erasures))?;
         }
         Ok(letters)
     }
@@ -78,13 +74,14 @@ impl Letters {
         let last = cluster.last_offset()?.unwrap_or(0);
         if last >= self.offsets.end {
             let subscriber = cluster.subscribe(StartAt::Offset(self.offsets.end), &self.topic)?;
-            read(subscriber, last, |letter| self.add(&letter))?;
+            let erasures = &mut ErasureCheck::open(cluster)?;
+            read(subscriber, last, |letter| self.add(&letter, erasures))?;
             self.offsets.end = last + 1;
         }
         Ok(())
     }
 
-    fn add(&mut self, letter: &StoredEvent<'_>) -> Result<(), Failure> {
+    fn add(&mut self, letter: &StoredEvent<'_>, erasures: &mut ErasureCheck) -> Result<(), Failure> {
         let offset = letter.offset;
         let Some(topic) = original_topic(letter) else {
             if self.single == Some(offset) {
@@ -100,27 +97,20 @@ impl Letters {
         let event = attribute(letter, OFFSET).and_then(|text| text.parse().ok()).unwrap_or(u64::MAX - offset);
         let is_copy = letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE);
         let key = letter.attributes.get(KEY_ATTRIBUTE);
+        let is_erased = erasures.is_erased(&self.topic, Offset(offset), key)?;
+        let is_event_erased = erasures.is_erased(topic, Offset(event.min(offset)), key)?;
         let found = Letter {
             offset,
             index: letter.index,
             event,
             topic: topic.to_owned(),
             is_copy,
-            is_erased: self.is_erased(&self.topic, offset, key),
-            is_event_erased: self.is_erased(topic, event, key),
+            is_erased: is_erased == Some(true),
+            is_event_erased: is_event_erased == Some(true),
+            may_be_erased: is_erased.and(is_event_erased).is_none(),
         };
         self.by_offset.insert(offset, found);
         Ok(())
-    }
-
-    fn is_erased(&self, topic: &str, offset: u64, key: Option<&[u8]>) -> bool {
-        let mut selections =
-            key.map(Erased::Key).into_iter().chain([Erased::All, Erased::Offset(Offset(offset))]);
-        let applies = |erased: Erased<'_>| {
-            let (_, selector) = erased.hash(topic);
-            self.erasures.get(&selector).is_some_and(|before| offset < *before)
-        };
-        !self.erasures.is_empty() && selections.any(applies)
     }
 
     pub(super) fn describe_erased(&self) -> Option<String> {

@@ -114,6 +114,13 @@ fn publish_missing(
     record.save(letters, &progress, publisher.next_sequence(), Batch::default())?;
     let mut warnings = Vec::from_iter(describe_doubt(&doubtful, letters.is_single()));
     warnings.extend(describe_return_of_erased(&missing));
+    if missing.iter().any(|letter| letter.may_be_erased) {
+        warnings.push(
+            "this may have published erased events again. To check that, the client must be allowed to read their topics, and the \
+             leader needs release 0.5"
+                .to_owned(),
+        );
+    }
     warnings.extend(record.describe_refusal().filter(|_| !missing.is_empty()));
     Ok(Retried { published: missing.len(), published_before: before.len(), warnings })
 }

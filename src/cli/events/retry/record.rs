@@ -436,6 +436,7 @@ mod tests {
             is_copy: false,
             is_erased: false,
             is_event_erased: false,
+            may_be_erased: false,
         };
         let by_offset = stored.iter().map(|offset| (*offset, letter(*offset))).collect();
         let copy = |&(sequence, letter): &(u64, u64)| (sequence, FoundCopy { offset: 50 + sequence, letter });
