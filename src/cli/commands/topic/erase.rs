@@ -61,14 +61,19 @@ fn parse_base64(text: &str) -> Result<OsString, String> {
 #[derive(Default)]
 struct Affected {
     unread_by: BTreeSet<String>,
-    timers: Vec<String>,
+    rows: Rows,
     dead_letters: BTreeMap<String, Vec<u64>>,
     retried: Vec<u64>,
-    has_table_row: bool,
-    /// The search for rows or timers has failed.
-    may_have_row: bool,
     has_service: bool,
     fired_at: Option<u64>,
+}
+
+/// The rows and timers with such an event. The nodes write them into each further snapshot.
+#[derive(Default)]
+struct Rows {
+    timers: Vec<String>,
+    has_table_row: bool,
+    has_search_failed: bool,
 }
 
 /// Warns if a search has failed.
@@ -79,27 +84,58 @@ fn unless_failed<T: Default>(what: &str, found: Result<T, Error>) -> T {
     })
 }
 
+fn quote(name: impl AsRef<str>) -> String {
+    format!("'{}'", name.as_ref().escape_debug())
+}
+
+impl Rows {
+    fn find(cluster: &Cluster, target: Target<'_>) -> Self {
+        let cluster = &cluster.clone().with_timeout(SEARCH_TIMEOUT.min(cluster.timeout));
+        let timers = target.find_timers(cluster);
+        let has_table_row = target.has_table_row(cluster);
+        Self {
+            has_search_failed: timers.is_err() || has_table_row.is_err(),
+            timers: unless_failed("waiting timers with such an event", timers),
+            has_table_row: unless_failed("a table's row with such an event", has_table_row),
+        }
+    }
+
+    const fn may_exist(&self) -> bool {
+        self.has_table_row || self.has_search_failed || !self.timers.is_empty()
+    }
+
+    fn warn(&self) {
+        if !self.timers.is_empty() {
+            output::print_stderr(format_args!(
+                "warning: these timers wait with such an event; use `tercet timer cancel`, and then erase again with --yes: {}",
+                list_names(self.timers.iter().map(quote))
+            ));
+        }
+        if self.has_table_row {
+            output::print_stderr(
+                "warning: this topic is a table, and such an event is still its row; use `tercet table delete`, and then erase again with --yes",
+            );
+        }
+    }
+}
+
 impl Affected {
     fn find(cluster: &Cluster, target: Target<'_>, doomed: &Doomed) -> Self {
         let cluster = &cluster.clone().with_timeout(SEARCH_TIMEOUT.min(cluster.timeout));
         let dead_letters =
             unless_failed("dead letters with such an event", target.find_dead_letters(cluster));
-        let timers = target.find_timers(cluster);
-        let has_table_row = target.has_table_row(cluster);
         Self {
-            may_have_row: timers.is_err() || has_table_row.is_err(),
+            rows: Rows::find(cluster, target),
             unread_by: unless_failed(
                 "the consumers of these events",
                 doomed.find_unread_by(cluster, target.topic),
             ),
-            timers: unless_failed("waiting timers with such an event", timers),
             retried: unless_failed(
                 "retried copies of the event",
                 target.find_retried(cluster, &dead_letters),
             ),
             dead_letters,
             fired_at: doomed.fired_at,
-            has_table_row: unless_failed("a table's row with such an event", has_table_row),
             has_service: unless_failed(
                 "the cluster's service",
                 cluster.leader_status().map(|status| counter(&status, names::SERVICE_SAVED_AT) > 0),
@@ -123,25 +159,14 @@ impl Affected {
         }
     }
 
-    /// Whether the nodes write the event into each further snapshot.
-    const fn is_in_snapshots(&self) -> bool {
-        self.has_table_row || self.may_have_row || !self.timers.is_empty()
-    }
-
     fn warn(&self) {
-        let quote = |name: &String| format!("'{}'", name.escape_debug());
         if !self.unread_by.is_empty() {
             output::print_stderr(format_args!(
                 "warning: these consumers have not read all of the events, and get no error for erased ones: {}",
                 list_names(self.unread_by.iter().map(quote))
             ));
         }
-        if !self.timers.is_empty() {
-            output::print_stderr(format_args!(
-                "warning: these timers wait with such an event; use `tercet timer cancel`, and then erase again with --yes: {}",
-                list_names(self.timers.iter().map(quote))
-            ));
-        }
+        self.rows.warn();
         if let Some(offset) = self.fired_at {
             output::print_stderr(format_args!(
                 "warning: this is the offset of a timer, which has published its event at offset {offset}; erase that offset too"
@@ -153,11 +178,6 @@ impl Affected {
                 quote(topic),
                 list_names(offsets.iter().map(u64::to_string))
             ));
-        }
-        if self.has_table_row {
-            output::print_stderr(
-                "warning: this topic is a table, and such an event is still its row; use `tercet table delete`, and then erase again with --yes",
-            );
         }
         if self.has_service {
             output::print_stderr(
@@ -181,7 +201,12 @@ impl Target<'_> {
         erasure.filter(|erasure| !matches!(self.erased, Erased::Offset(offset) if offset >= erasure.before))
     }
 
-    fn erase(&self, cluster: &Cluster, doomed: &Doomed, affected: &Affected) -> Result<ArchiveState, Error> {
+    fn erase(
+        &self,
+        cluster: &Cluster,
+        doomed: &Doomed,
+        affected: &mut Affected,
+    ) -> Result<ArchiveState, Error> {
         // The nodes find a timer's row by its key, but not by the offset of its event. This erasure comes first, so it ends first.
         if let Some(table) = self.timer_table().filter(|_| matches!(self.erased, Erased::Offset(_))) {
             for row in &doomed.timer_rows {
@@ -189,12 +214,27 @@ impl Target<'_> {
             }
         }
         let (topic_crc, selector) = self.erased.hash(self.topic);
-        let may_be_saved = affected.is_in_snapshots() || !wait_for_snapshot(cluster)?;
+        let may_be_saved = affected.rows.may_exist() || !wait_for_snapshot(cluster)?;
         cluster.change_archive(ArchiveChange::erase((topic_crc, selector)))?;
-        if may_be_saved {
+        if !affected.rows.may_exist() {
+            // The erasure also takes a row or a timer that was written after the first search.
+            affected.rows = Rows::find(cluster, *self);
+            affected.rows.warn();
+        }
+        if may_be_saved || affected.rows.may_exist() {
             cluster.change_archive(ArchiveChange::erase(incomplete::hash_note(selector)))?;
         }
         cluster.archive_state()
+    }
+
+    /// A timer publishes its event at another offset, and retention soon deletes the only trace of which one that is.
+    fn refuse_waiting_timer(&self, rows: &Rows) -> Result<(), Failure> {
+        let (Erased::Offset(offset), Some(timer)) = (self.erased, rows.timers.first()) else { return Ok(()) };
+        let what = format!(
+            "offset {offset} is the timer '{}', whose event will get another offset; use `tercet timer cancel`, and then erase again",
+            timer.escape_debug()
+        );
+        Err(Failure::new(FAILED, what))
     }
 }
 
@@ -231,6 +271,7 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
     let counted_end = Offset(cluster.last_offset()?.unwrap_or(0) + 1);
     let mut doomed = target.find_events(cluster, earlier.map_or(Offset::ZERO, |erasure| erasure.before))?;
     let mut affected = Affected::find(cluster, target, &doomed);
+    target.refuse_waiting_timer(&affected.rows)?;
     affected.warn();
     if is_cluster_old(cluster, &state) {
         output::print_stderr(
@@ -241,7 +282,7 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
     // Files can have copies that no reader gets, such as a snapshot with a timer that is cancelled by now.
     let may_have_copies = earlier.is_some() || !find_holders(&state, None).is_empty();
     if *yes && (doomed.may_exist() || may_have_copies) {
-        state = target.erase(cluster, &doomed, &affected)?;
+        state = target.erase(cluster, &doomed, &mut affected)?;
         let late =
             Span::new(counted_end, target.find_erasure(&state).map_or(counted_end, |erasure| erasure.before));
         affected.add_late_events(cluster, target, late, &mut doomed);
@@ -259,6 +300,9 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
         }
         (None, false, true) => {
             let mut line = format!("'{topic}' has no such event; check the topic, and its key or offset");
+            if offset.is_some() {
+                line += ". A delayed event has a later offset than its publisher has got";
+            }
             if may_have_copies {
                 line += ". If retention has deleted one, its last copies are being erased";
             }
@@ -280,7 +324,7 @@ fn report(
     let has_later_events = doomed.may_exist() && !options.yes;
     let erasure = target.find_erasure(state);
     let is_incomplete = erasure.is_some_and(|erasure| incomplete::is_incomplete(&state.rules, &erasure));
-    let holders = match is_incomplete || affected.is_in_snapshots() {
+    let holders = match is_incomplete || affected.rows.may_exist() {
         true => Vec::from_iter(state.members.iter().map(|member| member.node.0)),
         false => find_holders(state, erasure),
     };
@@ -299,11 +343,11 @@ fn report(
             "first_written_unix_ms": to_ms(doomed.first_unix_ns),
             "last_written_unix_ms": to_ms(doomed.last_unix_ns),
             "unread_by": affected.unread_by,
-            "waiting_timers": affected.timers,
+            "waiting_timers": affected.rows.timers,
             "fired_offset": affected.fired_at,
             "dead_letters": Vec::from_iter(letters),
             "retried_offsets": affected.retried,
-            "has_table_row": affected.has_table_row,
+            "has_table_row": affected.rows.has_table_row,
         }))?);
     }
     let mut line = match erasure {
@@ -312,12 +356,12 @@ fn report(
             "readers get no such event of '{topic}', but if retention has deleted one, files of the nodes {holders:?} can still have \
              it. To make sure, add --yes"
         ),
-        Some(Erasure { before, .. }) if is_incomplete || affected.is_in_snapshots() => format!(
+        Some(Erasure { before, .. }) if is_incomplete || affected.rows.may_exist() => format!(
             "the events before offset {before} are being erased, but snapshots can have one as a row or a timer. When no such \
              row or timer is left, repeat this command with --yes"
         ),
         Some(Erasure { before, .. }) if holders.is_empty() => format!(
-            "the events before offset {before} are erased from all logs and archives. A backup or a removed node can still have a copy"
+            "the matching events before offset {before} are erased from all logs and archives. A backup or a removed node can still have a copy"
         ),
         Some(erasure) => {
             let wait = explain_wait(state, &erasure, &holders);
