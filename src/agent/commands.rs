@@ -614,6 +614,10 @@ pub enum ArchiveQuery {
         span: Span,
     },
     Events(PieceRequest),
+    /// The end of the events from before this log time.
+    Older {
+        log_time_ns: u64,
+    },
 }
 
 /// Reader to batcher.

@@ -111,6 +111,11 @@ impl<D: Disk> Archive<D> {
         rules.rules.iter().map(|rule| find(&rule.pattern).unwrap_or_default()).collect()
     }
 
+    /// The offset after the events from before this log time, also if their file will wait for its last event.
+    pub fn find_all_older(&mut self, log_time_ns: u64) -> Offset {
+        self.find_older(log_time_ns, 0)
+    }
+
     fn find_older(&mut self, oldest_ns: u64, age_ns: u64) -> Offset {
         let after_files = self.catalog.find_older(oldest_ns);
         let Some(part) = self.catalog.parts_from(after_files).first().copied() else { return after_files };

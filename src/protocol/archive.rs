@@ -132,6 +132,10 @@ pub enum ArchiveQuestion<'a> {
         has_key: bool,
         key: &'a [u8],
     },
+    /// The offset before which the archived events have this age, by the log's time. Only the leader answers.
+    Aged {
+        age_ns: u64,
+    },
 }
 
 wire_choice!(ArchiveQuestion<'a> {
@@ -143,6 +147,7 @@ wire_choice!(ArchiveQuestion<'a> {
     6 => Passing { consumer: name(TEXT_BYTES_MAX), partitions },
     7 => Consumers { topic: name(TEXT_BYTES_MAX), after: name(TEXT_BYTES_MAX) },
     8 => Erased { topic: name(TEXT_BYTES_MAX), offset, has_key, key: bytes(ATTRIBUTES_BYTES_MAX) },
+    9 => Aged { age_ns },
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -202,6 +207,9 @@ pub enum ArchiveAnswer {
     Erased {
         is_erased: bool,
     },
+    Aged {
+        before: Offset,
+    },
 }
 
 wire_choice!(ArchiveAnswer {
@@ -212,6 +220,7 @@ wire_choice!(ArchiveAnswer {
     5 => Stored { answer },
     6 => Passing { passing },
     8 => Erased { is_erased },
+    9 => Aged { before },
 });
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

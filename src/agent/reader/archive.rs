@@ -301,6 +301,9 @@ impl<D: Disk, C: Clock> Reader<D, C> {
                     is_complete: has_earlier || span.first == Offset(1),
                 })
             }
+            ArchiveQuery::Older { log_time_ns } => {
+                Ok(ArchiveAnswer::Aged { before: archive.find_all_older(*log_time_ns) })
+            }
             ArchiveQuery::StoredSince { filter, log_start, unix_ns } => {
                 super::stored::find_stored_since(archive, filter, *log_start, *unix_ns)
             }

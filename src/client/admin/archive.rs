@@ -216,6 +216,14 @@ impl Cluster {
         Admin::new(self)?.archive_state()
     }
 
+    /// The offset before which the archived events have this age. `None`: the leader is too old to say.
+    pub fn find_aged(&self, age_ns: u64) -> Result<Option<Offset>, Error> {
+        unless_old(Admin::new(self)?.ask_archive(ArchiveQuestion::Aged { age_ns }, |answer| match answer {
+            ArchiveAnswer::Aged { before } => Some(Verdict::Done(*before)),
+            _ => None,
+        }))
+    }
+
     pub fn count_archived(&self, filter: &str, end: Offset) -> Result<ArchivedTopics, Error> {
         Admin::new(self)?.count_archived(filter, end)
     }

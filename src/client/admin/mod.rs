@@ -423,7 +423,8 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
                 ArchiveQuestion::Stored { .. }
                 | ArchiveQuestion::Passing { .. }
                 | ArchiveQuestion::Consumers { .. }
-                | ArchiveQuestion::Erased { .. },
+                | ArchiveQuestion::Erased { .. }
+                | ArchiveQuestion::Aged { .. },
             ..
         } => FEATURE_STORED,
         ClientMessage::AddStandby { .. }

@@ -277,8 +277,6 @@ fn short_rule_does_not_wait_for_the_step_of_a_long_one() {
     tercet(&cluster, "topic keep prices --for 30d").expect_code(0);
     archive_orders(&cluster, &["first-key"]);
     tercet(&cluster, "topic keep orders.* --for 1s").expect_code(0);
-    // It delays the trim, so the orders are too old at the moment when the log deletes them.
-    tercet(&cluster, "subscribe --consumer slow --topic orders.* --count 0").expect_code(0);
     for key in ["second-key", "third-key"] {
         let orders = archive_orders(&cluster, &[key]);
         wait_for("the deletion", || {
@@ -286,6 +284,22 @@ fn short_rule_does_not_wait_for_the_step_of_a_long_one() {
             (rules.keeps_topic_from("orders.new").0 > orders[0].0).then_some(())
         });
     }
+}
+
+#[test]
+fn preview_of_a_shorter_rule_counts_no_downtime() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    let started = std::time::Instant::now();
+    archive_orders(&cluster, &["ada"]);
+    cluster.nodes[0].kill();
+    let age = started.elapsed() + Duration::from_secs(4);
+    std::thread::sleep(Duration::from_secs(5));
+    let restarted = std::time::Instant::now();
+    cluster.nodes[0].start();
+    let shown = tercet(&cluster, &format!("topic keep orders.* --for {}ms", age.as_millis())).expect_code(2);
+    // On a slow machine, the order can have that age by now.
+    assert!(shown.stderr.contains("no event yet") || restarted.elapsed().as_secs() >= 3, "{shown:?}");
 }
 
 #[test]
@@ -408,12 +422,31 @@ fn erasure_by_the_offset_of_a_timer_names_it() {
         run_with(&Vec::from_iter(publish.split(' ')), b"secret\n").expect_code(0);
     };
     set("--after 1h --name late");
-    let erased = tercet(&cluster, "topic erase mail --offset 1 --yes --json").expect_code(0).json();
-    assert_eq!([&erased["waiting_timers"], &erased["is_gone"]], [&json!(["late"]), &json!(false)]);
+    tercet(&cluster, "topic erase mail --offset 1 --yes").expect_code(1).expect_line("is the timer 'late'");
+    assert_eq!(client(&cluster).archive_state().unwrap().rules.erasures, []);
     set("--after 1ms --name soon");
     let fired = tercet(&cluster, "subscribe --topic mail --count 1 --json").json()["offset"].take();
     let erased = tercet(&cluster, "topic erase mail --offset 2 --yes --json").expect_code(0);
     assert_eq!(erased.json()["fired_offset"], fired);
+}
+
+#[test]
+fn row_that_is_put_during_an_erasure_makes_it_incomplete() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    let mut users = client(&cluster).table("users").unwrap();
+    for delay_ms in (0..120).step_by(5) {
+        let key = format!("key-{delay_ms}");
+        users.put(&key, "old").and_then(|_| users.delete(&key)).unwrap();
+        let erase = format!("topic erase users --key {key} --yes --json --servers {}", cluster.servers());
+        let erasing = crate::cluster::spawn(&Vec::from_iter(erase.split(' ')));
+        std::thread::sleep(Duration::from_millis(delay_ms));
+        let offset = users.put(&key, "new").unwrap();
+        let erased = erasing.wait().expect_code(0).json();
+        assert!(
+            erased["has_table_row"] == true || erased["before_offset"].as_u64() <= Some(offset),
+            "{erased}"
+        );
+    }
 }
 
 #[test]

@@ -65,6 +65,10 @@ impl<C: Clock> Batcher<C> {
                     erasures.iter().any(|it| offset < it.before && selectors.contains(&it.selector));
                 Handled::Answer(ArchiveAnswer::Erased { is_erased })
             }
+            ArchiveQuestion::Aged { age_ns } => {
+                let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns).saturating_sub(age_ns);
+                Handled::Query(ArchiveQuery::Older { log_time_ns })
+            }
             ArchiveQuestion::Consumers { topic, after } => {
                 return self.publishing.list_consumers(reply_to, after, Some(topic), client, &mut self.cx);
             }

@@ -39,6 +39,29 @@ fn to_row(topic: &TopicStatus) -> TopicRow {
     }
 }
 
+/// The offset before which the events of a topic have this age.
+///
+/// Archived events age by the log's time, which leaves out downtime and wrong clocks. Those in the log stay until it is trimmed, so
+/// their own times are exact enough.
+fn find_end_of_aged(
+    cluster: &Cluster,
+    topic: &str,
+    age_ns: u64,
+    state: &ArchiveState,
+) -> Result<Offset, Error> {
+    let log_start = state.log_start;
+    let in_archive = cluster.find_aged(age_ns)?;
+    if let Some(end) = in_archive.filter(|end| (*end).max(state.rules.first_offset()) < log_start) {
+        return Ok(end);
+    }
+    let time = SystemTime::now().checked_sub(Duration::from_nanos(age_ns)).unwrap_or(SystemTime::UNIX_EPOCH);
+    let by_clock = Offset(cluster.find_start_offset(topic, time.max(SystemTime::UNIX_EPOCH))?);
+    Ok(match in_archive {
+        Some(_) => by_clock.max(log_start),
+        None => by_clock,
+    })
+}
+
 /// The stored events before `end`. The log's topic lists can't stop at an offset, so this reads that part of the log.
 fn count_before(
     cluster: &Cluster,
@@ -98,9 +121,8 @@ impl Deleted {
         for (age_ns, topics) in by_age.range(..rule.keeping.age_ns) {
             let (oldest, _) =
                 topics.iter().min_by_key(|(_, row)| row.first_offset).expect("each age has a topic");
-            let Some(time) = SystemTime::now().checked_sub(Duration::from_nanos(*age_ns)) else { continue };
-            let end = cluster.find_start_offset(oldest, time)?;
-            let older = count_before(cluster, filter, state.log_start, Offset(end))?.rows.into_iter();
+            let end = find_end_of_aged(cluster, oldest, *age_ns, state)?;
+            let older = count_before(cluster, filter, state.log_start, end)?.rows.into_iter();
             let older = older.map(|(topic, (row, _))| (String::from(topic), row));
             deleted.topics.extend(older.filter(|(topic, _)| topics.contains_key(topic)));
         }
