@@ -25,7 +25,8 @@ fn find_durable_gaps(node: &SimNode, rules: &Arc<ArchiveRules>) -> Vec<Span> {
     let names = SimDisk::new(0);
     let is_archived =
         |path: &&std::path::PathBuf| path.parent().is_some_and(|dir| dir.ends_with(ARCHIVE_NAME));
-    for path in node.disk.durable_files().iter().filter(is_archived) {
+    let durable = [node.disk.durable_files(), node.disk.durable_old_names()].concat();
+    for path in durable.iter().filter(is_archived) {
         names.create_dir_all(path.parent().expect("it has one")).expect("a new disk has no faults");
         names.put(path, &[]);
     }

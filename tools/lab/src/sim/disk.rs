@@ -379,6 +379,19 @@ impl SimDisk {
         state.names.iter().filter(is_durable).map(|(path, _)| path.to_owned()).collect()
     }
 
+    /// The earlier names of the files that were renamed since the last sync of their directory. A power loss can bring these back.
+    #[must_use]
+    pub fn durable_old_names(&self) -> Vec<PathBuf> {
+        let state = self.state.lock();
+        let find_old_name = |change: &NameChange| {
+            let NameChange::Renamed(from, to, inode) = change else { return None };
+            let file = Some(&Node::File(*inode));
+            let is_durable = state.durable_names.get(from) == file && state.inodes[*inode].dirty.is_empty();
+            (is_durable && state.names.get(to) == file).then(|| from.clone())
+        };
+        state.unsynced_names.iter().filter_map(find_old_name).collect()
+    }
+
     /// The contents of a file as a read would see them; empty if there is no such file.
     #[must_use]
     pub fn bytes(&self, path: &Path) -> Vec<u8> {
