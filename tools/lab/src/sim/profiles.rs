@@ -426,6 +426,8 @@ const CLIENTS: &[Profile] = &[
         adjust: |plan| {
             delete_soon(plan);
             publish_little(plan);
+            // The proof needs each topic list, and a node has none for a segment that is deleted as soon as it ends.
+            plan.shape.retention = [RetentionSettings { bytes: Some(1), ..NO_HISTORY }; 2];
         },
         script: Some(|cluster| {
             cluster.history.borrow_mut().kafka.has_all_lists = true;
