@@ -211,7 +211,8 @@ impl Catalog {
             .map(|part| part.span)
     }
 
-    /// Neighbours before this offset that should be one file, unless they have too many different topics.
+    /// Neighbours before this offset that should be one file, unless they have too many different topics. The smallest ones come
+    /// first. Otherwise one file would grow by a few small ones at a time, and be written again for each.
     pub fn find_merge(
         &self,
         before: Offset,
@@ -220,15 +221,18 @@ impl Catalog {
     ) -> Option<&[Part]> {
         let parts = &self.parts[..self.parts.partition_point(|part| part.span.next <= before)];
         let file_of = |part: &Part| &self.files[part.file];
-        parts.windows(limits.merge_count).find(|parts| {
+        let count_bytes = |parts: &[Part]| {
+            parts.iter().map(|part| file_of(part).header.file_bytes).fold(0, u64::saturating_add)
+        };
+        let can_merge = |parts: &&[Part]| {
             let [first, .., last] = parts else { return false };
-            let bytes = parts.iter().map(|part| file_of(part).header.file_bytes).fold(0, u64::saturating_add);
             let time_ns =
                 file_of(last).header.last_time_ns.saturating_sub(file_of(first).header.first_time_ns);
-            bytes <= limits.merged_bytes
+            count_bytes(parts) <= limits.merged_bytes
                 && parts.is_sorted_by(|one, next| one.span.next == next.span.first && !file_of(one).is_full)
                 && time_ns <= rules.shortest_age_ns(last.span.next) / MERGED_AGE_PARTS
-        })
+        };
+        parts.windows(limits.merge_count).filter(can_merge).min_by_key(|parts| count_bytes(parts))
     }
 
     /// The end of the files whose events are all from before this log time. Zero: there are none.
@@ -301,6 +305,16 @@ mod tests {
             catalog.choose(&rules);
             assert_eq!((catalog.find_obsolete(9), catalog.find_outdated()), (obsolete, None));
         }
+    }
+
+    #[test]
+    fn smallest_files_are_merged_first() {
+        let rules = rules(&[(1, 1)]);
+        let limits = ArchiveLimits { merge_count: 2, ..ArchiveLimits::default() };
+        let mut catalog = catalog(&[(1, 10, 1), (10, 20, 1), (20, 30, 1)], &rules);
+        catalog.files[0].header.file_bytes = 1000;
+        let merged = catalog.find_merge(Offset(30), &rules, &limits);
+        assert_eq!(merged.map(|parts| parts[0].span), Some(span(10, 20)));
     }
 
     #[test]
