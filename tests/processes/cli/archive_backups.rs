@@ -315,6 +315,21 @@ fn update_keeps_the_backup_of_events_that_were_given_up() {
 }
 
 #[test]
+fn previous_backup_is_shown_with_its_erased_events() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    tercet(&cluster, "topic keep prices --for 30d").expect_code(0);
+    publish(&client(&cluster), "orders", &["ada", "bob"]);
+    wait_archived(&client(&cluster));
+    back_up(&cluster);
+    tercet(&cluster, "topic erase orders --all --yes").expect_code(0);
+    tercet(&cluster, "topic keep prices --for 20d --yes").expect_code(0);
+    for flags in ["", " --prune"] {
+        assert_says(&update(&cluster, flags), &["the last copy of erased events: 2 events of 'orders'"]);
+    }
+}
+
+#[test]
 fn update_keeps_the_backup_from_before_a_shortened_rule() {
     let cluster = TestCluster::start_with(1, |settings| {
         keep_briefly(settings);

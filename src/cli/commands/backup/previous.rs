@@ -165,7 +165,7 @@ fn describe(previous: &Path, rules: &ArchiveRules) -> String {
         Err(error) => return format!("Its events can't be compared with the rules: {error}"),
     };
     let events = match removals.events.is_empty() {
-        true => "So far, the cluster keeps all of its kept events".to_owned(),
+        true => "So far, that has deleted none of its kept events".to_owned(),
         false => format!("The cluster no longer keeps its {}", removals.events),
     };
     match removals.shortened.is_empty() {
@@ -178,6 +178,16 @@ fn describe(previous: &Path, rules: &ArchiveRules) -> String {
             format!("A rule for {patterns} was stopped or shortened after it was made. {events}")
         }
     }
+}
+
+/// The same, with the erased events whose last copy it has.
+fn describe_with_erased(previous: &Path, dir: &Path, rules: &ArchiveRules) -> String {
+    let erased = match find_erased(previous, dir) {
+        Ok(erased) if erased.is_empty() => String::new(),
+        Ok(erased) => format!(". It has the last copy of erased events: {erased}"),
+        Err(error) => format!(". Its erased events can't be counted: {error}"),
+    };
+    describe(previous, rules) + &erased
 }
 
 /// Warns of each previous backup in `dir`, or deletes them. Returns those that stay.
@@ -200,7 +210,7 @@ pub(super) fn review(dir: &Path, prunes: bool) -> Result<Vec<PathBuf>, Failure> 
             ));
             continue;
         }
-        let contents = describe(&previous, &rules);
+        let contents = describe_with_erased(&previous, dir, &rules);
         if prunes {
             // A restore may be reading it. NFS can't delete an open file, so the lock ends at once.
             drop(lock(&previous)?);

@@ -360,7 +360,7 @@ impl Doomed {
             );
         }
         if let Some(error) = &self.unreadable {
-            text += &format!(", and any that can't be read now ({error})");
+            text += &format!(", and any later ones, where the count has failed ({error})");
         }
         text
     }
