@@ -137,12 +137,13 @@ pub fn read(
     cluster: &Cluster,
     streams: &Streams,
 ) -> Result<(), WebError> {
-    let selection = Selection::take(&mut parameters)?;
+    let mut selection = Selection::take(&mut parameters)?;
     if let Some(mistake) = selection.topics.iter().find_map(|topic| find_foreign_wildcard(topic)) {
         add_warning(exchange, &mistake);
     }
     let from = parameters.take("from");
     let from = from.map(|from| ReadFrom::parse("from", &from)).transpose()?;
+    selection.note_start(from);
     let (last, before) = (parameters.take_number("last")?, parameters.take("before"));
     if last.is_some() || before.is_some() {
         parameters.finish()?;

@@ -41,6 +41,16 @@ fn deleted_start_time_has_a_header() {
 }
 
 #[test]
+fn future_start_gives_no_earlier_event() {
+    let cluster = TestCluster::start(1);
+    let web = Web::start(&cluster, &[]);
+    let path = "/v1/events?topic=a&from=2200-01-01T00:00:00Z&follow=true&until_offset=2";
+    let answer = web.send("GET", path, &[], b"");
+    publish_names(&cluster, &["a"]);
+    assert_eq!(answer.into_body().read_to_string().unwrap(), "");
+}
+
+#[test]
 fn search_of_deleted_events_has_a_header() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     archive_orders(&cluster, &["ada"]);
