@@ -8,6 +8,7 @@ use super::catalog::Part;
 use super::file::{Directory, FileError, FileHeader, check_header, visit_block};
 use super::runs::{Archived, RunWriter};
 use super::sieve::Removal;
+use crate::base::clock::CLOCK_ERROR_NS_MAX;
 use crate::base::ids::Offset;
 use crate::entry::{ArchivedTopics, NEVER, Span};
 use crate::log::{Disk, DiskError};
@@ -205,6 +206,7 @@ impl<D: Disk> Archive<D> {
     /// # Errors
     /// This archive lacks events that may be from that time, or they are damaged.
     pub fn find_time(&mut self, span: Span, unix_ns: u64) -> Result<(Offset, bool), ArchiveError> {
+        let latest_ns = self.now.map_or(u64::MAX, |now| now.unix_ns.saturating_add(CLOCK_ERROR_NS_MAX));
         let (mut first, mut has_earlier) = (span.first, false);
         let header = |archive: &Self, part: &Part| archive.catalog.files[part.file].header;
         let parts = self.catalog.parts_from(span.first).iter().take_while(|part| part.span.first < span.next);
@@ -228,6 +230,7 @@ impl<D: Disk> Archive<D> {
             let mut found = None;
             first = self.visit(part.span, |archived| match archived.written_unix_ns < unix_ns {
                 true => has_earlier |= found.is_none(),
+                false if archived.written_unix_ns > latest_ns => {}
                 false => found = found.or(Some(archived.offset)),
             })?;
             if let Some(found) = found {

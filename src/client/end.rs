@@ -9,6 +9,7 @@ use super::admin::times::WindowEnd;
 use super::cluster::Cluster;
 use super::error::Error;
 use super::system::unix_ns;
+use crate::base::clock::CLOCK_ERROR_NS_MAX;
 
 #[derive(Clone, Copy, Debug)]
 pub struct End {
@@ -53,7 +54,10 @@ impl End {
 
     /// Call this for each event, before [`is_reached`](Self::is_reached).
     pub fn note_event(&mut self, offset: u64, written_unix_ns: u64) {
-        if self.time.is_some_and(|time| written_unix_ns >= unix_ns(time)) {
+        let Some(end_ns) = self.time.map(unix_ns).filter(|end_ns| written_unix_ns >= *end_ns) else { return };
+        let now_ns = unix_ns(SystemTime::now());
+        let has_wrong_time = end_ns <= now_ns && written_unix_ns > now_ns + CLOCK_ERROR_NS_MAX;
+        if !has_wrong_time {
             self.limit_to_offset(offset);
             self.time = None;
             self.ask_at = None;

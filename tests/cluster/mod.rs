@@ -311,6 +311,22 @@ impl TestNode {
             shell.args(["-c", &format!("{limits}exec \"$@\""), "sh"]).args(TERCET);
             shell
         };
+        self.spawn(command, arguments);
+    }
+
+    /// Starts it with a wall clock that is wrong by this much, such as `+400d`. Needs the program `faketime`.
+    pub fn start_with_wrong_clock(&mut self, error: &str) {
+        // That program would stay the parent of the node, so it only names its library.
+        let library =
+            spawn_program(Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]));
+        let mut command = tercet();
+        command.env("LD_PRELOAD", library.wait().expect_code(0).text().trim());
+        command.env("FAKETIME", error).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        self.spawn(command, &[]);
+        self.wait_ready();
+    }
+
+    fn spawn(&mut self, command: Command, arguments: &[&str]) {
         self.stderr = Arc::default();
         let lines = Arc::clone(&self.stderr);
         let on_line = move |line: &str| lines.lock().expect("no panic").push(line.to_owned());

@@ -75,8 +75,18 @@ impl Cluster {
         time: SystemTime,
     ) -> Result<u64, Error> {
         let offset = self.wait_for_time(time)?;
-        let checked = self.check_kept(time, offset);
-        let Err(Error::TimeTrimmed { first_offset, .. }) = checked else { return checked.map(|()| offset) };
+        let first_offset = match self.check_kept(time, offset) {
+            Err(Error::TimeTrimmed { first_offset, .. }) => first_offset,
+            Ok(()) if offset > 1 && offset == self.first_offset()? => {
+                // The last deleted event is older, but a wrong clock can have written it.
+                let archived = Admin::new(self)?.find_in_archive(reader, unix_ns(time))?;
+                if archived.is_none_or(|(archived, _)| archived >= offset) {
+                    return Ok(offset);
+                }
+                offset
+            }
+            checked => return checked.map(|()| offset),
+        };
         match Admin::new(self)?.find_in_archive(reader, unix_ns(time))? {
             Some((offset, true)) => Ok(offset),
             found => Err(Error::TimeTrimmed {

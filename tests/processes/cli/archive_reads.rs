@@ -256,3 +256,45 @@ fn only_damaged_blocks_are_given_up() {
     intact.end_before(keys.len() as u64 + 1);
     assert_eq!(read_offsets(intact), Ok(Vec::from_iter((1..=LOST as u64).map(|number| 2 * number))));
 }
+
+/// Archives an order with a wrong time. The node then has the right clock again.
+fn archive_with_wrong_clock(cluster: &mut TestCluster, error: &str) {
+    crate::needs::require(&["faketime"]);
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start_with_wrong_clock(error);
+    archive_orders(cluster, &["wrong"]);
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+}
+
+fn format_now() -> String {
+    let now = std::time::UNIX_EPOCH.elapsed().expect("a later time");
+    format!("@{}.{:09}", now.as_secs(), now.subsec_nanos())
+}
+
+#[test]
+fn event_from_the_future_ends_no_time_window() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    archive_with_wrong_clock(&mut cluster, "+400d");
+    let from = format_now();
+    archive_orders(&cluster, &["ada"]);
+    let until = format_now();
+    archive_orders(&cluster, &["bob"]);
+    let read = |start: &str| {
+        tercet(&cluster, &format!("subscribe --topic orders.* --from {start} --until-time {until}"))
+    };
+    assert_eq!(read(&from).expect_code(0).text(), "order of ada\n");
+    assert_eq!(read("earliest").expect_code(0).text(), "order of wrong\norder of ada\n");
+}
+
+#[test]
+fn event_from_the_past_hides_no_archive() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    let from = format_now();
+    archive_orders(&cluster, &["ada"]);
+    archive_with_wrong_clock(&mut cluster, "-1d");
+    let read = tercet(&cluster, &format!("subscribe --topic orders.* --from {from} --until-end --strict"));
+    assert_eq!(read.expect_code(0).text(), "order of ada\norder of wrong\n");
+}
