@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::{Condvar, Mutex};
 
@@ -17,7 +17,7 @@ use crate::cli::terminal::output::print_stderr;
 use crate::entry::find_foreign_wildcard;
 use crate::http::{Exchange, Stream};
 use crate::node::raise_file_limit;
-use crate::{Cluster, LogEnd, Position, ReadFrom, StartAt, StoredEvent, Subscriber, Until};
+use crate::{Cluster, LogEnd, Position, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until};
 
 /// Answers that continue at the end of the log.
 const STREAMS_MAX: usize = 128;
@@ -129,6 +129,12 @@ impl Range {
         let from = ReadFrom::At(StartAt::Latest);
         Self { from, until: Until::default(), count: None, follows: true, keeps_alive }
     }
+
+    /// The time until its start, if an answer must wait for that. The cluster itself waits only for a moment.
+    fn until_start(&self) -> Option<Duration> {
+        let ReadFrom::Time(time) = self.from else { return None };
+        time.duration_since(SystemTime::now()).ok().filter(|wait| self.follows && *wait > WAIT)
+    }
 }
 
 pub fn read(
@@ -137,13 +143,12 @@ pub fn read(
     cluster: &Cluster,
     streams: &Streams,
 ) -> Result<(), WebError> {
-    let mut selection = Selection::take(&mut parameters)?;
+    let selection = Selection::take(&mut parameters)?;
     if let Some(mistake) = selection.topics.iter().find_map(|topic| find_foreign_wildcard(topic)) {
         add_warning(exchange, &mistake);
     }
     let from = parameters.take("from");
     let from = from.map(|from| ReadFrom::parse("from", &from)).transpose()?;
-    selection.note_start(from);
     let (last, before) = (parameters.take_number("last")?, parameters.take("before"));
     if last.is_some() || before.is_some() {
         parameters.finish()?;
@@ -174,13 +179,29 @@ pub fn read(
     if accepted {
         return serve_event_source(exchange, cluster, streams, &selection, &range);
     }
-    let mut reading = selection.open(cluster, range.from, range.until)?;
-    add_warnings(exchange, &reading);
+    let mut reading = open_unless_early(cluster, &selection, &range)?;
+    reading.iter().for_each(|reading| add_warnings(exchange, reading));
     let mut output = Output::new(exchange.start_stream(LINES)?, &selection, &range, streams);
-    match output.run(cluster, &mut reading.subscriber) {
+    let mut send = || {
+        let mut reading = reading.take().map_or_else(|| output.open_at_start(cluster), Ok)?;
+        output.run(cluster, &mut reading.subscriber)
+    };
+    match send() {
         Ok(()) => Ok(output.stream.finish()?),
         // The status is sent already. The connection closes, so the client sees that the answer is incomplete.
         Err(error) => Err(error.end(&mut output.stream)),
+    }
+}
+
+/// `None`: the request is valid, but its start is in the future.
+fn open_unless_early(
+    cluster: &Cluster,
+    selection: &Selection,
+    range: &Range,
+) -> Result<Option<Reading>, WebError> {
+    match range.until_start() {
+        Some(_) => selection.open(cluster, ReadFrom::At(StartAt::Latest), Until::default()).map(|_| None),
+        None => selection.open(cluster, range.from, range.until).map(Some),
     }
 }
 
@@ -194,10 +215,9 @@ fn serve_event_source(
     range: &Range,
 ) -> Result<(), WebError> {
     let cluster = &cluster.clone().with_timeout(EVENT_SOURCE_TIMEOUT);
-    let open = || selection.open(cluster, range.from, range.until);
-    let mut reading = match open() {
+    let mut reading = match open_unless_early(cluster, selection, range) {
         Err(error) if !error.is_temporary() => return Err(error),
-        opened => opened.ok(),
+        opened => opened.ok().flatten(),
     };
     reading.iter().for_each(|reading| add_warnings(exchange, reading));
     let mut output = Output::new(exchange.start_stream(EVENT_STREAM)?, selection, range, streams);
@@ -206,7 +226,7 @@ fn serve_event_source(
         let is_finished = match &mut reading {
             // After an error, it continues where it was.
             Some(reading) => output.run(cluster, &mut reading.subscriber).map(|()| true),
-            None => open().and_then(|opened| {
+            None => output.open_at_start(cluster).and_then(|opened| {
                 // The headers are sent already.
                 for warning in &reading.insert(opened).warnings {
                     output.send_comment(&format!("warning: {warning}"))?;
@@ -250,6 +270,28 @@ impl<'a> Output<'a> {
             has_unsent: false,
             last_sent: None,
         }
+    }
+
+    /// Waits for a start in the future. Until then the client gets no position, because it would get earlier events from there.
+    fn open_at_start(&mut self, cluster: &Cluster) -> Result<Reading, WebError> {
+        while let Some(wait) = self.range.until_start() {
+            if self.must_stop() {
+                return Err(WebError::unavailable(format!("{STOPS}; repeat the request")));
+            }
+            if self.stream.is_abandoned() {
+                return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
+            }
+            if self.last_sent.is_none_or(|at| at.elapsed() >= KEEP_ALIVE_INTERVAL) {
+                if self.is_event_source {
+                    self.send_comment("waiting for the time in from")?;
+                } else if self.range.keeps_alive && self.last_sent.is_some() {
+                    self.stream.write_all(b" ")?;
+                }
+                self.flush()?;
+            }
+            std::thread::sleep(wait.min(WAIT));
+        }
+        self.selection.open(cluster, self.range.from, self.range.until)
     }
 
     /// Sends events until the count or the end is reached. While the client takes nothing, this takes nothing from the node.

@@ -1,7 +1,7 @@
 //! Which events a request wants.
 
 use std::io::{self, Write};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use super::error::WebError;
 use super::parameters::Parameters;
@@ -34,8 +34,6 @@ pub struct Selection {
     pub topics: Vec<String>,
     /// A time whose events are deleted is an error.
     is_strict: bool,
-    /// A read from a future time begins at once, so it leaves out earlier events.
-    written_from_ns: u64,
     text: Option<String>,
     printer: Printer,
     /// Only the changes of rows whose keys begin with this.
@@ -47,7 +45,6 @@ impl Selection {
         Ok(Self {
             topics: std::iter::from_fn(|| parameters.take("topic")).collect(),
             is_strict: parameters.take_flag("strict")?,
-            written_from_ns: 0,
             text: parameters.take("contains"),
             printer: parameters.take_number("body_max")?.map_or(Printer::Json, Printer::Shortened),
             prefix: None,
@@ -56,16 +53,7 @@ impl Selection {
 
     pub fn of_changes(table: &str, prefix: &[u8]) -> Self {
         let (topics, prefix) = (vec![table.to_owned()], Some(prefix.to_vec()));
-        Self { topics, is_strict: true, written_from_ns: 0, text: None, printer: Printer::Json, prefix }
-    }
-
-    /// Call this with the start that the request names, also if it continues at a position.
-    pub fn note_start(&mut self, from: Option<ReadFrom>) {
-        if let Some(ReadFrom::Time(time)) = from
-            && time > SystemTime::now()
-        {
-            self.written_from_ns = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
-        }
+        Self { topics, is_strict: true, text: None, printer: Printer::Json, prefix }
     }
 
     fn list_filters(&self) -> Vec<&str> {
@@ -99,9 +87,6 @@ impl Selection {
     }
 
     pub fn matches(&self, event: &StoredEvent<'_>) -> bool {
-        if event.written_unix_ns < self.written_from_ns {
-            return false;
-        }
         if let Some(prefix) = &self.prefix {
             return Change::find(event, prefix).is_some();
         }

@@ -44,10 +44,21 @@ fn deleted_start_time_has_a_header() {
 fn future_start_gives_no_earlier_event() {
     let cluster = TestCluster::start(1);
     let web = Web::start(&cluster, &[]);
-    let path = "/v1/events?topic=a&from=2200-01-01T00:00:00Z&follow=true&until_offset=2";
-    let answer = web.send("GET", path, &[], b"");
+    let start_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + 4;
+    let path = format!("/v1/events?topic=a&from=@{start_s}&count=1");
+    let answer = web.send("GET", &path, &[("Accept", "text/event-stream")], b"");
+    let mut lines = BufReader::new(answer.into_body().into_reader()).lines().map_while(Result::ok);
+    let first = lines.next().expect("a comment, or on a slow machine a position");
+    let has_started = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + 1 >= start_s;
+    assert!(first.contains("waiting for the time") || has_started(), "{first}");
     publish_names(&cluster, &["a"]);
-    assert_eq!(answer.into_body().read_to_string().unwrap(), "");
+    crate::cluster::wait_for("the start", || {
+        (std::time::UNIX_EPOCH.elapsed().ok()?.as_secs() >= start_s).then_some(())
+    });
+    publish_names(&cluster, &["a"]);
+    let data = lines.find_map(|line| line.strip_prefix("data: ").map(str::to_owned)).expect("an event");
+    let event: serde_json::Value = serde_json::from_str(&data).unwrap();
+    assert!(event["written_unix_ns"].as_u64() >= Some(start_s * 1_000_000_000), "{event}");
 }
 
 #[test]
