@@ -17,6 +17,9 @@ use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
 /// With an older leader, an event can get a time that is this long ago.
 const LATE_EVENTS: Duration = Duration::from_secs(60);
 
+/// The longest wait for the archive if the log seems to have all events of a time.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Where a time window ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WindowEnd {
@@ -77,15 +80,11 @@ impl Cluster {
         let offset = self.wait_for_time(time)?;
         let first_offset = match self.check_kept(time, offset) {
             Err(Error::TimeTrimmed { first_offset, .. }) => first_offset,
-            Ok(()) if offset > 1 && offset == self.first_offset()? => {
-                // The last deleted event is older, but a wrong clock can have written it.
-                let archived = Admin::new(self)?.find_in_archive(reader, unix_ns(time))?;
-                if archived.is_none_or(|(archived, _)| archived >= offset) {
-                    return Ok(offset);
-                }
-                offset
-            }
-            checked => return checked.map(|()| offset),
+            Ok(()) => match self.find_start_despite_earlier(reader, time, offset)? {
+                Some(log_start) => log_start,
+                None => return Ok(offset),
+            },
+            Err(error) => return Err(error),
         };
         match Admin::new(self)?.find_in_archive(reader, unix_ns(time))? {
             Some((offset, true)) => Ok(offset),
@@ -93,6 +92,31 @@ impl Cluster {
                 time,
                 first_offset: found.map_or(first_offset, |(offset, _)| offset),
             }),
+        }
+    }
+
+    /// The log has an event from before this time, but a wrong clock can have written it. Returns the log's start if the archive
+    /// has events from that time on all the same. `offset` is the first such event in the log.
+    fn find_start_despite_earlier(
+        &self,
+        reader: Reader<'_>,
+        time: SystemTime,
+        offset: u64,
+    ) -> Result<Option<u64>, Error> {
+        let log_start = if offset > 1 { self.first_offset()? } else { 1 };
+        if log_start == 1 {
+            return Ok(None);
+        }
+        let cluster = self.clone().with_timeout(ARCHIVE_TIMEOUT.min(self.timeout));
+        match Admin::new(&cluster)?.find_in_archive(reader, unix_ns(time)) {
+            // A gap in the archive must not stop a read of the log.
+            Err(error) if error.is_temporary() => {
+                warn(format_args!(
+                    "warning: cannot search the archive for events from this time on: {error}"
+                ));
+                Ok(None)
+            }
+            found => Ok(found?.filter(|(archived, _)| *archived < log_start).map(|_| log_start)),
         }
     }
 

@@ -253,8 +253,9 @@ pub fn list_offsets<'a>(
 fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Error> {
     let in_log = account.ends.offset_at(time_ms.saturating_mul(NS_PER_MS))?;
     let is_kept = account.ends.watermarks().is_kept(topic);
-    // The log's start is read after that offset, because it can move.
-    let may_be_archived = is_kept && in_log <= account.ends.offset_at(0)?;
+    // A read from a future time would wait for it. The log's start is read after that offset, because it can move.
+    let is_past = in_log < account.ends.watermarks().log_end;
+    let may_be_archived = is_kept && (is_past || in_log <= account.ends.offset_at(0)?);
     let last_offset = account.ends.watermarks().last_offset(topic);
     if last_offset < in_log && !may_be_archived {
         return Ok(Found::default());

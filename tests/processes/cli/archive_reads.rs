@@ -298,3 +298,19 @@ fn event_from_the_past_hides_no_archive() {
     let read = tercet(&cluster, &format!("subscribe --topic orders.* --from {from} --until-end --strict"));
     assert_eq!(read.expect_code(0).text(), "order of ada\norder of wrong\n");
 }
+
+#[test]
+fn event_from_the_past_in_the_log_hides_no_archive() {
+    crate::needs::require(&["faketime"]);
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    let from = format_now();
+    archive_orders(&cluster, &["ada"]);
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start_with_wrong_clock("-1d");
+    cluster.publish(b"wrong\n".to_vec());
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+    let read = tercet(&cluster, &format!("subscribe --topic orders.* --from {from} --until-end --strict"));
+    assert_eq!(read.expect_code(0).text(), "order of ada\n");
+}
