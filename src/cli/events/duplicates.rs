@@ -473,7 +473,7 @@ impl Duplicates {
         let subscriber = subscribers.get_mut(filter).expect("it was just opened");
         Ok(match subscriber.look_up(offset, READ_TIMEOUT)? {
             Some(event) => self.compare_with(line, &event),
-            None => Ok(Err("this client may not read its topic".to_owned())),
+            None => Ok(Err("it is erased, or this client may not read its topic".to_owned())),
         })
     }
 
