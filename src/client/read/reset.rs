@@ -6,6 +6,7 @@
 use super::start::{Start, explain_losses, explain_unfiltered};
 use super::{ReadFrom, log_warnings};
 use crate::base::ids::Offset;
+use crate::base::limits::STORED_FILTER_BYTES_MAX;
 use crate::client::admin::Admin;
 use crate::client::admin::archive::Reader;
 use crate::client::cluster::Cluster;
@@ -98,30 +99,15 @@ impl Cluster {
         let reader = Reader::Consumer(&names[0]);
         let answer = admin.find_stored(reader, Offset::ZERO, 0)?;
         let Some(StoredAnswer { stored, can_pass: true, .. }) = answer else {
-            let mut start = Start::complete(self.first_offset_for(reader)?);
-            start.warnings.extend(answer.and_then(|answer| explain_unfiltered(start.offset, &answer.stored)));
-            if start.offset < self.first_offset()? {
-                start.warnings.push(explain_repetition(start.offset));
-            }
-            return Ok(start.into());
+            return self.plan_reset_without_passing(admin, names, answer.map(|answer| answer.stored));
         };
         let is_archived = stored.first.0 < self.first_offset()?;
-        let mut stopped = Vec::new();
-        if is_archived || !stored.passing.is_none() {
-            for name in names {
-                let position = find_stopped_position(admin, name, stored.passing.before.max(stored.first))?;
-                stopped.extend(position.map(|position| (name.clone(), position)));
-            }
-        }
+        let stopped = find_stopped(admin, names, stored.passing.before.max(stored.first))?;
         let lowest = stopped.iter().map(|(_, position)| *position).min().unwrap_or(0);
         let lost = Vec::from_iter(stored.lost.iter().copied().filter(|lost| lost.next.0 > lowest));
         let mut warnings = Vec::from_iter(explain_losses(&lost));
         if lowest > stored.first.0 || (1..names.len()).contains(&stopped.len()) {
-            warnings.push(format!(
-                "events may be missing at the consumer's position, so it continues with its next stored event. To repeat all \
-                 stored events instead, reset it to offset {}",
-                stored.first
-            ));
+            warnings.push(explain_continuation(stored.first.0));
         }
         if stopped.is_empty() && is_archived {
             warnings.push(explain_repetition(stored.first.0));
@@ -129,6 +115,35 @@ impl Cluster {
         let start = Start { passing: stored.passing, warnings, ..Start::complete(stored.first.0) };
         let moves = stopped.into_iter().map(|(name, position)| (name, find_next_stored(&stored, position)));
         Ok(Reset { start, moves: Some(Vec::from_iter(moves)).filter(|moves| !moves.is_empty()) })
+    }
+
+    /// For a consumer whose filter the leader doesn't know, or that has none. It starts after all missing events.
+    fn plan_reset_without_passing(
+        &self,
+        admin: &mut Admin,
+        names: &[String],
+        stored: Option<Stored>,
+    ) -> Result<Reset, Error> {
+        let mut start = Start::complete(self.first_offset_for(Reader::Consumer(&names[0]))?);
+        if let Some(stored) = stored {
+            start.warnings.extend(explain_unfiltered(start.offset, &stored));
+            if stored.first.0 < start.offset {
+                start.warnings.push(format!(
+                    "a reset also treats a consumer like that if its topics have more than {STORED_FILTER_BYTES_MAX} bytes; delete such \
+                     a consumer, and create it again with its offset"
+                ));
+            }
+        }
+        let stopped = find_stopped(admin, names, Offset(start.offset))?;
+        if (1..names.len()).contains(&stopped.len()) {
+            start.warnings.push(explain_continuation(start.offset));
+            let moves = stopped.into_iter().map(|(name, _)| (name, start.offset)).collect();
+            return Ok(Reset { start, moves: Some(moves) });
+        }
+        if start.offset < self.first_offset()? {
+            start.warnings.push(explain_repetition(start.offset));
+        }
+        Ok(start.into())
     }
 
     /// The operator has chosen the offset, so the consumer passes what retention has deleted. It still stops at a loss.
@@ -156,11 +171,23 @@ fn explain_repetition(start: u64) -> String {
     )
 }
 
-/// The position of this name, if it is before the end of the missing events, or if an earlier reset has moved it to that end.
-fn find_stopped_position(admin: &mut Admin, name: &str, end: Offset) -> Result<Option<u64>, Error> {
-    let Some(position) = admin.position_of(name)? else { return Ok(None) };
-    let is_stopped = position < end.0 || (position == end.0 && admin.find_passing(name, 0)?.before == end);
-    Ok(is_stopped.then_some(position))
+fn explain_continuation(first: u64) -> String {
+    format!(
+        "events may be missing at the consumer's position, so it continues with its next stored event. To repeat all stored events \
+         instead, reset it to offset {first}"
+    )
+}
+
+/// The names whose positions are before the end of the missing events, or that an earlier reset has moved to that end.
+fn find_stopped(admin: &mut Admin, names: &[String], end: Offset) -> Result<Vec<(String, u64)>, Error> {
+    let mut stopped = Vec::new();
+    for name in names.iter().filter(|_| end > Offset(1)) {
+        let Some(position) = admin.position_of(name)? else { continue };
+        if position < end.0 || (position == end.0 && admin.find_passing(name, 0)?.before == end) {
+            stopped.push((name.clone(), position));
+        }
+    }
+    Ok(stopped)
 }
 
 /// Resets one name, and returns its position.

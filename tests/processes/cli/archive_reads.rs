@@ -125,6 +125,29 @@ fn reset_moves_only_the_stopped_partitions() {
 }
 
 #[test]
+fn reset_without_an_archive_leaves_the_other_partitions() {
+    let cluster = TestCluster::start_with(1, |settings| {
+        settings.log.retention_bytes = Some(8 << 20);
+        settings.log.retention_slack_bytes = Some(0);
+    });
+    publish_orders(&cluster, &["ada"]);
+    let consumers = [("filtered", "--topic orders.*"), ("unfiltered", "")];
+    for (name, filter) in consumers {
+        tercet(&cluster, &format!("subscribe --json --consumer {name} --share {filter} --count 1"))
+            .expect_code(0);
+    }
+    cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat().repeat(30));
+    cluster.wait_deleted(3);
+    let end = client(&cluster).last_offset().unwrap().unwrap() + 1;
+    for (name, _) in consumers {
+        let partition = format!("{name}*7");
+        reset(&cluster, &partition, "latest").expect_code(0);
+        reset(&cluster, name, "earliest").expect_code(0).expect_line("continues with its next stored event");
+        assert_eq!(client(&cluster).consumer_status(&partition).unwrap().position, Some(end), "{name}");
+    }
+}
+
+#[test]
 fn readers_continue_between_losses() {
     let mut cluster = start_keeping();
     let keys = ["first-key", "second-key", "third-key", "fourth-key", "fifth-key"];
