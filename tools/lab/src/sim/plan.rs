@@ -259,6 +259,10 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
                 erasures: if prng.chance(250_000) { FEW_ERASURES } else { ErasureLimits::default() },
             };
             shape.batcher.erasures = shape.archive.erasures;
+            // So small a directory can end a file with each entry. With the usual pause, hundreds of them would take minutes.
+            if shape.archive.rows_bytes == 100 {
+                shape.lists.pause_ns = NS_PER_MS;
+            }
         }
         // Each epoch has a name. If it expired, its last batches could be stored twice.
         Feature::Kafka => (shape.names_max, shape.producers_window_ns) = (1000, 3600 * NS_PER_S),
