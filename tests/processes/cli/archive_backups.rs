@@ -475,6 +475,18 @@ fn restored_erasure_is_incomplete_while_snapshots_can_have_its_row() {
 }
 
 #[test]
+fn restore_warns_if_it_ends_after_the_entry_of_its_offset() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    let point = publish(&client(&cluster), "orders", &["ada"]).to_string();
+    wait_archived(&client(&cluster));
+    tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
+    let backup = back_up(&cluster);
+    let restored = restore(&mut cluster, &backup, &["--until", &point, "--rules-at-point"]).expect_code(0);
+    assert_says(&restored, &["does not reach back to the entry of offset 1"]);
+}
+
+#[test]
 fn restore_shows_and_undoes_later_rules() {
     let mut cluster =
         TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(u64::MAX / 4));

@@ -326,6 +326,10 @@ fn find_warning(restored: &Restored, until: Until, input: &Path) -> Option<Strin
             last.last_offset(),
             last.header.index.next()
         )),
+        Until::Offset(offset) if last.header.event_count == 0 && offset > Offset::ZERO => Some(format!(
+            "{input} does not reach back to the entry of offset {offset}, so the log ends at {last}. It has no later event, but it \
+             includes the changes of rules, erasures and consumers until then. To undo those, use an older backup"
+        )),
         Until::Time(time) if restored.is_whole && last.time() < time => Some(format!(
             "{input} ends before that time, at {last}. If the cluster wrote more events until then, they are missing"
         )),
