@@ -2,7 +2,8 @@
 //!
 //! A trimmed file keeps its entries while it waits to be recycled. As a segment, it still has old entries after its end. Nobody knows
 //! which events these are. So an erasure deletes all waiting files, and overwrites the unused rest of each recycled segment with zeros.
-//! Segments with erased events are deleted when they are trimmed. All other files are recycled as before.
+//! Segments with erased events are deleted when they are trimmed. So are those that were begun until then, because a consumer can have
+//! written a dead letter with such an event. All other files are recycled as before.
 //!
 //! Nothing of this is stored. After each start, the batcher asks for the newest erasure again.
 
@@ -58,6 +59,8 @@ pub(super) struct Purge {
     request: PurgeRequest,
     /// The newest segment at that request. Later ones are made of files without erased events.
     last_seq: u64,
+    /// The newest segment at the last time when erased events may have been readable.
+    doubtful_seq: u64,
     /// The recycled segments with old entries, each with the position up to which it has none.
     stale_segments: BTreeMap<u64, u64>,
     stale_files: Vec<PathBuf>,
@@ -87,6 +90,7 @@ impl Purge {
                 self.stale_segments.insert(header.seq, 0);
             }
         }
+        self.doubtful_seq = self.doubtful_seq.max(self.last_seq);
         self.stale_files.extend(stale_files);
         self.needs_directory_sync = true;
     }
@@ -100,9 +104,12 @@ impl Purge {
     }
 
     /// A segment's file leaves the log. Returns whether it is free of erased events.
-    pub fn release(&mut self, header: &SegmentHeader) -> bool {
+    pub fn release(&mut self, header: &SegmentHeader, newest_seq: u64) -> bool {
+        if header.base_offset < self.request.before {
+            self.doubtful_seq = self.doubtful_seq.max(newest_seq).max(header.seq);
+        }
         let is_stale = self.stale_segments.remove(&header.seq).is_some();
-        !is_stale && header.base_offset >= self.request.before
+        !is_stale && header.seq > self.doubtful_seq
     }
 
     pub fn take_stale_file(&mut self) -> Option<PathBuf> {

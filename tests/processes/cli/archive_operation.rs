@@ -89,6 +89,21 @@ fn erasure_reaches_recycled_segments() {
 }
 
 #[test]
+fn late_copy_of_an_erased_event_is_not_recycled() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(2_000_000_000));
+    tercet(&cluster, "subscribe --consumer slow --topic orders --until-end").expect_code(0);
+    let order = publish_order(&cluster.servers(), "secret");
+    tercet(&cluster, "topic erase orders --all --yes").expect_code(0);
+    // The segment of the order ends, and the consumer delays its trim. Then this stands for a dead letter.
+    std::thread::sleep(std::time::Duration::from_millis(2600));
+    let letter = publish_order(&cluster.servers(), "secret");
+    let is_in_time = super::archive::client(&cluster).archive_state().unwrap().log_start.0 <= order;
+    cluster.wait_deleted(letter);
+    let data_dir = &cluster.nodes[0].data_dir;
+    wait_for("no copy", || (!is_in_time || find_text(data_dir, "secret").is_empty()).then_some(()));
+}
+
+#[test]
 fn leader_without_an_archive_hands_over() {
     let cluster = TestCluster::start_with(3, keep_one_second);
     tercet(&cluster, "topic keep orders --forever").expect_code(0);
