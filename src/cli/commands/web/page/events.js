@@ -202,7 +202,10 @@ let opened; // The offset of the event that is shown.
 const openEvent = async (offset, isWhole, signal) => {
   let content = [];
   if (offset) {
-    const { events: [event] } = await readEvents({ from: offset, count: 1, body_max: isWhole ? "" : BODY_MAX }, signal);
+    const read = place => readEvents({ ...place, body_max: isWhole ? "" : BODY_MAX }, signal);
+    // Only a reader with a filter gets archived events.
+    const findKept = () => read({ topic: selection.topic, from: offset, before: Number(offset) + 1, last: 1 });
+    const { events: [event] } = await read({ from: offset, count: 1 }).catch(error => selection.topic ? findKept() : Promise.reject(error));
     content = event?.offset === Number(offset) ? describeEvent(event) : [mark("error", `no event has offset ${offset}`)];
   }
   eventBox.replaceChildren(...content);
