@@ -146,7 +146,8 @@ impl<C: Clock> Batcher<C> {
         if self.cx.raft.is_leader() && self.cx.now_ns < self.gauges.next_consumers_ns {
             return;
         }
-        let late = self.find_late_consumers();
+        let mut late = self.find_late_consumers();
+        self.add_waiting_times(&mut late);
         self.gauges.next_consumers_ns = self.cx.now_ns + late.len() as u64 * NS_PER_S / CONSUMERS_PER_S;
         let counters = &self.gauges.counters;
         let count = |is_counted: fn(&&ConsumerGauges) -> bool| late.iter().filter(is_counted).count() as u64;
@@ -156,7 +157,7 @@ impl<C: Clock> Batcher<C> {
             .set(late.iter().map(|consumer| consumer.attempts).max().unwrap_or(0).into());
         counters.consumers_failing.set(count(|consumer| consumer.attempts >= FAILING_ATTEMPTS));
         counters.consumers_deleted_unread.set(count(|consumer| consumer.deleted_unread > 0));
-        self.set_consumer_gauges(late);
+        self.cx.registry.set_consumers(late);
     }
 
     /// The commit index of the current leader, if it has sent one.

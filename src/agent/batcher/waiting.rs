@@ -39,8 +39,8 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// Sets the metrics of these consumers, and starts a search for the next ones if that is due.
-    pub(super) fn set_consumer_gauges(&mut self, mut late: Vec<ConsumerGauges>) {
+    /// Adds how long these consumers' events have waited, and starts a search for the next times if that is due.
+    pub(super) fn add_waiting_times(&mut self, late: &mut [ConsumerGauges]) {
         if late.is_empty() {
             self.waiting_times.known.clear();
         } else if self.cx.now_ns >= self.waiting_times.next_ns {
@@ -50,11 +50,12 @@ impl<C: Clock> Batcher<C> {
         }
         let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns);
         let age_ms = |written_ns| (log_time_ns.saturating_sub(written_ns) / NS_PER_MS).max(1);
-        for consumer in &mut late {
+        for consumer in late {
             consumer.waiting_ms =
                 self.waiting_times.known.get(&consumer.name).map(|oldest| oldest.map_or(0, age_ms));
+            // After a start, only this search knows the times of archived events.
+            consumer.behind_ms = consumer.behind_ms.max(consumer.waiting_ms.unwrap_or(0));
         }
-        self.cx.registry.set_consumers(late);
     }
 
     fn search_for_metrics(&mut self, search: WaitingSearch) {
@@ -79,7 +80,9 @@ impl<C: Clock> Batcher<C> {
                 };
                 let known = search.consumers.into_iter().filter_map(to_known).collect();
                 self.waiting_times = WaitingTimes { known, next_ns: self.cx.now_ns + INTERVAL_NS };
-                self.set_consumer_gauges(self.cx.registry.consumers());
+                let mut late = self.cx.registry.consumers();
+                self.add_waiting_times(&mut late);
+                self.cx.registry.set_consumers(late);
             }
         }
         work

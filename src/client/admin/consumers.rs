@@ -336,6 +336,9 @@ impl Admin {
             };
             for (consumer, result) in page.iter_mut().zip(results) {
                 consumer.time_waiting = result.age_ns().map(Duration::from_nanos);
+                // After a start, the leader knows the times of archived events only from this search.
+                consumer.time_behind =
+                    consumer.time_behind.map(|behind| behind.max(consumer.time_waiting.unwrap_or_default()));
             }
         }
         Ok(())

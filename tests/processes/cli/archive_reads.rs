@@ -148,6 +148,18 @@ fn reset_without_an_archive_leaves_the_other_partitions() {
 }
 
 #[test]
+fn consumer_in_the_archive_is_behind_after_a_restart() {
+    let mut cluster = start_keeping();
+    publish_orders(&cluster, &["ada", "bob"]);
+    tercet(&cluster, "subscribe --consumer mailer --topic orders.* --count 1").expect_code(0);
+    archive_orders(&cluster, &["cyd"]);
+    cluster.kill_and_restart();
+    let status = client(&cluster).consumer_status("mailer").unwrap();
+    assert!(status.time_waiting > Some(std::time::Duration::ZERO), "{status:?}");
+    assert!(status.time_behind >= status.time_waiting, "{status:?}");
+}
+
+#[test]
 fn readers_continue_between_losses() {
     let mut cluster = start_keeping();
     let keys = ["first-key", "second-key", "third-key", "fourth-key", "fifth-key"];
