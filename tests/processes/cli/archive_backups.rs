@@ -205,7 +205,9 @@ fn retry_passes_a_loss_between_its_letters() {
     }
     restore(&mut cluster, &backup, &["--accept-loss"]).expect_code(0).expect_line("from offset 2 to 2");
     cluster.nodes[0].start();
-    assert_eq!(tercet(&cluster, "consumer retry scores --json").expect_code(0).json()["published"], 2);
+    let retried = tercet(&cluster, "consumer retry scores --json").expect_code(0).json();
+    assert_eq!(retried["published"], 2);
+    assert!(retried["warnings"].to_string().contains("were given up"), "{retried}");
     assert_eq!(read(&cluster, "pay"), "ada\ncyd\n");
 }
 

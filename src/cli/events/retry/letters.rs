@@ -9,7 +9,7 @@ use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::client::ErasureCheck;
 use crate::entry::{DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, validate_topic};
-use crate::{Cluster, ErrorKind, Event, Publisher, StartAt, StoredEvent};
+use crate::{Cluster, ErrorKind, Event, Publisher, Read, ReadFrom, Reading, StartAt, StoredEvent};
 
 /// The topic where the event of a dead letter was.
 const TOPIC: &str = "tercet.topic";
@@ -50,6 +50,8 @@ pub(super) struct Letters {
     pub(super) invalid: BTreeSet<u64>,
     /// The offset of the only letter that the user wants.
     pub(super) single: Option<u64>,
+    /// Why some letters can be missing.
+    pub(super) warnings: Vec<String>,
 }
 
 impl Letters {
@@ -58,7 +60,10 @@ impl Letters {
         let mut letters = Self { topic: format!("{name}.dead-letter"), single, ..Self::default() };
         let last = cluster.last_offset()?.unwrap_or(0);
         let erasures = &mut ErasureCheck::open(cluster)?;
-        let subscriber = cluster.subscribe(StartAt::Earliest, &letters.topic)?;
+        let earliest = ReadFrom::At(StartAt::Earliest);
+        let Reading { subscriber, warnings, .. } =
+            cluster.open_read(&Read::new(&[&letters.topic], earliest))?;
+        letters.warnings = warnings;
         letters.offsets = subscriber.position().offset..last + 1;
         read(subscriber, last, |letter| letters.add(&letter, erasures))?;
         // A node can still have a letter before the earliest offset.

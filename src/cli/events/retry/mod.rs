@@ -71,6 +71,7 @@ pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retri
     // They stay in the log, so they must not make each later command fail.
     retried.warnings.extend(letters.describe_invalid());
     retried.warnings.extend(letters.describe_erased());
+    retried.warnings.append(&mut letters.warnings);
     Ok(retried)
 }
 
