@@ -450,6 +450,23 @@ fn row_that_is_put_during_an_erasure_makes_it_incomplete() {
 }
 
 #[test]
+fn erasure_names_copies_that_have_lost_a_long_key() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    let key = "k".repeat(32_740);
+    let attributes = [("key", key.as_bytes())];
+    let mut publisher = client(&cluster).anonymous_publisher().unwrap();
+    publisher.publish(Event::new("pay", "secret").with_attributes(&attributes)).unwrap();
+    publisher.publish(Event::new("pay", "other")).unwrap();
+    super::consumers::reject(&client(&cluster), "pay", 2);
+    tercet(&cluster, "consumer retry scores").expect_code(0);
+    let erased = tercet(&cluster, &format!("topic erase pay --key {key} --yes --json")).expect_code(0).json();
+    assert_eq!(
+        [&erased["dead_letters"][0]["offsets"], &erased["retried_offsets"]],
+        [&json!([3]), &json!([5])]
+    );
+}
+
+#[test]
 fn retry_warns_of_an_erased_event() {
     let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     publish_orders(&cluster, &["ada"]);

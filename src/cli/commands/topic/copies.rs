@@ -168,6 +168,14 @@ impl Target<'_> {
         if let Erased::Offset(offset) = self.erased { Some(offset.0) } else { None }
     }
 
+    /// A key that may not fit into a dead letter. The letter then leaves it out, and says so in its error.
+    const fn long_key(&self) -> Option<&[u8]> {
+        match self.erased {
+            Erased::Key(key) if key.len() > ATTRIBUTES_BYTES_MAX / 2 => Some(key),
+            _ => None,
+        }
+    }
+
     /// The offsets at which its events can be.
     fn span(&self) -> Span {
         match self.erased {
@@ -278,12 +286,9 @@ impl Target<'_> {
 
     /// The dead letter of a dead letter names several events, each by its topic and then its offset.
     fn is_in_letter(&self, letter: &StoredEvent<'_>) -> bool {
-        // A dead letter leaves out a key that doesn't fit beside its own attributes.
-        let long_key = match self.erased {
-            Erased::Key(key) if key.len() > ATTRIBUTES_BYTES_MAX / 2 => Some(key),
-            _ => None,
-        };
-        let key = letter.attributes.get(KEY_ATTRIBUTE).or(long_key);
+        let error = letter.attributes.get("tercet.error").unwrap_or_default();
+        let dropped_key = self.long_key().filter(|_| error.starts_with(b"[attributes that did not fit"));
+        let key = letter.attributes.get(KEY_ATTRIBUTE).or(dropped_key);
         let names_topic =
             |(name, value): &(&str, &[u8])| *name == "tercet.topic" && *value == self.topic.as_bytes();
         letter.attributes().enumerate().filter(|(_, attribute)| names_topic(attribute)).any(|(at, _)| {
@@ -292,18 +297,21 @@ impl Target<'_> {
         })
     }
 
-    /// The offsets of the other copies, if `consumer retry` has repeated the event. Only an erasure by offset leaves them.
+    /// The offsets of the other copies, if `consumer retry` has repeated the event. An erasure by offset leaves them. So does one
+    /// by a key that their letters have dropped.
     pub fn find_retried(
         &self,
         cluster: &Cluster,
         letters: &BTreeMap<String, Vec<u64>>,
     ) -> Result<Vec<u64>, Error> {
-        let Some(offset) = self.erased_offset() else { return Ok(Vec::new()) };
+        if self.erased_offset().is_none() && self.long_key().is_none() {
+            return Ok(Vec::new());
+        }
         // The event or its dead letter may be gone. So either one shows the copies.
         let erased = self.find_event(cluster, |event| (to_content(event), find_letter(event).is_some()))?;
         // Copies follow their original.
         let is_original = matches!(erased, Some((_, false)));
-        let span = if is_original { Span::new(Offset(offset), NEVER) } else { WHOLE_LOG };
+        let span = if is_original { Span::new(self.span().first, NEVER) } else { WHOLE_LOG };
         let mut copies = Vec::new();
         visit_stored(cluster, self.topic, span, |event| {
             let letter = find_letter(event);
@@ -311,7 +319,7 @@ impl Target<'_> {
             let is_equal = erased.as_ref().is_some_and(|(content, is_copy)| {
                 (*is_copy || letter.is_some()) && *content == to_content(event)
             });
-            if event.offset != offset && (is_linked || is_equal) {
+            if !self.is_event(event) && (is_linked || is_equal) {
                 copies.push(event.offset);
             }
         })?;
