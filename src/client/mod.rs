@@ -41,7 +41,7 @@ pub use self::admin::archive::ArchiveState;
 pub(crate) use self::admin::backup::LogSource;
 pub use self::admin::consumers::{ConsumerStatus, WorkerStatus};
 #[cfg(feature = "cli")]
-pub(crate) use self::admin::erasures::ErasureCheck;
+pub(crate) use self::admin::erasures::HiddenErasures;
 #[cfg(feature = "cli")]
 pub(crate) use self::admin::latency::{Latency, STAGES, SlowEvent};
 pub use self::admin::members::{Member, MemberStep, Members, Producer};
@@ -81,7 +81,7 @@ pub(crate) use self::table::check_table_name;
 pub use self::table::{Change, Lock, Row, Table, TableStatus, Timer, Timers, Watcher};
 pub use self::wait::{Client, Readable, arm, wait};
 #[cfg(feature = "cli")]
-pub(crate) use crate::protocol::archive::{ArchiveChange, ArchiveReport};
+pub(crate) use crate::protocol::archive::{ArchiveChange, ArchiveReport, PieceRequest};
 
 #[cfg(test)]
 mod tests;

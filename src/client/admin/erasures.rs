@@ -1,25 +1,15 @@
-//! Finds out whether single events are erased.
-//!
 //! A client that may read all topics gets the erasures with the rules. Any other one gets none, and must ask for each event.
 
-use std::collections::BTreeMap;
-
-use super::Admin;
-use super::Verdict;
 use super::archive::unless_old;
-use crate::archive::list_selectors;
+use super::{Admin, Verdict};
 use crate::base::ids::{LogIndex, Offset};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::entry::ArchiveRules;
 use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion};
 
-pub(crate) struct ErasureCheck {
-    /// For the selector of each erasure: the offset before which it applies.
-    known: BTreeMap<[u8; 16], Offset>,
-    /// Only if the erasures may be hidden.
-    leader: Option<Admin>,
-}
+/// A connection to the leader for such questions.
+pub(crate) struct HiddenErasures(Admin);
 
 impl Cluster {
     /// Whether these rules may lack their erasures, because of this client's permissions.
@@ -28,14 +18,9 @@ impl Cluster {
     }
 }
 
-impl ErasureCheck {
+impl HiddenErasures {
     pub(crate) fn open(cluster: &Cluster) -> Result<Self, Error> {
-        let mut admin = Admin::new(cluster)?;
-        let rules = unless_old(admin.archive_state())?.map(|state| state.rules).unwrap_or_default();
-        Ok(Self {
-            known: rules.erasures.iter().map(|erasure| (erasure.selector, erasure.before)).collect(),
-            leader: cluster.may_hide_erasures(&rules).then_some(admin),
-        })
+        Admin::new(cluster).map(Self)
     }
 
     /// `None`: the client may not read this topic, or the leader runs release 0.4 and doesn't say.
@@ -45,15 +30,9 @@ impl ErasureCheck {
         offset: Offset,
         key: Option<&[u8]>,
     ) -> Result<Option<bool>, Error> {
-        let Some(leader) = &mut self.leader else {
-            let applies = |selector| self.known.get(selector).is_some_and(|before| offset < *before);
-            return Ok(Some(
-                !self.known.is_empty() && list_selectors(topic, offset, key).iter().any(applies),
-            ));
-        };
         let question =
             ArchiveQuestion::Erased { topic, offset, has_key: key.is_some(), key: key.unwrap_or_default() };
-        let answer = leader.ask_archive(question, |answer| match answer {
+        let answer = self.0.ask_archive(question, |answer| match answer {
             ArchiveAnswer::Erased { is_erased } => Some(Verdict::Done(*is_erased)),
             _ => None,
         });

@@ -343,7 +343,7 @@ fn event_from_the_past_in_the_log_hides_no_archive() {
     archive_orders(&cluster, &["ada"]);
     cluster.nodes[0].kill();
     cluster.nodes[0].start_with_wrong_clock("-1d");
-    cluster.publish(b"wrong\n".to_vec());
+    cluster.publish(b"wrong\n");
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
     let read = tercet(&cluster, &format!("subscribe --topic orders.* --from {from} --until-end --strict"));

@@ -13,12 +13,11 @@ use std::sync::Arc;
 use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, Sieve, visit_runs};
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::cli::terminal::exit::{FAILED, Failure};
-use crate::client::{ArchiveState, LogSource};
+use crate::client::{ArchiveState, LogSource, PieceRequest};
 use crate::entry::{ArchiveRules, Entry, NEVER, Span};
 use crate::log::layout::group_dir;
 use crate::log::{self, Disk, RealDisk};
 use crate::node::{NodeFailure, log_options, open_archive, visit_archive};
-use crate::protocol::archive::PieceRequest;
 use crate::{Cluster, Error};
 
 /// Enough of an event to tell it from one of another history.

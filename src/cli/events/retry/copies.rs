@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use super::erasures::read_rules;
 use super::letters::Letters;
 use super::{attribute, read};
 use crate::base::ids::LogIndex;
 use crate::cli::terminal::exit::Failure;
 use crate::entry::{ArchiveRules, DEAD_LETTER_ATTRIBUTE};
-use crate::{Cluster, Error, StartAt};
+use crate::{Cluster, StartAt};
 
 /// An event of the producer.
 #[derive(Clone, Copy)]
@@ -68,10 +69,7 @@ pub(super) fn search(
         Ok(())
     })?;
     // The rules are read last, so they have each erasure that has hidden a copy from the search.
-    let rules = match cluster.archive_state() {
-        Err(Error::NeedsUpgrade { .. }) => ArchiveRules::default(),
-        state => state?.rules,
-    };
+    let rules = read_rules(cluster)?;
     copies.complete_from =
         first_kept.max(find_erased_before(&rules, letters, cluster.may_hide_erasures(&rules)));
     Ok(copies)

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use super::erasures::ErasureCheck;
 use super::{attribute, read};
 use crate::base::ids::Offset;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure};
-use crate::client::ErasureCheck;
 use crate::entry::{DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, validate_topic};
 use crate::{Cluster, ErrorKind, Event, Publisher, Read, ReadFrom, Reading, StartAt, StoredEvent};
 

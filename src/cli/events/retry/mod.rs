@@ -11,6 +11,7 @@
 //! If neither the record nor a copy decides, the letter is *doubtful*. The command then warns, and publishes it only on request.
 
 mod copies;
+mod erasures;
 mod letters;
 mod record;
 

@@ -1,0 +1,47 @@
+//! Finds out whether single events are erased.
+
+use std::collections::BTreeMap;
+
+use crate::archive::list_selectors;
+use crate::base::ids::Offset;
+use crate::client::HiddenErasures;
+use crate::entry::ArchiveRules;
+use crate::{Cluster, Error};
+
+/// A cluster that is too old for an archive has no rules.
+pub(super) fn read_rules(cluster: &Cluster) -> Result<ArchiveRules, Error> {
+    match cluster.archive_state() {
+        Err(Error::NeedsUpgrade { .. }) => Ok(ArchiveRules::default()),
+        state => Ok(state?.rules),
+    }
+}
+
+pub(super) struct ErasureCheck {
+    /// For the selector of each erasure: the offset before which it applies.
+    known: BTreeMap<[u8; 16], Offset>,
+    hidden: Option<HiddenErasures>,
+}
+
+impl ErasureCheck {
+    pub(super) fn open(cluster: &Cluster) -> Result<Self, Error> {
+        let rules = read_rules(cluster)?;
+        Ok(Self {
+            known: rules.erasures.iter().map(|erasure| (erasure.selector, erasure.before)).collect(),
+            hidden: cluster.may_hide_erasures(&rules).then(|| HiddenErasures::open(cluster)).transpose()?,
+        })
+    }
+
+    /// `None`: the cluster doesn't tell this client.
+    pub(super) fn is_erased(
+        &mut self,
+        topic: &str,
+        offset: Offset,
+        key: Option<&[u8]>,
+    ) -> Result<Option<bool>, Error> {
+        if let Some(hidden) = &mut self.hidden {
+            return hidden.is_erased(topic, offset, key);
+        }
+        let applies = |selector| self.known.get(selector).is_some_and(|before| offset < *before);
+        Ok(Some(!self.known.is_empty() && list_selectors(topic, offset, key).iter().any(applies)))
+    }
+}
