@@ -467,6 +467,25 @@ fn erasure_names_copies_that_have_lost_a_long_key() {
 }
 
 #[test]
+fn erasure_names_the_dead_letter_of_a_retried_copy() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    client(&cluster).anonymous_publisher().unwrap().publish(Event::new("pay", "secret")).unwrap();
+    super::consumers::reject(&client(&cluster), "pay", 1);
+    tercet(&cluster, "consumer retry scores").expect_code(0);
+    let mut other = client(&cluster).consumer("other", StartAt::Offset(3), "pay").unwrap();
+    other.begin(LIMIT).unwrap().unwrap();
+    other.fail(tercet::Reject::new("no money")).and_then(|()| other.flush()).unwrap();
+    for target in ["pay --offset 1", "scores.dead-letter --offset 2"] {
+        let erased = tercet(&cluster, &format!("topic erase {target} --yes --json")).expect_code(0).json();
+        assert_eq!(
+            erased["dead_letters"][0],
+            json!({ "topic": "other.dead-letter", "offsets": [4] }),
+            "{target}"
+        );
+    }
+}
+
+#[test]
 fn retry_warns_of_an_erased_event() {
     let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     publish_orders(&cluster, &["ada"]);

@@ -268,17 +268,25 @@ impl Target<'_> {
     /// The offsets of the dead letters with such an event, by their topics.
     pub fn find_dead_letters(&self, cluster: &Cluster) -> Result<BTreeMap<String, Vec<u64>>, Error> {
         let retried_from = self.find_event(cluster, find_letter)?.flatten();
-        let mut found = BTreeMap::new();
+        // Each candidate has its topic. If it counts only as the letter of a retried copy, it also has the letter of that retry.
+        let mut candidates = BTreeMap::new();
         let topics = cluster.topics("")?.into_iter().map(|topic| topic.name);
         for topic in topics.filter(|topic| topic.ends_with(".dead-letter")) {
-            let mut offsets = Vec::new();
             visit_stored(cluster, &topic, WHOLE_LOG, |letter| {
                 if retried_from == Some(letter.offset) || self.is_in_letter(letter) {
-                    offsets.push(letter.offset);
+                    candidates.insert(letter.offset, (topic.clone(), None));
+                } else if let Some(earlier) = find_letter(letter).filter(|_| topic != self.topic) {
+                    candidates.insert(letter.offset, (topic.clone(), Some(earlier)));
                 }
             })?;
-            if !offsets.is_empty() {
-                found.insert(topic, offsets);
+        }
+        // Retention may have deleted the copy between two letters. The target can be the earlier letter itself.
+        let mut linked = BTreeSet::from_iter(self.erased_offset());
+        let mut found: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+        for (offset, (topic, earlier)) in candidates {
+            if earlier.is_none_or(|earlier| linked.contains(&earlier)) {
+                linked.insert(offset);
+                found.entry(topic).or_default().push(offset);
             }
         }
         Ok(found)
