@@ -64,7 +64,7 @@ fn read_log(dir: &Path, rules: &ArchiveRules) -> (Span, Option<EventStamp>) {
     // After damage, the earlier entries still count.
     let _ = log::read_entries(&RealDisk, dir, &log_options(), &mut |entry, _| {
         let header = entry.header();
-        // The rules no longer say which of its events are erased.
+        // An erasure whose record is dropped can match its events.
         if header.index < forgotten {
             return;
         }
