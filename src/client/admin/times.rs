@@ -95,8 +95,8 @@ impl Cluster {
         }
     }
 
-    /// The log has an event from before this time, but a wrong clock can have written it. Returns the log's start if the archive
-    /// has events from that time on all the same. `offset` is the first such event in the log.
+    /// Searches the archive although the log has an event from before `time`, because a wrong clock can have written that event.
+    /// Returns the log's start if the archive has an event from `time` on. `offset` is the first such event in the log.
     fn find_start_despite_earlier(
         &self,
         reader: Reader<'_>,

@@ -111,7 +111,7 @@ pub struct Doomed {
     last_offsets: BTreeMap<usize, u64>,
     /// The offsets of the rows in which they have waited as timers.
     pub timer_rows: Vec<u64>,
-    /// The offset that names it is that of its timer, which has published it at this offset.
+    /// If the user has named the offset of a timer: the offset of the event that this timer has published.
     pub fired_at: Option<u64>,
     /// Why there can be more.
     pub unreadable: Option<Error>,
