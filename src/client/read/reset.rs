@@ -109,8 +109,8 @@ impl Cluster {
         if lowest > stored.first.0 || (1..names.len()).contains(&stopped.len()) {
             warnings.push(explain_continuation(stored.first.0));
         }
-        if stopped.is_empty() && is_archived {
-            warnings.push(explain_repetition(stored.first.0));
+        if stopped.is_empty() {
+            warnings.extend(explain_repetition(stored.first.0, is_archived, names));
         }
         let start = Start { passing: stored.passing, warnings, ..Start::complete(stored.first.0) };
         let moves = stopped.into_iter().map(|(name, position)| (name, find_next_stored(&stored, position)));
@@ -140,8 +140,9 @@ impl Cluster {
             let moves = stopped.into_iter().map(|(name, _)| (name, start.offset)).collect();
             return Ok(Reset { start, moves: Some(moves) });
         }
-        if start.offset < self.first_offset()? {
-            start.warnings.push(explain_repetition(start.offset));
+        let is_archived = start.offset < self.first_offset()?;
+        if is_archived || stopped.is_empty() {
+            start.warnings.extend(explain_repetition(start.offset, is_archived, names));
         }
         Ok(start.into())
     }
@@ -165,10 +166,14 @@ impl Cluster {
     }
 }
 
-fn explain_repetition(start: u64) -> String {
-    format!(
-        "the consumer starts again at offset {start} in the archive, so it repeats each stored event that it has handled"
-    )
+/// A reset can repeat more than its user expects: years of the archive, or all partitions after the same command has moved only the
+/// stopped ones.
+fn explain_repetition(start: u64, is_archived: bool, names: &[String]) -> Option<String> {
+    let may_be_repeated_command = names.len() > 1 && start > 1;
+    let place = if is_archived { " in the archive" } else { "" };
+    (is_archived || may_be_repeated_command).then(|| {
+        format!("the consumer starts again at offset {start}{place}, so it repeats each stored event that it has handled")
+    })
 }
 
 fn explain_continuation(first: u64) -> String {
