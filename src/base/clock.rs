@@ -3,9 +3,9 @@
 /// Nanoseconds in a millisecond.
 pub const NS_PER_MS: u64 = 1_000_000;
 /// Nanoseconds in a second.
+pub const NS_PER_S: u64 = 1_000_000_000;
 /// An event whose time is further ahead of a clock was written by a wrong one. It starts and ends no time window.
 pub const CLOCK_ERROR_NS_MAX: u64 = 60 * NS_PER_S;
-pub const NS_PER_S: u64 = 1_000_000_000;
 
 /// A source of time: the operating system's or the simulator's.
 pub trait Clock {

@@ -136,6 +136,10 @@ pub enum ArchiveQuestion<'a> {
     Aged {
         age_ns: u64,
     },
+    /// Whether a leader's clock went back over this time. Only the leader answers.
+    ClockStep {
+        unix_ns: u64,
+    },
 }
 
 wire_choice!(ArchiveQuestion<'a> {
@@ -148,6 +152,7 @@ wire_choice!(ArchiveQuestion<'a> {
     7 => Consumers { topic: name(TEXT_BYTES_MAX), after: name(TEXT_BYTES_MAX) },
     8 => Erased { topic: name(TEXT_BYTES_MAX), offset, has_key, key: bytes(ATTRIBUTES_BYTES_MAX) },
     9 => Aged { age_ns },
+    10 => ClockStep { unix_ns },
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -210,6 +215,12 @@ pub enum ArchiveAnswer {
     Aged {
         before: Offset,
     },
+    ClockStep {
+        /// The first event after the step. Zero: there is no such step.
+        offset: Offset,
+        from_unix_ns: u64,
+        to_unix_ns: u64,
+    },
 }
 
 wire_choice!(ArchiveAnswer {
@@ -221,6 +232,7 @@ wire_choice!(ArchiveAnswer {
     6 => Passing { passing },
     8 => Erased { is_erased },
     9 => Aged { before },
+    10 => ClockStep { offset, from_unix_ns, to_unix_ns },
 });
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,7 +4,8 @@ use super::ids::IdLimits;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId};
 use crate::base::layout::layout;
 use crate::entry::{
-    Configuration, EntryHeader, EntryKind, IDS_MAX_SINCE, IDS_SINCE, StatePart, TABLES_SINCE, TIMES_SINCE,
+    Configuration, EntryHeader, EntryKind, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, StatePart, TABLES_SINCE,
+    TIMES_SINCE,
 };
 
 layout! {
@@ -58,6 +59,8 @@ pub(super) struct LogState {
     pub(super) may_have_tables: bool,
     /// The cluster version has rows with a due time.
     pub(super) may_have_times: bool,
+    /// The cluster version records where the times of events go backward.
+    pub(super) has_clock_steps: bool,
     /// `None` before the entry that begins them.
     pub(super) tables: Option<TablesRow>,
 }
@@ -76,6 +79,7 @@ impl LogState {
         ids_max: None,
         may_have_tables: false,
         may_have_times: false,
+        has_clock_steps: false,
         tables: None,
     };
 
@@ -112,6 +116,7 @@ impl LogState {
         self.has_ids |= configuration.cluster_version >= IDS_SINCE;
         self.may_have_tables |= configuration.cluster_version >= TABLES_SINCE;
         self.may_have_times |= configuration.cluster_version >= TIMES_SINCE;
+        self.has_clock_steps |= configuration.cluster_version >= HISTORY_SINCE;
         self.producers_max = configuration.producers_max;
         if configuration.producers_names_max > 0 {
             self.names_max = configuration.producers_names_max;

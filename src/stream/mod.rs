@@ -13,10 +13,12 @@
 //! - A consumer is a producer with a position, which moves together with its events. The position of a service moves with its
 //!   saved state.
 //! - Beside the producers stand the ids of recent events, in the table and in the overlay.
+//! - [`ClockSteps`] has the places where the times of events go backward.
 //! - [`TopicFilter`] selects topics for a subscriber.
 //! - [`ClientPermissions`] says which topics and producers a client may use.
 //! - [`Cursor`] is the position of a subscriber in the committed events.
 
+mod clock_steps;
 mod cursor;
 mod groups;
 mod ids;
@@ -40,6 +42,7 @@ mod tests_model;
 #[cfg(test)]
 mod tests_state;
 
+pub use clock_steps::{ClockStep, ClockSteps};
 pub use cursor::{Cursor, Matches};
 pub use ids::{IdKey, Original, id_key};
 pub use permissions::{ClientPermissions, Clients};

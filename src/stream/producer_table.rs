@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
+use super::clock_steps::ClockSteps;
 use super::ids::IdTable;
 use super::log_state::LogState;
 use super::runs::{Run, Runs};
@@ -212,6 +213,7 @@ pub(super) struct ProducerTable {
     service: Option<ProducerId>,
     checksum: u64,
     pub(super) ids: IdTable,
+    pub(super) clock_steps: ClockSteps,
     pub(super) log_state: LogState,
 }
 
@@ -232,6 +234,7 @@ impl ProducerTable {
             service: None,
             checksum: 0,
             ids: IdTable::default(),
+            clock_steps: ClockSteps::default(),
             log_state,
         }
     }

@@ -4,6 +4,7 @@
 
 use thiserror::Error;
 
+use super::clock_steps::{ClockStep, ClockSteps};
 use super::ids::{IdLimits, IdRow};
 use super::log_state::{LogState, TablesRow};
 use super::overlay::Overlay;
@@ -32,6 +33,7 @@ pub const LAYOUTS: &[Layout] = &[
     ConsumerRow::LAYOUT,
     SavedState::LAYOUT,
     TablesRow::LAYOUT,
+    ClockStep::LAYOUT,
     IdRow::LAYOUT,
 ];
 
@@ -166,6 +168,9 @@ impl Producers {
             out.put_u8(tables.is_some().into());
             tables.iter().for_each(|tables| out.put(&tables.encode()));
         }
+        if self.table().log_state.has_clock_steps {
+            self.table().clock_steps.encode(out);
+        }
         if self.table().log_state.ids_max.is_some() {
             out.put_u8(self.table().ids.is_complete.into());
         }
@@ -209,6 +214,9 @@ impl Producers {
                 1 => Some(TablesRow::parse(&mut reader)?),
                 _ => return Err(StateError::OutOfRange("the flag of the tables")),
             };
+        }
+        if table.log_state.has_clock_steps {
+            table.clock_steps = ClockSteps::parse(&mut reader)?;
         }
         if table.log_state.has_ids {
             decode_ids(&mut reader, &mut table)?;

@@ -424,7 +424,8 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
                 | ArchiveQuestion::Passing { .. }
                 | ArchiveQuestion::Consumers { .. }
                 | ArchiveQuestion::Erased { .. }
-                | ArchiveQuestion::Aged { .. },
+                | ArchiveQuestion::Aged { .. }
+                | ArchiveQuestion::ClockStep { .. },
             ..
         } => FEATURE_STORED,
         ClientMessage::AddStandby { .. }

@@ -4,21 +4,23 @@ use std::sync::Once;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::units::utc_text;
-use crate::client::admin::archive::Reader;
+use crate::client::admin::archive::{Reader, unless_old};
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::cluster::check::{CHECK_INTERVAL, Check};
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
+use crate::client::read::log_warnings;
 use crate::client::subscriber::filter::Filter;
 use crate::client::system::unix_ns;
+use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion};
 use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
 
 /// With an older leader, an event can get a time that is this long ago.
 const LATE_EVENTS: Duration = Duration::from_secs(60);
 
-/// The longest wait for the archive if the log seems to have all events of a time.
-const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest wait for a check that only finds wrong clocks.
+const CLOCK_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where a time window ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,12 +40,15 @@ impl Cluster {
     /// cluster's [timeout](Self::with_timeout): then it returns the offset of the next event at once.
     ///
     /// If retention has deleted events of that time, this logs a warning, and returns the oldest event that is kept. For a start,
-    /// prefer [`offset_since`](Self::offset_since).
+    /// prefer [`offset_since`](Self::offset_since). It also logs a warning if a leader's clock went back over that time.
     ///
     /// # Errors
     /// A node is too old for this, or there is no leader in time.
     pub fn offset_at(&self, time: SystemTime) -> Result<u64, Error> {
-        self.wait_for_time(time).inspect(|offset| self.warn_if_deleted(time, *offset))
+        let offset = self.wait_for_time(time)?;
+        self.warn_if_deleted(time, offset);
+        self.warn_of_clock_step(time);
+        Ok(offset)
     }
 
     /// The same, but a reader that starts there misses no event.
@@ -61,6 +66,7 @@ impl Cluster {
     /// out.
     pub fn offset_since(&self, time: SystemTime) -> Result<u64, Error> {
         let offset = self.wait_for_time(time)?;
+        self.warn_of_clock_step(time);
         self.check_kept(time, offset).map(|()| offset)
     }
 
@@ -72,15 +78,35 @@ impl Cluster {
         self.offset_since_of(Reader::Filter(Filter::parse(filters)?.text()), time)
     }
 
-    pub(in super::super) fn offset_since_of(
+    /// The same, but the caller shows the warnings.
+    #[cfg(feature = "cli")]
+    pub(crate) fn find_offset_since_in(
+        &self,
+        filters: &[&str],
+        time: SystemTime,
+        warnings: &mut Vec<String>,
+    ) -> Result<u64, Error> {
+        self.find_offset_since(Reader::Filter(Filter::parse(filters)?.text()), time, warnings)
+    }
+
+    fn offset_since_of(&self, reader: Reader<'_>, time: SystemTime) -> Result<u64, Error> {
+        let mut warnings = Vec::new();
+        let found = self.find_offset_since(reader, time, &mut warnings);
+        log_warnings(&warnings);
+        found
+    }
+
+    pub(in super::super) fn find_offset_since(
         &self,
         reader: Reader<'_>,
         time: SystemTime,
+        warnings: &mut Vec<String>,
     ) -> Result<u64, Error> {
         let offset = self.wait_for_time(time)?;
+        warnings.extend(self.explain_clock_step(time));
         let first_offset = match self.check_kept(time, offset) {
             Err(Error::TimeTrimmed { first_offset, .. }) => first_offset,
-            Ok(()) => match self.find_start_despite_earlier(reader, time, offset)? {
+            Ok(()) => match self.find_start_despite_earlier(reader, time, offset, warnings)? {
                 Some(log_start) => log_start,
                 None => return Ok(offset),
             },
@@ -102,25 +128,53 @@ impl Cluster {
         reader: Reader<'_>,
         time: SystemTime,
         offset: u64,
+        warnings: &mut Vec<String>,
     ) -> Result<Option<u64>, Error> {
         let log_start = if offset > 1 { self.first_offset()? } else { 1 };
         if log_start == 1 {
             return Ok(None);
         }
-        let cluster = self.clone().with_timeout(ARCHIVE_TIMEOUT.min(self.timeout));
+        let cluster = self.clone().with_timeout(CLOCK_CHECK_TIMEOUT.min(self.timeout));
         match Admin::new(&cluster)?.find_in_archive(reader, unix_ns(time)) {
             // A gap in the archive must not stop a read of the log.
             Err(error) if error.is_temporary() => {
-                warn(format_args!(
-                    "warning: cannot search the archive for events from this time on: {error}"
-                ));
+                warnings.push(format!("cannot search the archive for events from this time on: {error}"));
                 Ok(None)
             }
             found => Ok(found?.filter(|(archived, _)| *archived < log_start).map(|_| log_start)),
         }
     }
 
-    /// The same for the filter of a consumer.
+    /// A warning if the events before and after this time are not in order.
+    pub(in super::super) fn explain_clock_step(&self, time: SystemTime) -> Option<String> {
+        if time == UNIX_EPOCH {
+            return None;
+        }
+        let cluster = self.clone().with_timeout(CLOCK_CHECK_TIMEOUT.min(self.timeout));
+        let question = ArchiveQuestion::ClockStep { unix_ns: unix_ns(time) };
+        let found = Admin::new(&cluster).and_then(|mut admin| {
+            admin.ask_archive(question, |answer| match *answer {
+                ArchiveAnswer::ClockStep { offset, from_unix_ns, to_unix_ns } => {
+                    let step = || describe_clock_step(offset.0, from_unix_ns, to_unix_ns);
+                    Some(Verdict::Done((offset.0 > 0).then(step)))
+                }
+                _ => None,
+            })
+        });
+        let time = utc_text(time);
+        match unless_old(found) {
+            Ok(step) => step.flatten().map(|step| {
+                format!("{step}, so a read that starts or ends at {time} can lack events or have others; read by offsets")
+            }),
+            Err(error) => Some(format!("cannot check that the events around {time} are in order: {error}")),
+        }
+    }
+
+    pub(in super::super) fn warn_of_clock_step(&self, time: SystemTime) {
+        log_warnings(self.explain_clock_step(time).as_slice());
+    }
+
+    /// The same as [`offset_since_in`](Self::offset_since_in) for the filter of a consumer.
     #[doc(hidden)]
     pub fn offset_since_for(&self, consumer: &str, time: SystemTime) -> Result<u64, Error> {
         let names = Admin::new(self)?.stored_names(consumer)?;
@@ -262,5 +316,14 @@ pub(in super::super) fn explain_deleted_time(time: SystemTime, first_offset: u64
     format!(
         "the log doesn't reach back to {}: retention has deleted the events before offset {first_offset}",
         utc_text(time)
+    )
+}
+
+fn describe_clock_step(offset: u64, from_unix_ns: u64, to_unix_ns: u64) -> String {
+    let format_time = |unix_ns| utc_text(UNIX_EPOCH + Duration::from_nanos(unix_ns));
+    format!(
+        "a leader's clock was wrong: at offset {offset}, the times of events go back from {} to {}",
+        format_time(from_unix_ns),
+        format_time(to_unix_ns)
     )
 }

@@ -174,7 +174,10 @@ impl Cluster {
             LogEnd::OfAnyNode => end.limit_to_committed(self.find_log_end(warnings)?),
         }
         until.offset.into_iter().for_each(|offset| end.limit_to_offset(offset));
-        until.time.into_iter().for_each(|time| end.limit_to_time(time));
+        if let Some(time) = until.time {
+            warnings.extend(self.explain_clock_step(time));
+            end.limit_to_time(time);
+        }
         Ok(end)
     }
 

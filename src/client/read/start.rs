@@ -104,9 +104,10 @@ impl Cluster {
         time: SystemTime,
         is_strict: bool,
     ) -> Result<Start, Error> {
-        let complete_from = match self.offset_since_of(reader, time) {
+        let mut warnings = Vec::new();
+        let complete_from = match self.find_offset_since(reader, time, &mut warnings) {
             Err(Error::TimeTrimmed { first_offset, .. }) if !is_strict => first_offset,
-            found => return found.map(Start::complete),
+            found => return Ok(Start { warnings, ..Start::complete(found?) }),
         };
         let mut start = Start { deleted_before: Some(complete_from), ..Start::complete(complete_from) };
         let mut has_deleted = true;
@@ -127,6 +128,7 @@ impl Cluster {
             let exception = if start.offset < complete_from { ", except those that are kept" } else { "" };
             start.warnings.insert(0, explain_deleted_time(time, complete_from) + exception);
         }
+        start.warnings.append(&mut warnings);
         Ok(start)
     }
 }

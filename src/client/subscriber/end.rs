@@ -37,7 +37,9 @@ impl Subscriber {
     }
 
     /// Ends before the first event that is written at this time or later. The leader's clock decides, so that needs a leader.
+    /// It logs a warning if a leader's clock went back over that time.
     pub fn end_before_time(&mut self, time: SystemTime) {
+        self.cluster.warn_of_clock_step(time);
         self.end.limit_to_time(time);
     }
 

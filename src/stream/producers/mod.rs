@@ -9,6 +9,7 @@ use thiserror::Error;
 pub use self::admit::Admit;
 pub use self::open::{OpenError, OpenPlan};
 pub use self::queries::{KnownProducer, StoredService, TABLES_NAME, join_filter};
+use super::clock_steps::ClockSteps;
 use super::groups::{Groups, last_positions};
 use super::ids::{IdRow, IdTable, rows_of};
 use super::log_state::LogState;
@@ -168,6 +169,9 @@ impl Producers {
         if events.may_have_ids() && self.table.log_state.has_ids {
             self.apply_ids(header.index, events, now_ns);
         }
+        if self.table.log_state.has_clock_steps {
+            self.table.clock_steps.note_events(header.base_offset, header.timestamp_unix_ns);
+        }
         Ok(())
     }
 
@@ -280,6 +284,11 @@ impl Producers {
 
     fn is_publisher(&self, id: ProducerId) -> bool {
         self.tail_view(id).is_some_and(|tail| !tail.is_consumer)
+    }
+
+    /// Where the times of the committed events go backward.
+    pub const fn clock_steps(&self) -> &ClockSteps {
+        &self.table.clock_steps
     }
 
     /// True if expired names are kept, as of the end of the log.

@@ -144,6 +144,7 @@ fn reset_without_an_archive_leaves_the_other_partitions() {
         reset(&cluster, &partition, "latest").expect_code(0);
         reset(&cluster, name, "earliest").expect_code(0).expect_line("continues with its next stored event");
         assert_eq!(client(&cluster).consumer_status(&partition).unwrap().position, Some(end), "{name}");
+        reset(&cluster, name, "earliest").expect_code(0).expect_line("repeats each stored event");
     }
 }
 
@@ -348,4 +349,32 @@ fn event_from_the_past_in_the_log_hides_no_archive() {
     cluster.nodes[0].start();
     let read = tercet(&cluster, &format!("subscribe --topic orders.* --from {from} --until-end --strict"));
     assert_eq!(read.expect_code(0).text(), "order of ada\n");
+}
+
+#[test]
+fn time_window_warns_if_a_clock_went_back() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    let before = format_now();
+    archive_orders(&cluster, &["ada"]);
+    archive_with_wrong_clock(&mut cluster, "+1h");
+    archive_orders(&cluster, &["bob"]);
+    let within = format_now();
+    // The step is in a checkpoint by now.
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+    for (window, is_warned) in [
+        (format!("--from {before} --until-end"), false),
+        (format!("--from {within} --until-end"), true),
+        (format!("--from earliest --until-time {before}"), false),
+        (format!("--from earliest --until-time {within}"), true),
+    ] {
+        let read = tercet(&cluster, &format!("subscribe --topic orders.* {window}")).expect_code(0);
+        assert_eq!(
+            read.stderr.contains("a leader's clock was wrong"),
+            is_warned,
+            "{window}: {}",
+            read.stderr
+        );
+    }
 }

@@ -9,14 +9,14 @@ use crate::agent::access::LimitedClient;
 use crate::agent::batcher::Batcher;
 use crate::agent::commands::{ArchiveAsker, ArchiveQuery, ArchiveTask, BatcherReply, ReplyTo};
 use crate::archive::list_selectors;
-use crate::base::clock::Clock;
+use crate::base::clock::{CLOCK_ERROR_NS_MAX, Clock};
 use crate::base::ids::Offset;
 use crate::entry::{ARCHIVE_SINCE, ArchiveRules, Erasure, NEVER, Passing, Span, Stored};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer};
 use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
 use crate::protocol::frame::FEATURE_STORED;
 use crate::protocol::peer::RetentionSettings;
-use crate::stream::TopicFilter;
+use crate::stream::{ClockStep, TopicFilter};
 
 type Refusal = (RequestErrorCode, String);
 
@@ -69,6 +69,7 @@ impl<C: Clock> Batcher<C> {
                 let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns).saturating_sub(age_ns);
                 Handled::Query(ArchiveQuery::Older { log_time_ns })
             }
+            ArchiveQuestion::ClockStep { unix_ns } => Handled::Answer(self.find_clock_step(unix_ns)),
             ArchiveQuestion::Consumers { topic, after } => {
                 return self.publishing.list_consumers(reply_to, after, Some(topic), client, &mut self.cx);
             }
@@ -116,6 +117,20 @@ impl<C: Clock> Batcher<C> {
             Handled::Answer(ArchiveAnswer::Start { offset: span.first, is_complete: span.first == Offset(1) })
         } else {
             Handled::Query(ArchiveQuery::Time { span, unix_ns })
+        }
+    }
+
+    fn find_clock_step(&self, unix_ns: u64) -> ArchiveAnswer {
+        let first_stored = self.archiving.rules.first_offset().min(self.retention.log_start().offset);
+        let future_ns = self.publishing.clock().unix_ns().saturating_add(CLOCK_ERROR_NS_MAX);
+        // A time in the future was the wrong one of the two. Once its events are deleted, the others are in order.
+        let is_over = |step: &ClockStep| step.from_unix_ns > future_ns && step.offset <= first_stored;
+        let steps = self.publishing.producers().clock_steps().find_covering(unix_ns);
+        match steps.filter(|step| !is_over(step)).last() {
+            Some(ClockStep { offset, from_unix_ns, to_unix_ns }) => {
+                ArchiveAnswer::ClockStep { offset, from_unix_ns, to_unix_ns }
+            }
+            None => ArchiveAnswer::ClockStep { offset: Offset::ZERO, from_unix_ns: 0, to_unix_ns: 0 },
         }
     }
 

@@ -66,13 +66,16 @@ impl Selection {
         let Some(prefix) = &self.prefix else {
             return Ok(cluster.open_read(&Read { filters, from, is_strict: self.is_strict, until })?);
         };
+        let mut warnings = Vec::new();
         // A watcher must get each change, so it passes nothing.
         let start = match from {
             ReadFrom::At(start) | ReadFrom::Passing(start, _) => start,
-            ReadFrom::Time(time) => StartAt::Offset(cluster.offset_since_in(filters, time)?),
+            ReadFrom::Time(time) => {
+                StartAt::Offset(cluster.find_offset_since_in(filters, time, &mut warnings)?)
+            }
         };
         let subscriber = cluster.subscribe_to_keys(start, filters[0], prefix)?;
-        Ok(Reading::new(subscriber, Vec::new()))
+        Ok(Reading::new(subscriber, warnings))
     }
 
     /// Like [`open`](Self::open), for a part of a read whose warnings are known.

@@ -1,0 +1,112 @@
+//! The places where the times of events go backward.
+//!
+//! A search by time assumes that the times in the log don't decrease. They do if a leader's clock was ahead and was corrected, or if
+//! it was behind. Nobody can tell afterwards which of the two times was right. So the cluster remembers each step back, and a reader
+//! whose start or end lies within one gets a warning.
+
+use super::state::StateError;
+use crate::base::bytes::{ByteReader, ByteWriter};
+use crate::base::ids::Offset;
+use crate::base::layout::layout;
+
+/// A further step is joined with another one. Readers then get more warnings than needed, but never fewer.
+const STEPS_MAX: usize = 32;
+
+layout! {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+    pub struct ClockStep {
+        /// The event whose time is earlier than that of the event before it.
+        pub offset: Offset, from 1;
+        /// The time of the event before it.
+        pub from_unix_ns: u64;
+        /// Its own time.
+        pub to_unix_ns: u64;
+    }
+}
+
+impl ClockStep {
+    /// Whether an event of this time or later stands before an event of an earlier time.
+    const fn covers(&self, unix_ns: u64) -> bool {
+        self.to_unix_ns < unix_ns && unix_ns <= self.from_unix_ns
+    }
+
+    fn join(&self, later: &Self) -> Self {
+        Self {
+            offset: later.offset,
+            from_unix_ns: self.from_unix_ns.max(later.from_unix_ns),
+            to_unix_ns: self.to_unix_ns.min(later.to_unix_ns),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct ClockSteps {
+    /// The time of the last event.
+    last_unix_ns: u64,
+    /// Ascending by offset.
+    steps: Vec<ClockStep>,
+}
+
+impl ClockSteps {
+    /// The next events were written at this time, beginning with `first`.
+    pub(super) fn note_events(&mut self, first: Offset, unix_ns: u64) {
+        if unix_ns < self.last_unix_ns {
+            self.steps.push(ClockStep {
+                offset: first,
+                from_unix_ns: self.last_unix_ns,
+                to_unix_ns: unix_ns,
+            });
+        }
+        self.last_unix_ns = unix_ns;
+        if self.steps.len() > STEPS_MAX {
+            let oldest = self.steps.remove(0);
+            self.steps[0] = oldest.join(&self.steps[0]);
+        }
+    }
+
+    /// The steps that put events on the wrong side of this time.
+    pub fn find_covering(&self, unix_ns: u64) -> impl Iterator<Item = ClockStep> {
+        self.steps.iter().copied().filter(move |step| step.covers(unix_ns))
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u64(self.last_unix_ns);
+        out.put_u8(self.steps.len() as u8);
+        self.steps.iter().for_each(|step| out.put(&step.encode()));
+    }
+
+    pub(super) fn parse(reader: &mut ByteReader<'_>) -> Result<Self, StateError> {
+        let last_unix_ns = reader.u64()?;
+        let count = usize::from(reader.u8()?);
+        if count > STEPS_MAX {
+            return Err(StateError::OutOfRange("the number of clock steps"));
+        }
+        let steps = (0..count).map(|_| ClockStep::parse(reader)).collect::<Result<_, _>>()?;
+        Ok(Self { last_unix_ns, steps })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ByteReader, ClockSteps, Offset, STEPS_MAX};
+    use crate::base::prng::Prng;
+
+    #[test]
+    fn step_covers_each_time_that_is_out_of_order() {
+        let mut random = Prng::new(3);
+        for count in [1, 5, 20, 400] {
+            let times = Vec::from_iter((0..count).map(|event| 3 * event + random.below(12)));
+            let mut steps = ClockSteps::default();
+            (1..).zip(&times).for_each(|(offset, time)| steps.note_events(Offset(offset), *time));
+            for time in 0..3 * count + 20 {
+                let is_in_order = times.is_sorted_by_key(|written| *written >= time);
+                let is_covered = steps.find_covering(time).next().is_some();
+                assert!(is_in_order || is_covered, "{time} in {times:?}");
+                assert!(!is_in_order || !is_covered || steps.steps.len() == STEPS_MAX, "{time} in {times:?}");
+            }
+            let mut bytes = Vec::new();
+            steps.encode(&mut bytes);
+            assert_eq!(ClockSteps::parse(&mut ByteReader::new(&bytes)), Ok(steps));
+        }
+    }
+}
