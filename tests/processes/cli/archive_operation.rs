@@ -166,8 +166,11 @@ fn standby_replaces_events_that_were_given_up() {
     fs::remove_dir(draft).unwrap();
     cluster.nodes[standby].start();
 
-    wait_for("the end of the copy", || (!has_note()).then_some(()));
-    let orders = tercet_at(&cluster.server(standby), "subscribe --topic orders --from 1 --count 4");
+    wait_for("the replaced file", || (!has_note()).then_some(()));
+    let orders = wait_for("the copy of the later events", || {
+        let read = tercet_at(&cluster.server(standby), "subscribe --topic orders --from 1 --count 4");
+        (!read.stderr.contains("its archive lacks this event")).then_some(read)
+    });
     assert_eq!(orders.expect_code(0).text(), "first\nsecond\nthird\nfourth\n");
     assert_eq!(find_text(&standby_archive, "given-up"), [] as [PathBuf; 0]);
 }
