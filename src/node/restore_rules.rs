@@ -91,6 +91,13 @@ impl<D: Disk + Clone> Input<'_, D> {
                     .to_owned(),
             );
         }
+        if source.rules().erasures.iter().any(|erasure| erasure.before > self.log_start) {
+            warnings.push(
+                "the restored log can have erased events, and readers get them until retention deletes them. Set log.retention_age \
+                 in the new cluster, and check with `tercet topic erase`"
+                    .to_owned(),
+            );
+        }
         find_damage(&mut source)?;
         let gaps = find_gaps(&source, self.log_start);
         if !gaps.is_empty() {
