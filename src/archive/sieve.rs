@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use crate::base::checksum::crc32;
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{
-    ArchiveRules, EventView, KEY_ATTRIBUTE, KeepRule, NEVER, Span, TopicRow, delayed_attributes, find_target,
+    ArchiveRules, EventView, KEY_ATTRIBUTE, KeepRule, NEVER, Span, TopicRow, find_key_of_timer, find_target,
 };
 
 /// The sieve remembers this many topics.
@@ -151,7 +151,8 @@ impl Sieve {
         offset >= kept_from && !(erased.includes(offset, clean_index) && self.is_erased(offset, event))
     }
 
-    /// The row of a timer has the whole delayed event, so it is erased with that event.
+    /// The row of a timer has the whole delayed event, so it is erased with that event. The delete of that row has only the timer's
+    /// name, which is often the event's key.
     pub fn is_erased(&self, offset: Offset, event: &EventView<'_>) -> bool {
         let erases = |topic: &str, erased: Erased<'_>| {
             self.selectors.get(&erased.to_selector(topic)).is_some_and(|before| offset < *before)
@@ -159,12 +160,8 @@ impl Sieve {
         let erases_key = |topic: &str, key: Option<&[u8]>| {
             erases(topic, Erased::All) || key.is_some_and(|key| erases(topic, Erased::Key(key)))
         };
-        let erases_delayed_event = |topic: &str| {
-            let attributes = delayed_attributes(event.attributes);
-            let key =
-                attributes.into_iter().find_map(|(name, value)| (name == KEY_ATTRIBUTE).then_some(value));
-            event.is_timer_row() && erases_key(topic, key)
-        };
+        let erases_delayed_event =
+            |topic: &str| event.is_timer_row() && erases_key(topic, find_key_of_timer(event.attributes));
         erases_key(event.topic, event.attributes.get(KEY_ATTRIBUTE))
             || erases(event.topic, Erased::Offset(offset))
             || find_target(event.topic).is_some_and(erases_delayed_event)

@@ -408,6 +408,20 @@ fn timer_is_erased_with_its_event() {
 }
 
 #[test]
+fn delete_of_a_timer_is_erased_by_its_name() {
+    let delete = |name: &str| {
+        let attributes =
+            vec![("key", name.to_owned()), ("tercet.row", "delete tercet.later.orders".to_owned())];
+        Sample { attributes, ..timer(name, name) }
+    };
+    let mut node = Node::new(LIMITS);
+    node.add(&[timer("ada", "ada"), timer("bob", "bob"), delete("ada"), delete("bob")]);
+    node.erase(Erased::Key(b"ada"));
+    node.assert_clean();
+    assert_eq!(node.stored(), [2, 4]);
+}
+
+#[test]
 fn timer_is_erased_from_released_files() {
     let mut node = Node::with_rules(LIMITS, ArchiveRules { index: LogIndex(2), ..keep_all(None) });
     node.add(&[timer("a", "ada"), timer("b", "bob")]);

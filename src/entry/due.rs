@@ -68,6 +68,14 @@ impl EventView<'_> {
     }
 }
 
+/// The key by which an event in a table of timers is erased: that of the delayed event, or for a delete the name of the timer.
+pub fn find_key_of_timer(of_row: AttributesView<'_>) -> Option<&[u8]> {
+    if of_row.get(ROW_ATTRIBUTE).is_some_and(|mark| mark.starts_with(b"delete ")) {
+        return of_row.get(KEY_ATTRIBUTE);
+    }
+    delayed_attributes(of_row).into_iter().find_map(|(name, value)| (name == KEY_ATTRIBUTE).then_some(value))
+}
+
 /// The attributes of the delayed event that waits in a row with these.
 pub fn delayed_attributes(of_row: AttributesView<'_>) -> Vec<(&str, &[u8])> {
     let mut own = [Some(KEY_ATTRIBUTE), Some(ROW_ATTRIBUTE), Some(AFTER_ATTRIBUTE)];

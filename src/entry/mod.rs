@@ -53,7 +53,7 @@ pub use configuration::{
 };
 pub use due::{
     EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, delayed_attributes, encode_delayed,
-    find_target, is_time_attribute, matches_prefix, strip_later,
+    find_key_of_timer, find_target, is_time_attribute, matches_prefix, strip_later,
 };
 pub use error::EntryError;
 pub use event::{

@@ -56,7 +56,8 @@ fn erasure_takes_the_timer_and_leaves_other_files() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep * --forever");
     cluster.wait_deleted(publish_order(&cluster, "kept-key", None));
-    let timer = publish_order(&cluster, "late-key", Some(Due::after(Duration::from_millis(1))));
+    let timer =
+        publish_order(&cluster, "late-key", Some(Due::after(Duration::from_millis(1)).named("late-key")));
     // The delete of the timer and the delayed event follow.
     cluster.wait_deleted(timer + 2);
     let backup = cluster.path("backup");

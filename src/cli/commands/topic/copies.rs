@@ -13,7 +13,7 @@ use crate::cli::health::counter;
 use crate::client::ArchiveState;
 use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, EXPIRED_ATTRIBUTE, HISTORY_SINCE, KEY_ATTRIBUTE, LATER_PREFIX, NEVER, Span,
-    TIMERS_PRODUCER, consumer_of, delayed_attributes, partition_of, split_partition, validate_topic,
+    TIMERS_PRODUCER, consumer_of, find_key_of_timer, partition_of, split_partition, validate_topic,
 };
 use crate::metrics::names;
 use crate::{Cluster, Error, LogEnd, NodeStatus, Read, ReadFrom, StartAt, StoredEvent, Until};
@@ -225,8 +225,9 @@ impl Target<'_> {
         match self.erased_offset() {
             Some(offset) => find_timer_of_offset(cluster, &table, offset, doomed)?,
             None => visit_stored(cluster, &table, WHOLE_LOG, |row| {
-                let key = find_attribute(delayed_attributes(row.attributes).into_iter(), KEY_ATTRIBUTE);
-                if row.producer != TIMERS_PRODUCER && self.matches(key, None) {
+                // Without a key, the delete of a timer that has fired contains nothing of the event.
+                let is_empty = row.producer == TIMERS_PRODUCER && matches!(self.erased, Erased::All);
+                if !is_empty && self.matches(find_key_of_timer(row.attributes), None) {
                     doomed.timer_rows.push(row.offset);
                 }
             })?,

@@ -358,7 +358,7 @@ fn report(
         ),
         Some(Erasure { before, .. }) if is_incomplete || affected.rows.may_exist() => format!(
             "the events before offset {before} are being erased, but snapshots can have one as a row or a timer. When no such \
-             row or timer is left, repeat this command with --yes"
+             row or timer is left, and any event has followed the last snapshot, repeat this command with --yes"
         ),
         Some(Erasure { before, .. }) if holders.is_empty() => format!(
             "the matching events before offset {before} are erased from all logs and archives. A backup or a removed node can still have a copy"
