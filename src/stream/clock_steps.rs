@@ -4,10 +4,9 @@
 //! it was behind. Nobody can tell afterwards which of the two times was right. So the cluster remembers each step back, and a reader
 //! whose start or end lies within one gets a warning.
 
-use super::state::StateError;
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::Offset;
-use crate::base::layout::layout;
+use crate::base::layout::{LayoutError, layout};
 
 /// A further step is joined with another one. Readers then get more warnings than needed, but never fewer.
 const STEPS_MAX: usize = 32;
@@ -75,11 +74,11 @@ impl ClockSteps {
         self.steps.iter().for_each(|step| out.put(&step.encode()));
     }
 
-    pub(super) fn parse(reader: &mut ByteReader<'_>) -> Result<Self, StateError> {
+    pub(super) fn parse(reader: &mut ByteReader<'_>) -> Result<Self, LayoutError> {
         let last_unix_ns = reader.u64()?;
         let count = usize::from(reader.u8()?);
         if count > STEPS_MAX {
-            return Err(StateError::OutOfRange("the number of clock steps"));
+            return Err(LayoutError::OutOfRange("the number of clock steps"));
         }
         let steps = (0..count).map(|_| ClockStep::parse(reader)).collect::<Result<_, _>>()?;
         Ok(Self { last_unix_ns, steps })

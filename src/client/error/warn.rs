@@ -20,6 +20,10 @@ pub(in super::super) fn warn(text: impl Display) {
     }
 }
 
+pub(in super::super) fn log_warnings(warnings: &[String]) {
+    warnings.iter().for_each(|warning| warn(format_args!("warning: {warning}")));
+}
+
 /// The warning about a filter in the syntax of another system, once. It is valid, but probably matches nothing.
 pub(crate) fn take_filter_warning(filter: &str) -> Option<String> {
     take_once(find_foreign_wildcard(filter)?)

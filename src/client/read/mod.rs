@@ -15,7 +15,7 @@ use super::admin::archive::Reader;
 use super::cluster::Cluster;
 use super::end::End;
 use super::error::Error;
-use super::error::warn::warn;
+use super::error::warn::log_warnings;
 use super::subscriber::filter::Filter;
 use super::subscriber::{StartAt, Subscriber};
 use crate::entry::Passing;
@@ -107,10 +107,6 @@ pub(crate) fn explain_start_beyond_end(start: u64, last: u64) -> String {
         "the next event to print is {start}, but the last one known to be committed is {last}; `tercet status` shows what each \
          node knows"
     )
-}
-
-pub(super) fn log_warnings(warnings: &[String]) {
-    warnings.iter().for_each(|warning| warn(format_args!("warning: {warning}")));
 }
 
 impl Cluster {

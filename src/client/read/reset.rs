@@ -3,8 +3,8 @@
 //! The error of a consumer that retention has stopped advises a reset to the earliest event. If the archive has years of its topics,
 //! that must not repeat them. So such a consumer stays where it is, and from then on passes what is missing.
 
+use super::ReadFrom;
 use super::start::{Start, explain_losses, explain_unfiltered};
-use super::{ReadFrom, log_warnings};
 use crate::base::ids::Offset;
 use crate::base::limits::STORED_FILTER_BYTES_MAX;
 use crate::client::admin::Admin;
@@ -12,6 +12,7 @@ use crate::client::admin::archive::Reader;
 use crate::client::cluster::Cluster;
 use crate::client::consumer::check_name;
 use crate::client::error::Error;
+use crate::client::error::warn::log_warnings;
 use crate::client::subscriber::StartAt;
 use crate::entry::{Passing, Span, Stored, consumer_of};
 use crate::protocol::archive::StoredAnswer;
