@@ -21,6 +21,12 @@ impl AckGaps {
         self.last_ack = now;
     }
 
+    /// The same for an event that was sent at `since`. The time before that is no gap, because nothing was waiting.
+    pub fn record_ack_of(&mut self, since: Duration, now: Duration) {
+        self.last_ack = self.last_ack.max(since);
+        self.record_ack(now);
+    }
+
     /// The longest gap that ended at or after `from` and began before `to`. Without one: [`GAP_MIN`].
     pub fn longest(&self, from: Duration, to: Duration) -> Duration {
         let gaps = self.gaps.iter().filter(|(end, length)| *end >= from && *end - *length < to);
@@ -40,5 +46,7 @@ mod tests {
         assert_eq!(gaps.longest(ms(350), Duration::MAX), ms(259), "the gap that ends at this time counts");
         assert_eq!(gaps.longest(ms(355), ms(400)), ms(50), "later gaps have other causes");
         assert_eq!(gaps.longest(ms(471), Duration::MAX), GAP_MIN);
+        gaps.record_ack_of(ms(900), ms(905));
+        assert_eq!(gaps.longest(ms(471), Duration::MAX), ms(5), "the connection was idle before");
     }
 }

@@ -56,6 +56,34 @@ fn bench_kills_its_own_leader_and_writes_a_report() {
 }
 
 #[test]
+fn bench_uses_each_feature_for_its_share() {
+    let cluster = crate::cluster::TestCluster::start(1);
+    let tercet = |line: &str| {
+        let servers = cluster.servers();
+        run(&Vec::from_iter(line.split(' ').chain(["--servers", &servers])))
+    };
+    let load = "bench --json --size 16 --rate 2000 --duration 1s --warmup 0s --random-bodies --consumer --end-to-end";
+    let load = format!("{load} --ids 50 --rows 20 --kept 30 --timers 10");
+    tercet(&format!("{load}0")).expect_code(2).expect_line("over 100 percent");
+    tercet(&load).expect_code(2).expect_line("tercet topic keep bench.kept");
+    tercet("topic keep bench.kept --for 1h").expect_code(0);
+    let result = tercet(&load).json();
+    assert_eq!((&result["errors"], &result["features"]["kept_pct"]), (&json!(0), &json!(30.0)));
+
+    let read = tercet("subscribe --until-end --json").text();
+    let events: Vec<Value> = read.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let is_sent = |event: &&Value| event["producer"] != "tercet*timers";
+    let sent: Vec<String> = events.iter().filter(is_sent).map(Value::to_string).collect();
+    for (text, percent) in [("tercet.id", 50), ("bench.rows", 20), ("bench.kept", 30), ("bench.timers", 10)] {
+        let found = 100 * sent.iter().filter(|event| event.contains(text)).count() / sent.len();
+        assert!(found.abs_diff(percent) <= 7, "{found} % have {text}");
+    }
+    let bodies = tercet("subscribe --until-end --topic bench").stdout;
+    assert_ne!(bodies[..16], bodies[17..33]);
+    assert_eq!(tercet("consumer list --json").json()["consumers"], json!([]));
+}
+
+#[test]
 fn ladder_has_a_step_for_each_tenth_of_the_maximum() {
     let dir = tempfile::tempdir().unwrap();
     let result = bench(&["--rate", "ladder", "--duration", "200ms", "--warmup", "100ms"], dir.path());
@@ -106,6 +134,7 @@ fn spinning_bench_records_its_options() {
     let options = json!({
         "spin": true,
         "window": null,
+        "features": null,
         "nodes": 1,
         "durability": "memory",
         "node_cores": [core],

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::mix::Mix;
 use crate::cli::args::connect::TlsOptions;
 use crate::cli::args::{parse_duration, parse_rate, parse_size};
 use crate::cli::local::cores::{CoreList, parse_cores};
@@ -90,6 +91,8 @@ pub struct BenchOptions {
     /// Print one JSON object
     #[arg(long)]
     pub json: bool,
+    #[command(flatten)]
+    pub mix: Mix,
 }
 
 #[derive(Subcommand)]

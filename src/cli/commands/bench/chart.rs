@@ -40,6 +40,8 @@ impl Axis {
     }
 
     pub fn linear(title: &'static str, to: f64) -> Self {
+        // A run without any acknowledgement has the rate zero.
+        let to = if to > 0.0 { to } else { 1.0 };
         let mut step = 10_f64.powf((to / TICKS_MAX as f64).log10().floor());
         for factor in [2.0, 2.5, 2.0] {
             if to / step > TICKS_MAX as f64 {
@@ -210,6 +212,7 @@ mod tests {
             ["0", "5,000", "10,000", "15,000", "20,000", "25,000", "30,000", "35,000", "40,000"]
         );
         assert_eq!(texts(&Axis::linear("", 1.0)), ["0.0", "0.2", "0.4", "0.6", "0.8", "1.0"]);
+        assert_eq!(texts(&Axis::linear("", 0.0)), texts(&Axis::linear("", 1.0)));
     }
 
     #[test]

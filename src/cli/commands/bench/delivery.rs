@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::generator::{Plan, TOPIC};
+use super::args::BenchOptions;
+use super::generator::Plan;
 use super::target::{Node, Target};
 use super::timeline::Timeline;
 use crate::cli::terminal::exit::Failure;
@@ -31,7 +32,7 @@ impl Reader {
         target: &Target,
         nodes: &[Node],
         leader: Option<u16>,
-        duration: Duration,
+        options: &BenchOptions,
         interrupt: &Interrupt,
     ) -> Result<Self, Failure> {
         let node = nodes.iter().find(|node| Some(node.id) != leader).or(nodes.first());
@@ -39,9 +40,10 @@ impl Reader {
             Some(node) => target.cluster_at(node)?,
             None => target.cluster.clone(),
         };
-        let subscriber = cluster.subscribe(StartAt::Latest, TOPIC)?;
+        let subscriber = cluster.subscribe_to(StartAt::Latest, &options.mix.list_prompt_topics())?;
         interrupt.add_waker(subscriber.waker());
-        let delivery = Delivery { node_id: node.map_or(0, |node| node.id), latency: Timeline::new(duration) };
+        let delivery =
+            Delivery { node_id: node.map_or(0, |node| node.id), latency: Timeline::new(options.duration) };
         Ok(Self { subscriber, delivery })
     }
 

@@ -7,12 +7,13 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use super::mix::EventSource;
 use super::timeline::Timeline;
 use crate::cli::local::ack_gaps::AckGaps;
 use crate::cli::local::pace::{Pace, SendTimes};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::metrics::LatencyRecorder;
-use crate::{Error, Event, Publisher};
+use crate::{Error, Publisher};
 
 /// Events to send before the next poll for acknowledgements.
 const BURST: usize = 256;
@@ -81,7 +82,7 @@ pub struct Measured {
 
 pub struct Generator<'a> {
     publisher: Publisher,
-    body: Vec<u8>,
+    events: EventSource,
     plan: Plan,
     interrupt: &'a Interrupt,
     sent_count: u64,
@@ -94,11 +95,9 @@ pub struct Generator<'a> {
     measured: Measured,
 }
 
-pub const TOPIC: &str = "bench";
-
 impl<'a> Generator<'a> {
     /// Creates a generator. `publisher` must be a new producer.
-    pub fn new(publisher: Publisher, body: Vec<u8>, plan: Plan, interrupt: &'a Interrupt) -> Self {
+    pub fn new(publisher: Publisher, events: EventSource, plan: Plan, interrupt: &'a Interrupt) -> Self {
         let measured = Measured {
             latency: Timeline::new(plan.duration),
             lateness: LatencyRecorder::new(),
@@ -113,7 +112,7 @@ impl<'a> Generator<'a> {
         let (bursts, send_times) = (VecDeque::new(), SendTimes::new(plan.send_interval));
         Self {
             publisher,
-            body,
+            events,
             plan,
             interrupt,
             sent_count: 0,
@@ -197,11 +196,10 @@ impl<'a> Generator<'a> {
                 break;
             }
             let intended = self.plan.pace.map_or(elapsed, |pace| self.plan.due(pace, self.sent_count));
-            let timestamp_unix_ns = Some(self.plan.start_unix_ns + intended.as_nanos() as u64);
-            let event = Event { timestamp_unix_ns, ..Event::new(TOPIC, &self.body) };
+            let timestamp_unix_ns = self.plan.start_unix_ns + intended.as_nanos() as u64;
             // `try_send` can write to the socket. That time is latency, not lateness.
             let now = self.plan.start.elapsed();
-            if self.publisher.try_send(event)?.is_none() {
+            if self.events.try_send(&mut self.publisher, timestamp_unix_ns)?.is_none() {
                 (is_full, self.is_window_full) = (true, true);
                 break;
             }
@@ -244,7 +242,6 @@ impl<'a> Generator<'a> {
         for ack in acks {
             self.measured.acknowledged += u64::from(is_measured);
             self.measured.last_offset = ack.offset.unwrap_or(0);
-            self.measured.gaps.record_ack(now);
             self.send_times.note_ack(now);
             // A new producer's first sequence is 1.
             let n = ack.sequence - 1;
@@ -252,6 +249,7 @@ impl<'a> Generator<'a> {
                 Some(pace) => self.plan.due(pace, n),
                 None => burst_time(&mut self.bursts, n),
             };
+            self.measured.gaps.record_ack_of(intended, now);
             self.plan.record(&mut self.measured.latency, intended, now);
         }
         Ok(())

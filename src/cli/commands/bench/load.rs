@@ -6,11 +6,13 @@ use std::thread::Thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use super::args::BenchOptions;
+use super::consumer::LoadConsumer;
 use super::delivery::{Delivery, Reader};
 use super::generator::{Generator, Measured, Plan};
+use super::mix::EventSource;
 use super::run::{Costs, LeaderKill, NodeCost, Run};
 use super::target::{NO_PROGRESS_TIMEOUT, Node, Target};
-use crate::base::prng::Prng;
+use crate::base::checksum::fold64;
 use crate::cli::health::ANSWER_TIMEOUT;
 use crate::cli::health::stages::Stages;
 use crate::cli::local::pace::Pace;
@@ -35,16 +37,15 @@ pub fn measure(
 ) -> Result<Run, Failure> {
     let (nodes, status) = target.nodes()?;
     let leader = status.and_then(|status| status.leader_id);
-    let reader = options
-        .end_to_end
-        .then(|| Reader::open(target, &nodes, leader, options.duration, interrupt))
-        .transpose()?;
+    let reader =
+        options.end_to_end.then(|| Reader::open(target, &nodes, leader, options, interrupt)).transpose()?;
     let publishers = open_all(&target.cluster, options, interrupt)?;
+    let now_ns = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+    let consumer = options.mix.consumer.then(|| LoadConsumer::open(&target.cluster, now_ns())).transpose()?;
+    let has_load_ended = AtomicBool::new(false);
     let plan = Plan {
         start: Instant::now() + START_DELAY,
-        start_unix_ns: (SystemTime::now() + START_DELAY)
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |since| since.as_nanos() as u64),
+        start_unix_ns: (now_ns() + START_DELAY.as_nanos()) as u64,
         shift: Duration::ZERO,
         warmup: options.warmup,
         duration: options.duration,
@@ -52,10 +53,11 @@ pub fn measure(
         pace: rate.map(|rate| Pace::new(rate / f64::from(options.connections))),
         send_interval: options.send_interval.or(options.spin.then_some(Duration::ZERO)),
     };
-    let generators = generators(publishers, options.size, plan, interrupt).collect();
+    let generators = generators(publishers, options, plan, interrupt).collect();
     let sleeper =
         Sleeper { interrupt, thread: std::thread::current(), is_load_spinning: options.spin.into() };
-    let (loaded, watched) = std::thread::scope(|scope| {
+    let (loaded, watched, consumed) = std::thread::scope(|scope| {
+        let consumer = consumer.map(|consumer| scope.spawn(|| consumer.run(&has_load_ended)));
         let load = scope.spawn(|| {
             let run = if options.spin { run_spinning } else { run_sleeping };
             let loaded = run(generators, reader, plan, interrupt);
@@ -64,8 +66,11 @@ pub fn measure(
         });
         // The main thread must restart a node, because a node is killed when the thread that started it ends.
         let watched = watch(target, &nodes, &plan, options, &sleeper);
-        (load.join(), watched)
+        let loaded = load.join();
+        has_load_ended.store(true, Ordering::Relaxed);
+        (loaded, watched, consumer.map(|consumer| consumer.join()))
     });
+    consumed.transpose().map_err(panicked)?.transpose()?;
     if interrupt.is_set() {
         return Err(Failure::new(INTERRUPTED, "interrupted before the end of the measurement"));
     }
@@ -162,20 +167,18 @@ fn open_all(
     Ok(publishers)
 }
 
-fn generators(
+fn generators<'a>(
     publishers: Vec<Publisher>,
-    size: u64,
+    options: &BenchOptions,
     plan: Plan,
-    interrupt: &Interrupt,
-) -> impl Iterator<Item = Generator<'_>> {
-    let mut body = vec![0; size as usize];
-    // Random bytes do not compress. The fixed seed makes all runs equal.
-    Prng::new(1).fill(&mut body);
+    interrupt: &'a Interrupt,
+) -> impl Iterator<Item = Generator<'a>> {
     let connections = publishers.len() as u32;
     let interval = plan.pace.map_or(Duration::ZERO, |pace| Duration::from_nanos(pace.due_ns(1)));
     (0u32..).zip(publishers).map(move |(place, publisher)| {
         let shift = (interval * place / connections).min(Duration::from_secs(1));
-        Generator::new(publisher, body.clone(), Plan { shift, ..plan }, interrupt)
+        let events = EventSource::new(options.mix, options.size, fold64(plan.start_unix_ns, place.into()));
+        Generator::new(publisher, events, Plan { shift, ..plan }, interrupt)
     })
 }
 

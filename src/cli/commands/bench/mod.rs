@@ -3,11 +3,13 @@
 pub mod args;
 mod chart;
 mod compare;
+mod consumer;
 mod delivery;
 mod generator;
 mod html;
 mod load;
 mod logs;
+mod mix;
 mod report;
 mod run;
 mod setup;
@@ -44,6 +46,9 @@ pub fn run(options: &BenchOptions) -> Outcome {
     let setup = Setup::choose(options)?;
     let interrupt = Interrupt::install(GRACE)?;
     let mut target = Target::open(options, setup.cluster.as_ref())?;
+    if options.mix.kept > 0.0 {
+        target.ensure_kept()?;
+    }
     let mut report = Report::begin(&target, environment, setup)?;
     measure(&mut target, options, &mut report, &interrupt)?;
     if let Some(dir) = &options.output {
@@ -68,6 +73,7 @@ fn check_options(options: &BenchOptions) -> Result<(), Failure> {
             options.size
         )));
     }
+    options.mix.check()?;
     if options.duration.is_zero() {
         return Err(Failure::usage("--duration must be above 0"));
     }

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::args::BenchOptions;
+use super::mix::Mix;
 use crate::base::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
 use crate::cli::local::cluster::{NodeCores, read_thread_settings};
 use crate::cli::local::cores::{Division, join_cores};
@@ -15,6 +16,7 @@ pub const NODES_DEFAULT: u16 = 3;
 pub struct Setup {
     pub spin: bool,
     window: Option<u16>,
+    mix: Mix,
     /// `None` with `--servers`.
     pub cluster: Option<OwnCluster>,
 }
@@ -31,7 +33,7 @@ impl Setup {
     /// Also moves this thread off the cores of the nodes, so call it before other threads start.
     pub fn choose(options: &BenchOptions) -> Result<Self, Failure> {
         let cluster = options.servers.is_none().then(|| OwnCluster::choose(options)).transpose()?;
-        Ok(Self { spin: options.spin, window: options.window, cluster })
+        Ok(Self { spin: options.spin, window: options.window, mix: options.mix, cluster })
     }
 
     /// Adds the options to a result.
@@ -50,6 +52,7 @@ impl Setup {
         });
         result.insert("spin".to_owned(), self.spin.into());
         result.insert("window".to_owned(), self.window.into());
+        result.insert("features".to_owned(), self.mix.to_json());
         result.insert("node_cores".to_owned(), Some(cores).filter(|cores| !cores.is_empty()).into());
         result.insert("node_threads".to_owned(), threads.into());
     }
@@ -103,6 +106,7 @@ pub fn read_options(result: &Value) -> Value {
     json!({
         "spin": result["spin"].as_bool().unwrap_or(false),
         "window": result["window"],
+        "features": result["features"],
         "nodes": result["environment"]["nodes"],
         "durability": result["durability"],
         "node_cores": result["node_cores"],
@@ -122,6 +126,7 @@ pub fn describe_options(result: &Value) -> String {
         options["nodes"].as_u64().map(|nodes| format!("--nodes {nodes}")),
         name(&options["durability"]).map(|durability| format!("--durability {durability}")),
         cores.map(|cores| format!("--node-cores {}", join_cores(&cores))),
+        Some(Mix::describe(&options["features"]).join(" ")).filter(|flags| !flags.is_empty()),
         threads.map(|(mode, idle)| format!("(threads: {mode}, {idle})")),
     ];
     words.into_iter().flatten().collect::<Vec<_>>().join(" ")

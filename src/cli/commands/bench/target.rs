@@ -8,12 +8,15 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use super::args::BenchOptions;
+use super::mix::KEPT_TOPIC;
 use super::setup::OwnCluster;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::local::cluster::NodeProcesses;
 use crate::cli::local::processes::{self, Usage};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output;
+use crate::client::ArchiveChange;
+use crate::entry::FOREVER_NS;
 use crate::{Cluster, NodeStatus};
 
 /// The longest time without an acknowledgement, and the longest wait for the last ones.
@@ -54,6 +57,20 @@ impl Target {
         let tls = if own.is_some() { TlsOptions::default() } else { options.tls.clone() };
         let cluster = connect::cluster(&servers, &tls, CLIENT_NAME, NO_PROGRESS_TIMEOUT)?;
         Ok(Self { cluster, tls, own, dir })
+    }
+
+    /// Adds the rule for the kept events to the started nodes. In another cluster, only its operator decides what is kept.
+    pub fn ensure_kept(&self) -> Result<(), Failure> {
+        if self.own.is_some() {
+            let rule = ArchiveChange::Keep { pattern: KEPT_TOPIC, age_ns: FOREVER_NS, may_delete: false };
+            return Ok(self.cluster.change_archive(rule)?);
+        }
+        if self.cluster.archive_state()?.find_age_ns(KEPT_TOPIC).is_none() {
+            return Err(Failure::usage(format!(
+                "--kept needs a rule for its topic; add one with `tercet topic keep {KEPT_TOPIC} --for 1h`"
+            )));
+        }
+        Ok(())
     }
 
     /// A cluster whose clients use only this node.

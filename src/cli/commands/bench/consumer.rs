@@ -1,0 +1,45 @@
+//! The consumer of `--consumer`. It reads the events of the load, and stores its position as a program would.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use super::mix::ALL_TOPICS;
+use crate::cli::terminal::exit::{FAILED, Failure};
+use crate::{Cluster, Consumer, Error, StartAt};
+
+/// The longest wait for an event. Then it checks whether the load has ended.
+const WAIT: Duration = Duration::from_millis(20);
+
+pub struct LoadConsumer {
+    cluster: Cluster,
+    name: String,
+    consumer: Consumer,
+}
+
+impl LoadConsumer {
+    pub fn open(cluster: &Cluster, unique: u128) -> Result<Self, Failure> {
+        let name = format!("bench-{unique:x}");
+        let consumer = cluster.consumer_of(&name, StartAt::Latest, &ALL_TOPICS)?;
+        Ok(Self { cluster: cluster.clone(), name, consumer })
+    }
+
+    /// Reads until the load has ended, and then deletes the consumer.
+    pub fn run(mut self, has_load_ended: &AtomicBool) -> Result<(), Failure> {
+        let read = self.read(has_load_ended);
+        let Self { cluster, name, consumer } = self;
+        drop(consumer);
+        let deleted = cluster.delete_consumer(&name).map_err(|error| {
+            let advice = format!("it delays retention until you run `tercet consumer delete {name}`");
+            Failure::new(FAILED, format!("cannot delete the consumer: {error}; {advice}"))
+        });
+        deleted?;
+        Ok(read?)
+    }
+
+    fn read(&mut self, has_load_ended: &AtomicBool) -> Result<(), Error> {
+        while !has_load_ended.load(Ordering::Relaxed) {
+            self.consumer.next(WAIT)?;
+        }
+        Ok(())
+    }
+}
