@@ -14,6 +14,7 @@ use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::LogIndex;
 use crate::base::net::Readiness;
 use crate::entry::Durability;
+use crate::log::checkpoint::PIECE_PAUSE_NS;
 use crate::log::{CatalogChange, Disk, DiskErrorKind, LogError, LogStore, StoredHardState};
 use crate::metrics::{Counters, Histogram, names};
 
@@ -101,6 +102,8 @@ pub struct LogWriter<D: Disk, C> {
     retry_at_ns: Option<u64>,
     next_idle_ns: Option<u64>,
     next_flush_ns: u64,
+    /// When the next piece of a large checkpoint may be written.
+    next_piece_ns: u64,
     /// The number of finished disk operations, and since when it is the same during a sync of the reader.
     sync_progress: (u64, u64),
     /// A write of the thread `node` has left the background work to the next turn.
@@ -186,6 +189,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             retry_at_ns: None,
             next_idle_ns: Some(0),
             next_flush_ns: 0,
+            next_piece_ns: 0,
             sync_progress: (0, 0),
             is_background_due: false,
             slow_writes: 0,
@@ -516,6 +520,11 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         if !self.store.has_checkpoint_work() {
             return Ok(false);
         }
+        let now_ns = self.clock.now_ns();
+        if self.store.is_writing_image() && now_ns < self.next_piece_ns {
+            return Ok(false);
+        }
+        self.next_piece_ns = now_ns + PIECE_PAUSE_NS;
         if self.store.checkpoint_step()? {
             self.counters.checkpoints.increment();
             // Also after a mere copy, where it does no harm.

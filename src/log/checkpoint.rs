@@ -17,6 +17,7 @@ use super::layout::{ENTRIES_POSITION, HEADER_BYTES, HeaderFound, SegmentHeader};
 use super::scanner::Tail;
 use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
 use crate::base::checksum::crc32;
+use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{COUNTER_MAX, ClusterId, EntryId, GroupId, LogIndex, Offset, Term};
 use crate::base::layout::{LayoutError, layout};
 use crate::entry::{Configuration, ENTRY_VERSION, ENTRY_VERSION_MAX, Entry, EntryKind, LogStart};
@@ -24,6 +25,15 @@ use crate::raft::TermRuns;
 
 /// Maximum size of an image. 100,000 producers with the longest names and 32 runs each take a twentieth of it.
 pub const CHECKPOINT_BYTES_MAX: u64 = 2 << 30;
+
+/// The pause after a piece of a large image, which lets commits pass.
+pub const PIECE_PAUSE_NS: u64 = 2 * NS_PER_MS;
+
+/// The bytes of an image that are encoded or written at once. Pieces are small, but grow with the image, so that their pauses add up
+/// to about half a second.
+pub fn choose_piece_bytes(image_bytes: usize, bytes_max: usize) -> usize {
+    (image_bytes / 256).clamp(bytes_max.div_ceil(16), bytes_max)
+}
 
 layout! {
     pub(super) struct ImageHeader [magic b"TERCCKPT"] {

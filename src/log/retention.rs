@@ -81,6 +81,10 @@ impl<F: DiskFile> Checkpoints<F> {
         self.stage.is_some()
     }
 
+    pub const fn is_writing(&self) -> bool {
+        matches!(self.stage, Some(Stage::Writing(..)))
+    }
+
     /// The caller does the next step, and then calls [`Checkpoints::set_stage`] or [`Checkpoints::note_durable`].
     pub const fn take_stage(&mut self) -> Option<Stage<F>> {
         self.stage.take()

@@ -1,12 +1,12 @@
 //! Encodes the applied state, for this node's files, a peer or a backup. A table with a million ids would hold up heartbeats, so
-//! each turn encodes only a piece.
+//! it is encoded in pieces. Nobody waits for this node's own checkpoint, so a pause follows each piece of that.
 
 use super::Batcher;
 use crate::agent::commands::LogCommand;
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{EntryId, GroupId};
 use crate::entry::{LogBase, LogStart};
-use crate::log::checkpoint::ImageWriter;
+use crate::log::checkpoint::{ImageWriter, PIECE_PAUSE_NS, choose_piece_bytes};
 use crate::log::{Checkpoint, CheckpointRequest};
 use crate::raft::TermRuns;
 
@@ -21,6 +21,9 @@ struct Draft {
     runs: TermRuns,
     /// It is for a peer or a backup.
     is_copy: bool,
+    is_awaited: bool,
+    piece_bytes: usize,
+    next_piece_ns: u64,
 }
 
 #[derive(Default)]
@@ -28,6 +31,12 @@ pub(super) struct Encoder {
     draft: Option<Draft>,
     /// A finished copy, where it ends, and since when it waits.
     copy: Option<(CheckpointRequest, LogBase, u64)>,
+}
+
+impl Encoder {
+    pub(super) fn deadline_ns(&self) -> Option<u64> {
+        self.draft.as_ref().map(|draft| draft.next_piece_ns)
+    }
 }
 
 impl<C: Clock> Batcher<C> {
@@ -45,6 +54,8 @@ impl<C: Clock> Batcher<C> {
 
     /// A recent state, and the entry at which it ends. `None`: call again in a later turn.
     pub(super) fn take_checkpoint_copy(&mut self) -> Option<(CheckpointRequest, LogBase)> {
+        // The copy has to wait for an unfinished checkpoint.
+        self.encoder.draft.iter_mut().for_each(|draft| draft.is_awaited = true);
         if self.encoder.copy.is_none() && self.begin_checkpoint(true).is_some() {
             self.continue_checkpoint();
         }
@@ -77,16 +88,21 @@ impl<C: Clock> Batcher<C> {
         let bytes = image.append(|out| self.publishing.producers_mut().begin_state(out) + out.len());
         let (log_start, runs) = (self.retention.log_start(), self.cx.raft.log().clone());
         let end = LogBase { id, chain, next_offset, log_time_ns };
-        self.encoder.draft = Some(Draft { image, end, log_start, runs, is_copy });
+        let piece_bytes = choose_piece_bytes(bytes, self.cx.settings.limits.checkpoint_bytes_limit);
+        let (is_awaited, next_piece_ns) = (is_copy, self.cx.now_ns);
+        self.encoder.draft =
+            Some(Draft { image, end, log_start, runs, is_copy, is_awaited, piece_bytes, next_piece_ns });
         Some(bytes)
     }
 
     fn continue_checkpoint(&mut self) -> usize {
-        let (producers, bytes) =
-            (self.publishing.producers_mut(), self.cx.settings.limits.checkpoint_bytes_limit / 8);
-        let Some(draft) = &mut self.encoder.draft else { return 0 };
-        let has_more = draft.image.append(|out| producers.continue_state(out, bytes));
-        if let Some(Draft { image, end, log_start, runs, is_copy }) =
+        let now_ns = self.cx.now_ns;
+        let is_due = |draft: &&mut Draft| draft.is_awaited || now_ns >= draft.next_piece_ns;
+        let Some(draft) = self.encoder.draft.as_mut().filter(is_due) else { return 0 };
+        let producers = self.publishing.producers_mut();
+        let has_more = draft.image.append(|out| producers.continue_state(out, draft.piece_bytes));
+        draft.next_piece_ns = now_ns + PIECE_PAUSE_NS;
+        if let Some(Draft { image, end, log_start, runs, is_copy, .. }) =
             self.encoder.draft.take_if(|_| !has_more)
         {
             let request = CheckpointRequest { image: image.finish().into(), id: end.id, log_start, runs };

@@ -187,6 +187,7 @@ impl<C: Clock> Agent for Batcher<C> {
             self.publishing.deadline_ns(),
             self.disk_watch.deadline_ns(),
             self.next_due_ns,
+            self.encoder.deadline_ns(),
             self.services.iter().filter_map(Services::deadline_ns).min(),
             self.transfer.deadline_ns().filter(|_| !self.cx.raft.is_transferring()),
             self.retention

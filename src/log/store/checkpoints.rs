@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::LogStore;
 use crate::base::ids::LogIndex;
 use crate::entry::LogBase;
-use crate::log::checkpoint::CheckpointRequest;
+use crate::log::checkpoint::{CheckpointRequest, choose_piece_bytes};
 use crate::log::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use crate::log::error::LogError;
 use crate::log::layout::{SegmentHeader, segment_name};
@@ -31,6 +31,11 @@ impl<D: Disk> LogStore<D> {
 
     pub const fn has_checkpoint_work(&self) -> bool {
         self.checkpoints.has_work()
+    }
+
+    /// Whether the next step of the checkpoint writes a further piece of its image.
+    pub const fn is_writing_image(&self) -> bool {
+        self.checkpoints.is_writing()
     }
 
     /// Whether [`LogStore::request_checkpoint_copy`] has something to do. The caller must come back for it even if the log stays
@@ -137,7 +142,8 @@ impl<D: Disk> LogStore<D> {
         (file, written): (D::File, CheckpointFile),
         start: usize,
     ) -> Result<(), LogError> {
-        let piece_bytes = (self.files.options().segment_bytes() as usize / 16).min(PIECE_BYTES_MAX);
+        let bytes_max = (self.files.options().segment_bytes() as usize / 16).min(PIECE_BYTES_MAX);
+        let piece_bytes = choose_piece_bytes(request.image.len(), bytes_max);
         let end = request.image.len().min(start + piece_bytes);
         match self.write_image(&file, &request, start..end) {
             Ok(()) if end < request.image.len() => {

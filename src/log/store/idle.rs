@@ -71,14 +71,18 @@ impl<D: Disk> LogStore<D> {
 
     /// Whether a seal, a checkpoint, the next segment or a sync of the reader needs a step, also while entries arrive.
     pub fn has_background_work(&self) -> bool {
-        self.is_syncing() || self.has_removed_files() || self.has_purge_work() || self.has_next_step()
+        self.is_syncing()
+            || self.has_removed_files()
+            || self.has_purge_work()
+            || self.has_checkpoint_work()
+            || self.has_next_step()
     }
 
-    /// Whether a step for a segment or a checkpoint is due, and need not wait for a sync.
+    /// Whether a step for a segment or a checkpoint is due, and need not wait for a sync or a pause.
     pub fn has_next_step(&self) -> bool {
         (self.syncs.has_unnamed()
             || !self.segments.is_sealed()
-            || self.has_checkpoint_work()
+            || (self.has_checkpoint_work() && !self.is_writing_image())
             || self.is_preparation_due())
             && !self.syncs.is_running()
     }
