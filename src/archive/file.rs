@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::IoSlice;
 use std::path::Path;
 
+use super::compress::Compressor;
 use super::runs::{Archived, RunWriter, visit_runs};
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::checksum::crc32;
@@ -259,29 +260,57 @@ struct OpenBlock {
     written_unix_ns: u64,
 }
 
+/// The end of a file that grows.
+struct Output<F> {
+    file: F,
+    position: u64,
+    /// The bytes before this position have left the page cache.
+    uncached: u64,
+    /// The first write that has failed.
+    failure: Option<DiskError>,
+}
+
+impl<F: DiskFile> Output<F> {
+    /// The device usually has the bytes that are this far from the end.
+    const CACHED_BYTES: u64 = 1 << 20;
+
+    fn append(&mut self, parts: &[IoSlice<'_>]) {
+        let bytes = parts.iter().map(|part| part.len() as u64).sum();
+        if self.failure.is_none() {
+            self.failure = self.file.write_at(parts, self.position).err();
+            // One long sync at the end would hold up those of the log.
+            self.file.start_writeback(self.position, bytes);
+        }
+        self.position += bytes;
+        // Old events would push the log out of the cache, and new pages cost more than the ones that this frees.
+        if self.position >= self.uncached + 2 * Self::CACHED_BYTES {
+            self.file.drop_from_cache(self.uncached, Self::CACHED_BYTES);
+            self.uncached += Self::CACHED_BYTES;
+        }
+    }
+}
+
 /// Writes the file [`DRAFT_NAME`].
 pub(super) struct FileWriter<F> {
-    file: F,
+    output: Output<F>,
     block_bytes: usize,
-    position: u64,
     blocks: Vec<Block>,
     topics: ArchivedTopics,
     open: OpenBlock,
-    /// The first write that has failed.
-    failure: Option<DiskError>,
+    compressor: Compressor,
 }
 
 impl<F: DiskFile> FileWriter<F> {
     pub fn create(disk: &impl Disk<File = F>, dir: &Path, block_bytes: usize) -> Result<Self, DiskError> {
         let position = FileHeader::BYTES as u64;
+        let file = disk.recreate(&dir.join(DRAFT_NAME), position)?;
         Ok(Self {
-            file: disk.recreate(&dir.join(DRAFT_NAME), position)?,
+            output: Output { file, position, uncached: 0, failure: None },
             block_bytes,
-            position,
             blocks: Vec::new(),
             topics: ArchivedTopics::default(),
             open: OpenBlock::default(),
-            failure: None,
+            compressor: Compressor::default(),
         })
     }
 
@@ -303,33 +332,27 @@ impl<F: DiskFile> FileWriter<F> {
     }
 
     pub fn check(&mut self) -> Result<(), DiskError> {
-        self.failure.take().map_or(Ok(()), Err)
+        self.output.failure.take().map_or(Ok(()), Err)
     }
 
     fn end_block(&mut self) {
-        let runs = self.open.runs.take();
+        let runs = self.open.runs.bytes();
         if runs.is_empty() {
             return;
         }
-        let stored = lz4_flex::block::compress(&runs);
+        let parts = self.compressor.encode(runs);
+        let mut crc = crc32fast::Hasher::new();
+        parts.iter().for_each(|part| crc.update(part));
         self.blocks.push(Block {
             next_offset: self.open.next_offset,
             written_unix_ns: std::mem::take(&mut self.open.written_unix_ns),
-            position: self.position,
-            stored_bytes: stored.len() as u32,
+            position: self.output.position,
+            stored_bytes: parts.iter().map(|part| part.len() as u32).sum(),
             runs_bytes: runs.len() as u32,
-            block_crc: crc32(&stored),
+            block_crc: crc.finalize(),
         });
-        self.append(&stored);
-    }
-
-    fn append(&mut self, bytes: &[u8]) {
-        if self.failure.is_none() {
-            self.failure = self.file.write_at(&[IoSlice::new(bytes)], self.position).err();
-            // One long sync at the end would hold up those of the log.
-            self.file.start_writeback(self.position, bytes.len() as u64);
-        }
-        self.position += bytes.len() as u64;
+        self.output.append(&parts);
+        self.open.runs.clear();
     }
 
     /// Completes the header, and returns it with the file, which is not synced yet.
@@ -339,16 +362,16 @@ impl<F: DiskFile> FileWriter<F> {
         directory.put_u32(self.blocks.len() as u32);
         directory.extend(self.blocks.iter().flat_map(Block::encode));
         self.topics.encode(&mut directory);
-        self.append(&directory);
+        self.output.append(&[IoSlice::new(&directory)]);
         self.check()?;
         let header = FileHeader {
             written_unix_ns: self.blocks.iter().map(|block| block.written_unix_ns).max().unwrap_or(0),
-            file_bytes: self.position,
+            file_bytes: self.output.position,
             directory_bytes: directory.len() as u32,
             directory_crc: crc32(&directory),
             ..header
         };
-        self.file.write_at(&[IoSlice::new(&header.encode())], 0)?;
-        Ok((header, self.file))
+        self.output.file.write_at(&[IoSlice::new(&header.encode())], 0)?;
+        Ok((header, self.output.file))
     }
 }

@@ -10,6 +10,7 @@
 
 mod catalog;
 mod clean;
+mod compress;
 mod file;
 pub mod incomplete;
 mod read;

@@ -85,6 +85,16 @@ impl RunWriter {
         self.last = Some((index, offset.next(), at));
     }
 
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Keeps the memory.
+    pub(super) fn clear(&mut self) {
+        self.last = None;
+        self.bytes.clear();
+    }
+
     pub fn take(&mut self) -> Vec<u8> {
         self.last = None;
         std::mem::take(&mut self.bytes)

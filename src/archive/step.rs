@@ -24,7 +24,7 @@ pub struct LogSource<'a, F> {
 #[derive(Debug)]
 pub enum Step {
     Worked,
-    /// It has worked, and further segments wait. So the next step should follow at once.
+    /// It has worked, and further segments wait. So the next step should follow soon.
     Behind,
     /// A new file, or the deletion of some, is durable.
     Stored,

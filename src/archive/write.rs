@@ -250,6 +250,7 @@ impl<D: Disk> Archive<D> {
         // Release 0.4 would not recognize a name with a clean index.
         let clean_index = self.rules().history.map_or(LogIndex::ZERO, |_| header.oldest_rules);
         let name = FileName { header, clean_index };
-        Ok(self.begin_sync(move || file.sync_data(), Syncing::Draft(name)))
+        let sync = move || file.sync_data().inspect(|()| file.drop_from_cache(0, header.file_bytes));
+        Ok(self.begin_sync(sync, Syncing::Draft(name)))
     }
 }

@@ -231,6 +231,9 @@ pub trait DiskFile: Send + Sync {
     /// Asks the system to start writing the range to the device. Does not wait.
     fn start_writeback(&self, position: u64, len: u64);
 
+    /// Asks the system to drop the range from the page cache. Pages that the device doesn't have yet stay.
+    fn drop_from_cache(&self, _position: u64, _len: u64) {}
+
     fn len_bytes(&self) -> Result<u64, DiskError>;
 
     /// Maps the whole file read-only; `None` on simulated disks.

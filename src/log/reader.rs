@@ -131,6 +131,14 @@ impl<F: DiskFile> LogReader<F> {
         self.segments().next().map_or(Offset::ZERO, |segment| segment.base_offset)
     }
 
+    /// A number that grows by the bytes that are written to the log, and by the unused rest of each segment.
+    pub fn end_bytes(&self) -> u64 {
+        self.views.last().map_or(0, |View { segment, .. }| {
+            let before = segment.seq().wrapping_mul(segment.header().segment_bytes);
+            before.wrapping_add(segment.published().end_position)
+        })
+    }
+
     /// The first entry and the first event of each segment.
     pub fn segment_starts(&self) -> impl Iterator<Item = (LogIndex, Offset)> {
         self.segments().map(|segment| (segment.base_index, segment.base_offset))

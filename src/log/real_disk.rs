@@ -3,13 +3,14 @@
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, IoSlice};
+use std::num::NonZeroU64;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use memmap2::{MmapOptions, MmapRaw};
-use rustix::fs::{FallocateFlags, FlockOperation, OFlags, major, minor};
+use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags, major, minor};
 use rustix::io::{Errno, retry_on_intr};
 
 use super::disk::{Directory, Disk, DiskError, DiskErrorKind, DiskFile, Lock, Mapping};
@@ -124,6 +125,13 @@ impl DiskFile for RealFile {
         // SAFETY: the call uses no memory of this process, and the file is open.
         unsafe {
             sync_file_range(self.file.as_raw_fd(), position as i64, len as i64, SYNC_FILE_RANGE_WRITE);
+        }
+    }
+
+    fn drop_from_cache(&self, position: u64, len: u64) {
+        if let Some(len) = NonZeroU64::new(len) {
+            // Only a hint, so errors do not matter.
+            let _ = rustix::fs::fadvise(&self.file, position, Some(len), Advice::DontNeed);
         }
     }
 

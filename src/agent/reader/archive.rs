@@ -1,5 +1,6 @@
 //! The reader's work for the archive: it runs its steps, fetches what it lacks, and answers the batcher (decision 0033).
 
+use super::pace::Pace;
 use super::{Reader, SCRUB_EVERY_NS, SEARCH_NS};
 use crate::agent::commands::{ArchiveNews, ArchiveQuery, ArchiveTask};
 use crate::archive::{Archive, ArchiveError, LogSource, Step};
@@ -29,6 +30,7 @@ pub(super) struct Archiving<D: Disk> {
     log_time_ns: u64,
     /// When the next step may run. `None`: after the next tick.
     due_ns: Option<u64>,
+    pace: Pace,
     /// The request that a peer has got, and when it is repeated.
     asked: Option<(PieceRequest, u64)>,
     /// Each failure moves on to the next peer.
@@ -47,8 +49,10 @@ pub(super) struct Archiving<D: Disk> {
 }
 
 impl<D: Disk> Archiving<D> {
-    pub fn new(archive: Archive<D>) -> Self {
+    /// `pause_ns` follows a step while the log is quiet.
+    pub fn new(archive: Archive<D>, pause_ns: u64) -> Self {
         Self {
+            pace: Pace::new(archive.limits().step_bytes, pause_ns),
             archive,
             is_ready: false,
             is_caught_up: false,
@@ -207,7 +211,6 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     }
 
     fn step_archive(&mut self, (committed, start): (LogIndex, Offset), now_ns: u64) {
-        let pause_ns = self.lists.limits().pause_ns;
         let Self { log, archiving, .. } = self;
         let first_stored = log.first_offset();
         let step = archiving.archive.check_proofs(log, committed, archiving.is_caught_up).and_then(|()| {
@@ -227,9 +230,12 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         if self.archiving.failure.is_some() && matches!(step, Step::Sync(_) | Step::Idle) {
             (self.archiving.failure, self.archiving.is_report_due) = (None, true);
         }
+        if !matches!(step, Step::Worked | Step::Behind) {
+            self.archiving.pace.rest();
+        }
         let wait_ns = match step {
-            Step::Worked => pause_ns,
-            Step::Behind => 0,
+            Step::Worked => self.archiving.pace.finish_step(self.log.end_bytes(), false),
+            Step::Behind => self.archiving.pace.finish_step(self.log.end_bytes(), true),
             Step::Stored => {
                 self.archiving.is_report_due = true;
                 0

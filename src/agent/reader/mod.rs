@@ -3,6 +3,7 @@
 //! archive.
 
 mod archive;
+mod pace;
 mod search;
 mod stored;
 mod waiting;
@@ -136,8 +137,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     ) -> Self {
         Self {
             log: LogReader::new(),
+            archiving: Archiving::new(archive, lists.limits().pause_ns),
             lists,
-            archiving: Archiving::new(archive),
             matches: Matches::default(),
             searched: Searched::default(),
             lists_due_ns: 0,
