@@ -223,12 +223,24 @@ impl RawEvent {
     /// The topic and the id, if the event has one. `bytes` begin with this event, which [`check_event`] has accepted.
     #[inline]
     pub fn id<'a>(&self, bytes: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+        let id = self.find_attribute(bytes, ID_ATTRIBUTE)?;
+        Some((self.topic(bytes), id))
+    }
+
+    /// `bytes` are as for [`id`](Self::id).
+    #[inline]
+    pub(super) fn topic<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
+        &bytes[EVENT_FIXED_BYTES..][..self.topic_bytes.into()]
+    }
+
+    /// The value of the first attribute with this name. `bytes` are as for [`id`](Self::id).
+    #[inline]
+    pub(super) fn find_attribute<'a>(&self, bytes: &'a [u8], name: &str) -> Option<&'a [u8]> {
         if !self.has_attributes() {
             return None;
         }
-        let (topic, rest) = bytes[EVENT_FIXED_BYTES..].split_at(self.topic_bytes.into());
-        let attributes = AttributesView::assume_checked(&rest[..self.attributes_bytes.get().into()]);
-        Some((topic, attributes.get(ID_ATTRIBUTE)?))
+        let rest = &bytes[EVENT_FIXED_BYTES + usize::from(self.topic_bytes)..];
+        AttributesView::assume_checked(&rest[..self.attributes_bytes.get().into()]).get(name)
     }
 
     /// Size without padding. It can't overflow: all lengths have at most 32 bits.

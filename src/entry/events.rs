@@ -6,7 +6,8 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 use super::error::EntryError;
 use super::event::{EventView, check_event, next_checked, raw_events};
 use super::header::pad8;
-use super::names::{checked_text, decode_name};
+use super::names::{checked_text, decode_name, is_same_name};
+use super::row::ROW_ATTRIBUTE;
 use crate::base::ids::{COUNTER_MAX, Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, PRODUCER_NAME_BYTES_MAX};
 
@@ -151,7 +152,8 @@ impl std::fmt::Debug for ProducersView<'_> {
 pub(super) struct Summary {
     single_run: Option<Sequence>,
     has_no_ids: bool,
-    has_no_attributes: bool,
+    has_no_rows: bool,
+    has_one_topic: bool,
 }
 
 /// A decoded batch. The decoder checked everything, so reading it can't fail.
@@ -253,28 +255,33 @@ impl<'a> EventsView<'a> {
 
     /// False if it is known that no event is a row.
     pub const fn may_have_rows(&self) -> bool {
-        !self.summary.has_no_attributes
+        !self.summary.has_no_rows
+    }
+
+    /// The topic of all events, if it is known that they have the same one.
+    pub fn single_topic(&self) -> Option<&'a str> {
+        let (first, _) = next_checked(self.events).filter(|_| self.summary.has_one_topic)?;
+        Some(first.topic)
     }
 
     pub(super) fn summarize(&self) -> Summary {
-        let first = self.identities().next().map_or(Sequence::ZERO, |(_, sequence)| sequence);
-        let (mut next, mut plain) = (first, 0);
-        // The usual events need only this short loop.
-        for (raw, _) in raw_events(self.events) {
-            if raw.sequence() != next || raw.has_attributes() {
-                break;
-            }
-            (next, plain) = (next.next(), plain + raw.event_bytes());
-        }
-        let (mut is_single, mut has_no_ids) = (self.producers.len() == 1, true);
-        let mut has_no_attributes = true;
-        for (raw, bytes) in raw_events(&self.events[plain..]) {
-            has_no_attributes &= !raw.has_attributes();
+        let Some((first, first_bytes)) = raw_events(self.events).next() else { return Summary::default() };
+        let topic = first.topic(first_bytes);
+        let mut next = first.sequence();
+        let mut is_single = self.producers.len() == 1;
+        let mut summary =
+            Summary { single_run: None, has_no_ids: true, has_no_rows: true, has_one_topic: true };
+        for (raw, bytes) in raw_events(self.events) {
             is_single &= raw.sequence() == next;
-            has_no_ids = has_no_ids && raw.id(bytes).is_none();
             next = next.next();
+            summary.has_one_topic = summary.has_one_topic && is_same_name(raw.topic(bytes), topic);
+            if raw.has_attributes() {
+                summary.has_no_ids = summary.has_no_ids && raw.id(bytes).is_none();
+                summary.has_no_rows =
+                    summary.has_no_rows && raw.find_attribute(bytes, ROW_ATTRIBUTE).is_none();
+            }
         }
-        Summary { single_run: is_single.then_some(first), has_no_ids, has_no_attributes }
+        Summary { single_run: is_single.then_some(first.sequence()), ..summary }
     }
 
     pub const fn iter(&self) -> Events<'a> {

@@ -108,3 +108,36 @@ pub(super) fn decode_name(bytes: &[u8]) -> Result<&str, EntryError> {
 pub(super) fn checked_text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap_or_default()
 }
+
+/// Like `==`. Most names are short, and a call of `memcmp` would take longer than their comparison.
+#[inline]
+pub(super) fn is_same_name(one: &[u8], other: &[u8]) -> bool {
+    one.len() == other.len()
+        && match one.len() {
+            4..=8 => {
+                one.first_chunk::<4>() == other.first_chunk() && one.last_chunk::<4>() == other.last_chunk()
+            }
+            9..=16 => {
+                one.first_chunk::<8>() == other.first_chunk() && one.last_chunk::<8>() == other.last_chunk()
+            }
+            _ => one == other,
+        }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_same_name;
+
+    #[test]
+    fn each_byte_of_a_name_counts() {
+        for length in 1..20 {
+            let name = vec![b'a'; length];
+            assert!(is_same_name(&name, &name.clone()) && !is_same_name(&name, &name[1..]));
+            for at in 0..length {
+                let mut other = name.clone();
+                other[at] = b'b';
+                assert!(!is_same_name(&name, &other), "byte {at} of {length}");
+            }
+        }
+    }
+}

@@ -69,6 +69,21 @@ impl TopicCounts {
         }
     }
 
+    /// Counts all events of an entry. If it is known that they have one topic, this reads only the first one.
+    pub fn add_whole_entry(&mut self, entry: &EntryView<'_>) {
+        let Some(topic) = entry.events().ok().and_then(|events| events.single_topic()) else {
+            return self.add_entry(entry, |_, _| true);
+        };
+        let header = entry.header();
+        let row = TopicRow {
+            events: header.event_count.into(),
+            first_offset: header.base_offset,
+            last_offset: header.next_offset().prev(),
+            last_written_unix_ns: header.timestamp_unix_ns,
+        };
+        self.add_row(topic, row);
+    }
+
     /// Counts the events of an entry for which `is_wanted` holds.
     pub fn add_entry(&mut self, entry: &EntryView<'_>, is_wanted: impl Fn(Offset, &str) -> bool) {
         let Ok(events) = entry.events() else { return };

@@ -59,6 +59,7 @@ mod segments;
 mod spares;
 mod store;
 mod syncs;
+mod topic_counter;
 mod topics;
 mod verify;
 mod watermark;

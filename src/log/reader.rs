@@ -117,7 +117,7 @@ impl<F: DiskFile> LogReader<F> {
             // The log writer takes the result.
             CatalogChange::Sync(task) => drop(task.run()),
             CatalogChange::Removed(seq) => self.views.retain(|view| view.segment.seq() != seq),
-            CatalogChange::Purged(_) => {}
+            CatalogChange::Counted(_) | CatalogChange::Purged(_) => {}
         }
     }
 

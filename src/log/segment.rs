@@ -9,6 +9,7 @@ use super::layout::{ENTRIES_POSITION, SegmentHeader, Slot};
 use super::published::{Point, Published, PublishedTail, SparseIndex};
 use super::purge::Purged;
 use super::syncs::SyncTask;
+use super::topic_counter::CountedPart;
 use crate::base::ids::LogIndex;
 use crate::entry::{EntryHeader, LogStart};
 
@@ -157,6 +158,8 @@ pub struct SegmentStart {
 pub enum CatalogChange<F> {
     /// A new segment at the end of the log.
     Opened(Arc<Segment<F>>),
+    /// The topics of the segment before the last one.
+    Counted(Box<CountedPart>),
     /// All entries from `first_removed` on were removed (truncate_suffix).
     SupersededFrom { first_removed: LogIndex },
     /// The reader is to sync this, because the log writer does not wait for it.

@@ -13,6 +13,7 @@ use super::purge::Purged;
 use super::scanner::{Scanner, Tail};
 use super::segment::{CatalogChange, Live, Segment, SegmentStart};
 use super::syncs::SyncTask;
+use super::topic_counter::CountedPart;
 use crate::base::ids::{ClusterId, LogIndex, Offset};
 
 /// A segment that was removed from the log. Its file still exists.
@@ -254,6 +255,10 @@ impl<F: DiskFile> Segments<F> {
 
     pub fn pass_to_reader(&mut self, task: Arc<SyncTask>) {
         self.changes.push(CatalogChange::Sync(task));
+    }
+
+    pub fn announce_counts(&mut self, part: CountedPart) {
+        self.changes.push(CatalogChange::Counted(Box::new(part)));
     }
 
     pub fn announce_purge(&mut self, purged: Purged) {

@@ -7,18 +7,21 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
-use super::layout::{BLOCK_BYTES, SegmentHeader};
+use super::layout::BLOCK_BYTES;
 use super::reader::{LogReader, ReadError};
+use super::topic_counter::{CountedPart, Place};
 use crate::base::checksum::crc32;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::layout::layout;
-use crate::entry::{EntryHeader, TopicCounts, TopicRow};
+use crate::entry::{EntryHeader, TopicRow};
 
 /// The directory of the lists, beside the segments.
 pub const TOPICS_NAME: &str = "topics";
 /// Files that are deleted in one step.
 const REMOVALS_MAX: usize = 64;
+/// While no list can be written, the counts of this many segments stay in memory.
+const COUNTED_MAX: usize = 16;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ListLimits {
@@ -34,7 +37,12 @@ pub struct ListLimits {
 
 impl Default for ListLimits {
     fn default() -> Self {
-        Self { list_bytes: 1 << 20, deleted_bytes: 64 << 20, step_bytes: 1 << 20, pause_ns: 10 * NS_PER_MS }
+        Self {
+            list_bytes: 1 << 20,
+            deleted_bytes: 64 << 20,
+            step_bytes: 256 << 10,
+            pause_ns: 5 * NS_PER_MS / 2,
+        }
     }
 }
 
@@ -42,24 +50,6 @@ impl ListLimits {
     /// About the same rate, in steps of under 100 µs. The reader may share its core with a spinning thread.
     pub fn with_short_steps(self) -> Self {
         Self { step_bytes: 96 << 10, pause_ns: 900_000, ..self }
-    }
-}
-
-/// The place between two entries. Because of the chain value, only one log has it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Place {
-    index: LogIndex,
-    offset: Offset,
-    chain: u64,
-}
-
-impl Place {
-    const fn before(segment: &SegmentHeader) -> Self {
-        Self { index: segment.base_index, offset: segment.base_offset, chain: segment.base_chain }
-    }
-
-    const fn after(entry: &EntryHeader) -> Self {
-        Self { index: entry.index.next(), offset: entry.next_offset(), chain: entry.chain() }
     }
 }
 
@@ -158,14 +148,6 @@ pub enum ListStep {
     Failed(DiskError),
 }
 
-/// A list that is being made.
-struct Draft {
-    start: Place,
-    /// The next entry to count.
-    at: Place,
-    counts: TopicCounts,
-}
-
 pub struct TopicLists<D> {
     disk: D,
     dir: PathBuf,
@@ -181,7 +163,10 @@ pub struct TopicLists<D> {
     obsolete: Vec<ListHeader>,
     /// The lists that the start has found, if their segments exist. A power loss may have damaged them.
     unread: Vec<ListHeader>,
-    draft: Option<Draft>,
+    /// The list that is being made.
+    draft: Option<CountedPart>,
+    /// Segments that the log writer has counted, and that have no list yet.
+    counted: Vec<CountedPart>,
     has_work: bool,
 }
 
@@ -198,6 +183,7 @@ impl<D: Disk> TopicLists<D> {
             obsolete: Vec::new(),
             unread: Vec::new(),
             draft: None,
+            counted: Vec::new(),
             has_work: false,
         }
     }
@@ -221,9 +207,18 @@ impl<D: Disk> TopicLists<D> {
         list.copied().filter(|list| list.next_index.prev() <= upto)
     }
 
+    /// Takes the counts of a segment that has ended, so that its list needs no read.
+    pub fn take_counts(&mut self, part: CountedPart) {
+        if self.counted.len() < COUNTED_MAX && part.counts.encoded_bytes() < self.limits.list_bytes {
+            self.counted.push(part);
+        }
+    }
+
     /// Must be called after the segments have changed.
     pub fn follow(&mut self, log: &LogReader<D::File>) {
         self.starts = log.segments().map(Place::before).collect();
+        // The chain values of both ends prove that the counts are of this log.
+        self.counted.retain(|part| self.starts.contains(&part.start) && self.starts.contains(&part.end));
         // A later step repeats this, and reports the error.
         let _ = self.load();
         self.check_chain();
@@ -354,20 +349,21 @@ impl<D: Disk> TopicLists<D> {
         start: Place,
         end: LogIndex,
     ) -> Result<ListStep, ReadError> {
-        let draft = self.draft.take().filter(|draft| draft.start == start && draft.at.index <= end);
-        let Draft { mut at, mut counts, .. } = draft.unwrap_or_else(|| Draft::new(start));
+        let counted = self.counted.extract_if(.., |part| part.start == start).last();
+        let mut parts = counted.into_iter().chain(self.draft.take());
+        let part = parts.find(|part| part.start == start && part.end.index <= end);
+        let mut part = part.unwrap_or_else(|| CountedPart::new(start));
         let ListLimits { list_bytes, step_bytes, .. } = self.limits;
-        log.visit(at.index, end.prev(), step_bytes, |entry| {
-            counts.add_entry(entry, |_, _| true);
-            at = Place::after(entry.header());
-            counts.encoded_bytes() < list_bytes
+        log.visit(part.end.index, end.prev(), step_bytes, |entry| {
+            part.add_entry(entry);
+            part.counts.encoded_bytes() < list_bytes
         })?;
-        if at.index < end && counts.encoded_bytes() < list_bytes {
-            self.draft = Some(Draft { start, at, counts });
+        if part.end.index < end && part.counts.encoded_bytes() < list_bytes {
+            self.draft = Some(part);
             return Ok(ListStep::Worked);
         }
-        let written = self.write(start, at, &counts.encode());
-        self.draft = Some(Draft::new(if written.is_ok() { at } else { start }));
+        let written = self.write(start, part.end, &part.counts.encode());
+        self.draft = Some(CountedPart::new(if written.is_ok() { part.end } else { start }));
         Ok(written.map_or_else(ListStep::Failed, |()| ListStep::Wrote))
     }
 
@@ -399,7 +395,7 @@ pub fn write_deleted_lists<D: Disk>(
     first: &EntryHeader,
     parts: &[(Offset, Vec<u8>)],
 ) -> Result<(), DiskError> {
-    let mut end = Place { index: first.index, offset: first.base_offset, chain: first.prev_chain };
+    let mut end = Place::before_entry(first);
     let lists = parts.iter().rev().map(|(offset, rows)| {
         let start = Place { index: end.index.prev(), offset: *offset, chain: 0 };
         Ok((ListHeader::new(start, std::mem::replace(&mut end, start), rows), rows))
@@ -436,10 +432,4 @@ fn write_durably<D: Disk, R: AsRef<[u8]>>(
         write_list(disk, &dir, &list, rows.as_ref())?.sync_data()?;
     }
     if disk.exists(&dir)? { disk.sync_dir(&dir).and_then(|()| disk.sync_dir(group_dir)) } else { Ok(()) }
-}
-
-impl Draft {
-    fn new(start: Place) -> Self {
-        Self { start, at: start, counts: TopicCounts::default() }
-    }
 }

@@ -172,6 +172,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         while let Some(change) = self.rings.from_writer.pop() {
             match change {
                 CatalogChange::Sync(task) => (self.run_sync)(task),
+                CatalogChange::Counted(part) => self.lists.take_counts(*part),
                 CatalogChange::Purged(purged) => self.archiving.note_purge(purged),
                 change => {
                     if let CatalogChange::SupersededFrom { first_removed } = change {

@@ -37,6 +37,7 @@ use super::segment::{CatalogChange, SegmentStart};
 use super::segments::Segments;
 use super::spares::Spares;
 use super::syncs::Syncs;
+use super::topic_counter::TopicCounter;
 use super::topics::{ListLimits, TOPICS_NAME, TopicLists};
 use super::watermark::Watermark;
 use crate::base::ids::{EntryId, LogIndex};
@@ -67,6 +68,7 @@ pub struct LogStore<D: Disk> {
     purge: Purge,
     watermark: Watermark,
     syncs: Syncs,
+    topic_counter: TopicCounter,
     checkpoints: Checkpoints<D::File>,
     end_record: EndRecord<D::File>,
     /// The last field, so that the lock is released last.
@@ -211,6 +213,7 @@ impl<D: Disk> LogStore<D> {
         while self.needs_roll(&entry) {
             self.roll()?;
         }
+        self.topic_counter.add_entry(&entry);
         self.ends.stage(entry);
         Ok(())
     }

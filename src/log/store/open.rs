@@ -35,6 +35,7 @@ use crate::log::segment::{Live, SegmentStart};
 use crate::log::segments::Segments;
 use crate::log::spares::Spares;
 use crate::log::syncs::Syncs;
+use crate::log::topic_counter::TopicCounter;
 use crate::log::watermark::Watermark;
 use crate::raft::TermRuns;
 
@@ -142,6 +143,7 @@ impl<D: Disk> LogStore<D> {
             purge: Purge::default(),
             watermark: Watermark::new(recovered.commit_hint),
             syncs: Syncs::default(),
+            topic_counter: TopicCounter::default(),
             checkpoints: Checkpoints::new(&survey.checkpoints),
             end_record: EndRecord::new(identity.incarnation),
             files: Files::new(disk, (group_dir, directory), options, (hard_state, stored.clone()), lock),

@@ -137,6 +137,9 @@ impl<D: Disk> LogStore<D> {
         let (slot, start) =
             (Slot::fresh(&header, self.watermark.commit_hint()), self.ends.continue_in(at, &header));
         self.segments.add(Segment::new(header, path, file), slot, start);
+        if let Some(part) = self.topic_counter.begin_segment(&header) {
+            self.segments.announce_counts(part);
+        }
     }
 
     /// Writes and syncs one slot of the last full segment's seal. Returns `false` if it is sealed. Call this between

@@ -1,0 +1,77 @@
+//! Counts the topics of a segment while the log writer appends its entries, so that the reader need not read them again.
+//!
+//! The counts are only a short cut. The writer gives them up if it has not seen exactly the entries of the segment, or if there are
+//! many topics. The reader then counts them [from the file](super::topics).
+
+use super::layout::SegmentHeader;
+use crate::base::ids::{LogIndex, Offset};
+use crate::entry::{Entry, EntryHeader, EntryView, TopicCounts};
+
+/// About 1,500 topics. A larger table would leave the processor's cache, and so delay the writes.
+const ROWS_BYTES_MAX: usize = 64 << 10;
+
+/// The place between two entries. Because of the chain value, only one log has it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Place {
+    pub index: LogIndex,
+    pub offset: Offset,
+    pub chain: u64,
+}
+
+impl Place {
+    pub const fn before(segment: &SegmentHeader) -> Self {
+        Self { index: segment.base_index, offset: segment.base_offset, chain: segment.base_chain }
+    }
+
+    pub const fn before_entry(entry: &EntryHeader) -> Self {
+        Self { index: entry.index, offset: entry.base_offset, chain: entry.prev_chain }
+    }
+
+    const fn after(entry: &EntryHeader) -> Self {
+        Self { index: entry.index.next(), offset: entry.next_offset(), chain: entry.chain() }
+    }
+}
+
+/// The topics of the entries between two places.
+#[derive(Debug)]
+pub struct CountedPart {
+    pub(super) start: Place,
+    pub(super) end: Place,
+    pub(super) counts: TopicCounts,
+}
+
+impl CountedPart {
+    pub(super) fn new(start: Place) -> Self {
+        Self { start, end: start, counts: TopicCounts::default() }
+    }
+
+    pub(super) fn add_entry(&mut self, entry: &EntryView<'_>) {
+        assert_eq!(self.end, Place::before_entry(entry.header()), "a list counts each entry once");
+        self.counts.add_whole_entry(entry);
+        self.end = Place::after(entry.header());
+    }
+}
+
+#[derive(Default)]
+pub(super) struct TopicCounter {
+    /// From the start of the active segment.
+    part: Option<CountedPart>,
+}
+
+impl TopicCounter {
+    pub fn add_entry(&mut self, entry: &Entry) {
+        let Some(part) = &mut self.part else { return };
+        if part.end != Place::before_entry(entry.header()) || part.counts.encoded_bytes() > ROWS_BYTES_MAX {
+            self.part = None;
+            return;
+        }
+        part.add_entry(&entry.view());
+    }
+
+    /// Returns the counts of the segment before, if they are complete.
+    pub fn begin_segment(&mut self, header: &SegmentHeader) -> Option<CountedPart> {
+        let start = Place::before(header);
+        let ended = self.part.replace(CountedPart::new(start));
+        ended.filter(|part| part.end == start && part.start != start)
+    }
+}
