@@ -17,6 +17,7 @@ pub mod layout;
 pub mod limits;
 pub mod net;
 pub mod pem;
+pub mod prefetch;
 pub mod prng;
 pub mod service;
 pub mod settings;

@@ -3,8 +3,11 @@
 //! Each node except the root is at least half full, so the memory follows the number of entries, whichever of them are removed.
 
 use std::borrow::Borrow;
+use std::hint::select_unpredictable;
 use std::ops::Bound;
 use std::sync::Arc;
+
+use crate::base::prefetch::prefetch;
 
 const ENTRIES_MAX: usize = 32;
 
@@ -121,6 +124,60 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
     }
 }
 
+/// A binary search that can pause after each comparison.
+struct Search<'a, K, V> {
+    key: K,
+    node: &'a Node<K, V>,
+    /// The places in this node that are still possible.
+    first: usize,
+    count: usize,
+}
+
+impl<K: Ord + Clone, V: Clone> Search<'_, K, V> {
+    /// Returns the number of places.
+    fn begin_node(&mut self) -> usize {
+        self.first = 0;
+        self.count = self.node.len();
+        if self.count > 0 {
+            prefetch(self.middle_key());
+        }
+        self.count
+    }
+
+    fn middle_key(&self) -> &K {
+        let middle = self.first + self.count / 2;
+        match self.node {
+            Node::Leaf(entries) => &entries[middle].0,
+            Node::Branch(children) => &children[middle].0,
+        }
+    }
+
+    fn compare_once(&mut self) {
+        if self.count > 1 {
+            let half = self.count / 2;
+            // A branch would be mispredicted half of the time.
+            self.first += select_unpredictable(*self.middle_key() <= self.key, half, 0);
+            self.count -= half;
+            prefetch(self.middle_key());
+        }
+    }
+
+    /// Continues with the child that it has found. False: it has ended in a leaf.
+    fn descend(&mut self, found: impl Fn(&V)) -> bool {
+        match self.node {
+            Node::Leaf(entries) => {
+                entries.get(self.first).into_iter().for_each(|(_, value)| found(value));
+                false
+            }
+            Node::Branch(children) => {
+                self.node = &children[self.first].1;
+                prefetch(self.node);
+                true
+            }
+        }
+    }
+}
+
 impl<K, V> Default for Map<K, V> {
     fn default() -> Self {
         Self { root: Arc::new(Node::Leaf(Vec::new())), len: 0 }
@@ -158,6 +215,24 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
                     node = &mut children[at].1;
                 }
             }
+        }
+    }
+
+    /// Loads the way to each key into the processor's cache. The searches take turns after each comparison, so they wait for their
+    /// memory at the same time. `found` gets the value of each key, or that of a neighbour.
+    pub fn prefetch_entries<'a>(keys: impl Iterator<Item = (&'a Self, K)>, found: impl Fn(&V))
+    where
+        Self: 'a,
+    {
+        let mut searches: Vec<_> =
+            keys.map(|(map, key)| Search { key, node: &map.root, first: 0, count: 0 }).collect();
+        while !searches.is_empty() {
+            let mut count_max = searches.iter_mut().map(Search::begin_node).max().unwrap_or(0);
+            while count_max > 1 {
+                searches.iter_mut().for_each(Search::compare_once);
+                count_max -= count_max / 2;
+            }
+            searches.retain_mut(|search| search.descend(&found));
         }
     }
 
@@ -234,6 +309,7 @@ fn next_child<'a, K, T>(branches: &mut Vec<std::slice::Iter<'a, (K, Arc<T>)>>) -
 
 #[cfg(test)]
 mod tests {
+    use std::cell::RefCell;
     use std::collections::BTreeMap;
 
     use super::{Bound, Map};
@@ -241,6 +317,10 @@ mod tests {
 
     fn assert_same(map: &Map<Vec<u8>, u64>, model: &BTreeMap<Vec<u8>, u64>, key: &[u8]) {
         assert_eq!((map.len(), map.get(key)), (model.len(), model.get(key)));
+        let prefetched = RefCell::new(Vec::new());
+        let keys = model.keys().step_by(97).map(|key| (map, key.clone()));
+        Map::prefetch_entries(keys, |value| prefetched.borrow_mut().push(*value));
+        assert!(prefetched.borrow().iter().eq(model.values().step_by(97)));
         for first in [Bound::Unbounded, Bound::Included(key), Bound::Excluded(key)] {
             let found = map.iter_from(first).map(|(key, value)| (key, value));
             assert!(found.eq(model.range::<[u8], _>((first, Bound::Unbounded))), "from {first:?}");

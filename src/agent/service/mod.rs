@@ -41,7 +41,7 @@ use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::QUERY_BYTES_MAX;
 use crate::base::service::ServiceKind;
-use crate::entry::{Entry, EntryHeader, EventView, STATE_PART_BYTES_MAX, StatePart};
+use crate::entry::{Entry, EntryHeader, EventView, EventsView, STATE_PART_BYTES_MAX, StatePart};
 use crate::protocol::client::QueryOutcome;
 
 /// Nothing wakes the service when a ring has space again, or when committed entries have reached the files.
@@ -65,6 +65,11 @@ pub type WriteState = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 pub trait StateMachine {
     /// Returns the number of outputs, and the encoded events. The first one has the sequence `next_output`.
     fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> (u16, Vec<u8>);
+
+    /// These events are next. False: none of them matters, so [`apply`](Self::apply) doesn't get them.
+    fn prepare(&self, _events: &EventsView<'_>) -> bool {
+        true
+    }
 
     fn query(&self, request: &[u8]) -> Vec<u8>;
 
@@ -359,6 +364,10 @@ impl ServiceRunner {
     /// Returns whether it has reached the end of the entry.
     fn apply_entry(&mut self, running: &mut Running, entry: &Entry) -> Result<bool, End> {
         let Ok(events) = entry.events() else { return Ok(true) };
+        if !running.machine.prepare(&events) {
+            running.next_offset = running.next_offset.max(entry.header().next_offset());
+            return Ok(true);
+        }
         // Events next to each other often have the same producer.
         let mut last = None;
         for (offset, event) in &events {

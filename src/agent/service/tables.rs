@@ -15,9 +15,11 @@ use crate::base::ids::Sequence;
 use crate::base::limits::{
     EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, ROW_OVERHEAD_BYTES, TIME_OVERHEAD_BYTES,
 };
+use crate::base::prefetch::prefetch;
 use crate::base::service::ServiceKind;
 use crate::entry::{
-    DueClock, EventView, RowChange, RowTime, encode_delayed, parse_event, strip_later, validate_topic,
+    DueClock, EventView, EventsView, KEY_ATTRIBUTE, RowChange, RowTime, encode_delayed, parse_event,
+    strip_later, validate_topic,
 };
 use crate::protocol::client::{ReadKind, RowDue, RowRef, TableRead, encode_page, encode_timed_page};
 use crate::stream::{TABLES_NAME, TopicFilter};
@@ -32,6 +34,8 @@ const DUE_ROWS_MAX: usize = 1024;
 const TABLE_OVERHEAD_BYTES: u64 = 1024;
 /// Tables that have lost less than this keep their memory.
 const FREED_BYTES_MIN: u64 = 8 << 20;
+/// Smaller tables stay in the processor's cache.
+const PREFETCH_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Clone)]
 struct Table {
@@ -147,6 +151,16 @@ impl Tables {
             self.bytes -= table.bytes;
             self.tables.remove(name);
         }
+    }
+
+    /// A change spends most of its time waiting for memory, at one node of the map after the other. This loads the memory of all
+    /// changes side by side.
+    fn prefetch_rows(&self, events: &EventsView<'_>) {
+        let searches = events.iter().filter_map(|(_, event)| {
+            let key = event.attributes.get(KEY_ATTRIBUTE)?;
+            Some((&self.tables.get(event.topic.as_bytes())?.rows, Key::from(key)))
+        });
+        Map::prefetch_entries(searches, |(_, value)| prefetch(&**value));
     }
 
     /// Gives a row its due time. Returns `None` if there is no such row, or if it has a time.
@@ -309,6 +323,13 @@ impl StateMachine for Tables {
     fn apply(&mut self, input: &Input<'_>, _: Sequence) -> (u16, Vec<u8>) {
         self.apply_event(&input.event, input.producer, input.offset.0, input.entry.log_time_ns);
         (0, Vec::new())
+    }
+
+    fn prepare(&self, events: &EventsView<'_>) -> bool {
+        if events.may_have_rows() && events.event_count() > 1 && self.bytes >= PREFETCH_BYTES_MIN {
+            self.prefetch_rows(events);
+        }
+        events.may_have_rows()
     }
 
     /// A read is followed by the log time, which matters only to reads of times.

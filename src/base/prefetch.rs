@@ -1,0 +1,31 @@
+//! Asks the processor to load memory into its cache.
+
+const CACHE_LINE_BYTES: usize = 64;
+/// The processor notices a longer sequential read by itself.
+const BYTES_MAX: usize = 2048;
+
+/// Starts to load the bytes of a value, and doesn't wait for them. It does nothing on other processors than x86-64 and ARM64.
+#[inline]
+pub fn prefetch<T: ?Sized>(value: &T) {
+    let start = std::ptr::from_ref(value).cast::<u8>();
+    let bytes = size_of_val(value).min(BYTES_MAX);
+    // The last step reaches the end of a value that doesn't begin with a line.
+    for at in (0..bytes + CACHE_LINE_BYTES - 1).step_by(CACHE_LINE_BYTES) {
+        prefetch_line(start.wrapping_add(at));
+    }
+}
+
+#[inline]
+fn prefetch_line(address: *const u8) {
+    // SAFETY: a prefetch accepts any address, and changes nothing. Each x86-64 processor has SSE.
+    #[cfg(target_arch = "x86_64")]
+    unsafe {
+        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address.cast());
+    }
+    // SAFETY: a prefetch accepts any address, and changes nothing.
+    #[cfg(target_arch = "aarch64")]
+    unsafe {
+        std::arch::asm!("prfm pldl1keep, [{0}]", in(reg) address, options(nostack, readonly, preserves_flags));
+    }
+    let _ = address;
+}
