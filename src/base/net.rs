@@ -58,6 +58,9 @@ pub trait NetStream: io::Read + io::Write {
     /// frozen keeps it while its system accepts data. By default nothing happens.
     fn keep_alive(&mut self) {}
 
+    /// If this process is killed, this stream closes before those of clients. It must not be registered. By default nothing happens.
+    fn close_first(&mut self) {}
+
     /// Discards what the other end has sent. True: it has closed the stream, or there is no need to wait for that.
     fn is_closed_after_refusal(&mut self) -> bool {
         true

@@ -12,6 +12,7 @@ use mio::{Interest, Registry};
 use rustix::io::Errno;
 use socket2::{SockRef, TcpKeepalive};
 
+use super::close_order::raise_stream;
 use super::tls::{Credentials, Session};
 use super::unsignalled::Unsignalled;
 use crate::base::net::{Net, NetStream, Readiness, Token};
@@ -221,6 +222,12 @@ impl NetStream for MioStream {
         }
         // There are no probes while sent data is not acknowledged.
         self.set_send_timeout(PROBE_AFTER + PROBES_MAX * PROBE_INTERVAL);
+    }
+
+    fn close_first(&mut self) {
+        if let Some(raised) = raise_stream(&self.stream) {
+            self.stream = raised.into();
+        }
     }
 
     fn is_closed_after_refusal(&mut self) -> bool {

@@ -9,6 +9,7 @@
 //!
 //! Nothing here blocks its caller. The runner of a thread owns the poll and passes readiness events in.
 
+mod close_order;
 #[cfg(feature = "tls")]
 mod credentials;
 mod in_buffer;
@@ -26,6 +27,7 @@ mod unsignalled;
 use std::path::PathBuf;
 
 use crate::base::settings::SecuritySettings;
+pub use close_order::raise_listener;
 #[cfg(feature = "cli")]
 pub use credentials::read_server_config;
 pub use in_buffer::{InBuffer, OverLimit, ReadOutcome, ReadUntil, SharedBytes};

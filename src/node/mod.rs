@@ -61,7 +61,7 @@ use crate::http::HttpServer;
 use crate::log::layout::{LOCK_NAME, SERVICE_NAME, TABLES_NAME};
 use crate::log::{Disk, DiskErrorKind, Identity, KnownAddresses, LogError, RealDisk};
 use crate::metrics::{Counters, names};
-use crate::net::bind_listener;
+use crate::net::{bind_listener, raise_listener};
 use crate::raft::is_unknown_tail;
 use crate::runtime::{Listeners, NodeParts, NodeThreads, ServiceThread};
 
@@ -182,8 +182,12 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         // when the threads run.
         let bind = || -> Result<Listeners, NodeFailure> {
             Ok(Listeners {
-                peer: bind_listener(settings.listen.peer.unwrap_or_else(|| me.peer.to_listen()))?,
-                client: bind_listener(settings.listen.client.unwrap_or_else(|| me.client.to_listen()))?,
+                peer: raise_listener(bind_listener(
+                    settings.listen.peer.unwrap_or_else(|| me.peer.to_listen()),
+                )?),
+                client: raise_listener(bind_listener(
+                    settings.listen.client.unwrap_or_else(|| me.client.to_listen()),
+                )?),
             })
         };
         let listeners =

@@ -15,6 +15,9 @@ use crate::base::ids::{NodeId, Term};
 use crate::protocol::client::{ServerMessage, TransferOutcome};
 use crate::raft::{Message, Progress, Role};
 
+/// Clients learn only the result of an election that ends within this time. A message to each of them would delay the votes.
+const ELECTION_NS_USUAL: u64 = 50 * NS_PER_MS;
+
 impl<C: Clock> Batcher<C> {
     /// How long the timers wait that the core sets now.
     pub(super) fn patience(&self) -> Patience {
@@ -51,7 +54,17 @@ impl<C: Clock> Batcher<C> {
                 self.send_message(old, Message::PreVote { term: old_term, last: self.cx.raft.last_id() });
             }
         }
-        self.cx.announced_leader = (term, leader);
+        let (_, before) = std::mem::replace(&mut self.cx.announced_leader, (term, leader));
+        if leader.is_some() || before == Some(self.cx.settings.node_id) {
+            self.notify_clients();
+        } else {
+            self.announcement_due_ns.get_or_insert(self.cx.now_ns + ELECTION_NS_USUAL);
+        }
+    }
+
+    fn notify_clients(&mut self) {
+        let (term, leader) = self.cx.announced_leader;
+        self.announcement_due_ns = None;
         self.cx.reply(BatcherReply::Leadership { term, leader });
         self.notify_subscribers();
     }
@@ -74,8 +87,11 @@ impl<C: Clock> Batcher<C> {
         let _ = self.cx.rings.to_delivery.push(DeliveryNotice::Leadership { term, leader });
     }
 
-    /// Logs from time to time that there is no leader.
+    /// Notifies clients and the log if there is no leader for a while.
     pub(super) fn watch_leadership(&mut self) {
+        if self.announcement_due_ns.is_some_and(|due_ns| due_ns <= self.cx.now_ns) {
+            self.notify_clients();
+        }
         self.leader_watch.end_backoff(&self.cx);
         // A node that is kept out logs that instead.
         let is_expected = self.cx.raft.leader().is_some() || self.members.is_kept_out(&self.cx.raft);

@@ -120,6 +120,8 @@ pub struct Batcher<C> {
     leader_watch: LeaderWatch,
     /// When the core last reported a change.
     was_leader: bool,
+    /// When clients learn that there is no leader, unless one is elected before.
+    announcement_due_ns: Option<u64>,
     transfer: LeadershipTransfer,
     /// The index is the kind of service.
     services: [Services; 2],
@@ -188,6 +190,7 @@ impl<C: Clock> Agent for Batcher<C> {
             self.disk_watch.deadline_ns(),
             self.next_due_ns,
             self.encoder.deadline_ns(),
+            self.announcement_due_ns,
             self.services.iter().filter_map(Services::deadline_ns).min(),
             self.transfer.deadline_ns().filter(|_| !self.cx.raft.is_transferring()),
             self.retention

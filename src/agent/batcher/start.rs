@@ -107,6 +107,7 @@ impl<C: Clock> Batcher<C> {
             disk_watch: DiskWatch::new(start.disk_progress, settings.election.disk_stall_limit_ns),
             leader_watch: LeaderWatch::default(),
             was_leader: false,
+            announcement_due_ns: None,
             transfer: LeadershipTransfer::default(),
             services: ServiceKind::ALL.map(|kind| Services::new(kind, settings.limits.service, counters)),
             gauges: Gauges::new(counters),

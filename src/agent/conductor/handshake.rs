@@ -471,7 +471,8 @@ impl<N: Net> Conductor<N> {
             Stage::AwaitReplyPin { peer, identity } => (peer, false, identity),
             _ => return Outcome::Waiting,
         };
-        let Some((stream, leftover)) = self.take_socket(handshake) else { return Outcome::Over };
+        let Some((mut stream, leftover)) = self.take_socket(handshake) else { return Outcome::Over };
+        stream.close_first();
         let rings = self.rings.peers.iter_mut().find(|rings| rings.peer == peer);
         let Some(rings) = rings else { return Outcome::Over };
         let connection = self.settings.access.note_peer(&stream);

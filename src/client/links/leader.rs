@@ -18,8 +18,11 @@ impl Links {
             found.leaderless_since_ns = leader.leader_id.is_none().then_some(since_ns);
         }
         self.add_leader(link, leader);
+        let term_before = self.leadership.term;
         let is_new = self.leadership.note(self.node_of(link), leader.term, leader.leader_id);
-        self.connect_if(is_new)
+        // The same node can lead again after a restart.
+        self.connect_if(is_new || self.leadership.term > term_before);
+        is_new
     }
 
     /// A node refuses requests, and may name the leader.
@@ -37,11 +40,10 @@ impl Links {
         }
     }
 
-    fn connect_if(&mut self, is_new: bool) -> bool {
+    fn connect_if(&mut self, is_new: bool) {
         if let Some(leader) = self.leadership.leader.filter(|_| is_new) {
             self.connect_soon(leader);
         }
-        is_new
     }
 
     /// For how long the node of this connection has known no leader.

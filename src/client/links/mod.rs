@@ -53,6 +53,9 @@ pub use self::waker::Waker;
 const PAUSE_MAX_NS: u64 = 500 * NS_PER_MS;
 /// Longest pause after the first failure.
 const PAUSE_FIRST_NS: u64 = 10 * NS_PER_MS;
+/// If a node closes a connection while others are connected, the pauses begin as after this many failures. The node has probably
+/// died, and the dials of many clients would delay the election. A new leader is dialled at once.
+const FAILURES_OF_LOST_NODE: u32 = 4;
 /// After a connection that was open for this long, the pauses start from the shortest again.
 const STABLE_AFTER_NS: u64 = NS_PER_S;
 /// Of a pause between two calls, this much counts as waiting. So a caller whose calls never wait gets its timeouts too.
@@ -545,7 +548,7 @@ impl Links {
         let Some(stream) = link.stream.as_mut().filter(|_| connected && link.writable) else { return };
         match link.out.flush(stream) {
             Ok(outcome) => link.writable = !outcome.blocked,
-            Err(error) => self.fail(slot, error.to_string()),
+            Err(error) => self.lose(slot, error.to_string()),
         }
     }
 
@@ -586,7 +589,7 @@ impl Links {
                 return Ok(());
             }
             if let Some(why) = over {
-                self.fail(slot, why);
+                self.lose(slot, why);
                 return Ok(());
             }
             // A large frame has released its memory. The next one needs none until the caller has used this one.
@@ -703,14 +706,26 @@ impl Links {
         }
     }
 
+    /// The node or the network has ended the connection.
+    fn lose(&mut self, slot: usize, why: String) {
+        let has_other_nodes = self.policy.follow_members && self.ready().any(|link| link.slot != slot);
+        let is_lost_node = has_other_nodes && self.links[slot].is_ready();
+        self.fail_after(slot, why, if is_lost_node { FAILURES_OF_LOST_NODE } else { 0 });
+    }
+
     /// Closes the connection. The pause before the next attempt doubles with each failure in a row.
     fn fail(&mut self, slot: usize, why: String) {
+        self.fail_after(slot, why, 0);
+    }
+
+    fn fail_after(&mut self, slot: usize, why: String, failures_min: u32) {
         let now_ns = self.now_ns();
         let link = &mut self.links[slot];
         if matches!(link.stage, Stage::Ready { since_ns } if now_ns.saturating_sub(since_ns) >= STABLE_AFTER_NS)
         {
             (link.failures, link.has_warned) = (0, false);
         }
+        link.failures = link.failures.max(failures_min);
         let was_ready = link.is_ready();
         if was_ready {
             link.lost_ns = now_ns;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::link::{Stage, Watch};
 use super::{Flow, Handler, LinkRef, Links, PAUSE_FIRST_NS, PAUSE_MAX_NS};
-use crate::base::ids::{ClusterId, NodeId};
+use crate::base::ids::{ClusterId, NodeId, Term};
 use crate::client::{Cluster, Error};
-use crate::protocol::client::{Purpose, ServerMessage};
+use crate::protocol::client::{Leader, Purpose, ServerMessage};
 
 struct Ignore;
 
@@ -138,4 +138,26 @@ fn late_caller_completes_the_connection() {
     links.links[0].stage = Stage::Connecting { deadline_ns: 0 };
     links.run_once(&mut Ignore, Duration::ZERO).unwrap();
     assert!(matches!(links.links[0].stage, Stage::Handshaking { .. }), "{:?}", links.links[0].stage);
+}
+
+#[test]
+fn lost_node_waits_only_beside_other_nodes() {
+    let mut links = unreachable_links(2);
+    links.links.iter_mut().for_each(|link| link.stage = Stage::Ready { since_ns: 0 });
+    links.lose(0, "test".to_owned());
+    links.lose(1, "test".to_owned());
+    assert_eq!([links.links[0].failures, links.links[1].failures], [super::FAILURES_OF_LOST_NODE + 1, 1]);
+}
+
+#[test]
+fn restarted_leader_is_dialled_at_once() {
+    let mut links = unreachable_links(2);
+    links.links[0].stage = Stage::Ready { since_ns: 0 };
+    links.links[1].node = Some(NodeId(2));
+    for (term, is_dialled) in [(1, true), (1, false), (2, true)] {
+        links.links[1].stage = Stage::Waiting { due_ns: u64::MAX };
+        let leader = Leader { term: Term(term), leader_id: Some(NodeId(2)), address: "".into() };
+        links.note_leader(LinkRef { slot: 0, generation: 0 }, &leader);
+        assert_eq!(links.links[1].stage == Stage::Waiting { due_ns: 0 }, is_dialled, "term {term}");
+    }
 }
