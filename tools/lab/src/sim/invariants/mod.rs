@@ -6,6 +6,7 @@ mod archive;
 mod attempts;
 mod bounded_memory;
 mod checksums;
+mod clock_steps;
 mod commit_never_falls;
 mod consumers;
 mod credit;
@@ -247,6 +248,7 @@ impl Invariants {
             Box::new(exactly_once::ExactlyOnce),
             Box::new(consumers::Consumers::default()),
             Box::new(ids::Ids::default()),
+            Box::new(clock_steps::KnownClockSteps::default()),
             Box::new(service::Service),
             Box::new(attempts::Attempts::default()),
             Box::new(readers::Readers::default()),
