@@ -708,7 +708,8 @@ impl SimNode {
 
     /// Delivers at most one reply of the reader.
     fn deliver_reply(&mut self, now_ns: u64, delay_ns: u64) {
-        if self.replies_due_ns.is_none_or(|at| at > now_ns) {
+        // Reads fail once the power is lost, but a real machine could not send that error.
+        if self.replies_due_ns.is_none_or(|at| at > now_ns) || self.disk.is_down() {
             return;
         }
         let Some(serving) = self.running.as_mut().and_then(Running::serving_mut) else {
