@@ -182,6 +182,8 @@ fn reuse_archived_offsets(cluster: &mut Cluster) -> Result<(), Violation> {
     let first_lost = cluster.find_next_offset(VOTER);
     let chain = cluster.nodes[VOTER].serving().map_or(0, |it| it.batcher.applied().1);
 
+    // A voter can lose only what it has not flushed. A trim would prove to the standby node that it has.
+    cluster.nodes[VOTER].disk.block_dir(&group_dir(Path::new(DATA_DIR), GroupId(0)).join(ARCHIVE_NAME));
     cluster.publishers[1].resume();
     cluster.reach("archived events that will be lost", |cluster| {
         let archive = cluster.nodes[STANDBY].serving().map(|it| it.reader.archive());
