@@ -1,5 +1,6 @@
 //! A consumer's queue to the leader: when it sends and receives, and how calls wait for it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::outputs::Outputs;
@@ -127,6 +128,7 @@ impl LeaderQueue {
             attempts,
             requests.advances()[partition].next_sequence(),
         )
+        .with_system(Arc::clone(&self.cluster().system))
     }
 
     /// Adds requests that open these partitions.

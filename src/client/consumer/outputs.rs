@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::SystemTime;
 
 use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
@@ -10,7 +9,7 @@ use crate::client::due::{Due, DueTime, Timing, disarm_copy};
 use crate::client::error::Error;
 use crate::client::publisher::Event;
 use crate::client::subscriber::StoredEvent;
-use crate::client::system::unix_ns;
+use crate::client::system::System;
 use crate::client::table::{StateOfEvent, check_key, send_change};
 use crate::entry::{
     EventParts, EventView, KEY_ATTRIBUTE, RowChange, checked_events, encode_event, next_checked,
@@ -40,6 +39,8 @@ pub struct Outputs {
     position: Option<String>,
     /// The time of outputs that have none of their own. In a service, a clock would give each node other bytes.
     written_unix_ns: Option<u64>,
+    /// Has the clock of a consumer.
+    system: Option<Arc<dyn System>>,
     bytes: Vec<u8>,
     count: u16,
     /// Where the last one starts.
@@ -66,6 +67,15 @@ impl Outputs {
         Self { number, is_takeover, state, ..self }
     }
 
+    pub(super) fn with_system(self, system: Arc<dyn System>) -> Self {
+        Self { system: Some(system), ..self }
+    }
+
+    fn find_unix_ns(&self) -> u64 {
+        let of_clock = || self.system.as_ref().map(|system| system.unix_ns());
+        self.written_unix_ns.or_else(of_clock).expect("a service has a time, and a consumer a clock")
+    }
+
     pub(super) fn with_time(self, unix_ns: u64) -> Self {
         Self { written_unix_ns: Some(unix_ns), ..self }
     }
@@ -87,6 +97,7 @@ impl Outputs {
             first_sequence,
             position: None,
             written_unix_ns: None,
+            system: None,
             bytes: Vec::new(),
             count: 0,
             last_at: 0,
@@ -142,7 +153,7 @@ impl Outputs {
             return self.send(event);
         }
         let (writer, offset, number) = (Arc::clone(&self.writer), self.event, self.count);
-        let now_unix_ns = self.written_unix_ns.unwrap_or_else(|| unix_ns(SystemTime::now()));
+        let now_unix_ns = self.find_unix_ns();
         let unnamed = || format!("{writer}-{offset}-{number}");
         let added = timing.apply(event, (&writer, now_unix_ns), unnamed, |event| self.add(event, true));
         self.note_error(added)
@@ -257,8 +268,7 @@ impl Outputs {
         if self.position.is_some() {
             self.unmark_last();
         }
-        let time =
-            event.timestamp_unix_ns.or(self.written_unix_ns).or_else(|| Some(self.state.as_ref()?.unix_ns()));
+        let time = event.timestamp_unix_ns.or_else(|| Some(self.find_unix_ns()));
         let event = Event { timestamp_unix_ns: time, ..event };
         let position = self.position.as_ref().map(|position| (POSITION, position.as_bytes()));
         let given = event.attributes.iter().copied().filter(|(name, _)| *name != POSITION);

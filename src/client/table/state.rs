@@ -216,10 +216,6 @@ impl StateOfEvent {
         &self.state.table
     }
 
-    pub fn unix_ns(&self) -> u64 {
-        self.state.system.unix_ns()
-    }
-
     pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let mut rows = self.lock_for(key)?;
         if let Some(value) = rows.pending.get(key) {
