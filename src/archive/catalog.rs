@@ -63,8 +63,10 @@ impl File {
     }
 
     /// It can have erased events that the rules no longer name. So its span counts as a gap.
+    ///
+    /// A restart knows only the name. That can lag too far if the leader has dropped records while this node was no member.
     pub fn is_refused(&self, rules: &ArchiveRules) -> bool {
-        self.header.has_events() && self.clean_index < find_forgotten(rules)
+        self.header.has_events() && self.clean_index.min(self.named_index) < find_forgotten(rules)
     }
 
     /// The events that belong to this cluster's log.
