@@ -4,8 +4,9 @@ use std::io::IoSlice;
 
 /// Compression is worth its time if it saves at least one of this many bytes.
 const SAVING_MIN: usize = 8;
-/// After a block that saves less, this many are stored without a search.
+/// After a block that saves less, this many are stored without a search, unless a sample of theirs saves enough.
 const SKIPPED_BLOCKS: u32 = 15;
+const SAMPLE_BYTES: usize = 8 << 10;
 /// LZ4 counts this many literals in its first byte, and then 255 in each further one.
 const LITERALS_IN_TOKEN: usize = 15;
 
@@ -18,19 +19,27 @@ pub(super) struct Compressor {
 impl Compressor {
     /// The two parts together are one LZ4 block.
     pub fn encode<'a>(&'a mut self, runs: &'a [u8]) -> [IoSlice<'a>; 2] {
-        if self.blocks_to_skip > 0 {
+        let sample_bytes = runs.len().min(SAMPLE_BYTES);
+        let sample = &runs[(runs.len() - sample_bytes) / 2..][..sample_bytes];
+        if self.blocks_to_skip > 0 && !is_worth_compression(sample, self.compress(sample)) {
             self.blocks_to_skip -= 1;
             encode_literal_count(runs.len(), &mut self.buffer);
             return [IoSlice::new(&self.buffer), IoSlice::new(runs)];
         }
-        self.buffer.resize(lz4_flex::block::get_maximum_output_size(runs.len()), 0);
-        let bytes =
-            lz4_flex::block::compress_into(runs, &mut self.buffer).expect("the buffer has the maximum size");
-        if bytes > runs.len() - runs.len() / SAVING_MIN {
-            self.blocks_to_skip = SKIPPED_BLOCKS;
-        }
+        let bytes = self.compress(runs);
+        self.blocks_to_skip = if is_worth_compression(runs, bytes) { 0 } else { SKIPPED_BLOCKS };
         [IoSlice::new(&self.buffer[..bytes]), IoSlice::new(&[])]
     }
+
+    /// Returns the number of bytes in the buffer.
+    fn compress(&mut self, input: &[u8]) -> usize {
+        self.buffer.resize(lz4_flex::block::get_maximum_output_size(input.len()), 0);
+        lz4_flex::block::compress_into(input, &mut self.buffer).expect("the buffer has the maximum size")
+    }
+}
+
+const fn is_worth_compression(input: &[u8], compressed_bytes: usize) -> bool {
+    compressed_bytes <= input.len() - input.len() / SAVING_MIN
 }
 
 /// The start of a block that has only literals.
@@ -45,7 +54,7 @@ fn encode_literal_count(count: usize, out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Compressor, SKIPPED_BLOCKS};
+    use super::{Compressor, SAMPLE_BYTES, SKIPPED_BLOCKS};
     use crate::base::prng::Prng;
 
     fn encode(compressor: &mut Compressor, runs: &[u8]) -> usize {
@@ -66,13 +75,16 @@ mod tests {
     }
 
     #[test]
-    fn compression_pauses_after_random_bytes() {
-        let (zeros, mut random) = (vec![0; 4096], vec![0; 4096]);
+    fn compression_pauses_only_while_samples_are_random() {
+        let mut random = vec![0; 2 * SAMPLE_BYTES];
         Prng::new(1).fill(&mut random);
         let mut compressor = Compressor::default();
-        assert!((0..20).all(|_| encode(&mut compressor, &zeros) < 100));
         encode(&mut compressor, &random);
-        let skipped = (0..20).take_while(|_| encode(&mut compressor, &zeros) > zeros.len()).count();
+        assert!(encode(&mut compressor, &vec![0; random.len()]) < 200);
+        encode(&mut compressor, &random);
+        // No sample shows these repeats.
+        let repeated = random.repeat(4);
+        let skipped = (0..20).take_while(|_| encode(&mut compressor, &repeated) > repeated.len()).count();
         assert_eq!(skipped, SKIPPED_BLOCKS as usize);
     }
 }
