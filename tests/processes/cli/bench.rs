@@ -62,12 +62,15 @@ fn bench_uses_each_feature_for_its_share() {
         let servers = cluster.servers();
         run(&Vec::from_iter(line.split(' ').chain(["--servers", &servers])))
     };
-    let load = "bench --json --size 16 --rate 2000 --duration 1s --warmup 0s --random-bodies --consumer --end-to-end";
+    let load = "bench --json --size 16 --rate 2000 --duration 1s --warmup 0s --random-bodies --consumer";
     let load = format!("{load} --ids 50 --rows 20 --kept 30 --timers 10");
     tercet(&format!("{load}0")).expect_code(2).expect_line("over 100 percent");
+    tercet(&format!("{load} --end-to-end")).expect_code(2).expect_line("events that timers delay");
     tercet(&load).expect_code(2).expect_line("tercet topic keep bench.kept");
     tercet("topic keep bench.kept --for 1h").expect_code(0);
-    let result = tercet(&load).json();
+    let ended = tercet(&load);
+    assert!(ended.stderr.contains("forget those of other programs"), "{}", ended.stderr);
+    let result = ended.json();
     assert_eq!((&result["errors"], &result["features"]["kept_pct"]), (&json!(0), &json!(30.0)));
 
     let read = tercet("subscribe --until-end --json").text();

@@ -28,7 +28,7 @@ pub struct Mix {
     /// Give each event other random bytes. By default all have the same ones, which the archive compresses to almost nothing
     #[arg(long)]
     pub random_bodies: bool,
-    /// Percentage of the events that have an id
+    /// Percentage of the events that have an id. The cluster then forgets the ids of other programs
     #[arg(long, value_name = "PERCENT", default_value = "0", value_parser = parse_percent)]
     pub ids: f64,
     /// Percentage of the events that are rows, with 100,000 keys. They stay in the table `bench.rows`

@@ -49,6 +49,12 @@ pub fn run(options: &BenchOptions) -> Outcome {
     if options.mix.kept > 0.0 {
         target.ensure_kept()?;
     }
+    if options.mix.ids > 0.0 && options.servers.is_some() {
+        output::print_stderr(
+            "warning: the cluster remembers a limited number of ids, so this load makes it forget those of other programs; their \
+             repeated events are then stored again",
+        );
+    }
     let mut report = Report::begin(&target, environment, setup)?;
     measure(&mut target, options, &mut report, &interrupt)?;
     if let Some(dir) = &options.output {
@@ -74,6 +80,11 @@ fn check_options(options: &BenchOptions) -> Result<(), Failure> {
         )));
     }
     options.mix.check()?;
+    if options.end_to_end && options.mix.timers > 0.0 {
+        return Err(Failure::usage(
+            "--end-to-end can't measure events that timers delay; omit it, or --timers",
+        ));
+    }
     if options.duration.is_zero() {
         return Err(Failure::usage("--duration must be above 0"));
     }
