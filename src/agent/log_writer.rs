@@ -568,7 +568,8 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         // Readers release a segment within moments, but do not notify this agent.
         let checkpoints = self.store.has_checkpoint_work() || self.store.needs_checkpoint_copy();
         let again = idle.preparing || checkpoints || idle.waiting_for_readers || self.store.has_purge_work();
-        self.next_idle_ns = if again { Some(now_ns + PREPARE_EVERY_NS) } else { idle.deadline_ns };
+        let pause_ns = if self.store.is_writing_image() { PIECE_PAUSE_NS } else { PREPARE_EVERY_NS };
+        self.next_idle_ns = if again { Some(now_ns + pause_ns) } else { idle.deadline_ns };
         if self.store.has_unflushed() {
             self.next_idle_ns =
                 Some(self.next_idle_ns.map_or(self.next_flush_ns, |at| at.min(self.next_flush_ns)));

@@ -29,8 +29,8 @@ pub const CHECKPOINT_BYTES_MAX: u64 = 2 << 30;
 /// The pause after a piece of a large image, which lets commits pass.
 pub const PIECE_PAUSE_NS: u64 = 2 * NS_PER_MS;
 
-/// The bytes of an image that are encoded or written at once. Pieces are small, but grow with the image, so that their pauses add up
-/// to about half a second.
+/// The bytes of an image that are encoded or written at once. Pieces are small, but grow with the image, so that the pauses of
+/// each of these two tasks add up to about half a second.
 pub fn choose_piece_bytes(image_bytes: usize, bytes_max: usize) -> usize {
     (image_bytes / 256).clamp(bytes_max.div_ceil(16), bytes_max)
 }
