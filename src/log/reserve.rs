@@ -5,6 +5,7 @@
 //! A measurement of the free space would not do: other programs can take that space, and quotas don't show in it.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::files::Files;
@@ -33,6 +34,8 @@ pub(super) struct Reserve {
     plan: ReservePlan,
     /// Why files are missing.
     refusal: Option<DiskErrorKind>,
+    /// The reserve was whole, and the log has not taken its file since.
+    has_file_for_log: bool,
 }
 
 const PREFIX: &str = "reserve-";
@@ -82,6 +85,9 @@ impl Reserve {
             Err(error) if error.kind().is_refusal() => self.refusal = Some(error.kind()),
             resized => resized?,
         }
+        if self.refusal.is_none() || self.numbers.is_empty() {
+            self.has_file_for_log = !self.numbers.is_empty();
+        }
         assert!(self.refusal.is_some() || self.numbers.len() == plan.file_count, "a shortage is reported");
         Ok(())
     }
@@ -105,13 +111,22 @@ impl Reserve {
         Ok(())
     }
 
-    /// The disk has become full: frees the space of one segment. Returns `false` if the log has had its share.
-    pub fn give_to_log<D: Disk>(&mut self, files: &Files<D>) -> Result<bool, DiskError> {
-        if self.plan.file_count == 0 || self.refusal.is_some() {
-            return Ok(false);
-        }
-        self.delete_file(files)?;
+    /// The disk has become full: renames one file to `path`. Returns `None` if the log has had its share.
+    ///
+    /// The space is never free in between, because the archive or another program would take it.
+    pub fn give_to_log<D: Disk>(
+        &mut self,
+        files: &Files<D>,
+        path: &Path,
+    ) -> Result<Option<D::File>, DiskError> {
+        let Some(&number) = self.numbers.last().filter(|_| self.has_file_for_log) else { return Ok(None) };
+        let reserved = files.path(&file_name(number));
+        let mut file = files.disk().open(&reserved, true)?;
+        files.disk().rename(&reserved, path)?;
+        file.set_path(path);
+        self.numbers.remove(&number);
+        self.has_file_for_log = false;
         self.refusal = Some(DiskErrorKind::Full);
-        Ok(true)
+        Ok(Some(file))
     }
 }

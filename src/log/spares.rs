@@ -48,6 +48,8 @@ pub(super) struct Spares<F> {
     is_reported: bool,
     growth: Growth,
     reserve: Reserve,
+    /// The spare file has just left the reserve.
+    has_unsynced_name: bool,
 }
 
 impl<F: DiskFile> Spares<F> {
@@ -60,6 +62,7 @@ impl<F: DiskFile> Spares<F> {
             is_reported: false,
             growth,
             reserve: Reserve::default(),
+            has_unsynced_name: false,
         }
     }
 
@@ -80,15 +83,28 @@ impl<F: DiskFile> Spares<F> {
     /// Takes a file for a new segment, which is called `spare`. Returns whether it held an older segment.
     pub fn take<D: Disk<File = F>>(&mut self, files: &mut Files<D>) -> Result<(F, bool), LogError> {
         let spare = self.spare.take().map_or_else(|| self.create(files), Ok);
-        spare.map(|spare| (spare.file, spare.is_recycled)).map_err(|error| files.fail(error))
+        let spare = spare.map_err(|error| files.fail(error))?;
+        self.sync_name(files)?;
+        Ok((spare.file, spare.is_recycled))
+    }
+
+    /// After a power loss, a file with entries must not be back in the reserve.
+    fn sync_name<D: Disk>(&mut self, files: &mut Files<D>) -> Result<(), LogError> {
+        if std::mem::take(&mut self.has_unsynced_name) {
+            files.note_sync(files.directory().sync())?;
+        }
+        Ok(())
     }
 
     fn create<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<Spare<F>, DiskError> {
-        let (path, len) = (files.path(SPARE_NAME), files.options().segment_bytes());
+        let path = files.path(SPARE_NAME);
+        let len = files.options().segment_bytes();
         let Some(free) = self.free.last() else {
             let file = match files.disk().create(&path, len) {
-                Err(error) if error.kind() == DiskErrorKind::Full && self.reserve.give_to_log(files)? => {
-                    files.disk().create(&path, len)?
+                Err(error) if error.kind() == DiskErrorKind::Full => {
+                    let file = self.reserve.give_to_log(files, &path)?.ok_or(error)?;
+                    self.has_unsynced_name = true;
+                    file
                 }
                 created => created?,
             };
@@ -140,6 +156,7 @@ impl<F: DiskFile> Spares<F> {
             }
             None => self.create(files).map(|spare| !self.spare.insert(spare).is_complete),
         };
+        self.sync_name(files)?;
         match prepared {
             Ok(has_more) => {
                 self.is_reported = false;
@@ -210,8 +227,11 @@ impl<F: DiskFile> Spares<F> {
         Ok(std::mem::take(&mut self.free))
     }
 
-    /// Deletes one file, if there is one.
+    /// Deletes one file, if there is one. While the reserve is short, the last file stays: the log needs it for a change of the rules.
     pub fn free_disk_space<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<(), DiskError> {
+        if self.reserve.is_short() && self.count() <= 1 {
+            return Ok(());
+        }
         let path = self.free.pop().or_else(|| self.spare.take().map(|_| files.path(SPARE_NAME)));
         path.map_or(Ok(()), |path| files.disk().remove(&path))
     }
