@@ -203,11 +203,15 @@ impl<D: Disk> Archive<D> {
     /// The first event of a span that was written at this time or later, or the end of the span. Also returns whether an earlier
     /// event of the span is archived. The result is only as exact as the leaders' clocks.
     ///
+    /// It passes events from the future only if an event from before this time follows them. Readers are warned of such a step.
+    ///
     /// # Errors
     /// This archive lacks events that may be from that time, or they are damaged.
     pub fn find_time(&mut self, span: Span, unix_ns: u64) -> Result<(Offset, bool), ArchiveError> {
         let latest_ns = self.now.map_or(u64::MAX, |now| now.unix_ns.saturating_add(CLOCK_ERROR_NS_MAX));
-        let (mut first, mut has_earlier) = (span.first, false);
+        let mut first = span.first;
+        let mut has_earlier = false;
+        let mut first_from_future = None;
         let header = |archive: &Self, part: &Part| archive.catalog.files[part.file].header;
         let parts = self.catalog.parts_from(span.first).iter().take_while(|part| part.span.first < span.next);
         let earlier = parts.take_while(|part| header(self, part).written_unix_ns < unix_ns);
@@ -223,21 +227,31 @@ impl<D: Disk> Archive<D> {
                 let blocks = &self.open(part.file)?.blocks;
                 let earlier = blocks.iter().take_while(|block| block.written_unix_ns < unix_ns).last();
                 if let Some(block) = earlier.filter(|block| block.next_offset > first) {
-                    (first, has_earlier) = (block.next_offset, true);
+                    first = block.next_offset;
+                    has_earlier = true;
+                    first_from_future = None;
                     continue;
                 }
             }
             let mut found = None;
-            first = self.visit(part.span, |archived| match archived.written_unix_ns < unix_ns {
-                true => has_earlier |= found.is_none(),
-                false if archived.written_unix_ns > latest_ns => {}
-                false => found = found.or(Some(archived.offset)),
+            first = self.visit(part.span, |archived| {
+                if found.is_some() {
+                    return;
+                }
+                if archived.written_unix_ns < unix_ns {
+                    has_earlier = true;
+                    first_from_future = None;
+                } else if archived.written_unix_ns > latest_ns {
+                    first_from_future.get_or_insert(archived.offset);
+                } else {
+                    found = Some(first_from_future.unwrap_or(archived.offset));
+                }
             })?;
             if let Some(found) = found {
                 return Ok((found, has_earlier));
             }
         }
-        Ok((span.next, has_earlier))
+        Ok((first_from_future.unwrap_or(span.next), has_earlier))
     }
 
     /// The first event from this offset on that it has, or [`NEVER`].

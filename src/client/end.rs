@@ -18,12 +18,15 @@ pub struct End {
     /// No later event is read, and the cluster has committed this one. So a node that doesn't reach it is behind.
     committed_last: Option<u64>,
     time: Option<SystemTime>,
+    /// The user was warned that the events around that time may be out of order.
+    is_warned: bool,
     /// When to ask the leader for the offset of that time. `None`: it has answered.
     ask_at: Option<Instant>,
 }
 
 impl End {
-    pub const NEVER: Self = Self { before: u64::MAX, committed_last: None, time: None, ask_at: None };
+    pub const NEVER: Self =
+        Self { before: u64::MAX, committed_last: None, time: None, is_warned: false, ask_at: None };
 
     pub fn limit_to_offset(&mut self, before: u64) {
         self.before = self.before.min(before);
@@ -34,9 +37,14 @@ impl End {
         self.limit_to_offset(last + 1);
     }
 
-    pub fn limit_to_time(&mut self, time: SystemTime) {
+    /// Returns a warning if a leader's clock went back over that time.
+    #[must_use]
+    pub fn limit_to_time(&mut self, time: SystemTime, cluster: &Cluster) -> Option<String> {
+        let warning = cluster.explain_clock_step(time);
+        self.is_warned = warning.is_some();
         self.time = Some(time);
         self.ask_at = Some(Instant::now());
+        warning
     }
 
     pub const fn committed_last(&self) -> Option<u64> {
@@ -56,8 +64,9 @@ impl End {
     pub fn note_event(&mut self, offset: u64, written_unix_ns: u64) {
         let Some(end_ns) = self.time.map(unix_ns).filter(|end_ns| written_unix_ns >= *end_ns) else { return };
         let now_ns = unix_ns(SystemTime::now());
-        let has_wrong_time = end_ns <= now_ns && written_unix_ns > now_ns + CLOCK_ERROR_NS_MAX;
-        if !has_wrong_time {
+        let is_from_future = end_ns <= now_ns && written_unix_ns > now_ns + CLOCK_ERROR_NS_MAX;
+        // This machine's clock may be the wrong one. So it counts only if the cluster has seen a wrong clock too.
+        if !(is_from_future && self.is_warned) {
             self.limit_to_offset(offset);
             self.time = None;
             self.ask_at = None;

@@ -145,7 +145,7 @@ impl Cluster {
     }
 
     /// A warning if the events before and after this time are not in order.
-    pub(in super::super) fn explain_clock_step(&self, time: SystemTime) -> Option<String> {
+    pub(crate) fn explain_clock_step(&self, time: SystemTime) -> Option<String> {
         if time == UNIX_EPOCH {
             return None;
         }
@@ -169,7 +169,7 @@ impl Cluster {
         }
     }
 
-    pub(in super::super) fn warn_of_clock_step(&self, time: SystemTime) {
+    fn warn_of_clock_step(&self, time: SystemTime) {
         log_warnings(self.explain_clock_step(time).as_slice());
     }
 

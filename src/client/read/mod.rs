@@ -171,8 +171,7 @@ impl Cluster {
         }
         until.offset.into_iter().for_each(|offset| end.limit_to_offset(offset));
         if let Some(time) = until.time {
-            warnings.extend(self.explain_clock_step(time));
-            end.limit_to_time(time);
+            warnings.extend(end.limit_to_time(time, self));
         }
         Ok(end)
     }

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use super::Subscriber;
 use crate::client::end::End;
 use crate::client::error::Error;
+use crate::client::error::warn::log_warnings;
 
 /// Without a leader, a subscriber continues to read after this long.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,8 +40,7 @@ impl Subscriber {
     /// Ends before the first event that is written at this time or later. The leader's clock decides, so that needs a leader.
     /// It logs a warning if a leader's clock went back over that time.
     pub fn end_before_time(&mut self, time: SystemTime) {
-        self.cluster.warn_of_clock_step(time);
-        self.end.limit_to_time(time);
+        log_warnings(self.end.limit_to_time(time, &self.cluster).as_slice());
     }
 
     /// Whether it has returned all events before its end.

@@ -252,6 +252,10 @@ pub fn list_offsets<'a>(
 /// The topic's first event that the leader has written at this time or later.
 fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Error> {
     let in_log = account.ends.offset_at(time_ms.saturating_mul(NS_PER_MS))?;
+    let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(u64::MAX / NS_PER_MS));
+    if let Some(step) = account.cluster.explain_clock_step(time) {
+        warn(format_args!("a client searches the topic '{}' by time: {step}", shown(topic)));
+    }
     let is_kept = account.ends.watermarks().is_kept(topic);
     // A read from a future time would wait for it. The log's start is read after that offset, because it can move.
     let is_past = in_log < account.ends.watermarks().log_end;
@@ -260,7 +264,6 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
     if last_offset < in_log && !may_be_archived {
         return Ok(Found::default());
     }
-    let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(u64::MAX / NS_PER_MS));
     let from = if may_be_archived { ReadFrom::Time(time) } else { ReadFrom::At(StartAt::Offset(in_log)) };
     // Kafka has no warning for a time whose records are deleted.
     let Reading { mut subscriber, first_lost, .. } = account.cluster.open_read(&Read::new(&[topic], from))?;

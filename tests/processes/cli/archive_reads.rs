@@ -313,6 +313,7 @@ fn event_from_the_future_ends_no_time_window() {
     let mut cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
     archive_with_wrong_clock(&mut cluster, "+400d");
+    archive_orders(&cluster, &["eve"]);
     let from = format_now();
     archive_orders(&cluster, &["ada"]);
     let until = format_now();
@@ -321,7 +322,7 @@ fn event_from_the_future_ends_no_time_window() {
         tercet(&cluster, &format!("subscribe --topic orders.* --from {start} --until-time {until}"))
     };
     assert_eq!(read(&from).expect_code(0).text(), "order of ada\n");
-    assert_eq!(read("earliest").expect_code(0).text(), "order of wrong\norder of ada\n");
+    assert_eq!(read("earliest").expect_code(0).text(), "order of wrong\norder of eve\norder of ada\n");
 }
 
 #[test]
@@ -377,4 +378,19 @@ fn time_window_warns_if_a_clock_went_back() {
             read.stderr
         );
     }
+}
+
+#[test]
+fn time_before_a_wrong_clock_divides_the_events_exactly() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    archive_orders(&cluster, &["ada"]);
+    let time = format_now();
+    archive_with_wrong_clock(&mut cluster, "+1h");
+    archive_orders(&cluster, &["bob"]);
+    let read = |window: String| {
+        tercet(&cluster, &format!("subscribe --topic orders.* {window}")).expect_code(0).text()
+    };
+    assert_eq!(read(format!("--until-time {time}")), "order of ada\n");
+    assert_eq!(read(format!("--from {time} --until-end")), "order of wrong\norder of bob\n");
 }

@@ -89,6 +89,9 @@ pub fn search(
     let mut warnings = Vec::new();
     let until = Until { log_end: LogEnd::OfAnyNode, ..Until::default() };
     let log_end = cluster.find_read_end(&until, &mut warnings)?.committed_last().unwrap_or(0) + 1;
+    if let Some(ReadFrom::Time(time)) = before {
+        warnings.extend(cluster.explain_clock_step(time));
+    }
     warnings.iter().for_each(|warning| add_warning(exchange, warning));
     let earliest = ReadFrom::At(StartAt::Earliest);
     let mut oldest = match from.unwrap_or(earliest) {
