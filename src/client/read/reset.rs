@@ -134,6 +134,8 @@ impl Cluster {
                      a consumer, and create it again with its offset"
                 ));
             }
+        } else {
+            start.warnings.extend(self.explain_old_start("", start.offset));
         }
         let stopped = find_stopped(admin, names, Offset(start.offset))?;
         if (1..names.len()).contains(&stopped.len()) {

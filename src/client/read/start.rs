@@ -78,17 +78,22 @@ impl Cluster {
             Some(stored) if filter.matches_all() => explain_unfiltered(start, stored),
             Some(stored) => explain_losses(&stored.lost),
             None if start == 1 || !subscriber.may_have_archive() => None,
-            None => {
-                let state = self.clone().with_timeout(RULES_TIMEOUT).archive_state();
-                let first = state.map(|state| state.rules.keeps_any_from(filter.text()).0);
-                (!first.is_ok_and(|first| first >= start)).then(|| {
-                    format!(
-                        "the node runs release 0.4, so this reader starts at offset {start}, and can skip kept events; upgrade the \
-                         nodes"
-                    )
-                })
-            }
+            None => self.explain_old_start(filter.text(), start),
         }
+    }
+
+    /// A node of release 0.4 lets a reader start after all missing events. `None`: that skips no kept event of this filter.
+    pub(super) fn explain_old_start(&self, filter: &str, start: u64) -> Option<String> {
+        let may_skip = match self.clone().with_timeout(RULES_TIMEOUT).archive_state() {
+            Ok(state) => state.rules.keeps_any_from(filter).0 < start,
+            Err(Error::NeedsUpgrade { .. }) => false,
+            Err(_) => start > 1,
+        };
+        may_skip.then(|| {
+            format!(
+                "the node runs release 0.4, so this reader starts at offset {start}, and can skip kept events; upgrade the nodes"
+            )
+        })
     }
 
     /// Where a reader of this topic starts for a time. A subscriber's position can already be beyond the events of other topics.
