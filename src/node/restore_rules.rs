@@ -339,10 +339,13 @@ struct Difference {
 
 /// Returns the lowest cluster version from `version` on that can store the rules without a loss, and gives them its form.
 fn fit_to_version(rules: &mut ArchiveRules, version: u32) -> Result<u32, NodeFailure> {
-    let mut plain = ArchiveRules { history: None, ..rules.clone() };
+    let mut plain = ArchiveRules { history: None, stops: Vec::new(), ..rules.clone() };
     plain.rules.iter_mut().for_each(|rule| rule.raised = LogIndex::ZERO);
-    let is_plain_enough =
-        plain.is_within_limits() && plain.rules.iter().all(|rule| is_keep_pattern(&rule.pattern));
+    // Without that index, files with erased events would be accepted again.
+    let has_dropped_erasures = rules.history.is_some_and(|history| history.forgotten > LogIndex::ZERO);
+    let is_plain_enough = !has_dropped_erasures
+        && plain.is_within_limits()
+        && plain.rules.iter().all(|rule| is_keep_pattern(&rule.pattern));
     if is_plain_enough && (version < HISTORY_SINCE || rules.history.is_none()) {
         *rules = plain;
         return Ok(version.max(ARCHIVE_SINCE));
@@ -372,6 +375,7 @@ mod tests {
             (65, None, 8, Some(9)),
             (65, None, 9, Some(9)),
             (0, history, 9, Some(9)),
+            (0, Some(History { forgotten: LogIndex(3), ..History::default() }), 8, Some(9)),
             (4097, history, 9, None),
         ] {
             let lost: Vec<_> =
@@ -379,12 +383,14 @@ mod tests {
             let mut rules =
                 ArchiveRules { index: LogIndex(5), history: had_history, ..ArchiveRules::default() };
             rules.give_up(&lost);
+            rules.note_stop("orders".to_owned(), LogIndex(5));
             assert_eq!(
                 fit_to_version(&mut rules, version).ok(),
                 expected,
                 "{gaps} gaps in version {version}"
             );
             assert_eq!(rules.history.is_some(), expected != Some(8));
+            assert!(rules.history.is_some() || rules.stops.is_empty());
             assert_eq!(rules.lost, lost);
         }
     }
