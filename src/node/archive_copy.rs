@@ -203,6 +203,8 @@ pub fn write_backup_rules<D: Disk>(
 
 /// The rules for a restored cluster, whose first configuration has this index, and whose next event has this offset.
 pub(super) fn restart_rules(rules: &ArchiveRules, index: LogIndex, next_offset: Offset) -> ArchiveRules {
+    let last_unchecked = rules.history_or_worst_case().unchecked;
+    let has_unchecked = rules.erasures.iter().any(|erasure| erasure.since <= last_unchecked);
     let mut rules = ArchiveRules { index, ..rules.clone() };
     for rule in &mut rules.rules {
         rule.keeping.first_offset = rule.keeping.first_offset.min(next_offset);
@@ -215,7 +217,8 @@ pub(super) fn restart_rules(rules: &ArchiveRules, index: LogIndex, next_offset: 
         erasure.since = index;
     }
     // The input can have later rules than the restored point. The new files are clean up to `index`.
-    if let Some(History { stopped, given_up, forgotten, shortened }) = &mut rules.history {
+    if let Some(History { stopped, given_up, forgotten, shortened, unchecked }) = &mut rules.history {
+        *unchecked = if has_unchecked { index } else { LogIndex::ZERO };
         for earlier in [stopped, given_up, forgotten, shortened] {
             *earlier = index.min(*earlier);
         }

@@ -61,6 +61,9 @@ impl<C: Clock> Batcher<C> {
                     ClientMessage::AskArchive { request_id, question } => {
                         self.ask_archive(ReplyTo { connection, request_id }, question, limited, features);
                     }
+                    ClientMessage::ChangeArchive { request_id, change } => {
+                        self.change_archive(ReplyTo { connection, request_id }, change, features);
+                    }
                     ClientMessage::OpenConsumer { request_id, name, reset_to } => {
                         let reset_to = self.correct_old_reset(name, reset_to, features);
                         self.open_consumer(ReplyTo { connection, request_id }, name, reset_to, ("", ""));
@@ -102,7 +105,6 @@ impl<C: Clock> Batcher<C> {
                 self.add_member(to, node, (client, peer), true)
             }
             ClientMessage::SetIdsMax { ids_max, .. } => self.set_ids_max(to, ids_max),
-            ClientMessage::ChangeArchive { change, .. } => self.change_archive(to, change),
             ClientMessage::OffsetAt { unix_ns, .. } => self.find_time(to, unix_ns),
             ClientMessage::WindowEnd { unix_ns, .. } => self.find_window_end(to, unix_ns),
             ClientMessage::Copy { what, from, .. } => self.copy(to, what, from),
@@ -132,6 +134,7 @@ impl<C: Clock> Batcher<C> {
             }
             // These take other ways.
             ClientMessage::AskArchive { .. }
+            | ClientMessage::ChangeArchive { .. }
             | ClientMessage::OpenConsumer { .. }
             | ClientMessage::Publish(_)
             | ClientMessage::PublishIf { .. }

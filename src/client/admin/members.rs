@@ -343,6 +343,18 @@ impl Cluster {
         }
     }
 
+    /// Tries a request that only an administrator may send.
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_administrator(&self) -> Result<bool, Error> {
+        if self.credentials.is_none() {
+            return Ok(true);
+        }
+        match Admin::new(self)?.list_producers("") {
+            Err(Error::Refused { .. }) => Ok(false),
+            listed => listed.map(|_| true),
+        }
+    }
+
     /// Makes the cluster forget a producer, and returns what was known of it. The next event of this name has sequence 1. So an
     /// application that [continues after a crash](crate::Publisher#after-a-crash-of-your-application) publishes everything again.
     ///

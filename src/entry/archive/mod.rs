@@ -56,6 +56,8 @@ layout! {
         /// The last ones that have lowered the age of a topic, by stopping or shortening a rule. A later change can hide that in the
         /// rules themselves, so backups and restores look here.
         pub shortened: LogIndex;
+        /// The last ones with an erasure by release 0.4, which doesn't check whether snapshots of the tables have a copy.
+        pub unchecked: LogIndex;
     }
 }
 
@@ -153,8 +155,13 @@ impl ArchiveRules {
     /// Without a history, the last change may have deleted anything.
     pub fn history_or_worst_case(&self) -> History {
         let index = self.index;
-        let worst_case =
-            History { stopped: index, given_up: index, forgotten: LogIndex::ZERO, shortened: index };
+        let worst_case = History {
+            stopped: index,
+            given_up: index,
+            forgotten: LogIndex::ZERO,
+            shortened: index,
+            unchecked: index,
+        };
         self.history.unwrap_or(worst_case)
     }
 
@@ -361,6 +368,7 @@ mod tests {
             given_up: LogIndex(2),
             forgotten: LogIndex(3),
             shortened: LogIndex(4),
+            unchecked: LogIndex(1),
         });
         (4..30).for_each(|index| rules.note_stop(index.to_string(), LogIndex(index)));
         assert_eq!([rules.history.unwrap().stopped.0, rules.stops[0].index.0], [13, 14]);

@@ -486,6 +486,18 @@ fn erasure_names_the_dead_letter_of_a_retried_copy() {
 }
 
 #[test]
+fn erasure_names_the_dead_letter_of_a_timer() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    let event = Event::new("pay", "secret").with_attributes(&[("key", b"ada")]);
+    let mut publisher = client(&cluster).anonymous_publisher().unwrap();
+    publisher.send_later(event, tercet::Due::after(100 * LIMIT)).and_then(|_| publisher.flush()).unwrap();
+    super::consumers::reject(&client(&cluster), "tercet.later.pay", 1);
+    let erased = tercet(&cluster, "topic erase pay --key ada --yes --json").expect_code(0).json();
+    assert_eq!(erased["dead_letters"], json!([{ "topic": "scores.dead-letter", "offsets": [2] }]));
+    assert!(tercet(&cluster, "consumer retry scores").expect_code(0).stderr.contains("erased"));
+}
+
+#[test]
 fn retry_warns_of_an_erased_event() {
     let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     publish_orders(&cluster, &["ada"]);

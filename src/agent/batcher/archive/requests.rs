@@ -209,7 +209,12 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// An administrator changes the rules. The reply follows their commit.
-    pub(in super::super) fn change_archive(&mut self, reply_to: ReplyTo, change: ArchiveChange<'_>) {
+    pub(in super::super) fn change_archive(
+        &mut self,
+        reply_to: ReplyTo,
+        change: ArchiveChange<'_>,
+        features: u64,
+    ) {
         let obstacle = self.members.obstacle_to("kept topics", ARCHIVE_SINCE, &self.peers, &self.cx);
         if let Some((code, text)) = obstacle.filter(|_| self.cx.raft.is_leader()) {
             return self.cx.refuse(reply_to, code, &text);
@@ -218,7 +223,7 @@ impl<C: Clock> Batcher<C> {
         let is_steady = self.retention.trim_in_progress().is_none() && self.has_current_rules();
         let checked = self.check_may_change().and(is_steady.then_some(()).ok_or(ChangeOutcome::NotReady));
         let next = match checked.map(|()| self.find_place()) {
-            Ok(place) => match self.apply_change(change, place) {
+            Ok(place) => match self.apply_change(change, place, features) {
                 Ok(rules) => Ok(self.with_rules(rules, place).map(|next| (next, "have changed"))),
                 Err((code, text)) => return self.cx.refuse(reply_to, code, &text),
             },
@@ -231,6 +236,7 @@ impl<C: Clock> Batcher<C> {
         &self,
         change: ArchiveChange<'_>,
         place: changes::Place,
+        features: u64,
     ) -> Result<ArchiveRules, Refusal> {
         let mut next = self.copy_newest_rules();
         let changed = match change {
@@ -240,6 +246,9 @@ impl<C: Clock> Batcher<C> {
             ArchiveChange::Erase { topic_crc, selector: [low, high] } => {
                 let selector = (u128::from(high) << 64 | u128::from(low)).to_le_bytes();
                 let erasure = Erasure { topic_crc, selector, before: place.next_offset, since: place.index };
+                if let Some(history) = next.history.as_mut().filter(|_| features & FEATURE_STORED == 0) {
+                    history.unchecked = place.index;
+                }
                 return self.add_erasure(next, erasure, place);
             }
             ArchiveChange::AcceptLoss {} => {

@@ -10,6 +10,7 @@ use crate::base::ids::Offset;
 use crate::base::limits::ATTRIBUTES_BYTES_MAX;
 use crate::base::units::{counted, utc_text};
 use crate::cli::health::counter;
+use crate::cli::terminal::output::print_stderr;
 use crate::client::ArchiveState;
 use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, EXPIRED_ATTRIBUTE, HISTORY_SINCE, KEY_ATTRIBUTE, LATER_PREFIX, NEVER, Span,
@@ -34,6 +35,16 @@ pub fn is_cluster_old(cluster: &Cluster, state: &ArchiveState) -> bool {
     let has_new_node =
         || cluster.status().is_ok_and(|all| all.iter().any(|(_, status)| status.as_ref().is_ok_and(is_new)));
     state.rules.history.is_none() && !has_new_node()
+}
+
+/// The nodes leave out the topics and consumers that a client may not see.
+pub fn warn_if_limited(cluster: &Cluster) {
+    let reason = match cluster.is_administrator() {
+        Ok(true) => return,
+        Ok(false) => "this client is no administrator".to_owned(),
+        Err(error) => format!("cannot check the permissions of this client ({error})"),
+    };
+    print_stderr(format_args!("warning: {reason}, so it may not see all events, copies and consumers"));
 }
 
 pub fn to_time(unix_ns: u64) -> SystemTime {
@@ -267,14 +278,18 @@ impl Target<'_> {
     }
 
     /// The offsets of the dead letters with such an event, by their topics.
-    pub fn find_dead_letters(&self, cluster: &Cluster) -> Result<BTreeMap<String, Vec<u64>>, Error> {
+    pub fn find_dead_letters(
+        &self,
+        cluster: &Cluster,
+        doomed: &Doomed,
+    ) -> Result<BTreeMap<String, Vec<u64>>, Error> {
         let retried_from = self.find_event(cluster, find_letter)?.flatten();
         // Each candidate has its topic. If it counts only as the letter of a retried copy, it also has the letter of that retry.
         let mut candidates = BTreeMap::new();
         let topics = cluster.topics("")?.into_iter().map(|topic| topic.name);
         for topic in topics.filter(|topic| topic.ends_with(".dead-letter")) {
             visit_stored(cluster, &topic, WHOLE_LOG, |letter| {
-                if retried_from == Some(letter.offset) || self.is_in_letter(letter) {
+                if retried_from == Some(letter.offset) || self.is_in_letter(letter, doomed) {
                     candidates.insert(letter.offset, (topic.clone(), None));
                 } else if let Some(earlier) = find_letter(letter).filter(|_| topic != self.topic) {
                     candidates.insert(letter.offset, (topic.clone(), Some(earlier)));
@@ -293,16 +308,21 @@ impl Target<'_> {
         Ok(found)
     }
 
-    /// The dead letter of a dead letter names several events, each by its topic and then its offset.
-    fn is_in_letter(&self, letter: &StoredEvent<'_>) -> bool {
+    /// The dead letter of a dead letter names several events, each by its topic and then its offset. A consumer of a table of
+    /// timers can also give up the row in which the event waits.
+    fn is_in_letter(&self, letter: &StoredEvent<'_>, doomed: &Doomed) -> bool {
         let error = letter.attributes.get("tercet.error").unwrap_or_default();
         let dropped_key = self.long_key().filter(|_| error.starts_with(b"[attributes that did not fit"));
         let key = letter.attributes.get(KEY_ATTRIBUTE).or(dropped_key);
-        let names_topic =
-            |(name, value): &(&str, &[u8])| *name == "tercet.topic" && *value == self.topic.as_bytes();
-        letter.attributes().enumerate().filter(|(_, attribute)| names_topic(attribute)).any(|(at, _)| {
-            let digits = find_attribute(letter.attributes().skip(at), "tercet.offset");
-            self.matches(key, digits.and_then(parse_offset))
+        let mut topics = letter.attributes().enumerate().filter(|(_, (name, _))| *name == "tercet.topic");
+        topics.any(|(at, (_, topic))| {
+            let offset = find_attribute(letter.attributes().skip(at), "tercet.offset").and_then(parse_offset);
+            if topic.strip_prefix(LATER_PREFIX.as_bytes()) == Some(self.topic.as_bytes()) {
+                let key = find_key_of_timer(letter.attributes).or(dropped_key);
+                return self.matches(key, offset)
+                    || offset.is_some_and(|row| doomed.timer_rows.contains(&row));
+            }
+            topic == self.topic.as_bytes() && self.matches(key, offset)
         })
     }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::json;
 
-use super::copies::{Doomed, Target, is_cluster_old, list_names};
+use super::copies::{Doomed, Target, is_cluster_old, list_names, warn_if_limited};
 use crate::archive::{Erased, incomplete};
 use crate::base::ids::Offset;
 use crate::base::units::{counted, days_text, size_text};
@@ -123,7 +123,7 @@ impl Affected {
     fn find(cluster: &Cluster, target: Target<'_>, doomed: &Doomed) -> Self {
         let cluster = &cluster.clone().with_timeout(SEARCH_TIMEOUT.min(cluster.timeout));
         let dead_letters =
-            unless_failed("dead letters with such an event", target.find_dead_letters(cluster));
+            unless_failed("dead letters with such an event", target.find_dead_letters(cluster, doomed));
         Self {
             rows: Rows::find(cluster, target),
             unread_by: unless_failed(
@@ -267,6 +267,9 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
         let text = "the log is never trimmed, so it would keep these events; first set log.retention_age or log.retention_bytes";
         return Err(Failure::new(FAILED, text));
     }
+    if !yes {
+        warn_if_limited(cluster);
+    }
     let earlier = target.find_erasure(&state);
     let counted_end = Offset(cluster.last_offset()?.unwrap_or(0) + 1);
     let mut doomed = target.find_events(cluster, earlier.map_or(Offset::ZERO, |erasure| erasure.before))?;
@@ -275,8 +278,8 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
     affected.warn();
     if is_cluster_old(cluster, &state) {
         output::print_stderr(
-            "warning: a node of release 0.4 keeps erased events in recycled files and in the rows of timers, and doesn't report \
-             that; upgrade all nodes to cluster version 9",
+            "warning: a node of release 0.4 keeps erased events in recycled files, in snapshots and in the rows of timers, and \
+             doesn't report that; upgrade all nodes to cluster version 9",
         );
     }
     // Files can have copies that no reader gets, such as a snapshot with a timer that is cancelled by now.
@@ -310,10 +313,24 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
         }
         _ => {}
     }
-    report(options, &state, target, &doomed, &affected)
+    report(cluster, options, &state, target, &doomed, &affected)
+}
+
+/// Whether a snapshot that follows this erasure can have one of its events.
+fn is_incomplete(cluster: &Cluster, state: &ArchiveState, erasure: &Erasure) -> Result<bool, Error> {
+    if incomplete::is_incomplete(&state.rules, erasure) {
+        return Ok(true);
+    }
+    // Release 0.4 leaves no note. An old cluster can't tell its erasures from others, and has a warning of its own.
+    if erasure.since > state.rules.history_or_worst_case().unchecked || is_cluster_old(cluster, state) {
+        return Ok(false);
+    }
+    let status = cluster.leader_status()?;
+    Ok(counter(&status, names::TABLES_SAVED_OFFSET) > 0 || counter(&status, names::TABLES_HAS_LATE_PARTS) > 0)
 }
 
 fn report(
+    cluster: &Cluster,
     options: &EraseOptions,
     state: &ArchiveState,
     target: Target<'_>,
@@ -323,7 +340,7 @@ fn report(
     let topic = &options.topic;
     let has_later_events = doomed.may_exist() && !options.yes;
     let erasure = target.find_erasure(state);
-    let is_incomplete = erasure.is_some_and(|erasure| incomplete::is_incomplete(&state.rules, &erasure));
+    let is_incomplete = erasure.map_or(Ok(false), |erasure| is_incomplete(cluster, state, &erasure))?;
     let holders = match is_incomplete || affected.rows.may_exist() {
         true => Vec::from_iter(state.members.iter().map(|member| member.node.0)),
         false => find_holders(state, erasure),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
+use super::copies::warn_if_limited;
 use super::shortening::{Deleted, to_filter};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::{counted, days_text, show_bytes};
@@ -89,6 +90,7 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
         Err(error) => format!("events that can't be counted now ({error})"),
     });
     if let Some((old, events)) = shortened.zip(description.as_ref()).filter(|_| !options.yes) {
+        warn_if_limited(counting);
         let age = describe_age(old.keeping.age_ns);
         let line = format!("'{pattern}' is kept for {age}, so this deletes {events}; to do that, add --yes");
         return Err(Error::BadName(line).into());

@@ -169,7 +169,8 @@ impl Deleted {
         let limit = if self.may_be_fewer { "up to " } else { "" };
         let until = utc_text(to_time(last_unix_ns));
         if self.offset_count.is_some() {
-            // The topic lists can include later events.
+            // The topic lists can include later events, so their counts say little.
+            let topics = self.topics.keys().map(|topic| format!("'{}'", topic.escape_debug()));
             return format!("{events} of {}, written at {until} or earlier", list_names(topics));
         }
         format!("{limit}{events} of {}, written{from} until {until}", list_names(topics))

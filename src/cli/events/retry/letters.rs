@@ -8,7 +8,9 @@ use super::{attribute, read};
 use crate::base::ids::Offset;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure};
-use crate::entry::{DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, validate_topic};
+use crate::entry::{
+    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, find_key_of_timer, find_target, validate_topic,
+};
 use crate::{Cluster, ErrorKind, Event, Publisher, Read, ReadFrom, Reading, StartAt, StoredEvent};
 
 /// The topic where the event of a dead letter was.
@@ -103,7 +105,13 @@ impl Letters {
         let is_copy = letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE);
         let key = letter.attributes.get(KEY_ATTRIBUTE);
         let is_erased = erasures.is_erased(&self.topic, Offset(offset), key)?;
-        let is_event_erased = erasures.is_erased(topic, Offset(event.min(offset)), key)?;
+        let event_offset = Offset(event.min(offset));
+        let mut is_event_erased = erasures.is_erased(topic, event_offset, key)?;
+        // The row of a timer is erased with its delayed event.
+        if let Some(target) = find_target(topic).filter(|_| is_event_erased == Some(false)) {
+            is_event_erased =
+                erasures.is_erased(target, event_offset, find_key_of_timer(letter.attributes))?;
+        }
         let found = Letter {
             offset,
             index: letter.index,
