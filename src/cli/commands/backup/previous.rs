@@ -16,10 +16,10 @@ use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output::print_stderr;
 use crate::entry::{ArchiveRules, Erasure};
 use crate::log::layout::{IDENTITY_NAME, group_dir};
-use crate::log::{Disk, LogError, RealDisk};
+use crate::log::{self, Disk, LogError, RealDisk};
 use crate::node::{
     ArchiveNeeds, EventSummary, KeptEvent, NodeFailure, find_kept_from, find_shortened, list_names,
-    read_first_stored, visit_stored,
+    log_options, read_first_stored, visit_stored,
 };
 
 const PREFIX: &str = "previous-";
@@ -97,13 +97,54 @@ impl Removals {
     }
 }
 
+/// The last events of a stopped or shortened rule that only `previous` has. The first update after that change has still found them
+/// in the log. `earlier` is the backup from before the change.
+fn find_last_events(earlier: &Path, previous: &Path, dir: &Path) -> Result<EventSummary, NodeFailure> {
+    let mut events = EventSummary::default();
+    let before_change = read_rules(earlier)?;
+    let changed_at = read_rules(previous)?.history.map_or(LogIndex::ZERO, |history| history.shortened);
+    if changed_at <= before_change.index {
+        return Ok(events);
+    }
+    let (earlier_end, _) = log::read_last_entry(&RealDisk, earlier, &log_options())?;
+    let new_log_start = read_first_stored(&RealDisk, dir)?;
+    let new_rules = read_rules(dir)?;
+    let stops = Vec::from_iter(new_rules.stops.iter().filter(|stop| stop.index > before_change.index));
+    let was_kept = |topic: &str| {
+        before_change.find_age_ns(topic).is_some() || stops.iter().any(|stop| stop.matches(topic))
+    };
+    log::read_entries(&RealDisk, previous, &log_options(), &mut |entry, _| {
+        let header = entry.header();
+        let Ok(in_entry) = entry.events() else { return };
+        if !(earlier_end.index.next()..changed_at).contains(&header.index) {
+            return;
+        }
+        for (offset, event) in in_entry.iter() {
+            let is_removed = offset < new_log_start.min(new_rules.keeps_topic_from(event.topic));
+            if is_removed && was_kept(event.topic) {
+                events.add(&KeptEvent { offset, written_unix_ns: header.timestamp_unix_ns, event });
+            }
+        }
+    })?;
+    Ok(events)
+}
+
 /// Whether the backup in `dir` lacks events of the previous one, or will lack them, for another reason than their age or an erasure.
 pub(super) fn is_needed(previous: &Path, dir: &Path) -> bool {
-    match read_rules(dir).and_then(|rules| Removals::find(previous, &rules)) {
-        Ok(removals) => removals.was_shortened || removals.has_lost_events,
-        // If damage hides the answer, the previous backup stays. The warning then names the damage.
-        Err(_) => true,
-    }
+    // If damage hides the answer, the previous backup stays. The warning then names the damage.
+    let Ok(removals) = read_rules(dir).and_then(|rules| Removals::find(previous, &rules)) else {
+        return true;
+    };
+    let Ok(numbers) = list_numbers(dir) else { return true };
+    let has_last_events =
+        |earlier: PathBuf| !find_last_events(&earlier, previous, dir).is_ok_and(|it| it.is_empty());
+    let newest_kept =
+        numbers.into_iter().map(|number| path_of(dir, number)).rfind(|it| it.join(IDENTITY_NAME).exists());
+    removals.was_shortened || removals.has_lost_events || newest_kept.is_some_and(has_last_events)
+}
+
+fn path_of(dir: &Path, number: u32) -> PathBuf {
+    dir.join(format!("{PREFIX}{number}"))
 }
 
 /// The erased events that the previous backup has, and the new one lacks.
@@ -155,12 +196,19 @@ fn list_numbers(dir: &Path) -> io::Result<Vec<u32>> {
 /// Adds a backup to the previous ones in `dir`.
 pub(super) fn keep(previous: &Path, dir: &Path) -> io::Result<()> {
     let number = list_numbers(dir)?.last().map_or(1, |last| last.saturating_add(1));
-    move_durably(previous, &dir.join(format!("{PREFIX}{number}")))
+    move_durably(previous, &path_of(dir, number))
 }
 
 /// Says what only this previous backup keeps.
-fn describe(previous: &Path, rules: &ArchiveRules) -> String {
-    let removals = match Removals::find(previous, rules) {
+fn describe(previous: &Path, dir: &Path, earlier: Option<&Path>, rules: &ArchiveRules) -> String {
+    let find = || {
+        let mut removals = Removals::find(previous, rules)?;
+        if let Some(earlier) = earlier.filter(|_| removals.events.is_empty()) {
+            removals.events = find_last_events(earlier, previous, dir)?;
+        }
+        Ok::<_, NodeFailure>(removals)
+    };
+    let removals = match find() {
         Ok(removals) => removals,
         Err(error) => return format!("Its events can't be compared with the rules: {error}"),
     };
@@ -181,13 +229,13 @@ fn describe(previous: &Path, rules: &ArchiveRules) -> String {
 }
 
 /// The same, with the erased events whose last copy it has.
-fn describe_with_erased(previous: &Path, dir: &Path, rules: &ArchiveRules) -> String {
+fn describe_with_erased(previous: &Path, dir: &Path, earlier: Option<&Path>, rules: &ArchiveRules) -> String {
     let erased = match find_erased(previous, dir) {
         Ok(erased) if erased.is_empty() => String::new(),
         Ok(erased) => format!(". It has the last copy of erased events: {erased}"),
         Err(error) => format!(". Its erased events can't be counted: {error}"),
     };
-    describe(previous, rules) + &erased
+    describe(previous, dir, earlier, rules) + &erased
 }
 
 /// Warns of each previous backup in `dir`, or deletes them. Returns those that stay.
@@ -199,9 +247,9 @@ pub(super) fn review(dir: &Path, prunes: bool) -> Result<Vec<PathBuf>, Failure> 
         )
     };
     let rules = read_rules(dir)?;
-    let mut kept = Vec::new();
+    let mut described: Vec<(PathBuf, String)> = Vec::new();
     for number in list_numbers(dir).map_err(explain)? {
-        let previous = dir.join(format!("{PREFIX}{number}"));
+        let previous = path_of(dir, number);
         // A killed `--prune` has left it.
         if !previous.join(IDENTITY_NAME).try_exists().map_err(explain)? && !prunes {
             print_stderr(format_args!(
@@ -210,7 +258,12 @@ pub(super) fn review(dir: &Path, prunes: bool) -> Result<Vec<PathBuf>, Failure> 
             ));
             continue;
         }
-        let contents = describe_with_erased(&previous, dir, &rules);
+        let earlier = described.last().map(|(earlier, _)| earlier.as_path());
+        let contents = describe_with_erased(&previous, dir, earlier, &rules);
+        described.push((previous, contents));
+    }
+    let mut kept = Vec::new();
+    for (previous, contents) in described {
         if prunes {
             // A restore may be reading it. NFS can't delete an open file, so the lock ends at once.
             drop(lock(&previous)?);
