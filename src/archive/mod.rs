@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 use self::catalog::{Catalog, File, Proof};
 pub use self::clean::ErasureLimits;
-pub use self::file::{Block, FileHeader, FileName};
+pub use self::file::{Block, DRAFT_NAME, FileHeader, FileName};
 pub use self::read::ArchiveError;
 use self::read::Opened;
 pub use self::runs::{Archived, RunWriter, visit_runs};

@@ -11,6 +11,7 @@ mod copy;
 mod error;
 mod format;
 mod handle;
+mod lineage;
 mod monitor;
 mod open;
 mod open_files;
@@ -33,6 +34,7 @@ pub use copy::{
 pub use error::NodeFailure;
 pub use format::{Formatted, NO_NODE, find_formatted, format, format_to_join};
 pub use handle::{Node, NodeBuilder, NodeError};
+pub use lineage::Lineage;
 pub use monitor::{FAMILIES, Family};
 pub(crate) use open_files::raise_file_limit;
 pub use removals::{

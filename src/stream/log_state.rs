@@ -59,8 +59,8 @@ pub(super) struct LogState {
     pub(super) may_have_tables: bool,
     /// The cluster version has rows with a due time.
     pub(super) may_have_times: bool,
-    /// The cluster version records where the times of events go backward.
-    pub(super) has_clock_steps: bool,
+    /// The cluster version records where the times of events go backward, and where terms begin.
+    pub(super) has_history: bool,
     /// `None` before the entry that begins them.
     pub(super) tables: Option<TablesRow>,
 }
@@ -79,7 +79,7 @@ impl LogState {
         ids_max: None,
         may_have_tables: false,
         may_have_times: false,
-        has_clock_steps: false,
+        has_history: false,
         tables: None,
     };
 
@@ -116,7 +116,7 @@ impl LogState {
         self.has_ids |= configuration.cluster_version >= IDS_SINCE;
         self.may_have_tables |= configuration.cluster_version >= TABLES_SINCE;
         self.may_have_times |= configuration.cluster_version >= TIMES_SINCE;
-        self.has_clock_steps |= configuration.cluster_version >= HISTORY_SINCE;
+        self.has_history |= configuration.cluster_version >= HISTORY_SINCE;
         self.producers_max = configuration.producers_max;
         if configuration.producers_names_max > 0 {
             self.names_max = configuration.producers_names_max;

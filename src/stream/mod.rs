@@ -14,6 +14,7 @@
 //!   saved state.
 //! - Beside the producers stand the ids of recent events, in the table and in the overlay.
 //! - [`ClockSteps`] has the places where the times of events go backward.
+//! - [`TermStarts`] has the places where the latest terms begin.
 //! - [`TopicFilter`] selects topics for a subscriber.
 //! - [`ClientPermissions`] says which topics and producers a client may use.
 //! - [`Cursor`] is the position of a subscriber in the committed events.
@@ -29,6 +30,7 @@ mod producer_table;
 mod producers;
 mod runs;
 mod state;
+mod term_starts;
 mod topics;
 
 #[cfg(test)]
@@ -52,4 +54,5 @@ pub use producers::{
     TABLES_NAME, join_filter,
 };
 pub use state::{LAYOUTS, StateError};
+pub use term_starts::{TermStart, TermStarts};
 pub use topics::{FilterError, TopicFilter};

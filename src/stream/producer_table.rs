@@ -10,6 +10,7 @@ use super::clock_steps::ClockSteps;
 use super::ids::IdTable;
 use super::log_state::LogState;
 use super::runs::{Run, Runs};
+use super::term_starts::TermStarts;
 use crate::base::checksum::{fold64, hash64};
 use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::layout;
@@ -214,6 +215,7 @@ pub(super) struct ProducerTable {
     checksum: u64,
     pub(super) ids: IdTable,
     pub(super) clock_steps: ClockSteps,
+    pub(super) term_starts: TermStarts,
     pub(super) log_state: LogState,
 }
 
@@ -235,6 +237,7 @@ impl ProducerTable {
             checksum: 0,
             ids: IdTable::default(),
             clock_steps: ClockSteps::default(),
+            term_starts: TermStarts::default(),
             log_state,
         }
     }

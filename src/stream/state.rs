@@ -11,6 +11,7 @@ use super::overlay::Overlay;
 use super::producer_table::{ConsumerState, Producer, ProducerTable, SavedState};
 use super::producers::Producers;
 use super::runs::{Run, Runs};
+use super::term_starts::{TermStart, TermStarts};
 use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
 use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::{Layout, LayoutError, layout};
@@ -34,6 +35,7 @@ pub const LAYOUTS: &[Layout] = &[
     SavedState::LAYOUT,
     TablesRow::LAYOUT,
     ClockStep::LAYOUT,
+    TermStart::LAYOUT,
     IdRow::LAYOUT,
 ];
 
@@ -168,8 +170,9 @@ impl Producers {
             out.put_u8(tables.is_some().into());
             tables.iter().for_each(|tables| out.put(&tables.encode()));
         }
-        if self.table().log_state.has_clock_steps {
+        if self.table().log_state.has_history {
             self.table().clock_steps.encode(out);
+            self.table().term_starts.encode(out);
         }
         if self.table().log_state.ids_max.is_some() {
             out.put_u8(self.table().ids.is_complete.into());
@@ -215,8 +218,9 @@ impl Producers {
                 _ => return Err(StateError::OutOfRange("the flag of the tables")),
             };
         }
-        if table.log_state.has_clock_steps {
+        if table.log_state.has_history {
             table.clock_steps = ClockSteps::parse(&mut reader)?;
+            table.term_starts = TermStarts::parse(&mut reader)?;
         }
         if table.log_state.has_ids {
             decode_ids(&mut reader, &mut table)?;

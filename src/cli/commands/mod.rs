@@ -203,5 +203,6 @@ pub fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, comm
         Command::Log { command: LogCommand::Verify(options) } => log::verify(&options),
         Command::Log { command: LogCommand::Dump(options) } => log::dump(&options),
         Command::Log { command: LogCommand::Export(options) } => log::export(&options),
+        Command::Log { command: LogCommand::ImportArchive(options) } => log::import_archive(&options),
     }
 }

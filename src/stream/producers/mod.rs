@@ -15,6 +15,7 @@ use super::ids::{IdRow, IdTable, rows_of};
 use super::log_state::LogState;
 use super::overlay::{Overlay, Pending};
 use super::producer_table::{BrokenRule, ConsumerState, OpenOutcome, ProducerTable};
+use super::term_starts::TermStarts;
 use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::entry::{EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer};
 
@@ -141,6 +142,9 @@ impl Producers {
             // Until here, a table that has once been full stays so.
             self.table.ids.is_complete = self.table.ids.len() < self.table.log_state.names_max as usize;
         }
+        if self.table.log_state.has_history {
+            self.table.term_starts.note_entry(&header);
+        }
         self.table.ids.forget_surplus(self.table.log_state.id_limits());
         self.table.expire();
         self.overlay.finish_apply(header.index);
@@ -169,7 +173,7 @@ impl Producers {
         if events.may_have_ids() && self.table.log_state.has_ids {
             self.apply_ids(header.index, events, now_ns);
         }
-        if self.table.log_state.has_clock_steps {
+        if self.table.log_state.has_history {
             self.table.clock_steps.note_events(header.base_offset, header.timestamp_unix_ns);
         }
         Ok(())
@@ -289,6 +293,10 @@ impl Producers {
     /// Where the times of the committed events go backward.
     pub const fn clock_steps(&self) -> &ClockSteps {
         &self.table.clock_steps
+    }
+
+    pub const fn term_starts(&self) -> &TermStarts {
+        &self.table.term_starts
     }
 
     /// True if expired names are kept, as of the end of the log.

@@ -46,6 +46,15 @@ fn wait_archived(client: &Cluster) {
     });
 }
 
+fn restart_with(cluster: &mut TestCluster, change: impl Fn(&mut Settings)) {
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    let mut settings = Settings::from_file(Path::new(node.config())).expect("valid settings");
+    change(&mut settings);
+    fs::write(node.config(), settings.render()).expect("a writable file");
+    node.start();
+}
+
 fn read(cluster: &TestCluster, topic: &str) -> String {
     tercet(cluster, &format!("subscribe --topic {topic} --until-end")).expect_code(0).text()
 }
@@ -109,6 +118,11 @@ fn erased_retry_is_not_repeated() {
     };
     let result = |now, before| json!({ "name": "scores", "published": now, "published_before": before });
     assert_eq!(retry(" --offset 5"), result(1, 0));
+    for (certificate, is_partial) in [(&clerk, true), (&admin, false)] {
+        use_certificate(Some(certificate.clone()));
+        let preview = tercet(&cluster, "topic erase pay --key bob");
+        assert_eq!(preview.stderr.contains("no administrator"), is_partial, "{}", preview.stderr);
+    }
     tercet(&cluster, "topic erase pay --key bob --yes").expect_code(0);
     wait_archived(&client);
 
@@ -414,6 +428,101 @@ fn update_refuses_another_log() {
     publish(&client(&cluster), "orders", &["cyd"; 9]);
     assert_update_is_refused(&cluster, "has another entry");
     assert_eq!(export(&backup), ["ada", "bob"]);
+}
+
+#[test]
+fn update_refuses_another_history_without_rules() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    let write_and_trim = |client: &Cluster, count| {
+        let last = publish(client, "other", &vec!["filler"; count]);
+        wait_for("retention", || (client.archive_state().ok()?.log_start.0 > last).then_some(()));
+    };
+    back_up_and_roll_back(&mut cluster, |client| write_and_trim(client, 1));
+    write_and_trim(&client(&cluster), 300);
+    assert_update_is_refused(&cluster, "has another entry");
+
+    fs::remove_dir_all(cluster.path("backup")).unwrap();
+    back_up(&cluster);
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+    write_and_trim(&client(&cluster), 1);
+    let stderr = update(&cluster, "").stderr;
+    assert!(!stderr.contains("warning"), "a restart keeps the history: {stderr}");
+}
+
+#[test]
+fn import_takes_only_the_same_history() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    let lost = back_up_and_roll_back(&mut cluster, |client| {
+        publish(client, "orders", &["ada"]);
+        wait_archived(client);
+    });
+    publish(&client(&cluster), "orders", &["bob"]);
+    pass_the_backup(&cluster);
+    let same = cluster.path("same");
+    tercet(&cluster, &format!("backup --output {}", same.display())).expect_code(0);
+    pass_the_backup(&cluster);
+    let other_cluster = TestCluster::start(1);
+    let foreign = back_up(&other_cluster);
+
+    cluster.nodes[0].kill();
+    let data_dir = cluster.nodes[0].data_dir.clone();
+    fs::remove_dir_all(data_dir.join("group-0/archive")).unwrap();
+    let import = |input: &Path| {
+        run(&[
+            "log",
+            "import-archive",
+            "--input",
+            input.to_str().unwrap(),
+            "--data-dir",
+            data_dir.to_str().unwrap(),
+        ])
+    };
+    import(&foreign).expect_code(1).expect_line("another cluster");
+    import(&lost).expect_code(1).expect_line("has lost");
+    assert_eq!(import(&same).expect_code(0).stderr, "");
+    cluster.nodes[0].start();
+    assert_eq!(tercet(&cluster, "subscribe --topic orders --count 1").expect_code(0).text(), "bob\n");
+}
+
+#[test]
+fn second_update_keeps_the_last_events_of_a_stopped_rule() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    publish(&client(&cluster), "orders", &["ada"]);
+    let backup = back_up(&cluster);
+    publish(&client(&cluster), "orders", &["bob"]);
+    tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
+    update(&cluster, "");
+    restart_with(&mut cluster, keep_briefly);
+    for _ in 0..2 {
+        pass_the_backup(&cluster);
+        assert_eq!(update(&cluster, "").json()["previous_backups"].as_array().unwrap().len(), 2);
+    }
+    assert_eq!(export(&backup.join("previous-2")), ["ada", "bob"]);
+}
+
+#[test]
+fn erasure_from_before_the_upgrade_must_be_repeated() {
+    let mut cluster = TestCluster::start_with(1, |settings| {
+        keep_briefly(settings);
+        settings.cluster_version_max = 8;
+    });
+    tercet(&cluster, "topic keep users --forever").expect_code(0);
+    publish(&client(&cluster), "users", &["ada"]);
+    tercet(&cluster, "topic erase users --key ada --yes").expect_code(0);
+    client(&cluster).table("prices").unwrap().put("tea", "3").unwrap();
+    wait_archived(&client(&cluster));
+    restart_with(&mut cluster, |settings| settings.cluster_version_max = 9);
+    let is_incomplete = |flags: &str| {
+        publish(&client(&cluster), "other", &["filler"]);
+        tercet(&cluster, &format!("topic erase users --key ada{flags}"))
+            .text()
+            .contains("snapshots can have one")
+    };
+    wait_for("the upgrade", || is_incomplete("").then_some(()));
+    wait_for("a complete erasure", || (!is_incomplete(" --yes")).then_some(()));
 }
 
 #[test]

@@ -3,9 +3,11 @@
 //! A cluster that has lost events, or was started from an older copy, keeps its id and uses the same offsets again. An update would
 //! then delete the last copy of the lost events, and mix the old archive with the new events.
 //!
-//! If the cluster's log still has the backup's last entry, its chain value decides. Otherwise only the kept events can be compared.
-//! All events after a loss differ, so the end is enough: the cluster must have the backup's last kept event, and no further one up
-//! to the backup's last offset.
+//! If the cluster's log still has the backup's last entry, its chain value decides. Otherwise the start of that entry's term does.
+//!
+//! The cluster doesn't know very old terms, or those from before cluster version 9. Then only the kept events can be compared. All
+//! events after a loss differ, so the end is enough: the cluster must have the backup's last kept event, and no further one up to the
+//! backup's last offset.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,11 +15,12 @@ use std::sync::Arc;
 use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, Sieve, visit_runs};
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::cli::terminal::exit::{FAILED, Failure};
+use crate::cli::terminal::output::print_stderr;
 use crate::client::{ArchiveState, LogSource, PieceRequest};
 use crate::entry::{ArchiveRules, Entry, NEVER, Span};
 use crate::log::layout::group_dir;
-use crate::log::{self, Disk, RealDisk};
-use crate::node::{NodeFailure, log_options, open_archive, visit_archive};
+use crate::log::{self, Checkpoint, Disk, RealDisk};
+use crate::node::{Lineage, NodeFailure, log_options, open_archive, visit_archive};
 use crate::{Cluster, Error};
 
 /// Enough of an event to tell it from one of another history.
@@ -155,8 +158,8 @@ pub(super) struct HistoryCheck {
     dir: PathBuf,
     /// `None`: the log of the backup is damaged.
     last: Option<LastEntry>,
-    /// The cluster has sent that entry.
-    is_proven: bool,
+    /// Whether that entry is a part of the cluster's history. `None`: that is not known.
+    is_continued: Option<bool>,
 }
 
 impl HistoryCheck {
@@ -164,26 +167,48 @@ impl HistoryCheck {
     pub(super) fn begin(dir: &Path, end: LogIndex) -> Result<Self, Failure> {
         let last = log::read_last_entry(&RealDisk, dir, &log_options()).ok();
         let last = last.map(|(id, chain)| LastEntry { index: id.index, chain });
-        let check = Self { dir: dir.to_owned(), last, is_proven: false };
+        let check = Self { dir: dir.to_owned(), last, is_continued: None };
         match last.filter(|last| last.index > end) {
             Some(LastEntry { index, .. }) => Err(check.refuse(&format!("lacks its entry at index {index}"))),
             None => Ok(check),
         }
     }
 
+    /// Call this if the cluster's log is trimmed, and begins with the entry `first`.
+    pub(super) fn compare_terms(&mut self, first: &Entry, of_cluster: &Checkpoint) {
+        let Some(last) = self.last.filter(|last| last.index < first.index()) else { return };
+        match Lineage::read(&self.dir, last.index) {
+            Ok(of_backup) => self.is_continued = Lineage::of_checkpoint(of_cluster).continues(&of_backup),
+            Err(_) => self.last = None,
+        }
+    }
+
     /// Call this for each entry that the cluster sends.
     pub(super) fn check_entry(&mut self, entry: &Entry) -> Result<(), Failure> {
         let Some(last) = self.last.filter(|last| last.index == entry.index()) else { return Ok(()) };
-        self.is_proven = last.chain == entry.chain();
-        match self.is_proven {
-            true => Ok(()),
-            false => Err(self.refuse(&format!("has another entry at index {}", last.index))),
-        }
+        self.is_continued = Some(last.chain == entry.chain());
+        self.conclude()
+    }
+
+    /// Call this before the backup is replaced.
+    pub(super) fn conclude(&self) -> Result<(), Failure> {
+        let reason = match (self.last, self.is_continued) {
+            (_, Some(true)) => return Ok(()),
+            (Some(last), Some(false)) => {
+                return Err(self.refuse(&format!("has another entry at index {}", last.index)));
+            }
+            (Some(_), None) => "the cluster doesn't know its last entry any more",
+            (None, _) => "its log is damaged",
+        };
+        print_stderr(format_args!(
+            "warning: cannot check that the cluster continues the old backup, because {reason}; only kept events were compared"
+        ));
+        Ok(())
     }
 
     /// Call this after the last entry, if the cluster has rules.
     pub(super) fn check_archive(&self, cluster: &Cluster, source: &mut LogSource) -> Result<(), Failure> {
-        if self.is_proven {
+        if self.is_continued == Some(true) {
             return Ok(());
         }
         let mut missing = None;
@@ -192,6 +217,12 @@ impl HistoryCheck {
             let end = KeptEnd::read(&self.dir, &state.rules)?;
             if let Some(missing) = missing.filter(|missing| Some(*missing) == end.last) {
                 return Err(self.refuse(&format!("lacks its event at offset {}", missing.offset)));
+            }
+            // The cluster has trimmed the backup's last entry, and so all events of the backup.
+            if let Some(event) =
+                end.last.filter(|event| self.last.is_some() && event.offset >= state.log_start)
+            {
+                return Err(self.refuse(&format!("lacks its event at offset {}", event.offset)));
             }
             match compare(&end, &state, source)? {
                 None => return Ok(()),

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::json;
 
+use self::history::HistoryCheck;
 use self::update::OldBackup;
 use crate::Cluster;
 use crate::base::ids::{LogIndex, Offset};
@@ -159,6 +160,9 @@ fn copy_log(
     let mut needs = ArchiveNeeds::new(checkpoint.as_slice());
     let identity = old.map(|old| old.check_cluster(cluster_id)).transpose()?;
     let mut history = old.map(|old| old.begin_history_check(end)).transpose()?;
+    if let (Some(history), Some(checkpoint)) = (&mut history, &checkpoint) {
+        history.compare_terms(&entries[0], checkpoint);
+    }
     let mut copy = match identity {
         Some(identity) => LogCopy::create_like(RealDisk, dir, identity, &entries[0], checkpoint)?,
         None => LogCopy::create(RealDisk, dir, cluster_id, &entries[0], checkpoint)?,
@@ -174,6 +178,7 @@ fn copy_log(
             return Ok(None);
         };
         copied.bytes += archive::copy(cluster, &mut needs, destination, history.as_ref(), source, interrupt)?;
+        history.iter().try_for_each(HistoryCheck::conclude)?;
         copy.finish()?;
         Ok(Some(copied))
     };

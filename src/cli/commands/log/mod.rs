@@ -1,8 +1,9 @@
-//! `tercet log verify`, `dump` and `export`. They read the files of a stopped node and change nothing.
+//! `tercet log verify`, `dump`, `export` and `import-archive`. They use the files of a stopped node. Only the last one changes them.
 
 mod archive;
 mod dump;
 mod export;
+mod import;
 mod report;
 
 use std::io::{self, BufWriter, Write};
@@ -13,6 +14,7 @@ use clap::{Args, Subcommand};
 
 use self::dump::Dump;
 use self::export::Export;
+pub use self::import::import_archive;
 pub use self::report::to_json;
 use crate::base::units::counted;
 use crate::cli::local::verify::{CheckError, check, read_options};
@@ -30,6 +32,8 @@ pub enum LogCommand {
     Dump(LogOptions),
     /// Check all log files and print the committed events, like `subscribe --json`
     Export(ExportOptions),
+    /// Copy the archive of a backup to a node, if no node has some kept events
+    ImportArchive(import::ImportOptions),
 }
 
 #[derive(Args)]
@@ -128,7 +132,9 @@ pub fn export(options: &ExportOptions) -> Outcome {
     let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
     let mut export = Export::new(stdout(), offsets.clone());
     let archived = archive::export(data_dir, &offsets, |archived| export.print(archived));
+    let mut log_start = None;
     let checked = check(data_dir, &mut |entry, hint| {
+        log_start.get_or_insert(entry.header().base_offset);
         export.entry(entry, options.uncommitted || entry.header().index <= hint)
     });
     let exported = export.finish().map(|uncommitted| {
@@ -139,6 +145,13 @@ pub fn export(options: &ExportOptions) -> Outcome {
             ));
         }
     });
+    if let (Some(from), Some(log_start)) = (options.from, log_start)
+        && from.max(1) < log_start.0
+    {
+        output::print_stderr(format_args!(
+            "tercet: retention has deleted the events before offset {log_start}, except those of kept topics"
+        ));
+    }
     if let (Some(from), Ok(report)) = (options.from, &checked)
         && from >= report.next_offset.0
     {

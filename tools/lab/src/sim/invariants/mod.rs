@@ -29,6 +29,7 @@ mod service;
 mod state_machine_safety;
 mod subscriptions;
 pub(super) mod tables;
+mod term_starts;
 mod time;
 mod topics;
 mod votes;
@@ -249,6 +250,7 @@ impl Invariants {
             Box::new(consumers::Consumers::default()),
             Box::new(ids::Ids::default()),
             Box::new(clock_steps::KnownClockSteps::default()),
+            Box::new(term_starts::KnownTermStarts::default()),
             Box::new(service::Service),
             Box::new(attempts::Attempts::default()),
             Box::new(readers::Readers::default()),

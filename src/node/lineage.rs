@@ -1,0 +1,63 @@
+//! Whether two copies of a cluster's log have the same history. [`TermStarts`] says how that is known after retention.
+
+use std::path::Path;
+
+use super::removals::log_options;
+use crate::base::ids::LogIndex;
+use crate::entry::{EntryView, HISTORY_SINCE};
+use crate::log::{self, Checkpoint, LogError, RealDisk};
+use crate::stream::{Producers, TermStarts};
+
+/// The latest terms of a log, up to a committed entry.
+#[derive(Default)]
+pub struct Lineage {
+    terms: TermStarts,
+    last_index: LogIndex,
+}
+
+impl Lineage {
+    /// It knows no term if the state can't be decoded.
+    pub fn of_checkpoint(checkpoint: &Checkpoint) -> Self {
+        let configuration = checkpoint.configuration().ok();
+        let state = configuration.and_then(|it| Producers::decode_state(&checkpoint.producers, &it).ok());
+        let terms = state.map(|state| state.term_starts().clone()).unwrap_or_default();
+        Self { terms, last_index: checkpoint.id.index }
+    }
+
+    /// Reads a backup, or the directory of a stopped node, up to a committed entry.
+    ///
+    /// # Errors
+    /// The log is damaged.
+    pub fn read(dir: &Path, committed: LogIndex) -> Result<Self, LogError> {
+        let checkpoints = log::read_checkpoints(&RealDisk, dir, &log_options())?;
+        let mut lineage = checkpoints.last().map(Self::of_checkpoint).unwrap_or_default();
+        log::read_entries(&RealDisk, dir, &log_options(), &mut |entry, _| {
+            if (lineage.last_index.next()..=committed).contains(&entry.header().index) {
+                lineage.add_entry(entry);
+            }
+        })?;
+        Ok(lineage)
+    }
+
+    fn add_entry(&mut self, entry: &EntryView<'_>) {
+        let is_recorded = self.terms.find(self.last_index).is_some()
+            || entry.configuration().is_ok_and(|it| it.cluster_version >= HISTORY_SINCE);
+        if is_recorded {
+            self.terms.note_entry(entry.header());
+        }
+        self.last_index = entry.header().index;
+    }
+
+    pub const fn last_index(&self) -> LogIndex {
+        self.last_index
+    }
+
+    /// Whether each entry of `earlier` belongs to this history. `None`: its last term is too old to be known.
+    pub fn continues(&self, earlier: &Self) -> Option<bool> {
+        let index = earlier.last_index;
+        if index > self.last_index {
+            return Some(false);
+        }
+        Some(Some(self.terms.find(index)?) == earlier.terms.find(index))
+    }
+}
