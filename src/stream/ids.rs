@@ -12,6 +12,7 @@ use sha2::{Digest, Sha256};
 use crate::base::checksum::fold64;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::layout;
+use crate::base::prefetch::prefetch;
 use crate::entry::{EventsView, raw_events};
 
 /// Stands for a topic and an id. Nobody can find another id with the same key.
@@ -132,6 +133,13 @@ impl<const TABLES: usize> Index<TABLES> {
         self.tables[table].entry(hash, |place| row_at(*place).key == key, hash_at)
     }
 
+    /// Loads the memory that a change of this key needs. It compares no row, so nothing waits for the result.
+    fn preload(&self, key: IdKey) {
+        let (table, hash) = self.locate(key);
+        let place = self.tables.get(table).and_then(|table| table.find(hash, |_| true));
+        place.into_iter().for_each(prefetch);
+    }
+
     /// Does nothing if the key has another place by now.
     fn remove(&mut self, key: IdKey, place: u32) {
         let (table, hash) = self.locate(key);
@@ -239,6 +247,22 @@ impl IdTable {
             self.free.append(&mut self.held_back);
         }
         !self.unvisited.is_empty()
+    }
+
+    /// Adding an id mostly waits for memory. In these short loops, the processor loads that of several ids side by side.
+    pub(super) fn preload(&self, added: &[IdRow], limits: IdLimits) {
+        let [first, _, ..] = added else { return };
+        added.iter().for_each(|row| self.index.preload(row.key));
+        if self.len() < limits.rows_max {
+            return;
+        }
+        let own = self.chains.get(&first.producer).filter(|own| own.count >= limits.own_max);
+        let oldest = || self.oldest.peek().and_then(|Reverse((_, producer))| self.chains.get(producer));
+        let Some(mut losing) = own.or_else(oldest).copied() else { return };
+        for _ in 0..added.len().min(losing.count) {
+            let (forgotten, _) = &self.rows[losing.pop(&self.rows) as usize];
+            self.index.preload(forgotten.key);
+        }
     }
 
     /// Adds the newest id of a producer. Returns false, and changes nothing, if it is known.

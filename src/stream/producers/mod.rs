@@ -186,6 +186,7 @@ impl Producers {
             let is_publisher = |id| self.table.get(id).is_some_and(|producer| producer.consumer.is_none());
             rows.extend(rows_of(events, &is_publisher));
         }
+        self.table.ids.preload(&rows, self.table.log_state.id_limits());
         for row in rows {
             self.table.ids.add(IdRow { log_time_ns, ..row }, self.table.log_state.id_limits());
         }
