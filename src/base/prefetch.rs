@@ -1,5 +1,7 @@
 //! Asks the processor to load memory into its cache.
 
+use std::sync::Arc;
+
 const CACHE_LINE_BYTES: usize = 64;
 /// The processor notices a longer sequential read by itself.
 const BYTES_MAX: usize = 2048;
@@ -7,8 +9,20 @@ const BYTES_MAX: usize = 2048;
 /// Starts to load the bytes of a value, and doesn't wait for them. It does nothing on other processors than x86-64 and ARM64.
 #[inline]
 pub fn prefetch<T: ?Sized>(value: &T) {
-    let start = std::ptr::from_ref(value).cast::<u8>();
-    let bytes = size_of_val(value).min(BYTES_MAX);
+    prefetch_bytes(std::ptr::from_ref(value).cast(), size_of_val(value));
+}
+
+/// The same, with the two reference counts that precede the value. A change of the value checks them first.
+#[inline]
+pub fn prefetch_shared<T: ?Sized>(shared: &Arc<T>) {
+    let counts_bytes = 2 * size_of::<usize>();
+    let start = Arc::as_ptr(shared).cast::<u8>().wrapping_sub(counts_bytes);
+    prefetch_bytes(start, counts_bytes + size_of_val(&**shared));
+}
+
+#[inline]
+fn prefetch_bytes(start: *const u8, bytes: usize) {
+    let bytes = bytes.min(BYTES_MAX);
     // The last step reaches the end of a value that doesn't begin with a line.
     for at in (0..bytes + CACHE_LINE_BYTES - 1).step_by(CACHE_LINE_BYTES) {
         prefetch_line(start.wrapping_add(at));

@@ -27,7 +27,7 @@ impl<C: Clock> Batcher<C> {
                 return;
             }
             let producers = self.publishing.producers();
-            self.services.iter_mut().for_each(|it| it.note_applied(&entry, producers, self.cx.now_ns));
+            self.services.iter_mut().for_each(|it| it.note_applied(&entry, producers, &self.cx));
             // Parts of a state would push the events out of delivery's window.
             if entry.header().kind != EntryKind::ServiceState {
                 // When the ring is full, delivery reads the entry from the log instead.

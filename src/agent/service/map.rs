@@ -7,7 +7,7 @@ use std::hint::select_unpredictable;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::base::prefetch::prefetch;
+use crate::base::prefetch::{prefetch, prefetch_shared};
 
 const ENTRIES_MAX: usize = 32;
 
@@ -26,8 +26,17 @@ enum Node<K, V> {
 /// Each child has a key that is above all keys of the children before it, and above none of its own. Searches ignore the first one.
 type Children<K, V> = Vec<(K, Arc<Node<K, V>>)>;
 
+/// It compares the same keys as a [`Search`], which may have loaded them.
 fn find_child<K: Borrow<Q>, V, Q: Ord + ?Sized>(children: &Children<K, V>, key: &Q) -> usize {
-    children[1..].partition_point(|(first, _)| first.borrow() <= key)
+    let mut first = 0;
+    let mut count = children.len();
+    while count > 1 {
+        let half = count / 2;
+        let (middle_key, _) = &children[first + half];
+        first += select_unpredictable(middle_key.borrow() <= key, half, 0);
+        count -= half;
+    }
+    first
 }
 
 fn find_entry<K: Borrow<Q>, V, Q: Ord + ?Sized>(entries: &[(K, V)], key: &Q) -> Result<usize, usize> {
@@ -170,8 +179,9 @@ impl<K: Ord + Clone, V: Clone> Search<'_, K, V> {
                 false
             }
             Node::Branch(children) => {
-                self.node = &children[self.first].1;
-                prefetch(self.node);
+                let (_, child) = &children[self.first];
+                prefetch_shared(child);
+                self.node = child;
                 true
             }
         }

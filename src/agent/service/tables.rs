@@ -15,7 +15,7 @@ use crate::base::ids::Sequence;
 use crate::base::limits::{
     EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, ROW_OVERHEAD_BYTES, TIME_OVERHEAD_BYTES,
 };
-use crate::base::prefetch::prefetch;
+use crate::base::prefetch::prefetch_shared;
 use crate::base::service::ServiceKind;
 use crate::entry::{
     DueClock, EventView, EventsView, KEY_ATTRIBUTE, RowChange, RowTime, encode_delayed, parse_event,
@@ -160,7 +160,7 @@ impl Tables {
             let key = event.attributes.get(KEY_ATTRIBUTE)?;
             Some((&self.tables.get(event.topic.as_bytes())?.rows, Key::from(key)))
         });
-        Map::prefetch_entries(searches, |(_, value)| prefetch(&**value));
+        Map::prefetch_entries(searches, |(_, value)| prefetch_shared(value));
     }
 
     /// Gives a row its due time. Returns `None` if there is no such row, or if it has a time.

@@ -148,7 +148,7 @@ impl LocalService {
         entry: &Entry,
         part: Option<&StatePart>,
         bytes_max: u64,
-        now_ns: u64,
+        cx: &Context,
     ) {
         let bytes = entry.len_bytes() as u64;
         if self.takes_entries()
@@ -157,10 +157,10 @@ impl LocalService {
         {
             self.sent_bytes += bytes;
         }
-        // Other entries can wait until the next update, or the next read.
+        // Other entries can wait until the next update, or the next read. Only a leader must notice a due row at once.
         self.needs_wake |= self.kind == ServiceKind::Program
             || !self.queries.is_empty()
-            || entry.events().is_ok_and(|it| it.may_have_rows());
+            || (cx.raft.is_leader() && entry.events().is_ok_and(|it| it.may_have_rows()));
         if self.kind == ServiceKind::Tables && part.is_none() {
             let (marks, since) = &mut self.backlog;
             *since += bytes;
@@ -170,7 +170,7 @@ impl LocalService {
                 *since = 0;
             }
         }
-        self.save.take_if(|save| !save.note_applied(entry, part, now_ns));
+        self.save.take_if(|save| !save.note_applied(entry, part, cx.now_ns));
         if part.is_some_and(StatePart::is_last) {
             (self.save_at, self.save_problem) = (None, None);
         }

@@ -197,7 +197,7 @@ impl Services {
     }
 
     /// The entry was applied.
-    pub fn note_applied(&mut self, entry: &Entry, producers: &Producers, now_ns: u64) {
+    pub fn note_applied(&mut self, entry: &Entry, producers: &Producers, cx: &Context) {
         self.update_use(producers);
         if !self.is_used {
             return;
@@ -206,13 +206,13 @@ impl Services {
         let part = is_part.then(|| entry.view().state_part().ok()).flatten().map(|(part, _)| part);
         let part = part.filter(|part| kind_of(part, producers) == self.kind);
         self.late_parts.note_applied(entry.header(), part.as_ref());
-        self.saves.note_applied(entry, part.as_ref(), now_ns + self.limits.save_pause_ns);
+        self.saves.note_applied(entry, part.as_ref(), cx.now_ns + self.limits.save_pause_ns);
         if part.is_some_and(|part| part.is_last()) {
             self.counters.states_saved.increment();
             self.update_soon();
         }
         if let Some(local) = &mut self.local {
-            local.note_applied(entry, part.as_ref(), self.limits.entries_bytes, now_ns);
+            local.note_applied(entry, part.as_ref(), self.limits.entries_bytes, cx);
         }
     }
 
