@@ -236,6 +236,9 @@ pub trait DiskFile: Send + Sync {
 
     fn len_bytes(&self) -> Result<u64, DiskError>;
 
+    /// Cuts the file, or extends it by allocated space. Durable once the file is synced.
+    fn resize(&self, len: u64) -> Result<(), DiskError>;
+
     /// Maps the whole file read-only; `None` on simulated disks.
     fn map(&self) -> Result<Option<Mapping>, DiskError>;
 

@@ -502,6 +502,10 @@ mod tests {
             Ok(2 * BLOCK_BYTES)
         }
 
+        fn resize(&self, _len: u64) -> Result<(), DiskError> {
+            unreachable!("the file has a fixed size")
+        }
+
         fn map(&self) -> Result<Option<Mapping>, DiskError> {
             Ok(None)
         }

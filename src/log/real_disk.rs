@@ -139,6 +139,14 @@ impl DiskFile for RealFile {
         Ok(self.file.metadata().map_err(|error| self.error("stat", error))?.len())
     }
 
+    fn resize(&self, len: u64) -> Result<(), DiskError> {
+        let old_len = self.len_bytes()?;
+        if len < old_len {
+            return self.file.set_len(len).map_err(|error| self.error("cut", error));
+        }
+        allocate(self, old_len, len - old_len)
+    }
+
     fn map(&self) -> Result<Option<Mapping>, DiskError> {
         let raw =
             MmapOptions::new().map_raw_read_only(&self.file).map_err(|error| self.error("map", error))?;
@@ -172,13 +180,13 @@ pub fn give_to_owner(file: &File, path: &Path) {
     }
 }
 
-fn allocate(file: &RealFile, len: u64) -> Result<(), DiskError> {
+fn allocate(file: &RealFile, position: u64, len: u64) -> Result<(), DiskError> {
     if len == 0 {
         return Ok(());
     }
-    match retry_on_intr(|| rustix::fs::fallocate(&file.file, FallocateFlags::empty(), 0, len)) {
+    match retry_on_intr(|| rustix::fs::fallocate(&file.file, FallocateFlags::empty(), position, len)) {
         Ok(()) => Ok(()),
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) => fill_with_zeros(file, 0, len),
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => fill_with_zeros(file, position, position + len),
         Err(errno) => Err(file.error("allocate space for", errno)),
     }
 }
@@ -192,7 +200,7 @@ impl Disk for RealDisk {
         options.read(true).write(true).create_new(true).mode(FILE_MODE);
         let file = RealFile { file: options.open(path).map_err(error)?, path: path.to_owned() };
         give_to_owner(&file.file, path);
-        if let Err(error) = allocate(&file, len) {
+        if let Err(error) = allocate(&file, 0, len) {
             // Ignored: the caller needs the allocation's error.
             let _ = std::fs::remove_file(path);
             return Err(error);

@@ -5,14 +5,20 @@
 //! 1. Flush all entries that it contains, and write it under a temporary name, a large one in pieces.
 //! 2. Sync it.
 //! 3. Rename it over the older checkpoint, sync the directory, and remove segments that neither checkpoint needs.
+//!
+//! Appends would wait while the system frees the pages and blocks of a large file, and finds new ones for the next. So step 3 first
+//! moves such a file aside, and the next checkpoint overwrites it. A crash can leave that file with two names, so a start deletes it.
 
 use std::io::IoSlice;
 
 use super::checkpoint::{CheckpointRequest, encode_prefix};
-use super::checkpoint_files::{CHECKPOINT_TEMPORARY, CheckpointFiles, checkpoint_name};
-use super::disk::{Disk, DiskError, DiskFile};
+use super::checkpoint_files::{CHECKPOINT_FREE, CHECKPOINT_TEMPORARY, CheckpointFiles, checkpoint_name};
+use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::files::Files;
 use super::layout::SegmentHeader;
+
+/// A checkpoint is large if it has this part of a segment's size.
+const LARGE_SEGMENT_PARTS: u64 = 256;
 
 /// The progress of a checkpoint that is being written.
 pub(super) enum Stage<F> {
@@ -29,13 +35,37 @@ pub(super) struct CheckpointFile {
     number: u64,
     /// The first segment that it needs.
     first_seq: u64,
+    /// The file that it replaces is kept for the next checkpoint.
+    keeps_older_file: bool,
 }
 
 impl CheckpointFile {
     /// Renames it over the older checkpoint.
     pub fn rename<D: Disk>(self, files: &Files<D>) -> Result<(), DiskError> {
-        files.disk().rename(&files.path(CHECKPOINT_TEMPORARY), &files.path(checkpoint_name(self.number)))
+        let disk = files.disk();
+        let path = files.path(checkpoint_name(self.number));
+        if self.keeps_older_file {
+            match disk.rename(&path, &files.path(CHECKPOINT_FREE)) {
+                Err(error) if error.kind() == DiskErrorKind::NotFound || error.kind().is_refusal() => {}
+                moved => moved?,
+            }
+        }
+        disk.rename(&files.path(CHECKPOINT_TEMPORARY), &path)
     }
+}
+
+/// The file for the next checkpoint.
+fn open_temporary<D: Disk>(files: &Files<D>, len: u64) -> Result<D::File, DiskError> {
+    let disk = files.disk();
+    let free = files.path(CHECKPOINT_FREE);
+    let temporary = files.path(CHECKPOINT_TEMPORARY);
+    if !disk.exists(&free)? {
+        return disk.recreate(&temporary, len);
+    }
+    disk.rename(&free, &temporary)?;
+    let file = disk.open(&temporary, true)?;
+    file.resize(len)?;
+    Ok(file)
 }
 
 pub(super) struct Checkpoints<F> {
@@ -50,8 +80,9 @@ pub(super) struct Checkpoints<F> {
 
 impl<F: DiskFile> Checkpoints<F> {
     pub fn new(files: &CheckpointFiles) -> Self {
-        let intact =
-            files.intact.map(|file| file.map(|(number, first_seq)| CheckpointFile { number, first_seq }));
+        let intact = files.intact.map(|file| {
+            file.map(|(number, first_seq)| CheckpointFile { number, first_seq, keeps_older_file: false })
+        });
         Self { intact, stage: None, waiting: None, newest: None }
     }
 
@@ -109,9 +140,12 @@ impl<F: DiskFile> Checkpoints<F> {
         let number = self.intact.iter().flatten().map(|file| file.number + 1).max().unwrap_or(1);
         let prefix = encode_prefix(request, number, first);
         let len = (prefix.len() + request.image.len()) as u64;
-        let file = files.disk().recreate(&files.path(CHECKPOINT_TEMPORARY), len)?;
+        let file = open_temporary(files, len)?;
         file.write_at(&[IoSlice::new(&prefix)], 0)?;
-        Ok((file, CheckpointFile { number, first_seq: first.seq }))
+        let is_large = len >= files.options().segment_bytes() / LARGE_SEGMENT_PARTS;
+        // A damaged file can have bad sectors.
+        let keeps_older_file = is_large && files.options().recycle && self.intact.iter().all(Option::is_some);
+        Ok((file, CheckpointFile { number, first_seq: first.seq, keeps_older_file }))
     }
 
     pub fn note_written(&mut self, request: CheckpointRequest, file: F, written: CheckpointFile) {

@@ -42,12 +42,16 @@ impl Encoder {
 impl<C: Clock> Batcher<C> {
     pub(super) fn encode_checkpoints(&mut self) -> usize {
         self.encoder.copy.take_if(|(.., since_ns)| self.cx.now_ns > *since_ns + COPY_AGE_NS_MAX);
+        if self.disk_watch.is_full() {
+            self.retention.checkpoints.end_pause();
+        }
         // After a failure to apply an entry the state is incomplete.
-        if self.retention.is_checkpoint_due()
+        if self.retention.checkpoints.is_due(self.cx.now_ns)
             && !self.cx.control.is_stopped()
             && let Some(bytes) = self.begin_checkpoint(false)
         {
-            self.retention.begin_checkpoint(bytes / self.cx.settings.limits.checkpoint_bytes_limit);
+            let segments_to_skip = bytes / self.cx.settings.limits.checkpoint_bytes_limit;
+            self.retention.checkpoints.begin(segments_to_skip, self.cx.now_ns);
         }
         self.continue_checkpoint()
     }

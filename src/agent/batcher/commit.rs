@@ -66,7 +66,7 @@ impl<C: Clock> Batcher<C> {
         self.cx.counters.events_committed.add(self.cx.log.applied().next_offset.0 - next_offset.0);
         self.cx.counters.bytes_committed.add(entry.len_bytes() as u64);
         if self.publishing.compare_with_checkpoint(&self.cx) {
-            self.retention.request_checkpoint();
+            self.retention.checkpoints.request();
         }
     }
 

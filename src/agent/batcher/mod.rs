@@ -20,6 +20,7 @@
 
 mod archive;
 mod backup;
+mod checkpoint_schedule;
 mod checkpoints;
 mod commit;
 mod context;
@@ -57,6 +58,7 @@ mod transfer;
 mod upkeep;
 mod waiting;
 
+pub use checkpoint_schedule::SEGMENTS_BESIDE_TRIM_MAX;
 pub use log_tail::LogPosition;
 pub(super) use members::recovery_advice;
 pub use members::{Configurations, Own, Pins, memberships_of};
@@ -190,6 +192,7 @@ impl<C: Clock> Agent for Batcher<C> {
             self.disk_watch.deadline_ns(),
             self.next_due_ns,
             self.encoder.deadline_ns(),
+            self.retention.checkpoints.deadline_ns(self.cx.now_ns),
             self.announcement_due_ns,
             self.services.iter().filter_map(Services::deadline_ns).min(),
             self.transfer.deadline_ns().filter(|_| !self.cx.raft.is_transferring()),
@@ -238,7 +241,7 @@ impl<C: Clock> Batcher<C> {
                     self.members.hard_state_flushed(write_id, &mut self.cx);
                 }
                 LogEvent::SegmentStarted(mark) => self.retention.add_segment(mark),
-                LogEvent::CheckpointWritten => self.retention.checkpoint_written(),
+                LogEvent::CheckpointWritten => self.retention.checkpoints.note_written(),
                 LogEvent::Refusal(refusal) => self.disk_watch.set_refusal(refusal),
                 LogEvent::ReserveRefusal(refusal) => self.note_reserve(refusal),
             }
@@ -389,6 +392,8 @@ pub struct Holdings {
     pub reply_backlog_count: usize,
     /// Messages that the core holds until the hard state is flushed.
     pub messages_count: usize,
+    /// Segments without a checkpoint, while trimmed files wait for one.
+    pub segments_beside_trim: usize,
 }
 
 /// The invariants of the simulator use these functions.
@@ -445,6 +450,7 @@ impl<C: Clock> Batcher<C> {
             log_backlog_count: self.cx.log_backlog.len(),
             reply_backlog_count: self.cx.reply_backlog.len(),
             messages_count: self.cx.raft.held_count(),
+            segments_beside_trim: self.retention.checkpoints.count_segments_beside_trim(self.cx.now_ns),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Retention: where the log starts, when the leader trims it, and when checkpoints are written.
+//! Retention: where the log starts, and when the leader trims it.
 //!
 //! The leader may trim the log where a segment begins: before such a mark only whole segments are removed. It waits for
 //! members and consumers that are behind, until that keeps more than `slack_bytes`. A trim is an entry of the log, so all nodes start
@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 
+use super::checkpoint_schedule::CheckpointSchedule;
 use super::context::Context;
 use super::log_tail::LogTail;
 use super::shared_retention::describe_differences;
@@ -27,9 +28,6 @@ const CHECK_EVERY_NS: u64 = NS_PER_S;
 /// The number of no-ops that a quiet log gets within [`RetentionSettings::age_ns`]. Otherwise a restart would forget how old the last
 /// event is.
 const TIME_ENTRIES_PER_AGE: u64 = 16;
-
-/// At most this many segments in a row get no checkpoint, because a start must read them.
-const SKIPPED_CHECKPOINTS_MAX: usize = 7;
 
 /// The setting that the deleted entries exceed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,14 +66,11 @@ pub struct Retention {
     /// A trim that is appended and not applied yet, and its reason.
     trim_at: Option<(LogIndex, Excess)>,
     next_check_ns: u64,
-    is_checkpoint_due: bool,
-    is_checkpoint_outstanding: bool,
-    /// This many new segments get no checkpoint, because the last one was large. A trim always gets one.
-    checkpoints_to_skip: usize,
+    pub checkpoints: CheckpointSchedule,
 }
 
 impl Retention {
-    pub fn new(log_start: LogStart, marks: Vec<SegmentStart>) -> Self {
+    fn new(log_start: LogStart, marks: Vec<SegmentStart>) -> Self {
         let mut retention = Self {
             log_start,
             marks: marks.into(),
@@ -85,11 +80,18 @@ impl Retention {
             differences: String::new(),
             trim_at: None,
             next_check_ns: 0,
-            is_checkpoint_due: false,
-            is_checkpoint_outstanding: false,
-            checkpoints_to_skip: 0,
+            checkpoints: CheckpointSchedule::default(),
         };
         retention.drop_old_marks();
+        retention
+    }
+
+    /// At the start of a node. A trim that the last process has applied can still need its checkpoint.
+    pub fn recover(log_start: LogStart, marks: Vec<SegmentStart>, has_trim_after_checkpoint: bool) -> Self {
+        let mut retention = Self::new(log_start, marks);
+        if has_trim_after_checkpoint {
+            retention.checkpoints.note_trim();
+        }
         retention
     }
 
@@ -115,17 +117,8 @@ impl Retention {
         self.marks.push_back(mark);
         // The mark may be of a log that a checkpoint has replaced.
         self.drop_old_marks();
-        self.is_checkpoint_due |= self.checkpoints_to_skip == 0;
-        self.checkpoints_to_skip = self.checkpoints_to_skip.saturating_sub(1);
+        self.checkpoints.note_segment();
         self.next_check_ns = 0;
-    }
-
-    pub const fn checkpoint_written(&mut self) {
-        self.is_checkpoint_outstanding = false;
-    }
-
-    pub const fn request_checkpoint(&mut self) {
-        self.is_checkpoint_due = true;
     }
 
     /// An archive has changed, so a trim may be possible now.
@@ -146,7 +139,7 @@ impl Retention {
         }
         self.log_start = log_start;
         self.drop_old_marks();
-        self.is_checkpoint_due = true;
+        self.checkpoints.note_trim();
         true
     }
 
@@ -363,16 +356,6 @@ impl Retention {
         let start = mark.filter(|start| start.index <= log.applied().index);
         start.map_or(self.log_start, |start| start.max(self.log_start))
     }
-
-    pub const fn is_checkpoint_due(&self) -> bool {
-        self.is_checkpoint_due && !self.is_checkpoint_outstanding
-    }
-
-    /// The log writer will get a checkpoint of the applied state.
-    pub fn begin_checkpoint(&mut self, checkpoints_to_skip: usize) {
-        (self.is_checkpoint_due, self.is_checkpoint_outstanding) = (false, true);
-        self.checkpoints_to_skip = checkpoints_to_skip.min(SKIPPED_CHECKPOINTS_MAX);
-    }
 }
 
 #[cfg(test)]
@@ -511,24 +494,6 @@ mod tests {
         assert!(log.marks.is_empty(), "{:?}", log.marks);
         log.add_segment(mark(90));
         assert_eq!(log.marks.iter().map(|mark| mark.log_start.index.0).collect::<Vec<_>>(), [90]);
-    }
-
-    #[test]
-    fn large_checkpoint_skips_segments_but_no_trim() {
-        for (to_skip, expected) in [(0, 1), (4, 5), (1000, 8)] {
-            let mut log = retention(3);
-            let mark = log.marks[1];
-            log.begin_checkpoint(to_skip);
-            log.checkpoint_written();
-            let segments = (1..20).find(|_| {
-                log.add_segment(mark);
-                log.is_checkpoint_due()
-            });
-            assert_eq!(segments, Some(expected));
-            log.begin_checkpoint(to_skip);
-            log.checkpoint_written();
-            assert!(!log.is_checkpoint_due() && log.trim(mark.log_start) && log.is_checkpoint_due());
-        }
     }
 
     #[test]

@@ -17,6 +17,7 @@ use super::LogStore;
 use crate::base::ids::{EntryId, LogIndex, Offset};
 use crate::entry::{EntryView, LogStart};
 use crate::log::LogOptions;
+use crate::log::checkpoint_files::{CHECKPOINT_FREE, CHECKPOINT_TEMPORARY};
 use crate::log::disk::{Disk, DiskFile};
 use crate::log::end_record::EndRecord;
 use crate::log::ends::Ends;
@@ -169,7 +170,9 @@ impl<D: Disk> LogStore<D> {
             disk.remove(&self.files.path(&segment_name(*seq)))?;
         }
         self.segments.set_leftovers(obsolete.iter().copied().filter(|seq| *seq >= below).collect());
-        for unfinished in [SPARE_NAME, REPAIR_NAME].map(|name| self.files.path(name)) {
+        for unfinished in
+            [SPARE_NAME, REPAIR_NAME, CHECKPOINT_FREE, CHECKPOINT_TEMPORARY].map(|name| self.files.path(name))
+        {
             if disk.exists(&unfinished)? {
                 disk.remove(&unfinished)?;
             }

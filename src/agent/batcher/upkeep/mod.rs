@@ -83,7 +83,7 @@ impl<C: Clock> Batcher<C> {
         }
         if self.upkeep.purge == PurgeRequest::default() {
             // The older checkpoint of the last process can keep trimmed segments on the disk.
-            self.retention.request_checkpoint();
+            self.retention.checkpoints.request();
         }
         self.upkeep.purge = request;
         self.cx.send_to_writer(LogCommand::Purge(request));

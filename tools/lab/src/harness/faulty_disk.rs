@@ -125,6 +125,10 @@ impl DiskFile for FaultyFile {
         self.file.len_bytes()
     }
 
+    fn resize(&self, len: u64) -> Result<(), DiskError> {
+        self.file.resize(len)
+    }
+
     fn map(&self) -> Result<Option<Mapping>, DiskError> {
         self.file.map()
     }

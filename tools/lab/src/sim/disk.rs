@@ -580,6 +580,18 @@ impl DiskFile for SimFile {
         Ok(state.inodes[self.inode].len)
     }
 
+    fn resize(&self, len: u64) -> Result<(), DiskError> {
+        let mut state = self.state.lock();
+        self.enter(&state, "resize")?;
+        let pass = state.begin_change("resize", &self.path)?;
+        let added = len.saturating_sub(state.inodes[self.inode].len);
+        if added > 0 && state.allocated_bytes().saturating_add(added) > state.capacity_bytes {
+            return Err(failure("allocate space for", &self.path, Errno::NOSPC));
+        }
+        state.inodes[self.inode].len = len;
+        finish(&pass, "resize", &self.path)
+    }
+
     fn map(&self) -> Result<Option<Mapping>, DiskError> {
         Ok(None)
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::{End, Invariant, View};
-use tercet::agent::batcher::RetentionSettings;
+use tercet::agent::batcher::{RetentionSettings, SEGMENTS_BESIDE_TRIM_MAX};
 use tercet::base::ids::{EntryId, LogIndex, NodeId};
 use tercet::entry::{Entry, EntryKind, LogStart};
 
@@ -59,6 +59,10 @@ impl Invariant for Retention {
         let (base, applied) = (view.raft.log().base().index, view.applied.0);
         if let Some((id, in_force)) = view.trim {
             self.in_force.entry(id).or_insert(in_force);
+        }
+        let segments = view.holdings.segments_beside_trim;
+        if segments > SEGMENTS_BESIDE_TRIM_MAX {
+            return Err(format!("node {} keeps its trimmed files beside {segments} new segments", view.node));
         }
         let keeps_all = |settings: &RetentionSettings| settings.bytes.is_none() && settings.age_ns.is_none();
         if base > LogIndex::ZERO && self.settings.iter().all(keeps_all) {

@@ -100,6 +100,29 @@ fn pitfall_37_checkpoint_is_written_atomically() {
 }
 
 #[test]
+fn reused_checkpoint_file_survives_each_crash() {
+    for seed in 0..200 {
+        let disk = SimDisk::new(seed);
+        let (mut store, log) = filled(&disk);
+        (18..=20).for_each(|end| write(&mut store, order_at(&log[..end], 10)));
+        assert_eq!(names(&disk, "checkpoint."), ["checkpoint.free"]);
+        disk.plan(1 + seed / 8, Fault::Crash);
+        let state_bytes = if seed % 2 == 0 { 30 } else { 300 };
+        store.request_checkpoint(super::fixture::order_at(&log[..35], 25, state_bytes));
+        while store.has_checkpoint_work() && store.checkpoint_step().is_ok() {}
+        let is_written = !disk.is_down();
+        drop(store);
+        disk.heal();
+        disk.restart();
+        let (_, recovered, _) = open(disk.clone(), dir(), small()).unwrap();
+        let index = recovered.report.checkpoint.unwrap().index.0;
+        assert!(index == 35 || (index == 20 && !is_written), "seed {seed}: {index}");
+        assert!(recovered.report.damaged_checkpoints.is_empty(), "seed {seed}");
+        assert!(names(&disk, "checkpoint.free").is_empty(), "seed {seed}");
+    }
+}
+
+#[test]
 fn damaged_checkpoint_is_replaced_by_the_older() {
     let disk = SimDisk::new(1);
     let log = trimmed(&disk, 20);
