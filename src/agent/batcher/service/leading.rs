@@ -95,11 +95,20 @@ impl Services {
         let of_leader = leader
             .and_then(|leader| leader.services[self.kind as usize].as_ref())
             .map_or(&*report, |(report, _)| report);
+        self.pace_save(other, view);
         let Some(local) = &mut self.local else { return };
         if has_other_saver {
             local.cancel_request();
         } else if of_leader.saver == Some(own) {
             local.request_save(of_leader.request, view.producers.applied_index());
+        }
+    }
+
+    fn pace_save(&mut self, other: Option<LogClaim>, view: &View<'_>) {
+        let claim = self.find_claim(view);
+        if let (Some(claim), Some(save)) = (claim, self.local.as_mut().and_then(|local| local.save.as_mut()))
+        {
+            save.allowed_growth = Space::measure(claim, other, view).choose_growth();
         }
     }
 

@@ -38,8 +38,10 @@ pub(super) struct Save {
     leader: Option<(NodeId, Term)>,
     resend_ns: u64,
     part_bytes: usize,
-    /// Bytes that may be sent. Other entries add their size, so that the log can't grow faster than the state is saved.
+    /// Bytes that may be sent. Other entries add to them, so that the log grows only by a limited amount during the save.
     credit_bytes: usize,
+    /// The log may grow by this many bytes of other entries for each byte of the state.
+    pub(super) allowed_growth: usize,
     /// Since when parts are unconfirmed.
     busy_since_ns: u64,
     next_burst_ns: u64,
@@ -65,6 +67,7 @@ impl Save {
             resend_ns: 0,
             part_bytes,
             credit_bytes: 0,
+            allowed_growth: 1,
             busy_since_ns: 0,
             next_burst_ns: 0,
             started_ns,
@@ -81,7 +84,8 @@ impl Save {
     /// The entry is committed, with this part if it has one. False: the save is over.
     pub(super) fn note_applied(&mut self, entry: &Entry, part: Option<&StatePart>, now_ns: u64) -> bool {
         let Some(part) = part else {
-            self.credit_bytes = (self.credit_bytes + entry.len_bytes()).min(WINDOW * self.part_bytes);
+            let earned_bytes = entry.len_bytes() / self.allowed_growth;
+            self.credit_bytes = (self.credit_bytes + earned_bytes).min(WINDOW * self.part_bytes);
             return true;
         };
         if part.save != self.next.save {

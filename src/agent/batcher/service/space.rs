@@ -49,18 +49,28 @@ impl Space {
         self.freed_bytes > self.own.state_bytes.saturating_mul(GROWTH_FACTOR)
     }
 
+    fn is_short(&self, disk: &DiskSpace) -> bool {
+        let both_bytes = self.own.state_bytes + self.other.map_or(0, |other| other.state_bytes);
+        disk.free_bytes < both_bytes.saturating_mul(GROWTH_FACTOR)
+    }
+
+    /// The bytes of other entries that the log may get for each byte of a save. A slower save delays them less, but the log is
+    /// trimmed later. So each disk must be known to have space for that.
+    pub fn choose_growth(&self) -> usize {
+        let has_space = self.disks.iter().all(|disk| disk.is_some_and(|disk| !self.is_short(&disk)));
+        if has_space { 2 } else { 1 }
+    }
+
     /// Whether the next regular saves may not fit any more, while this one fits everywhere and frees more than it takes.
     pub fn needs_early_save(&self) -> bool {
         let bytes = self.own.state_bytes;
-        let both_bytes = bytes + self.other.map_or(0, |other| other.state_bytes);
-        let is_short = |disk: &DiskSpace| disk.free_bytes < both_bytes.saturating_mul(GROWTH_FACTOR);
         // Other entries arrive during the save.
         let fits = |disk: &Option<DiskSpace>| disk.is_some_and(|disk| disk.free_bytes >= bytes + bytes / 4);
         // The log is trimmed up to the older claim, so that service saves first.
         let is_oldest = self.other.is_none_or(|other| self.own.first <= other.first);
         is_oldest
             && self.freed_bytes > bytes
-            && self.disks.iter().flatten().any(is_short)
+            && self.disks.iter().flatten().any(|disk| self.is_short(disk))
             && self.disks.iter().all(fits)
     }
 
@@ -91,6 +101,13 @@ mod tests {
         let mut old_node = space(101, [399; 3]);
         old_node.disks[0] = None;
         assert!(!old_node.needs_early_save());
+    }
+
+    #[test]
+    fn save_hurries_if_a_disk_may_be_short() {
+        assert_eq!(space(0, [400; 3]).choose_growth(), 2);
+        assert_eq!(space(0, [400, 399, 400]).choose_growth(), 1);
+        assert_eq!(Space { disks: vec![None], ..space(0, [400; 3]) }.choose_growth(), 1);
     }
 
     #[test]
