@@ -444,6 +444,8 @@ const CLIENTS: &[Profile] = &[
         adjust: |plan| {
             delete_soon(plan);
             plan.shape.passes_until_pause = 5;
+            // Several trims share a checkpoint.
+            plan.shape.batcher.checkpoint_bytes_limit = 1 << 10;
         },
         reaches: &["duplicate_id", "checkpoint"],
         ..Profile::PLAIN
