@@ -41,7 +41,11 @@ pub fn measure(
         options.end_to_end.then(|| Reader::open(target, &nodes, leader, options, interrupt)).transpose()?;
     let publishers = open_all(&target.cluster, options, interrupt)?;
     let now_ns = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-    let consumer = options.mix.consumer.then(|| LoadConsumer::open(&target.cluster, now_ns())).transpose()?;
+    let consumer = options
+        .mix
+        .consumer
+        .then(|| LoadConsumer::open(&target.cluster, options.mix, now_ns()))
+        .transpose()?;
     let has_load_ended = AtomicBool::new(false);
     let plan = Plan {
         start: Instant::now() + START_DELAY,

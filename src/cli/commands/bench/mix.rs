@@ -15,7 +15,6 @@ const TOPIC: &str = "bench";
 pub const KEPT_TOPIC: &str = "bench.kept";
 const TABLE: &str = "bench.rows";
 const TIMERS_TOPIC: &str = "bench.timers";
-pub const ALL_TOPICS: [&str; 4] = [TOPIC, KEPT_TOPIC, TABLE, TIMERS_TOPIC];
 
 const KEYS: u64 = 100_000;
 const TIMER_DELAY: Duration = Duration::from_millis(500);
@@ -70,6 +69,13 @@ impl Mix {
     pub fn list_prompt_topics(&self) -> Vec<&'static str> {
         let topics = [(TOPIC, true), (KEPT_TOPIC, self.kept > 0.0), (TABLE, self.rows > 0.0)];
         topics.into_iter().filter(|(_, is_used)| *is_used).map(|(topic, _)| topic).collect()
+    }
+
+    /// The same with the topic of the timers.
+    pub fn list_topics(&self) -> Vec<&'static str> {
+        let mut topics = self.list_prompt_topics();
+        topics.extend((self.timers > 0.0).then_some(TIMERS_TOPIC));
+        topics
     }
 
     /// Null for plain events, as in the results of release 0.4.
