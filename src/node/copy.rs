@@ -177,6 +177,8 @@ pub struct Restored {
     pub cluster_id: ClusterId,
     /// The last entry that was restored. Both clusters have the events up to here.
     pub last: Point,
+    /// A later entry that also precedes the wanted time, because a clock was wrong.
+    pub later_point: Option<Point>,
     /// The copy has no later entries.
     pub is_whole: bool,
     /// The copy comes from a node and not from a backup, so it may lack acknowledged events.
@@ -256,7 +258,7 @@ pub fn restore_to<D: Disk + Clone>(
     until: Until,
     wanted: Configuration,
 ) -> Result<Restored, NodeFailure> {
-    let (Found { point, configuration, checkpoint }, mut read) =
+    let (Found { point, configuration, checkpoint, later_point }, mut read) =
         find_point(source, input, &place.options, until)?;
     let last = point.header;
     let log_start = read.archive.log_start(last.index);
@@ -314,6 +316,7 @@ pub fn restore_to<D: Disk + Clone>(
     Ok(Restored {
         cluster_id,
         last: point,
+        later_point,
         is_whole: read.last == Some(last.index),
         is_from_node: read.is_from_node,
         was_restored,

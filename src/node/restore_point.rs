@@ -90,6 +90,8 @@ pub struct Found {
     pub configuration: Configuration,
     /// `None` if the log was never trimmed.
     pub checkpoint: Option<Checkpoint>,
+    /// The last entry up to the wanted time, if a wrong clock has ended the search before it.
+    pub later_point: Option<Point>,
 }
 
 /// Gets all entries of a log, in order.
@@ -105,6 +107,7 @@ pub struct PointSearch {
     chosen: Option<(Point, bool)>,
     /// An entry was not included. Later ones aren't either, even if a wrong clock has given them an earlier time.
     is_past: bool,
+    later_point: Option<Point>,
     configuration: Option<Configuration>,
 }
 
@@ -118,6 +121,7 @@ impl PointSearch {
             last: None,
             chosen: None,
             is_past: false,
+            later_point: None,
             configuration: None,
         }
     }
@@ -142,6 +146,8 @@ impl PointSearch {
             if point.header.kind == EntryKind::Configuration {
                 self.configuration = entry.configuration().ok();
             }
+        } else if matches!(self.until, Until::Time(_)) && self.until.includes(&point) {
+            self.later_point = Some(point);
         }
     }
 
@@ -183,6 +189,11 @@ impl PointSearch {
         }
         let checkpoint = self.checkpoints.pop();
         let configuration = self.configuration.or_else(|| checkpoint.as_ref()?.configuration().ok());
-        Ok(Found { point, configuration: configuration.ok_or(NoPoint::Empty)?, checkpoint })
+        Ok(Found {
+            point,
+            configuration: configuration.ok_or(NoPoint::Empty)?,
+            checkpoint,
+            later_point: self.later_point,
+        })
     }
 }

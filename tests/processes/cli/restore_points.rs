@@ -176,3 +176,21 @@ fn acknowledged_events_of_a_killed_node_can_be_exported() {
         "order"
     );
 }
+
+#[test]
+fn restore_to_a_time_names_the_point_after_a_wrong_clock() {
+    crate::needs::require(&["faketime"]);
+    let mut cluster = TestCluster::start(1);
+    cluster.publish("before\n");
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start_with_wrong_clock("+1d");
+    cluster.publish("wrong\n");
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+    cluster.publish("after\n");
+    let backup = cluster.path("backup").display().to_string();
+    let last_index = &command(&cluster, &format!("backup --json --output {backup}")).json()["commit_index"];
+    let time = format!("@{}", UNIX_EPOCH.elapsed().unwrap().as_secs() + 1);
+    let restored = restore(&mut cluster, &backup, ["--until", &time]).expect_code(0);
+    assert_eq!(restored.expect_line(&format!("--until-index {last_index}")).json()["last_offset"], 1);
+}

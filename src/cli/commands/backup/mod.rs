@@ -318,6 +318,13 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
 fn find_warning(restored: &Restored, until: Until, input: &Path) -> Option<String> {
     let last = restored.last;
     let input = input.display();
+    if let Some(later) = restored.later_point {
+        return Some(format!(
+            "the log ends at {last}, because the next entry has a later time. But a leader's clock was wrong, and {later} also \
+             precedes that time. To include it, restore into an empty directory with --until-index {}",
+            later.header.index
+        ));
+    }
     match until {
         Until::End if restored.is_from_node => Some(format!(
             "{input} is not a backup, and events that only other nodes had are lost. Of all remaining directories, use the one \
