@@ -498,6 +498,22 @@ fn erasure_names_the_dead_letter_of_a_timer() {
 }
 
 #[test]
+fn erasure_by_offset_is_incomplete_without_its_timer_row() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    let mut publisher = client(&cluster).anonymous_publisher().unwrap();
+    let due = tercet::Due::after(std::time::Duration::ZERO);
+    publisher.send_later(Event::new("pay", "secret"), due).and_then(|_| publisher.flush()).unwrap();
+    assert_eq!(tercet(&cluster, "subscribe --topic pay --count 1 --json").json()["offset"], 3);
+    // Release 0.4 erases only the event.
+    let hash = tercet::archive::Erased::Offset(tercet::base::ids::Offset(3)).hash("pay");
+    client(&cluster).change_archive(tercet::client::ArchiveChange::erase(hash)).unwrap();
+    let names_row = |flags| {
+        tercet(&cluster, &format!("topic erase pay --offset 3{flags}")).text().contains("1 row of a timer")
+    };
+    assert_eq!(["", " --yes", ""].map(names_row), [true, false, false]);
+}
+
+#[test]
 fn retry_warns_of_an_erased_event() {
     let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     publish_orders(&cluster, &["ada"]);

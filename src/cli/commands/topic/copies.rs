@@ -243,7 +243,6 @@ impl Target<'_> {
                 }
             })?,
         }
-        doomed.timer_rows.retain(|row| *row >= first.0);
         Ok(())
     }
 

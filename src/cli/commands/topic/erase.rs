@@ -201,6 +201,16 @@ impl Target<'_> {
         erasure.filter(|erasure| !matches!(self.erased, Erased::Offset(offset) if offset >= erasure.before))
     }
 
+    /// The row of an event that is named by its offset needs an erasure of its own, which release 0.4 has not made.
+    fn is_timer_row_erased(&self, row: Offset, state: &ArchiveState) -> bool {
+        match (self.erased, self.timer_table()) {
+            (Erased::Offset(_), Some(table)) => {
+                Target { topic: &table, erased: Erased::Offset(row) }.find_erasure(state).is_some()
+            }
+            _ => self.find_erasure(state).is_some_and(|erasure| row < erasure.before),
+        }
+    }
+
     fn erase(
         &self,
         cluster: &Cluster,
@@ -274,6 +284,7 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
     let counted_end = Offset(cluster.last_offset()?.unwrap_or(0) + 1);
     let mut doomed = target.find_events(cluster, earlier.map_or(Offset::ZERO, |erasure| erasure.before))?;
     let mut affected = Affected::find(cluster, target, &doomed);
+    doomed.timer_rows.retain(|row| !target.is_timer_row_erased(Offset(*row), &state));
     target.refuse_waiting_timer(&affected.rows)?;
     affected.warn();
     if is_cluster_old(cluster, &state) {
@@ -340,7 +351,9 @@ fn report(
     let topic = &options.topic;
     let has_later_events = doomed.may_exist() && !options.yes;
     let erasure = target.find_erasure(state);
-    let is_incomplete = erasure.map_or(Ok(false), |erasure| is_incomplete(cluster, state, &erasure))?;
+    let has_earlier_row = has_later_events && options.offset.is_some() && !doomed.timer_rows.is_empty();
+    let is_incomplete =
+        has_earlier_row || erasure.map_or(Ok(false), |erasure| is_incomplete(cluster, state, &erasure))?;
     let holders = match is_incomplete || affected.rows.may_exist() {
         true => Vec::from_iter(state.members.iter().map(|member| member.node.0)),
         false => find_holders(state, erasure),

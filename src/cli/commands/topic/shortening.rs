@@ -161,16 +161,18 @@ impl Deleted {
         };
         let count: u64 = rows().map(|row| row.events).sum();
         let events = counted(count.min(self.offset_count.unwrap_or(count)), "event", "events");
-        let topics =
-            self.topics.iter().map(|(topic, row)| format!("'{}' ({})", topic.escape_debug(), row.events));
+        let bound = if self.offset_count.is_some_and(|offsets| count > offsets) { "at most " } else { "" };
+        let topics = self
+            .topics
+            .iter()
+            .map(|(topic, row)| format!("'{}' ({bound}{})", topic.escape_debug(), row.events));
         let from = self
             .first_unix_ns
             .map_or_else(String::new, |first| format!(" from {}", utc_text(to_time(first))));
         let limit = if self.may_be_fewer { "up to " } else { "" };
         let until = utc_text(to_time(last_unix_ns));
         if self.offset_count.is_some() {
-            // The topic lists can include later events, so their counts say little.
-            let topics = self.topics.keys().map(|topic| format!("'{}'", topic.escape_debug()));
+            // The topic lists can include later events.
             return format!("{events} of {}, written at {until} or earlier", list_names(topics));
         }
         format!("{limit}{events} of {}, written{from} until {until}", list_names(topics))
