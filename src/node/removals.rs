@@ -36,6 +36,7 @@ pub(super) fn time_text(unix_ns: u64) -> String {
 
 /// An event in the archive or the log of a directory.
 pub struct KeptEvent<'a> {
+    pub index: LogIndex,
     pub offset: Offset,
     pub written_unix_ns: u64,
     pub event: EventView<'a>,
@@ -131,14 +132,24 @@ pub fn visit_stored<D: Disk + Clone>(
         // Only the first entry shows where the log begins.
         archived.get_or_insert_with(|| {
             visit_archive(&mut archive, Span::new(Offset(1), header.base_offset.min(end)), |it| {
-                take(&KeptEvent { offset: it.offset, written_unix_ns: it.written_unix_ns, event: it.event });
+                take(&KeptEvent {
+                    index: it.index,
+                    offset: it.offset,
+                    written_unix_ns: it.written_unix_ns,
+                    event: it.event,
+                });
             })
         });
         next = header.next_offset();
         let Ok(events) = entry.events() else { return };
         for (offset, event) in events.iter() {
             if offset < end {
-                take(&KeptEvent { offset, written_unix_ns: header.timestamp_unix_ns, event });
+                take(&KeptEvent {
+                    index: header.index,
+                    offset,
+                    written_unix_ns: header.timestamp_unix_ns,
+                    event,
+                });
             }
         }
     });

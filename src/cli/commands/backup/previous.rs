@@ -2,8 +2,11 @@
 //!
 //! An update applies the cluster's rules to the backup. After a mistaken `--stop`, it would delete the last copy of the kept events. So
 //! if anything but their age or an erasure removes events, the previous backup stays in a subdirectory `previous-N`, until `--prune`.
+//!
+//! The first backup after such a change can have further events that the change removes only later. So it stays too.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,6 +26,8 @@ use crate::node::{
 };
 
 const PREFIX: &str = "previous-";
+/// This file has the backup's last index at the last `--prune`.
+const PRUNED_NAME: &str = "pruned";
 /// This machine's clock can be behind the leader's. So an event counts as aged if it lacks at most this part of its age.
 const AGE_TOLERANCE_PARTS: u64 = 16;
 
@@ -37,6 +42,28 @@ fn read_rules(dir: &Path) -> Result<Arc<ArchiveRules>, NodeFailure> {
     }
 }
 
+fn read_first_index(dir: &Path) -> Result<LogIndex, NodeFailure> {
+    let mut first = None;
+    let read = log::read_entries(&RealDisk, dir, &log_options(), &mut |entry, _| {
+        first.get_or_insert(entry.header().index);
+    });
+    // Later damage doesn't matter here.
+    Ok(first.map_or_else(|| read.map(|()| LogIndex::ZERO), Ok)?)
+}
+
+fn read_last_index(dir: &Path) -> Result<LogIndex, NodeFailure> {
+    let (last, _) = log::read_last_entry(&RealDisk, dir, &log_options())?;
+    Ok(last.index)
+}
+
+/// The events up to this entry are in a previous backup, or `--prune` has given them up. Files that can't be read prove nothing.
+fn find_settled(dir: &Path) -> LogIndex {
+    let pruned = fs::read_to_string(dir.join(PRUNED_NAME)).ok().and_then(|text| text.trim().parse().ok());
+    let newest = list_numbers(dir).ok().and_then(|mut numbers| numbers.pop());
+    let kept = newest.and_then(|number| read_last_index(&dir.join(format!("{PREFIX}{number}"))).ok());
+    pruned.map(LogIndex).max(kept).unwrap_or_default()
+}
+
 /// What the rules of a new backup remove from a previous one, apart from erasures.
 struct Removals {
     /// A rule was stopped or shortened, also if it has its earlier age again.
@@ -46,6 +73,8 @@ struct Removals {
     events: EventSummary,
     /// Some of the events were given up, or are too young for the previous rules. Only that shows a shortening in rules without a history.
     has_lost_events: bool,
+    /// The entry of the last of those events that precedes a shortening which the previous backup knows already.
+    last_before_change: LogIndex,
 }
 
 impl Removals {
@@ -57,8 +86,13 @@ impl Removals {
         let shortened: BTreeSet<_> =
             find_shortened(&old, new).into_iter().chain(stopped).map(str::to_owned).collect();
         let was_shortened = new.was_shortened_after(old.index) || !shortened.is_empty();
-        let mut removals =
-            Self { was_shortened, shortened, events: EventSummary::default(), has_lost_events: false };
+        let mut removals = Self {
+            was_shortened,
+            shortened,
+            events: EventSummary::default(),
+            has_lost_events: false,
+            last_before_change: LogIndex::ZERO,
+        };
         let new_losses: Vec<_> =
             new.lost.iter().flat_map(|lost| lost.without(old.lost.iter().copied())).collect();
         let raised = old.rules.iter().filter_map(|rule| {
@@ -66,9 +100,14 @@ impl Removals {
         });
         // These rules have kept events that are only in the log of the previous backup.
         let added = Vec::from_iter(new.rules.iter().filter(|rule| rule.keeping.since > old.index));
-        let stops = Vec::from_iter(new.stops.iter().filter(|stop| stop.index > old.index));
-        let was_kept_later = |topic: &str| {
-            added.iter().any(|rule| rule.matches(topic)) || stops.iter().any(|stop| stop.matches(topic))
+        let all_stops = || old.stops.iter().chain(&new.stops);
+        let log_start =
+            if all_stops().next().is_some() { read_first_index(previous)? } else { LogIndex::ZERO };
+        let stops = Vec::from_iter(all_stops().filter(|stop| stop.index > old.index.min(log_start)));
+        let changed_at = old.history.map_or(LogIndex::ZERO, |history| history.shortened);
+        let was_kept_later = |topic: &str, index: LogIndex| {
+            added.iter().any(|rule| rule.matches(topic))
+                || stops.iter().any(|stop| index < stop.index && stop.matches(topic))
         };
         let ends = raised.chain(added.iter().map(|rule| rule.keeping.first_offset));
         let ends = ends.chain(stops.iter().map(|stop| find_kept_from(new, &stop.pattern)));
@@ -86,9 +125,12 @@ impl Removals {
             let KeptEvent { offset, event, .. } = stored;
             let is_removed = *offset < new.keeps_topic_from(event.topic) || is_given_up(*offset);
             let was_kept = old_sieve.keeps(*offset, event, LogIndex::ZERO)
-                || (was_kept_later(event.topic) && !old_sieve.is_erased(*offset, event));
+                || (was_kept_later(event.topic, stored.index) && !old_sieve.is_erased(*offset, event));
             if is_removed && was_kept {
                 removals.events.add(stored);
+                if stored.index < changed_at {
+                    removals.last_before_change = stored.index;
+                }
                 removals.has_lost_events =
                     removals.has_lost_events || is_given_up(*offset) || is_young(stored);
             }
@@ -97,54 +139,17 @@ impl Removals {
     }
 }
 
-/// The last events of a stopped or shortened rule that only `previous` has. The first update after that change has still found them
-/// in the log. `earlier` is the backup from before the change.
-fn find_last_events(earlier: &Path, previous: &Path, dir: &Path) -> Result<EventSummary, NodeFailure> {
-    let mut events = EventSummary::default();
-    let before_change = read_rules(earlier)?;
-    let changed_at = read_rules(previous)?.history.map_or(LogIndex::ZERO, |history| history.shortened);
-    if changed_at <= before_change.index {
-        return Ok(events);
-    }
-    let (earlier_end, _) = log::read_last_entry(&RealDisk, earlier, &log_options())?;
-    let new_log_start = read_first_stored(&RealDisk, dir)?;
-    let new_rules = read_rules(dir)?;
-    let stops = Vec::from_iter(new_rules.stops.iter().filter(|stop| stop.index > before_change.index));
-    let was_kept = |topic: &str| {
-        before_change.find_age_ns(topic).is_some() || stops.iter().any(|stop| stop.matches(topic))
-    };
-    log::read_entries(&RealDisk, previous, &log_options(), &mut |entry, _| {
-        let header = entry.header();
-        let Ok(in_entry) = entry.events() else { return };
-        if !(earlier_end.index.next()..changed_at).contains(&header.index) {
-            return;
-        }
-        for (offset, event) in in_entry.iter() {
-            let is_removed = offset < new_log_start.min(new_rules.keeps_topic_from(event.topic));
-            if is_removed && was_kept(event.topic) {
-                events.add(&KeptEvent { offset, written_unix_ns: header.timestamp_unix_ns, event });
-            }
-        }
-    })?;
-    Ok(events)
-}
-
 /// Whether the backup in `dir` lacks events of the previous one, or will lack them, for another reason than their age or an erasure.
 pub(super) fn is_needed(previous: &Path, dir: &Path) -> bool {
-    // If damage hides the answer, the previous backup stays. The warning then names the damage.
-    let Ok(removals) = read_rules(dir).and_then(|rules| Removals::find(previous, &rules)) else {
-        return true;
-    };
-    let Ok(numbers) = list_numbers(dir) else { return true };
-    let has_last_events =
-        |earlier: PathBuf| !find_last_events(&earlier, previous, dir).is_ok_and(|it| it.is_empty());
-    let newest_kept =
-        numbers.into_iter().map(|number| path_of(dir, number)).rfind(|it| it.join(IDENTITY_NAME).exists());
-    removals.was_shortened || removals.has_lost_events || newest_kept.is_some_and(has_last_events)
-}
-
-fn path_of(dir: &Path, number: u32) -> PathBuf {
-    dir.join(format!("{PREFIX}{number}"))
+    match read_rules(dir).and_then(|rules| Removals::find(previous, &rules)) {
+        Ok(removals) => {
+            removals.was_shortened
+                || removals.has_lost_events
+                || removals.last_before_change > find_settled(dir)
+        }
+        // If damage hides the answer, the previous backup stays. The warning then names the damage.
+        Err(_) => true,
+    }
 }
 
 /// The erased events that the previous backup has, and the new one lacks.
@@ -196,19 +201,12 @@ fn list_numbers(dir: &Path) -> io::Result<Vec<u32>> {
 /// Adds a backup to the previous ones in `dir`.
 pub(super) fn keep(previous: &Path, dir: &Path) -> io::Result<()> {
     let number = list_numbers(dir)?.last().map_or(1, |last| last.saturating_add(1));
-    move_durably(previous, &path_of(dir, number))
+    move_durably(previous, &dir.join(format!("{PREFIX}{number}")))
 }
 
 /// Says what only this previous backup keeps.
-fn describe(previous: &Path, dir: &Path, earlier: Option<&Path>, rules: &ArchiveRules) -> String {
-    let find = || {
-        let mut removals = Removals::find(previous, rules)?;
-        if let Some(earlier) = earlier.filter(|_| removals.events.is_empty()) {
-            removals.events = find_last_events(earlier, previous, dir)?;
-        }
-        Ok::<_, NodeFailure>(removals)
-    };
-    let removals = match find() {
+fn describe(previous: &Path, rules: &ArchiveRules) -> String {
+    let removals = match Removals::find(previous, rules) {
         Ok(removals) => removals,
         Err(error) => return format!("Its events can't be compared with the rules: {error}"),
     };
@@ -229,13 +227,13 @@ fn describe(previous: &Path, dir: &Path, earlier: Option<&Path>, rules: &Archive
 }
 
 /// The same, with the erased events whose last copy it has.
-fn describe_with_erased(previous: &Path, dir: &Path, earlier: Option<&Path>, rules: &ArchiveRules) -> String {
+fn describe_with_erased(previous: &Path, dir: &Path, rules: &ArchiveRules) -> String {
     let erased = match find_erased(previous, dir) {
         Ok(erased) if erased.is_empty() => String::new(),
         Ok(erased) => format!(". It has the last copy of erased events: {erased}"),
         Err(error) => format!(". Its erased events can't be counted: {error}"),
     };
-    describe(previous, dir, earlier, rules) + &erased
+    describe(previous, rules) + &erased
 }
 
 /// Warns of each previous backup in `dir`, or deletes them. Returns those that stay.
@@ -247,9 +245,9 @@ pub(super) fn review(dir: &Path, prunes: bool) -> Result<Vec<PathBuf>, Failure> 
         )
     };
     let rules = read_rules(dir)?;
-    let mut described: Vec<(PathBuf, String)> = Vec::new();
+    let mut kept = Vec::new();
     for number in list_numbers(dir).map_err(explain)? {
-        let previous = path_of(dir, number);
+        let previous = dir.join(format!("{PREFIX}{number}"));
         // A killed `--prune` has left it.
         if !previous.join(IDENTITY_NAME).try_exists().map_err(explain)? && !prunes {
             print_stderr(format_args!(
@@ -258,12 +256,7 @@ pub(super) fn review(dir: &Path, prunes: bool) -> Result<Vec<PathBuf>, Failure> 
             ));
             continue;
         }
-        let earlier = described.last().map(|(earlier, _)| earlier.as_path());
-        let contents = describe_with_erased(&previous, dir, earlier, &rules);
-        described.push((previous, contents));
-    }
-    let mut kept = Vec::new();
-    for (previous, contents) in described {
+        let contents = describe_with_erased(&previous, dir, &rules);
         if prunes {
             // A restore may be reading it. NFS can't delete an open file, so the lock ends at once.
             drop(lock(&previous)?);
@@ -276,6 +269,9 @@ pub(super) fn review(dir: &Path, prunes: bool) -> Result<Vec<PathBuf>, Failure> 
             ));
             kept.push(previous);
         }
+    }
+    if prunes {
+        fs::write(dir.join(PRUNED_NAME), format!("{}\n", read_last_index(dir)?)).map_err(explain)?;
     }
     Ok(kept)
 }
