@@ -16,7 +16,7 @@ use crate::entry::{ArchivedTopics, Span, TopicRow};
 use crate::log::{Disk, DiskError, DiskFile};
 
 /// The name of the file that is being written.
-pub const DRAFT_NAME: &str = "draft";
+pub(super) const DRAFT_NAME: &str = "draft";
 
 layout! {
     /// The blocks follow, and then the directory.

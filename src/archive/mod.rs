@@ -30,10 +30,10 @@ use std::sync::Arc;
 
 use self::catalog::{Catalog, File, Proof};
 pub use self::clean::ErasureLimits;
-pub use self::file::{Block, DRAFT_NAME, FileHeader, FileName};
+pub use self::file::{Block, FileHeader, FileName};
 pub use self::read::ArchiveError;
 use self::read::Opened;
-pub use self::runs::{Archived, RunWriter, visit_runs};
+pub use self::runs::{Archived, RunWriter, visit_entry, visit_runs};
 pub use self::sieve::{Erased, Sieve, list_selectors};
 pub use self::step::{LogSource, Step};
 use self::times::Moment;

@@ -27,7 +27,7 @@ impl Archived<'_> {
 }
 
 /// Passes the events of a checked entry to `take`, if `is_wanted` holds.
-pub(super) fn visit_entry<'a>(
+pub fn visit_entry<'a>(
     entry: &EntryView<'a>,
     mut is_wanted: impl FnMut(Offset, &EventView<'_>) -> bool,
     mut take: impl FnMut(Archived<'a>),

@@ -149,7 +149,8 @@ pub fn visit_archive<D: Disk>(
     Ok(())
 }
 
-/// Works until the archive has all kept events before `end`, and no other file. `fetch` returns `None` after it has changed the rules.
+/// Works until the archive has all kept events before `end`, and no other file. `fetch` returns `None` after it has changed the rules, or
+/// what the archive wants.
 ///
 /// # Errors
 /// Those of `fetch`, or the disk fails.

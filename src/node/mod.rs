@@ -7,6 +7,7 @@
 //! ```
 
 mod archive_copy;
+mod archive_import;
 mod copy;
 mod error;
 mod format;
@@ -27,6 +28,7 @@ use std::time::{Duration, Instant};
 pub use self::archive_copy::{
     ArchiveNeeds, fill_archive, find_damage, find_gaps, open_archive, visit_archive, write_backup_rules,
 };
+pub use archive_import::import_archive;
 pub use copy::{
     LogCopy, NewNode, REPLACED_NAME, Restored, add_deleted_topics, find_backup, remove_copy, restore,
     restore_to,

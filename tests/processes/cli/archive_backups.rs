@@ -118,11 +118,6 @@ fn erased_retry_is_not_repeated() {
     };
     let result = |now, before| json!({ "name": "scores", "published": now, "published_before": before });
     assert_eq!(retry(" --offset 5"), result(1, 0));
-    for (certificate, is_partial) in [(&clerk, true), (&admin, false)] {
-        use_certificate(Some(certificate.clone()));
-        let preview = tercet(&cluster, "topic erase pay --key bob");
-        assert_eq!(preview.stderr.contains("no administrator"), is_partial, "{}", preview.stderr);
-    }
     tercet(&cluster, "topic erase pay --key bob --yes").expect_code(0);
     wait_archived(&client);
 
@@ -144,6 +139,11 @@ fn erased_retry_is_not_repeated() {
     assert_eq!(retried["published"], 3);
     assert!(retried["warnings"].to_string().contains("1 erased event again"), "{retried}");
     assert!(!cluster.nodes[0].stderr().contains("refused"), "{}", cluster.nodes[0].stderr());
+    for (certificate, is_partial) in [(&clerk, true), (&admin, false)] {
+        use_certificate(Some(certificate.clone()));
+        let preview = tercet(&cluster, "topic erase pay --key bob");
+        assert_eq!(preview.stderr.contains("no administrator"), is_partial, "{}", preview.stderr);
+    }
 }
 
 #[test]
@@ -479,11 +479,31 @@ fn import_takes_only_the_same_history() {
             data_dir.to_str().unwrap(),
         ])
     };
-    import(&foreign).expect_code(1).expect_line("another cluster");
+    import(&foreign).expect_code(1).expect_line("is not imported");
     import(&lost).expect_code(1).expect_line("has lost");
     assert_eq!(import(&same).expect_code(0).stderr, "");
     cluster.nodes[0].start();
     assert_eq!(tercet(&cluster, "subscribe --topic orders --count 1").expect_code(0).text(), "bob\n");
+}
+
+#[test]
+fn import_takes_events_from_the_log_of_a_backup() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    publish(&client(&cluster), "orders", &["ada", "bob", "cyd"]);
+    let backup = back_up(&cluster).display().to_string();
+    publish(&client(&cluster), "orders", &["dan"]);
+    tercet(&cluster, "topic erase orders --key bob --yes").expect_code(0);
+    restart_with(&mut cluster, keep_briefly);
+    wait_archived(&client(&cluster));
+    cluster.nodes[0].stop();
+    let data_dir = cluster.nodes[0].data_dir.clone();
+    fs::remove_dir_all(data_dir.join("group-0/archive")).unwrap();
+    let imported =
+        run(&["log", "import-archive", "--input", &backup, "--data-dir", data_dir.to_str().unwrap()]);
+    imported.expect_code(1).expect_line("still lacks the offsets 4 to 4");
+    cluster.nodes[0].start();
+    assert_eq!(tercet(&cluster, "subscribe --topic orders --count 2").expect_code(0).text(), "ada\ncyd\n");
 }
 
 #[test]

@@ -32,7 +32,7 @@ pub enum LogCommand {
     Dump(LogOptions),
     /// Check all log files and print the committed events, like `subscribe --json`
     Export(ExportOptions),
-    /// Copy the archive of a backup to a node, if no node has some kept events
+    /// Fill the gaps in a node's archive from a backup
     ImportArchive(import::ImportOptions),
 }
 

@@ -1,0 +1,117 @@
+//! Fills the gaps in the archive of a stopped node from another data directory.
+//!
+//! Copying whole files could replace intact blocks by damaged ones, and would miss the kept events that are still in the input's log.
+//! So the input acts as a peer: the archive asks for its gaps, and writes its own files.
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::archive_copy::{fill_archive, find_damage, open_archive};
+use super::error::NodeFailure;
+use super::removals::log_options;
+use crate::archive::{Archive, ArchiveError, RunWriter, Sieve, visit_entry};
+use crate::base::ids::{LogIndex, Offset};
+use crate::entry::{ArchiveRules, NEVER, Span};
+use crate::log::{self, RealDisk};
+use crate::protocol::archive::{Piece, PieceRequest};
+
+/// One pass over the input's log takes at most about this much memory.
+const PASS_BYTES_MAX: usize = 256 << 20;
+
+struct Input<'a> {
+    dir: &'a Path,
+    committed: LogIndex,
+    /// It is read under the rules of the node.
+    archive: Archive<RealDisk>,
+    /// The next pieces of its log, one for each entry.
+    from_log: VecDeque<Piece>,
+}
+
+impl Input<'_> {
+    /// An empty piece has the next offset that the input may have as its boundary.
+    fn read_piece(&mut self, request: PieceRequest) -> Result<Piece, NodeFailure> {
+        let is_wanted = |piece: &mut Piece| {
+            piece.span.first == request.span.first && piece.span.next <= request.span.next
+        };
+        if let Some(piece) = self.from_log.pop_front_if(is_wanted) {
+            return Ok(piece);
+        }
+        let archived = loop {
+            match self.archive.read_piece(request) {
+                // That part is a gap from now on.
+                Err(ArchiveError::Damaged(_)) => {}
+                piece => break piece?,
+            }
+        };
+        if !archived.span.is_empty() {
+            return Ok(archived);
+        }
+        self.from_log = self.read_log(self.archive.rules(), request.span)?;
+        let next_in_log = self.from_log.front().map_or(NEVER, |piece| piece.span.first);
+        let boundary = archived.boundary.min(next_in_log).min(request.span.next);
+        Ok(self.from_log.pop_front_if(is_wanted).unwrap_or(Piece { boundary, ..archived }))
+    }
+
+    fn read_log(&self, rules: &Arc<ArchiveRules>, wanted: Span) -> Result<VecDeque<Piece>, NodeFailure> {
+        // An erasure whose record is dropped can match the events of earlier entries.
+        let usable = rules.history_or_worst_case().forgotten..=self.committed;
+        let mut sieve = Sieve::new(Arc::clone(rules));
+        let mut pieces = VecDeque::new();
+        let mut bytes = 0;
+        log::read_entries(&RealDisk, self.dir, &log_options(), &mut |entry, _| {
+            let header = entry.header();
+            let span = Span::new(header.base_offset, header.next_offset()).clip(wanted);
+            if span.is_empty() || !usable.contains(&header.index) || bytes >= PASS_BYTES_MAX {
+                return;
+            }
+            let mut runs = RunWriter::default();
+            visit_entry(
+                entry,
+                |offset, event| span.contains(offset) && sieve.keeps(offset, event, LogIndex::ZERO),
+                |archived| runs.push(archived),
+            );
+            bytes += size_of::<Piece>() + runs.len_bytes();
+            pieces.push_back(Piece {
+                rules_index: rules.index,
+                span,
+                boundary: if bytes >= PASS_BYTES_MAX { span.next } else { wanted.next },
+                first_time_ns: header.log_time_ns,
+                last_time_ns: header.log_time_ns,
+                runs: runs.take(),
+            });
+        })?;
+        Ok(pieces)
+    }
+}
+
+/// Gives the archive the kept events before `end` that it lacks, as far as `dir` has them up to its `committed` entry. Both must have
+/// the same history. Returns the number of offsets that are no gap any more.
+///
+/// # Errors
+/// A disk fails, or the input has later rules.
+pub fn import_archive(
+    archive: &mut Archive<RealDisk>,
+    end: Offset,
+    dir: &Path,
+    committed: LogIndex,
+) -> Result<u64, NodeFailure> {
+    let of_input = open_archive(RealDisk, dir, Arc::clone(archive.rules()))?;
+    if of_input.newest_rules().max(archive.newest_rules()) > archive.rules().index {
+        let what = "the node lacks the latest rules; start it, let it catch up, and stop it with SIGTERM";
+        return Err(NodeFailure::Damaged(what.to_owned()));
+    }
+    find_damage(archive)?;
+    let mut input = Input { dir, committed, archive: of_input, from_log: VecDeque::new() };
+    let mut count = 0;
+    fill_archive(archive, end, |archive, request| {
+        let piece = input.read_piece(request)?;
+        if piece.span.is_empty() {
+            archive.want_from(piece.boundary.max(request.span.first.next()));
+            return Ok(None);
+        }
+        count += piece.span.count();
+        Ok::<_, NodeFailure>(Some(piece))
+    })?;
+    Ok(count)
+}
