@@ -370,7 +370,7 @@ fn start_of(
             .configuration_entry
             .ok_or("the log does not begin with a configuration")?,
         log_start,
-        has_trim_after_checkpoint: log_start > recovered.log_start,
+        needs_checkpoint: log_start > recovered.log_start || recovered.lacks_checkpoint_copy,
         marks: recovered.segment_starts,
         producers: rebuild.producers,
         // Where the log reaches the checkpoint, recovery has already compared the two.

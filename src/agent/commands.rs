@@ -471,7 +471,11 @@ pub enum LogCommand {
     /// Store a note for the archive, before the installation that follows.
     NoteReplacedLog(ReplacedLog),
     /// Write a checkpoint of the entries appended so far, in the background.
-    Checkpoint(Box<CheckpointRequest>),
+    Checkpoint {
+        request: Box<CheckpointRequest>,
+        /// Disk space is short, so it gets no pauses.
+        is_urgent: bool,
+    },
     /// Restart the log from a checkpoint.
     Install(Box<Installation>),
 }

@@ -4,6 +4,8 @@
 //!
 //! In a `memory` cluster, the thread `sync` waits instead, and this one continues writing.
 
+use std::collections::VecDeque;
+
 use super::Agent;
 use super::backlog::Backlog;
 use super::commands::{Installation, LogCommand, LogEvent};
@@ -20,6 +22,10 @@ use crate::metrics::{Counters, Histogram, names};
 
 /// Most commands in one write, so that a flush stays short.
 const COMMANDS_LIMIT: usize = 1024;
+/// A checkpoint can pass at most this many commands.
+const WAITING_COMMANDS_MAX: usize = 16 * COMMANDS_LIMIT;
+/// An urgent checkpoint writes this many pieces between two flushes.
+const URGENT_PIECES_MAX: usize = 16;
 /// Bytes after which a write takes no more commands.
 const BYTES_LIMIT: usize = 4 << 20;
 /// Idle work starts after this long without a command. At 1,000 events/s, the timer then wakes the thread for few of them.
@@ -96,14 +102,17 @@ pub struct LogWriter<D: Disk, C> {
     /// Segments and checkpoints, which the batcher must all receive.
     event_backlog: Backlog<LogEvent>,
     catalog_backlog: Backlog<CatalogChange<D::File>>,
-    /// A command for which the disk refused a file. Later ones wait in the ring.
+    /// A command for which the disk refused a file.
     held: Option<LogCommand>,
+    /// Later ones that have left the ring, so that a checkpoint can pass them.
+    waiting: VecDeque<LogCommand>,
     /// The next retry while the log cannot grow.
     retry_at_ns: Option<u64>,
     next_idle_ns: Option<u64>,
     next_flush_ns: u64,
     /// When the next piece of a large checkpoint may be written.
     next_piece_ns: u64,
+    is_checkpoint_urgent: bool,
     /// The number of finished disk operations, and since when it is the same during a sync of the reader.
     sync_progress: (u64, u64),
     /// A write of the thread `node` has left the background work to the next turn.
@@ -186,10 +195,12 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             event_backlog: Backlog::default(),
             catalog_backlog: Backlog::default(),
             held: None,
+            waiting: VecDeque::new(),
             retry_at_ns: None,
             next_idle_ns: Some(0),
             next_flush_ns: 0,
             next_piece_ns: 0,
+            is_checkpoint_urgent: false,
             sync_progress: (0, 0),
             is_background_due: false,
             slow_writes: 0,
@@ -222,6 +233,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         };
         is_quick
             && !self.failed
+            && self.waiting.is_empty()
             && self.retry_at_ns.is_none()
             && self.are_writes_quick()
             && !self.store.needs_roll(entry)
@@ -305,6 +317,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             self.do_background_work()?;
         }
         if self.held.is_some() {
+            self.take_waiting_checkpoint(now_ns)?;
             // Idle work deletes files, which may free the space that is missing.
             work += self.idle(now_ns)?;
         } else if (commands == 0 || is_memory) && self.next_idle_ns.is_some_and(|at| at <= now_ns) {
@@ -369,19 +382,19 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         while commands < COMMANDS_LIMIT && bytes < BYTES_LIMIT && self.held.is_none() {
             // The hard state must be durable before later entries: a restart must know the term of every entry in the
             // log.
-            if hard_state.is_some()
-                && !matches!(self.rings.from_batcher.peek(), Some(LogCommand::HardState { .. }))
-            {
+            if hard_state.is_some() && !matches!(self.peek_command(), Some(LogCommand::HardState { .. })) {
                 break;
             }
             // Earlier entries must not wait until a new segment has started.
-            if let Some(LogCommand::Append(next)) = self.rings.from_batcher.peek()
+            if let Some(LogCommand::Append(next)) = self.peek_command()
                 && self.store.has_staged()
                 && self.store.needs_roll(next)
             {
                 break;
             }
-            let Some(command) = self.rings.from_batcher.pop() else { break };
+            let Some(command) = self.waiting.pop_front().or_else(|| self.rings.from_batcher.pop()) else {
+                break;
+            };
             commands += 1;
             match command {
                 LogCommand::HardState { write_id, state } => hard_state = Some((write_id, state)),
@@ -390,6 +403,29 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         }
         self.count_bytes(bytes, now_ns);
         Ok((commands, hard_state))
+    }
+
+    fn peek_command(&self) -> Option<&LogCommand> {
+        self.waiting.front().or_else(|| self.rings.from_batcher.peek())
+    }
+
+    /// The held command may wait for the files that a later checkpoint frees. So that checkpoint passes, if the log has its entries.
+    fn take_waiting_checkpoint(&mut self, now_ns: u64) -> Result<(), LogError> {
+        let space = WAITING_COMMANDS_MAX - self.waiting.len();
+        self.waiting.extend(std::iter::from_fn(|| self.rings.from_batcher.pop()).take(space));
+        let replaces_entries = |command: &LogCommand| {
+            matches!(command, LogCommand::TruncateFrom { .. } | LogCommand::Install(_))
+        };
+        if self.held.as_ref().is_some_and(replaces_entries) {
+            return Ok(());
+        }
+        let last = self.store.last().index;
+        let can_pass = |command: &LogCommand| matches!(command, LogCommand::Checkpoint { request, .. } if request.id.index <= last);
+        let place = self.waiting.iter().take_while(|command| !replaces_entries(command)).position(can_pass);
+        if let Some(checkpoint) = place.and_then(|place| self.waiting.remove(place)) {
+            self.carry_out(checkpoint, now_ns)?;
+        }
+        Ok(())
     }
 
     fn count_bytes(&mut self, bytes: usize, now_ns: u64) {
@@ -417,8 +453,9 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
                 self.store.limit_segment_age(*limit_ns);
                 (Ok(()), 0)
             }
-            LogCommand::Checkpoint(order) => {
-                self.store.request_checkpoint((**order).clone());
+            LogCommand::Checkpoint { request, is_urgent } => {
+                self.is_checkpoint_urgent = *is_urgent;
+                self.store.request_checkpoint((**request).clone());
                 (Ok(()), 0)
             }
             LogCommand::HardState { .. } => unreachable!("hard state is written separately"),
@@ -521,8 +558,20 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             return Ok(false);
         }
         let now_ns = self.clock.now_ns();
-        if self.store.is_writing_image() && now_ns < self.next_piece_ns {
-            return Ok(false);
+        // No entry is written while a command is held.
+        let pieces_max = match (&self.held, self.is_checkpoint_urgent) {
+            (Some(_), _) => usize::MAX,
+            (None, true) => URGENT_PIECES_MAX,
+            (None, false) if self.store.is_writing_image() && now_ns < self.next_piece_ns => {
+                return Ok(false);
+            }
+            (None, false) => 1,
+        };
+        for _ in 1..pieces_max {
+            if !self.store.is_writing_image() {
+                break;
+            }
+            self.store.checkpoint_step()?;
         }
         self.next_piece_ns = now_ns + PIECE_PAUSE_NS;
         if self.store.checkpoint_step()? {

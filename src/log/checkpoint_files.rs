@@ -78,6 +78,12 @@ impl CheckpointFiles {
         Ok(files)
     }
 
+    /// Whether one file is missing or damaged, or keeps segments that the other one doesn't need.
+    pub fn lacks_copy(&self) -> bool {
+        let [one, other] = self.intact.map(|file| file.map(|(_, first_seq)| first_seq));
+        one != other
+    }
+
     /// Number of the first segment of the log. Files with lower numbers are obsolete.
     pub fn first_seq(&self) -> u64 {
         self.newest.as_ref().map_or(0, |newest| newest.first_segment.seq)

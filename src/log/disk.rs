@@ -278,6 +278,9 @@ pub trait Disk: Send {
     /// Renames a file and replaces the target. Durable once the directory is synced.
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError>;
 
+    /// Gives a file a second name. Does nothing on a file system without hard links.
+    fn link_if_possible(&self, from: &Path, to: &Path) -> Result<(), DiskError>;
+
     /// Removes a file. Durable once the directory is synced.
     fn remove(&self, path: &Path) -> Result<(), DiskError>;
 

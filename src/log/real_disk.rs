@@ -224,6 +224,16 @@ impl Disk for RealDisk {
         std::fs::rename(from, to).map_err(|e| DiskError::new("rename", from, e))
     }
 
+    fn link_if_possible(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
+        match rustix::fs::link(from, to) {
+            Ok(())
+            | Err(
+                Errno::PERM | Errno::ACCESS | Errno::OPNOTSUPP | Errno::NOSYS | Errno::MLINK | Errno::XDEV,
+            ) => Ok(()),
+            Err(errno) => Err(DiskError::new("link", from, errno.into())),
+        }
+    }
+
     fn remove(&self, path: &Path) -> Result<(), DiskError> {
         std::fs::remove_file(path).map_err(|e| DiskError::new("remove", path, e))
     }

@@ -7,7 +7,8 @@
 //! 3. Rename it over the older checkpoint, sync the directory, and remove segments that neither checkpoint needs.
 //!
 //! Appends would wait while the system frees the pages and blocks of a large file, and finds new ones for the next. So step 3 first
-//! moves such a file aside, and the next checkpoint overwrites it. A crash can leave that file with two names, so a start deletes it.
+//! gives such a file a second name, and the next checkpoint overwrites it. After a crash it may still be in use, so a start deletes
+//! that name.
 
 use std::io::IoSlice;
 
@@ -45,9 +46,9 @@ impl CheckpointFile {
         let disk = files.disk();
         let path = files.path(checkpoint_name(self.number));
         if self.keeps_older_file {
-            match disk.rename(&path, &files.path(CHECKPOINT_FREE)) {
+            match disk.link_if_possible(&path, &files.path(CHECKPOINT_FREE)) {
                 Err(error) if error.kind() == DiskErrorKind::NotFound || error.kind().is_refusal() => {}
-                moved => moved?,
+                linked => linked?,
             }
         }
         disk.rename(&files.path(CHECKPOINT_TEMPORARY), &path)
@@ -76,6 +77,7 @@ pub(super) struct Checkpoints<F> {
     waiting: Option<CheckpointRequest>,
     /// The newest checkpoint, until both files contain it. The older file may need more segments.
     newest: Option<CheckpointRequest>,
+    has_space: bool,
 }
 
 impl<F: DiskFile> Checkpoints<F> {
@@ -83,7 +85,7 @@ impl<F: DiskFile> Checkpoints<F> {
         let intact = files.intact.map(|file| {
             file.map(|(number, first_seq)| CheckpointFile { number, first_seq, keeps_older_file: false })
         });
-        Self { intact, stage: None, waiting: None, newest: None }
+        Self { intact, stage: None, waiting: None, newest: None, has_space: true }
     }
 
     pub fn request(&mut self, request: CheckpointRequest) {
@@ -146,6 +148,20 @@ impl<F: DiskFile> Checkpoints<F> {
         // A damaged file can have bad sectors.
         let keeps_older_file = is_large && files.options().recycle && self.intact.iter().all(Option::is_some);
         Ok((file, CheckpointFile { number, first_seq: first.seq, keeps_older_file }))
+    }
+
+    /// Deletes the older checkpoint, so that the next one has its space. False: there is only one.
+    pub fn delete_older<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<bool, DiskError> {
+        let [Some(one), Some(other)] = self.intact else { return Ok(false) };
+        let older = one.number.min(other.number);
+        files.remove_if_present(&files.path(checkpoint_name(older)))?;
+        self.intact[(older % 2) as usize] = None;
+        Ok(true)
+    }
+
+    /// Returns whether the last attempt to write a checkpoint had space.
+    pub const fn set_has_space(&mut self, has_space: bool) -> bool {
+        std::mem::replace(&mut self.has_space, has_space)
     }
 
     pub fn note_written(&mut self, request: CheckpointRequest, file: F, written: CheckpointFile) {

@@ -159,6 +159,11 @@ impl<F: DiskFile> Segments<F> {
         }
     }
 
+    pub fn has_files_before(&self, seq: u64) -> bool {
+        let live = self.live.first().map(|live| live.segment.seq());
+        self.leftovers.iter().copied().chain(live).any(|earlier| earlier < seq)
+    }
+
     pub const fn has_removed(&self) -> bool {
         !self.removed.is_empty()
     }

@@ -232,8 +232,13 @@ impl<F: DiskFile> Spares<F> {
         if self.reserve.is_short() && self.count() <= 1 {
             return Ok(());
         }
+        self.delete_one(files).map(drop)
+    }
+
+    /// The same, also for the last file. Returns whether there was one.
+    pub fn delete_one<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<bool, DiskError> {
         let path = self.free.pop().or_else(|| self.spare.take().map(|_| files.path(SPARE_NAME)));
-        path.map_or(Ok(()), |path| files.disk().remove(&path))
+        path.map_or(Ok(false), |path| files.disk().remove(&path).map(|()| true))
     }
 
     const fn wants_more<D: Disk>(&self, files: &Files<D>) -> bool {

@@ -36,7 +36,7 @@ impl CheckpointSchedule {
         self.has_trim = true;
     }
 
-    /// The disk is full, so trimmed files must go at once.
+    /// Disk space is short, so trimmed files must go at once.
     pub const fn end_pause(&mut self) {
         self.pause_end_ns = 0;
     }

@@ -8,10 +8,15 @@ use crate::base::ids::{EntryId, GroupId};
 use crate::entry::{LogBase, LogStart};
 use crate::log::checkpoint::{ImageWriter, PIECE_PAUSE_NS, choose_piece_bytes};
 use crate::log::{Checkpoint, CheckpointRequest};
+use crate::protocol::peer::DiskSpace;
 use crate::raft::TermRuns;
 
 /// A copy that nobody has taken after this time is dropped.
 const COPY_AGE_NS_MAX: u64 = NS_PER_S;
+
+/// With less free space than either of these, the log could fill the disk while a checkpoint takes its time.
+const FREE_BYTES_MIN: u64 = 1 << 30;
+const FREE_SEGMENTS_MIN: u64 = 16;
 
 struct Draft {
     image: ImageWriter,
@@ -42,7 +47,8 @@ impl Encoder {
 impl<C: Clock> Batcher<C> {
     pub(super) fn encode_checkpoints(&mut self) -> usize {
         self.encoder.copy.take_if(|(.., since_ns)| self.cx.now_ns > *since_ns + COPY_AGE_NS_MAX);
-        if self.disk_watch.is_full() {
+        if self.is_disk_space_short() {
+            self.encoder.draft.iter_mut().for_each(|draft| draft.is_awaited = true);
             self.retention.checkpoints.end_pause();
         }
         // After a failure to apply an entry the state is incomplete.
@@ -54,6 +60,12 @@ impl<C: Clock> Batcher<C> {
             self.retention.checkpoints.begin(segments_to_skip, self.cx.now_ns);
         }
         self.continue_checkpoint()
+    }
+
+    fn is_disk_space_short(&self) -> bool {
+        let is_short =
+            |disk: DiskSpace| disk.free_bytes < FREE_BYTES_MIN.max(FREE_SEGMENTS_MIN * disk.segment_bytes);
+        self.disk_watch.is_full() || self.cx.disk_space.is_some_and(is_short)
     }
 
     /// A recent state, and the entry at which it ends. `None`: call again in a later turn.
@@ -115,7 +127,8 @@ impl<C: Clock> Batcher<C> {
             } else {
                 self.cx.counters.checkpoints.increment();
                 // The writer gets all applied entries before it, so a slow disk does not delay it.
-                self.cx.send_to_writer(LogCommand::Checkpoint(Box::new(request)));
+                let is_urgent = self.is_disk_space_short();
+                self.cx.send_to_writer(LogCommand::Checkpoint { request: Box::new(request), is_urgent });
             }
         }
         1

@@ -86,11 +86,11 @@ impl Retention {
         retention
     }
 
-    /// At the start of a node. A trim that the last process has applied can still need its checkpoint.
-    pub fn recover(log_start: LogStart, marks: Vec<SegmentStart>, has_trim_after_checkpoint: bool) -> Self {
+    /// At the start of a node. The last process may have ended before both checkpoints had its last trim.
+    pub fn recover(log_start: LogStart, marks: Vec<SegmentStart>, needs_checkpoint: bool) -> Self {
         let mut retention = Self::new(log_start, marks);
-        if has_trim_after_checkpoint {
-            retention.checkpoints.note_trim();
+        if needs_checkpoint {
+            retention.checkpoints.request();
         }
         retention
     }

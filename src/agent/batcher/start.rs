@@ -32,7 +32,7 @@ pub struct BatcherStart {
     /// The entry with the oldest of these configurations.
     pub committed_configuration: Entry,
     pub log_start: LogStart,
-    pub has_trim_after_checkpoint: bool,
+    pub needs_checkpoint: bool,
     /// Where the segments after the first one begin.
     pub marks: Vec<SegmentStart>,
     pub hard_state: StoredHardState,
@@ -102,7 +102,7 @@ impl<C: Clock> Batcher<C> {
             window_ends: VecDeque::new(),
             write_times: start.write_times,
             waiting_times: super::waiting::WaitingTimes::default(),
-            retention: Retention::recover(start.log_start, start.marks, start.has_trim_after_checkpoint),
+            retention: Retention::recover(start.log_start, start.marks, start.needs_checkpoint),
             archiving: super::archive::Archiving::new(rules, counters),
             upkeep: super::upkeep::Upkeep::new(counters),
             disk_watch: DiskWatch::new(start.disk_progress, settings.election.disk_stall_limit_ns),

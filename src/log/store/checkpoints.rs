@@ -132,7 +132,38 @@ impl<D: Disk> LogStore<D> {
         request: &CheckpointRequest,
         first: &SegmentHeader,
     ) -> Result<(D::File, CheckpointFile), LogError> {
-        self.checkpoints.write(&self.files, request, first).or_else(|error| self.fail_checkpoint(error))
+        loop {
+            let error = match self.checkpoints.write(&self.files, request, first) {
+                Ok(written) => {
+                    self.checkpoints.set_has_space(true);
+                    return Ok(written);
+                }
+                Err(error) if error.kind() == DiskErrorKind::Full => error,
+                Err(error) => return Err(self.files.fail(error)),
+            };
+            // The retry follows at once, because the next spare file would take the space again.
+            if !self.free_space_for_checkpoint(first).map_err(|error| self.files.fail(error))? {
+                if self.checkpoints.set_has_space(false) {
+                    tracing::warn!(
+                        "{error}; trimmed segments stay until a checkpoint fits, so free some space"
+                    );
+                }
+                return Err(self.files.fail(error));
+            }
+        }
+    }
+
+    /// Deletes one file for a checkpoint whose log starts with the segment `first`. False: there is none.
+    fn free_space_for_checkpoint(&mut self, first: &SegmentHeader) -> Result<bool, DiskError> {
+        let spares = self.spares.count();
+        self.spares.free_disk_space(&self.files)?;
+        if self.spares.count() < spares {
+            return Ok(true);
+        }
+        // These two files are needed, but a checkpoint that lets segments go gives their space back.
+        let frees_segments = self.segments.has_files_before(first.seq);
+        Ok(frees_segments
+            && (self.spares.delete_one(&self.files)? || self.checkpoints.delete_older(&self.files)?))
     }
 
     /// Writes the next piece, so that appends don't wait for a large image.

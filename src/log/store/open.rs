@@ -49,6 +49,8 @@ pub struct Recovered {
     /// The terms of the log, for the Raft core.
     pub runs: TermRuns,
     pub log_start: LogStart,
+    /// Only one checkpoint file has the first segment of that start.
+    pub lacks_checkpoint_copy: bool,
     /// The start of each segment except the first, for retention.
     pub segment_starts: Vec<SegmentStart>,
     pub last: EntryId,
@@ -229,6 +231,7 @@ fn describe<D: Disk>(
 ) -> Recovered {
     Recovered {
         log_start: survey.checkpoints.newest.as_ref().map_or(LogStart::START, |newest| newest.log_start),
+        lacks_checkpoint_copy: survey.checkpoints.lacks_copy(),
         segment_starts: find_segment_starts(survey),
         identity,
         hard_state: stored.clone(),

@@ -81,10 +81,6 @@ impl<C: Clock> Batcher<C> {
         if request.since <= self.upkeep.purge.since {
             return;
         }
-        if self.upkeep.purge == PurgeRequest::default() {
-            // The older checkpoint of the last process can keep trimmed segments on the disk.
-            self.retention.checkpoints.request();
-        }
         self.upkeep.purge = request;
         self.cx.send_to_writer(LogCommand::Purge(request));
     }

@@ -164,6 +164,10 @@ impl Disk for FaultyDisk {
         RealDisk.rename(from, to)
     }
 
+    fn link_if_possible(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
+        RealDisk.link_if_possible(from, to)
+    }
+
     fn remove(&self, path: &Path) -> Result<(), DiskError> {
         RealDisk.remove(path)
     }

@@ -679,6 +679,15 @@ impl Disk for SimDisk {
         finish(&pass, "rename", from)
     }
 
+    fn link_if_possible(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
+        let mut state = self.state.lock();
+        let pass = state.begin_change("link", from)?;
+        let change = NameChange::Created(to.to_owned(), state.file("link", from)?);
+        change.apply(&mut state.names);
+        state.unsynced_names.push(change);
+        finish(&pass, "link", from)
+    }
+
     fn remove(&self, path: &Path) -> Result<(), DiskError> {
         let mut state = self.state.lock();
         let pass = state.begin_change("remove", path)?;

@@ -346,11 +346,11 @@ fn pitfall_39_unfinished_checkpoint_delays_no_heartbeat() {
     }
     assert_eq!(bench.batcher.raft().term(), Term(term));
     assert_eq!(bench.batcher.raft().role(), Role::Leader, "the leader must keep sending heartbeats");
-    let ordered = bench.written.iter().filter(|command| matches!(command, LogCommand::Checkpoint(_)));
+    let ordered = bench.written.iter().filter(|command| matches!(command, LogCommand::Checkpoint { .. }));
     assert_eq!(ordered.count(), 1, "one checkpoint at a time");
     assert!(bench.writer.to_batcher.push(LogEvent::CheckpointWritten).is_ok());
     run_with_replies(&mut bench, 20 * NS_PER_MS, settled);
-    let ordered = bench.written.iter().filter(|command| matches!(command, LogCommand::Checkpoint(_)));
+    let ordered = bench.written.iter().filter(|command| matches!(command, LogCommand::Checkpoint { .. }));
     assert_eq!(ordered.count(), 2, "the next checkpoint follows");
 }
 

@@ -295,7 +295,7 @@ impl Bench {
                     self.handed = (installation.generation, installation.order.id.index);
                 }
                 // Only some tests report this one as written.
-                LogCommand::Checkpoint(_)
+                LogCommand::Checkpoint { .. }
                 | LogCommand::LimitSegmentAge(_)
                 | LogCommand::FreeSpace
                 | LogCommand::EndSegment

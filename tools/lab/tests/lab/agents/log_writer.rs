@@ -570,3 +570,20 @@ fn pitfall_55_only_a_new_record_shows_a_whole_cache() {
     disk.flip_bit(&path, end, 0);
     assert_eq!(open().1.has_cache, Some(false));
 }
+
+#[test]
+fn checkpoint_passes_the_entry_that_waits_for_its_space() {
+    let mut harness = Harness::new();
+    let log = [vec![first_entry()], large_run_after_first(14)].concat();
+    // The last few bytes are enough for checkpoints, but not for a segment.
+    let segment_bytes = options().segment_bytes();
+    harness.disk.set_capacity(harness.disk.allocated_bytes() + 3 * segment_bytes + segment_bytes / 2);
+    log[1..].iter().for_each(|entry| harness.hand(LogCommand::Append(entry.clone())));
+    (0..100).for_each(|_| drop(harness.turn()));
+    let stored = harness.writer.store().flushed_index().0;
+    assert!(stored < 15, "the disk is full");
+    let request = Box::new(crate::log::fixture::order_at(&log[..stored as usize], stored, 100));
+    harness.hand(LogCommand::Checkpoint { request, is_urgent: false });
+    (0..300).for_each(|_| drop(harness.turn()));
+    assert_eq!(harness.writer.store().flushed_index(), LogIndex(15));
+}

@@ -118,8 +118,22 @@ fn reused_checkpoint_file_survives_each_crash() {
         let index = recovered.report.checkpoint.unwrap().index.0;
         assert!(index == 35 || (index == 20 && !is_written), "seed {seed}: {index}");
         assert!(recovered.report.damaged_checkpoints.is_empty(), "seed {seed}");
-        assert!(names(&disk, "checkpoint.free").is_empty(), "seed {seed}");
+        assert_eq!(names(&disk, "checkpoint"), ["checkpoint-0", "checkpoint-1"], "seed {seed}");
+        assert_eq!(recovered.lacks_checkpoint_copy, index == 35, "seed {seed}");
     }
+}
+
+#[test]
+fn checkpoint_of_a_trim_takes_the_space_of_the_older() {
+    let disk = SimDisk::new(1);
+    let (mut store, log) = filled(&disk);
+    write(&mut store, order_at(&log[..20], 10));
+    write(&mut store, order_at(&log[..30], 25));
+    disk.set_capacity(disk.allocated_bytes());
+    store.request_checkpoint(order_at(&log[..35], 25));
+    assert!((0..20).any(|_| store.checkpoint_step().unwrap()));
+    assert!(store.first_index() > LogIndex(20));
+    assert_eq!(names(&disk, "checkpoint-").len(), 2);
 }
 
 #[test]
