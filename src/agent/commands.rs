@@ -22,6 +22,7 @@ use crate::protocol::client::{
 use crate::protocol::frame::{FEATURES_KNOWN, Frame, FrameHeader};
 use crate::protocol::peer::{CheckpointChunk, PeerHello, RepairMessage, Report};
 use crate::raft::Message;
+use crate::stream::ClockStep;
 use crate::stream::TopicFilter;
 
 /// A client connection in the dispatcher's table. The generation changes when a slot is reused, so a late reply never
@@ -601,6 +602,11 @@ pub enum ArchiveAsker {
 }
 
 pub enum ArchiveQuery {
+    /// A step back of the clocks over this time, in the events before this offset.
+    ClockStep {
+        before: Offset,
+        unix_ns: u64,
+    },
     /// The first event of the span that was written at this time or later.
     Time {
         span: Span,
@@ -622,6 +628,17 @@ pub enum ArchiveQuery {
     Older {
         log_time_ns: u64,
     },
+}
+
+impl From<Option<ClockStep>> for ArchiveAnswer {
+    fn from(step: Option<ClockStep>) -> Self {
+        match step {
+            Some(ClockStep { offset, from_unix_ns, to_unix_ns }) => {
+                Self::ClockStep { offset, from_unix_ns, to_unix_ns }
+            }
+            None => Self::ClockStep { offset: Offset::ZERO, from_unix_ns: 0, to_unix_ns: 0 },
+        }
+    }
 }
 
 /// Reader to batcher.

@@ -40,6 +40,8 @@ impl ClockStep {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct ClockSteps {
+    /// The first event under cluster version 9, or zero. Earlier steps are not recorded.
+    first_offset: Offset,
     /// The time of the last event.
     last_unix_ns: u64,
     /// Ascending by offset.
@@ -49,6 +51,9 @@ pub struct ClockSteps {
 impl ClockSteps {
     /// The next events were written at this time, beginning with `first`.
     pub(super) fn note_events(&mut self, first: Offset, unix_ns: u64) {
+        if self.first_offset == Offset::ZERO {
+            self.first_offset = first;
+        }
         if unix_ns < self.last_unix_ns {
             self.steps.push(ClockStep {
                 offset: first,
@@ -63,25 +68,32 @@ impl ClockSteps {
         }
     }
 
+    /// `None`: no event was recorded yet.
+    pub fn first_recorded(&self) -> Option<Offset> {
+        Some(self.first_offset).filter(|first| *first > Offset::ZERO)
+    }
+
     /// The steps that put events on the wrong side of this time.
     pub fn find_covering(&self, unix_ns: u64) -> impl Iterator<Item = ClockStep> {
         self.steps.iter().copied().filter(move |step| step.covers(unix_ns))
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u64(self.first_offset.0);
         out.put_u64(self.last_unix_ns);
         out.put_u8(self.steps.len() as u8);
         self.steps.iter().for_each(|step| out.put(&step.encode()));
     }
 
     pub(super) fn parse(reader: &mut ByteReader<'_>) -> Result<Self, LayoutError> {
+        let first_offset = Offset(reader.u64()?);
         let last_unix_ns = reader.u64()?;
         let count = usize::from(reader.u8()?);
         if count > STEPS_MAX {
             return Err(LayoutError::OutOfRange("the number of clock steps"));
         }
         let steps = (0..count).map(|_| ClockStep::parse(reader)).collect::<Result<_, _>>()?;
-        Ok(Self { last_unix_ns, steps })
+        Ok(Self { first_offset, last_unix_ns, steps })
     }
 }
 

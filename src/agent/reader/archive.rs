@@ -307,6 +307,9 @@ impl<D: Disk, C: Clock> Reader<D, C> {
                     is_complete: has_earlier || span.first == Offset(1),
                 })
             }
+            ArchiveQuery::ClockStep { before, unix_ns } => {
+                archive.find_clock_step(*before, *unix_ns).map(Into::into)
+            }
             ArchiveQuery::Older { log_time_ns } => {
                 Ok(ArchiveAnswer::Aged { before: archive.find_all_older(*log_time_ns) })
             }

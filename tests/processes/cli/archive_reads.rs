@@ -354,7 +354,19 @@ fn event_from_the_past_in_the_log_hides_no_archive() {
 
 #[test]
 fn time_window_warns_if_a_clock_went_back() {
-    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    check_warnings_of_clock(9);
+}
+
+#[test]
+fn time_window_warns_of_a_step_that_is_not_recorded() {
+    check_warnings_of_clock(8);
+}
+
+fn check_warnings_of_clock(cluster_version: u32) {
+    let mut cluster = TestCluster::start_with(1, |settings| {
+        keep_briefly(settings);
+        settings.cluster_version_max = cluster_version;
+    });
     tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
     let before = format_now();
     archive_orders(&cluster, &["ada"]);

@@ -69,7 +69,7 @@ impl<C: Clock> Batcher<C> {
                 let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns).saturating_sub(age_ns);
                 Handled::Query(ArchiveQuery::Older { log_time_ns })
             }
-            ArchiveQuestion::ClockStep { unix_ns } => Handled::Answer(self.find_clock_step(unix_ns)),
+            ArchiveQuestion::ClockStep { unix_ns } => self.find_clock_step(unix_ns),
             ArchiveQuestion::Consumers { topic, after } => {
                 return self.publishing.list_consumers(reply_to, after, Some(topic), client, &mut self.cx);
             }
@@ -120,17 +120,19 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    fn find_clock_step(&self, unix_ns: u64) -> ArchiveAnswer {
+    fn find_clock_step(&self, unix_ns: u64) -> Handled {
         let first_stored = self.archiving.rules.first_offset().min(self.retention.log_start().offset);
         let future_ns = self.publishing.clock().unix_ns().saturating_add(CLOCK_ERROR_NS_MAX);
         // A time in the future was the wrong one of the two. Once its events are deleted, the others are in order.
         let is_over = |step: &ClockStep| step.from_unix_ns > future_ns && step.offset <= first_stored;
-        let steps = self.publishing.producers().clock_steps().find_covering(unix_ns);
-        match steps.filter(|step| !is_over(step)).last() {
-            Some(ClockStep { offset, from_unix_ns, to_unix_ns }) => {
-                ArchiveAnswer::ClockStep { offset, from_unix_ns, to_unix_ns }
+        let steps = self.publishing.producers().clock_steps();
+        let unrecorded =
+            Span::new(self.archiving.rules.first_offset(), steps.first_recorded().unwrap_or(NEVER));
+        match steps.find_covering(unix_ns).filter(|step| !is_over(step)).last() {
+            None if !unrecorded.is_empty() => {
+                Handled::Query(ArchiveQuery::ClockStep { before: unrecorded.next, unix_ns })
             }
-            None => ArchiveAnswer::ClockStep { offset: Offset::ZERO, from_unix_ns: 0, to_unix_ns: 0 },
+            step => Handled::Answer(step.into()),
         }
     }
 
