@@ -506,7 +506,7 @@ fn erasure_by_offset_is_incomplete_without_its_timer_row() {
     assert_eq!(tercet(&cluster, "subscribe --topic pay --count 1 --json").json()["offset"], 3);
     // Release 0.4 erases only the event.
     let hash = tercet::archive::Erased::Offset(tercet::base::ids::Offset(3)).hash("pay");
-    client(&cluster).change_archive(tercet::client::ArchiveChange::erase(hash)).unwrap();
+    client(&cluster).change_archive(tercet::protocol::archive::ArchiveChange::erase(hash)).unwrap();
     let names_row = |flags| {
         tercet(&cluster, &format!("topic erase pay --offset 3{flags}")).text().contains("1 row of a timer")
     };

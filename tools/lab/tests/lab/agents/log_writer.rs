@@ -574,7 +574,7 @@ fn pitfall_55_only_a_new_record_shows_a_whole_cache() {
 #[test]
 fn checkpoint_passes_the_entry_that_waits_for_its_space() {
     let mut harness = Harness::new();
-    let log = [vec![first_entry()], large_run_after_first(14)].concat();
+    let log = [vec![first_entry()], large_run_after_first(14, 1)].concat();
     // The last few bytes are enough for checkpoints, but not for a segment.
     let segment_bytes = options().segment_bytes();
     harness.disk.set_capacity(harness.disk.allocated_bytes() + 3 * segment_bytes + segment_bytes / 2);
