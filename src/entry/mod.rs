@@ -43,7 +43,7 @@ mod view;
 pub use advance::{ConsumerPosition, POSITION_ATTRIBUTE, POSITIONS_MAX, PositionsView};
 pub use archive::{
     ArchiveRules, DEAD_LETTERS_PATTERN, ERASURES_MAX, Erasure, FOREVER_NS, History, KEEP_RULES_MAX, KeepRule,
-    Keeping, LOST_SPANS_MAX, NEVER, Passing, REMNANT_NS, Span, Stored, is_keep_pattern,
+    Keeping, LOST_SPANS_MAX, NEVER, Passing, REMNANT_NS, STOPS_MAX, Span, Stop, Stored, is_keep_pattern,
 };
 pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE};
 pub use batch::BatchAccumulator;

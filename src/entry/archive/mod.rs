@@ -23,7 +23,7 @@ const RULES_BYTES_MAX: usize = 448 << 10;
 pub const ERASURES_MAX: usize = 16_384;
 pub const LOST_SPANS_MAX: usize = 4096;
 const LOST_SPANS_WITHOUT_HISTORY_MAX: usize = 64;
-const STOPS_MAX: usize = 16;
+pub const STOPS_MAX: usize = 16;
 /// The stored number of rules has this bit if a history follows.
 const HAS_HISTORY: u16 = 1 << 15;
 

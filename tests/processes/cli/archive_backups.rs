@@ -462,11 +462,10 @@ fn import_takes_only_the_same_history() {
     pass_the_backup(&cluster);
     let same = cluster.path("same");
     tercet(&cluster, &format!("backup --output {}", same.display())).expect_code(0);
-    pass_the_backup(&cluster);
     let other_cluster = TestCluster::start(1);
     let foreign = back_up(&other_cluster);
 
-    cluster.nodes[0].kill();
+    cluster.nodes[0].stop();
     let data_dir = cluster.nodes[0].data_dir.clone();
     fs::remove_dir_all(data_dir.join("group-0/archive")).unwrap();
     let import = |input: &Path| {
@@ -508,7 +507,14 @@ fn import_takes_events_from_the_log_of_a_backup() {
 
 #[test]
 fn second_update_keeps_the_last_events_of_a_stopped_rule() {
-    let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
+    [8, 9].into_iter().for_each(stop_rule_and_update_twice);
+}
+
+fn stop_rule_and_update_twice(cluster_version: u32) {
+    let mut cluster = TestCluster::start_with(1, |settings| {
+        settings.log.retention_age_ns = Some(HOUR_NS);
+        settings.cluster_version_max = cluster_version;
+    });
     tercet(&cluster, "topic keep orders --forever").expect_code(0);
     publish(&client(&cluster), "orders", &["ada"]);
     let backup = back_up(&cluster);
@@ -518,7 +524,7 @@ fn second_update_keeps_the_last_events_of_a_stopped_rule() {
     restart_with(&mut cluster, keep_briefly);
     for _ in 0..2 {
         pass_the_backup(&cluster);
-        assert_eq!(update(&cluster, "").json()["previous_backups"].as_array().unwrap().len(), 2);
+        assert_eq!(update(&cluster, "").json()["previous_backups"].as_array().expect("a list").len(), 2);
     }
     assert_eq!(export(&backup.join("previous-2")), ["ada", "bob"]);
 }

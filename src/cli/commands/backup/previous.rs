@@ -17,7 +17,7 @@ use crate::archive::{ARCHIVE_NAME, Sieve};
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output::print_stderr;
-use crate::entry::{ArchiveRules, Erasure};
+use crate::entry::{ArchiveRules, Erasure, STOPS_MAX, Stop};
 use crate::log::layout::{IDENTITY_NAME, group_dir};
 use crate::log::{self, Disk, LogError, RealDisk};
 use crate::node::{
@@ -42,13 +42,39 @@ fn read_rules(dir: &Path) -> Result<Arc<ArchiveRules>, NodeFailure> {
     }
 }
 
-fn read_first_index(dir: &Path) -> Result<LogIndex, NodeFailure> {
-    let mut first = None;
-    let read = log::read_entries(&RealDisk, dir, &log_options(), &mut |entry, _| {
-        first.get_or_insert(entry.header().index);
+/// The rules of the newest previous backup that doesn't know these.
+fn find_earlier_rules(dir: &Path, rules: &ArchiveRules) -> Option<Arc<ArchiveRules>> {
+    let paths = list_numbers(dir).ok()?.into_iter().map(|number| dir.join(format!("{PREFIX}{number}")));
+    paths.filter_map(|path| read_rules(&path).ok()).rfind(|earlier| earlier.index < rules.index)
+}
+
+/// The stops and shortenings that can remove events of a previous backup, although its own rules, `old`, have them already.
+///
+/// Release 0.4 records none, and later ones record only the latest stops. So this also compares all earlier rules that it finds.
+fn find_known_changes(previous: &Path, old: &ArchiveRules) -> Vec<Stop> {
+    let mut changes = Vec::new();
+    let mut before = previous.parent().and_then(|dir| find_earlier_rules(dir, old)).unwrap_or_default();
+    let mut compare = |next: Arc<ArchiveRules>| {
+        if next.index > before.index {
+            let to_stop = |pattern: &str| Stop { pattern: pattern.to_owned(), index: next.index };
+            changes.extend(find_shortened(&before, &next).into_iter().map(to_stop));
+            before = next;
+        }
+    };
+    let mut log_start = None;
+    // An update repairs a damaged log, and warns of it.
+    let _ = log::read_entries(&RealDisk, previous, &log_options(), &mut |entry, _| {
+        log_start.get_or_insert(entry.header().index);
+        entry.configuration().into_iter().for_each(|configuration| compare(configuration.archive));
     });
-    // Later damage doesn't matter here.
-    Ok(first.map_or_else(|| read.map(|()| LogIndex::ZERO), Ok)?)
+    compare(Arc::new(old.clone()));
+    let has_dropped_stops = old.stops.len() == STOPS_MAX;
+    let dropped = old
+        .history
+        .filter(|_| has_dropped_stops)
+        .map(|it| Stop { pattern: "*".to_owned(), index: it.stopped });
+    changes.extend(old.stops.iter().cloned().chain(dropped).filter(|stop| Some(stop.index) > log_start));
+    changes
 }
 
 fn read_last_index(dir: &Path) -> Result<LogIndex, NodeFailure> {
@@ -100,11 +126,11 @@ impl Removals {
         });
         // These rules have kept events that are only in the log of the previous backup.
         let added = Vec::from_iter(new.rules.iter().filter(|rule| rule.keeping.since > old.index));
-        let all_stops = || old.stops.iter().chain(&new.stops);
-        let log_start =
-            if all_stops().next().is_some() { read_first_index(previous)? } else { LogIndex::ZERO };
-        let stops = Vec::from_iter(all_stops().filter(|stop| stop.index > old.index.min(log_start)));
-        let changed_at = old.history.map_or(LogIndex::ZERO, |history| history.shortened);
+        let mut stops =
+            if old.index > LogIndex::ZERO { find_known_changes(previous, &old) } else { Vec::new() };
+        let last_shortening = old.history.map_or(LogIndex::ZERO, |history| history.shortened);
+        let changed_at = stops.iter().map(|stop| stop.index).fold(last_shortening, LogIndex::max);
+        stops.extend(new.stops.iter().filter(|stop| stop.index > old.index).cloned());
         let was_kept_later = |topic: &str, index: LogIndex| {
             added.iter().any(|rule| rule.matches(topic))
                 || stops.iter().any(|stop| index < stop.index && stop.matches(topic))
