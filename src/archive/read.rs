@@ -16,8 +16,8 @@ use crate::protocol::archive::{Piece, PieceRequest};
 use crate::stream::ClockStep;
 use crate::stream::TopicFilter;
 
-/// A search for a step of the clocks reads at most this many blocks.
-const SUSPECT_BLOCKS_MAX: usize = 32;
+/// A search for a step of the clocks reads this many blocks in a row, and as many later ones.
+const SUSPECT_BLOCKS_MAX: usize = 16;
 
 /// The number of files whose directories stay in memory.
 const OPENED_MAX: usize = 16;
@@ -260,7 +260,7 @@ impl<D: Disk> Archive<D> {
 
     /// A step back of the clocks over this time, among the events before `before`. The cluster has not recorded those of release 0.4.
     ///
-    /// It reads the block in which the times first reach this one, and the later places where the latest time of a block or file falls.
+    /// It reads the first blocks from where the times reach this one, and the later places where the latest time of a block or file falls.
     ///
     /// # Errors
     /// That block is damaged.
@@ -287,9 +287,12 @@ impl<D: Disk> Archive<D> {
         }
         places.extend(files.map(|(part, latest_ns)| (part.span.first, latest_ns)));
         places.drain(..places.iter().take_while(|(_, latest_ns)| *latest_ns < unix_ns).count());
-        let falls = places.windows(2).filter(|pair| pair[1].1 < pair[0].1).map(|pair| pair[1].0);
-        let suspects =
-            places.first().map(|(first, _)| *first).into_iter().chain(falls).take(SUSPECT_BLOCKS_MAX);
+        let nearest = places.iter().map(|(first, _)| *first).take(SUSPECT_BLOCKS_MAX);
+        let later = places.iter().zip(places.iter().skip(1)).skip(SUSPECT_BLOCKS_MAX - 1);
+        let falls = later
+            .filter(|((_, before_ns), (_, latest_ns))| latest_ns < before_ns)
+            .map(|(_, (first, _))| *first);
+        let suspects = nearest.chain(falls.take(SUSPECT_BLOCKS_MAX));
         let mut from_unix_ns = 0;
         let mut step = None;
         for first in suspects {

@@ -50,7 +50,7 @@ pub struct ClockSteps {
 
 impl ClockSteps {
     /// The next events were written at this time, beginning with `first`.
-    pub(super) fn note_events(&mut self, first: Offset, unix_ns: u64) {
+    pub fn note_events(&mut self, first: Offset, unix_ns: u64) {
         if self.first_offset == Offset::ZERO {
             self.first_offset = first;
         }

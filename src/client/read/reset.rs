@@ -68,8 +68,9 @@ impl Cluster {
         if !start.passing.is_none() {
             start.warnings.push(format!(
                 "consumer '{name}' passes the events before offset {0} that are not stored. A program with the library of release \
-                 0.4 or earlier can't do that; upgrade it, or skip the stored ones too with a reset to offset {0}",
-                start.passing.before
+                 0.4 or earlier can't do that; upgrade it, or skip the stored ones too with a reset to offset {1}",
+                start.passing.before,
+                start.deleted_before.unwrap_or(start.passing.before.0)
             ));
         }
         log_warnings(&start.warnings);
@@ -165,7 +166,11 @@ impl Cluster {
             return Err(Error::Trimmed { asked: offset.max(1), first_offset: stored.first.0 });
         }
         let before = stored.lost.iter().map(|lost| lost.first).fold(stored.passing.before, Offset::min);
-        Ok(Start { passing: Passing { before, ..stored.passing }, ..Start::complete(stored.first.0) })
+        Ok(Start {
+            passing: Passing { before, ..stored.passing },
+            deleted_before: Some(stored.passing.before.0),
+            ..Start::complete(stored.first.0)
+        })
     }
 }
 

@@ -128,7 +128,9 @@ impl<C: Clock> Batcher<C> {
         let steps = self.publishing.producers().clock_steps();
         let unrecorded =
             Span::new(self.archiving.rules.first_offset(), steps.first_recorded().unwrap_or(NEVER));
-        match steps.find_covering(unix_ns).filter(|step| !is_over(step)).last() {
+        let covering =
+            self.write_times.clock_steps.find_covering(unix_ns).chain(steps.find_covering(unix_ns));
+        match covering.filter(|step| !is_over(step)).last() {
             None if !unrecorded.is_empty() => {
                 Handled::Query(ArchiveQuery::ClockStep { before: unrecorded.next, unix_ns })
             }
