@@ -1,7 +1,7 @@
 //! The consumer of `--consumer`. It reads the events of the load, and stores its position as a program would.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use super::mix::Mix;
 use crate::cli::terminal::exit::{FAILED, Failure};
@@ -10,7 +10,8 @@ use crate::{Cluster, Consumer, Error, StartAt};
 
 /// The longest wait for an event. Then it checks whether the load has ended.
 const WAIT: Duration = Duration::from_millis(20);
-const LAG_MAX: Duration = Duration::from_secs(1);
+/// After the load, it gets this long for the last events.
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
 pub struct LoadConsumer {
     cluster: Cluster,
@@ -39,15 +40,17 @@ impl LoadConsumer {
     }
 
     fn read(&mut self, has_load_ended: &AtomicBool) -> Result<(), Error> {
-        let mut last_written_ns = None;
         while !has_load_ended.load(Ordering::Relaxed) {
-            last_written_ns = self.consumer.next(WAIT)?.map(|event| event.written_unix_ns);
+            self.consumer.next(WAIT)?;
         }
-        let lag = last_written_ns.and_then(|ns| (UNIX_EPOCH + Duration::from_nanos(ns)).elapsed().ok());
-        if let Some(lag) = lag.filter(|lag| *lag > LAG_MAX) {
-            print_stderr(format_args!(
-                "warning: the consumer was {lag:.1?} behind at the end, so it has read only a part of the load"
-            ));
+        let last = self.cluster.last_offset()?.unwrap_or(0);
+        let ended = Instant::now();
+        while self.consumer.position() <= Some(last) {
+            if ended.elapsed() >= CATCH_UP_MAX {
+                print_stderr("warning: the consumer has not kept up, so the result lacks a part of its work");
+                break;
+            }
+            self.consumer.next(WAIT)?;
         }
         Ok(())
     }
