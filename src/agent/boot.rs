@@ -256,6 +256,12 @@ pub fn boot_with<D: Disk + Clone>(
         recovered.unconfirmed_tail = stored.unconfirmed_tail;
         recovered.hard_state = stored;
     }
+    for file in &recovered.report.damaged_checkpoints {
+        tracing::warn!(
+            "the checkpoint {} is damaged; the node starts without it. Check the disk",
+            file.display()
+        );
+    }
     let cut = recovered.report.cut.as_ref().map(ToString::to_string);
     let identity = recovered.identity;
     let start = start_of(recovered, rebuild, configurations, (store.disk_progress(), nonce))

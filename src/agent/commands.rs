@@ -502,6 +502,8 @@ pub enum LogEvent {
     SegmentStarted(SegmentStart),
     /// The ordered checkpoint is durable.
     CheckpointWritten,
+    /// It waits for disk space. A later one may replace it, and may have a trim that frees some.
+    CheckpointRefused,
     /// The disk accepts no more log for this reason (`DiskErrorKind::is_refusal`). `None`: it does again. The writer
     /// continues where it stopped, so nothing is lost.
     Refusal(Option<DiskErrorKind>),

@@ -113,6 +113,7 @@ pub struct LogWriter<D: Disk, C> {
     /// When the next piece of a large checkpoint may be written.
     next_piece_ns: u64,
     is_checkpoint_urgent: bool,
+    has_reported_checkpoint_refusal: bool,
     /// The number of finished disk operations, and since when it is the same during a sync of the reader.
     sync_progress: (u64, u64),
     /// A write of the thread `node` has left the background work to the next turn.
@@ -201,6 +202,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             next_flush_ns: 0,
             next_piece_ns: 0,
             is_checkpoint_urgent: false,
+            has_reported_checkpoint_refusal: false,
             sync_progress: (0, 0),
             is_background_due: false,
             slow_writes: 0,
@@ -455,6 +457,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             }
             LogCommand::Checkpoint { request, is_urgent } => {
                 self.is_checkpoint_urgent = *is_urgent;
+                self.has_reported_checkpoint_refusal = false;
                 self.store.request_checkpoint((**request).clone());
                 (Ok(()), 0)
             }
@@ -578,6 +581,9 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             self.counters.checkpoints.increment();
             // Also after a mere copy, where it does no harm.
             self.event_backlog.push(LogEvent::CheckpointWritten);
+        } else if self.store.lacks_space_for_checkpoint() && !self.has_reported_checkpoint_refusal {
+            self.has_reported_checkpoint_refusal = true;
+            self.event_backlog.push(LogEvent::CheckpointRefused);
         }
         Ok(true)
     }

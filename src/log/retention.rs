@@ -150,13 +150,29 @@ impl<F: DiskFile> Checkpoints<F> {
         Ok((file, CheckpointFile { number, first_seq: first.seq, keeps_older_file }))
     }
 
-    /// Deletes the older checkpoint, so that the next one has its space. False: there is only one.
-    pub fn delete_older<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<bool, DiskError> {
+    /// Deletes the older checkpoint, so that the next image has its space. False: there is only one, or that space is too small.
+    pub fn delete_older<D: Disk<File = F>>(
+        &mut self,
+        files: &Files<D>,
+        image_bytes: u64,
+    ) -> Result<bool, DiskError> {
         let [Some(one), Some(other)] = self.intact else { return Ok(false) };
         let older = one.number.min(other.number);
-        files.remove_if_present(&files.path(checkpoint_name(older)))?;
+        let path = files.path(checkpoint_name(older));
+        if files.disk().open(&path, false)?.len_bytes()? < image_bytes {
+            return Ok(false);
+        }
+        files.remove_if_present(&path)?;
+        tracing::warn!(
+            "disk full: deleted {}; this node has only one checkpoint until the next one is written",
+            path.display()
+        );
         self.intact[(older % 2) as usize] = None;
         Ok(true)
+    }
+
+    pub const fn has_space(&self) -> bool {
+        self.has_space
     }
 
     /// Returns whether the last attempt to write a checkpoint had space.

@@ -76,7 +76,7 @@ impl CheckpointSchedule {
         };
     }
 
-    pub const fn note_written(&mut self) {
+    pub const fn allow_next(&mut self) {
         self.is_outstanding = false;
     }
 }
@@ -89,7 +89,7 @@ mod tests {
         let mut schedule = CheckpointSchedule::default();
         schedule.request();
         schedule.begin(segments_to_skip, 0);
-        schedule.note_written();
+        schedule.allow_next();
         schedule
     }
 

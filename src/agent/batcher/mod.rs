@@ -241,7 +241,9 @@ impl<C: Clock> Batcher<C> {
                     self.members.hard_state_flushed(write_id, &mut self.cx);
                 }
                 LogEvent::SegmentStarted(mark) => self.retention.add_segment(mark),
-                LogEvent::CheckpointWritten => self.retention.checkpoints.note_written(),
+                LogEvent::CheckpointWritten | LogEvent::CheckpointRefused => {
+                    self.retention.checkpoints.allow_next()
+                }
                 LogEvent::Refusal(refusal) => self.disk_watch.set_refusal(refusal),
                 LogEvent::ReserveRefusal(refusal) => self.note_reserve(refusal),
             }

@@ -33,6 +33,11 @@ impl<D: Disk> LogStore<D> {
         self.checkpoints.has_work()
     }
 
+    /// Whether the last attempt to write a checkpoint has found the disk full.
+    pub const fn lacks_space_for_checkpoint(&self) -> bool {
+        !self.checkpoints.has_space()
+    }
+
     /// Whether the next step of the checkpoint writes a further piece of its image.
     pub const fn is_writing_image(&self) -> bool {
         self.checkpoints.is_writing()
@@ -142,7 +147,7 @@ impl<D: Disk> LogStore<D> {
                 Err(error) => return Err(self.files.fail(error)),
             };
             // The retry follows at once, because the next spare file would take the space again.
-            if !self.free_space_for_checkpoint(first).map_err(|error| self.files.fail(error))? {
+            if !self.free_space_for_checkpoint(request, first).map_err(|error| self.files.fail(error))? {
                 if self.checkpoints.set_has_space(false) {
                     tracing::warn!(
                         "{error}; trimmed segments stay until a checkpoint fits, so free some space"
@@ -154,7 +159,11 @@ impl<D: Disk> LogStore<D> {
     }
 
     /// Deletes one file for a checkpoint whose log starts with the segment `first`. False: there is none.
-    fn free_space_for_checkpoint(&mut self, first: &SegmentHeader) -> Result<bool, DiskError> {
+    fn free_space_for_checkpoint(
+        &mut self,
+        request: &CheckpointRequest,
+        first: &SegmentHeader,
+    ) -> Result<bool, DiskError> {
         let spares = self.spares.count();
         self.spares.free_disk_space(&self.files)?;
         if self.spares.count() < spares {
@@ -163,7 +172,8 @@ impl<D: Disk> LogStore<D> {
         // These two files are needed, but a checkpoint that lets segments go gives their space back.
         let frees_segments = self.segments.has_files_before(first.seq);
         Ok(frees_segments
-            && (self.spares.delete_one(&self.files)? || self.checkpoints.delete_older(&self.files)?))
+            && (self.spares.delete_one(&self.files)?
+                || self.checkpoints.delete_older(&self.files, request.image.len() as u64)?))
     }
 
     /// Writes the next piece, so that appends don't wait for a large image.

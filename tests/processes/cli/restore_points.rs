@@ -194,3 +194,18 @@ fn restore_to_a_time_names_the_point_after_a_wrong_clock() {
     let restored = restore(&mut cluster, &backup, ["--until", &time]).expect_code(0);
     assert_eq!(restored.expect_line(&format!("--until-index {last_index}")).json()["last_offset"], 1);
 }
+
+#[test]
+fn damaged_checkpoint_is_named() {
+    let mut cluster = TestCluster::start_with(1, super::archive::keep_briefly);
+    cluster.publish("order\n");
+    let node = &mut cluster.nodes[0];
+    let second = node.data_dir.join("group-0/checkpoint-0");
+    crate::cluster::wait_for("two checkpoints", || second.exists().then_some(()));
+    node.stop();
+    fs::write(&second, "damage").unwrap();
+    let verified = run(&["log", "verify", "--data-dir", node.data_dir.to_str().unwrap()]).expect_code(0);
+    assert!(!verified.expect_line("checkpoint-0 is damaged").text().contains("no damage"));
+    node.start();
+    node.wait_log("checkpoint-0 is damaged");
+}

@@ -74,6 +74,12 @@ pub fn verify(options: &LogOptions) -> Outcome {
     });
     match checked.and_then(|report| check_hard_state(data_dir, report)) {
         Ok(report) => {
+            for file in &report.recovery.damaged_checkpoints {
+                output::print_stderr(format_args!(
+                    "warning: the checkpoint {} is damaged. A node can start without it, and replaces it",
+                    file.display()
+                ));
+            }
             let archive = archive::Checked::read(&mut needs, data_dir)?;
             if options.json {
                 let mut object = to_json(&report);

@@ -123,7 +123,8 @@ fn write_text(out: &mut String, data_dir: &Path, report: &VerifyReport) -> std::
         node @ ..=NODE_ID_MAX => format!("node {node}"),
         _ => "backup".to_owned(),
     };
-    writeln!(out, "{}: {owner} of cluster {}: no damage", data_dir.display(), report.identity.cluster_id)?;
+    let verdict = if recovery.damaged_checkpoints.is_empty() { "no damage" } else { "the log is intact" };
+    writeln!(out, "{}: {owner} of cluster {}: {verdict}", data_dir.display(), report.identity.cluster_id)?;
     writeln!(
         out,
         "  {} entries in {} segments ({:.1} MiB), {} events, last: {last}",

@@ -587,3 +587,13 @@ fn checkpoint_passes_the_entry_that_waits_for_its_space() {
     (0..300).for_each(|_| drop(harness.turn()));
     assert_eq!(harness.writer.store().flushed_index(), LogIndex(15));
 }
+
+#[test]
+fn checkpoint_without_space_lets_the_next_one_come() {
+    let mut harness = Harness::new();
+    harness.disk.set_capacity(0);
+    let request = Box::new(crate::log::fixture::order_at(&[first_entry()], 1, 100));
+    harness.hand(LogCommand::Checkpoint { request, is_urgent: true });
+    let events = (0..50).flat_map(|_| harness.turn());
+    assert_eq!(events.filter(|event| *event == LogEvent::CheckpointRefused).count(), 1);
+}
