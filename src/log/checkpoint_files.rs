@@ -81,7 +81,7 @@ impl CheckpointFiles {
     /// Whether one file is missing or damaged, or keeps segments that the other one doesn't need.
     pub fn lacks_copy(&self) -> bool {
         let [one, other] = self.intact.map(|file| file.map(|(_, first_seq)| first_seq));
-        one != other
+        one != other || !self.damaged.is_empty()
     }
 
     /// Number of the first segment of the log. Files with lower numbers are obsolete.

@@ -111,6 +111,16 @@ impl Reserve {
         Ok(())
     }
 
+    /// Deletes one file, unless it is the log's share. Returns whether there was one. The next plan creates it again.
+    pub fn give_to_checkpoint<D: Disk>(&mut self, files: &Files<D>) -> Result<bool, DiskError> {
+        if self.numbers.len() <= usize::from(self.has_file_for_log) {
+            return Ok(false);
+        }
+        self.delete_file(files)?;
+        self.refusal = Some(DiskErrorKind::Full);
+        Ok(true)
+    }
+
     /// The disk has become full: renames one file to `path`. Returns `None` if the log has had its share.
     ///
     /// The space is never free in between, because the archive or another program would take it.

@@ -150,7 +150,7 @@ impl<F: DiskFile> Checkpoints<F> {
         Ok((file, CheckpointFile { number, first_seq: first.seq, keeps_older_file }))
     }
 
-    /// Deletes the older checkpoint, so that the next image has its space. False: there is only one, or that space is too small.
+    /// Deletes the older checkpoint, so that the next image has its space. False: there is only one, or the image still wouldn't fit.
     pub fn delete_older<D: Disk<File = F>>(
         &mut self,
         files: &Files<D>,
@@ -159,8 +159,10 @@ impl<F: DiskFile> Checkpoints<F> {
         let [Some(one), Some(other)] = self.intact else { return Ok(false) };
         let older = one.number.min(other.number);
         let path = files.path(checkpoint_name(older));
-        if files.disk().open(&path, false)?.len_bytes()? < image_bytes {
-            return Ok(false);
+        let missing_bytes = image_bytes.saturating_sub(files.disk().open(&path, false)?.len_bytes()?);
+        match files.disk().recreate(&files.path(CHECKPOINT_TEMPORARY), missing_bytes) {
+            Err(error) if error.kind() == DiskErrorKind::Full => return Ok(false),
+            created => drop(created?),
         }
         files.remove_if_present(&path)?;
         tracing::warn!(

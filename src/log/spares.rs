@@ -235,8 +235,12 @@ impl<F: DiskFile> Spares<F> {
         self.delete_one(files).map(drop)
     }
 
-    /// The same, also for the last file. Returns whether there was one.
-    pub fn delete_one<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<bool, DiskError> {
+    /// The same, also for the last file and the reserve. Returns whether there was one.
+    pub fn give_to_checkpoint<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<bool, DiskError> {
+        Ok(self.reserve.give_to_checkpoint(files)? || self.delete_one(files)?)
+    }
+
+    fn delete_one<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<bool, DiskError> {
         let path = self.free.pop().or_else(|| self.spare.take().map(|_| files.path(SPARE_NAME)));
         path.map_or(Ok(false), |path| files.disk().remove(&path).map(|()| true))
     }

@@ -169,10 +169,10 @@ impl<D: Disk> LogStore<D> {
         if self.spares.count() < spares {
             return Ok(true);
         }
-        // These two files are needed, but a checkpoint that lets segments go gives their space back.
+        // These files are needed, but a checkpoint that lets segments go gives their space back.
         let frees_segments = self.segments.has_files_before(first.seq);
         Ok(frees_segments
-            && (self.spares.delete_one(&self.files)?
+            && (self.spares.give_to_checkpoint(&self.files)?
                 || self.checkpoints.delete_older(&self.files, request.image.len() as u64)?))
     }
 
@@ -215,6 +215,7 @@ impl<D: Disk> LogStore<D> {
     fn fail_checkpoint<T>(&mut self, error: DiskError) -> Result<T, LogError> {
         // The checkpoint is more important than a spare file, because it allows the removal of segments.
         if error.kind() == DiskErrorKind::Full {
+            self.checkpoints.set_has_space(false);
             self.spares.free_disk_space(&self.files).map_err(|error| self.files.fail(error))?;
         }
         Err(self.files.fail(error))

@@ -124,6 +124,19 @@ fn reused_checkpoint_file_survives_each_crash() {
 }
 
 #[test]
+fn checkpoint_of_a_trim_borrows_from_the_reserve() {
+    let disk = SimDisk::new(1);
+    let (mut store, log) = filled(&disk);
+    store.plan_reserve(tercet::log::ReservePlan { file_count: 2, borrower: None }).unwrap();
+    disk.set_capacity(disk.allocated_bytes());
+    for (begins, is_written) in [(1, false), (25, true)] {
+        store.request_checkpoint(order_at(&log[..35], begins));
+        assert_eq!((0..20).any(|_| store.checkpoint_step().unwrap()), is_written);
+    }
+    assert_eq!(names(&disk, "reserve-"), ["reserve-0"]);
+}
+
+#[test]
 fn checkpoint_of_a_trim_takes_the_space_of_the_older() {
     let disk = SimDisk::new(1);
     let (mut store, log) = filled(&disk);
