@@ -19,7 +19,7 @@ use crate::base::units::duration_text;
 use crate::cli::terminal::exit::Failure;
 use crate::client::UNNAMED_PREFIX;
 use crate::entry::{
-    ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, RowChange, find_target, is_time_attribute,
+    ArchiveRules, ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, RowChange, find_target, is_time_attribute,
 };
 use crate::{Ack, Cluster, Due, DueTime, Error, Event, StartAt, StoredEvent, Subscriber, Timing};
 
@@ -155,7 +155,15 @@ struct Readers {
     subscribers: HashMap<String, Subscriber>,
     /// Earlier events are deleted.
     log_start: u64,
+    /// The rules for kept topics, as of that start.
+    rules: ArchiveRules,
     search: Option<Search>,
+}
+
+impl Readers {
+    fn is_archived(&self, topic: &str, offset: u64) -> bool {
+        (self.rules.keeps_topic_from(topic).0..self.log_start).contains(&offset)
+    }
 }
 
 pub struct Duplicates {
@@ -432,12 +440,13 @@ impl Duplicates {
         };
         // A client with a certificate may not be allowed to read all topics, and the node would log a refusal.
         let is_limited = self.cluster.certificate_name.is_some();
-        let [first, second] = if is_limited { [&line.topic, ""] } else { ["", &line.topic] };
+        let is_archived = offset.is_some_and(|offset| readers.is_archived(&line.topic, offset));
+        let [first, second] = if is_limited || is_archived { [&line.topic, ""] } else { ["", &line.topic] };
         let mut compared = find(first, readers);
         let is_refused = matches!(compared, Err(Error::Refused { .. }));
         let is_missing = matches!(compared, Err(Error::NoProgress { .. }) | Ok(Ok(Err(_))))
             || matches!(&compared, Ok(Err(difference)) if difference.offset == 0);
-        if is_refused || (is_limited && is_missing) {
+        if is_refused || (is_limited && is_missing && !is_archived) {
             readers.search = None;
             let other = find(second, readers);
             if !matches!(other, Err(Error::Refused { .. })) {
@@ -447,23 +456,23 @@ impl Duplicates {
         match compared {
             Ok(compared) => compared,
             Err(Error::Trimmed { first_offset, .. }) => {
-                readers.log_start = first_offset;
+                readers.log_start = readers.log_start.max(first_offset);
+                // Without the rules, the user is warned that the line is not compared.
+                readers.rules = self.cluster.archive_state().map(|state| state.rules).unwrap_or_default();
+                if !is_archived && offset.is_some_and(|offset| readers.is_archived(&line.topic, offset)) {
+                    return self.compare_line(line, readers);
+                }
                 Ok(Err(DELETED.to_owned()))
             }
             Err(error) => Ok(Err(error.to_string())),
         }
     }
 
-    fn read(
-        &self,
-        filter: &str,
-        line: &Line,
-        offset: u64,
-        Readers { subscribers, log_start, .. }: &mut Readers,
-    ) -> Result<Compared, Error> {
-        if offset < *log_start {
+    fn read(&self, filter: &str, line: &Line, offset: u64, readers: &mut Readers) -> Result<Compared, Error> {
+        if offset < readers.log_start && !readers.is_archived(&line.topic, offset) {
             return Ok(Ok(Err(DELETED.to_owned())));
         }
+        let subscribers = &mut readers.subscribers;
         if !subscribers.contains_key(filter) {
             if subscribers.len() == SUBSCRIBERS_MAX {
                 subscribers.clear();

@@ -406,3 +406,18 @@ fn time_before_a_wrong_clock_divides_the_events_exactly() {
     assert_eq!(read(format!("--until-time {time}")), "order of ada\n");
     assert_eq!(read(format!("--from {time} --until-end")), "order of wrong\norder of bob\n");
 }
+
+#[test]
+fn id_is_compared_with_its_archived_event() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    let publish = |cents: u32| {
+        let lines = format!("{{\"id\":\"a\"}}\n{{\"id\":\"b\",\"cents\":{cents}}}\n");
+        let arguments = ["publish", "--servers", &cluster.servers(), "--topic", "orders", "--id", "id"];
+        crate::cluster::run_with(&arguments, lines.as_bytes())
+    };
+    publish(300).expect_code(0);
+    cluster.wait_deleted(2);
+    assert!(!publish(300).expect_code(0).stderr.contains("cannot compare"));
+    publish(400).expect_code(2);
+}
