@@ -514,6 +514,21 @@ fn erasure_by_offset_is_incomplete_without_its_timer_row() {
 }
 
 #[test]
+fn erasure_names_the_row_of_a_timer_whose_delete_is_erased() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep * --forever").expect_code(0);
+    let mut publisher = client(&cluster).anonymous_publisher().unwrap();
+    let due = tercet::Due::after(std::time::Duration::ZERO);
+    publisher.send_later(Event::new("pay", "secret"), due).and_then(|_| publisher.flush()).unwrap();
+    cluster.wait_deleted(3);
+    tercet(&cluster, "topic erase tercet.later.pay --offset 2 --yes").expect_code(0);
+    let names_row = || {
+        tercet(&cluster, "topic erase pay --offset 3").stderr.contains("'tercet.later.TOPIC': offsets 1\n")
+    };
+    wait_for("the warning", || names_row().then_some(()));
+}
+
+#[test]
 fn retry_warns_of_an_erased_event() {
     let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     publish_orders(&cluster, &["ada"]);

@@ -115,7 +115,7 @@ fn to_content(event: &StoredEvent<'_>) -> (Option<Vec<u8>>, Vec<u8>) {
 #[derive(Default)]
 pub struct Doomed {
     pub count: u64,
-    /// When the first and the last one were written.
+    /// The earliest and the latest time at which one was written.
     pub first_unix_ns: u64,
     pub last_unix_ns: u64,
     /// The last one in each partition of a shared consumer.
@@ -124,6 +124,9 @@ pub struct Doomed {
     pub timer_rows: Vec<u64>,
     /// If the user has named the offset of a timer: the offset of the event that this timer has published.
     pub fired_at: Option<u64>,
+    /// The body of a delayed event whose row is not known any more, and the rows of timers with the same body.
+    unlinked_body: Option<Vec<u8>>,
+    pub similar_rows: Vec<u64>,
     /// Why there can be more.
     pub unreadable: Option<Error>,
 }
@@ -234,7 +237,12 @@ impl Target<'_> {
         })?;
         let Some(table) = self.timer_table() else { return Ok(()) };
         match self.erased_offset() {
-            Some(offset) => find_timer_of_offset(cluster, &table, offset, doomed)?,
+            Some(offset) => {
+                find_timer_of_offset(cluster, &table, offset, doomed)?;
+                if doomed.timer_rows.is_empty() {
+                    self.find_similar_rows(cluster, &table, doomed)?;
+                }
+            }
             None => visit_stored(cluster, &table, WHOLE_LOG, |row| {
                 // Without a key, the delete of a timer that has fired contains nothing of the event.
                 let is_empty = row.producer == TIMERS_PRODUCER && matches!(self.erased, Erased::All);
@@ -244,6 +252,19 @@ impl Target<'_> {
             })?,
         }
         Ok(())
+    }
+
+    /// Only the delete of a timer links its event to its row. If that is deleted or erased, the body is the only hint.
+    fn find_similar_rows(&self, cluster: &Cluster, table: &str, doomed: &mut Doomed) -> Result<(), Error> {
+        let delayed_body =
+            |event: &StoredEvent<'_>| (event.producer == TIMERS_PRODUCER).then(|| event.body.to_vec());
+        doomed.unlinked_body = self.find_event(cluster, delayed_body)?.flatten();
+        let Some(body) = &doomed.unlinked_body else { return Ok(()) };
+        visit_stored(cluster, table, Span::new(Offset(1), self.span().first), |row| {
+            if row.producer != TIMERS_PRODUCER && row.body == body {
+                doomed.similar_rows.push(row.offset);
+            }
+        })
     }
 
     /// Adds the events that were written between the count and the erasure, and returns their number. The log still has them.
@@ -319,7 +340,8 @@ impl Target<'_> {
             if topic.strip_prefix(LATER_PREFIX.as_bytes()) == Some(self.topic.as_bytes()) {
                 let key = find_key_of_timer(letter.attributes).or(dropped_key);
                 return self.matches(key, offset)
-                    || offset.is_some_and(|row| doomed.timer_rows.contains(&row));
+                    || offset.is_some_and(|row| doomed.timer_rows.contains(&row))
+                    || doomed.unlinked_body.as_deref() == Some(letter.body);
             }
             topic == self.topic.as_bytes() && self.matches(key, offset)
         })
@@ -371,11 +393,11 @@ impl Target<'_> {
 
 impl Doomed {
     fn add(&mut self, event: &StoredEvent<'_>) {
-        if self.count == 0 {
+        if self.count == 0 || event.written_unix_ns < self.first_unix_ns {
             self.first_unix_ns = event.written_unix_ns;
         }
         self.count += 1;
-        self.last_unix_ns = event.written_unix_ns;
+        self.last_unix_ns = self.last_unix_ns.max(event.written_unix_ns);
         self.last_offsets.insert(partition_of(Offset(event.offset), event.attributes), event.offset);
     }
 

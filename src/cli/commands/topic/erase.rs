@@ -66,6 +66,7 @@ struct Affected {
     retried: Vec<u64>,
     has_service: bool,
     fired_at: Option<u64>,
+    similar_rows: Vec<u64>,
 }
 
 /// The rows and timers with such an event. The nodes write them into each further snapshot.
@@ -136,6 +137,7 @@ impl Affected {
             ),
             dead_letters,
             fired_at: doomed.fired_at,
+            similar_rows: doomed.similar_rows.clone(),
             has_service: unless_failed(
                 "the cluster's service",
                 cluster.leader_status().map(|status| counter(&status, names::SERVICE_SAVED_AT) > 0),
@@ -162,7 +164,8 @@ impl Affected {
     fn warn(&self) {
         if !self.unread_by.is_empty() {
             output::print_stderr(format_args!(
-                "warning: these consumers have not read all of the events, and get no error for erased ones: {}",
+                "warning: these consumers have not read all of the events, and get no error for erased ones: {}. One that \
+                 holds such an event can still make a dead letter of it, so erase again with --yes when they have passed the events",
                 list_names(self.unread_by.iter().map(quote))
             ));
         }
@@ -170,6 +173,13 @@ impl Affected {
         if let Some(offset) = self.fired_at {
             output::print_stderr(format_args!(
                 "warning: this is the offset of a timer, which has published its event at offset {offset}; erase that offset too"
+            ));
+        }
+        if !self.similar_rows.is_empty() {
+            output::print_stderr(format_args!(
+                "warning: a timer has published this event, but its row is not known. These rows have the same body, and stay until \
+                 you erase them in 'tercet.later.TOPIC': offsets {}",
+                list_names(self.similar_rows.iter().map(u64::to_string))
             ));
         }
         for (topic, offsets) in &self.dead_letters {
