@@ -173,7 +173,7 @@ impl Subscriber {
     }
 
     /// What the node has said of the stored events. `None`: it didn't start at the earliest event, or the node is too old.
-    pub(super) const fn stored(&self) -> Option<&Stored> {
+    pub(crate) const fn stored(&self) -> Option<&Stored> {
         self.feed.stored.as_ref()
     }
 

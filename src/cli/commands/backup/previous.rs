@@ -26,7 +26,7 @@ use crate::node::{
 };
 
 const PREFIX: &str = "previous-";
-/// This file has the backup's last index at the last `--prune`.
+/// This file has the backup's last index at the last `--prune` that has deleted something.
 const PRUNED_NAME: &str = "pruned";
 /// This machine's clock can be behind the leader's. So an event counts as aged if it lacks at most this part of its age.
 const AGE_TOLERANCE_PARTS: u64 = 16;
@@ -288,6 +288,7 @@ pub(super) fn review(dir: &Path, prunes: bool) -> Result<Vec<PathBuf>, Failure> 
             drop(lock(&previous)?);
             delete_backup(&previous).map_err(explain)?;
             print_stderr(format_args!("deleted the previous backup {}. {contents}", previous.display()));
+            fs::write(dir.join(PRUNED_NAME), format!("{}\n", read_last_index(dir)?)).map_err(explain)?;
         } else {
             print_stderr(format_args!(
                 "warning: the previous backup stays in {}. {contents}. It can also hold erased events. To delete it, add --prune",
@@ -295,9 +296,6 @@ pub(super) fn review(dir: &Path, prunes: bool) -> Result<Vec<PathBuf>, Failure> 
             ));
             kept.push(previous);
         }
-    }
-    if prunes {
-        fs::write(dir.join(PRUNED_NAME), format!("{}\n", read_last_index(dir)?)).map_err(explain)?;
     }
     Ok(kept)
 }

@@ -27,7 +27,8 @@ pub(super) struct Checked {
 fn warn_of_losses(lost: &[Span], wanted: Span) {
     for Span { first, next } in lost.iter().filter(|lost| !lost.clip(wanted).is_empty()) {
         print_stderr(format_args!(
-            "warning: the archived events from offset {first} to {} are lost, and were given up with --accept-loss",
+            "warning: the archived events from offset {first} to {} are lost, and were given up with --accept-loss; \
+             this copy may still have some",
             next.prev()
         ));
     }

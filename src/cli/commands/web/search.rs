@@ -51,6 +51,8 @@ impl Oldest {
         // The search can find further deletions, so it adds this header at its end.
         let deleted_before =
             reading.deleted_before.take().or((!passing.is_none()).then_some(passing.before.0));
+        let last_loss = reading.subscriber.stored().and_then(|stored| stored.lost.last());
+        let deleted_before = deleted_before.max(last_loss.map(|lost| lost.next.0));
         add_warnings(exchange, &reading);
         Ok(Self { offset: reading.subscriber.position().offset, passing, is_known: true, deleted_before })
     }
