@@ -33,6 +33,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const SUBSCRIBERS_MAX: usize = 16;
 
 const DELETED: &str = "retention has deleted it";
+const NOT_ARCHIVED: &str = "it is erased, or has another topic";
 const LONG_LOG: &str = "the cluster has forgotten its offset, and the log is long";
 
 /// Longer lines are compared only by their hashes, which need less memory.
@@ -414,7 +415,8 @@ impl Duplicates {
                 Ok(Err(reason)) => {
                     // Retention deletes only old events, so later ids and rows can still be compared.
                     let is_always_compared = line.is_new || line.role.is_row;
-                    self.is_unreadable |= is_always_compared && !reason.starts_with(DELETED);
+                    self.is_unreadable |=
+                        is_always_compared && !reason.starts_with(DELETED) && reason != NOT_ARCHIVED;
                     unreadable.get_or_insert((self.number(line.sequence), line.is_new, reason));
                     if line.offset.is_some() && (!is_always_compared || self.is_unreadable) {
                         // Don't wait for each of the others. The newest event is readable for the longest time.
@@ -469,7 +471,8 @@ impl Duplicates {
     }
 
     fn read(&self, filter: &str, line: &Line, offset: u64, readers: &mut Readers) -> Result<Compared, Error> {
-        if offset < readers.log_start && !readers.is_archived(&line.topic, offset) {
+        let is_archived = readers.is_archived(&line.topic, offset);
+        if offset < readers.log_start && !is_archived {
             return Ok(Ok(Err(DELETED.to_owned())));
         }
         let subscribers = &mut readers.subscribers;
@@ -482,6 +485,7 @@ impl Duplicates {
         let subscriber = subscribers.get_mut(filter).expect("it was just opened");
         Ok(match subscriber.look_up(offset, READ_TIMEOUT)? {
             Some(event) => self.compare_with(line, &event),
+            None if is_archived => Ok(Err(NOT_ARCHIVED.to_owned())),
             None => Ok(Err("it is erased, or this client may not read its topic".to_owned())),
         })
     }

@@ -412,12 +412,14 @@ fn id_is_compared_with_its_archived_event() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders --forever").expect_code(0);
     let publish = |cents: u32| {
-        let lines = format!("{{\"id\":\"a\"}}\n{{\"id\":\"b\",\"cents\":{cents}}}\n");
+        let lines = format!("{{\"id\":\"a\"}}\n{{\"id\":\"b\",\"cents\":{cents}}}\n{{\"id\":\"c\"}}\n");
         let arguments = ["publish", "--servers", &cluster.servers(), "--topic", "orders", "--id", "id"];
         crate::cluster::run_with(&arguments, lines.as_bytes())
     };
     publish(300).expect_code(0);
-    cluster.wait_deleted(2);
+    cluster.wait_deleted(3);
     assert!(!publish(300).expect_code(0).stderr.contains("cannot compare"));
+    publish(400).expect_code(2);
+    tercet(&cluster, "topic erase orders --offset 1 --yes").expect_code(0);
     publish(400).expect_code(2);
 }
