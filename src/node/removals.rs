@@ -57,11 +57,11 @@ impl EventSummary {
     }
 
     pub fn add(&mut self, kept: &KeptEvent<'_>) {
-        if self.is_empty() {
+        if self.is_empty() || kept.written_unix_ns < self.first_unix_ns {
             self.first_unix_ns = kept.written_unix_ns;
         }
         self.count += 1;
-        self.last_unix_ns = kept.written_unix_ns;
+        self.last_unix_ns = self.last_unix_ns.max(kept.written_unix_ns);
         if !self.topics.contains(kept.event.topic) {
             self.topics.insert(kept.event.topic.to_owned());
         }

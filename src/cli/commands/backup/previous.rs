@@ -82,12 +82,16 @@ fn read_last_index(dir: &Path) -> Result<LogIndex, NodeFailure> {
     Ok(last.index)
 }
 
-/// The events up to this entry are in a previous backup, or `--prune` has given them up. Files that can't be read prove nothing.
-fn find_settled(dir: &Path) -> LogIndex {
-    let pruned = fs::read_to_string(dir.join(PRUNED_NAME)).ok().and_then(|text| text.trim().parse().ok());
+/// The events up to this entry are in a previous backup. One that can't be read doesn't count.
+fn find_end_of_previous(dir: &Path) -> LogIndex {
     let newest = list_numbers(dir).ok().and_then(|mut numbers| numbers.pop());
-    let kept = newest.and_then(|number| read_last_index(&dir.join(format!("{PREFIX}{number}"))).ok());
-    pruned.map(LogIndex).max(kept).unwrap_or_default()
+    newest.and_then(|number| read_last_index(&dir.join(format!("{PREFIX}{number}"))).ok()).unwrap_or_default()
+}
+
+/// With `--prune`, the user has accepted the changes of the rules up to this entry.
+fn find_pruned(dir: &Path) -> LogIndex {
+    let text = fs::read_to_string(dir.join(PRUNED_NAME)).unwrap_or_default();
+    LogIndex(text.trim().parse().unwrap_or(0))
 }
 
 /// What the rules of a new backup remove from a previous one, apart from erasures.
@@ -166,16 +170,23 @@ impl Removals {
 }
 
 /// Whether the backup in `dir` lacks events of the previous one, or will lack them, for another reason than their age or an erasure.
+/// If `--prune` has accepted that, it only shows the events.
 pub(super) fn is_needed(previous: &Path, dir: &Path) -> bool {
-    match read_rules(dir).and_then(|rules| Removals::find(previous, &rules)) {
-        Ok(removals) => {
-            removals.was_shortened
-                || removals.has_lost_events
-                || removals.last_before_change > find_settled(dir)
-        }
-        // If damage hides the answer, the previous backup stays. The warning then names the damage.
-        Err(_) => true,
+    // If damage hides the answer, the previous backup stays. The warning then names the damage.
+    let Ok(removals) = read_rules(dir).and_then(|rules| Removals::find(previous, &rules)) else {
+        return true;
+    };
+    if removals.was_shortened || removals.has_lost_events {
+        return true;
     }
+    if removals.last_before_change <= find_end_of_previous(dir) {
+        return false;
+    }
+    let is_accepted = removals.last_before_change <= find_pruned(dir);
+    if is_accepted {
+        print_stderr(format_args!("the rules no longer keep {}", removals.events));
+    }
+    !is_accepted
 }
 
 /// The erased events that the previous backup has, and the new one lacks.
