@@ -492,7 +492,9 @@ fn erasure_names_the_dead_letter_of_a_timer() {
     let mut publisher = client(&cluster).anonymous_publisher().unwrap();
     publisher.send_later(event, tercet::Due::after(100 * LIMIT)).and_then(|_| publisher.flush()).unwrap();
     super::consumers::reject(&client(&cluster), "tercet.later.pay", 1);
+    drop(client(&cluster).consumer("audit", StartAt::Offset(1), "tercet.later.pay").unwrap());
     let erased = tercet(&cluster, "topic erase pay --key ada --yes --json").expect_code(0).json();
+    assert_eq!(erased["unread_by"], json!(["audit"]));
     assert_eq!(erased["dead_letters"], json!([{ "topic": "scores.dead-letter", "offsets": [2] }]));
     assert!(tercet(&cluster, "consumer retry scores").expect_code(0).stderr.contains("erased"));
 }

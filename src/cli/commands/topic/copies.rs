@@ -391,6 +391,13 @@ impl Target<'_> {
     }
 }
 
+/// The consumers of a topic that have not reached this offset.
+pub fn find_consumers_before(cluster: &Cluster, topic: &str, end: Offset) -> Result<BTreeSet<String>, Error> {
+    let consumers = cluster.find_consumers_of(topic)?.into_iter();
+    let behind = consumers.filter(|consumer| consumer.position.is_some_and(|position| position < end.0));
+    Ok(behind.map(|consumer| consumer_of(&consumer.name).to_owned()).collect())
+}
+
 impl Doomed {
     fn add(&mut self, event: &StoredEvent<'_>) {
         if self.count == 0 || event.written_unix_ns < self.first_unix_ns {
@@ -426,6 +433,9 @@ impl Doomed {
     /// The consumers and services that have not read all of them.
     pub fn find_unread_by(&self, cluster: &Cluster, topic: &str) -> Result<BTreeSet<String>, Error> {
         let mut names = BTreeSet::new();
+        if let Some(last_row) = self.timer_rows.last() {
+            names = find_consumers_before(cluster, &format!("{LATER_PREFIX}{topic}"), Offset(last_row + 1))?;
+        }
         if self.count == 0 && self.unreadable.is_none() {
             return Ok(names);
         }

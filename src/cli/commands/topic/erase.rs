@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::json;
 
-use super::copies::{Doomed, Target, is_cluster_old, list_names, warn_if_limited};
+use super::copies::{Doomed, Target, find_consumers_before, is_cluster_old, list_names, warn_if_limited};
 use crate::archive::{Erased, incomplete};
 use crate::base::ids::Offset;
 use crate::base::units::{counted, days_text, size_text};
@@ -164,8 +164,8 @@ impl Affected {
     fn warn(&self) {
         if !self.unread_by.is_empty() {
             output::print_stderr(format_args!(
-                "warning: these consumers have not read all of the events, and get no error for erased ones: {}. One that \
-                 holds such an event can still make a dead letter of it, so erase again with --yes when they have passed the events",
+                "warning: a consumer that holds such an event can still make a dead letter of it, so erase again with --yes when it has \
+                 passed the event. These consumers may not have read all of the events, and get no error for erased ones: {}",
                 list_names(self.unread_by.iter().map(quote))
             ));
         }
@@ -241,7 +241,7 @@ impl Target<'_> {
             affected.rows = Rows::find(cluster, *self);
             affected.rows.warn();
         }
-        if may_be_saved || affected.rows.may_exist() {
+        if may_be_saved || !doomed.similar_rows.is_empty() || affected.rows.may_exist() {
             cluster.change_archive(ArchiveChange::erase(incomplete::hash_note(selector)))?;
         }
         cluster.archive_state()
@@ -296,6 +296,14 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
     let mut affected = Affected::find(cluster, target, &doomed);
     doomed.timer_rows.retain(|row| !target.is_timer_row_erased(Offset(*row), &state));
     target.refuse_waiting_timer(&affected.rows)?;
+    if let Some(earlier) = earlier {
+        // The erased events may be hidden by now, so each consumer that is before the erasure counts.
+        let end = offset.map_or(earlier.before, |offset| Offset(offset).next());
+        affected.unread_by.extend(unless_failed(
+            "the consumers of these events",
+            find_consumers_before(cluster, topic, end),
+        ));
+    }
     affected.warn();
     if is_cluster_old(cluster, &state) {
         output::print_stderr(
