@@ -299,6 +299,7 @@ impl Configuration {
             return Err(EntryError::Malformed("bytes follow the last field of a configuration"));
         }
         let learners = members.split_off(usize::from(header.voter_count));
+        members.shrink_to_fit();
         let standbys = learners.iter().enumerate().filter(|(at, _)| standby_bits >> at & 1 == 1);
         let standbys = standbys.map(|(_, learner)| learner.node_id).collect();
         let configuration = Self {
