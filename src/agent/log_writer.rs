@@ -422,7 +422,10 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             return Ok(());
         }
         let last = self.store.last().index;
-        let can_pass = |command: &LogCommand| matches!(command, LogCommand::Checkpoint { request, .. } if request.id.index <= last);
+        let can_pass = |command: &LogCommand| match command {
+            LogCommand::Checkpoint { request, .. } => request.id.index <= last,
+            _ => false,
+        };
         let place = self.waiting.iter().take_while(|command| !replaces_entries(command)).position(can_pass);
         if let Some(checkpoint) = place.and_then(|place| self.waiting.remove(place)) {
             self.carry_out(checkpoint, now_ns)?;

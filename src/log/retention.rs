@@ -96,6 +96,11 @@ impl<F: DiskFile> Checkpoints<F> {
         }
     }
 
+    /// Starts again after the system has refused `request`. A waiting request is newer, so it takes the place.
+    pub fn retry(&mut self, request: CheckpointRequest) {
+        self.stage = Some(Stage::Requested(self.waiting.take().unwrap_or(request)));
+    }
+
     pub fn request_copy(&mut self) {
         if self.stage.is_none() {
             self.stage = self.newest.take().filter(|_| !self.is_copied()).map(Stage::Requested);

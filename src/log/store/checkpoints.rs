@@ -66,7 +66,7 @@ impl<D: Disk> LogStore<D> {
             }
             Some(Stage::Requested(request)) => match self.flush_and_write_checkpoint(&request) {
                 Ok(file) => self.continue_image(request, file, 0)?,
-                Err(error) if error.is_retryable() => self.checkpoints.request(request),
+                Err(error) if error.is_retryable() => self.checkpoints.retry(request),
                 Err(error) => return Err(error),
             },
             Some(Stage::Writing(request, file, start)) => self.continue_image(request, file, start)?,
@@ -191,7 +191,7 @@ impl<D: Disk> LogStore<D> {
                 self.checkpoints.set_stage(Stage::Writing(request, (file, written), end))
             }
             Ok(()) => self.checkpoints.note_written(request, file, written),
-            Err(error) if error.is_retryable() => self.checkpoints.request(request),
+            Err(error) if error.is_retryable() => self.checkpoints.retry(request),
             Err(error) => return Err(error),
         }
         Ok(())

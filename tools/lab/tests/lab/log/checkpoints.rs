@@ -150,6 +150,23 @@ fn checkpoint_of_a_trim_takes_the_space_of_the_older() {
 }
 
 #[test]
+fn newest_checkpoint_is_written_last_after_a_full_disk() {
+    let disk = SimDisk::new(1);
+    let (mut store, log) = filled(&disk);
+    store.request_checkpoint(order_at(&log[..20], 10));
+    store.checkpoint_step().unwrap();
+    assert!(store.is_writing_image());
+    store.request_checkpoint(order_at(&log[..30], 15));
+    disk.plan(1, Fault::Full);
+    store.checkpoint_step().unwrap();
+    assert!(store.lacks_space_for_checkpoint());
+    write(&mut store, order_at(&log[..35], 25));
+    drop(store);
+    let (_, recovered, _) = open(disk, dir(), small()).unwrap();
+    assert_eq!((recovered.report.checkpoint, recovered.log_start.index), (Some(log[34].id()), LogIndex(25)));
+}
+
+#[test]
 fn damaged_checkpoint_is_replaced_by_the_older() {
     let disk = SimDisk::new(1);
     let log = trimmed(&disk, 20);
