@@ -86,7 +86,7 @@ impl Input<'_> {
 }
 
 /// Gives the archive the kept events before `end` that it lacks, as far as `dir` has them up to its `committed` entry. Both must have
-/// the same history. Returns the number of offsets that are no gap any more.
+/// the same history. Returns the number of imported offsets.
 ///
 /// # Errors
 /// A disk fails, or the input has later rules.

@@ -249,7 +249,7 @@ impl IdTable {
         !self.unvisited.is_empty()
     }
 
-    /// Adding an id mostly waits for memory. In these short loops, the processor loads that of several ids side by side.
+    /// Prefetches the index for several ids at once, because cache misses are most of the cost of adding an id.
     pub(super) fn preload(&self, added: &[IdRow], limits: IdLimits) {
         let [first, _, ..] = added else { return };
         added.iter().for_each(|row| self.index.preload(row.key));

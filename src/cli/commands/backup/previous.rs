@@ -184,7 +184,7 @@ pub(super) fn is_needed(previous: &Path, dir: &Path) -> bool {
     }
     let is_accepted = removals.last_before_change <= find_pruned(dir);
     if is_accepted {
-        print_stderr(format_args!("the rules no longer keep {}", removals.events));
+        print_stderr(format_args!("the current rules don't keep {}", removals.events));
     }
     !is_accepted
 }

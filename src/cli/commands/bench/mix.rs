@@ -71,7 +71,7 @@ impl Mix {
         topics.into_iter().filter(|(_, is_used)| *is_used).map(|(topic, _)| topic).collect()
     }
 
-    /// The same with the topic of the timers.
+    /// All topics of the load, including that of the timers.
     pub fn list_topics(&self) -> Vec<&'static str> {
         let mut topics = self.list_prompt_topics();
         topics.extend((self.timers > 0.0).then_some(TIMERS_TOPIC));
