@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::base::ids::NodeId;
 use crate::base::net::NetStream;
 use crate::base::tls::Certificate;
-use crate::entry::{EventView, ID_ATTRIBUTE, split_partition, strip_later};
+use crate::entry::{DEAD_LETTER_SUFFIX, EventView, ID_ATTRIBUTE, split_partition, strip_later};
 use crate::metrics::names;
 use crate::net::{Credentials, SharedCredentials};
 use crate::protocol::client::{ClientMessage, Permission, Purpose};
@@ -18,8 +18,6 @@ use crate::protocol::frame::kind;
 use crate::stream::{ClientPermissions, Clients, TopicFilter};
 
 const SEEN_MAX: usize = 4096;
-/// The end of the topic of a consumer's dead letters.
-const DEAD_LETTER: &str = ".dead-letter";
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(60);
 /// Clients that are refused try again within this time.
 const LOCKOUT_SECONDS: u64 = 300;
@@ -46,7 +44,7 @@ impl LimitedClient {
             Permission::UseConsumer(name) => use_name("consumer", name),
             Permission::Publish(publish) | Permission::PublishOutputs(publish) => {
                 let is_dead_letter = |topic: &str| {
-                    let consumer = topic.strip_suffix(DEAD_LETTER).filter(|_| is_output);
+                    let consumer = topic.strip_suffix(DEAD_LETTER_SUFFIX).filter(|_| is_output);
                     consumer.is_some_and(|consumer| self.may_use(consumer))
                 };
                 // The dispatcher reports damaged events.

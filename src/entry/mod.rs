@@ -23,6 +23,7 @@ mod archive;
 mod attributes;
 mod batch;
 mod configuration;
+mod dead_letter;
 mod due;
 mod error;
 mod event;
@@ -51,6 +52,7 @@ pub use configuration::{
     ARCHIVE_SINCE, CONSUMERS_SINCE, Configuration, FILTERS_SINCE, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE,
     Member, MemberAddresses, SERVICES_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE,
 };
+pub use dead_letter::{DEAD_LETTER_SUFFIX, LETTER_OFFSET_ATTRIBUTE};
 pub use due::{
     EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, delayed_attributes, encode_delayed,
     find_key_of_timer, find_target, is_time_attribute, matches_prefix, strip_later,

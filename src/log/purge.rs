@@ -2,8 +2,8 @@
 //!
 //! A trimmed file keeps its entries while it waits to be recycled. As a segment, it still has old entries after its end. Nobody knows
 //! which events these are. So an erasure deletes all waiting files, and overwrites the unused rest of each recycled segment with zeros.
-//! Segments with erased events are deleted when they are trimmed. So are those that were begun until then, because a consumer can have
-//! written a dead letter with such an event. All other files are recycled as before.
+//! Segments with erased events are deleted when they are trimmed. So are those up to the last dead letter of an event from before
+//! an erasure, which a consumer can write at any later time. All other files are recycled as before.
 //!
 //! Nothing of this is stored. After each start, the batcher asks for the newest erasure again.
 
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use super::layout::SegmentHeader;
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::Erasure;
+use crate::entry::{Entry, Erasure};
 
 /// All erasures so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -59,7 +59,7 @@ pub(super) struct Purge {
     request: PurgeRequest,
     /// The newest segment at that request. Later ones are made of files without erased events.
     last_seq: u64,
-    /// The newest segment at the last time when erased events may have been readable.
+    /// The newest segment that may have an erased event, or a dead letter of one.
     doubtful_seq: u64,
     /// The recycled segments with old entries, each with the position up to which it has none.
     stale_segments: BTreeMap<u64, u64>,
@@ -103,10 +103,21 @@ impl Purge {
         self.finished < self.request.since
     }
 
+    /// The segment with this number gets an entry.
+    pub fn note_entry(&mut self, entry: &Entry, seq: u64) {
+        if !self.is_requested() {
+            return;
+        }
+        let copied = entry.events().ok().and_then(|events| events.find_oldest_in_letters());
+        if copied.is_some_and(|offset| offset < self.request.before) {
+            self.doubtful_seq = self.doubtful_seq.max(seq);
+        }
+    }
+
     /// A segment's file leaves the log. Returns whether it is free of erased events.
-    pub fn release(&mut self, header: &SegmentHeader, newest_seq: u64) -> bool {
+    pub fn release(&mut self, header: &SegmentHeader) -> bool {
         if header.base_offset < self.request.before {
-            self.doubtful_seq = self.doubtful_seq.max(newest_seq).max(header.seq);
+            self.doubtful_seq = self.doubtful_seq.max(header.seq);
         }
         let is_stale = self.stale_segments.remove(&header.seq).is_some();
         !is_stale && header.seq > self.doubtful_seq

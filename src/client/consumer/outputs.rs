@@ -12,12 +12,12 @@ use crate::client::subscriber::StoredEvent;
 use crate::client::system::System;
 use crate::client::table::{StateOfEvent, check_key, send_change};
 use crate::entry::{
-    EventParts, EventView, KEY_ATTRIBUTE, RowChange, checked_events, encode_event, next_checked,
+    DEAD_LETTER_SUFFIX, EventParts, EventView, KEY_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE, RowChange,
+    checked_events, encode_event, next_checked,
 };
 
 /// The last output of an event has this attribute: the position that is stored with it, in decimal digits.
 const POSITION: &str = "tercet.position";
-const DEAD_LETTER_SUFFIX: &str = ".dead-letter";
 /// Most bytes of a dead letter's error.
 const ERROR_BYTES_MAX: usize = 1024;
 
@@ -321,7 +321,7 @@ impl Outputs {
         loop {
             let own = [
                 ("tercet.topic", event.topic.as_bytes()),
-                ("tercet.offset", offset.as_bytes()),
+                (LETTER_OFFSET_ATTRIBUTE, offset.as_bytes()),
                 ("tercet.error", &text.as_bytes()[..text.floor_char_boundary(ERROR_BYTES_MAX)]),
             ];
             let added = self.add(

@@ -118,10 +118,9 @@ impl<D: Disk> LogStore<D> {
     pub fn release_removed_files(&mut self) -> Result<usize, LogError> {
         let unused = self.segments.take_unused();
         let count = unused.len();
-        let newest_seq = self.segments.live().last().map_or(0, |live| live.segment.seq());
         let mut needs_sync = false;
         for Removed { segment, may_recycle } in unused {
-            let is_clean = self.purge.release(segment.header(), newest_seq);
+            let is_clean = self.purge.release(segment.header());
             let fits = segment.header().segment_bytes == self.files.options().segment_bytes();
             let recycle = (may_recycle && is_clean && fits).then_some(segment.seq());
             let path = segment.path().to_owned();

@@ -89,18 +89,27 @@ fn erasure_reaches_recycled_segments() {
 }
 
 #[test]
-fn late_copy_of_an_erased_event_is_not_recycled() {
-    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(2_000_000_000));
-    tercet(&cluster, "subscribe --consumer slow --topic orders --until-end").expect_code(0);
+fn late_dead_letter_is_not_recycled() {
+    let cluster = TestCluster::start_with(1, keep_one_second);
     let order = publish_order(&cluster.servers(), "secret");
     tercet(&cluster, "topic erase orders --all --yes").expect_code(0);
-    // The segment of the order ends, and the consumer delays its trim. Then this stands for a dead letter.
-    std::thread::sleep(std::time::Duration::from_millis(2600));
-    let letter = publish_order(&cluster.servers(), "secret");
-    let is_in_time = super::archive::client(&cluster).archive_state().unwrap().log_start.0 <= order;
-    cluster.wait_deleted(letter);
+    cluster.wait_deleted(order);
     let data_dir = &cluster.nodes[0].data_dir;
-    wait_for("no copy", || (!is_in_time || find_text(data_dir, "secret").is_empty()).then_some(()));
+    wait_for("no copy", || find_text(data_dir, "secret").is_empty().then_some(()));
+    for _ in 0..3 {
+        cluster.wait_deleted(publish_order(&cluster.servers(), "later"));
+    }
+
+    let offset = order.to_string();
+    let attributes = [("tercet.topic", &b"orders"[..]), ("tercet.offset", offset.as_bytes())];
+    // Later entries overwrite the start of a recycled file.
+    let body = format!("{}secret", " ".repeat(20_000));
+    let client = super::archive::client(&cluster);
+    let mut publisher = client.anonymous_publisher().unwrap();
+    publisher.send(tercet::Event::new("slow.dead-letter", &body).with_attributes(&attributes)).unwrap();
+    publisher.flush().unwrap();
+    cluster.wait_deleted(client.last_offset().unwrap().unwrap());
+    wait_for("no copy", || find_text(data_dir, "secret").is_empty().then_some(()));
 }
 
 #[test]

@@ -13,8 +13,9 @@ use crate::cli::health::counter;
 use crate::cli::terminal::output::print_stderr;
 use crate::client::ArchiveState;
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, EXPIRED_ATTRIBUTE, HISTORY_SINCE, KEY_ATTRIBUTE, LATER_PREFIX, NEVER, Span,
-    TIMERS_PRODUCER, consumer_of, find_key_of_timer, partition_of, split_partition, validate_topic,
+    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, EXPIRED_ATTRIBUTE, HISTORY_SINCE, KEY_ATTRIBUTE, LATER_PREFIX,
+    LETTER_OFFSET_ATTRIBUTE, NEVER, Span, TIMERS_PRODUCER, consumer_of, find_key_of_timer, partition_of,
+    split_partition, validate_topic,
 };
 use crate::metrics::names;
 use crate::{Cluster, Error, LogEnd, NodeStatus, Read, ReadFrom, StartAt, StoredEvent, Until};
@@ -307,7 +308,7 @@ impl Target<'_> {
         // Each candidate has its topic. If it counts only as the letter of a retried copy, it also has the letter of that retry.
         let mut candidates = BTreeMap::new();
         let topics = cluster.topics("")?.into_iter().map(|topic| topic.name);
-        for topic in topics.filter(|topic| topic.ends_with(".dead-letter")) {
+        for topic in topics.filter(|topic| topic.ends_with(DEAD_LETTER_SUFFIX)) {
             visit_stored(cluster, &topic, WHOLE_LOG, |letter| {
                 if retried_from == Some(letter.offset) || self.is_in_letter(letter, doomed) {
                     candidates.insert(letter.offset, (topic.clone(), None));
@@ -336,7 +337,8 @@ impl Target<'_> {
         let key = letter.attributes.get(KEY_ATTRIBUTE).or(dropped_key);
         let mut topics = letter.attributes().enumerate().filter(|(_, (name, _))| *name == "tercet.topic");
         topics.any(|(at, (_, topic))| {
-            let offset = find_attribute(letter.attributes().skip(at), "tercet.offset").and_then(parse_offset);
+            let offset =
+                find_attribute(letter.attributes().skip(at), LETTER_OFFSET_ATTRIBUTE).and_then(parse_offset);
             if topic.strip_prefix(LATER_PREFIX.as_bytes()) == Some(self.topic.as_bytes()) {
                 let key = find_key_of_timer(letter.attributes).or(dropped_key);
                 return self.matches(key, offset)
