@@ -22,8 +22,8 @@ use crate::protocol::client::{
 use crate::protocol::frame::{FEATURES_KNOWN, Frame, FrameHeader};
 use crate::protocol::peer::{CheckpointChunk, PeerHello, RepairMessage, Report};
 use crate::raft::Message;
-use crate::stream::ClockStep;
 use crate::stream::TopicFilter;
+use crate::stream::{ClockStep, StepQuestion};
 
 /// A client connection in the dispatcher's table. The generation changes when a slot is reused, so a late reply never
 /// reaches another client.
@@ -604,10 +604,10 @@ pub enum ArchiveAsker {
 }
 
 pub enum ArchiveQuery {
-    /// A step back of the clocks over this time, in the events before this offset.
+    /// A step back of the clocks in the events before `end`.
     ClockStep {
-        before: Offset,
-        unix_ns: u64,
+        question: StepQuestion,
+        end: Offset,
     },
     /// The first event of the span that was written at this time or later.
     Time {

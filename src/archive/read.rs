@@ -13,11 +13,7 @@ use crate::base::ids::Offset;
 use crate::entry::{ArchivedTopics, NEVER, Span};
 use crate::log::{Disk, DiskError};
 use crate::protocol::archive::{Piece, PieceRequest};
-use crate::stream::ClockStep;
 use crate::stream::TopicFilter;
-
-/// A search for a step of the clocks reads this many blocks in a row, and as many later ones.
-const SUSPECT_BLOCKS_MAX: usize = 16;
 
 /// The number of files whose directories stay in memory.
 const OPENED_MAX: usize = 16;
@@ -179,10 +175,7 @@ impl<D: Disk> Archive<D> {
         is_wanted: impl Fn(&str) -> bool,
         topics: &mut ArchivedTopics,
     ) -> Result<Offset, ArchiveError> {
-        let first =
-            self.rules().lost.iter().fold(span.first.max(self.rules().first_offset()), |first, lost| {
-                if lost.contains(first) { lost.next } else { first }
-            });
+        let first = self.rules().find_archived(span.first);
         if first > span.first {
             return Ok(first.min(span.next));
         }
@@ -258,53 +251,11 @@ impl<D: Disk> Archive<D> {
         Ok((first_from_future.unwrap_or(span.next), has_earlier))
     }
 
-    /// A step back of the clocks over this time, among the events before `before`. The cluster has not recorded those of release 0.4.
-    ///
-    /// It reads the first blocks from where the times reach this one, and the later places where the latest time of a block or file falls.
-    ///
-    /// # Errors
-    /// That block is damaged.
-    pub fn find_clock_step(
-        &mut self,
-        before: Offset,
-        unix_ns: u64,
-    ) -> Result<Option<ClockStep>, ArchiveError> {
-        let with_events = self.catalog.parts_from(Offset::ZERO).iter().filter_map(|part| {
-            let header = &self.catalog.files[part.file].header;
-            header.has_events().then_some((*part, header.written_unix_ns))
-        });
-        let mut files =
-            Vec::from_iter(with_events.skip_while(|(_, latest_ns)| *latest_ns < unix_ns)).into_iter();
-        let Some((part, _)) = files.next().filter(|(part, _)| part.span.first < before) else {
-            return Ok(None);
-        };
-        // Each is the start of a block or a file, and its latest time.
-        let mut places = Vec::new();
-        let mut start = part.span.first;
-        for block in self.open(part.file)?.blocks.iter().filter(|block| block.next_offset > part.span.first) {
-            places.push((start, block.written_unix_ns));
-            start = block.next_offset;
-        }
-        places.extend(files.map(|(part, latest_ns)| (part.span.first, latest_ns)));
-        places.drain(..places.iter().take_while(|(_, latest_ns)| *latest_ns < unix_ns).count());
-        let nearest = places.iter().map(|(first, _)| *first).take(SUSPECT_BLOCKS_MAX);
-        let later = places.iter().zip(places.iter().skip(1)).skip(SUSPECT_BLOCKS_MAX - 1);
-        let falls = later
-            .filter(|((_, before_ns), (_, latest_ns))| latest_ns < before_ns)
-            .map(|(_, (first, _))| *first);
-        let suspects = nearest.chain(falls.take(SUSPECT_BLOCKS_MAX));
-        let mut from_unix_ns = 0;
-        let mut step = None;
-        for first in suspects {
-            self.visit(Span::new(first, NEVER), |archived| {
-                let to_unix_ns = archived.written_unix_ns;
-                if to_unix_ns < unix_ns && unix_ns <= from_unix_ns {
-                    step.get_or_insert(ClockStep { offset: archived.offset, from_unix_ns, to_unix_ns });
-                }
-                from_unix_ns = from_unix_ns.max(to_unix_ns);
-            })?;
-        }
-        Ok(step)
+    /// The start of the first file with an event that was written at this time or later, or [`NEVER`].
+    pub fn find_file_since(&self, unix_ns: u64) -> Offset {
+        let mut parts = self.catalog.parts_from(Offset::ZERO).iter();
+        let found = parts.find(|part| self.catalog.files[part.file].header.written_unix_ns >= unix_ns);
+        found.map_or(NEVER, |part| part.span.first)
     }
 
     /// The first event from this offset on that it has, or [`NEVER`].

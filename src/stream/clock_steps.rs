@@ -38,6 +38,16 @@ impl ClockStep {
     }
 }
 
+/// Asks for a step that affects a read which starts or ends at `unix_ns`.
+#[derive(Clone, Copy, Debug)]
+pub struct StepQuestion {
+    pub unix_ns: u64,
+    /// No right clock has reached a later time than this yet.
+    pub future_ns: u64,
+    /// The first event in the archive or the log.
+    pub first_stored: Offset,
+}
+
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct ClockSteps {
     /// The first event under cluster version 9, or zero. Earlier steps are not recorded.
@@ -76,6 +86,14 @@ impl ClockSteps {
     /// The steps that put events on the wrong side of this time.
     pub fn find_covering(&self, unix_ns: u64) -> impl Iterator<Item = ClockStep> {
         self.steps.iter().copied().filter(move |step| step.covers(unix_ns))
+    }
+
+    /// The last step that affects a reader.
+    pub fn find(&self, question: StepQuestion) -> Option<ClockStep> {
+        // A time in the future was the wrong one of the two. Once its events are deleted, the others are in order.
+        let is_over =
+            |step: &ClockStep| step.from_unix_ns > question.future_ns && step.offset <= question.first_stored;
+        self.find_covering(question.unix_ns).filter(|step| !is_over(step)).last()
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {

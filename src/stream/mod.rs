@@ -44,7 +44,7 @@ mod tests_model;
 #[cfg(test)]
 mod tests_state;
 
-pub use clock_steps::{ClockStep, ClockSteps};
+pub use clock_steps::{ClockStep, ClockSteps, StepQuestion};
 pub use cursor::{Cursor, Matches};
 pub use ids::{IdKey, Original, id_key};
 pub use permissions::{ClientPermissions, Clients};

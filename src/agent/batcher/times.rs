@@ -12,7 +12,7 @@ use crate::entry::{Entry, EntryHeader, consumer_of, encode_noop};
 use crate::log::{ReadError, SegmentStart};
 use crate::metrics::ConsumerGauges;
 use crate::protocol::client::{CONSUMERS_PAGE_MAX, ConsumerDetails, RequestErrorCode, ServerMessage};
-use crate::stream::{ClockSteps, ConsumerState, KnownProducer};
+use crate::stream::{ConsumerState, KnownProducer};
 
 /// Most consumers in the metrics: those that are furthest behind, and those with the most attempts.
 const LATE_CONSUMERS_MAX: usize = 60;
@@ -198,8 +198,6 @@ fn merge_partitions<'a>(
 pub struct WriteTimes {
     /// The first event of an entry, and its time.
     samples: VecDeque<(Offset, u64)>,
-    /// Those of the entries that this process has applied, also before cluster version 9.
-    pub(super) clock_steps: ClockSteps,
 }
 
 impl WriteTimes {
@@ -212,7 +210,6 @@ impl WriteTimes {
     pub fn note_entry(&mut self, header: &EntryHeader) {
         if header.event_count > 0 {
             self.note(header.base_offset, header.log_time_ns);
-            self.clock_steps.note_events(header.base_offset, header.timestamp_unix_ns);
         }
     }
 

@@ -1,12 +1,13 @@
 //! The reader's work for the archive: it runs its steps, fetches what it lacks, and answers the batcher (decision 0033).
 
+use super::old_times::OldTimes;
 use super::pace::Pace;
 use super::{Reader, SCRUB_EVERY_NS, SEARCH_NS};
 use crate::agent::commands::{ArchiveNews, ArchiveQuery, ArchiveTask};
 use crate::archive::{Archive, ArchiveError, LogSource, Step};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{ArchivedTopics, Span};
+use crate::entry::{ArchivedTopics, NEVER, Span};
 use crate::log::{Disk, DiskErrorKind, Purged};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 
@@ -149,6 +150,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         let log_start = self.rings.archive_rules.new_log_start();
         if log_start != self.archiving.log_start {
             self.archiving.restart(log_start);
+            self.old_times = OldTimes::new(NEVER);
         }
         let Archiving { archive, is_ready, is_caught_up, .. } = &mut self.archiving;
         if index == LogIndex::ZERO || (*is_ready && index == archive.rules().index) {
@@ -293,7 +295,9 @@ impl<D: Disk, C: Clock> Reader<D, C> {
 
     /// The error says why the client should try again.
     fn answer(&mut self, query: &ArchiveQuery) -> Result<ArchiveAnswer, String> {
-        if !self.archiving.is_ready {
+        let needs_only_log = matches!(query, ArchiveQuery::ClockStep { .. })
+            && self.rings.archive_rules.index() == LogIndex::ZERO;
+        if !self.archiving.is_ready && !needs_only_log {
             return Err("this node has not read the rules of its archive yet".to_owned());
         }
         let (archive, end_ns) = (&mut self.archiving.archive, self.clock.now_ns() + SEARCH_NS);
@@ -307,8 +311,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
                     is_complete: has_earlier || span.first == Offset(1),
                 })
             }
-            ArchiveQuery::ClockStep { before, unix_ns } => {
-                archive.find_clock_step(*before, *unix_ns).map(Into::into)
+            ArchiveQuery::ClockStep { question, end } => {
+                return self.find_old_step(*question, *end).map(Into::into);
             }
             ArchiveQuery::Older { log_time_ns } => {
                 Ok(ArchiveAnswer::Aged { before: archive.find_all_older(*log_time_ns) })
@@ -323,12 +327,15 @@ impl<D: Disk, C: Clock> Reader<D, C> {
                 count_topics(archive, *span, is_wanted, || self.clock.now_ns() >= end_ns)
             }
         };
-        answer.map_err(|error| {
-            if let ArchiveError::Damaged(what) = &error {
-                self.note_damage(what);
-            }
-            error.to_string()
-        })
+        answer.map_err(|error| self.explain_archive_error(&error))
+    }
+
+    /// The text for a client. Damage is also logged and repaired.
+    pub(super) fn explain_archive_error(&mut self, error: &ArchiveError) -> String {
+        if let ArchiveError::Damaged(what) = error {
+            self.note_damage(what);
+        }
+        error.to_string()
     }
 
     /// Reads the archive after each start and then every day, so that damage is repaired while the other nodes have intact copies.

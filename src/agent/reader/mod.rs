@@ -3,6 +3,7 @@
 //! archive.
 
 mod archive;
+mod old_times;
 mod pace;
 mod search;
 mod stored;
@@ -11,6 +12,7 @@ mod waiting;
 use std::sync::Arc;
 
 use self::archive::Archiving;
+use self::old_times::OldTimes;
 use self::search::{Matches, Search};
 use self::waiting::Searched;
 use super::Agent;
@@ -23,7 +25,7 @@ use crate::archive::Archive;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::net::Readiness;
-use crate::entry::{Entry, EntryKind, EntryView, Passing};
+use crate::entry::{Entry, EntryKind, EntryView, NEVER, Passing};
 use crate::log::{CatalogChange, Corruption, Disk, ListStep, LogReader, ReadError, SyncTask, TopicLists};
 use crate::metrics::Counters;
 use crate::stream::TopicFilter;
@@ -53,6 +55,7 @@ pub struct Reader<D: Disk, C> {
     log: LogReader<D::File>,
     lists: TopicLists<D>,
     archiving: Archiving<D>,
+    old_times: OldTimes,
     matches: Matches,
     searched: Searched,
     /// When the next step for the lists may run.
@@ -99,7 +102,11 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
         let work = searched + if urgent == 0 { self.write_lists(now_ns) } else { urgent };
         // Nothing delays the archive, because the trims wait for it.
         let work = work + self.serve_archive(now_ns);
-        if work == 0 { self.scrub(now_ns) + self.scrub_archive(now_ns) } else { work }
+        if work == 0 {
+            self.scrub(now_ns) + self.scrub_archive(now_ns) + self.continue_old_times(now_ns)
+        } else {
+            work
+        }
     }
 
     fn next_deadline_ns(&self) -> Option<u64> {
@@ -111,6 +118,7 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
             .into_iter()
             .chain(self.lists.has_work().then_some(self.lists_due_ns))
             .chain(self.archiving.deadline_ns())
+            .chain(self.old_times.due_ns)
             .min()
     }
 
@@ -139,6 +147,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             log: LogReader::new(),
             archiving: Archiving::new(archive, lists.limits().pause_ns),
             lists,
+            old_times: OldTimes::new(NEVER),
             matches: Matches::default(),
             searched: Searched::default(),
             lists_due_ns: 0,

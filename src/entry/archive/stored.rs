@@ -65,6 +65,12 @@ impl ArchiveRules {
         self.erasures.iter().any(|erasure| offset < erasure.before && topic_crcs.contains(&erasure.topic_crc))
     }
 
+    /// The first offset from this one on that the rules cover, and that was not given up.
+    pub fn find_archived(&self, offset: Offset) -> Offset {
+        let pass = |first, lost: &Span| if lost.contains(first) { lost.next } else { first };
+        self.lost.iter().fold(offset.max(self.first_offset()), pass)
+    }
+
     /// The stored events of a filter from `offset` on. The log begins at `log_start`.
     pub fn find_stored(&self, filter: &str, offset: Offset, log_start: Offset) -> Stored {
         let archived = Span::new(self.keeps_any_from(filter).max(offset), log_start);

@@ -294,7 +294,7 @@ fn only_damaged_blocks_are_given_up() {
 }
 
 /// Archives an order with a wrong time. The node then has the right clock again.
-fn archive_with_wrong_clock(cluster: &mut TestCluster, error: &str) {
+pub fn archive_with_wrong_clock(cluster: &mut TestCluster, error: &str) {
     crate::needs::require(&["faketime"]);
     cluster.nodes[0].kill();
     cluster.nodes[0].start_with_wrong_clock(error);
@@ -303,7 +303,7 @@ fn archive_with_wrong_clock(cluster: &mut TestCluster, error: &str) {
     cluster.nodes[0].start();
 }
 
-fn format_now() -> String {
+pub fn format_now() -> String {
     let now = std::time::UNIX_EPOCH.elapsed().expect("a later time");
     format!("@{}.{:09}", now.as_secs(), now.subsec_nanos())
 }
@@ -360,6 +360,31 @@ fn time_window_warns_if_a_clock_went_back() {
 #[test]
 fn time_window_warns_of_a_step_that_is_not_recorded() {
     check_warnings_of_clock(8);
+}
+
+#[test]
+fn old_step_is_found_anywhere_in_the_log() {
+    crate::needs::require(&["faketime"]);
+    let mut cluster = TestCluster::start_with(1, |settings| {
+        settings.cluster_version_max = 8;
+        settings.log.segment_bytes = 8 << 20;
+    });
+    let before = format_now();
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start_with_wrong_clock("+1h");
+    cluster.publish(b"wrong\n");
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+    // After several segments, a start doesn't read the step.
+    cluster.publish(format!("{}\n", "x".repeat(20_000)).repeat(1500));
+    let within = format_now();
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+    let read = |from| {
+        tercet(&cluster, &format!("subscribe --topic none --from {from} --until-end")).expect_code(0).stderr
+    };
+    assert!(read(&within).contains("a leader's clock was wrong: at offset 2,"));
+    crate::cluster::wait_for("no warning", || read(&before).is_empty().then_some(()));
 }
 
 fn check_warnings_of_clock(cluster_version: u32) {

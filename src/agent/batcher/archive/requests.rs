@@ -16,7 +16,7 @@ use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion, Me
 use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
 use crate::protocol::frame::FEATURE_STORED;
 use crate::protocol::peer::RetentionSettings;
-use crate::stream::{ClockStep, TopicFilter};
+use crate::stream::{StepQuestion, TopicFilter};
 
 type Refusal = (RequestErrorCode, String);
 
@@ -123,16 +123,14 @@ impl<C: Clock> Batcher<C> {
     fn find_clock_step(&self, unix_ns: u64) -> Handled {
         let first_stored = self.archiving.rules.first_offset().min(self.retention.log_start().offset);
         let future_ns = self.publishing.clock().unix_ns().saturating_add(CLOCK_ERROR_NS_MAX);
-        // A time in the future was the wrong one of the two. Once its events are deleted, the others are in order.
-        let is_over = |step: &ClockStep| step.from_unix_ns > future_ns && step.offset <= first_stored;
+        let question = StepQuestion { unix_ns, future_ns, first_stored };
         let steps = self.publishing.producers().clock_steps();
-        let unrecorded =
-            Span::new(self.archiving.rules.first_offset(), steps.first_recorded().unwrap_or(NEVER));
-        let covering =
-            self.write_times.clock_steps.find_covering(unix_ns).chain(steps.find_covering(unix_ns));
-        match covering.filter(|step| !is_over(step)).last() {
-            None if !unrecorded.is_empty() => {
-                Handled::Query(ArchiveQuery::ClockStep { before: unrecorded.next, unix_ns })
+        let (_, last_readable) = self.cx.log.readable();
+        // A step to the first recorded event is not recorded either.
+        let last_unrecorded = steps.first_recorded().unwrap_or(last_readable);
+        match steps.find(question) {
+            None if first_stored < last_unrecorded => {
+                Handled::Query(ArchiveQuery::ClockStep { question, end: last_unrecorded.next() })
             }
             step => Handled::Answer(step.into()),
         }

@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader};
 
 use super::Web;
 use crate::cli::archive::{archive_orders, keep_briefly, tercet};
+use crate::cli::archive_reads::{archive_with_wrong_clock, format_now};
 use crate::cli::selections::{publish_names, start_trimmed};
 use crate::cluster::TestCluster;
 
@@ -38,6 +39,20 @@ fn deleted_start_time_has_a_header() {
     }
     let path = format!("/v1/events?topic=kept&from={kept}&strict=true");
     assert_eq!(header(&web, &path, "Tercet-Deleted-Before"), None);
+}
+
+#[test]
+fn wrong_clock_has_a_header() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    archive_with_wrong_clock(&mut cluster, "+1h");
+    archive_orders(&cluster, &["bob"]);
+    let time = format_now();
+    let web = Web::start(&cluster, &[]);
+    for query in ["from", "until_time", "last=5&from", "strict=true&from"] {
+        let warning = header(&web, &format!("/v1/events?topic=orders.*&{query}={time}"), "Tercet-Warning");
+        assert!(warning.is_some_and(|text| text.contains("clock was wrong")), "{query}");
+    }
 }
 
 #[test]

@@ -1,0 +1,121 @@
+//! Finds the steps back of the clocks that the cluster has not recorded, because their events are older than cluster version 9.
+//!
+//! Any of these events can have a wrong time, and no index has the earliest time of a file. So the reader must read them all. It
+//! begins when a client first asks, continues in the background, and keeps the result in memory. Until then, clients must retry.
+
+use super::{Reader, SCRUB_BYTES, SCRUB_EVERY_NS, SEARCH_NS};
+use crate::base::clock::Clock;
+use crate::base::ids::{LogIndex, Offset};
+use crate::entry::Span;
+use crate::log::{Disk, ReadError};
+use crate::stream::{ClockStep, ClockSteps, StepQuestion};
+
+/// Most pieces that one turn reads. In a real node, the time usually ends first.
+const PIECES_MAX: usize = 64;
+
+pub(super) struct OldTimes {
+    read: Span,
+    /// The search ends before this offset.
+    end: Offset,
+    steps: ClockSteps,
+    /// When it continues. `None`: after the next question.
+    pub due_ns: Option<u64>,
+}
+
+impl OldTimes {
+    pub fn new(first: Offset) -> Self {
+        Self { read: Span::new(first, first), end: first, steps: ClockSteps::default(), due_ns: None }
+    }
+
+    fn find_unread(&self) -> Span {
+        Span::new(self.read.next, self.end)
+    }
+}
+
+impl<D: Disk, C: Clock> Reader<D, C> {
+    /// Searches the events before `end`. The error says why the client should try again.
+    pub(super) fn find_old_step(
+        &mut self,
+        question: StepQuestion,
+        end: Offset,
+    ) -> Result<Option<ClockStep>, String> {
+        // A step over a time follows an event of that time or later.
+        let first = self.archive().find_file_since(question.unix_ns).min(self.log_start());
+        if first < self.old_times.read.first {
+            self.old_times = OldTimes::new(first);
+        }
+        self.old_times.end = end;
+        self.read_old_times(PIECES_MAX)?;
+        let unread = self.old_times.find_unread();
+        match self.old_times.steps.find(question) {
+            None if !unread.is_empty() => Err(format!(
+                "the leader still reads the times of the events from before cluster version 9 (offset {} of {})",
+                unread.first,
+                unread.next.prev()
+            )),
+            step => Ok(step),
+        }
+    }
+
+    pub(super) fn continue_old_times(&mut self, now_ns: u64) -> usize {
+        if self.old_times.due_ns.is_none_or(|due_ns| now_ns < due_ns) {
+            return 0;
+        }
+        // After an error, the next question repeats this piece, and its client gets the error.
+        let _ = self.read_old_times(1);
+        1
+    }
+
+    fn read_old_times(&mut self, pieces_max: usize) -> Result<(), String> {
+        let end_ns = self.clock.now_ns() + SEARCH_NS;
+        self.old_times.due_ns = None;
+        for _ in 0..pieces_max {
+            let unread = self.old_times.find_unread();
+            if unread.is_empty() {
+                return Ok(());
+            }
+            self.old_times.read.next = self.read_piece_of_times(unread)?;
+            if self.clock.now_ns() >= end_ns {
+                break;
+            }
+        }
+        self.old_times.due_ns = Some(self.clock.now_ns() + SCRUB_EVERY_NS);
+        Ok(())
+    }
+
+    /// Returns the offset after the events that it has read.
+    fn read_piece_of_times(&mut self, unread: Span) -> Result<Offset, String> {
+        let log_start = self.log_start();
+        if unread.first >= log_start {
+            let read = self.read_times_in_log(unread.first);
+            self.check(&read);
+            return read.map_err(|error| error.to_string());
+        }
+        let first = self.archive().rules().find_archived(unread.first);
+        if first >= log_start {
+            return Ok(log_start);
+        }
+        let steps = &mut self.old_times.steps;
+        let read = self.archiving.archive.visit(Span::new(first, log_start), |archived| {
+            steps.note_events(archived.offset, archived.written_unix_ns);
+        });
+        read.map_err(|error| self.explain_archive_error(&error))
+    }
+
+    fn read_times_in_log(&mut self, first: Offset) -> Result<Offset, ReadError> {
+        // In this order: an index is readable only after the log writer has sent the changes before it.
+        let committed = LogIndex(self.rings.commit_tail.readable_index());
+        self.apply_segment_changes();
+        let mut next = first;
+        let Some(index) = self.log.find_index_of_offset(first)? else { return Ok(next) };
+        self.log.visit(index, committed, SCRUB_BYTES, |entry| {
+            let header = entry.header();
+            if header.event_count > 0 {
+                self.old_times.steps.note_events(header.base_offset, header.timestamp_unix_ns);
+                next = header.next_offset();
+            }
+            true
+        })?;
+        Ok(next)
+    }
+}
