@@ -390,6 +390,7 @@ fn report(
             "events": doomed.count,
             "first_written_unix_ms": to_ms(doomed.first_unix_ns),
             "last_written_unix_ms": to_ms(doomed.last_unix_ns),
+            "timer_rows": doomed.timer_rows.len(),
             "unread_by": affected.unread_by,
             "waiting_timers": affected.rows.timers,
             "fired_offset": affected.fired_at,
