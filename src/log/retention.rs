@@ -164,7 +164,12 @@ impl<F: DiskFile> Checkpoints<F> {
         let [Some(one), Some(other)] = self.intact else { return Ok(false) };
         let older = one.number.min(other.number);
         let path = files.path(checkpoint_name(older));
-        let missing_bytes = image_bytes.saturating_sub(files.disk().open(&path, false)?.len_bytes()?);
+        let older_bytes = match files.disk().open(&path, false) {
+            // An operator has deleted it to make space.
+            Err(error) if error.kind() == DiskErrorKind::NotFound => return Ok(false),
+            file => file?.len_bytes()?,
+        };
+        let missing_bytes = image_bytes.saturating_sub(older_bytes);
         match files.disk().recreate(&files.path(CHECKPOINT_TEMPORARY), missing_bytes) {
             Err(error) if error.kind() == DiskErrorKind::Full => return Ok(false),
             created => drop(created?),
