@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from common import TERCET, measure, run, stopping
+from page_cache import locking
 
 NODES = 1, 2, 3
 # After this many segments, a log of 128 MiB reuses its files.
@@ -56,22 +57,27 @@ def write_settings(directory: Path, node: int, port: int, has_tls: bool) -> Path
     return path
 
 
+def list_log_files(directory: Path) -> list[Path]:
+    return [path for name in ("seg-*", "free-*", "spare") for path in directory.glob(f"node-*/group-0/{name}")]
+
+
 def fill(directory: Path, bench: list[object], case: Case) -> None:
-    """Writes until the cluster reuses its files, and its tables of rows and ids are full."""
-    load = *bench, "--rate", "max", "--warmup", "0s"
-    for _ in range(50):
-        if max(int(path.stem[4:], 16) for path in directory.glob("node-*/group-0/seg-*.log")) > SEGMENTS_UNTIL_REUSE:
-            break
-        measure(*load, "--size", "16KiB", "--duration", "3s")
-    else:
-        raise SystemExit("the disk is too slow: no file was reused")
+    """Writes until the tables of rows and ids are full, and the cluster reuses its files."""
+    load = *bench, "--rate", "max", "--warmup", "0s", "--duration", "2s"
+    # These come first, because a log needs more files beside large snapshots and checkpoints.
     flags = [word for flag in ("--ids", "--rows") if flag in case.flags for word in (flag, "100")]
     if flags:
-        measure(*load, *flags, "--duration", "3s")
+        measure(*load, *flags)
+    segments = SEGMENTS_UNTIL_REUSE * (2 if flags else 1)
+    for _ in range(100):
+        if max(int(path.stem[4:], 16) for path in directory.glob("node-*/group-0/seg-*.log")) > segments:
+            return
+        measure(*load, "--size", "16KiB")
+    raise SystemExit("the disk is too slow: no file was reused")
 
 
 @contextlib.contextmanager
-def prepare_case(case: Case, program: Path = TERCET) -> Iterator[list[object]]:
+def prepare_case(case: Case, program: Path = TERCET, locks_cache: bool = False) -> Iterator[list[object]]:
     """Starts three nodes of this program, and fills them. Yields the command that measures the case."""
     port = random.randrange(20000, 30000)
     with tempfile.TemporaryDirectory(prefix="tercet-features-") as name, contextlib.ExitStack() as nodes:
@@ -91,4 +97,6 @@ def prepare_case(case: Case, program: Path = TERCET) -> Iterator[list[object]]:
             run(TERCET, "topic", "keep", "bench.kept", "--forever", *client, capture_output=True)
         bench = [TERCET, "bench", "--json", *client]
         fill(directory, bench, case)
+        if locks_cache:
+            nodes.enter_context(locking(list_log_files(directory)))
         yield [*bench, "--warmup", WARMUP, "--random-bodies", *case.flags.split()]
