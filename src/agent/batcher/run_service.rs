@@ -30,6 +30,16 @@ impl<C: Clock> Batcher<C> {
         self.services[kind as usize].report()
     }
 
+    /// The applied entry, if an erasure after it would reach all snapshots of the tables.
+    pub fn index_without_late_parts(&self) -> Option<LogIndex> {
+        self.services[Tables as usize].index_without_late_parts()
+    }
+
+    /// Whether this node saves its tables at less than the pace of the events.
+    pub fn has_slow_save(&self) -> bool {
+        self.services[Tables as usize].has_slow_save()
+    }
+
     pub(super) fn services_with_view(&mut self, kind: ServiceKind) -> (&mut Services, View<'_>) {
         let known_commit = self.known_commit();
         let Self { services, cx, publishing, members, peers, retention, .. } = self;

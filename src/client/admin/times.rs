@@ -145,7 +145,9 @@ impl Cluster {
     }
 
     /// A warning if the events before and after this time are not in order.
-    pub(crate) fn explain_clock_step(&self, time: SystemTime) -> Option<String> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn explain_clock_step(&self, time: SystemTime) -> Option<String> {
         if time == UNIX_EPOCH {
             return None;
         }

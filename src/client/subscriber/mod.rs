@@ -444,12 +444,8 @@ impl Subscriber {
 
 impl Cluster {
     /// The subscriber can also return events with other keys.
-    pub(crate) fn subscribe_to_keys(
-        &self,
-        from: StartAt,
-        table: &str,
-        prefix: &[u8],
-    ) -> Result<Subscriber, Error> {
+    #[doc(hidden)]
+    pub fn subscribe_to_keys(&self, from: StartAt, table: &str, prefix: &[u8]) -> Result<Subscriber, Error> {
         let mut filter = Filter::parse(&[table])?;
         filter.key_prefix = Some(prefix.to_vec());
         Subscriber::open(self, from, filter, Some(Passing::NONE))

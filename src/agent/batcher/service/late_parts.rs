@@ -29,4 +29,9 @@ impl LateParts {
     pub(super) fn may_follow_last_event(&self) -> bool {
         self.late_offset == self.next_offset
     }
+
+    /// The applied entry, if no late part follows the last event before it.
+    pub(super) fn find_clean_index(&self) -> Option<LogIndex> {
+        (!self.may_follow_last_event()).then_some(self.applied)
+    }
 }

@@ -259,6 +259,15 @@ impl Services {
         (&self.report, self.local.as_ref().and_then(|local| local.problem.as_deref()))
     }
 
+    pub fn index_without_late_parts(&self) -> Option<LogIndex> {
+        self.late_parts.find_clean_index()
+    }
+
+    /// Whether this node saves at less than the pace of the events.
+    pub fn has_slow_save(&self) -> bool {
+        self.local.as_ref().and_then(|local| local.save.as_ref()).is_some_and(|save| save.allowed_growth > 1)
+    }
+
     /// Whether it is time to check the condition again.
     pub const fn begin_update(&mut self, now_ns: u64) -> bool {
         let is_due = now_ns >= self.next_update_ns;

@@ -5,9 +5,12 @@ use std::path::Path;
 use super::cluster::Cluster;
 use super::coverage::rare;
 use super::invariants::Archives;
+use super::net::Host;
 use super::node::{Crash, DATA_DIR};
 use super::plan::{Feature, Plan};
 use super::profile::Profile;
+use super::profiles::delete_soon;
+use super::program::{Kind, Program};
 use super::report::Violation;
 use super::scenarios::{commit_index, count_members, last_index};
 use super::standby::keep_little;
@@ -50,6 +53,31 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "erased-rows",
+        about: "long after the erasure of a row, its watcher returns, and a consumer makes a dead letter of it",
+        adjust: |plan| {
+            delete_soon(plan);
+            plan.publishers.truncate(1);
+            plan.publishers[0].frame_events = 6;
+            plan.publishers[0].pause_ns = 15 * NS_PER_MS;
+        },
+        script: Some(|cluster| cluster.run_checks(Kind::RowEraser, 1, rare::ERASED_ROW_WATCHED)),
+        reaches: &[rare::ERASED_ROW_WATCHED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "old-clock-steps",
+        about: "clocks go back under a cluster version that doesn't record that",
+        adjust: |plan| {
+            plan.publishers.truncate(1);
+            plan.shape.has_upgrades = true;
+            plan.shape.retention = [RetentionSettings { bytes: None, age_ns: None, slack_bytes: 0 }; 2];
+        },
+        script: Some(|cluster| cluster.run_checks(Kind::ClockChecker, 4, rare::OLD_CLOCK_STEP_FOUND)),
+        reaches: &[rare::OLD_CLOCK_STEP_FOUND],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "given-up-archive",
         about: "the only voter loses events that the standby node has archived, and uses their offsets again",
         features: &[Feature::Standby],
@@ -65,6 +93,7 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
     },
 ];
 
+const CHECKER: Host = 870;
 const QUIET_AGE_NS: u64 = 500 * NS_PER_MS;
 const QUIET_ROUNDS: usize = 6;
 /// Each of the promises below must come true within this time.
@@ -91,6 +120,19 @@ impl Cluster {
         self.reach_leader()?;
         self.repeat_job("a rule", Job::KeepAll { age_ns: FOREVER_NS }, Self::has_rule)?;
         self.reach_leader()
+    }
+
+    /// Runs a program until it has checked its promise this often.
+    fn run_checks(&mut self, kind: Kind, count: u64, state: &'static str) -> Result<(), Violation> {
+        self.reach_leader()?;
+        let prng = Prng::new(self.world.borrow().trace());
+        self.programs.push(Program::new((kind, CHECKER), self.shape.nodes, (&self.world, CHECKER), prng));
+        let is_done =
+            |cluster: &Self| cluster.programs.iter().any(|program| program.record().checks >= count);
+        self.advance(self.now_ns() + 10 * PATIENCE_NS, is_done)?;
+        self.reach(state, is_done)?;
+        self.coverage.count(state);
+        Ok(())
     }
 
     /// Like [`reach`](Self::reach), for a state that the product promises.
@@ -199,7 +241,7 @@ fn reuse_archived_offsets(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.publishers.pop();
     cluster.publishers[0].resume();
     cluster.subscribers.iter().for_each(|subscriber| subscriber.record_mut().last_read = Offset::ZERO);
-    cluster.subscribers.iter().for_each(super::program::Program::crash);
+    cluster.subscribers.iter().for_each(Program::crash);
     let far_subscriber = cluster.subscribers.pop();
     cluster.archives = Archives::default();
     cluster.begin_invariants_after(VOTER, chain)?;

@@ -103,7 +103,15 @@ impl Cluster {
         self.run_for(15 * NS_PER_S)?;
         check(!is_saved(self), "an early save fits on every voter")?;
         free[0].set(2 * OCCUPIED_BYTES);
-        self.watch(10 * NS_PER_S, is_saved)?;
+        let is_slow = |cluster: &Self| {
+            cluster
+                .nodes
+                .iter()
+                .filter_map(|node| node.serving())
+                .any(|serving| serving.batcher.has_slow_save())
+        };
+        self.watch(10 * NS_PER_S, |cluster| is_saved(cluster) || is_slow(cluster))?;
+        check(!is_slow(self), "a save keeps up with the events when space is short")?;
         check(is_saved(self), "a save comes early when space is short")?;
         free.iter().for_each(|free| free.set(1 << 30));
         self.run_for(3 * NS_PER_S)?;

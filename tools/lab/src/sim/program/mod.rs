@@ -3,6 +3,7 @@
 mod archive;
 mod consume;
 mod gateway;
+mod history;
 mod kafka;
 mod machine;
 mod publish;
@@ -66,6 +67,10 @@ pub enum Kind {
     Eraser,
     /// It reads kept topics from old offsets.
     Historian,
+    /// It erases rows, and then watches them.
+    RowEraser,
+    /// It checks the warnings of wrong clocks.
+    ClockChecker,
     /// The numbers of these three are their places: of the gateway, or of the topic.
     Gateway,
     KafkaProducer,
@@ -125,6 +130,8 @@ pub struct Record {
     pub errand: Option<Errand>,
     /// The number of those that it has sent.
     pub dead_letters: u64,
+    /// How often a program of a scenario has checked its promise.
+    pub checks: u64,
     /// How often it was started.
     starts: u64,
     /// It has its client, and neither ends nor releases it.
@@ -311,6 +318,8 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             Kind::Keeper => (archive::change_rules(machine, &cluster), 100),
             Kind::Eraser => (archive::erase_often(machine, &cluster), 100),
             Kind::Historian => (archive::read_history(machine, &cluster), 200),
+            Kind::RowEraser => (history::erase_row(machine, &cluster), 100),
+            Kind::ClockChecker => (history::check_clock_steps(machine, &cluster), 100),
             Kind::Watcher => (table::watch(machine, &cluster), 50),
             Kind::State { is_shared } => (table::count_changes(machine, &cluster, is_shared), 600),
             _ => (consume::run(machine, &cluster), 600),
