@@ -33,6 +33,8 @@ pub(super) struct File {
     pub clean_index: LogIndex,
     /// The clean index in its name. Only this one survives a restart.
     pub named_index: LogIndex,
+    /// As in its name.
+    pub clock_lag_ns: u64,
     /// It is to be written again.
     pub is_outdated: bool,
     /// Together with the next file, it has too many topics for a merge.
@@ -48,13 +50,14 @@ impl File {
             holes: Vec::new(),
             clean_index: name.clean_index,
             named_index: name.clean_index,
+            clock_lag_ns: name.clock_lag_ns,
             is_outdated: false,
             is_full: false,
         }
     }
 
     pub const fn name(&self) -> FileName {
-        FileName { header: self.header, clean_index: self.named_index }
+        FileName { header: self.header, clean_index: self.named_index, clock_lag_ns: self.clock_lag_ns }
     }
 
     /// A later index than that of the rules is from a log that was given up, and says nothing.
@@ -274,7 +277,7 @@ mod tests {
             let (first_offset, next_offset, oldest_rules) = (Offset(first), Offset(next), LogIndex(index));
             let header = FileHeader { first_offset, next_offset, oldest_rules, ..FileHeader::default() };
             let header = FileHeader { first_time_ns: first, last_time_ns: next, ..header };
-            File::new(FileName { header, clean_index: oldest_rules }, Proof::Holds)
+            File::new(FileName { header, clean_index: oldest_rules, clock_lag_ns: 0 }, Proof::Holds)
         };
         let mut catalog = Catalog { files: files.iter().map(file).collect(), ..Catalog::default() };
         catalog.choose(rules);

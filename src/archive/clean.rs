@@ -71,7 +71,7 @@ impl<D: Disk> Archive<D> {
             return Ok(None);
         }
         let files = &self.catalog.files;
-        let to_new_name = |file: &File| FileName { header: file.header, clean_index: file.clean_index };
+        let to_new_name = |file: &File| FileName { clean_index: file.clean_index, ..file.name() };
         let needs_name = |at: &usize| {
             let file = &files[*at];
             let clean = self.count_erasures(file.clean_index_under(self.rules()));

@@ -287,7 +287,7 @@ impl<D: Disk> Archive<D> {
             span: Span::new(first, next),
             boundary: part.span.next,
             first_time_ns: first_unix_ns
-                .map_or(first_time_ns, |unix_ns| self.count_from_first(part.file, unix_ns)),
+                .map_or(first_time_ns, |unix_ns| self.find_timeline(part.file).find_latest_ns(unix_ns)),
             last_time_ns,
             runs: runs.take(),
         })

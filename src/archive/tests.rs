@@ -278,6 +278,28 @@ fn early_first_time_deletes_no_young_event() {
 }
 
 #[test]
+fn clock_that_is_behind_deletes_no_young_event() {
+    // With the smaller error, the times of the events still rise.
+    for error_s in [4, 3600] {
+        let mut node = Node::new(MERGING);
+        let with_right_clock = |second| Sample { downtime_s: error_s, ..at(second) };
+        node.add(&[with_right_clock(0), with_right_clock(5)]);
+        [10, 20, 30].into_iter().for_each(|second| node.add(&[at(second), at(second + 5)]));
+        assert_eq!(node.names().len(), 1);
+        node.restart_with(node.rules());
+        let mut peer = node.new_peer();
+        peer.copy_from(&mut node);
+        for node in [&mut node, &mut peer] {
+            for (second, young) in [(35, &[6, 7, 8][..]), (40, &[7, 8]), (45, &[8])] {
+                node.set_time(second, error_s);
+                assert!(node.age(11, second).ends_with(young), "{error_s} s behind, second {second}");
+            }
+            assert_eq!(node.age(11, 47), [0; 0]);
+        }
+    }
+}
+
+#[test]
 fn downtime_inside_a_file_shortens_no_wait() {
     let mut node = Node::new(LIMITS);
     node.add(&[at(0), Sample { downtime_s: 3600, ..at(10) }, Sample { downtime_s: 3600, ..at(30) }]);

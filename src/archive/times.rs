@@ -8,11 +8,12 @@
 //!   0.4, whose first time can precede their first event.
 //! * Count back from now. That is too early if all nodes were down since.
 //!
-//! An event is deleted only if both estimates say so.
+//! An event is deleted only if both estimates say so. A leader's clock that is behind would make both too early. So the writer of a
+//! file compares the two times of each event, and the first estimate includes the largest lag.
 
 use std::collections::BTreeMap;
 
-use super::catalog::MERGED_AGE_PARTS;
+use super::catalog::{File, MERGED_AGE_PARTS};
 use super::file::{FileHeader, visit_block};
 use super::{Archive, ArchiveError};
 use crate::base::clock::NS_PER_S;
@@ -41,6 +42,47 @@ impl Moment {
     }
 }
 
+/// Estimates the log times in one file or piece, by counting on from its first event.
+#[derive(Clone, Copy)]
+pub(super) struct Timeline {
+    pub first: Moment,
+    pub clock_lag_ns: u64,
+    /// No event has a later log time.
+    pub last_ns: u64,
+}
+
+impl Timeline {
+    /// For an event whose log time is known.
+    pub const fn exact(moment: Moment) -> Self {
+        Self { first: moment, clock_lag_ns: 0, last_ns: moment.log_ns }
+    }
+
+    fn clamp(&self, log_ns: u64) -> u64 {
+        log_ns.max(self.first.log_ns).min(self.last_ns)
+    }
+
+    /// The latest log time that an event with this Unix time can have.
+    pub fn find_latest_ns(&self, unix_ns: u64) -> u64 {
+        self.clamp(self.first.to_log_ns(unix_ns.saturating_add(self.clock_lag_ns)))
+    }
+}
+
+/// The times of the events in a new file.
+#[derive(Clone, Copy, Default)]
+pub(super) struct DraftTimes {
+    pub first: Option<Moment>,
+    pub clock_lag_ns: u64,
+}
+
+impl DraftTimes {
+    pub fn add_event(&mut self, unix_ns: u64, source: &Timeline) {
+        let log_ns = source.clamp(source.first.to_log_ns(unix_ns));
+        let first = self.first.get_or_insert(Moment { log_ns, unix_ns });
+        let expected_unix_ns = first.to_unix_ns(source.find_latest_ns(unix_ns));
+        self.clock_lag_ns = self.clock_lag_ns.max(expected_unix_ns.saturating_sub(unix_ns));
+    }
+}
+
 fn clamp_to_file(log_ns: u64, header: &FileHeader) -> u64 {
     log_ns.max(header.first_time_ns).min(header.last_time_ns)
 }
@@ -53,7 +95,7 @@ impl<D: Disk> Archive<D> {
 
     /// The first time of a file, and the Unix time of its first event. `None`: that event can't be read.
     fn find_first_moment(&mut self, at: usize) -> Option<Moment> {
-        let header = self.catalog.files[at].header;
+        let header = Some(self.catalog.files[at].header).filter(FileHeader::has_events)?;
         let opened = self.open(at);
         let directory = self.defer_damage(opened)?;
         if self.opened[0].first_unix_ns.is_none() {
@@ -81,10 +123,13 @@ impl<D: Disk> Archive<D> {
         result.ok()
     }
 
-    /// The log time of an event of this file, counted on from the first one.
-    pub(super) fn count_from_first(&mut self, at: usize, written_unix_ns: u64) -> u64 {
-        let log_ns = self.find_first_moment(at).map_or(0, |first| first.to_log_ns(written_unix_ns));
-        clamp_to_file(log_ns, &self.catalog.files[at].header)
+    pub(super) fn find_timeline(&mut self, at: usize) -> Timeline {
+        let File { header, clock_lag_ns, .. } = self.catalog.files[at];
+        match self.find_first_moment(at) {
+            Some(first) => Timeline { first, clock_lag_ns, last_ns: header.last_time_ns },
+            // Each event may be as young as the last one.
+            None => Timeline::exact(Moment { log_ns: header.last_time_ns, unix_ns: header.written_unix_ns }),
+        }
     }
 
     /// The log time of the event at this offset, which a leader wrote at this Unix time. In doubt, it is too early.
@@ -131,16 +176,22 @@ impl<D: Disk> Archive<D> {
 
     /// The offset after the events of a file that are from before this log time.
     fn find_older_events(&mut self, at: usize, oldest_ns: u64) -> Option<Offset> {
-        let moments = [self.now?, self.find_first_moment(at)?];
-        let oldest_unix_ns = moments.map(|moment| moment.to_unix_ns(oldest_ns)).into_iter().min()?;
+        let first = self.find_first_moment(at)?;
+        let counted_on_ns = first.to_unix_ns(oldest_ns).saturating_sub(self.catalog.files[at].clock_lag_ns);
+        let oldest_unix_ns = counted_on_ns.min(self.now?.to_unix_ns(oldest_ns));
         let opened = self.open(at);
         let directory = self.defer_damage(opened)?;
         let older =
             directory.blocks.iter().take_while(|block| block.written_unix_ns < oldest_unix_ns).count();
         let mut next = directory.blocks[..older].last().map(|block| block.next_offset);
-        if older < directory.blocks.len() && self.catalog.files[at].holes.is_empty() {
+        let mut is_in_order = directory.blocks.is_sorted_by_key(|block| block.written_unix_ns);
+        if self.catalog.files[at].holes.is_empty() {
+            let place = older.min(directory.blocks.len() - 1);
             let mut is_older = true;
-            let read = self.sift_block(at, &directory, older, |archived, _| {
+            let mut previous_ns = first.unix_ns;
+            let read = self.sift_block(at, &directory, place, |archived, _| {
+                is_in_order &= previous_ns <= archived.written_unix_ns;
+                previous_ns = archived.written_unix_ns;
                 is_older &= archived.written_unix_ns < oldest_unix_ns;
                 if is_older {
                     next = Some(archived.offset.next());
@@ -148,6 +199,7 @@ impl<D: Disk> Archive<D> {
             });
             self.defer_damage(read)?;
         }
-        next
+        // A file from before cluster version 9 has no lag in its name, so only the order of its times shows a wrong clock.
+        next.filter(|_| is_in_order || self.catalog.files[at].clock_lag_ns > 0)
     }
 }

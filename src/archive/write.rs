@@ -6,7 +6,7 @@ use super::file::{FileHeader, FileName, FileWriter};
 use super::runs::{visit_entry, visit_runs};
 use super::sieve::find_forgotten;
 use super::step::{LogSource, Step, Stop, Syncing};
-use super::times::Moment;
+use super::times::{DraftTimes, Moment, Timeline};
 use super::{Archive, ArchiveError};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::Span;
@@ -24,9 +24,9 @@ pub(super) enum Source {
 /// The file that is being written.
 pub(super) struct Draft<F> {
     pub source: Source,
-    /// Its `next_offset` is the next event to read. Its `first_time_ns` is set with the first event.
+    /// Its `next_offset` is the next event to read. Its `first_time_ns` is set at the end.
     header: FileHeader,
-    has_events: bool,
+    times: DraftTimes,
     until: Offset,
     /// It is made with the first piece.
     writer: Option<FileWriter<F>>,
@@ -57,8 +57,8 @@ impl<F> Draft<F> {
 struct Added {
     /// The next event to read.
     next: Offset,
-    /// The log time of the first added event, if there is one.
-    first_time_ns: Option<u64>,
+    /// Those of the draft, with the added events.
+    times: DraftTimes,
     /// No added event has a later log time.
     last_time_ns: u64,
 }
@@ -84,7 +84,13 @@ impl<D: Disk> Archive<D> {
             newest_rules: self.rules().index,
             ..FileHeader::default()
         };
-        self.work.draft.insert(Draft { source, header, has_events: false, until: span.next, writer: None })
+        self.work.draft.insert(Draft {
+            source,
+            header,
+            times: DraftTimes::default(),
+            until: span.next,
+            writer: None,
+        })
     }
 
     /// The rules have changed. A draft survives erasures, because its file is checked like any other.
@@ -120,10 +126,7 @@ impl<D: Disk> Archive<D> {
             (draft.header.next_offset..=draft.until).contains(&added.next),
             "a draft grows within its span"
         );
-        if let Some(first_time_ns) = added.first_time_ns.filter(|_| !draft.has_events) {
-            draft.header.first_time_ns = first_time_ns;
-            draft.has_events = true;
-        }
+        draft.times = added.times;
         draft.header.last_time_ns = draft.header.last_time_ns.max(added.last_time_ns);
         draft.header.next_offset = added.next;
         draft.writer = Some(writer);
@@ -144,14 +147,16 @@ impl<D: Disk> Archive<D> {
         let last_index = self.draft_mut().header.proof_index;
         let mut writer = self.take_writer()?;
         let mut next_index = first_index;
-        let mut added = Added { next: rest.first, first_time_ns: None, last_time_ns: 0 };
+        let mut added = Added { next: rest.first, times: self.draft_mut().times, last_time_ns: 0 };
         log.reader.visit(first_index, last_index, self.limits.step_bytes, |entry| {
             let header = entry.header();
+            let timeline =
+                Timeline::exact(Moment { log_ns: header.log_time_ns, unix_ns: header.timestamp_unix_ns });
             visit_entry(
                 entry,
                 |offset, event| rest.contains(offset) && self.sieve.keeps(offset, event, LogIndex::ZERO),
                 |archived| {
-                    added.first_time_ns.get_or_insert(header.log_time_ns);
+                    added.times.add_event(archived.written_unix_ns, &timeline);
                     writer.push(archived);
                 },
             );
@@ -177,9 +182,10 @@ impl<D: Disk> Archive<D> {
         let at = self.find_part(rest)?.file;
         let source = self.catalog.files[at].header;
         let mut writer = self.take_writer()?;
-        let mut first_unix_ns = None;
+        let timeline = self.find_timeline(at);
+        let mut times = self.draft_mut().times;
         let next = self.visit(rest, |archived| {
-            first_unix_ns.get_or_insert(archived.written_unix_ns);
+            times.add_event(archived.written_unix_ns, &timeline);
             writer.push(archived);
         })?;
         let has_proof = self.catalog.files[at].proof == Proof::Holds;
@@ -187,9 +193,7 @@ impl<D: Disk> Archive<D> {
         if has_proof && source.proof_index > draft.header.proof_index {
             draft.set_proof(source.proof_index, source.proof_chain);
         }
-        let first_unix_ns = first_unix_ns.filter(|_| !draft.has_events);
-        let first_time_ns = first_unix_ns.map(|unix_ns| self.count_from_first(at, unix_ns));
-        self.extend_draft(writer, &Added { next, first_time_ns, last_time_ns: source.last_time_ns })?;
+        self.extend_draft(writer, &Added { next, times, last_time_ns: source.last_time_ns })?;
         Ok(Step::Worked)
     }
 
@@ -218,15 +222,20 @@ impl<D: Disk> Archive<D> {
 
     fn copy_piece(&mut self, piece: &Piece) -> Result<(), DiskError> {
         let mut writer = self.take_writer()?;
-        let mut first = None;
+        let mut timeline = None;
         let mut added =
-            Added { next: piece.span.next, first_time_ns: None, last_time_ns: piece.last_time_ns };
+            Added { next: piece.span.next, times: self.draft_mut().times, last_time_ns: piece.last_time_ns };
         let visited = visit_runs(&piece.runs, |archived| {
             let unix_ns = archived.written_unix_ns;
-            let first = first.get_or_insert(Moment { log_ns: piece.first_time_ns, unix_ns });
+            // The first time of a piece includes the lag of its file.
+            let timeline = timeline.get_or_insert(Timeline {
+                first: Moment { log_ns: piece.first_time_ns, unix_ns },
+                clock_lag_ns: 0,
+                last_ns: piece.last_time_ns,
+            });
             // The sender may not know the latest erasures, and release 0.4 sends the rows of erased timers.
             if self.sieve.keeps(archived.offset, &archived.event, LogIndex::ZERO) {
-                added.first_time_ns.get_or_insert(first.to_log_ns(unix_ns));
+                added.times.add_event(unix_ns, timeline);
                 writer.push(archived);
             }
         });
@@ -243,13 +252,12 @@ impl<D: Disk> Archive<D> {
         let Some(writer) = draft.writer.filter(|_| !header.span().is_empty()) else {
             return Ok(Step::Worked);
         };
-        if !draft.has_events || header.first_time_ns > header.last_time_ns {
-            header.first_time_ns = header.last_time_ns;
-        }
+        header.first_time_ns = draft.times.first.map_or(header.last_time_ns, |first| first.log_ns);
         let (header, file) = writer.finish(header)?;
-        // Release 0.4 would not recognize a name with a clean index.
+        // Release 0.4 would not recognize a name with these numbers.
         let clean_index = self.rules().history.map_or(LogIndex::ZERO, |_| header.oldest_rules);
-        let name = FileName { header, clean_index };
+        let clock_lag_ns = self.rules().history.map_or(0, |_| draft.times.clock_lag_ns);
+        let name = FileName { header, clean_index, clock_lag_ns };
         let sync = move || file.sync_data().inspect(|()| file.drop_from_cache(0, header.file_bytes));
         Ok(self.begin_sync(sync, Syncing::Draft(name)))
     }

@@ -80,7 +80,7 @@ pub struct Piece {
     pub span: Span,
     /// If it is empty: the next event that the sender has. Otherwise the end of the sender's file.
     pub boundary: Offset,
-    /// No event of that file has an earlier log time.
+    /// The latest log time that the first of these events can have. Release 0.4 sends the first time of that file.
     pub first_time_ns: u64,
     /// No event of that file has a later log time.
     pub last_time_ns: u64,

@@ -1,7 +1,9 @@
-//! No change of the rules deletes an event whose topic another rule keeps for ever.
+//! No change of the rules deletes an event whose topic another rule keeps for ever, or that is too young in log time.
+
+use std::sync::Arc;
 
 use super::{End, Invariant};
-use tercet::entry::{ArchiveRules, FOREVER_NS};
+use tercet::entry::{ArchiveRules, Entry, FOREVER_NS};
 
 /// The topics of the publishers.
 const TOPICS: [&str; 5] = ["quakes", "flights", "t/a", "t/b", "t/rare"];
@@ -10,6 +12,35 @@ pub(super) struct KeptRules;
 
 fn keeps_for_ever(rules: &ArchiveRules, topic: &str) -> bool {
     rules.rules.iter().any(|rule| rule.matches(topic) && rule.keeping.age_ns == FOREVER_NS)
+}
+
+fn check_ages(log: &[Entry]) -> Result<(), String> {
+    let mut old = Arc::<ArchiveRules>::default();
+    for entry in log {
+        let Ok(new) = entry.view().configuration().map(|configuration| configuration.archive) else {
+            continue;
+        };
+        if !new.rules.is_empty() && new.history.is_none() {
+            // Before cluster version 9, files don't record wrong clocks.
+            return Ok(());
+        }
+        for topic in TOPICS {
+            let first = new.keeps_topic_from(topic);
+            let Some(age_ns) = new.find_age_ns(topic).filter(|_| first > old.keeps_topic_from(topic)) else {
+                continue;
+            };
+            let last_deleted = &log[log.partition_point(|entry| entry.header().base_offset < first) - 1];
+            let reached_ns = entry.header().log_time_ns - last_deleted.header().log_time_ns;
+            if reached_ns < age_ns {
+                return Err(format!(
+                    "the rules of index {} delete '{topic}' after {reached_ns} of {age_ns} ns",
+                    new.index
+                ));
+            }
+        }
+        old = new;
+    }
+    Ok(())
 }
 
 impl Invariant for KeptRules {
@@ -32,6 +63,6 @@ impl Invariant for KeptRules {
                 }
             }
         }
-        Ok(())
+        check_ages(end.log())
     }
 }
