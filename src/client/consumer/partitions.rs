@@ -54,6 +54,8 @@ struct Partition {
     inherited: u32,
     /// The inherited attempts count until this time, and up to this event.
     counted_until: (u64, Offset),
+    /// The inherited attempts are those of this one event, and no event has begun since.
+    attempted: Option<Offset>,
 }
 
 /// Each set has a bit for each partition.
@@ -148,11 +150,19 @@ impl Partitions {
 
     /// Returns the attempts. Those of earlier programs don't count for an event that was written later.
     pub fn forget_old_attempts(&mut self, partition: usize) -> u32 {
+        self.forget_erased_attempts(partition, self.position(partition));
         let is_waiting = (self.running | self.failed) & 1 << partition == 0;
         if is_waiting && self.position(partition) > self.list[partition].counted_until.1 {
             self.list[partition].attempts = 0;
         }
         self.list[partition].attempts
+    }
+
+    /// The next event is at this offset or later. If the attempted event was erased, its attempts must not give up another one.
+    pub fn forget_erased_attempts(&mut self, partition: usize, next: Offset) {
+        if self.list[partition].attempted.take_if(|attempted| *attempted < next).is_some() {
+            self.list[partition].attempts = 0;
+        }
     }
 
     pub const fn is_marked(&self, partition: usize) -> bool {
@@ -201,6 +211,7 @@ impl Partitions {
             requested,
             inherited: attempts,
             counted_until,
+            attempted: (attempts > MARKS_MAX).then_some(opened.position),
             ..Partition::default()
         };
         (self.needs_plan, self.marked) = (true, self.marked & !(1 << partition));
@@ -225,6 +236,7 @@ impl Partitions {
             self.list[partition].position = offset;
         }
         self.list[partition].last_started = offset;
+        self.list[partition].attempted = None;
         self.running |= 1 << partition;
     }
 

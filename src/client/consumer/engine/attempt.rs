@@ -234,7 +234,9 @@ impl Engine {
 
     /// False: the event can't begin now. It is given up, has a pause, or waits until its attempt is stored.
     fn prepare(&mut self, readers: &mut Readers, found: Found, size: Size) -> Result<bool, Error> {
-        let (Found { partition, offset, .. }, mut attempts) = (found, self.attempts(found.partition));
+        let Found { partition, offset, .. } = found;
+        self.partitions.forget_erased_attempts(partition, offset);
+        let mut attempts = self.attempts(partition);
         let needs_pause = self.partitions.resume(partition) && attempts.resume();
         self.partitions.set_attempts(partition, attempts.count());
         // The only attempt may have been that of a batch, in which another event has ended the program.
