@@ -4,7 +4,7 @@ use std::sync::Once;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::units::utc_text;
-use crate::client::admin::archive::{Reader, unless_old};
+use crate::client::admin::archive::Reader;
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::cluster::check::{CHECK_INTERVAL, Check};
@@ -144,7 +144,7 @@ impl Cluster {
         }
     }
 
-    /// A warning if the events before and after this time are not in order.
+    /// A warning unless the events before and after this time are known to be in order.
     #[doc(hidden)]
     #[must_use]
     pub fn explain_clock_step(&self, time: SystemTime) -> Option<String> {
@@ -163,10 +163,13 @@ impl Cluster {
             })
         });
         let time = utc_text(time);
-        match unless_old(found) {
-            Ok(step) => step.flatten().map(|step| {
+        match found {
+            Ok(step) => step.map(|step| {
                 format!("{step}, so a read that starts or ends at {time} can lack events or have others; read by offsets")
             }),
+            Err(Error::NeedsUpgrade { .. }) => Some(format!(
+                "the leader's release cannot check that the events around {time} are in order; if a clock was ever wrong, read by offsets"
+            )),
             Err(error) => Some(format!("cannot check that the events around {time} are in order: {error}")),
         }
     }

@@ -293,6 +293,48 @@ fn only_damaged_blocks_are_given_up() {
     assert_eq!(read_offsets(intact), Ok(Vec::from_iter((1..=LOST as u64).map(|number| 2 * number))));
 }
 
+#[test]
+fn attempts_of_an_erased_event_give_up_no_other() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    archive_orders(&cluster, &["poison", "good"]);
+    let open = |attempts| {
+        client(&cluster).consumer("payer", StartAt::Earliest, "orders.*").unwrap().with_attempts(attempts)
+    };
+    let mut failing = open(10);
+    for _ in 0..3 {
+        failing.begin(LIMIT).unwrap().unwrap();
+        failing.fail("no money").unwrap();
+    }
+    failing.flush().unwrap();
+    drop(failing);
+    tercet(&cluster, "topic erase orders.new --key poison --yes").expect_code(0);
+    assert_eq!(open(3).begin(LIMIT).unwrap().unwrap().0.body, b"order of good");
+}
+
+#[test]
+fn erasure_names_retried_events_that_it_cannot_trace() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    archive_orders(&cluster, &["ada"]);
+    let copy =
+        tercet::Event::new("orders.new", "order of ada").with_attributes(&[("tercet.dead_letter", b"2")]);
+    client(&cluster).anonymous_publisher().unwrap().publish(copy).unwrap();
+    tercet(&cluster, "topic erase orders.new --offset 1 --yes").expect_code(0);
+    let checked = tercet(&cluster, "topic erase orders.new --offset 1").expect_code(0).stderr;
+    assert!(checked.contains("may be its copy"), "{checked}");
+}
+
+#[test]
+fn old_leader_cannot_check_the_clocks() {
+    let cluster = TestCluster::start(1);
+    cluster.publish("1\n");
+    let old = super::time_windows::start_old_node(cluster.server(0), tercet::protocol::frame::FEATURE_STORED);
+    let read =
+        crate::cluster::run(&["subscribe", "--servers", &old, "--until-time", &format_now()]).expect_code(0);
+    assert!(read.stderr.contains("the leader's release cannot check"), "{}", read.stderr);
+}
+
 /// Archives an order with a wrong time. The node then has the right clock again.
 pub fn archive_with_wrong_clock(cluster: &mut TestCluster, error: &str) {
     crate::needs::require(&["faketime"]);

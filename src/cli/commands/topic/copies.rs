@@ -48,6 +48,13 @@ pub fn warn_if_limited(cluster: &Cluster) {
     print_stderr(format_args!("warning: {reason}, so it may not see all events, copies and consumers"));
 }
 
+/// A change can be committed although its reply is lost. The next run would then not show these events.
+pub fn warn_if_undecided(error: &Error, events: &str) {
+    if error.is_temporary() {
+        print_stderr(format_args!("warning: the cluster may still delete {events}"));
+    }
+}
+
 pub fn to_time(unix_ns: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_nanos(unix_ns)
 }
@@ -156,6 +163,14 @@ fn find_timer_of_offset(
     })?;
     doomed.timer_rows.extend(rows.get(&wanted_row));
     Ok(())
+}
+
+/// The offsets of events that `consumer retry` has published.
+#[derive(Default)]
+pub struct Retried {
+    pub copies: Vec<u64>,
+    /// These may be copies, but the event is not left for a comparison.
+    pub untraced: Vec<u64>,
 }
 
 /// The events that a user names.
@@ -355,16 +370,17 @@ impl Target<'_> {
         &self,
         cluster: &Cluster,
         letters: &BTreeMap<String, Vec<u64>>,
-    ) -> Result<Vec<u64>, Error> {
+    ) -> Result<Retried, Error> {
+        let mut retried = Retried::default();
         if self.erased_offset().is_none() && self.long_key().is_none() {
-            return Ok(Vec::new());
+            return Ok(retried);
         }
         // The event or its dead letter may be gone. So either one shows the copies.
         let erased = self.find_event(cluster, |event| (to_content(event), find_letter(event).is_some()))?;
         // Copies follow their original.
         let is_original = matches!(erased, Some((_, false)));
         let span = if is_original { Span::new(self.span().first, NEVER) } else { WHOLE_LOG };
-        let mut copies = Vec::new();
+        let untraced_after = self.erased_offset().filter(|_| erased.is_none());
         visit_stored(cluster, self.topic, span, |event| {
             let letter = find_letter(event);
             let is_linked = letter.is_some_and(|letter| letters.values().flatten().any(|it| *it == letter));
@@ -372,10 +388,12 @@ impl Target<'_> {
                 (*is_copy || letter.is_some()) && *content == to_content(event)
             });
             if !self.is_event(event) && (is_linked || is_equal) {
-                copies.push(event.offset);
+                retried.copies.push(event.offset);
+            } else if letter.zip(untraced_after).is_some_and(|(letter, erased)| letter > erased) {
+                retried.untraced.push(event.offset);
             }
         })?;
-        Ok(copies)
+        Ok(retried)
     }
 
     /// Whether a table has such an event as a row. An erasure doesn't reach it there.

@@ -8,7 +8,10 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::json;
 
-use super::copies::{Doomed, Target, find_consumers_before, is_cluster_old, list_names, warn_if_limited};
+use super::copies::{
+    Doomed, Retried, Target, find_consumers_before, is_cluster_old, list_names, warn_if_limited,
+    warn_if_undecided,
+};
 use crate::archive::{Erased, incomplete};
 use crate::base::ids::Offset;
 use crate::base::units::{counted, days_text, size_text};
@@ -63,7 +66,7 @@ struct Affected {
     unread_by: BTreeSet<String>,
     rows: Rows,
     dead_letters: BTreeMap<String, Vec<u64>>,
-    retried: Vec<u64>,
+    retried: Retried,
     has_service: bool,
     fired_at: Option<u64>,
     similar_rows: Vec<u64>,
@@ -194,10 +197,16 @@ impl Affected {
                 "warning: the state of the cluster's service, and its snapshots, can have data of such an event; see docs/RETENTION.md",
             );
         }
-        if !self.retried.is_empty() {
+        if !self.retried.untraced.is_empty() {
+            output::print_stderr(format_args!(
+                "warning: the event is not stored, so any later event from `tercet consumer retry` may be its copy; check the offsets {}",
+                list_names(self.retried.untraced.iter().map(u64::to_string))
+            ));
+        }
+        if !self.retried.copies.is_empty() {
             output::print_stderr(format_args!(
                 "warning: `tercet consumer retry` has published copies of this event, which stay until you erase them: offsets {}",
-                list_names(self.retried.iter().map(u64::to_string))
+                list_names(self.retried.copies.iter().map(u64::to_string))
             ));
         }
     }
@@ -314,7 +323,8 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
     // Files can have copies that no reader gets, such as a snapshot with a timer that is cancelled by now.
     let may_have_copies = earlier.is_some() || !find_holders(&state, None).is_empty();
     if *yes && (doomed.may_exist() || may_have_copies) {
-        state = target.erase(cluster, &doomed, &mut affected)?;
+        let erased = target.erase(cluster, &doomed, &mut affected);
+        state = erased.inspect_err(|error| warn_if_undecided(error, &doomed.describe(topic)))?;
         let late =
             Span::new(counted_end, target.find_erasure(&state).map_or(counted_end, |erasure| erasure.before));
         affected.add_late_events(cluster, target, late, &mut doomed);
@@ -395,7 +405,7 @@ fn report(
             "waiting_timers": affected.rows.timers,
             "fired_offset": affected.fired_at,
             "dead_letters": Vec::from_iter(letters),
-            "retried_offsets": affected.retried,
+            "retried_offsets": affected.retried.copies,
             "has_table_row": affected.rows.has_table_row,
         }))?);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::copies::warn_if_limited;
+use super::copies::{warn_if_limited, warn_if_undecided};
 use super::shortening::{Deleted, to_filter};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::{counted, days_text, show_bytes};
@@ -95,11 +95,15 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
         let line = format!("'{pattern}' is kept for {age}, so this deletes {events}; to do that, add --yes");
         return Err(Error::BadName(line).into());
     }
-    cluster.change_archive(ArchiveChange::Keep { pattern, age_ns, may_delete: options.yes })?;
+    let changed = cluster.change_archive(ArchiveChange::Keep { pattern, age_ns, may_delete: options.yes });
     if let Some(events) = description.filter(|_| !matches!(&deleted, Some(Ok(deleted)) if deleted.is_empty()))
     {
-        output::print_stderr(format_args!("deleting {events}"));
+        match &changed {
+            Ok(()) => output::print_stderr(format_args!("deleting {events}")),
+            Err(error) => warn_if_undecided(error, &events),
+        }
     }
+    changed?;
     let state = cluster.archive_state()?;
     if let Some(warning) = find_warning(&state, pattern, age_ns, shortened.is_some()) {
         output::print_stderr(format_args!("warning: {warning}"));
