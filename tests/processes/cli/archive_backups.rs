@@ -313,6 +313,8 @@ fn update_keeps_the_backup_from_before_a_stopped_rule() {
     tercet(&cluster, "topic keep late --stop --yes").expect_code(0);
     let updated = update(&cluster, "").expect_line("1 event of 'late', written");
     assert_eq!(updated.json()["previous_backups"], json!([backup.join("previous-1")]));
+    let nested = format!("backup --update {}/previous-1/", backup.display());
+    tercet(&cluster, &nested).expect_code(2).expect_line("is a previous backup");
 }
 
 #[test]

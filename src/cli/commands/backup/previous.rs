@@ -235,6 +235,13 @@ fn list_numbers(dir: &Path) -> io::Result<Vec<u32>> {
     Ok(numbers)
 }
 
+/// The backup to which this one belongs as a previous one.
+pub(super) fn find_owner(dir: &Path) -> Option<PathBuf> {
+    let dir = dir.canonicalize().ok()?;
+    let has_prefix = dir.file_name()?.to_str()?.starts_with(PREFIX);
+    dir.parent().filter(|owner| has_prefix && owner.join(IDENTITY_NAME).exists()).map(Path::to_owned)
+}
+
 /// Adds a backup to the previous ones in `dir`.
 pub(super) fn keep(previous: &Path, dir: &Path) -> io::Result<()> {
     let number = list_numbers(dir)?.last().map_or(1, |last| last.saturating_add(1));

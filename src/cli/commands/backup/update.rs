@@ -44,6 +44,13 @@ impl OldBackup {
         let identity = identity.ok_or_else(|| {
             Failure::usage(format!("{} contains no backup; make the first one with --output", dir.display()))
         })?;
+        if let Some(owner) = previous::find_owner(dir) {
+            return Err(Failure::usage(format!(
+                "{} is a previous backup, which keeps its events; to delete it, update {} with --prune",
+                dir.display(),
+                owner.display()
+            )));
+        }
         let old = Self {
             _lock: lock(dir)?,
             dir: dir.to_owned(),
