@@ -8,7 +8,7 @@ use crate::archive::{Archive, ArchiveError, LogSource, Step};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchivedTopics, NEVER, Span};
-use crate::log::{Disk, DiskErrorKind, Purged};
+use crate::log::{CatalogChange, Disk, DiskErrorKind, Purged};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 
 /// Nothing wakes the reader when a sync has ended, or when a segment is committed.
@@ -164,6 +164,22 @@ impl<D: Disk, C: Clock> Reader<D, C> {
                 self.archiving.hurry();
             }
             Err(error) => self.archiving.note_failure(&error),
+        }
+    }
+
+    /// Call this before a change takes entries out of the log.
+    pub(super) fn prepare_archive_for(&mut self, change: &CatalogChange<D::File>) {
+        let archive = &mut self.archiving.archive;
+        match *change {
+            CatalogChange::SupersededFrom { first_removed } => {
+                archive.note_truncation(first_removed, &self.log)
+            }
+            // After a start, the first step can be later than a trim. A file whose entry is gone by then would be deleted.
+            CatalogChange::Removed(_) => {
+                let checked = archive.check_proofs(&mut self.log, LogIndex::ZERO, false);
+                self.check(&checked);
+            }
+            _ => {}
         }
     }
 

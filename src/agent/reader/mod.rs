@@ -184,9 +184,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
                 CatalogChange::Counted(part) => self.lists.take_counts(*part),
                 CatalogChange::Purged(purged) => self.archiving.note_purge(purged),
                 change => {
-                    if let CatalogChange::SupersededFrom { first_removed } = change {
-                        self.archiving.archive.note_truncation(first_removed, &self.log);
-                    }
+                    self.prepare_archive_for(&change);
                     self.log.apply(change);
                     has_changed = true;
                 }

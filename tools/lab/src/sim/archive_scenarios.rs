@@ -1,12 +1,12 @@
 //! Scenarios in which the archive could stop the cluster, or keep events that the cluster has given up.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::cluster::Cluster;
 use super::coverage::rare;
 use super::invariants::Archives;
 use super::net::Host;
-use super::node::{Crash, DATA_DIR};
+use super::node::{Crash, DATA_DIR, SimNode};
 use super::plan::{Feature, Plan};
 use super::profile::Profile;
 use super::profiles::delete_soon;
@@ -16,9 +16,9 @@ use super::scenarios::{commit_index, count_members, last_index};
 use super::standby::keep_little;
 use super::workload::{Job, Publisher};
 use tercet::agent::batcher::RetentionSettings;
-use tercet::archive::ARCHIVE_NAME;
+use tercet::archive::{ARCHIVE_NAME, FileName};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
-use tercet::base::ids::{GroupId, Offset};
+use tercet::base::ids::{COUNTER_MAX, GroupId, LogIndex, Offset};
 use tercet::base::prng::Prng;
 use tercet::entry::FOREVER_NS;
 use tercet::log::layout::group_dir;
@@ -53,14 +53,17 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "waiting-archive",
+        about: "after a start, a node removes segments while its archive still waits for later rules",
+        adjust: delete_soon_under_little_load,
+        script: Some(trim_before_first_step),
+        reaches: &[rare::TRIMMED_BEFORE_ARCHIVE_STEP],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "erased-rows",
         about: "long after the erasure of a row, its watcher returns, and a consumer makes a dead letter of it",
-        adjust: |plan| {
-            delete_soon(plan);
-            plan.publishers.truncate(1);
-            plan.publishers[0].frame_events = 6;
-            plan.publishers[0].pause_ns = 15 * NS_PER_MS;
-        },
+        adjust: delete_soon_under_little_load,
         script: Some(|cluster| cluster.run_checks(Kind::RowEraser, 1, rare::ERASED_ROW_WATCHED)),
         reaches: &[rare::ERASED_ROW_WATCHED],
         ..Profile::PLAIN
@@ -94,6 +97,7 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
 ];
 
 const CHECKER: Host = 870;
+const RESTARTS_MAX: usize = 30;
 const QUIET_AGE_NS: u64 = 500 * NS_PER_MS;
 const QUIET_ROUNDS: usize = 6;
 /// Each of the promises below must come true within this time.
@@ -102,6 +106,13 @@ const PATIENCE_NS: u64 = 20 * NS_PER_S;
 fn keep_little_of_one_publisher(plan: &mut Plan) {
     keep_little(plan);
     plan.publishers.truncate(1);
+}
+
+fn delete_soon_under_little_load(plan: &mut Plan) {
+    delete_soon(plan);
+    plan.publishers.truncate(1);
+    plan.publishers[0].frame_events = 6;
+    plan.publishers[0].pause_ns = 15 * NS_PER_MS;
 }
 
 impl Cluster {
@@ -181,6 +192,40 @@ fn fill_disks_and_stop_rule(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster
         .expect(PROMISE, "publishers still wait", |cluster| cluster.acknowledgements > acknowledged + 200)?;
     cluster.coverage.count(rare::FULL_ARCHIVES_FREED);
+    Ok(())
+}
+
+/// Makes a stopped node find a file from later rules, as if its commit hint had not reached them.
+fn copy_file_with_later_rules(node: &SimNode) {
+    let parse = |path: PathBuf| Some((FileName::parse(path.file_name()?.to_str()?)?, path));
+    if let Some((name, path)) = node.disk.durable_files().into_iter().find_map(parse) {
+        let later = FileName { clean_index: LogIndex(COUNTER_MAX), ..name };
+        node.disk.put(&path.with_file_name(later.to_string()), &node.disk.bytes(&path));
+    }
+}
+
+/// The invariants check that the node loses no file of its archive.
+fn trim_before_first_step(cluster: &mut Cluster) -> Result<(), Violation> {
+    let follower = (cluster.keep_all()? + 1) % 3;
+    let find_first_stored =
+        |cluster: &Cluster| cluster.nodes[follower].serving().map(|it| it.reader.first_stored());
+    for _ in 0..RESTARTS_MAX {
+        let log_start = cluster.archives.log_start.max(Offset(1));
+        cluster.watch(PATIENCE_NS, |cluster| cluster.archives.log_start > log_start)?;
+        let first_stored = find_first_stored(cluster);
+        cluster.nodes[follower].crash(Crash::Killed);
+        copy_file_with_later_rules(&cluster.nodes[follower]);
+        cluster.nodes[follower].restart_at_ns = Some(cluster.now_ns());
+        cluster.watch(PATIENCE_NS, |cluster| find_first_stored(cluster) > first_stored)?;
+        let is_waiting = cluster.nodes[follower]
+            .serving()
+            .is_some_and(|it| it.reader.describe_archive(log_start).is_none());
+        cluster.run_for(2 * NS_PER_S)?;
+        if is_waiting {
+            cluster.coverage.count(rare::TRIMMED_BEFORE_ARCHIVE_STEP);
+            break;
+        }
+    }
     Ok(())
 }
 

@@ -74,6 +74,7 @@ pub const TRIMMED_WITHOUT_ARCHIVE: &str = "trimmed_without_archive";
 pub const FULL_ARCHIVES_FREED: &str = "full_archives_freed";
 pub const ERASED_ROW_WATCHED: &str = "erased_row_watched";
 pub const OLD_CLOCK_STEP_FOUND: &str = "old_clock_step_found";
+pub const TRIMMED_BEFORE_ARCHIVE_STEP: &str = "trimmed_before_archive_step";
 pub const QUIET_LOG_TRIMMED: &str = "quiet_log_trimmed";
 pub const ARCHIVED_OFFSETS_REUSED: &str = "archived_offsets_reused";
 
