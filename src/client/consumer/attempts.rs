@@ -97,6 +97,11 @@ impl Attempts {
         }
     }
 
+    /// Otherwise the count was stored with the offset of its event.
+    pub fn may_be_mark(&self, has_batches: bool) -> bool {
+        self.count == 0 || self.with_count(self.count - 1).care(has_batches) != Care::OneByOne
+    }
+
     const fn has_long_trouble(&self) -> bool {
         self.max.is_none() && (self.is_outage || self.count > USUAL_MAX)
     }

@@ -54,7 +54,7 @@ struct Partition {
     inherited: u32,
     /// The inherited attempts count until this time, and up to this event.
     counted_until: (u64, Offset),
-    /// The inherited attempts are those of this one event, and no event has begun since.
+    /// The position of the inherited attempts, until an event begins.
     attempted: Option<Offset>,
 }
 
@@ -150,7 +150,9 @@ impl Partitions {
 
     /// Returns the attempts. Those of earlier programs don't count for an event that was written later.
     pub fn forget_old_attempts(&mut self, partition: usize) -> u32 {
-        self.forget_erased_attempts(partition, self.position(partition));
+        if self.attempts(partition) > MARKS_MAX {
+            self.forget_erased_attempts(partition, self.position(partition));
+        }
         let is_waiting = (self.running | self.failed) & 1 << partition == 0;
         if is_waiting && self.position(partition) > self.list[partition].counted_until.1 {
             self.list[partition].attempts = 0;
@@ -159,6 +161,7 @@ impl Partitions {
     }
 
     /// The next event is at this offset or later. If the attempted event was erased, its attempts must not give up another one.
+    /// Don't call this for a mark, which belongs to no single event.
     pub fn forget_erased_attempts(&mut self, partition: usize, next: Offset) {
         if self.list[partition].attempted.take_if(|attempted| *attempted < next).is_some() {
             self.list[partition].attempts = 0;
@@ -211,7 +214,7 @@ impl Partitions {
             requested,
             inherited: attempts,
             counted_until,
-            attempted: (attempts > MARKS_MAX).then_some(opened.position),
+            attempted: Some(opened.position),
             ..Partition::default()
         };
         (self.needs_plan, self.marked) = (true, self.marked & !(1 << partition));

@@ -235,7 +235,9 @@ impl Engine {
     /// False: the event can't begin now. It is given up, has a pause, or waits until its attempt is stored.
     fn prepare(&mut self, readers: &mut Readers, found: Found, size: Size) -> Result<bool, Error> {
         let Found { partition, offset, .. } = found;
-        self.partitions.forget_erased_attempts(partition, offset);
+        if !self.attempts(partition).may_be_mark(size.wait.is_some()) {
+            self.partitions.forget_erased_attempts(partition, offset);
+        }
         let mut attempts = self.attempts(partition);
         let needs_pause = self.partitions.resume(partition) && attempts.resume();
         self.partitions.set_attempts(partition, attempts.count());
