@@ -34,7 +34,7 @@ pub(super) struct File {
     /// The clean index in its name. Only this one survives a restart.
     pub named_index: LogIndex,
     /// As in its name.
-    pub clock_lag_ns: u64,
+    pub clock_lag_ns: Option<u64>,
     /// It is to be written again.
     pub is_outdated: bool,
     /// Together with the next file, it has too many topics for a merge.
@@ -277,7 +277,7 @@ mod tests {
             let (first_offset, next_offset, oldest_rules) = (Offset(first), Offset(next), LogIndex(index));
             let header = FileHeader { first_offset, next_offset, oldest_rules, ..FileHeader::default() };
             let header = FileHeader { first_time_ns: first, last_time_ns: next, ..header };
-            File::new(FileName { header, clean_index: oldest_rules, clock_lag_ns: 0 }, Proof::Holds)
+            File::new(FileName { header, clean_index: oldest_rules, clock_lag_ns: None }, Proof::Holds)
         };
         let mut catalog = Catalog { files: files.iter().map(file).collect(), ..Catalog::default() };
         catalog.choose(rules);

@@ -90,9 +90,9 @@ pub struct FileName {
     /// The file has no event that the rules of this index remove. Only the name has it, so that a rename can raise it. Zero is left
     /// out, and is the only value before cluster version 9.
     pub clean_index: LogIndex,
-    /// The leaders' clocks have fallen behind the log time by at most this much since its first event. Zero is left out, and is the
-    /// only value without a clean index.
-    pub clock_lag_ns: u64,
+    /// The leaders' clocks have fallen behind the log time by at most this much since its first event. `None`: it was written
+    /// before cluster version 9, so that is not known.
+    pub clock_lag_ns: Option<u64>,
 }
 
 impl fmt::Display for FileName {
@@ -111,7 +111,8 @@ impl fmt::Display for FileName {
             header.directory_bytes.into(),
             header.directory_crc.into(),
         ];
-        let optional = [self.clean_index.0, self.clock_lag_ns].into_iter().take_while(|number| *number > 0);
+        let clean_index = Some(self.clean_index.0).filter(|index| *index > 0);
+        let optional = clean_index.into_iter().chain(clean_index.and(self.clock_lag_ns));
         write!(out, "{:016x}", header.first_offset.0)?;
         rest.into_iter().chain(optional).try_for_each(|number| write!(out, "-{number:x}"))
     }
@@ -136,7 +137,7 @@ impl FileName {
             directory_crc: next()?.try_into().ok()?,
         };
         let clean_index = LogIndex(next().unwrap_or(0));
-        let name = Self { header, clean_index, clock_lag_ns: next().unwrap_or(0) };
+        let name = Self { header, clean_index, clock_lag_ns: next() };
         let is_possible = !header.span().is_empty()
             && header.next_offset <= crate::entry::NEVER
             && header.file_bytes >= FileHeader::BYTES as u64 + u64::from(header.directory_bytes);

@@ -300,6 +300,27 @@ fn clock_that_is_behind_deletes_no_young_event() {
 }
 
 #[test]
+fn file_without_a_known_lag_waits_for_its_last_event() {
+    for is_rewritten in [false, true] {
+        let mut node = Node::with_rules(LIMITS, keep_all(None));
+        node.add(&[at(0), at(5), Sample { second: 10, ..order("bob") }, at(30)]);
+        node.change_rules(|rules| rules.history = Some(History::default()));
+        if is_rewritten {
+            node.erase(Erased::Key(b"bob"));
+        }
+        node.assert_clean();
+        let mut peer = node.new_peer();
+        peer.copy_from(&mut node);
+        for node in [&mut node, &mut peer] {
+            node.set_time(40, 0);
+            assert_eq!(node.archive.find_log_time_ns(Offset(2), EPOCH_NS + 5 * NS_PER_S), Some(5 * NS_PER_S));
+            assert_eq!(node.age(11, 40)[0], 1);
+            assert_eq!(node.age(9, 40), [0; 0]);
+        }
+    }
+}
+
+#[test]
 fn downtime_inside_a_file_shortens_no_wait() {
     let mut node = Node::new(LIMITS);
     node.add(&[at(0), Sample { downtime_s: 3600, ..at(10) }, Sample { downtime_s: 3600, ..at(30) }]);

@@ -9,7 +9,8 @@
 //! * Count back from now. That is too early if all nodes were down since.
 //!
 //! An event is deleted only if both estimates say so. A leader's clock that is behind would make both too early. So the writer of a
-//! file compares the two times of each event, and the first estimate includes the largest lag.
+//! file compares the two times of each event, and the first estimate includes the largest lag. A file from before cluster version 9
+//! has no such bound, and waits for its last event.
 
 use std::collections::BTreeMap;
 
@@ -84,7 +85,9 @@ impl DraftTimes {
 }
 
 fn clamp_to_file(log_ns: u64, header: &FileHeader) -> u64 {
-    log_ns.max(header.first_time_ns).min(header.last_time_ns)
+    // The copy of a file with an unknown lag has only its last time.
+    let first_ns = if header.first_time_ns < header.last_time_ns { header.first_time_ns } else { 0 };
+    log_ns.clamp(first_ns, header.last_time_ns)
 }
 
 impl<D: Disk> Archive<D> {
@@ -126,7 +129,11 @@ impl<D: Disk> Archive<D> {
     pub(super) fn find_timeline(&mut self, at: usize) -> Timeline {
         let File { header, clock_lag_ns, .. } = self.catalog.files[at];
         match self.find_first_moment(at) {
-            Some(first) => Timeline { first, clock_lag_ns, last_ns: header.last_time_ns },
+            Some(first) => Timeline {
+                first,
+                clock_lag_ns: clock_lag_ns.unwrap_or(u64::MAX),
+                last_ns: header.last_time_ns,
+            },
             // Each event may be as young as the last one.
             None => Timeline::exact(Moment { log_ns: header.last_time_ns, unix_ns: header.written_unix_ns }),
         }
@@ -176,22 +183,18 @@ impl<D: Disk> Archive<D> {
 
     /// The offset after the events of a file that are from before this log time.
     fn find_older_events(&mut self, at: usize, oldest_ns: u64) -> Option<Offset> {
+        let clock_lag_ns = self.catalog.files[at].clock_lag_ns?;
         let first = self.find_first_moment(at)?;
-        let counted_on_ns = first.to_unix_ns(oldest_ns).saturating_sub(self.catalog.files[at].clock_lag_ns);
+        let counted_on_ns = first.to_unix_ns(oldest_ns).saturating_sub(clock_lag_ns);
         let oldest_unix_ns = counted_on_ns.min(self.now?.to_unix_ns(oldest_ns));
         let opened = self.open(at);
         let directory = self.defer_damage(opened)?;
         let older =
             directory.blocks.iter().take_while(|block| block.written_unix_ns < oldest_unix_ns).count();
         let mut next = directory.blocks[..older].last().map(|block| block.next_offset);
-        let mut is_in_order = directory.blocks.is_sorted_by_key(|block| block.written_unix_ns);
-        if self.catalog.files[at].holes.is_empty() {
-            let place = older.min(directory.blocks.len() - 1);
+        if older < directory.blocks.len() && self.catalog.files[at].holes.is_empty() {
             let mut is_older = true;
-            let mut previous_ns = first.unix_ns;
-            let read = self.sift_block(at, &directory, place, |archived, _| {
-                is_in_order &= previous_ns <= archived.written_unix_ns;
-                previous_ns = archived.written_unix_ns;
+            let read = self.sift_block(at, &directory, older, |archived, _| {
                 is_older &= archived.written_unix_ns < oldest_unix_ns;
                 if is_older {
                     next = Some(archived.offset.next());
@@ -199,7 +202,6 @@ impl<D: Disk> Archive<D> {
             });
             self.defer_damage(read)?;
         }
-        // A file from before cluster version 9 has no lag in its name, so only the order of its times shows a wrong clock.
-        next.filter(|_| is_in_order || self.catalog.files[at].clock_lag_ns > 0)
+        next
     }
 }

@@ -256,7 +256,7 @@ impl<D: Disk> Archive<D> {
         let (header, file) = writer.finish(header)?;
         // Release 0.4 would not recognize a name with these numbers.
         let clean_index = self.rules().history.map_or(LogIndex::ZERO, |_| header.oldest_rules);
-        let clock_lag_ns = self.rules().history.map_or(0, |_| draft.times.clock_lag_ns);
+        let clock_lag_ns = self.rules().history.map(|_| draft.times.clock_lag_ns);
         let name = FileName { header, clean_index, clock_lag_ns };
         let sync = move || file.sync_data().inspect(|()| file.drop_from_cache(0, header.file_bytes));
         Ok(self.begin_sync(sync, Syncing::Draft(name)))

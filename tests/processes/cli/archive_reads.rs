@@ -294,22 +294,36 @@ fn only_damaged_blocks_are_given_up() {
 }
 
 #[test]
-fn attempts_of_an_erased_event_give_up_no_other() {
-    let cluster = TestCluster::start_with(1, keep_briefly);
+fn shorter_rule_warns_of_old_events_that_stay() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
-    archive_orders(&cluster, &["poison", "good"]);
-    let open = |attempts| {
-        client(&cluster).consumer("payer", StartAt::Earliest, "orders.*").unwrap().with_attempts(attempts)
-    };
-    let mut failing = open(10);
-    for _ in 0..3 {
-        failing.begin(LIMIT).unwrap().unwrap();
-        failing.fail("no money").unwrap();
+    archive_with_wrong_clock(&mut cluster, "-1d");
+    archive_orders(&cluster, &["ada"]);
+    let shorten =
+        |age| tercet(&cluster, &format!("topic keep orders.* --for {age} --yes")).expect_code(0).stderr;
+    assert_eq!(shorten("2d"), "");
+    assert!(shorten("1h").contains("1 older event stays"));
+}
+
+#[test]
+fn attempts_of_an_erased_event_give_up_no_other() {
+    for count in [1, 3] {
+        let cluster = TestCluster::start_with(1, keep_briefly);
+        tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+        archive_orders(&cluster, &["poison", "good"]);
+        let open = |attempts| {
+            client(&cluster).consumer("payer", StartAt::Earliest, "orders.*").unwrap().with_attempts(attempts)
+        };
+        let mut failing = open(10);
+        for _ in 0..count {
+            failing.begin(LIMIT).unwrap().unwrap();
+            failing.fail("no money").unwrap();
+        }
+        failing.flush().unwrap();
+        drop(failing);
+        tercet(&cluster, "topic erase orders.new --key poison --yes").expect_code(0);
+        assert_eq!(open(count).begin(LIMIT).unwrap().unwrap().0.body, b"order of good");
     }
-    failing.flush().unwrap();
-    drop(failing);
-    tercet(&cluster, "topic erase orders.new --key poison --yes").expect_code(0);
-    assert_eq!(open(3).begin(LIMIT).unwrap().unwrap().0.body, b"order of good");
 }
 
 #[test]

@@ -85,6 +85,9 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
     let counting = &cluster.clone().with_timeout(COUNT_TIMEOUT.min(cluster.timeout));
     let shortened = old.filter(|old| age_ns < old.keeping.age_ns);
     let deleted = shortened.map(|old| Deleted::find(counting, &state, old, age_ns));
+    if let Some(warning) = deleted.iter().flatten().find_map(Deleted::explain_overdue) {
+        output::print_stderr(format_args!("warning: {warning}"));
+    }
     let description = deleted.as_ref().map(|deleted| match deleted {
         Ok(deleted) => deleted.describe(),
         Err(error) => format!("events that can't be counted now ({error})"),
@@ -116,7 +119,12 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
             json!({ "pattern": pattern, "first_offset": first_offset, "topics": topics, "deleted": deleted });
         return Ok(output::print_json(&changed)?);
     }
-    let line = match (first_offset, topics) {
+    Ok(output::print_stdout(format_args!("{}\n", describe_change(pattern, age_ns, first_offset, topics)))?)
+}
+
+/// A rule that was removed has no `first_offset`.
+fn describe_change(pattern: &str, age_ns: u64, first_offset: Option<u64>, topics: Option<u64>) -> String {
+    match (first_offset, topics) {
         (None, _) => format!("the rule for '{pattern}' is removed"),
         (Some(first), topics) => format!(
             "'{pattern}' is kept for {}, from offset {first} on; {}",
@@ -126,8 +134,7 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
                 |count| format!("it matches {} now", counted(count, "topic", "topics"))
             )
         ),
-    };
-    Ok(output::print_stdout(format_args!("{line}\n"))?)
+    }
 }
 
 fn find_rule<'a>(state: &'a ArchiveState, pattern: &str) -> Option<&'a KeepRule> {

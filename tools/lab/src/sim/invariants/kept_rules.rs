@@ -20,10 +20,6 @@ fn check_ages(log: &[Entry]) -> Result<(), String> {
         let Ok(new) = entry.view().configuration().map(|configuration| configuration.archive) else {
             continue;
         };
-        if !new.rules.is_empty() && new.history.is_none() {
-            // Before cluster version 9, files don't record wrong clocks.
-            return Ok(());
-        }
         for topic in TOPICS {
             let first = new.keeps_topic_from(topic);
             let Some(age_ns) = new.find_age_ns(topic).filter(|_| first > old.keeps_topic_from(topic)) else {
