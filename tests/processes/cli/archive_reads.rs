@@ -301,8 +301,8 @@ fn shorter_rule_warns_of_old_events_that_stay() {
     archive_orders(&cluster, &["ada"]);
     let shorten =
         |age| tercet(&cluster, &format!("topic keep orders.* --for {age} --yes")).expect_code(0).stderr;
-    assert_eq!(shorten("2d"), "");
-    assert!(shorten("1h").contains("1 older event stays"));
+    tercet(&cluster, "topic keep orders.* --for 1h").expect_code(2).expect_line("and 2 stored events later");
+    assert!(shorten("1h").contains("old events can stay as long as"));
 }
 
 #[test]

@@ -85,9 +85,7 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
     let counting = &cluster.clone().with_timeout(COUNT_TIMEOUT.min(cluster.timeout));
     let shortened = old.filter(|old| age_ns < old.keeping.age_ns);
     let deleted = shortened.map(|old| Deleted::find(counting, &state, old, age_ns));
-    if let Some(warning) = deleted.iter().flatten().find_map(Deleted::explain_overdue) {
-        output::print_stderr(format_args!("warning: {warning}"));
-    }
+    let younger = deleted.iter().flatten().find_map(Deleted::describe_younger);
     let description = deleted.as_ref().map(|deleted| match deleted {
         Ok(deleted) => deleted.describe(),
         Err(error) => format!("events that can't be counted now ({error})"),
@@ -95,7 +93,10 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
     if let Some((old, events)) = shortened.zip(description.as_ref()).filter(|_| !options.yes) {
         warn_if_limited(counting);
         let age = describe_age(old.keeping.age_ns);
-        let line = format!("'{pattern}' is kept for {age}, so this deletes {events}; to do that, add --yes");
+        let younger = younger.map_or_else(String::new, |younger| format!(", and {younger}"));
+        let line = format!(
+            "'{pattern}' is kept for {age}, so this deletes {events}{younger}; to do that, add --yes"
+        );
         return Err(Error::BadName(line).into());
     }
     let changed = cluster.change_archive(ArchiveChange::Keep { pattern, age_ns, may_delete: options.yes });
@@ -107,6 +108,12 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
         }
     }
     changed?;
+    if let Some(younger) = younger {
+        output::print_stderr(format_args!(
+            "warning: this deletes {younger}. After downtime, a wrong clock or an upgrade from release 0.4, old events can stay as \
+             long as ones that are written now. To delete them earlier, use `tercet topic erase`"
+        ));
+    }
     let state = cluster.archive_state()?;
     if let Some(warning) = find_warning(&state, pattern, age_ns, shortened.is_some()) {
         output::print_stderr(format_args!("warning: {warning}"));

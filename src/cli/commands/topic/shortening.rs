@@ -12,9 +12,6 @@ use crate::client::ArchiveState;
 use crate::entry::{ArchivedTopics, KeepRule, Span, TopicRow};
 use crate::{Cluster, Error, Read, ReadFrom, StartAt, TopicStatus};
 
-/// The manual lets an event stay for this part of its age longer.
-const LATE_AGE_PARTS: u64 = 5;
-
 /// Events by their topics.
 #[derive(Default)]
 pub struct Deleted {
@@ -25,8 +22,8 @@ pub struct Deleted {
     may_be_fewer: bool,
     /// The topics' counts can include events outside of these offsets.
     offset_count: Option<u64>,
-    /// The number of archived events that stay, although their own times are clearly older than the new age.
-    overdue_count: u64,
+    /// The number of stored events that have not reached their shorter age yet.
+    younger_count: u64,
 }
 
 /// The filter with the topics of a pattern. It can have more.
@@ -44,12 +41,6 @@ fn to_row(topic: &TopicStatus) -> TopicRow {
     }
 }
 
-/// The offset before which the events of a topic have this age, by their own times.
-fn find_end_by_clock(cluster: &Cluster, topic: &str, age_ns: u64) -> Result<Offset, Error> {
-    let time = SystemTime::now().checked_sub(Duration::from_nanos(age_ns)).unwrap_or(SystemTime::UNIX_EPOCH);
-    cluster.find_start_offset(topic, time.max(SystemTime::UNIX_EPOCH)).map(Offset)
-}
-
 /// The offset before which the events of a topic have this age.
 ///
 /// Archived events age by the log's time, which leaves out downtime and wrong clocks. Those in the log stay until it is trimmed, so
@@ -65,7 +56,8 @@ fn find_end_of_aged(
     if let Some(end) = in_archive.filter(|end| (*end).max(state.rules.first_offset()) < log_start) {
         return Ok(end);
     }
-    let by_clock = find_end_by_clock(cluster, topic, age_ns)?;
+    let time = SystemTime::now().checked_sub(Duration::from_nanos(age_ns)).unwrap_or(SystemTime::UNIX_EPOCH);
+    let by_clock = Offset(cluster.find_start_offset(topic, time.max(SystemTime::UNIX_EPOCH))?);
     Ok(match in_archive {
         Some(_) => by_clock.max(log_start),
         None => by_clock,
@@ -127,7 +119,7 @@ impl Deleted {
             first_unix_ns: None,
             may_be_fewer: !takes_over,
             offset_count: None,
-            overdue_count: 0,
+            younger_count: 0,
         };
         for (age_ns, topics) in by_age.range(..rule.keeping.age_ns) {
             let (oldest, _) =
@@ -136,10 +128,9 @@ impl Deleted {
             let older = count_before(cluster, filter, state.log_start, end)?.rows.into_iter();
             let older = older.map(|(topic, (row, _))| (String::from(topic), row));
             deleted.topics.extend(older.filter(|(topic, _)| topics.contains_key(topic)));
-            let overdue_age_ns = age_ns.saturating_add(age_ns / LATE_AGE_PARTS);
-            let overdue_end = find_end_by_clock(cluster, oldest, overdue_age_ns)?.min(state.log_start);
-            if overdue_end > end {
-                deleted.count_overdue(&cluster.count_archived(filter, overdue_end)?, topics);
+            for (topic, stored) in topics {
+                let older_count = deleted.topics.get(topic).map_or(0, |older| older.events);
+                deleted.younger_count += stored.events.saturating_sub(older_count);
             }
         }
         if let Some((oldest, _)) = deleted.topics.iter().min_by_key(|(_, row)| row.first_offset) {
@@ -148,24 +139,6 @@ impl Deleted {
                 reading.subscriber.next(cluster.timeout)?.map(|event| event.written_unix_ns);
         }
         Ok(deleted)
-    }
-
-    /// `old` has all events that are clearly too old, also the deleted ones.
-    fn count_overdue(&mut self, old: &ArchivedTopics, topics: &BTreeMap<String, TopicRow>) {
-        for (topic, (row, _)) in old.rows.iter().filter(|(topic, _)| topics.contains_key(&***topic)) {
-            let deleted_count = self.topics.get(&**topic).map_or(0, |deleted| deleted.events);
-            self.overdue_count += row.events.saturating_sub(deleted_count);
-        }
-    }
-
-    pub fn explain_overdue(&self) -> Option<String> {
-        (self.overdue_count > 0).then(|| {
-            format!(
-                "{} for now, at most until the last event of the same file has that age. The cause is downtime, a wrong clock, or rules from \
-                 release 0.4. To delete events earlier, use `tercet topic erase`",
-                counted(self.overdue_count, "older event stays", "older events stay")
-            )
-        })
     }
 
     /// The kept events that these spans can have had, as far as the topic lists say. `None`: a node has no list for one.
@@ -186,6 +159,12 @@ impl Deleted {
 
     pub fn is_empty(&self) -> bool {
         self.topics.is_empty()
+    }
+
+    /// The events that go later. Only an estimate of their ages divides them from the others, so the user must see them too.
+    pub fn describe_younger(&self) -> Option<String> {
+        let events = counted(self.younger_count, "stored event", "stored events");
+        (self.younger_count > 0).then(|| format!("{events} later, at the new age"))
     }
 
     pub fn describe(&self) -> String {
