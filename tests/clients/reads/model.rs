@@ -58,6 +58,8 @@ pub struct Model {
     pub rules: BTreeSet<&'static str>,
     /// The offsets that were given up.
     lost: Vec<Range<u64>>,
+    /// The kept events there. No file has their times, so a node may not know that they have become too old since.
+    given_up: BTreeSet<u64>,
     /// For each possible part of a filter: since this offset, a rule has always covered it.
     covered_from: BTreeMap<&'static str, u64>,
     /// How often a rule was stopped or shortened, or a loss was accepted.
@@ -73,6 +75,7 @@ impl Model {
             log_start: 1,
             rules: BTreeSet::new(),
             lost: Vec::new(),
+            given_up: BTreeSet::new(),
             covered_from,
             removals: 0,
         }
@@ -107,6 +110,7 @@ impl Model {
             self.events.iter_mut().filter(|it| span.contains(&it.offset) && it.fate == Fate::Archived)
         {
             event.fate = Fate::GivenUp;
+            self.given_up.insert(event.offset);
         }
         self.lost.push(span);
         self.removals += 1;
@@ -326,11 +330,11 @@ pub struct Expected {
 }
 
 impl Model {
-    fn passes(reader: &Reader, event: &Event) -> bool {
+    fn passes(&self, reader: &Reader, event: &Event) -> bool {
         match &reader.passing {
             Passing::Nothing => false,
             Passing::DeletedBefore(end) => event.offset < *end,
-            Passing::GivenUp => event.fate == Fate::GivenUp,
+            Passing::GivenUp => self.given_up.contains(&event.offset),
             Passing::MissingIn(then) => {
                 then.events.iter().any(|it| it.offset == event.offset && it.is_missing())
             }
@@ -370,7 +374,7 @@ impl Model {
             }
             match (event.offset < end_offset, event.is_stored()) {
                 (true, true) => expected.offsets.push(event.offset),
-                (true, false) if event.is_missing() && !Self::passes(reader, event) => {
+                (true, false) if event.is_missing() && !self.passes(reader, event) => {
                     expected.must_fail = true;
                     expected.may_fail_after.insert(expected.offsets.len());
                     break;
