@@ -2,6 +2,7 @@
 
 use super::event::EventView;
 use super::events::EventsView;
+use super::row::{DEAD_LETTER_ATTRIBUTE, RETRY_SUFFIX};
 use crate::base::ids::Offset;
 
 /// The topic of a dead letter is the name of its consumer with this suffix.
@@ -9,14 +10,23 @@ pub const DEAD_LETTER_SUFFIX: &str = ".dead-letter";
 /// The offset of a letter's event, in decimal digits. The letter of a letter has this attribute twice.
 pub const LETTER_OFFSET_ATTRIBUTE: &str = "tercet.offset";
 
+/// A retried copy doesn't name its original, so that can be the oldest event.
+const UNKNOWN_ORIGINAL: Offset = Offset(1);
+
 fn list_copied_offsets<'a>(letter: &EventView<'a>) -> impl Iterator<Item = Offset> + use<'a> {
-    let offsets = letter.attributes.iter().filter(|(name, _)| *name == LETTER_OFFSET_ATTRIBUTE);
-    offsets.filter_map(|(_, digits)| str::from_utf8(digits).ok()?.parse().ok().map(Offset))
+    letter.attributes.iter().filter_map(|(name, digits)| match name {
+        LETTER_OFFSET_ATTRIBUTE => str::from_utf8(digits).ok()?.parse().ok().map(Offset),
+        DEAD_LETTER_ATTRIBUTE => Some(UNKNOWN_ORIGINAL),
+        _ => None,
+    })
 }
 
 impl EventsView<'_> {
-    /// The oldest event of which this entry has a dead letter.
-    pub fn find_oldest_in_letters(&self) -> Option<Offset> {
+    /// The oldest event of which this entry may have a dead letter, or a copy from `consumer retry`.
+    pub fn find_oldest_copied(&self) -> Option<Offset> {
+        if self.producers().iter().any(|producer| producer.name.ends_with(RETRY_SUFFIX)) {
+            return Some(UNKNOWN_ORIGINAL);
+        }
         if self.single_topic().is_some_and(|topic| !topic.ends_with(DEAD_LETTER_SUFFIX)) {
             return None;
         }

@@ -3,7 +3,7 @@
 //! A trimmed file keeps its entries while it waits to be recycled. As a segment, it still has old entries after its end. Nobody knows
 //! which events these are. So an erasure deletes all waiting files, and overwrites the unused rest of each recycled segment with zeros.
 //! Segments with erased events are deleted when they are trimmed. So are those up to the last dead letter of an event from before
-//! an erasure, which a consumer can write at any later time. All other files are recycled as before.
+//! an erasure, which a consumer can write at any later time, and up to the last retried letter. All other files are recycled as before.
 //!
 //! Nothing of this is stored. After each start, the batcher asks for the newest erasure again.
 
@@ -59,7 +59,7 @@ pub(super) struct Purge {
     request: PurgeRequest,
     /// The newest segment at that request. Later ones are made of files without erased events.
     last_seq: u64,
-    /// The newest segment that may have an erased event, or a dead letter of one.
+    /// The newest segment that may have an erased event, or a copy of one.
     doubtful_seq: u64,
     /// The recycled segments with old entries, each with the position up to which it has none.
     stale_segments: BTreeMap<u64, u64>,
@@ -108,7 +108,7 @@ impl Purge {
         if !self.is_requested() {
             return;
         }
-        let copied = entry.events().ok().and_then(|events| events.find_oldest_in_letters());
+        let copied = entry.events().ok().and_then(|events| events.find_oldest_copied());
         if copied.is_some_and(|offset| offset < self.request.before) {
             self.doubtful_seq = self.doubtful_seq.max(seq);
         }

@@ -105,11 +105,13 @@ fn late_dead_letter_is_not_recycled() {
     // Later entries overwrite the start of a recycled file.
     let body = format!("{}secret", " ".repeat(20_000));
     let client = super::archive::client(&cluster);
-    let mut publisher = client.anonymous_publisher().unwrap();
-    publisher.send(tercet::Event::new("slow.dead-letter", &body).with_attributes(&attributes)).unwrap();
-    publisher.flush().unwrap();
-    cluster.wait_deleted(client.last_offset().unwrap().unwrap());
-    wait_for("no copy", || find_text(data_dir, "secret").is_empty().then_some(()));
+    for (producer, topic) in [("slow", "slow.dead-letter"), ("slow/retry", "orders")] {
+        let mut publisher = client.publisher(producer).unwrap();
+        publisher.send(tercet::Event::new(topic, &body).with_attributes(&attributes)).unwrap();
+        publisher.flush().unwrap();
+        cluster.wait_deleted(client.last_offset().unwrap().unwrap());
+        wait_for("no copy", || find_text(data_dir, "secret").is_empty().then_some(()));
+    }
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn find_recycled_letter(node: &SimNode, before: Offset) -> Option<PathBuf> {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         name == "spare" || name.starts_with("free-")
     };
-    let find_copied = |bytes: &[u8]| EntryView::parse(bytes).ok()?.0.events().ok()?.find_oldest_in_letters();
+    let find_copied = |bytes: &[u8]| EntryView::parse(bytes).ok()?.0.events().ok()?.find_oldest_copied();
     node.disk.files().into_iter().filter(is_waiting).find(|path| {
         let bytes = node.disk.bytes(path);
         let positions = (0..bytes.len()).step_by(ALIGNMENT_BYTES);
