@@ -150,9 +150,6 @@ impl Partitions {
 
     /// Returns the attempts. Those of earlier programs don't count for an event that was written later.
     pub fn forget_old_attempts(&mut self, partition: usize) -> u32 {
-        if self.attempts(partition) > MARKS_MAX {
-            self.forget_erased_attempts(partition, self.position(partition));
-        }
         let is_waiting = (self.running | self.failed) & 1 << partition == 0;
         if is_waiting && self.position(partition) > self.list[partition].counted_until.1 {
             self.list[partition].attempts = 0;

@@ -232,12 +232,18 @@ impl Engine {
         }
     }
 
+    /// The next event of the partition is at this offset or later.
+    pub(super) fn forget_erased_attempts(&mut self, partition: usize, next: Offset) {
+        let has_batches = self.size.is_none_or(|size| size.wait.is_some());
+        if !self.attempts(partition).may_be_mark(has_batches) {
+            self.partitions.forget_erased_attempts(partition, next);
+        }
+    }
+
     /// False: the event can't begin now. It is given up, has a pause, or waits until its attempt is stored.
     fn prepare(&mut self, readers: &mut Readers, found: Found, size: Size) -> Result<bool, Error> {
         let Found { partition, offset, .. } = found;
-        if !self.attempts(partition).may_be_mark(size.wait.is_some()) {
-            self.partitions.forget_erased_attempts(partition, offset);
-        }
+        self.forget_erased_attempts(partition, offset);
         let mut attempts = self.attempts(partition);
         let needs_pause = self.partitions.resume(partition) && attempts.resume();
         self.partitions.set_attempts(partition, attempts.count());

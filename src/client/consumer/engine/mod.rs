@@ -374,6 +374,7 @@ impl Engine {
 
     fn store_each(&mut self, set: u64) {
         for partition in partitions_in(set) {
+            self.forget_erased_attempts(partition, self.partitions.position(partition));
             self.partitions.forget_old_attempts(partition);
             self.store(partition, self.marked_attempts(partition));
         }
@@ -405,6 +406,7 @@ impl Engine {
     /// Requests all positions without marks, because the program may end now. `extra` is added to the attempt that it has.
     fn store_all(&mut self, extra: u32) {
         for partition in partitions_in(self.partitions.all_in(State::Open)) {
+            self.forget_erased_attempts(partition, self.partitions.position(partition));
             let has_attempt = self.held.is_attempt() && self.partitions.running() & 1 << partition != 0;
             let attempts = match self.partitions.failure(partition) {
                 _ if has_attempt => self.marked_attempts(partition).saturating_add(extra),
