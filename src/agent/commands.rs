@@ -604,10 +604,10 @@ pub enum ArchiveAsker {
 }
 
 pub enum ArchiveQuery {
-    /// A step back of the clocks in the events before `end`.
+    /// A step back of the clocks up to the first stored event of `recorded`.
     ClockStep {
         question: StepQuestion,
-        end: Offset,
+        recorded: Span,
     },
     /// The first event of the span that was written at this time or later.
     Time {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use super::admin::times::WindowEnd;
 use super::cluster::Cluster;
 use super::error::Error;
+use super::error::warn::warn;
 use super::system::unix_ns;
 use crate::base::clock::CLOCK_ERROR_NS_MAX;
 
@@ -65,6 +66,11 @@ impl End {
         let Some(end_ns) = self.time.map(unix_ns).filter(|end_ns| written_unix_ns >= *end_ns) else { return };
         let now_ns = unix_ns(SystemTime::now());
         let is_from_future = end_ns <= now_ns && written_unix_ns > now_ns + CLOCK_ERROR_NS_MAX;
+        if end_ns > now_ns && written_unix_ns > now_ns + CLOCK_ERROR_NS_MAX && !self.is_warned {
+            warn(format_args!(
+                "warning: the read ends early, because the event at offset {offset} has a time in the future; check the clocks"
+            ));
+        }
         // This machine's clock may be the wrong one. So it counts only if the cluster has seen a wrong clock too.
         if !(is_from_future && self.is_warned) {
             self.limit_to_offset(offset);

@@ -327,8 +327,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
                     is_complete: has_earlier || span.first == Offset(1),
                 })
             }
-            ArchiveQuery::ClockStep { question, end } => {
-                return self.find_old_step(*question, *end).map(Into::into);
+            ArchiveQuery::ClockStep { question, recorded } => {
+                return self.find_old_step(*question, *recorded).map(Into::into);
             }
             ArchiveQuery::Older { log_time_ns } => {
                 Ok(ArchiveAnswer::Aged { before: archive.find_all_older(*log_time_ns) })

@@ -15,8 +15,10 @@ const PIECES_MAX: usize = 64;
 
 pub(super) struct OldTimes {
     read: Span,
-    /// The search ends before this offset.
-    end: Offset,
+    /// The last event in that span.
+    last_read: Offset,
+    /// The search ends with the first stored event of this span.
+    recorded: Span,
     steps: ClockSteps,
     /// When it continues. `None`: after the next question.
     pub due_ns: Option<u64>,
@@ -24,34 +26,45 @@ pub(super) struct OldTimes {
 
 impl OldTimes {
     pub fn new(first: Offset) -> Self {
-        Self { read: Span::new(first, first), end: first, steps: ClockSteps::default(), due_ns: None }
+        Self {
+            read: Span::new(first, first),
+            last_read: Offset::ZERO,
+            recorded: Span::new(first, first),
+            steps: ClockSteps::default(),
+            due_ns: None,
+        }
     }
 
     fn find_unread(&self) -> Span {
-        Span::new(self.read.next, self.end)
+        let is_done = self.last_read >= self.recorded.first;
+        Span::new(self.read.next, if is_done { self.read.next } else { self.recorded.next })
+    }
+
+    fn note_events(&mut self, offsets: Span, unix_ns: u64) {
+        self.steps.note_events(offsets.first, unix_ns);
+        self.last_read = offsets.next.prev();
     }
 }
 
 impl<D: Disk, C: Clock> Reader<D, C> {
-    /// Searches the events before `end`. The error says why the client should try again.
+    /// The cluster knows the steps between the events of `recorded`. The error says why the client should try again.
     pub(super) fn find_old_step(
         &mut self,
         question: StepQuestion,
-        end: Offset,
+        recorded: Span,
     ) -> Result<Option<ClockStep>, String> {
         // A step over a time follows an event of that time or later.
         let first = self.archive().find_file_since(question.unix_ns).min(self.log_start());
         if first < self.old_times.read.first {
             self.old_times = OldTimes::new(first);
         }
-        self.old_times.end = end;
+        self.old_times.recorded = recorded;
         self.read_old_times(PIECES_MAX)?;
         let unread = self.old_times.find_unread();
         match self.old_times.steps.find(question) {
             None if !unread.is_empty() => Err(format!(
                 "the leader still reads the times of the events from before cluster version 9 (offset {} of {})",
-                unread.first,
-                unread.next.prev()
+                unread.first, recorded.first
             )),
             step => Ok(step),
         }
@@ -95,9 +108,9 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         if first >= log_start {
             return Ok(log_start);
         }
-        let steps = &mut self.old_times.steps;
         let read = self.archiving.archive.visit(Span::new(first, log_start), |archived| {
-            steps.note_events(archived.offset, archived.written_unix_ns);
+            self.old_times
+                .note_events(Span::new(archived.offset, archived.offset.next()), archived.written_unix_ns);
         });
         read.map_err(|error| self.explain_archive_error(&error))
     }
@@ -111,8 +124,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         self.log.visit(index, committed, SCRUB_BYTES, |entry| {
             let header = entry.header();
             if header.event_count > 0 {
-                self.old_times.steps.note_events(header.base_offset, header.timestamp_unix_ns);
                 next = header.next_offset();
+                self.old_times.note_events(Span::new(header.base_offset, next), header.timestamp_unix_ns);
             }
             true
         })?;

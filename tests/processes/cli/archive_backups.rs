@@ -39,14 +39,14 @@ fn publish(client: &Cluster, topic: &str, keys: &[&str]) -> u64 {
 }
 
 /// Waits until the log has deleted all events so far, and its files too.
-fn wait_archived(client: &Cluster) {
+pub fn wait_archived(client: &Cluster) {
     let last = client.last_offset().expect("a leader").expect("an event");
     wait_for("retention", || {
         (client.archive_state().ok()?.members[0].report.first_stored.0 > last).then_some(())
     });
 }
 
-fn restart_with(cluster: &mut TestCluster, change: impl Fn(&mut Settings)) {
+pub fn restart_with(cluster: &mut TestCluster, change: impl Fn(&mut Settings)) {
     let node = &mut cluster.nodes[0];
     node.kill();
     let mut settings = Settings::from_file(Path::new(node.config())).expect("valid settings");

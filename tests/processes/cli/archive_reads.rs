@@ -443,6 +443,24 @@ fn old_step_is_found_anywhere_in_the_log() {
     crate::cluster::wait_for("no warning", || read(&before).is_empty().then_some(()));
 }
 
+#[test]
+fn step_at_the_upgrade_is_found_after_a_deleted_event() {
+    let mut cluster = TestCluster::start_with(1, |settings| {
+        keep_briefly(settings);
+        settings.cluster_version_max = 8;
+    });
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    archive_with_wrong_clock(&mut cluster, "+1h");
+    super::archive_backups::restart_with(&mut cluster, |settings| settings.cluster_version_max = 9);
+    crate::cluster::wait_for("the version", || (cluster.status()[0]["cluster_version"] == 9).then_some(()));
+    cluster.publish("not kept\n");
+    super::archive_backups::wait_archived(&client(&cluster));
+    archive_orders(&cluster, &["bob"]);
+    let read =
+        tercet(&cluster, &format!("subscribe --topic orders.* --until-time {}", format_now())).expect_code(0);
+    assert_eq!(read.expect_line("a leader's clock was wrong").text(), "order of wrong\norder of bob\n");
+}
+
 fn check_warnings_of_clock(cluster_version: u32) {
     let mut cluster = TestCluster::start_with(1, |settings| {
         keep_briefly(settings);

@@ -126,11 +126,10 @@ impl<C: Clock> Batcher<C> {
         let question = StepQuestion { unix_ns, future_ns, first_stored };
         let steps = self.publishing.producers().clock_steps();
         let (_, last_readable) = self.cx.log.readable();
-        // A step to the first recorded event is not recorded either.
-        let last_unrecorded = steps.first_recorded().unwrap_or(last_readable);
+        let recorded = Span::new(steps.first_recorded().unwrap_or(last_readable), last_readable.next());
         match steps.find(question) {
-            None if first_stored < last_unrecorded => {
-                Handled::Query(ArchiveQuery::ClockStep { question, end: last_unrecorded.next() })
+            None if first_stored < recorded.first => {
+                Handled::Query(ArchiveQuery::ClockStep { question, recorded })
             }
             step => Handled::Answer(step.into()),
         }
