@@ -9,7 +9,6 @@ use super::net::Host;
 use super::node::{Crash, DATA_DIR, SimNode};
 use super::plan::{Feature, Plan};
 use super::profile::Profile;
-use super::profiles::delete_soon;
 use super::program::{Kind, Program};
 use super::report::Violation;
 use super::scenarios::{commit_index, count_members, last_index};
@@ -109,8 +108,8 @@ fn keep_little_of_one_publisher(plan: &mut Plan) {
 }
 
 fn delete_soon_under_little_load(plan: &mut Plan) {
-    delete_soon(plan);
-    plan.publishers.truncate(1);
+    keep_little_of_one_publisher(plan);
+    plan.shape.retention.iter_mut().for_each(|retention| retention.bytes = Some(0));
     plan.publishers[0].frame_events = 6;
     plan.publishers[0].pause_ns = 15 * NS_PER_MS;
 }

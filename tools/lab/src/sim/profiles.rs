@@ -19,7 +19,7 @@ const fn use_small_segments(plan: &mut Plan) {
     plan.shape.segment_bytes = 64 << 10;
 }
 
-pub(super) const fn delete_soon(plan: &mut Plan) {
+const fn delete_soon(plan: &mut Plan) {
     use_small_segments(plan);
     plan.shape.retention = [NO_HISTORY; 2];
 }
