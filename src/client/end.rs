@@ -8,9 +8,12 @@ use std::time::{Duration, Instant, SystemTime};
 use super::admin::times::WindowEnd;
 use super::cluster::Cluster;
 use super::error::Error;
-use super::error::warn::warn;
 use super::system::unix_ns;
 use crate::base::clock::CLOCK_ERROR_NS_MAX;
+use crate::base::units::utc_text;
+
+/// A right clock of a leader can be ahead of this machine's by this much.
+const SKEW_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub struct End {
@@ -21,13 +24,21 @@ pub struct End {
     time: Option<SystemTime>,
     /// The user was warned that the events around that time may be out of order.
     is_warned: bool,
+    /// That time was in the future, so a clock can go back over it during the read.
+    unchecked: Option<SystemTime>,
     /// When to ask the leader for the offset of that time. `None`: it has answered.
     ask_at: Option<Instant>,
 }
 
 impl End {
-    pub const NEVER: Self =
-        Self { before: u64::MAX, committed_last: None, time: None, is_warned: false, ask_at: None };
+    pub const NEVER: Self = Self {
+        before: u64::MAX,
+        committed_last: None,
+        time: None,
+        is_warned: false,
+        unchecked: None,
+        ask_at: None,
+    };
 
     pub fn limit_to_offset(&mut self, before: u64) {
         self.before = self.before.min(before);
@@ -43,6 +54,7 @@ impl End {
     pub fn limit_to_time(&mut self, time: SystemTime, cluster: &Cluster) -> Option<String> {
         let warning = cluster.explain_clock_step(time);
         self.is_warned = warning.is_some();
+        self.unchecked = Some(time).filter(|time| !self.is_warned && *time > SystemTime::now());
         self.time = Some(time);
         self.ask_at = Some(Instant::now());
         warning
@@ -66,11 +78,6 @@ impl End {
         let Some(end_ns) = self.time.map(unix_ns).filter(|end_ns| written_unix_ns >= *end_ns) else { return };
         let now_ns = unix_ns(SystemTime::now());
         let is_from_future = end_ns <= now_ns && written_unix_ns > now_ns + CLOCK_ERROR_NS_MAX;
-        if end_ns > now_ns && written_unix_ns > now_ns + CLOCK_ERROR_NS_MAX && !self.is_warned {
-            warn(format_args!(
-                "warning: the read ends early, because the event at offset {offset} has a time in the future; check the clocks"
-            ));
-        }
         // This machine's clock may be the wrong one. So it counts only if the cluster has seen a wrong clock too.
         if !(is_from_future && self.is_warned) {
             self.limit_to_offset(offset);
@@ -102,6 +109,19 @@ impl End {
             WindowEnd::In(wait) => self.ask_after(wait),
         }
         Ok(())
+    }
+
+    /// Once an end in the future has its offset: a warning if a wrong clock may have chosen that.
+    #[must_use]
+    pub fn check_clocks(&mut self, cluster: &Cluster) -> Option<String> {
+        let time = self.unchecked.take_if(|_| self.ask_at.is_none())?;
+        if SystemTime::now() + SKEW_MAX < time {
+            return Some(format!(
+                "the leader's clock has reached {} before this machine's, so the read ends early, and can lack events; check both clocks",
+                utc_text(time)
+            ));
+        }
+        cluster.explain_clock_step(time)
     }
 
     pub fn ask_after(&mut self, pause: Duration) {

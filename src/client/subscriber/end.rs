@@ -57,6 +57,7 @@ impl Subscriber {
             && let Some(event) = self.feed.event()
         {
             self.end.note_event(event.offset, event.written_unix_ns);
+            log_warnings(self.end.check_clocks(&self.cluster).as_slice());
         }
         Ok(has_event && !self.has_ended())
     }
@@ -70,6 +71,7 @@ impl Subscriber {
             Err(error) if error.is_temporary() => self.end.ask_after(LEADER_TIMEOUT),
             asked => asked?,
         }
+        log_warnings(self.end.check_clocks(&self.cluster).as_slice());
         Ok(())
     }
 

@@ -240,6 +240,9 @@ impl Output {
     fn run(&mut self, cluster: &Cluster, source: &mut Source, interrupt: &Interrupt) -> Result<(), Failure> {
         loop {
             self.end.ask_leader(cluster)?;
+            if let Some(warning) = self.end.check_clocks(cluster) {
+                print_stderr(format_args!("warning: {warning}"));
+            }
             if self.failure.is_some() || self.remaining == Some(0) || self.end.is_reached(source.position()) {
                 return Ok(());
             }

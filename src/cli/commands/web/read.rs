@@ -181,16 +181,46 @@ pub fn read(
     }
     let mut reading = open_unless_early(cluster, &selection, &range)?;
     reading.iter().for_each(|reading| add_warnings(exchange, reading));
+    let future = FutureTimes::find(exchange, cluster, &range, reading.is_some());
     let mut output = Output::new(exchange.start_stream(LINES)?, &selection, &range, streams);
     let mut send = || {
         let mut reading = reading.take().map_or_else(|| output.open_at_start(cluster), Ok)?;
-        output.run(cluster, &mut reading.subscriber)
+        future.start.map_or(Ok(()), |start| check_clocks(cluster, start))?;
+        output.run(cluster, &mut reading.subscriber)?;
+        output.check_end(cluster, &reading.subscriber, future.end)
     };
     match send() {
         Ok(()) => Ok(output.stream.finish()?),
         // The status is sent already. The connection closes, so the client sees that the answer is incomplete.
         Err(error) => Err(error.end(&mut output.stream)),
     }
+}
+
+/// The start and the end of an answer, if a clock can still go back over them after its headers are sent.
+struct FutureTimes {
+    start: Option<SystemTime>,
+    end: Option<SystemTime>,
+}
+
+impl FutureTimes {
+    /// Leaves out the times that have a warning already. A reading that `is_open` has added those headers itself.
+    fn find(exchange: &mut Exchange, cluster: &Cluster, range: &Range, is_open: bool) -> Self {
+        let mut needs_check = |time: &SystemTime| {
+            if !range.follows || *time <= SystemTime::now() {
+                return false;
+            }
+            let warning = cluster.explain_clock_step(*time);
+            warning.iter().filter(|_| !is_open).for_each(|warning| add_warning(exchange, warning));
+            warning.is_none()
+        };
+        let start = if let ReadFrom::Time(time) = range.from { Some(time) } else { None };
+        Self { start: start.filter(&mut needs_check), end: range.until.time.filter(needs_check) }
+    }
+}
+
+/// After the headers, only an error can tell the client that the answer may lack events.
+fn check_clocks(cluster: &Cluster, time: SystemTime) -> Result<(), WebError> {
+    cluster.explain_clock_step(time).map_or(Ok(()), |warning| Err(WebError::unavailable(warning)))
 }
 
 /// `None`: the request is valid, but its start is in the future.
@@ -220,12 +250,20 @@ fn serve_event_source(
         opened => opened.ok().flatten(),
     };
     reading.iter().for_each(|reading| add_warnings(exchange, reading));
+    let future_end = range.until.time.filter(|time| *time > SystemTime::now());
     let mut output = Output::new(exchange.start_stream(EVENT_STREAM)?, selection, range, streams);
     output.is_event_source = true;
     loop {
         let is_finished = match &mut reading {
             // After an error, it continues where it was.
-            Some(reading) => output.run(cluster, &mut reading.subscriber).map(|()| true),
+            Some(reading) => output.run(cluster, &mut reading.subscriber).and_then(|()| {
+                if let Err(WebError::Answer { text, .. }) =
+                    output.check_end(cluster, &reading.subscriber, future_end)
+                {
+                    output.send_comment(&format!("warning: {text}"))?;
+                }
+                Ok(true)
+            }),
             None => output.open_at_start(cluster).and_then(|opened| {
                 // The headers are sent already.
                 for warning in &reading.insert(opened).warnings {
@@ -335,6 +373,26 @@ impl<'a> Output<'a> {
                 return Err(WebError::unavailable(text));
             }
         }
+    }
+
+    /// A clock that is ahead ends an answer early, and can be corrected until the true end. So this waits for that.
+    fn check_end(
+        &mut self,
+        cluster: &Cluster,
+        subscriber: &Subscriber,
+        end: Option<SystemTime>,
+    ) -> Result<(), WebError> {
+        let is_at_offset =
+            self.range.until.offset.is_some_and(|offset| subscriber.position().offset >= offset);
+        let Some(end) = end.filter(|_| self.remaining != Some(0) && !is_at_offset) else { return Ok(()) };
+        self.flush()?;
+        while let Ok(wait) = end.duration_since(SystemTime::now()) {
+            if self.must_stop() || self.stream.is_abandoned() {
+                return Err(WebError::unavailable(format!("{STOPS}; repeat the request")));
+            }
+            std::thread::sleep(wait.min(WAIT));
+        }
+        check_clocks(cluster, end)
     }
 
     /// False: the count is reached. `id` is the place after the event.

@@ -56,6 +56,28 @@ fn wrong_clock_has_a_header() {
 }
 
 #[test]
+fn clock_step_during_a_read_is_reported() {
+    crate::needs::require(&["faketime"]);
+    let mut cluster = TestCluster::start(1);
+    let web = Web::start(&cluster, &[]);
+    let end_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + 6;
+    let end = format!("@{end_s}");
+    let command =
+        crate::cluster::spawn(&["subscribe", "--servers", &cluster.servers(), "--until-time", &end]);
+    let answer = web.send("GET", &format!("/v1/events?follow=true&until_time={end}"), &[], b"");
+    for error in ["+1h", "+0"] {
+        cluster.nodes[0].kill();
+        cluster.nodes[0].start_with_wrong_clock(error);
+        publish_names(&cluster, &["a"]);
+    }
+    let is_too_slow = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() >= end_s;
+    let last = BufReader::new(answer.into_body().into_reader()).lines().map_while(Result::ok).last();
+    assert!(is_too_slow || last.as_ref().is_some_and(|line| line.contains("clock was wrong")), "{last:?}");
+    let printed = command.wait().expect_code(0);
+    assert!(is_too_slow || printed.stderr.contains("leader's clock"), "{printed:?}");
+}
+
+#[test]
 fn future_start_gives_no_earlier_event() {
     let cluster = TestCluster::start(1);
     let web = Web::start(&cluster, &[]);
