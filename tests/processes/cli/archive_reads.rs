@@ -340,6 +340,13 @@ fn erasure_names_retried_events_that_it_cannot_trace() {
 }
 
 #[test]
+fn empty_key_is_no_row() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    tercet(&cluster, "table put users ada admin").expect_code(0);
+    assert_eq!(tercet(&cluster, "topic erase users --key= --json").expect_code(0).json()["is_gone"], true);
+}
+
+#[test]
 fn old_leader_cannot_check_the_clocks() {
     let cluster = TestCluster::start(1);
     cluster.publish("1\n");

@@ -14,8 +14,8 @@ use crate::cli::terminal::output::print_stderr;
 use crate::client::ArchiveState;
 use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, EXPIRED_ATTRIBUTE, HISTORY_SINCE, KEY_ATTRIBUTE, LATER_PREFIX,
-    LETTER_OFFSET_ATTRIBUTE, NEVER, Span, TIMERS_PRODUCER, consumer_of, find_key_of_timer, partition_of,
-    split_partition, validate_topic,
+    LETTER_OFFSET_ATTRIBUTE, NEVER, Span, TIMERS_PRODUCER, check_key, consumer_of, find_key_of_timer,
+    partition_of, split_partition, validate_topic,
 };
 use crate::metrics::names;
 use crate::{Cluster, Error, LogEnd, NodeStatus, Read, ReadFrom, StartAt, StoredEvent, Until};
@@ -403,6 +403,7 @@ impl Target<'_> {
         }
         match self.erased {
             Erased::All => Ok(true),
+            Erased::Key(key) if check_key(key).is_err() => Ok(false),
             Erased::Key(key) => Ok(cluster.table(self.topic)?.get(key)?.is_some()),
             Erased::Offset(offset) => {
                 Ok(cluster.table(self.topic)?.list("")?.iter().any(|row| row.offset == offset.0))
