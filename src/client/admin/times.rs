@@ -46,11 +46,11 @@ impl Cluster {
     pub fn offset_at(&self, time: SystemTime) -> Result<u64, Error> {
         let offset = self.wait_for_time(time)?;
         self.warn_if_deleted(time, offset);
-        self.warn_of_clock_step(time);
+        log_warnings(self.explain_clock_step(time).as_slice());
         Ok(offset)
     }
 
-    /// The same, but a reader that starts there misses no event.
+    /// The same, but a reader that starts there misses no event. It logs a warning if it has not waited for a time in the future.
     ///
     /// ```no_run
     /// # use std::time::{Duration, SystemTime};
@@ -64,8 +64,9 @@ impl Cluster {
     /// Also [`TimeTrimmed`](Error::TimeTrimmed): retention has deleted events of any topic from this time on, or the node can't rule that
     /// out.
     pub fn offset_since(&self, time: SystemTime) -> Result<u64, Error> {
-        let offset = self.wait_for_time(time)?;
-        self.warn_of_clock_step(time);
+        let mut warnings = Vec::new();
+        let offset = self.wait_for_start(time, &mut warnings)?;
+        log_warnings(&warnings);
         self.check_kept(time, offset).map(|()| offset)
     }
 
@@ -101,8 +102,7 @@ impl Cluster {
         time: SystemTime,
         warnings: &mut Vec<String>,
     ) -> Result<u64, Error> {
-        let offset = self.wait_for_time(time)?;
-        warnings.extend(self.explain_clock_step(time));
+        let offset = self.wait_for_start(time, warnings)?;
         let first_offset = match self.check_kept(time, offset) {
             Err(Error::TimeTrimmed { first_offset, .. }) => first_offset,
             Ok(()) => match self.find_start_despite_earlier(reader, time, offset, warnings)? {
@@ -174,10 +174,6 @@ impl Cluster {
         }
     }
 
-    fn warn_of_clock_step(&self, time: SystemTime) {
-        log_warnings(self.explain_clock_step(time).as_slice());
-    }
-
     /// The same as [`offset_since_in`](Self::offset_since_in) for the filter of a consumer.
     #[doc(hidden)]
     pub fn offset_since_for(&self, consumer: &str, time: SystemTime) -> Result<u64, Error> {
@@ -242,12 +238,32 @@ impl Cluster {
     }
 
     fn wait_for_time(&self, time: SystemTime) -> Result<u64, Error> {
+        self.wait_within_timeout(time)?.map_or_else(|| self.offset_now(time), Ok)
+    }
+
+    /// The same, with the warnings for a reader that starts there.
+    fn wait_for_start(&self, time: SystemTime, warnings: &mut Vec<String>) -> Result<u64, Error> {
+        if let Some(offset) = self.wait_within_timeout(time)? {
+            warnings.extend(self.explain_clock_step(time));
+            return Ok(offset);
+        }
+        let offset = self.offset_now(time)?;
+        warnings.push(format!(
+            "{} is in the future by the leader's clock, so the start is offset {offset}, and events from before that time can follow; \
+             check the time, or wait for it",
+            utc_text(time)
+        ));
+        Ok(offset)
+    }
+
+    /// `None`: the leader's clock would reach that time only after the timeout.
+    fn wait_within_timeout(&self, time: SystemTime) -> Result<Option<u64>, Error> {
         let started = self.start_stopwatch();
         loop {
             match self.window_end(time)? {
-                WindowEnd::At(offset) => return Ok(offset),
+                WindowEnd::At(offset) => return Ok(Some(offset)),
                 WindowEnd::In(wait) if wait > self.timeout.saturating_sub(started.elapsed()) => {
-                    return self.offset_now(time);
+                    return Ok(None);
                 }
                 WindowEnd::In(wait) => {
                     self.check.as_ref().map_or(Ok(()), Check::run)?;

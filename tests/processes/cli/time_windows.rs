@@ -58,6 +58,9 @@ fn no_event_is_added_before_an_offset_that_was_found() {
     let next = cluster.last_offset().expect("a leader").unwrap_or(0) + 1;
     let patient = cluster.clone().with_timeout(Duration::from_secs(5));
     assert_eq!(patient.offset_at(far).expect("a leader"), next, "it doesn't wait for an hour");
+    let reading =
+        patient.open_read(&tercet::Read::new(&["t"], tercet::ReadFrom::Time(far))).expect("a leader");
+    assert!(reading.warnings.concat().contains("is in the future"), "{:?}", reading.warnings);
 }
 
 #[test]
