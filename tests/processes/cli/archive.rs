@@ -258,7 +258,7 @@ fn shorter_rule_deletes_old_events() {
     let orders = archive_orders(&cluster, &["old-key"]);
     tercet(&cluster, "topic keep orders.* --for 1s").expect_code(2).expect_line("--yes");
     let shown = tercet(&cluster, "topic keep orders.* --stop").expect_code(2);
-    shown.expect_line("deletes 1 event of 'orders.new' (1), written from 20");
+    shown.expect_line("deletes 1 event of 'orders.new' (1), the first written at 20");
     assert_orders(&cluster, &orders);
     tercet(&cluster, "topic keep orders.* --for 2s --yes").expect_code(0);
     wait_for("the deletion", || (!has_text(&cluster.nodes[0].data_dir, "old-key")).then_some(()));

@@ -260,7 +260,9 @@ fn describe(previous: &Path, rules: &ArchiveRules) -> String {
     };
     match removals.shortened.is_empty() {
         true if removals.was_shortened => {
-            format!("A rule was stopped or shortened after it was made. {events}")
+            format!(
+                "A rule was stopped or shortened after it was made, or release 0.4 has not recorded what changed. {events}"
+            )
         }
         true => events,
         false => {

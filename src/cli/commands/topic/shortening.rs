@@ -181,14 +181,14 @@ impl Deleted {
             .map(|(topic, row)| format!("'{}' ({bound}{})", topic.escape_debug(), row.events));
         let from = self
             .first_unix_ns
-            .map_or_else(String::new, |first| format!(" from {}", utc_text(to_time(first))));
+            .map_or_else(String::new, |first| format!(" the first written at {},", utc_text(to_time(first))));
         let limit = if self.may_be_fewer { "up to " } else { "" };
         let until = utc_text(to_time(last_unix_ns));
         if self.offset_count.is_some() {
             // The topic lists can include later events.
             return format!("{events} of {}, written at {until} or earlier", list_names(topics));
         }
-        format!("{limit}{events} of {}, written{from} until {until}", list_names(topics))
+        format!("{limit}{events} of {},{from} the last written at {until}", list_names(topics))
     }
 
     pub fn to_json(&self) -> Value {
