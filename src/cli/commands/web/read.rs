@@ -14,6 +14,7 @@ use super::selection::{Selection, add_warning, add_warnings};
 use crate::cli::events::place::{Bookmark, parse_end_time};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output::print_stderr;
+use crate::client::WindowEnd;
 use crate::entry::find_foreign_wildcard;
 use crate::http::{Exchange, Stream};
 use crate::node::raise_file_limit;
@@ -131,9 +132,17 @@ impl Range {
     }
 
     /// The time until its start, if an answer must wait for that. The cluster itself waits only for a moment.
-    fn until_start(&self) -> Option<Duration> {
-        let ReadFrom::Time(time) = self.from else { return None };
-        time.duration_since(SystemTime::now()).ok().filter(|wait| self.follows && *wait > WAIT)
+    fn until_start(&self, cluster: &Cluster) -> Result<Option<Duration>, WebError> {
+        let (ReadFrom::Time(time), true) = (self.from, self.follows) else { return Ok(None) };
+        let wait = match time.duration_since(SystemTime::now()) {
+            Ok(wait) if wait > WAIT => wait,
+            // The leader's clock can be behind this one.
+            _ => match cluster.window_end(time)? {
+                WindowEnd::At(_) => return Ok(None),
+                WindowEnd::In(wait) => wait,
+            },
+        };
+        Ok(Some(wait).filter(|wait| *wait > WAIT))
     }
 }
 
@@ -184,7 +193,8 @@ pub fn read(
     let future = FutureTimes::find(exchange, cluster, &range, reading.is_some());
     let mut output = Output::new(exchange.start_stream(LINES)?, &selection, &range, streams);
     let mut send = || {
-        let mut reading = reading.take().map_or_else(|| output.open_at_start(cluster), Ok)?;
+        let mut reading =
+            reading.take().map_or_else(|| output.open_at_start(cluster).and_then(refuse_late_start), Ok)?;
         future.start.map_or(Ok(()), |start| check_clocks(cluster, start))?;
         output.run(cluster, &mut reading.subscriber)?;
         output.check_end(cluster, &reading.subscriber, future.end)
@@ -206,7 +216,7 @@ impl FutureTimes {
     /// Leaves out the times that have a warning already. A reading that `is_open` has added those headers itself.
     fn find(exchange: &mut Exchange, cluster: &Cluster, range: &Range, is_open: bool) -> Self {
         let mut needs_check = |time: &SystemTime| {
-            if !range.follows || *time <= SystemTime::now() {
+            if !range.follows || (is_open && *time <= SystemTime::now()) {
                 return false;
             }
             let warning = cluster.explain_clock_step(*time);
@@ -223,13 +233,24 @@ fn check_clocks(cluster: &Cluster, time: SystemTime) -> Result<(), WebError> {
     cluster.explain_clock_step(time).map_or(Ok(()), |warning| Err(WebError::unavailable(warning)))
 }
 
+/// The same if retention has passed a start while the answer waited for it.
+fn refuse_late_start(reading: Reading) -> Result<Reading, WebError> {
+    match reading.deleted_before {
+        Some(_) => Err(WebError::unavailable(format!(
+            "{}; repeat the request to get the stored events",
+            reading.warnings.join(". ")
+        ))),
+        None => Ok(reading),
+    }
+}
+
 /// `None`: the request is valid, but its start is in the future.
 fn open_unless_early(
     cluster: &Cluster,
     selection: &Selection,
     range: &Range,
 ) -> Result<Option<Reading>, WebError> {
-    match range.until_start() {
+    match range.until_start(cluster)? {
         Some(_) => selection.open(cluster, ReadFrom::At(StartAt::Latest), Until::default()).map(|_| None),
         None => selection.open(cluster, range.from, range.until).map(Some),
     }
@@ -312,7 +333,7 @@ impl<'a> Output<'a> {
 
     /// Waits for a start in the future. Until then the client gets no position, because it would get earlier events from there.
     fn open_at_start(&mut self, cluster: &Cluster) -> Result<Reading, WebError> {
-        while let Some(wait) = self.range.until_start() {
+        while let Some(wait) = self.range.until_start(cluster)? {
             if self.must_stop() {
                 return Err(WebError::unavailable(format!("{STOPS}; repeat the request")));
             }

@@ -78,6 +78,26 @@ fn clock_step_during_a_read_is_reported() {
 }
 
 #[test]
+fn future_start_that_retention_passes_is_reported() {
+    crate::needs::require(&["faketime"]);
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start_with_wrong_clock("+1h");
+    publish_names(&cluster, &["a"]);
+    cluster.wait_deleted(1);
+    let web = Web::start(&cluster, &[]);
+    let start_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + 2;
+    let answer = web.send("GET", &format!("/v1/events?follow=true&until_offset=2&from=@{start_s}"), &[], b"");
+    // On a slow machine, that time is over before the request.
+    let has_header = answer.headers().contains_key("Tercet-Deleted-Before");
+    let last = BufReader::new(answer.into_body().into_reader()).lines().map_while(Result::ok).last();
+    assert!(
+        has_header || last.as_ref().is_some_and(|line| line.contains("retention has deleted")),
+        "{last:?}"
+    );
+}
+
+#[test]
 fn future_start_gives_no_earlier_event() {
     let cluster = TestCluster::start(1);
     let web = Web::start(&cluster, &[]);
