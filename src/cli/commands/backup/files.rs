@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use crate::cli::terminal::exit::Failure;
+use crate::cli::terminal::output::print_stderr;
 use crate::log::layout::{IDENTITY_NAME, LOCK_NAME};
 use crate::log::{Disk, DiskErrorKind, Lock, RealDisk};
 
@@ -36,8 +37,24 @@ pub(super) fn lock(dir: &Path) -> Result<Lock, Failure> {
     })
 }
 
+/// Deleting a link leaves its target, which an operator may have moved to another disk.
+fn warn_of_links(path: &Path) -> io::Result<()> {
+    let kind = fs::symlink_metadata(path)?.file_type();
+    if kind.is_symlink() {
+        print_stderr(format_args!(
+            "warning: {} is a link, so {} stays, and can hold erased events; delete it yourself",
+            path.display(),
+            fs::read_link(path)?.display()
+        ));
+    } else if kind.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| warn_of_links(&entry?.path()))?;
+    }
+    Ok(())
+}
+
 /// Deletes a backup. Its identity goes first, so that no command uses the rest after a kill.
 pub(super) fn delete_backup(dir: &Path) -> io::Result<()> {
+    warn_of_links(dir)?;
     match fs::remove_file(dir.join(IDENTITY_NAME)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => sync_dir(dir)?,
