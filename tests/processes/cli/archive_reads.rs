@@ -340,6 +340,18 @@ fn erasure_names_retried_events_that_it_cannot_trace() {
 }
 
 #[test]
+fn old_cluster_version_warns_that_a_rule_takes_nothing_over() {
+    let cluster = TestCluster::start_with(1, |settings| {
+        keep_briefly(settings);
+        settings.cluster_version_max = 8;
+    });
+    tercet(&cluster, "topic keep orders.* --for 1h").expect_code(0);
+    archive_orders(&cluster, &["ada"]);
+    let kept = tercet(&cluster, "topic keep *.dead-letter --forever").expect_code(0);
+    kept.expect_line("may not keep the events of 'orders.*'");
+}
+
+#[test]
 fn empty_key_is_no_row() {
     let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     tercet(&cluster, "table put users ada admin").expect_code(0);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::copies::{warn_if_limited, warn_if_undecided};
+use super::copies::{is_cluster_old, warn_if_limited, warn_if_undecided};
 use super::shortening::{Deleted, to_filter};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::{counted, days_text, show_bytes};
@@ -115,7 +115,9 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
         ));
     }
     let state = cluster.archive_state()?;
-    if let Some(warning) = find_warning(&state, pattern, age_ns, shortened.is_some()) {
+    let old_version = explain_old_version(&state, pattern, old).filter(|_| is_cluster_old(counting, &state));
+    if let Some(warning) = old_version.or_else(|| find_warning(&state, pattern, age_ns, shortened.is_some()))
+    {
         output::print_stderr(format_args!("warning: {warning}"));
     }
     let topics = (!options.stop).then(|| count_topics(counting, pattern)).flatten();
@@ -146,6 +148,22 @@ fn describe_change(pattern: &str, age_ns: u64, first_offset: Option<u64>, topics
 
 fn find_rule<'a>(state: &'a ArchiveState, pattern: &str) -> Option<&'a KeepRule> {
     state.rules.rules.iter().find(|rule| rule.pattern == pattern && !rule.is_remnant())
+}
+
+/// Before cluster version 9, a longer rule may not take over the earlier events of a shorter one. `old` is the rule before the change.
+fn explain_old_version(state: &ArchiveState, pattern: &str, old: Option<&KeepRule>) -> Option<String> {
+    let stopped = old.map(|old| KeepRule { keeping: Keeping { age_ns: 0, ..old.keeping }, ..old.clone() });
+    let changed = find_rule(state, pattern).or(stopped.as_ref())?;
+    let others = state.rules.rules.iter().filter(|other| !other.is_remnant() && other.overlaps(pattern));
+    let (longer, shorter) =
+        others.flat_map(|other| [(changed, other), (other, changed)]).find(|(longer, shorter)| {
+            longer.keeping.age_ns > shorter.keeping.age_ns
+                && longer.keeping.first_offset > shorter.keeping.first_offset
+        })?;
+    Some(format!(
+        "before cluster version 9, the rule '{}' may not keep the events of '{}' from before offset {}; upgrade all nodes",
+        longer.pattern, shorter.pattern, longer.keeping.first_offset
+    ))
 }
 
 /// The number of topics with events that a pattern matches.
