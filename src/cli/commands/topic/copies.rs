@@ -15,7 +15,7 @@ use crate::client::ArchiveState;
 use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, EXPIRED_ATTRIBUTE, HISTORY_SINCE, KEY_ATTRIBUTE, LATER_PREFIX,
     LETTER_OFFSET_ATTRIBUTE, NEVER, Span, TIMERS_PRODUCER, check_key, consumer_of, find_key_of_timer,
-    partition_of, split_partition, validate_topic,
+    find_target, partition_of, split_partition, validate_topic,
 };
 use crate::metrics::names;
 use crate::{Cluster, Error, LogEnd, NodeStatus, Read, ReadFrom, StartAt, StoredEvent, Until};
@@ -132,6 +132,8 @@ pub struct Doomed {
     pub timer_rows: Vec<u64>,
     /// If the user has named the offset of a timer: the offset of the event that this timer has published.
     pub fired_at: Option<u64>,
+    /// If the user has named a table of timers: the events that these timers have published, as far as their deletes show.
+    published: Vec<u64>,
     /// The body of a delayed event whose row is not known any more, and the rows of timers with the same body.
     unlinked_body: Option<Vec<u8>>,
     pub similar_rows: Vec<u64>,
@@ -424,6 +426,9 @@ impl Doomed {
         if self.count == 0 || event.written_unix_ns < self.first_unix_ns {
             self.first_unix_ns = event.written_unix_ns;
         }
+        if event.producer == TIMERS_PRODUCER && event.topic.starts_with(LATER_PREFIX) {
+            self.published.push(event.offset + 1);
+        }
         self.count += 1;
         self.last_unix_ns = self.last_unix_ns.max(event.written_unix_ns);
         self.last_offsets.insert(partition_of(Offset(event.offset), event.attributes), event.offset);
@@ -431,6 +436,20 @@ impl Doomed {
 
     pub const fn may_exist(&self) -> bool {
         self.count > 0 || !self.timer_rows.is_empty() || self.unreadable.is_some()
+    }
+
+    /// Timers and dead letters are themselves copies, and their events are in other topics.
+    pub fn explain_other_topics(&self, topic: &str) -> Option<String> {
+        if let Some(target) = find_target(topic) {
+            let mut text =
+                format!("events that these timers have published stay until you erase them in '{target}'");
+            if !self.published.is_empty() {
+                text += &format!(": offsets {}", list_names(self.published.iter().map(u64::to_string)));
+            }
+            return Some(text);
+        }
+        let text = "the events of these dead letters, and their retried copies, stay until you erase them in their own topics";
+        topic.ends_with(DEAD_LETTER_SUFFIX).then(|| text.to_owned())
     }
 
     pub fn describe(&self, topic: &str) -> String {

@@ -70,6 +70,7 @@ struct Affected {
     has_service: bool,
     fired_at: Option<u64>,
     similar_rows: Vec<u64>,
+    other_topics: Option<String>,
 }
 
 /// The rows and timers with such an event. The nodes write them into each further snapshot.
@@ -141,6 +142,7 @@ impl Affected {
             dead_letters,
             fired_at: doomed.fired_at,
             similar_rows: doomed.similar_rows.clone(),
+            other_topics: doomed.explain_other_topics(target.topic),
             has_service: unless_failed(
                 "the cluster's service",
                 cluster.leader_status().map(|status| counter(&status, names::SERVICE_SAVED_AT) > 0),
@@ -191,6 +193,9 @@ impl Affected {
                 quote(topic),
                 list_names(offsets.iter().map(u64::to_string))
             ));
+        }
+        if let Some(warning) = &self.other_topics {
+            output::print_stderr(format_args!("warning: {warning}"));
         }
         if self.has_service {
             output::print_stderr(
@@ -386,6 +391,9 @@ fn report(
         true => Vec::from_iter(state.members.iter().map(|member| member.node.0)),
         false => find_holders(state, erasure),
     };
+    if let Some(erasure) = erasure.filter(|_| holders.is_empty() && options.offset.is_none()) {
+        note_later_deletions(&erasure, state);
+    }
     if options.cluster.json {
         let to_ms = |unix_ns: u64| (doomed.count > 0).then_some(unix_ns / 1_000_000);
         let letters = affected
@@ -431,6 +439,17 @@ fn report(
         line += &format!(". Later events stay; --yes would also erase {}", doomed.describe(topic));
     }
     Ok(output::print_stdout(format_args!("{line}\n"))?)
+}
+
+/// A key can have been used again, and the command sees only stored events.
+fn note_later_deletions(erasure: &Erasure, state: &ArchiveState) {
+    if state.log_start > erasure.before {
+        output::print_stderr(format_args!(
+            "note: the erasure ends before offset {}. If a later event matched, files can have it after its retention; then erase \
+             again with --yes",
+            erasure.before
+        ));
+    }
 }
 
 /// The members that may have a copy. One that has not reported counts.
