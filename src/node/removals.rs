@@ -156,7 +156,8 @@ pub fn visit_stored<D: Disk + Clone>(
     if next < end {
         verified?;
     }
-    archived.unwrap_or(Ok(()))
+    archived
+        .unwrap_or_else(|| Err(NodeFailure::Damaged(format!("the log in {} has no entry", dir.display()))))
 }
 
 /// The first offset in the files of a directory's log.

@@ -352,6 +352,34 @@ fn old_cluster_version_warns_that_a_rule_takes_nothing_over() {
 }
 
 #[test]
+fn backup_without_segments_still_exports_its_archive() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    archive_orders(&cluster, &["ada"]);
+    let backup = cluster.path("backup");
+    tercet(&cluster, &format!("backup --output {}", backup.display())).expect_code(0);
+    for file in std::fs::read_dir(backup.join("group-0")).unwrap().flatten() {
+        if file.file_name().to_string_lossy().starts_with("seg-") {
+            std::fs::remove_file(file.path()).unwrap();
+        }
+    }
+    let run = |command| crate::cluster::run(&["log", command, "--data-dir", backup.to_str().unwrap()]);
+    run("verify").expect_code(4);
+    assert!(run("export").expect_code(4).text().contains("order of ada"));
+}
+
+#[test]
+fn erasure_of_copies_names_the_events_that_stay() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    let publish =
+        ["publish", "--servers", &cluster.servers(), "--topic", "mail", "--after", "1ms", "--name", "ada"];
+    crate::cluster::run_with(&publish, b"secret\n").expect_code(0);
+    tercet(&cluster, "subscribe --topic mail --count 1").expect_code(0);
+    let shown = tercet(&cluster, "topic erase tercet.later.mail --key ada").expect_code(2).stderr;
+    assert!(shown.contains("stay until you erase them in 'mail': offsets 3"), "{shown}");
+}
+
+#[test]
 fn empty_key_is_no_row() {
     let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     tercet(&cluster, "table put users ada admin").expect_code(0);

@@ -55,6 +55,9 @@ fn warn_of_links(path: &Path) -> io::Result<()> {
 /// Deletes a backup. Its identity goes first, so that no command uses the rest after a kill.
 pub(super) fn delete_backup(dir: &Path) -> io::Result<()> {
     warn_of_links(dir)?;
+    if dir.is_symlink() {
+        return fs::remove_file(dir);
+    }
     match fs::remove_file(dir.join(IDENTITY_NAME)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => sync_dir(dir)?,

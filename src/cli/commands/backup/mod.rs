@@ -114,6 +114,7 @@ struct Destination<'a> {
 
 pub fn run_backup(options: &BackupOptions) -> Outcome {
     let dir = options.output.as_ref().or(options.update.as_ref()).expect("one is required");
+    update::check_unowned(dir)?;
     let old = options.update.as_deref().map(OldBackup::open).transpose()?;
     let destination =
         Destination { dir: old.as_ref().map_or(dir.as_path(), OldBackup::new_dir), old: old.as_ref() };

@@ -235,11 +235,9 @@ fn list_numbers(dir: &Path) -> io::Result<Vec<u32>> {
     Ok(numbers)
 }
 
-/// The backup to which this one belongs as a previous one.
-pub(super) fn find_owner(dir: &Path) -> Option<PathBuf> {
-    let dir = dir.canonicalize().ok()?;
-    let has_prefix = dir.file_name()?.to_str()?.starts_with(PREFIX);
-    dir.parent().filter(|owner| has_prefix && owner.join(IDENTITY_NAME).exists()).map(Path::to_owned)
+/// Whether this is the name of a previous backup.
+pub(super) fn is_name(name: &str) -> bool {
+    name.starts_with(PREFIX)
 }
 
 /// Adds a backup to the previous ones in `dir`.

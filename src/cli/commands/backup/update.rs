@@ -38,19 +38,29 @@ fn log_of(dir: &Path) -> PathBuf {
     group_dir(dir, GroupId(0))
 }
 
+/// Refuses a directory that the updates of another backup own, because they would delete it. A link can lead there, or from there.
+pub(super) fn check_unowned(dir: &Path) -> Result<(), Failure> {
+    let find_owner = |path: PathBuf| {
+        let name = path.file_name()?.to_str()?;
+        let is_reserved = [NEW_NAME, REPLACED_NAME].contains(&name) || previous::is_name(name);
+        path.parent().filter(|owner| is_reserved && owner.join(IDENTITY_NAME).exists()).map(Path::to_owned)
+    };
+    match [std::path::absolute(dir), dir.canonicalize()].into_iter().flatten().find_map(find_owner) {
+        Some(owner) => Err(Failure::usage(format!(
+            "{} belongs to the backup {}; use another directory. To delete a previous backup, update its owner with --prune",
+            dir.display(),
+            owner.display()
+        ))),
+        None => Ok(()),
+    }
+}
+
 impl OldBackup {
     pub(super) fn open(dir: &Path) -> Result<Self, Failure> {
         let identity = Identity::read(&RealDisk, dir).ok().filter(|identity| identity.node_id == NO_NODE);
         let identity = identity.ok_or_else(|| {
             Failure::usage(format!("{} contains no backup; make the first one with --output", dir.display()))
         })?;
-        if let Some(owner) = previous::find_owner(dir) {
-            return Err(Failure::usage(format!(
-                "{} is a previous backup, which keeps its events; to delete it, update {} with --prune",
-                dir.display(),
-                owner.display()
-            )));
-        }
         let old = Self {
             _lock: lock(dir)?,
             dir: dir.to_owned(),

@@ -105,6 +105,10 @@ pub(super) fn export(
         ArchiveNeeds::new(&read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default());
     let _ = check(data_dir, &mut |entry, _| needs.note(entry));
     let Some(mut archive) = needs.open(RealDisk, data_dir)? else { return Ok(()) };
+    if needs.first_stored == Offset::ZERO {
+        // No entry shows where the log begins, so all archived events are wanted.
+        needs.first_stored = archive.gaps().last().map_or(Offset::ZERO, |gap| gap.first);
+    }
     let span =
         Span::new(Offset(*offsets.start()), Offset(offsets.end().saturating_add(1)).min(needs.first_stored));
     warn_of_losses(&archive.rules().lost, span);

@@ -110,10 +110,22 @@ pub fn verify(options: &LogOptions) -> Outcome {
 /// The hard state is always written before the entries of its term, except by `tercet backup` and `tercet restore`.
 fn check_hard_state(data_dir: &Path, report: VerifyReport) -> Result<VerifyReport, CheckError> {
     if report.hard_state.term >= report.last.term {
-        return Ok(report);
+        return check_backup_has_entries(data_dir, report);
     }
     let what = "older than the log: a backup or a restore was interrupted, or the file is damaged";
     Err(CheckError::Log(LogError::HardState { file: data_dir.join(HARD_STATE_NAME), what: what.to_owned() }))
+}
+
+/// A node's log can end with a leader's checkpoint, but each backup has entries.
+fn check_backup_has_entries(data_dir: &Path, report: VerifyReport) -> Result<VerifyReport, CheckError> {
+    if report.recovery.entries > 0 || report.identity.node_id != crate::node::NO_NODE {
+        return Ok(report);
+    }
+    let what = "the backup has lost its segments".to_owned();
+    let first = report.last.index.next();
+    Err(CheckError::Log(
+        crate::log::Corruption { file: data_dir.to_owned(), position: 0, first, last: None, what }.into(),
+    ))
 }
 
 /// Finds all unreadable entries. The check itself stops at the first one.
@@ -195,6 +207,7 @@ fn stdout() -> BufWriter<Stdout> {
 /// The outcome of a command that has printed what it found in the log.
 fn finish(data_dir: &Path, printed: io::Result<()>, checked: Result<VerifyReport, CheckError>) -> Outcome {
     printed.map_err(|error| Failure::new(FAILED, format!("cannot write to stdout: {error}")))?;
+    let checked = checked.and_then(|report| check_backup_has_entries(data_dir, report));
     let report = checked.map_err(|error| error.into_failure(data_dir))?;
     if let Some(cut) = &report.recovery.cut {
         // Stdout contains only entries or events.
