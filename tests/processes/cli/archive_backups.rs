@@ -315,7 +315,7 @@ fn update_keeps_the_backup_from_before_a_stopped_rule() {
     assert_eq!(updated.json()["previous_backups"], json!([backup.join("previous-1")]));
     let nested = format!("backup --update {}/previous-1/", backup.display());
     tercet(&cluster, &nested).expect_code(2).expect_line("belongs to the backup");
-    let inside = format!("backup --output {}/update", backup.display());
+    let inside = format!("backup --output {}/update/monday", backup.display());
     tercet(&cluster, &inside).expect_code(2).expect_line("belongs to the backup");
     fs::rename(backup.join("previous-1"), cluster.path("cold")).unwrap();
     std::os::unix::fs::symlink(cluster.path("cold"), backup.join("previous-1")).unwrap();

@@ -277,6 +277,7 @@ fn read_checkpoint(source: &mut LogSource, first: LogIndex) -> Result<Checkpoint
 pub fn run_restore(options: &RestoreOptions) -> Outcome {
     let settings = crate::cli::args::node::settings(&options.node)?;
     check_new_dir(&settings.data_dir)?;
+    update::check_unowned(&settings.data_dir)?;
     let index = options.until_index.map(|index| Until::Index(LogIndex(index)));
     let until = options.until.or(index).unwrap_or(Until::End);
     let policy =

@@ -40,12 +40,17 @@ fn log_of(dir: &Path) -> PathBuf {
 
 /// Refuses a directory that the updates of another backup own, because they would delete it. A link can lead there, or from there.
 pub(super) fn check_unowned(dir: &Path) -> Result<(), Failure> {
-    let find_owner = |path: PathBuf| {
+    let find_owner = |path: &Path| {
         let name = path.file_name()?.to_str()?;
-        let is_reserved = [NEW_NAME, REPLACED_NAME].contains(&name) || previous::is_name(name);
-        path.parent().filter(|owner| is_reserved && owner.join(IDENTITY_NAME).exists()).map(Path::to_owned)
+        let owner = path.parent()?;
+        let is_reserved =
+            [NEW_NAME, REPLACED_NAME].contains(&name) || previous::is_name(name) || path == log_of(owner);
+        let is_backup = || Identity::read(&RealDisk, owner).is_ok_and(|identity| identity.node_id == NO_NODE);
+        (is_reserved && is_backup()).then(|| owner.to_owned())
     };
-    match [std::path::absolute(dir), dir.canonicalize()].into_iter().flatten().find_map(find_owner) {
+    let existing = dir.ancestors().find_map(|path| path.canonicalize().ok());
+    let paths = [std::path::absolute(dir).ok(), existing];
+    match paths.iter().flatten().flat_map(|path| path.ancestors()).find_map(find_owner) {
         Some(owner) => Err(Failure::usage(format!(
             "{} belongs to the backup {}; use another directory. To delete a previous backup, update its owner with --prune",
             dir.display(),
