@@ -127,6 +127,9 @@ impl Cluster {
             } else {
                 start.warnings.extend(explain_unfiltered(complete_from, stored));
             }
+        } else {
+            let filter = if let Reader::Filter(filter) = reader { filter } else { "" };
+            start.warnings.extend(self.explain_old_start(filter, complete_from));
         }
         // This time asks for the oldest event.
         if time != UNIX_EPOCH && (has_deleted || start.warnings.is_empty()) {

@@ -387,6 +387,28 @@ fn empty_key_is_no_row() {
 }
 
 #[test]
+fn old_leader_warns_that_a_time_skips_kept_events() {
+    let cluster = TestCluster::start_with(1, |settings| {
+        keep_briefly(settings);
+        settings.cluster_version_max = 8;
+    });
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    archive_orders(&cluster, &["ada"]);
+    let old = super::time_windows::start_old_node(cluster.server(0), tercet::protocol::frame::FEATURE_STORED);
+    let read = crate::cluster::run(&[
+        "subscribe",
+        "--servers",
+        &old,
+        "--topic",
+        "o*",
+        "--from",
+        "@0",
+        "--until-end",
+    ]);
+    assert!(read.stderr.contains("can skip kept events"), "{read:?}");
+}
+
+#[test]
 fn old_leader_cannot_check_the_clocks() {
     let cluster = TestCluster::start(1);
     cluster.publish("1\n");
