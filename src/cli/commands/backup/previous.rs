@@ -237,7 +237,7 @@ fn list_numbers(dir: &Path) -> io::Result<Vec<u32>> {
 
 /// Whether this is the name of a previous backup.
 pub(super) fn is_name(name: &str) -> bool {
-    name.starts_with(PREFIX)
+    name.strip_prefix(PREFIX).is_some_and(|digits| digits.parse::<u32>().is_ok())
 }
 
 /// Adds a backup to the previous ones in `dir`.
