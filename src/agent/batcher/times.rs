@@ -159,37 +159,36 @@ impl<C: Clock> Batcher<C> {
             *position < log_start || self.time_behind_ns(*position) >= LATE_NS_MIN
         };
         let mut found = BTreeMap::new();
-        merge_partitions(&mut found, producers.retrying_consumers(), RETRYING_CONSUMERS_MAX);
-        merge_partitions(
-            &mut found,
-            producers.consumers_by_position().take_while(is_late),
-            LATE_CONSUMERS_MAX,
-        );
-        let gauges = found.into_iter().map(|(name, (position, attempts, first))| ConsumerGauges {
-            name: name.to_owned(),
-            behind_ms: self.time_behind_ns(position) / NS_PER_MS,
-            waiting_ms: None,
-            attempts,
-            deleted_unread: self.count_deleted_unread(first, position),
-        });
-        gauges.collect()
+        self.merge_partitions(&mut found, producers.retrying_consumers(), RETRYING_CONSUMERS_MAX);
+        let late = producers.consumers_by_position().take_while(is_late);
+        self.merge_partitions(&mut found, late, LATE_CONSUMERS_MAX);
+        found.into_values().collect()
     }
-}
 
-/// Adds up to `max` consumers, each with the lowest position and the most attempts of its partitions, and the name of one.
-fn merge_partitions<'a>(
-    found: &mut BTreeMap<&'a str, (Offset, u32, &'a str)>,
-    rows: impl Iterator<Item = (&'a str, ConsumerState)>,
-    max: usize,
-) {
-    let mut added = BTreeSet::new();
-    for (partition, ConsumerState { position, attempts, .. }) in rows {
-        let name = consumer_of(partition);
-        if added.insert(name) && added.len() > max {
-            return;
+    /// Adds up to `max` consumers, each with the worst values of its partitions.
+    fn merge_partitions<'a>(
+        &self,
+        found: &mut BTreeMap<&'a str, ConsumerGauges>,
+        rows: impl Iterator<Item = (&'a str, ConsumerState)>,
+        max: usize,
+    ) {
+        let mut added = BTreeSet::new();
+        for (partition, ConsumerState { position, attempts, .. }) in rows {
+            let name = consumer_of(partition);
+            if added.insert(name) && added.len() > max {
+                return;
+            }
+            let worst = found.entry(name).or_insert_with(|| ConsumerGauges {
+                name: name.to_owned(),
+                behind_ms: 0,
+                waiting_ms: None,
+                attempts: 0,
+                deleted_unread: 0,
+            });
+            worst.behind_ms = worst.behind_ms.max(self.time_behind_ns(position) / NS_PER_MS);
+            worst.attempts = worst.attempts.max(attempts);
+            worst.deleted_unread = worst.deleted_unread.max(self.count_deleted_unread(partition, position));
         }
-        let known = found.entry(name).or_insert((position, attempts, partition));
-        (known.0, known.1) = (known.0.min(position), known.1.max(attempts));
     }
 }
 

@@ -62,7 +62,12 @@ impl ConsumerStatus {
     fn merge(&mut self, other: &Self) {
         if other.position.is_some() && self.position.is_none_or(|own| Some(own) > other.position) {
             (self.position, self.events_behind) = (other.position, other.events_behind);
-            (self.time_behind, self.deleted_unread) = (other.time_behind, other.deleted_unread);
+            self.time_behind = other.time_behind;
+        }
+        // The partition with the lowest position can pass missing events, while a later one is stopped.
+        self.deleted_unread = self.deleted_unread.max(other.deleted_unread);
+        if self.deleted_unread > 0 {
+            self.time_behind = None;
         }
         (self.attempts, self.epoch) = (self.attempts.max(other.attempts), self.epoch.max(other.epoch));
         self.idle = self.idle.min(other.idle);
@@ -337,8 +342,10 @@ impl Admin {
             for (consumer, result) in page.iter_mut().zip(results) {
                 consumer.time_waiting = result.age_ns().map(Duration::from_nanos);
                 // After a start, the leader knows the times of archived events only from this search.
-                consumer.time_behind =
-                    consumer.time_behind.map(|behind| behind.max(consumer.time_waiting.unwrap_or_default()));
+                consumer.time_behind = match consumer.time_behind {
+                    Some(Duration::ZERO) if consumer.events_behind > 0 => consumer.time_waiting,
+                    behind => behind.map(|behind| behind.max(consumer.time_waiting.unwrap_or_default())),
+                };
             }
         }
         Ok(())

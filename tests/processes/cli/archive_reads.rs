@@ -409,6 +409,19 @@ fn old_leader_warns_that_a_time_skips_kept_events() {
 }
 
 #[test]
+fn passing_partition_hides_no_stopped_one() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    archive_orders(&cluster, &["ada"]);
+    tercet(&cluster, "subscribe --consumer both --share --topic orders.* --topic prices --count 1")
+        .expect_code(0);
+    client(&cluster).anonymous_publisher().unwrap().publish(tercet::Event::new("prices", "3")).unwrap();
+    archive_orders(&cluster, &["bob"]);
+    tercet(&cluster, "consumer reset both*0 --to 1").expect_code(0);
+    assert!(client(&cluster).consumers().unwrap()[0].deleted_unread > 0);
+}
+
+#[test]
 fn old_leader_cannot_check_the_clocks() {
     let cluster = TestCluster::start(1);
     cluster.publish("1\n");
