@@ -5,6 +5,7 @@ use parking_lot::Mutex;
 
 use crate::base::sync::{Arc, AtomicBool, AtomicU64, Ordering, fence};
 use crate::base::tls::ClientRefusal;
+use crate::log::Borrower;
 
 /// Why a node cannot go on. The process prints one line and exits with [`Fatal::exit_code`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +44,7 @@ struct State {
     stopped: AtomicBool,
     ready: AtomicBool,
     client_refusal: AtomicU64,
-    may_log_use_reserve: AtomicBool,
+    borrower: Mutex<Option<Borrower>>,
     fatal: Mutex<Option<Fatal>>,
     damage: Mutex<Option<String>>,
 }
@@ -109,13 +110,13 @@ impl Control {
     }
 
     /// Called by the batcher. It is no command, because a log writer that waits for space takes none.
-    pub fn lend_reserve_to_log(&self, is_lent: bool) {
-        self.0.may_log_use_reserve.store(is_lent, Ordering::Relaxed);
+    pub fn lend_reserve(&self, borrower: Option<Borrower>) {
+        *self.0.borrower.lock() = borrower;
     }
 
-    /// Whether a log without space may use the space that is set aside for the archive.
-    pub fn may_log_use_reserve(&self) -> bool {
-        self.0.may_log_use_reserve.load(Ordering::Relaxed)
+    /// Who may use the disk space that is set aside. The log writer asks only while it waits for space.
+    pub fn borrower(&self) -> Option<Borrower> {
+        *self.0.borrower.lock()
     }
 
     /// Called by an agent that cannot go on. Keeps the first reason and stops all threads.

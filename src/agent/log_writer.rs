@@ -17,7 +17,7 @@ use crate::base::ids::LogIndex;
 use crate::base::net::Readiness;
 use crate::entry::Durability;
 use crate::log::checkpoint::PIECE_PAUSE_NS;
-use crate::log::{CatalogChange, Disk, DiskErrorKind, LogError, LogStore, StoredHardState};
+use crate::log::{Borrower, CatalogChange, Disk, DiskErrorKind, LogError, LogStore, StoredHardState};
 use crate::metrics::{Counters, Histogram, names};
 
 /// Most commands in one write, so that a flush stays short.
@@ -374,10 +374,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
     fn take_commands(&mut self, now_ns: u64) -> Result<(usize, Option<(u64, StoredHardState)>), LogError> {
         let mut hard_state = None;
         let (mut commands, mut bytes) = (0, 0);
-        if let Some(held) = self.held.take() {
-            if self.control.may_log_use_reserve() {
-                self.store.lend_reserve_to_log()?;
-            }
+        if let Some(held) = self.take_held(now_ns)? {
             bytes += self.carry_out(held, now_ns)?;
             commands += 1;
         }
@@ -405,6 +402,19 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         }
         self.count_bytes(bytes, now_ns);
         Ok((commands, hard_state))
+    }
+
+    /// The command that has waited for a file, unless it would take the space that the archive has borrowed.
+    fn take_held(&mut self, now_ns: u64) -> Result<Option<LogCommand>, LogError> {
+        let Some(borrower) = self.held.as_ref().and_then(|_| self.control.borrower()) else {
+            return Ok(self.held.take());
+        };
+        self.store.lend_reserve(borrower)?;
+        if borrower == Borrower::Archive {
+            self.retry_at_ns = Some(now_ns + REFUSAL_RETRY_NS);
+            return Ok(None);
+        }
+        Ok(self.held.take())
     }
 
     fn peek_command(&self) -> Option<&LogCommand> {

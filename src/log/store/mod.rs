@@ -122,8 +122,8 @@ impl<D: Disk> LogStore<D> {
     ///
     /// # Errors
     /// Final.
-    pub fn lend_reserve_to_log(&mut self) -> Result<(), LogError> {
-        self.plan_reserve(ReservePlan { borrower: Some(Borrower::Log), ..self.spares.reserve().plan() })
+    pub fn lend_reserve(&mut self, borrower: Borrower) -> Result<(), LogError> {
+        self.plan_reserve(ReservePlan { borrower: Some(borrower), ..self.spares.reserve().plan() })
     }
 
     /// Why the reserve is not whole.

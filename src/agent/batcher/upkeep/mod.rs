@@ -13,7 +13,7 @@ use crate::agent::counter_set::counter_set;
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::NodeId;
 use crate::entry::{Span, encode_noop};
-use crate::log::{Borrower, DiskErrorKind, PurgeRequest};
+use crate::log::{DiskErrorKind, PurgeRequest};
 use crate::metrics::{Counters, names};
 use crate::protocol::frame::FEATURE_DISK_SPACE;
 use crate::protocol::peer::{DiskSpace, Report};
@@ -143,22 +143,24 @@ impl<C: Clock> Batcher<C> {
             return;
         };
         let expired = self.find_expired();
+        let is_log_full = self.disk_watch.is_full();
+        // A trim is an entry, so it frees no space in a full log.
+        let can_allow_trim = !is_log_full && own.find_gap(expired.first) < expired.next;
         let mut peers = self.peers.iter().filter_map(|peer| peer.archive.as_ref());
         let needs = Needs {
             has_rules,
             archive_bytes: own.bytes,
             segment_bytes,
             is_archive_full: failure == Some(DiskErrorKind::Full),
-            can_archive_free_space: own.clean_index < own.rules_index
-                || own.find_gap(expired.first) < expired.next,
-            is_log_full: self.disk_watch.is_full(),
+            can_archive_free_space: own.clean_index < own.rules_index || can_allow_trim,
+            is_log_full,
             can_log_free_space: peers.any(|(report, ..)| {
                 report.rules_index > own.rules_index
                     && report.bytes.saturating_add(segment_bytes) <= own.bytes
             }),
         };
         if let Some(plan) = self.upkeep.space.update_plan(&needs, self.cx.now_ns) {
-            self.cx.control.lend_reserve_to_log(plan.borrower == Some(Borrower::Log));
+            self.cx.control.lend_reserve(plan.borrower);
             self.cx.send_to_writer(LogCommand::Reserve(plan));
         }
     }

@@ -92,3 +92,8 @@ mod metrics {
         }
     }
 }
+
+/// Replaces `crate::log` for `control.rs`.
+mod log {
+    pub(crate) use tercet::log::Borrower;
+}

@@ -12,7 +12,8 @@ use tercet::base::ids::{LogIndex, Term};
 use tercet::entry::{Durability, Entry};
 use tercet::log::hard_state::boot_id_hash;
 use tercet::log::{
-    CatalogChange, Disk, DiskErrorKind, LogStore, PREPARE_SLICE_BYTES, StoredHardState, verify,
+    Borrower, CatalogChange, Disk, DiskErrorKind, LogStore, PREPARE_SLICE_BYTES, ReservePlan,
+    StoredHardState, verify,
 };
 use tercet::metrics::Counters;
 use tercet_lab::sim::disk::{Fault, SimDisk, SimFile};
@@ -596,4 +597,22 @@ fn checkpoint_without_space_lets_the_next_one_come() {
     harness.hand(LogCommand::Checkpoint { request, is_urgent: true });
     let events = (0..50).flat_map(|_| harness.turn());
     assert_eq!(events.filter(|event| *event == LogEvent::CheckpointRefused).count(), 1);
+}
+
+#[test]
+fn full_log_leaves_the_reserve_to_the_archive() {
+    let mut harness = Harness::new();
+    let used_bytes = harness.disk.allocated_bytes();
+    harness.disk.set_capacity(used_bytes + 4 * options().segment_bytes());
+    harness.hand(LogCommand::Reserve(ReservePlan { file_count: 4, borrower: None }));
+    large_run_after_first(9, 1).into_iter().for_each(|entry| harness.hand(LogCommand::Append(entry)));
+    let mut run_with = |borrower| {
+        harness.control.lend_reserve(borrower);
+        (0..100).for_each(|_| drop(harness.turn()));
+        let new_files = (harness.disk.allocated_bytes() - used_bytes) / options().segment_bytes();
+        (harness.writer.store().flushed_index().0, new_files)
+    };
+    assert_eq!(run_with(None), (7, 4));
+    assert_eq!(run_with(Some(Borrower::Archive)), (7, 1));
+    assert_eq!(run_with(None).0, 10);
 }
