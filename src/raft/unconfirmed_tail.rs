@@ -6,7 +6,8 @@
 //!
 //! 1. **By a leader.** The tail is cleared once this node's log is stable up to its index and verified against a
 //!    leader's log. Then the entry is back, or another one has replaced it. An entry that is only appended does not
-//!    count, because a crash would lose it again, together with the tail.
+//!    count, because a crash would lose it again, together with the tail. A quiet log may never reach that index. So an
+//!    entry of a later term is enough: it follows all entries that were committed in the tail's term.
 //! 2. **By the other voters.** If the entry was committed with this node's help, each [blocking
 //!    set](super::quorum::blocking_others) of other voters contains a node that has it. So this node asks how far the
 //!    others reach. Of the blocking set that reaches least far, the highest reach becomes the new tail. It is cleared
@@ -139,9 +140,11 @@ impl Raft {
         }
     }
 
-    /// Clears the tail if the log is verified against the leader's and stable up to it.
+    /// Clears the tail if the log is verified against the leader's, and stable up to it or up to an entry of a later term.
     pub(super) fn clear_tail_if_stable(&mut self, stable: LogIndex) {
-        if self.unconfirmed_tail().is_some_and(|tail| stable >= tail.index) {
+        let Some(tail) = self.unconfirmed_tail() else { return };
+        let has_later_term = self.log.term_at(stable).is_some_and(|term| term > tail.term);
+        if stable >= tail.index || has_later_term {
             self.set_unconfirmed_tail(None);
         }
     }

@@ -98,6 +98,16 @@ fn replaced_entry_clears_the_tail() {
 }
 
 #[test]
+fn later_term_clears_a_longer_tail() {
+    let mut raft = node_with_tail(3, id(2, 7));
+    raft.step(n(2), append(3, id(1, 3), &[2, 3], 0));
+    raft.log_stable(0, i(4));
+    assert_eq!(raft.unconfirmed_tail(), Some(id(2, 7)), "more entries of term 2 could follow");
+    raft.log_stable(0, i(5));
+    assert_eq!(raft.unconfirmed_tail(), None);
+}
+
+#[test]
 fn unverified_entries_keep_the_tail() {
     let mut raft = node_with_tail(3, id(2, 5));
     raft.step(n(2), append(3, id(1, 3), &[3, 3], 0));
