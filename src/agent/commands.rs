@@ -11,7 +11,7 @@ use crate::base::ids::{
 };
 use crate::entry::{Configuration, Entry, EventView, LogBase, Member, Passing, RowChange, Span, check_key};
 use crate::log::{
-    CheckpointRequest, Corruption, DiskErrorKind, PurgeRequest, ReadError, ReplacedLog, ReservePlan,
+    CheckpointRequest, Corruption, DiskErrorKind, Pin, PurgeRequest, ReadError, ReplacedLog, ReservePlan,
     SegmentStart, StoredHardState,
 };
 use crate::net::SharedBytes;
@@ -88,6 +88,11 @@ impl PeerIdentity {
             features: hello.offer.features,
         }
     }
+
+    /// The part that identifies the peer's process.
+    pub const fn pin(&self) -> Pin {
+        Pin { incarnation: self.incarnation, start: self.start }
+    }
 }
 
 /// Sender or ack receiver to conductor.
@@ -108,6 +113,8 @@ pub struct Contact {
     /// The peer accepted this node's dial. A peer that only dialled is not pinned, because it may expect another
     /// incarnation of this node.
     pub has_accepted: bool,
+    /// The peer has answered this node's dial, while another start of its incarnation has an open stream to this node.
+    pub has_rival: bool,
 }
 
 /// The batcher's decision about a contact.
@@ -121,6 +128,17 @@ pub enum ContactVerdict {
     Refused,
     /// This incarnation counts, but its data directory was rolled back: this node remembers a later start.
     RolledBack,
+    /// This incarnation counts, but another start of it still sends messages.
+    Copy,
+}
+
+/// Why a peer refuses this node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Exclusion {
+    NoMember,
+    OtherIncarnation,
+    /// Another process with this node's data directory runs at the node's address.
+    Copy,
 }
 
 /// Why a dial to a peer failed.
@@ -174,11 +192,9 @@ pub enum ConductorRequest {
     /// A member was refused because another incarnation of it counts.
     Refused { peer: NodeId, incarnation: Incarnation },
     /// A peer refuses this node. Sent at every such dial.
-    RefusedBy {
-        peer: NodeId,
-        /// This node is no member there. Otherwise another incarnation of it is.
-        is_unknown: bool,
-    },
+    RefusedBy { peer: NodeId, reason: Exclusion },
+    /// This node refuses a copy of a peer. Sent once for each start of the copy.
+    FoundCopy { peer: NodeId, start: StartId },
     /// A peer belongs to another cluster. Sent at every such dial.
     OtherCluster(NodeId),
     /// A dial failed. Sent each time.

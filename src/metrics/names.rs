@@ -6,6 +6,7 @@ pub const BYTES_COMMITTED: &str = "batcher_bytes_committed";
 pub const CLUSTER_VERSION: &str = "cluster_version";
 pub const DEAD_LETTERS: &str = "dead_letters";
 pub const IS_RECOVERING: &str = "batcher_in_doubt";
+pub const IS_COPY: &str = "batcher_is_copy";
 pub const IS_ROLLED_BACK: &str = "batcher_rolled_back";
 pub const IS_STANDBY: &str = "is_standby";
 /// 1 on a standby node whose data directory can't be restored now.

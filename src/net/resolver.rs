@@ -85,6 +85,12 @@ impl Resolver {
         Some(Ok(self.known[place]))
     }
 
+    /// Whether the name no longer means this address. Call it now and then while an attempt hangs: it repeats the lookup.
+    pub fn has_left(&mut self, address: SocketAddr) -> bool {
+        self.is_outdated = matches!(self.address, Address::Name { .. });
+        self.refresh().is_ok() && !self.known.contains(&address)
+    }
+
     /// After this many failed attempts, another address may still work. The first lookup runs during the second attempt.
     pub const fn spare_attempts(&self) -> usize {
         if matches!(self.address, Address::Name { .. }) { 1 + self.known.len() } else { 0 }
@@ -142,6 +148,19 @@ mod tests {
             assert!(resolver.next_address().is_some());
         }
         assert!(next(&mut resolver).unwrap().ip().is_loopback());
+    }
+
+    #[test]
+    fn hanging_attempt_learns_of_a_new_address() {
+        let old: SocketAddr = "10.0.0.1:1".parse().unwrap();
+        let look_up = |_: &str| Ok(vec!["10.0.0.2:1".parse().unwrap()]);
+        let mut resolver = Resolver::new("node-2:1".parse().unwrap(), vec![old], look_up);
+        assert_eq!(next(&mut resolver).unwrap(), old);
+        while !resolver.has_left(old) {
+            std::thread::yield_now();
+        }
+        let new = next(&mut resolver).unwrap();
+        assert!(new != old && !resolver.has_left(new));
     }
 
     #[test]

@@ -469,6 +469,11 @@ impl<C: Clock> Batcher<C> {
         link.filter(|_| is_heard).map(|link| link.start)
     }
 
+    /// The start of a peer that has last sent its settings.
+    pub fn heard_start(&self, peer: NodeId) -> Option<StartId> {
+        Some(self.peers.find(peer)?.retention?.start)
+    }
+
     /// As leader: whether its disk has to read entries for followers while others are not committed.
     pub fn owes_old_entries(&self) -> bool {
         owes_old_entries(&self.cx.raft, &self.cx.log, &self.peers)

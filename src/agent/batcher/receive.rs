@@ -4,11 +4,12 @@ use super::Batcher;
 use super::divergence::is_from_leader;
 use super::service::{Services, kind_of};
 use crate::agent::commands::{
-    CatchUpPurpose, CatchUpReply, ConductorRequest, LinkState, PeerMessage, PeerMessageBody,
+    CatchUpPurpose, CatchUpReply, ConductorRequest, LinkState, PeerMessage, PeerMessageBody, SenderCommand,
 };
 use crate::base::clock::Clock;
 use crate::base::ids::{Incarnation, NodeId};
 use crate::entry::Member;
+use crate::protocol::frame::FEATURE_COPIES;
 use crate::protocol::peer::Report;
 use crate::raft::Message;
 
@@ -29,8 +30,12 @@ impl<C: Clock> Batcher<C> {
                     self.members.note_refused(peer, incarnation, self.cx.now_ns);
                     self.peers.forget_standby_report(peer);
                 }
-                ConductorRequest::RefusedBy { peer, is_unknown } => {
-                    self.members.note_refused_by(peer, is_unknown);
+                ConductorRequest::RefusedBy { peer, reason } => self.members.note_refused_by(peer, reason),
+                ConductorRequest::FoundCopy { peer, start } => {
+                    if let Some(slot) = self.peers.slot_of(peer) {
+                        let command = SenderCommand::Report(Report::CopyRefused { start });
+                        self.peers.send_if_supported(slot, FEATURE_COPIES, command, &self.cx);
+                    }
                 }
                 ConductorRequest::OtherCluster(peer) => self.members.note_other_cluster(peer),
                 ConductorRequest::DialFailed { peer, error } => self.peers.dial_failed(peer, error),
@@ -99,6 +104,7 @@ impl<C: Clock> Batcher<C> {
                 self.services[kind_of(&part, self.publishing.producers()) as usize]
                     .receive_part(*part, bytes);
             }
+            PeerMessageBody::Report(Report::CopyRefused { start }, _) => self.members.note_copy(from, start),
             PeerMessageBody::Report(report, start) => {
                 let report = self.limit_to_confirmed(report);
                 if let Some(report) = report.and_then(|report| self.receive_for_archive(from, report)) {

@@ -152,4 +152,5 @@ counter_set!(BatcherCounters {
     refused_by = names::REFUSED_BY,
     // The same, if this node is no member of their cluster.
     unknown_to = names::UNKNOWN_TO,
+    is_copy = names::IS_COPY,
 });

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
+use super::copies::Rivals;
 use super::handshake::{Handshake, Stage};
 use super::{Conductor, ConductorSettings, RecentWarnings};
 use crate::agent::access::{Access, PeerConnection};
@@ -13,19 +14,35 @@ use crate::base::ids::NodeId;
 use crate::base::net::Net;
 use crate::base::prng::Prng;
 use crate::base::tls::{TlsError, node_name};
-use crate::log::{Hosts, KnownAddresses};
+use crate::log::{Hosts, KnownAddresses, Pin};
 use crate::net::{Resolver, look_up};
 
 const BACKOFF_MIN_NS: u64 = 2 * NS_PER_MS;
 const BACKOFF_MAX_NS: u64 = 500 * NS_PER_MS;
 /// How often to check whether the lookup of a host name has ended.
 const LOOKUP_CHECK_NS: u64 = 2 * NS_PER_MS;
+/// How often to check whether a host name still has the address that doesn't answer.
+const ADDRESS_CHECK_NS: u64 = 100 * NS_PER_MS;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
-    Waiting { until_ns: u64 },
-    Dialling,
+    Waiting {
+        until_ns: u64,
+    },
+    /// `check_ns` is set for a host name.
+    Dialling {
+        address: SocketAddr,
+        check_ns: Option<u64>,
+    },
     Connected,
+}
+
+/// A stream that another agent has got.
+#[derive(Default)]
+pub(super) struct OpenStream {
+    pub connection: PeerConnection,
+    /// The process at its other end.
+    pub pin: Pin,
 }
 
 pub(super) struct Dial {
@@ -42,8 +59,11 @@ pub(super) struct Dial {
     /// The peer doesn't use TLS, so the next attempt is without it.
     is_plaintext: bool,
     /// The open streams from the peer and to it.
-    inbound: Option<PeerConnection>,
-    outbound: Option<PeerConnection>,
+    inbound: Option<OpenStream>,
+    outbound: Option<OpenStream>,
+    /// Until then, a stream from the peer can wait for this node's dial.
+    awaited_until_ns: u64,
+    pub(super) rivals: Rivals,
     /// The number of streams that the ack receiver was given.
     inbound_count: u64,
 }
@@ -78,6 +98,8 @@ impl Dial {
             is_plaintext: false,
             inbound: None,
             outbound: None,
+            awaited_until_ns: 0,
+            rivals: Rivals::default(),
             inbound_count: 0,
         }
     }
@@ -88,9 +110,31 @@ impl Dial {
         }
     }
 
-    pub(super) fn inbound_opened(&mut self, connection: PeerConnection) {
+    pub(super) const fn address(&self) -> &Address {
+        self.resolver.address()
+    }
+
+    /// The process whose messages this node reads.
+    pub(super) fn inbound_pin(&self) -> Option<Pin> {
+        self.inbound.as_ref().map(|stream| stream.pin)
+    }
+
+    /// The process that has answered at the peer's address.
+    pub(super) fn outbound_pin(&self) -> Option<Pin> {
+        self.outbound.as_ref().map(|stream| stream.pin)
+    }
+
+    /// The peer has dialled this node, so it runs. Its stream can wait for this node's dial until `deadline_ns`.
+    pub(super) fn hurry(&mut self, now_ns: u64, deadline_ns: u64) {
+        self.awaited_until_ns = deadline_ns;
+        if let State::Waiting { until_ns } = &mut self.state {
+            *until_ns = now_ns.min(*until_ns);
+        }
+    }
+
+    pub(super) fn inbound_opened(&mut self, stream: OpenStream) {
         self.evidence.inbound = true;
-        self.inbound = Some(connection);
+        self.inbound = Some(stream);
         self.inbound_count += 1;
     }
 
@@ -104,8 +148,8 @@ impl Dial {
 
     /// Whether the streams from the peer and to it must close, because the node no longer accepts the peer's CA.
     pub(super) fn are_forbidden(&self, access: &Access) -> [bool; 2] {
-        let is_forbidden = |connection: &Option<PeerConnection>| {
-            connection.as_ref().is_some_and(|connection| !access.allows_peer(connection, self.peer))
+        let is_forbidden = |stream: &Option<OpenStream>| {
+            stream.as_ref().is_some_and(|stream| !access.allows_peer(&stream.connection, self.peer))
         };
         [is_forbidden(&self.inbound), is_forbidden(&self.outbound)]
     }
@@ -127,7 +171,9 @@ impl Dial {
     pub(super) const fn due_ns(&self) -> Option<u64> {
         match self.state {
             State::Waiting { until_ns } if self.is_member || self.evidence.inbound => Some(until_ns),
-            State::Waiting { .. } | State::Dialling | State::Connected => None,
+            State::Waiting { until_ns } if until_ns < self.awaited_until_ns => Some(until_ns),
+            State::Dialling { check_ns, .. } => check_ns,
+            State::Waiting { .. } | State::Connected => None,
         }
     }
 
@@ -138,13 +184,17 @@ impl Dial {
     /// An open stream closed: dial at once.
     pub(super) fn lost(&mut self, now_ns: u64) {
         self.outbound = None;
+        self.rivals.forget_undecided();
+        if self.resolver.is_old() {
+            self.resolver.note_failure();
+        }
         self.backoff_ns = BACKOFF_MIN_NS;
         self.state = State::Waiting { until_ns: now_ns };
         (self.evidence.lost, self.evidence.refused) = (true, false);
     }
 
-    pub(super) fn connected(&mut self, connection: PeerConnection) {
-        self.outbound = Some(connection);
+    pub(super) fn connected(&mut self, stream: OpenStream) {
+        self.outbound = Some(stream);
         self.outage_warnings = RecentWarnings::default();
         self.backoff_ns = BACKOFF_MIN_NS;
         self.state = State::Connected;
@@ -173,6 +223,10 @@ impl<N: Net> Conductor<N> {
         for place in 0..self.dials.len() {
             let dial = &mut self.dials[place];
             if dial.due_ns().is_none_or(|due| due > self.now_ns) {
+                continue;
+            }
+            if let State::Dialling { address, .. } = dial.state {
+                work += self.check_address(place, address);
                 continue;
             }
             let peer = dial.peer;
@@ -207,7 +261,9 @@ impl<N: Net> Conductor<N> {
             let name = uses_tls.then(|| node_name(peer));
             match self.net.connect(address, name.as_deref()) {
                 Ok(stream) => {
-                    dial.state = State::Dialling;
+                    let has_name = matches!(dial.address(), Address::Name { .. });
+                    let check_ns = has_name.then_some(self.now_ns + ADDRESS_CHECK_NS);
+                    dial.state = State::Dialling { address, check_ns };
                     let deadline_ns = self.now_ns + self.settings.handshake_timeout_ns;
                     self.begin(Handshake::new(stream, Stage::Connecting { peer }, deadline_ns));
                 }
@@ -218,6 +274,21 @@ impl<N: Net> Conductor<N> {
             }
         }
         work
+    }
+
+    /// Gives up a dial if the peer's name has another address by now. The old one of a pod often answers nothing until the timeout.
+    fn check_address(&mut self, place: usize, address: SocketAddr) -> usize {
+        let dial = &mut self.dials[place];
+        let is_connecting = |handshake: &&mut Option<Handshake<N::Stream>>| matches!(handshake, Some(Handshake { stage: Stage::Connecting { peer }, .. }) if *peer == dial.peer);
+        let attempt = self.handshakes.iter_mut().find(is_connecting);
+        let check_ns = attempt.is_some().then_some(self.now_ns + ADDRESS_CHECK_NS);
+        dial.state = State::Dialling { address, check_ns };
+        let Some(outdated) = attempt.filter(|_| dial.resolver.has_left(address)).and_then(Option::take)
+        else {
+            return 0;
+        };
+        dial.backoff_ns = BACKOFF_MIN_NS;
+        self.close(outdated)
     }
 
     /// Keeps what the peers' host names mean, for a restart while DNS is down.
@@ -306,7 +377,7 @@ impl<N: Net> Conductor<N> {
 
 #[cfg(test)]
 mod tests {
-    use super::{BACKOFF_MAX_NS, Dial, PeerConnection};
+    use super::{BACKOFF_MAX_NS, Dial, OpenStream};
     use crate::base::ids::NodeId;
     use crate::base::prng::Prng;
     use crate::log::KnownAddresses;
@@ -325,7 +396,7 @@ mod tests {
             longest = longest.max(dial.due_ns().expect("waits") - 1_000);
         }
         assert!(longest <= BACKOFF_MAX_NS && longest > BACKOFF_MAX_NS / 2);
-        dial.connected(PeerConnection::default());
+        dial.connected(OpenStream::default());
         assert_eq!(dial.due_ns(), None);
         dial.lost(5);
         assert_eq!(dial.due_ns(), Some(5));
@@ -335,7 +406,7 @@ mod tests {
     fn late_report_does_not_close_the_next_stream() {
         let mut dial = dial();
         dial.is_member = false;
-        dial.inbound_opened(PeerConnection::default());
+        dial.inbound_opened(OpenStream::default());
         dial.inbound_closed(0);
         assert_eq!(dial.due_ns(), Some(0), "the peer waits for replies");
         dial.inbound_closed(1);
@@ -346,8 +417,8 @@ mod tests {
     fn peer_is_down_after_both_streams_close() {
         let fresh = || {
             let mut dial = dial();
-            dial.connected(PeerConnection::default());
-            dial.inbound_opened(PeerConnection::default());
+            dial.connected(OpenStream::default());
+            dial.inbound_opened(OpenStream::default());
             dial
         };
         let (lost, refused, inbound_closed) = (1, 2, 4);
@@ -371,7 +442,7 @@ mod tests {
         dial.inbound_closed(1);
         assert!(!dial.take_down(), "a refusal from before the loss proves nothing");
         dial.dial_was_refused();
-        dial.connected(PeerConnection::default());
+        dial.connected(OpenStream::default());
         assert!(!dial.take_down(), "it listens again");
     }
 }

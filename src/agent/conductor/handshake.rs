@@ -5,9 +5,11 @@ use std::io::{Error, ErrorKind};
 use super::checks::{
     Refusal, check_client, check_incarnation, check_peer, known_peer, may_lead, rollback_refusal,
 };
+use super::copies::Rivalry;
+use super::dial::{Dial, OpenStream};
 use super::{Conductor, ConductorSettings, FIRST_HANDSHAKE, Port};
 use crate::agent::commands::{
-    ConductorRequest, Contact, ContactVerdict, DialError, NewClient, NewPeer, PeerIdentity,
+    ConductorRequest, Contact, ContactVerdict, DialError, Exclusion, NewClient, NewPeer, PeerIdentity,
 };
 use crate::agent::connection::Connection;
 use crate::base::ids::{ClusterId, Incarnation, NodeId};
@@ -15,7 +17,9 @@ use crate::base::net::{Net, NetStream, Readiness, Token};
 use crate::base::tls::{Certificate, TlsError};
 use crate::log::Pin;
 use crate::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Purpose, ServerMessage};
-use crate::protocol::frame::{Agreed, HELLO_FRAME_BYTES_MAX, ProtocolError, RefuseCode, split_frame_within};
+use crate::protocol::frame::{
+    Agreed, FEATURE_COPIES, HELLO_FRAME_BYTES_MAX, ProtocolError, RefuseCode, split_frame_within,
+};
 use crate::protocol::peer::{PeerFrame, PeerHello, PeerHelloReply, decode_peer_frame};
 
 pub(super) enum Stage {
@@ -31,6 +35,7 @@ pub(super) enum Stage {
     AwaitReplyPin {
         peer: NodeId,
         identity: PeerIdentity,
+        has_rival: bool,
     },
     /// A peer connected and must send a hello.
     AwaitPeerHello,
@@ -40,6 +45,12 @@ pub(super) enum Stage {
         identity: PeerIdentity,
         agreed: Agreed,
     },
+    /// The peer has got its reply, but its stream is read only once the same process has answered this node's dial. The reply can't
+    /// wait for that, because two new starts would wait for each other.
+    AwaitDial {
+        peer: NodeId,
+        identity: PeerIdentity,
+    },
     AwaitClientHello,
     /// Refused. Closing it before the other end does could destroy the reason.
     AwaitClose(Port),
@@ -48,8 +59,12 @@ pub(super) enum Stage {
 impl Stage {
     const fn contact(&self) -> Option<Contact> {
         match *self {
-            Self::AwaitReplyPin { peer, identity } => Some(Contact { peer, identity, has_accepted: true }),
-            Self::AwaitPin { peer, identity, .. } => Some(Contact { peer, identity, has_accepted: false }),
+            Self::AwaitReplyPin { peer, identity, has_rival } => {
+                Some(Contact { peer, identity, has_accepted: true, has_rival })
+            }
+            Self::AwaitPin { peer, identity, .. } => {
+                Some(Contact { peer, identity, has_accepted: false, has_rival: false })
+            }
             _ => None,
         }
     }
@@ -136,6 +151,12 @@ enum Outcome {
     Refuse(Refusal),
 }
 
+/// Whether two processes use the same data directory, or copies of it.
+fn are_rivals(connected: Option<Pin>, new: Pin) -> bool {
+    connected
+        .is_some_and(|connected| connected.incarnation == new.incarnation && connected.start != new.start)
+}
+
 impl<N: Net> Conductor<N> {
     pub(super) fn begin_inbound(&mut self, port: Port, mut stream: N::Stream) {
         let stage = match port {
@@ -189,6 +210,7 @@ impl<N: Net> Conductor<N> {
         match handshake.stage {
             Stage::Connecting { peer } => self.send_hello(handshake, peer),
             Stage::AwaitReplyPin { .. } | Stage::AwaitPin { .. } => Outcome::Waiting,
+            Stage::AwaitDial { peer, identity } => self.forward_if_confirmed(handshake, peer, identity),
             Stage::AwaitReply { .. } | Stage::AwaitPeerHello | Stage::AwaitClientHello => {
                 self.read_hello(handshake)
             }
@@ -306,7 +328,7 @@ impl<N: Net> Conductor<N> {
         } else {
             match (&handshake.stage, decode_peer_frame(frame)) {
                 (Stage::AwaitPeerHello, Ok(PeerFrame::Hello(hello))) => {
-                    self.check_hello(connection.stream.certificate(), &hello).map(Hello::Peer)
+                    self.check_hello(&connection.stream, &hello).map(Hello::Peer)
                 }
                 (Stage::AwaitReply { .. }, Ok(PeerFrame::Addresses(addresses))) => {
                     self.learn_addresses(&addresses);
@@ -335,12 +357,8 @@ impl<N: Net> Conductor<N> {
         checked.map_err(|text| (RefuseCode::ProtocolRange, text))
     }
 
-    fn check_hello(
-        &mut self,
-        certificate: Option<&Certificate>,
-        hello: &PeerHello,
-    ) -> Result<Stage, Outcome> {
-        let allowed = self.settings.access.check_peer(certificate, hello.from);
+    fn check_hello(&mut self, stream: &N::Stream, hello: &PeerHello) -> Result<Stage, Outcome> {
+        let allowed = self.settings.access.check_peer(stream.certificate(), hello.from);
         allowed.map_err(|text| Outcome::Refuse((RefuseCode::ProtocolRange, text)))?;
         let can_reply = self.dials.iter().any(|dial| dial.peer == hello.from);
         let agreed = match check_peer(&self.settings, &self.pins, can_reply, hello) {
@@ -352,10 +370,39 @@ impl<N: Net> Conductor<N> {
                 return Err(Outcome::Refuse(refusal));
             }
         };
+        self.check_for_copy(stream, hello).map_err(Outcome::Refuse)?;
         Ok(Stage::AwaitPin { peer: hello.from, identity: PeerIdentity::of(hello), agreed })
     }
 
+    /// Refuses a start while this node's dial is connected to another one.
+    fn check_for_copy(&mut self, stream: &N::Stream, hello: &PeerHello) -> Result<(), Refusal> {
+        let (peer, start) = (hello.from, hello.start);
+        let pin = PeerIdentity::of(hello).pin();
+        let has_rival = |dial: &&mut Dial| dial.peer == peer && are_rivals(dial.outbound_pin(), pin);
+        let Some(dial) = self.dials.iter_mut().find(has_rival) else { return Ok(()) };
+        match dial.rivals.judge(start, self.now_ns) {
+            Rivalry::Undecided => {
+                let text = format!("it is still connected to another process of node {peer}");
+                return Err((RefuseCode::NotReady, text));
+            }
+            Rivalry::NewCopy => {
+                tracing::warn!(
+                    "refused a copy of node {peer}, which connects from {}; node {peer} itself runs at {}. Stop the copy",
+                    stream.peer_label(),
+                    dial.address()
+                );
+                // If this is lost, the original lacks only a warning.
+                let _ = self.rings.to_batcher.push(ConductorRequest::FoundCopy { peer, start });
+            }
+            Rivalry::KnownCopy => {}
+        }
+        let knows_code = hello.offer.features & FEATURE_COPIES != 0;
+        let code = if knows_code { RefuseCode::Copy } else { RefuseCode::NotReady };
+        Err((code, format!("this is a copy of node {peer}, which runs at {}", dial.address())))
+    }
+
     fn check_reply(&mut self, peer: NodeId, reply: &PeerHelloReply<'_>) -> Result<Stage, Outcome> {
+        let inbound = self.dial_of(peer).and_then(|dial| dial.inbound_pin());
         match reply {
             PeerHelloReply::Accept { node_id, incarnation, start, configuration_index, features, .. }
                 if *node_id == peer =>
@@ -367,7 +414,11 @@ impl<N: Net> Conductor<N> {
                     features: *features,
                 };
                 match check_incarnation(&self.settings, &self.pins, peer, identity) {
-                    Ok(()) => Ok(Stage::AwaitReplyPin { peer, identity }),
+                    Ok(()) => Ok(Stage::AwaitReplyPin {
+                        peer,
+                        identity,
+                        has_rival: are_rivals(inbound, identity.pin()),
+                    }),
                     Err((code, text)) => {
                         if code == RefuseCode::IncarnationMismatch {
                             self.note_refused(peer, *incarnation);
@@ -384,12 +435,13 @@ impl<N: Net> Conductor<N> {
                 Err(self.dial_refused(peer, &ProtocolError::OlderRelease { node: peer.0 }.to_string()))
             }
             PeerHelloReply::Refuse { code, text } => {
+                let excluded = |reason| Some(ConductorRequest::RefusedBy { peer, reason });
                 let request = match code {
-                    RefuseCode::IncarnationMismatch | RefuseCode::UnknownMember => {
-                        let is_unknown = *code == RefuseCode::UnknownMember;
-                        Some(ConductorRequest::RefusedBy { peer, is_unknown })
-                    }
-                    RefuseCode::RolledBack => Some(ConductorRequest::RolledBack),
+                    RefuseCode::IncarnationMismatch => excluded(Exclusion::OtherIncarnation),
+                    RefuseCode::UnknownMember => excluded(Exclusion::NoMember),
+                    RefuseCode::Copy => excluded(Exclusion::Copy),
+                    // A peer that has an open stream to this node has accepted this start. Then a copy has answered.
+                    RefuseCode::RolledBack if inbound.is_none() => Some(ConductorRequest::RolledBack),
                     RefuseCode::WrongCluster => Some(ConductorRequest::OtherCluster(peer)),
                     _ => None,
                 };
@@ -422,13 +474,12 @@ impl<N: Net> Conductor<N> {
         let Some(contact) = handshake.stage.contact() else { return Outcome::Waiting };
         let identity = contact.identity;
         let known = known_peer(&self.settings, &self.pins, contact.peer);
-        let pin = Pin { incarnation: identity.incarnation, start: identity.start };
-        let is_remembered = self.pins.get(&contact.peer) == Some(&pin);
+        let is_remembered = self.pins.get(&contact.peer) == Some(&identity.pin());
         // A pin is outdated if the peer was removed and added again. Then only the batcher knows.
         let member = self.settings.configuration.member(contact.peer);
         let is_named = member.is_some_and(|member| member.incarnation == identity.incarnation);
         if (is_named && is_remembered) || may_lead(&self.settings, contact.peer, identity, known) {
-            return self.forward_peer(handshake);
+            return self.accept_peer(handshake);
         }
         match self.rings.to_batcher.push(ConductorRequest::Contact(contact)) {
             Ok(()) => Outcome::Waiting,
@@ -445,7 +496,16 @@ impl<N: Net> Conductor<N> {
             }
             let Some(mut handshake) = self.handshakes[slot].take() else { continue };
             if matches!(verdict, ContactVerdict::Known | ContactVerdict::Accepted) {
-                let _ = self.forward_peer(&mut handshake);
+                if matches!(self.accept_peer(&mut handshake), Outcome::Moved) {
+                    self.handshakes[slot] = Some(handshake);
+                } else {
+                    self.close(handshake);
+                }
+            } else if verdict == ContactVerdict::Copy {
+                let text = format!(
+                    "a copy of node {peer} answers there, while node {peer} itself still runs; stop the copy"
+                );
+                self.dial_refused(peer, &text);
                 self.close(handshake);
             } else if verdict == ContactVerdict::RolledBack {
                 self.refuse(handshake, &rollback_refusal(peer));
@@ -457,19 +517,62 @@ impl<N: Net> Conductor<N> {
         }
     }
 
+    fn accept_peer(&mut self, handshake: &mut Handshake<N::Stream>) -> Outcome {
+        let Stage::AwaitPin { peer, agreed, identity } = handshake.stage else {
+            return self.forward_peer(handshake);
+        };
+        let reply = self.encode_accept(identity, agreed);
+        let Some(connection) = handshake.connection.as_mut() else { return Outcome::Over };
+        connection.outbox.push_with(|out| out.extend(reply));
+        if connection.write().is_err() || !connection.outbox.is_empty() {
+            return Outcome::Over;
+        }
+        let now_ns = self.now_ns;
+        handshake.stage = Stage::AwaitDial { peer, identity };
+        // A dial to a dead machine may have to time out before the next one begins.
+        handshake.deadline_ns = now_ns + 2 * self.settings.handshake_timeout_ns;
+        if let Some(dial) = self.dial_of(peer) {
+            dial.hurry(now_ns, handshake.deadline_ns);
+        }
+        Outcome::Moved
+    }
+
+    /// Forwards a stream from a process that has answered at the peer's address, now or earlier.
+    fn forward_if_confirmed(
+        &mut self,
+        handshake: &mut Handshake<N::Stream>,
+        peer: NodeId,
+        identity: PeerIdentity,
+    ) -> Outcome {
+        let Some(dial) = self.dials.iter().find(|dial| dial.peer == peer) else { return Outcome::Over };
+        let confirmed = dial.outbound_pin().or_else(|| self.pins.get(&peer).copied());
+        if confirmed == Some(identity.pin()) {
+            return self.forward_peer(handshake);
+        }
+        if are_rivals(dial.outbound_pin(), identity.pin()) {
+            // Its next hello gets the reason.
+            return Outcome::Over;
+        }
+        if let Some(connection) =
+            handshake.connection.as_ref().filter(|_| handshake.deadline_ns <= self.now_ns)
+        {
+            let text = format!(
+                "it calls itself node {peer}, but this node has no connection to it at {}. If node {peer} has moved, correct the \
+                 `nodes` list. If it is a copy, stop it",
+                dial.address()
+            );
+            if self.recent_warnings.should_log(&text, self.now_ns) {
+                tracing::warn!("closed the connection from {}: {text}", connection.stream.peer_label());
+            }
+        }
+        Outcome::Waiting
+    }
+
     fn forward_peer(&mut self, handshake: &mut Handshake<N::Stream>) -> Outcome {
         let (peer, is_inbound, identity) = match handshake.stage {
-            Stage::AwaitPin { peer, agreed, identity } => {
-                let reply = self.encode_accept(identity, agreed);
-                let Some(connection) = handshake.connection.as_mut() else { return Outcome::Over };
-                connection.outbox.push_with(|out| out.extend(reply));
-                if connection.write().is_err() || !connection.outbox.is_empty() {
-                    return Outcome::Over;
-                }
-                (peer, true, identity)
-            }
-            Stage::AwaitReplyPin { peer, identity } => (peer, false, identity),
-            _ => return Outcome::Waiting,
+            Stage::AwaitDial { peer, identity } => (peer, true, identity),
+            Stage::AwaitReplyPin { peer, identity, .. } => (peer, false, identity),
+            _ => unreachable!("only an accepted peer is forwarded"),
         };
         let Some((mut stream, leftover)) = self.take_socket(handshake) else { return Outcome::Over };
         stream.close_first();
@@ -491,10 +594,11 @@ impl<N: Net> Conductor<N> {
                 self.dial_failed(peer);
             }
         } else if let Some(dial) = self.dial_of(peer) {
+            let stream = OpenStream { connection, pin: identity.pin() };
             if is_inbound {
-                dial.inbound_opened(connection);
+                dial.inbound_opened(stream);
             } else {
-                dial.connected(connection);
+                dial.connected(stream);
             }
         }
         handshake.is_forwarded = true;
@@ -554,7 +658,12 @@ impl<N: Net> Conductor<N> {
         }
         let group = self.settings.group;
         if let Some(connection) = handshake.connection.as_mut() {
-            if self.recent_warnings.should_log(text, self.now_ns) {
+            // `check_for_copy` warns of these, and only once.
+            let is_rival = matches!(
+                (&handshake.stage, code),
+                (Stage::AwaitPeerHello, RefuseCode::Copy | RefuseCode::NotReady)
+            );
+            if !is_rival && self.recent_warnings.should_log(text, self.now_ns) {
                 tracing::warn!("refused the connection from {}: {text}", connection.stream.peer_label());
             }
             match handshake.stage {

@@ -8,11 +8,13 @@
 //! ```
 //!
 //! If the configuration contains a peer's incarnation, only that one is accepted (rule 13). Before a new cluster has
-//! started, the batcher pins the first incarnation that connects, and stores it.
+//! started, the batcher pins the first incarnation that connects, and stores it. Of the starts of that incarnation, only
+//! the one at the peer's address counts (see `copies`).
 //!
 //! The batcher checks each message again, because the conductor's view may be slightly old.
 
 mod checks;
+mod copies;
 mod dial;
 mod handshake;
 mod peers;
@@ -22,7 +24,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::Agent;
 use super::access::Access;
 use super::batcher::Pins;
-use super::commands::{ConductorNotice, ContactVerdict, LinkClosed, PeerIdentity};
+use super::commands::{ConductorNotice, ContactVerdict, LinkClosed};
 use super::control::Control;
 use super::counter_set::counter_set;
 use super::rings::ConductorRings;
@@ -31,7 +33,7 @@ use crate::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, StartI
 use crate::base::net::{Net, Readiness, Token};
 use crate::base::prng::Prng;
 use crate::entry::{Configuration, Member, MemberAddresses};
-use crate::log::{KnownAddresses, Pin};
+use crate::log::KnownAddresses;
 use crate::metrics::{Counters, names};
 
 use self::dial::Dial;
@@ -248,9 +250,8 @@ impl<N: Net> Conductor<N> {
             work += 1;
             match notice {
                 ConductorNotice::Decided(contact, verdict) => {
-                    if verdict == ContactVerdict::Known {
-                        let PeerIdentity { incarnation, start, .. } = contact.identity;
-                        self.pins.insert(contact.peer, Pin { incarnation, start });
+                    if verdict == ContactVerdict::Known && contact.has_accepted {
+                        self.pins.insert(contact.peer, contact.identity.pin());
                     }
                     self.continue_handshakes(contact, verdict);
                 }

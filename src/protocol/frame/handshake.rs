@@ -64,6 +64,8 @@ pub const FEATURE_CLUSTER_VERSION_8: u64 = 1 << 23;
 pub const FEATURE_CLUSTER_VERSION_9: u64 = 1 << 24;
 /// Clients may send the node `subscribe_stored`, and the questions 5 to 7 of `ask_archive`. The client knows rules with a history.
 pub const FEATURE_STORED: u64 = 1 << 25;
+/// The node knows the refusal `Copy`, and peers may send it `copy_refused`.
+pub const FEATURE_COPIES: u64 = 1 << 26;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {
@@ -105,7 +107,8 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_KEY_PREFIX
     | FEATURE_CLUSTER_VERSION_8
     | FEATURE_CLUSTER_VERSION_9
-    | FEATURE_STORED;
+    | FEATURE_STORED
+    | FEATURE_COPIES;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.
@@ -176,6 +179,8 @@ wire_enum! {
         NotReady = 12,
         /// The connecting node's data directory is older than at its last connection: it was restored from a copy.
         RolledBack = 13,
+        /// The connecting node's data directory is a copy, and the original runs.
+        Copy = 14,
     }
 }
 

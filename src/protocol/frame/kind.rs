@@ -8,7 +8,8 @@
 //! | `0x22-0x27` | checkpoint transfer |
 //! | `0x28-0x2a` | services and tables |
 //! | `0x2b-0x2e` | standby nodes and the archive |
-//! | `0x2f-0x3f` | reserved for nodes |
+//! | `0x2f-0x30` | further reports |
+//! | `0x31-0x3f` | reserved for nodes |
 //! | `0x40-0x57`, `0x60-0x79` | client to node |
 //! | `0x58-0x5f`, `0x7a-0x7f` | reserved for clients |
 //! | `0x80-0xa7` | node to client |
@@ -92,6 +93,8 @@ kinds! {
     ARCHIVE_REPORT = 0x2c, "archive_report";
     FETCH_ARCHIVE = 0x2d, "fetch_archive";
     ARCHIVE_PIECE = 0x2e, "archive_piece";
+    /// The sender has refused a copy of the receiver.
+    COPY_REFUSED = 0x2f, "copy_refused";
 
     // See `ClientMessage` and `ServerMessage`.
     CLIENT_HELLO = 0x40, "client_hello";

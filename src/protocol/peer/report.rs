@@ -1,7 +1,7 @@
 //! What a node reports of itself and of its service to its peers. Raft needs none of it.
 
 use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::ids::{GroupId, LogIndex, NodeId, Offset};
+use crate::base::ids::{GroupId, LogIndex, NodeId, Offset, StartId};
 use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
 use crate::base::service::ServiceCondition;
 use crate::entry::{STATE_PART_BYTES_MAX, StatePart};
@@ -23,6 +23,8 @@ wire_messages! {
         TABLES => Tables(report: Box<ServiceReport>),
         DISK_SPACE => DiskSpace(space: DiskSpace),
         STANDBY => Standby(report: StandbyReport),
+        /// It has refused this start of a copy of the receiver.
+        COPY_REFUSED => CopyRefused { start: StartId },
         ARCHIVE_REPORT => Archive(report: Box<ArchiveReport>),
         /// It lacks these events of its archive.
         FETCH_ARCHIVE => FetchArchive(request: PieceRequest),

@@ -164,6 +164,7 @@ fn reports_round_trip() {
     for report in [
         Report::FlushTime { flush_ns: u64::MAX },
         Report::ClockTime { unix_ns: 7 },
+        Report::CopyRefused { start: StartId { count: 2, nonce: 9 } },
         Report::Subscribers { has_subscribers: true },
         Report::Retention(RetentionSettings::default()),
         Report::Retention(RetentionSettings { bytes: Some(0), age_ns: Some(7), slack_bytes: u64::MAX }),

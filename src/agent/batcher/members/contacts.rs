@@ -4,7 +4,11 @@ use super::Members;
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
 use crate::agent::commands::{ConductorNotice, Contact, ContactVerdict};
-use crate::base::ids::{LogIndex, NodeId, StartId};
+use crate::base::clock::NS_PER_S;
+use crate::base::ids::{LogIndex, NodeId};
+
+/// A node sends its clock to each peer every second.
+const SILENCE_NS_MAX: u64 = 2 * NS_PER_S;
 
 impl Members {
     /// Decides by the log whether the peer is accepted, or by its pin where the log names no incarnation (PITFALLS 48).
@@ -43,18 +47,21 @@ impl Members {
     /// Compares the peer's start with the latest one that this node remembers. A new start is stored before any message
     /// from it counts. Starts of learners are not stored, because learners are never counted.
     ///
-    /// While the remembered start is alive, another one is a copy of the data directory, or the old connection is not closed
-    /// yet. Then the peer is refused, and dials again.
+    /// A start that has only dialled can be a copy of the data directory. So it is not stored, and the conductor holds its stream
+    /// back. A copy can also have taken the peer's address. Then the earlier start stays for as long as it sends messages.
     fn judge_start(&mut self, contact: Contact, peers: &Peers, cx: &mut Context) {
         let (peer, start) = (contact.peer, contact.identity.start);
+        if contact.has_rival && is_sending(peer, peers, cx.now_ns) {
+            return decide_contact(contact, ContactVerdict::Copy, cx);
+        }
         let pin = self.hard_state.pins().get(&peer).copied();
         let Some(pin) = pin.filter(|pin| pin.incarnation == contact.identity.incarnation) else {
             return decide_contact(contact, ContactVerdict::Known, cx);
         };
         if start.is_rolled_back(pin.start) {
             decide_contact(contact, ContactVerdict::RolledBack, cx);
-        } else if pin.start != start && live_start(peer, peers, cx) == Some(pin.start) {
-            decide_contact(contact, ContactVerdict::Refused, cx);
+        } else if pin.start != start && !contact.has_accepted {
+            decide_contact(contact, ContactVerdict::Accepted, cx);
         } else if pin.start != start || self.hard_state.is_contact_outstanding(peer) {
             self.pin(contact, cx);
         } else {
@@ -63,12 +70,8 @@ impl Members {
     }
 }
 
-/// The start of a connected peer that has sent a message within an election timeout.
-fn live_start(peer: NodeId, peers: &Peers, cx: &Context) -> Option<StartId> {
-    let peer = peers.find(peer)?;
-    let silent_ns = cx.now_ns.saturating_sub(peer.last_message_ns);
-    let is_alive = peer.last_message_ns > 0 && silent_ns < cx.settings.election.election_timeout_ns();
-    peer.link.filter(|_| is_alive).map(|link| link.start)
+fn is_sending(peer: NodeId, peers: &Peers, now_ns: u64) -> bool {
+    peers.find(peer).is_some_and(|peer| now_ns < peer.last_message_ns + SILENCE_NS_MAX)
 }
 
 pub fn decide_contact(contact: Contact, verdict: ContactVerdict, cx: &mut Context) {

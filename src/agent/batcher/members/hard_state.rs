@@ -112,8 +112,12 @@ impl Members {
 
     /// Remembers the peer durably, and then accepts it.
     pub fn pin(&mut self, contact: Contact, cx: &mut Context) {
-        let pin = Pin { incarnation: contact.identity.incarnation, start: contact.identity.start };
-        self.hard_state.stored.pins.insert(contact.peer, pin);
+        let pin = contact.identity.pin();
+        let before = self.hard_state.stored.pins.insert(contact.peer, pin);
+        assert!(
+            contact.has_accepted || before == Some(pin),
+            "a new start has answered at the peer's address"
+        );
         self.write_hard_state(None, Some(contact), cx);
     }
 
@@ -197,7 +201,7 @@ mod tests {
         assert_eq!(writer.contacted(), [NodeId(2), NodeId(3)]);
         let identity = PeerIdentity { incarnation, start, configuration_index: LogIndex(1), features: 0 };
         writer.write(Some(1), None);
-        writer.write(None, Some(Contact { peer: NodeId(3), identity, has_accepted: true }));
+        writer.write(None, Some(Contact { peer: NodeId(3), identity, has_accepted: true, has_rival: false }));
         assert_eq!(writer.contacted(), [NodeId(2)]);
         assert_eq!(writer.take_durable(1).and_then(|write| write.raft_version), Some(1));
         assert!(writer.take_durable(1).is_none() && writer.has_outstanding());

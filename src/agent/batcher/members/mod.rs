@@ -16,11 +16,11 @@ use self::configurations::{membership_of, missing_voters, recovery_after_rollbac
 use self::hard_state::HardStateWriter;
 use super::context::Context;
 use super::peers::{Peer, Peers};
-use crate::agent::commands::ConductorNotice;
+use crate::agent::commands::{ConductorNotice, Exclusion};
 use crate::agent::control::Fatal;
 use crate::base::address::Address;
 use crate::base::clock::NS_PER_S;
-use crate::base::ids::{Incarnation, LogIndex, NodeId, Term};
+use crate::base::ids::{Incarnation, LogIndex, NodeId, StartId, Term};
 use crate::entry::{Configuration, Entry, MemberAddresses};
 use crate::log::StoredHardState;
 use crate::raft::{Membership, MembershipError, Raft};
@@ -44,8 +44,10 @@ pub struct Members {
     is_conductor_outdated: bool,
     /// The last incarnation of each member that was refused, and when.
     refused: BTreeMap<NodeId, (Incarnation, u64)>,
-    /// Peers that refuse this node. True: it is no member there. False: another incarnation of it is.
-    refused_by: BTreeMap<NodeId, bool>,
+    /// Peers that refuse this node.
+    refused_by: BTreeMap<NodeId, Exclusion>,
+    /// The last copy of this node that a peer has reported.
+    copy: Option<StartId>,
     /// Peers that belong to another cluster.
     other_cluster: BTreeSet<NodeId>,
     next_report_ns: Option<u64>,
@@ -69,6 +71,7 @@ impl Members {
             is_conductor_outdated: true,
             refused: BTreeMap::new(),
             refused_by: BTreeMap::new(),
+            copy: None,
             other_cluster: BTreeSet::new(),
             next_report_ns: None,
         }
@@ -122,8 +125,22 @@ impl Members {
     }
 
     /// `peer` refuses this node.
-    pub fn note_refused_by(&mut self, peer: NodeId, is_unknown: bool) {
-        self.refused_by.insert(peer, is_unknown);
+    pub fn note_refused_by(&mut self, peer: NodeId, reason: Exclusion) {
+        self.refused_by.insert(peer, reason);
+    }
+
+    fn is_refused_as(&self, reason: Exclusion) -> bool {
+        self.refused_by.values().any(|given| *given == reason)
+    }
+
+    /// `peer` refuses a copy of this node. The other peers will report the same one.
+    pub fn note_copy(&mut self, peer: NodeId, start: StartId) {
+        if self.copy.replace(start) != Some(start) {
+            tracing::warn!(
+                "a copy of this node runs elsewhere, and was refused; this node stays in the cluster. Stop the copy: the log of \
+                 node {peer} has its address"
+            );
+        }
     }
 
     /// `peer` belongs to another cluster.
@@ -305,6 +322,7 @@ impl Members {
                 cx.counters.voters_unmet.set(0);
                 cx.counters.refused_by.set(0);
                 cx.counters.unknown_to.set(0);
+                cx.counters.is_copy.set(0);
                 cx.counters.other_cluster.set(0);
             }
             return;
@@ -313,7 +331,8 @@ impl Members {
         cx.counters.voters_unmet.set(missing.len() as u64);
         let refused_by = &self.refused_by;
         cx.counters.refused_by.set(refused_by.len() as u64);
-        let is_unknown = refused_by.values().all(|is_unknown| *is_unknown);
+        cx.counters.is_copy.set(self.is_refused_as(Exclusion::Copy).into());
+        let is_unknown = refused_by.values().all(|reason| *reason == Exclusion::NoMember);
         cx.counters.unknown_to.set(if is_unknown { refused_by.len() as u64 } else { 0 });
         cx.counters.other_cluster.set(self.other_cluster.len() as u64);
         if cx.now_ns >= *self.next_report_ns.get_or_insert(cx.now_ns + REPORT_AFTER_NS) {
@@ -330,13 +349,18 @@ impl Members {
         };
         let plural = if self.refused_by.len() > 1 { "s" } else { "" };
         let refused_by = format!("node{plural} {}", list(&mut self.refused_by.keys()));
-        if self.hard_state.is_rolled_back() {
+        if self.is_refused_as(Exclusion::Copy) {
+            format!(
+                "this node takes no part: its data directory is a copy of node {id}, which runs (refused by {refused_by}). Stop it. \
+                 To make a second cluster from a copy, use `tercet restore`"
+            )
+        } else if self.hard_state.is_rolled_back() {
             format!(
                 "node {id} takes no part: its data directory was rolled back to an older copy, so events that it \
                  acknowledged may be missing; start all other nodes first; {}",
                 recovery_after_rollback(configurations.newest(), id)
             )
-        } else if self.refused_by.values().any(|is_unknown| !is_unknown) {
+        } else if self.is_refused_as(Exclusion::OtherIncarnation) {
             // A node that has just joined does not know the members.
             let advice = if configurations.index() == LogIndex::ZERO {
                 format!("run `tercet member replace --servers LIST --node {id}`")

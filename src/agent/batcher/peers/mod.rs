@@ -254,7 +254,10 @@ impl Peers {
             Report::Standby(report) => peer.standby = Some(report),
             Report::Archive(report) => peer.archive = Some((report, start, now_ns)),
             // The batcher takes them before.
-            Report::StatePart { .. } | Report::FetchArchive(_) | Report::ArchivePiece(_) => {}
+            Report::StatePart { .. }
+            | Report::CopyRefused { .. }
+            | Report::FetchArchive(_)
+            | Report::ArchivePiece(_) => {}
             Report::Retention(settings) => {
                 peer.retention = Some(PeerRetention { start, settings, received_ns: now_ns })
             }

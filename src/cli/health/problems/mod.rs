@@ -190,6 +190,10 @@ impl<'a> ClusterView<'a> {
     fn explain_exclusion(&self, status: &NodeStatus) -> Option<Finding> {
         let id = status.node_id;
         let lost_disk = "node-lost-its-disk.md";
+        if counter(status, names::IS_COPY) > 0 {
+            let advice = "Stop it. To make a second cluster from a copy, use `tercet restore`";
+            return Some(finding("excluded: a copy of a node that runs", advice, "back-up-and-restore.md"));
+        }
         if is_rolled_back(status) {
             let advice =
                 "Keep its data directory and start all other nodes. Then follow the instructions in its log";

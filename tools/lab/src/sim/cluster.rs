@@ -97,6 +97,8 @@ pub struct Cluster {
     pub world: SharedWorld,
     pub shape: Shape,
     pub nodes: Vec<SimNode>,
+    /// They run on copies of the nodes' disks.
+    pub copies: Vec<SimNode>,
     pub publishers: Vec<Publisher>,
     /// One for each node, which reads everything.
     pub subscribers: Vec<Program>,
@@ -175,6 +177,7 @@ impl Cluster {
         let is_durable = shape.durability == Durability::Disk;
         let mut cluster = Self {
             nodes: nodes.collect(),
+            copies: Vec::new(),
             publishers: publishers.collect(),
             subscribers: subscribers.collect(),
             short_subscribers: short_subscribers.collect(),
@@ -280,7 +283,7 @@ impl Cluster {
 
     fn next_due_ns(&self, now_ns: u64) -> u64 {
         let world = self.world.borrow();
-        let nodes = self.nodes.iter().filter_map(|node| {
+        let nodes = self.nodes.iter().chain(&self.copies).filter_map(|node| {
             let ready =
                 node.running.is_some() && node.paused_until_ns <= now_ns && world.host_is_ready(node.host());
             if ready { Some(now_ns) } else { node.next_due_ns(now_ns) }
@@ -314,6 +317,7 @@ impl Cluster {
                 self.log_changes(place);
             }
         }
+        self.step_copies(now_ns)?;
         self.step_clients(now_ns)
     }
 

@@ -13,6 +13,7 @@ mod archive_scenarios;
 pub mod cluster;
 pub mod command;
 mod convergence;
+mod copies;
 pub mod coverage;
 pub mod disk;
 mod erased;

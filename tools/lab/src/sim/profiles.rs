@@ -2,6 +2,7 @@
 //! reaches them in a few. Each injected bug names a profile that finds it.
 
 use super::archive_scenarios::ARCHIVE_SCENARIOS;
+use super::copies::COPIES;
 use super::coverage::rare;
 use super::faults::{Focus, fault};
 use super::plan::{Feature, Plan};
@@ -455,7 +456,7 @@ const CLIENTS: &[Profile] = &[
 impl Profile {
     /// All profiles and scenarios.
     pub fn all() -> impl Iterator<Item = &'static Self> {
-        [GENERAL, CONSENSUS, STORAGE, CLIENTS, SCENARIOS, ROUND_TRIPS, STANDBY, ARCHIVE_SCENARIOS]
+        [GENERAL, CONSENSUS, STORAGE, CLIENTS, SCENARIOS, ROUND_TRIPS, STANDBY, COPIES, ARCHIVE_SCENARIOS]
             .into_iter()
             .flatten()
     }

@@ -125,7 +125,7 @@ impl Cluster {
     }
 
     /// Returns the place of the leader.
-    fn reach_standby(&mut self) -> Result<usize, Violation> {
+    pub(super) fn reach_standby(&mut self) -> Result<usize, Violation> {
         self.world.borrow_mut().heal_all();
         self.reach("a standby node", |cluster| {
             (0..=FAR).all(|place| count_members(cluster, place) == Some((3, 1)))

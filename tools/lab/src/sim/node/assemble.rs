@@ -42,7 +42,7 @@ impl Site<'_> {
     }
 
     fn net(&self, slot: u32) -> SimNet {
-        SimNet::new(Rc::clone(self.world), (self.id.0, slot))
+        SimNet::new(Rc::clone(self.world), (self.host(), slot))
     }
 
     fn conductor_settings(
@@ -57,7 +57,7 @@ impl Site<'_> {
             start,
             group: GROUP,
             cluster_version_max: self.cluster_version_max,
-            listed: self.shape.addresses(),
+            listed: self.addresses(),
             configuration: known.clone(),
             configuration_index: index,
             committed: Vec::new(),
@@ -81,7 +81,7 @@ impl Site<'_> {
             retention: self.retention,
             producers_names_max: self.shape.names_max,
             cluster_version_max: self.cluster_version_max,
-            listed: self.shape.addresses(),
+            listed: self.addresses(),
             seed: self.seed,
             limits: self.shape.batcher,
             version: "simulated",
@@ -113,8 +113,9 @@ impl Site<'_> {
             access: conductor.access.clone(),
         };
         let listeners = self.net(CONDUCTOR);
+        let host = NodeId(self.host());
         let ports =
-            (listeners.listen(peer_address(self.id), true), listeners.listen(client_address(self.id), false));
+            (listeners.listen(peer_address(host), true), listeners.listen(client_address(host), false));
         let conductor =
             Conductor::new(listeners, conductor, ports, pins, rings.conductor, control.clone(), &counters);
         let receivers = rings.receivers.into_iter().enumerate();

@@ -112,6 +112,8 @@ pub struct SimNode {
     pub incarnation: Incarnation,
     /// An earlier copy of the disk, for a rollback.
     pub copy: Option<SimDisk>,
+    /// If this node runs on a copy of a disk: itself, and the nodes whose copies it dials in place of the originals.
+    pub known_copies: Vec<NodeId>,
     pub format_count: u32,
     /// The newest cluster version that its build supports.
     pub cluster_version_max: u32,
@@ -195,6 +197,7 @@ impl SimNode {
             disk,
             incarnation,
             copy: None,
+            known_copies: Vec::new(),
             format_count: 1,
             cluster_version_max: if shape.has_upgrades { CLUSTER_VERSION_FIRST } else { CLUSTER_VERSION_MAX },
             running: None,
@@ -235,8 +238,19 @@ impl SimNode {
     }
 
     #[must_use]
-    pub const fn host(&self) -> Host {
-        self.id.0
+    pub fn host(&self) -> Host {
+        site::find_host(self.id, &self.known_copies)
+    }
+
+    /// Another machine with a snapshot of this node's disk. It starts at once.
+    #[must_use]
+    pub fn make_copy(&self, shape: &Shape, seed: u64) -> Self {
+        let mut copy = Self::format(self.id, shape, &self.world, Prng::new(seed));
+        copy.disk = self.disk.snapshot(seed);
+        copy.incarnation = self.incarnation;
+        copy.known_copies = vec![self.id];
+        copy.restart_at_ns = Some(self.world.borrow().now_ns());
+        copy
     }
 
     /// The agents of a node that takes part; `None` if it is down or in repair.
@@ -298,6 +312,7 @@ impl SimNode {
             clock: &clock,
             cluster_version_max,
             retention: self.retention,
+            known_copies: self.known_copies.clone(),
         };
         let own = Member { node_id: id, incarnation: Incarnation(0) };
         let joining = shape.first_configuration().with_member(own, false);
@@ -628,10 +643,11 @@ impl SimNode {
             self.run_disk(now_ns, delay_ns);
             self.deliver_reply(now_ns, delay_ns);
         }
+        let host = self.host();
         let Some(running) = &mut self.running else { return Ok(Outcome::Alive) };
         if running.control.fatal().is_none() {
             let passes =
-                running.run_agents((self.id, now_ns), &self.clock, &self.world, shape, &mut self.prng)?;
+                running.run_agents((host, now_ns), &self.clock, &self.world, shape, &mut self.prng)?;
             self.has_new_work = passes == shape.passes_until_pause;
             if self.has_new_work {
                 self.paused_until_ns = now_ns + NS_PER_MS;

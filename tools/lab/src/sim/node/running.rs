@@ -8,7 +8,7 @@ use super::clock::SimClock;
 use super::service::SimService;
 use super::shape::Shape;
 use crate::sim::disk::SimDisk;
-use crate::sim::net::{SharedWorld, SimNet};
+use crate::sim::net::{Host, SharedWorld, SimNet};
 use crate::sim::report::Violation;
 use tercet::agent::Agent;
 use tercet::agent::ack_receiver::AckReceiver;
@@ -200,7 +200,7 @@ impl Running {
     /// A livelock.
     pub(super) fn run_agents(
         &mut self,
-        (id, now_ns): (NodeId, u64),
+        (host, now_ns): (Host, u64),
         clock: &LocalClock,
         world: &SharedWorld,
         shape: &Shape,
@@ -219,15 +219,15 @@ impl Running {
             let mut work = 0;
             for place in &order {
                 let (slot, agent) = self.agent(*place);
-                let readiness = world.borrow_mut().take_ready((id.0, slot));
+                let readiness = world.borrow_mut().take_ready((host, slot));
                 work += agent.do_work(own_ns, &readiness);
             }
-            let is_done = work == 0 && !world.borrow().host_is_ready(id.0);
+            let is_done = work == 0 && !world.borrow().host_is_ready(host);
             if is_done || self.control.is_stopped() || passes == shape.passes_until_pause {
                 return Ok(passes);
             }
             if passes > PASSES_MAX {
-                let what = format!("node {id} still finds work after {PASSES_MAX} passes at {now_ns} ns");
+                let what = format!("node {host} still finds work after {PASSES_MAX} passes at {now_ns} ns");
                 return Err(Violation::new("no livelock", what));
             }
         }

@@ -384,7 +384,7 @@ fn pitfall_48_only_the_pinned_incarnation_is_accepted() {
     let mut bench = Bench::with_pins(&formatted(1), BatcherLimits::default(), &[]);
     let contact = |incarnation, configuration_index, has_accepted| {
         let identity = identity(Incarnation(incarnation), configuration_index);
-        Contact { peer: n(2), identity, has_accepted }
+        Contact { peer: n(2), identity, has_accepted, has_rival: false }
     };
     let post = |bench: &mut Bench, contact| {
         assert!(bench.conductor.to_batcher.push(ConductorRequest::Contact(contact)).is_ok());

@@ -2,7 +2,7 @@
 
 use tercet::agent::batcher::BatcherLimits;
 use tercet::agent::commands::{
-    ConductorNotice, ConductorRequest, Contact, LinkState, PeerIdentity, SenderCommand,
+    ConductorNotice, ConductorRequest, Contact, Exclusion, LinkState, PeerIdentity, SenderCommand,
 };
 use tercet::base::ids::{ClusterId, Epoch, Incarnation, LogIndex, ProducerId, Term};
 use tercet::entry::{Entry, Member};
@@ -293,7 +293,7 @@ fn refused_node_counts_refusing_peers() {
             bench
                 .conductor
                 .to_batcher
-                .push(ConductorRequest::RefusedBy { peer: n(peer), is_unknown: false })
+                .push(ConductorRequest::RefusedBy { peer: n(peer), reason: Exclusion::OtherIncarnation })
                 .is_ok()
         );
         bench.turn();
@@ -399,7 +399,7 @@ fn pitfall_48_node_without_all_contacts_refuses_votes() {
     // Both peers have connected. Now this node may become the first leader, and its first entry contains the
     // incarnations.
     let identity = identity(pinned(3), 1);
-    let contact = Contact { peer: n(3), identity, has_accepted: true };
+    let contact = Contact { peer: n(3), identity, has_accepted: true, has_rival: false };
     assert!(bench.conductor.to_batcher.push(ConductorRequest::Contact(contact)).is_ok());
     bench.turn();
     bench.wait(1_000_000_000);

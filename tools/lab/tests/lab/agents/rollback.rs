@@ -62,7 +62,7 @@ fn new_start_of_a_peer_is_durable_before_the_peer_counts() {
     let contact = |count, nonce| {
         let mut identity = identity(pinned(2), 1);
         identity.start = StartId { count, nonce };
-        Contact { peer: n(2), identity, has_accepted: false }
+        Contact { peer: n(2), identity, has_accepted: true, has_rival: false }
     };
     let post = |bench: &mut Bench, contact| {
         assert!(bench.conductor.to_batcher.push(ConductorRequest::Contact(contact)).is_ok());
@@ -90,25 +90,28 @@ fn new_start_of_a_peer_is_durable_before_the_peer_counts() {
 #[test]
 fn copy_of_a_live_node_does_not_replace_it() {
     let mut bench = Bench::new(&formatted(1), BatcherLimits::default());
-    let contact = |start| {
-        let identity = PeerIdentity { start, ..identity(pinned(2), 1) };
-        Contact { peer: n(2), identity, has_accepted: false }
-    };
-    let verdict = |bench: &mut Bench, start| {
-        assert!(bench.conductor.to_batcher.push(ConductorRequest::Contact(contact(start))).is_ok());
+    let original =
+        Contact { peer: n(2), identity: identity(pinned(2), 1), has_accepted: false, has_rival: false };
+    let verdict = |bench: &mut Bench, contact| {
+        assert!(bench.conductor.to_batcher.push(ConductorRequest::Contact(contact)).is_ok());
         bench.turn();
         match bench.conductor.from_batcher.pop() {
             Some(ConductorNotice::Decided(_, verdict)) => verdict,
             _ => panic!("no verdict"),
         }
     };
-    let copy = StartId { count: START.count + 1, nonce: 7 };
+    let start = StartId { count: START.count + 1, nonce: 7 };
+    let copy = Contact { identity: PeerIdentity { start, ..original.identity }, ..original };
+    assert_eq!(verdict(&mut bench, copy), ContactVerdict::Accepted, "the conductor holds its stream back");
+    let at_its_address = Contact { has_accepted: true, has_rival: true, ..copy };
     bench.connect(2);
     bench.receive(2, Message::Heartbeat { term: Term(1), commit: LogIndex(1), round: 1 });
-    assert_eq!(verdict(&mut bench, copy), ContactVerdict::Refused);
-    assert_eq!(verdict(&mut bench, START), ContactVerdict::Known, "the node itself stays connected");
     bench.wait(NS_PER_S);
-    assert_eq!(verdict(&mut bench, copy), ContactVerdict::Known, "the node itself is silent");
+    assert_eq!(verdict(&mut bench, at_its_address), ContactVerdict::Copy);
+    assert_eq!(verdict(&mut bench, original), ContactVerdict::Known, "the node itself stays connected");
+    bench.wait(2 * NS_PER_S);
+    assert_eq!(verdict(&mut bench, at_its_address), ContactVerdict::Known, "the node itself is silent");
+    assert_eq!(verdict(&mut bench, original), ContactVerdict::RolledBack, "the first start counts");
 }
 
 /// A forgotten vote let two candidates win the same term.

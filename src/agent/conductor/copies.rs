@@ -1,0 +1,78 @@
+//! Keeps copies of a peer's data directory out: a cloned machine, or a volume that was restored into staging.
+//!
+//! A copy has the node's id, incarnation and certificate, and its start looks like a restart. So its hello proves nothing. But it
+//! lacks the node's address. Therefore a new start counts only once it has answered this node's own dial, and until then nobody reads
+//! its stream. Asking whether the original is alive would not be enough: either node can be restarting at that moment.
+//!
+//! While this node's dial is connected, all other starts of the peer are refused. This file remembers them, so that each copy is
+//! reported once, and a restart is not reported as a copy.
+
+use std::collections::VecDeque;
+
+use crate::base::clock::NS_PER_S;
+use crate::base::ids::StartId;
+
+/// A stream to a dead machine breaks sooner: a node sends something every second, and waits 3 s for the acknowledgement.
+const PROOF_NS: u64 = 5 * NS_PER_S;
+/// Older ones are forgotten, and reported again if they return.
+const RIVALS_MAX: usize = 64;
+
+/// What is known of a start that dials while another one is connected.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Rivalry {
+    /// The connected start may have lost its power or its network.
+    Undecided,
+    /// The connected start has outlasted the doubt just now.
+    NewCopy,
+    KnownCopy,
+}
+
+struct Rival {
+    start: StartId,
+    first_dial_ns: u64,
+    is_copy: bool,
+}
+
+/// The refused starts of one peer.
+#[derive(Default)]
+pub(super) struct Rivals(VecDeque<Rival>);
+
+impl Rivals {
+    pub fn judge(&mut self, start: StartId, now_ns: u64) -> Rivalry {
+        let Some(rival) = self.0.iter_mut().find(|rival| rival.start == start) else {
+            if self.0.len() == RIVALS_MAX {
+                self.0.pop_front();
+            }
+            self.0.push_back(Rival { start, first_dial_ns: now_ns, is_copy: false });
+            return Rivalry::Undecided;
+        };
+        if rival.is_copy {
+            return Rivalry::KnownCopy;
+        }
+        rival.is_copy = now_ns >= rival.first_dial_ns + PROOF_NS;
+        if rival.is_copy { Rivalry::NewCopy } else { Rivalry::Undecided }
+    }
+
+    /// The stream to the connected start has broken, so it proves nothing.
+    pub fn forget_undecided(&mut self) {
+        self.0.retain(|rival| rival.is_copy);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{PROOF_NS, Rivalry, Rivals, StartId};
+
+    #[test]
+    fn copy_is_reported_once_and_a_restart_never() {
+        let [copy, restart] = [1, 2].map(|nonce| StartId { count: 2, nonce });
+        let mut rivals = Rivals::default();
+        assert_eq!(rivals.judge(copy, 0), Rivalry::Undecided);
+        assert_eq!(rivals.judge(copy, PROOF_NS - 1), Rivalry::Undecided);
+        assert_eq!(rivals.judge(copy, PROOF_NS), Rivalry::NewCopy);
+        assert_eq!(rivals.judge(restart, PROOF_NS), Rivalry::Undecided);
+        rivals.forget_undecided();
+        assert_eq!(rivals.judge(restart, 2 * PROOF_NS), Rivalry::Undecided);
+        assert_eq!(rivals.judge(copy, 2 * PROOF_NS), Rivalry::KnownCopy);
+    }
+}

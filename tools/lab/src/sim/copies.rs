@@ -1,0 +1,122 @@
+//! Copies of data directories that run beside the cluster, on machines of their own (decision 0006).
+
+use super::cluster::Cluster;
+use super::node::{Crash, SimNode};
+use super::plan::Feature;
+use super::profile::Profile;
+use super::report::Violation;
+use super::scenarios::raft;
+use tercet::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet::base::prng::Prng;
+use tercet::metrics::names;
+use tercet::raft::Raft;
+
+const STAY_OUT: &str = "copies displace no node";
+const ROUNDS: usize = 8;
+
+pub(super) const COPIES: &[Profile] = &[
+    Profile {
+        name: "clone",
+        about: "a copy of one node runs beside the cluster, whose nodes restart and freeze",
+        features: &[Feature::Standby],
+        adjust: |plan| plan.publishers.truncate(1),
+        script: Some(run_clone),
+        reaches: &["refused_as_copy"],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "staging",
+        about: "copies of all nodes find each other, or still dial the originals",
+        adjust: |plan| plan.publishers.truncate(1),
+        script: Some(run_staging),
+        reaches: &["refused_as_copy"],
+        ..Profile::PLAIN
+    },
+];
+
+fn run_clone(cluster: &mut Cluster) -> Result<(), Violation> {
+    cluster.reach_standby()?;
+    cluster.run_for(NS_PER_S)?;
+    let mut prng = Prng::new(cluster.world.borrow().trace());
+    let place = prng.below(cluster.nodes.len() as u64) as usize;
+    cluster.copies.push(cluster.nodes[place].make_copy(&cluster.shape, prng.next_u64()));
+    cluster.run_beside_copies(&mut prng)
+}
+
+fn run_staging(cluster: &mut Cluster) -> Result<(), Violation> {
+    cluster.reach_leader()?;
+    cluster.run_for(NS_PER_S)?;
+    let mut prng = Prng::new(cluster.world.borrow().trace());
+    let copies = cluster.nodes.iter().map(|node| node.make_copy(&cluster.shape, prng.next_u64()));
+    cluster.copies = copies.collect();
+    cluster.run_beside_copies(&mut prng)
+}
+
+fn knows_that_it_is_a_copy(copy: &SimNode) -> bool {
+    copy.running.as_ref().is_some_and(|running| running.counters.value(names::IS_COPY) == Some(1))
+}
+
+impl Cluster {
+    fn run_beside_copies(&mut self, prng: &mut Prng) -> Result<(), Violation> {
+        let term = raft(self, 0).map(Raft::term);
+        self.reach("copies that know why they are refused", |cluster| {
+            cluster.copies.iter().all(knows_that_it_is_a_copy)
+        })?;
+        self.coverage.count("refused_as_copy");
+        if raft(self, 0).map(Raft::term) != term {
+            return Err(Violation::new(STAY_OUT, "there was an election"));
+        }
+        for _ in 0..ROUNDS {
+            self.restart_copies(prng);
+            let until_ns = self.now_ns() + prng.between(NS_PER_MS, NS_PER_S);
+            let place = prng.below(self.nodes.len() as u64) as usize;
+            let node = &mut self.nodes[place];
+            match [Crash::Killed, Crash::Stopped].get(prng.below(3) as usize) {
+                Some(crash) => {
+                    node.crash(*crash);
+                    node.restart_at_ns = Some(until_ns);
+                }
+                None => node.paused_until_ns = until_ns,
+            }
+            self.advance(until_ns + prng.between(NS_PER_MS, 500 * NS_PER_MS), |_| false)?;
+        }
+        self.copies.drain(..).for_each(|mut copy| copy.close());
+        Ok(())
+    }
+
+    /// Each copy then finds some of the other copies, as if their names were new in DNS.
+    fn restart_copies(&mut self, prng: &mut Prng) {
+        let ids = Vec::from_iter(self.copies.iter().map(|copy| copy.id));
+        let now_ns = self.now_ns();
+        for copy in &mut self.copies {
+            copy.close();
+            let is_found = |id: &_| *id == copy.id || prng.chance(500_000);
+            copy.known_copies = ids.iter().copied().filter(is_found).collect();
+            copy.restart_at_ns = Some(now_ns + prng.below(100 * NS_PER_MS));
+        }
+    }
+
+    /// The invariants don't see the copies, which can form a cluster of their own.
+    pub(super) fn step_copies(&mut self, now_ns: u64) -> Result<(), Violation> {
+        for copy in &mut self.copies {
+            if copy.restart_at_ns.is_some_and(|at_ns| at_ns <= now_ns) {
+                copy.start(&self.shape)
+                    .map_err(|error| Violation::new("nodes restart", error.to_string()))?;
+            }
+            let is_ready = self.world.borrow().host_is_ready(copy.host());
+            if is_ready || copy.next_due_ns(now_ns).is_some_and(|at_ns| at_ns <= now_ns) {
+                copy.run(now_ns, &self.shape)?;
+                self.world.borrow_mut().take_replies();
+            }
+            let has_heard_it = |node: &&SimNode| {
+                node.serving()
+                    .is_some_and(|serving| serving.batcher.heard_start(copy.id) == Some(copy.start_id))
+            };
+            if let Some(node) = self.nodes.iter().find(has_heard_it) {
+                let what = format!("node {} reads the messages of a copy of node {}", node.id, copy.id);
+                return Err(Violation::new(STAY_OUT, what));
+            }
+        }
+        Ok(())
+    }
+}
