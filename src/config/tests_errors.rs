@@ -186,6 +186,10 @@ const INVALID_VALUES: &[(&str, &str)] = &[
         "t.toml:13: log.retention_slack_bytes: -1 is out of range; choose 0B or more",
     ),
     (
+        "[log]\nretention_slack_age = \"1h\"",
+        "t.toml:13: log.retention_slack_age: has no effect without log.retention_age",
+    ),
+    (
         "[log]\nretention_age = \"1ms\"",
         "t.toml:13: log.retention_age: 1ms is out of range; choose 1s or more",
     ),

@@ -37,13 +37,14 @@ pub(super) fn validate(raw: &RawSettings) -> Checked<Settings> {
 type Check = fn(&Settings, &RawValue) -> Result<(), String>;
 
 /// What depends on other settings too.
-const CHECKS: [(&str, Check); 7] = [
+const CHECKS: [(&str, Check); 8] = [
     ("node_id", check_node_id),
     ("http.listen", check_http_port),
     ("security.tls_key", check_tls_cert),
     ("security.tls_ca", check_tls_cert),
     ("security.clients", check_tls_cert),
     ("security.allow_plaintext", check_tls_cert),
+    ("log.retention_slack_age", check_retention_age),
     ("log.retention_bytes", |settings, value| {
         Size(settings.log.segment_bytes..=u64::MAX).read(value).map(|_: u64| ())
     }),
@@ -57,6 +58,11 @@ fn check_node_id(settings: &Settings, _: &RawValue) -> Result<(), String> {
     let listed: Vec<String> = settings.nodes.iter().map(|node| node.id.to_string()).collect();
     let listed = listed.join(", ");
     Err(format!("{id} is not in the list of nodes ({listed}); correct it, or add the node"))
+}
+
+fn check_retention_age(settings: &Settings, _: &RawValue) -> Result<(), String> {
+    let advice = "has no effect without log.retention_age; set that too, or only log.retention_slack_bytes";
+    settings.log.retention_age_ns.map(drop).ok_or_else(|| advice.to_owned())
 }
 
 fn check_tls_cert(settings: &Settings, _: &RawValue) -> Result<(), String> {

@@ -499,6 +499,7 @@ fn parts<D: Disk>(
             bytes: settings.log.retention_bytes,
             age_ns: settings.log.retention_age_ns,
             slack_bytes: settings.log.retention_slack_bytes(),
+            slack_age_ns: settings.log.retention_slack_age_ns,
         },
         producers_names_max: settings.producers.names_max,
         cluster_version_max: settings.cluster_version_max,

@@ -94,7 +94,7 @@ use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, StartId};
 use crate::base::net::Readiness;
 use crate::entry::{Durability, LogStart, encode_noop, encode_trim};
-use crate::protocol::frame::FEATURE_RETENTION;
+use crate::protocol::frame::{FEATURE_RETENTION, FEATURE_SLACK_AGE};
 use crate::protocol::peer::Report;
 use crate::raft::{Progress, Raft};
 use crate::stream::Producers;
@@ -328,8 +328,14 @@ impl<C: Clock> Batcher<C> {
 
     /// Sends this node's settings to a peer that understands them.
     pub(super) fn send_retention(&mut self, slot: usize) {
-        let command = SenderCommand::Report(Report::Retention(self.cx.settings.retention));
-        self.peers.send_if_supported(slot, FEATURE_RETENTION, command, &self.cx);
+        let settings = self.cx.settings.retention;
+        let knows_slack_age =
+            self.peers[slot].link.is_some_and(|link| link.features & FEATURE_SLACK_AGE != 0);
+        let report = match settings.slack_age_ns.filter(|_| knows_slack_age) {
+            Some(slack_age_ns) => Report::RetentionWithSlack { settings, slack_age_ns },
+            None => Report::Retention(settings),
+        };
+        self.peers.send_if_supported(slot, FEATURE_RETENTION, SenderCommand::Report(report), &self.cx);
     }
 
     /// This node, unless it is a standby node, and the voters that count, with their settings. `None` until all of them have sent theirs.

@@ -1,7 +1,7 @@
 //! Retention: where the log starts, and when the leader trims it.
 //!
 //! The leader may trim the log where a segment begins: before such a mark only whole segments are removed. It waits for
-//! members and consumers that are behind, until that keeps more than `slack_bytes`. A trim is an entry of the log, so all nodes start
+//! members and consumers that are behind, until that exceeds the slack of size or of age. A trim is an entry of the log, so all nodes start
 //! their logs at the same place.
 //!
 //! The log writer also starts a segment when the first event in the last one is too old. This takes an entry, because all
@@ -169,7 +169,7 @@ impl Retention {
             held_bytes += self.marks[at].bytes_before;
             // A quiet log may never reach the slack.
             let age_ns = log_time_ns.saturating_sub(self.marks[at].log_time_ns);
-            let is_overdue = self.in_force.age_ns.is_some_and(|keep_ns| age_ns / 2 > keep_ns);
+            let is_overdue = self.in_force.overdue_age_ns().is_some_and(|overdue_ns| age_ns > overdue_ns);
             if is_overdue || held_bytes > self.in_force.slack_bytes {
                 // Members that are further behind get a checkpoint. Consumers report the gap.
                 break;
@@ -208,12 +208,12 @@ impl Retention {
 
     /// Whether the log's time must go on to delete the events before `next_offset`. `log_time_ns` is that of the last entry.
     fn needs_time(&self, next_offset: Offset, log_time_ns: u64) -> bool {
-        let Some(keep_ns) = self.in_force.age_ns else { return false };
+        let Some(overdue_ns) = self.in_force.overdue_age_ns() else { return false };
         next_offset > self.log_start.offset
             && self.marks.back().is_none_or(|newest| {
                 let is_closed = next_offset == newest.log_start.offset;
                 // Members that are behind may delay the trim.
-                !is_closed || log_time_ns.saturating_sub(newest.log_time_ns) / 2 <= keep_ns
+                !is_closed || log_time_ns.saturating_sub(newest.log_time_ns) <= overdue_ns
             })
     }
 
@@ -416,6 +416,23 @@ mod tests {
     }
 
     #[test]
+    fn slack_age_limits_the_wait_for_a_member() {
+        let mut log = retention(10);
+        let keep = |slack_age_ns| RetentionSettings {
+            bytes: None,
+            age_ns: Some(30),
+            slack_bytes: 1000,
+            slack_age_ns,
+        };
+        assert_eq!(first(&mut log, keep(None), 3), Some(71));
+        assert_eq!(first(&mut log, keep(Some(0)), 3), Some(91));
+        assert_eq!(first(&mut log, keep(Some(50)), 3), Some(31));
+        assert_eq!(first(&mut log, keep(Some(u64::MAX)), 3), None);
+        assert_eq!(first(&mut log, keep(Some(u64::MAX)), 1000), Some(91), "nobody is behind");
+        assert_eq!(keep(Some(0)).max(keep(None)), keep(Some(30)), "the default counts as a value");
+    }
+
+    #[test]
     fn restored_peer_needs_only_the_configured_size() {
         let mut log = retention(10);
         let keep = RetentionSettings { bytes: Some(100), slack_bytes: 1000, ..RetentionSettings::default() };
@@ -428,7 +445,12 @@ mod tests {
     #[test]
     fn slow_member_delays_the_trim_up_to_the_slack() {
         let mut log = retention(10);
-        let keep = |slack_bytes| RetentionSettings { bytes: Some(100), age_ns: None, slack_bytes };
+        let keep = |slack_bytes| RetentionSettings {
+            bytes: Some(100),
+            age_ns: None,
+            slack_bytes,
+            slack_age_ns: None,
+        };
         assert_eq!(first(&mut log, keep(0), 80), Some(81), "it has all that is trimmed");
         assert_eq!(first(&mut log, keep(1000), 79), Some(71));
         assert_eq!(first(&mut log, keep(1000), 35), Some(31));

@@ -38,12 +38,13 @@ pub fn judge_voter(
 }
 
 /// The name and the value of each setting.
-fn describe(settings: &RetentionSettings) -> [(&'static str, String); 3] {
+fn describe(settings: &RetentionSettings) -> [(&'static str, String); 4] {
     let shown = |value: Option<String>| value.unwrap_or_else(|| "not set".to_owned());
     [
         ("log.retention_bytes", shown(settings.bytes.map(size_text))),
         ("log.retention_age", shown(settings.age_ns.map(duration_text))),
         ("log.retention_slack_bytes", size_text(settings.slack_bytes)),
+        ("log.retention_slack_age", shown(settings.slack_age_ns.map(duration_text))),
     ]
 }
 
@@ -65,6 +66,9 @@ pub fn describe_differences(voters: &[(NodeId, RetentionSettings)], in_force: &R
 pub fn show_settings(settings: &RetentionSettings, counters: &Counters) {
     counters.register(names::RETENTION_BYTES).set(settings.bytes.unwrap_or(u64::MAX));
     counters.register(names::RETENTION_AGE_NS).set(settings.age_ns.unwrap_or(u64::MAX));
+    counters
+        .register(names::RETENTION_SLACK_AGE_NS)
+        .set(settings.effective_slack_age_ns().unwrap_or(u64::MAX));
 }
 
 #[cfg(test)]
@@ -79,7 +83,7 @@ mod tests {
     }
 
     const fn keep(gib: u64) -> RetentionSettings {
-        RetentionSettings { bytes: Some(gib << 30), age_ns: None, slack_bytes: 0 }
+        RetentionSettings { bytes: Some(gib << 30), age_ns: None, slack_bytes: 0, slack_age_ns: None }
     }
 
     #[test]

@@ -81,6 +81,8 @@ settings! {
             example "7d", "delete events that are older; default: keep all";
         "retention_slack_bytes" retention_slack_bytes: Option<u64> = None, Optional(Size(0..=u64::MAX)),
             example "1GiB", "keep this much more for nodes and consumers that are behind; default: 4 segments";
+        "retention_slack_age" retention_slack_age_ns: Option<u64> = None, Optional(Duration(NS_PER_S..=u64::MAX)),
+            example "1d", "keep events this much longer for them; default: retention_age";
         "trimmed_segments" recycles_segments: bool = true, OneOf(&[("recycle", true), ("unlink", false)]),
             "reuse the files of deleted entries, or \"unlink\" them";
     }

@@ -66,6 +66,8 @@ pub const FEATURE_CLUSTER_VERSION_9: u64 = 1 << 24;
 pub const FEATURE_STORED: u64 = 1 << 25;
 /// The node knows the refusal `Copy`, and peers may send it `copy_refused`.
 pub const FEATURE_COPIES: u64 = 1 << 26;
+/// Peers may send the node `retention_with_slack`.
+pub const FEATURE_SLACK_AGE: u64 = 1 << 27;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {
@@ -108,7 +110,8 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_CLUSTER_VERSION_8
     | FEATURE_CLUSTER_VERSION_9
     | FEATURE_STORED
-    | FEATURE_COPIES;
+    | FEATURE_COPIES
+    | FEATURE_SLACK_AGE;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.

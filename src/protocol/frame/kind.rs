@@ -95,6 +95,8 @@ kinds! {
     ARCHIVE_PIECE = 0x2e, "archive_piece";
     /// The sender has refused a copy of the receiver.
     COPY_REFUSED = 0x2f, "copy_refused";
+    /// `RETENTION` with `log.retention_slack_age`.
+    RETENTION_WITH_SLACK = 0x30, "retention_with_slack";
 
     // See `ClientMessage` and `ServerMessage`.
     CLIENT_HELLO = 0x40, "client_hello";

@@ -18,6 +18,8 @@ wire_messages! {
         /// Its wall clock.
         CLOCK_TIME => ClockTime { unix_ns: u64 },
         RETENTION => Retention(settings: RetentionSettings),
+        /// Replaces `Retention`, whose released layout has no slack age.
+        RETENTION_WITH_SLACK => RetentionWithSlack { settings: RetentionSettings, slack_age_ns: u64 },
         SUBSCRIBERS => Subscribers { has_subscribers: bool },
         SERVICE => Service(report: Box<ServiceReport>),
         TABLES => Tables(report: Box<ServiceReport>),
@@ -116,16 +118,31 @@ pub struct RetentionSettings {
     pub age_ns: Option<u64>,
     /// Keep this many bytes more for members that are behind.
     pub slack_bytes: u64,
+    /// Keep events this much longer for them. `None`: as long again as `age_ns`.
+    pub slack_age_ns: Option<u64>,
 }
 
 impl RetentionSettings {
+    /// The slack age, or its default.
+    pub fn effective_slack_age_ns(&self) -> Option<u64> {
+        self.slack_age_ns.or(self.age_ns)
+    }
+
+    /// Older events are deleted even if a member or a consumer still needs them. `None`: no limit.
+    pub fn overdue_age_ns(&self) -> Option<u64> {
+        Some(self.age_ns?.saturating_add(self.effective_slack_age_ns()?))
+    }
+
     /// For each setting the value that keeps more.
     pub fn max(self, other: Self) -> Self {
         let larger = |one: Option<u64>, other: Option<u64>| Some(one?.max(other?));
+        let has_slack_age = self.slack_age_ns.or(other.slack_age_ns).is_some();
+        let slack_age_ns = self.effective_slack_age_ns().max(other.effective_slack_age_ns());
         Self {
             bytes: larger(self.bytes, other.bytes),
             age_ns: larger(self.age_ns, other.age_ns),
             slack_bytes: self.slack_bytes.max(other.slack_bytes),
+            slack_age_ns: slack_age_ns.filter(|_| has_slack_age),
         }
     }
 }
@@ -141,6 +158,7 @@ impl Field<'_> for RetentionSettings {
             bytes: limit(f.u64("bytes")?),
             age_ns: limit(f.u64("age_ns")?),
             slack_bytes: f.u64("slack_bytes")?,
+            slack_age_ns: None,
         })
     }
 }

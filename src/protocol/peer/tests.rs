@@ -164,10 +164,16 @@ fn reports_round_trip() {
     for report in [
         Report::FlushTime { flush_ns: u64::MAX },
         Report::ClockTime { unix_ns: 7 },
+        Report::RetentionWithSlack { settings: RetentionSettings::default(), slack_age_ns: 9 },
         Report::CopyRefused { start: StartId { count: 2, nonce: 9 } },
         Report::Subscribers { has_subscribers: true },
         Report::Retention(RetentionSettings::default()),
-        Report::Retention(RetentionSettings { bytes: Some(0), age_ns: Some(7), slack_bytes: u64::MAX }),
+        Report::Retention(RetentionSettings {
+            bytes: Some(0),
+            age_ns: Some(7),
+            slack_bytes: u64::MAX,
+            slack_age_ns: None,
+        }),
         Report::Service(Box::default()),
         Report::Tables(Box::default()),
         Report::Standby(super::StandbyReport { next_offset: Offset(7), can_be_restored: true }),

@@ -8,11 +8,14 @@ use crate::agent::batcher::Batcher;
 use crate::base::clock::Clock;
 use crate::base::ids::{NodeId, Offset};
 use crate::entry::{ArchiveRules, FOREVER_NS, NEVER, Span};
+use crate::protocol::peer::RetentionSettings;
 
 /// Whether the archive keeps a filter's events for at least as long as the log would wait for their consumer.
-fn outlasts_log(rules: &ArchiveRules, filter: &str, retention_age_ns: Option<u64>) -> bool {
+fn outlasts_log(rules: &ArchiveRules, filter: &str, retention: &RetentionSettings) -> bool {
     // Without a limit of age, the log waits until it has grown by its slack, however long that takes.
-    let longest_wait_ns = retention_age_ns.map_or(FOREVER_NS, |age_ns| age_ns.saturating_mul(3));
+    let overdue_ns = retention.overdue_age_ns().unwrap_or(FOREVER_NS);
+    // The age of a segment is that of its last event.
+    let longest_wait_ns = overdue_ns.saturating_add(retention.age_ns.unwrap_or(0));
     rules.find_filter_age_ns(filter) >= longest_wait_ns
 }
 
@@ -46,10 +49,10 @@ impl<C: Clock> Batcher<C> {
         let log_start = self.retention.log_start().offset;
         let reports = self.reports_of(self.cx.raft.membership().members());
         let unarchived = reports.into_iter().map(|report| report.find_gap(log_start.max(report.log_start)));
-        let retention_age_ns = self.find_cluster_retention().age_ns;
+        let retention = self.find_cluster_retention();
         let needs_log = |consumer: &str, position: Offset| {
             let Some(filter) = self.find_consumer_filter(consumer) else { return true };
-            rules.find_start(filter, position) != position || !outlasts_log(rules, filter, retention_age_ns)
+            rules.find_start(filter, position) != position || !outlasts_log(rules, filter, &retention)
         };
         let mut consumers = producers.consumers_by_position();
         let oldest = consumers.find(|(name, state)| needs_log(name, state.position));

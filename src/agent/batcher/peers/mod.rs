@@ -258,6 +258,10 @@ impl Peers {
             | Report::CopyRefused { .. }
             | Report::FetchArchive(_)
             | Report::ArchivePiece(_) => {}
+            Report::RetentionWithSlack { settings, slack_age_ns } => {
+                let settings = RetentionSettings { slack_age_ns: Some(slack_age_ns), ..settings };
+                peer.retention = Some(PeerRetention { start, settings, received_ns: now_ns })
+            }
             Report::Retention(settings) => {
                 peer.retention = Some(PeerRetention { start, settings, received_ns: now_ns })
             }

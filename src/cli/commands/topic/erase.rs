@@ -474,7 +474,8 @@ fn explain_wait(state: &ArchiveState, erasure: &Erasure, holders: &[u16]) -> Str
     ];
     let wait = if state.log_start < erasure.before {
         format!(
-            "The log can have them until it is trimmed: {}",
+            "The log can have them until it is trimmed: {}. A node or a consumer that is behind can delay that, within the slack of the \
+             retention",
             Vec::from_iter(limits.into_iter().flatten()).join(", or ")
         )
     } else {

@@ -181,7 +181,8 @@ impl<'a> ClusterView<'a> {
         found.extend(self.check_standbys(status));
         let (bytes, age) = (names::RETENTION_BYTES, names::RETENTION_AGE_NS);
         found.extend(self.check_retention(status, ("log.retention_bytes", bytes), size_text));
-        found.extend(self.check_retention(status, ("log.retention_age", age), duration_text));
+        let other_age = self.check_retention(status, ("log.retention_age", age), duration_text);
+        found.extend(other_age.or_else(|| self.check_slack_age(status)));
         found.extend(self.check_log(status));
         found
     }
@@ -332,6 +333,21 @@ impl<'a> ClusterView<'a> {
             let note = format!("{setting} is {} here, but {largest} on node {}", show(own), other.node_id);
             let advice = "The log keeps what the larger value says, until that node is down for 30 s. Use the same settings on all nodes";
             finding(note, advice, "disk-full.md")
+        })
+    }
+
+    /// A node before release 0.5 uses its retention age as the slack, whatever its peers have.
+    fn check_slack_age(&self, status: &NodeStatus) -> Option<Finding> {
+        let slack = names::RETENTION_SLACK_AGE_NS;
+        if counter(status, slack) > 0 {
+            return self.check_retention(status, ("log.retention_slack_age", slack), duration_text);
+        }
+        let has_more_slack =
+            |other: &&NodeStatus| counter(other, slack) > counter(other, names::RETENTION_AGE_NS);
+        let can_lead = !is_standby(status) && counter(status, names::RETENTION_AGE_NS) > 0;
+        (can_lead && self.answers.iter().any(has_more_slack)).then(|| {
+            let advice = "While it leads, it deletes events sooner. Upgrade it";
+            finding("its release ignores log.retention_slack_age", advice, "upgrade.md")
         })
     }
 

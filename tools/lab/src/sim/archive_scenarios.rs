@@ -44,7 +44,12 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
         about: "a log with few events is trimmed by age, while the segments of the nodes end at different times",
         adjust: |plan| {
             plan.publishers.truncate(1);
-            let by_age = RetentionSettings { bytes: None, age_ns: Some(QUIET_AGE_NS), slack_bytes: 0 };
+            let by_age = RetentionSettings {
+                bytes: None,
+                age_ns: Some(QUIET_AGE_NS),
+                slack_bytes: 0,
+                slack_age_ns: None,
+            };
             plan.shape.retention = [by_age; 2];
         },
         script: Some(trim_quiet_log),
@@ -73,7 +78,8 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
         adjust: |plan| {
             plan.publishers.truncate(1);
             plan.shape.has_upgrades = true;
-            plan.shape.retention = [RetentionSettings { bytes: None, age_ns: None, slack_bytes: 0 }; 2];
+            plan.shape.retention =
+                [RetentionSettings { bytes: None, age_ns: None, slack_bytes: 0, slack_age_ns: None }; 2];
         },
         script: Some(|cluster| cluster.run_checks(Kind::ClockChecker, 4, rare::OLD_CLOCK_STEP_FOUND)),
         reaches: &[rare::OLD_CLOCK_STEP_FOUND],

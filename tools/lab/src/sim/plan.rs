@@ -284,7 +284,7 @@ fn draw_retention(prng: &mut Prng, segment_bytes: u64) -> [RetentionSettings; 2]
 fn draw_limits(prng: &mut Prng, segment_bytes: u64) -> RetentionSettings {
     let bytes = prng.chance(400_000).then(|| prng.below(3) * segment_bytes);
     let age_ns = prng.chance(200_000).then(|| prng.between(100, 3000) * NS_PER_MS);
-    RetentionSettings { bytes, age_ns, slack_bytes: prng.below(3) * segment_bytes }
+    RetentionSettings { bytes, age_ns, slack_bytes: prng.below(3) * segment_bytes, slack_age_ns: None }
 }
 
 /// Three nodes without features and without retention.

@@ -14,7 +14,8 @@ use tercet::agent::batcher::RetentionSettings;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 
 /// Keeps as little as possible.
-const NO_HISTORY: RetentionSettings = RetentionSettings { bytes: Some(0), age_ns: None, slack_bytes: 0 };
+const NO_HISTORY: RetentionSettings =
+    RetentionSettings { bytes: Some(0), age_ns: None, slack_bytes: 0, slack_age_ns: None };
 
 const fn use_small_segments(plan: &mut Plan) {
     plan.shape.segment_bytes = 64 << 10;
@@ -235,7 +236,12 @@ const STORAGE: &[Profile] = &[
         adjust: |plan| {
             delete_soon(plan);
             let mut prng = plan.generator("limits of retention");
-            let by_age = RetentionSettings { bytes: None, age_ns: Some(500 * NS_PER_MS), slack_bytes: 0 };
+            let by_age = RetentionSettings {
+                bytes: None,
+                age_ns: Some(500 * NS_PER_MS),
+                slack_bytes: 0,
+                slack_age_ns: None,
+            };
             let other = [by_age, RetentionSettings { bytes: Some(256 << 10), ..NO_HISTORY }, NO_HISTORY];
             plan.shape.retention = [0, 1].map(|_| other[prng.below(3) as usize]);
         },

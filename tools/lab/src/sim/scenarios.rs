@@ -124,8 +124,12 @@ pub(super) const SCENARIOS: &[Profile] = &[
         about: "a node restarts while its log catches up with an installed checkpoint",
         adjust: |plan| {
             (plan.shape.segment_bytes, plan.shape.batcher.unsettled_bytes_limit) = (64 << 10, 16 << 10);
-            plan.shape.retention =
-                [RetentionSettings { bytes: Some(256 << 10), age_ns: None, slack_bytes: 0 }; 2];
+            plan.shape.retention = [RetentionSettings {
+                bytes: Some(256 << 10),
+                age_ns: None,
+                slack_bytes: 0,
+                slack_age_ns: None,
+            }; 2];
         },
         script: Some(stop_while_catching_up),
         reaches: &[rare::STOPPED_AHEAD],

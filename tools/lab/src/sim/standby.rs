@@ -61,6 +61,24 @@ pub(super) const STANDBY: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "long-outage",
+        about: "the standby node is cut off for much longer than the retention age, but within the slack",
+        features: &[Feature::Standby],
+        adjust: |plan| {
+            let short = RetentionSettings {
+                bytes: None,
+                age_ns: Some(200 * NS_PER_MS),
+                slack_bytes: u64::MAX,
+                slack_age_ns: Some(60 * NS_PER_S),
+            };
+            plan.shape.retention = [short; 2];
+            plan.publishers.truncate(1);
+        },
+        script: Some(outlast_retention),
+        reaches: &["trim"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "dark-site",
         about: "all voters lose power with torn entries, while the standby node is cut off",
         features: &[Feature::Standby],
@@ -92,7 +110,8 @@ pub(super) const STANDBY: &[Profile] = &[
 
 pub(super) fn keep_little(plan: &mut Plan) {
     plan.shape.segment_bytes = 64 << 10;
-    plan.shape.retention = [RetentionSettings { bytes: Some(128 << 10), age_ns: None, slack_bytes: 0 }; 2];
+    plan.shape.retention =
+        [RetentionSettings { bytes: Some(128 << 10), age_ns: None, slack_bytes: 0, slack_age_ns: None }; 2];
 }
 
 impl Cluster {
@@ -286,4 +305,19 @@ fn hang_services_of_voters(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.run_for(NS_PER_S)?;
     cluster.publishers.iter_mut().for_each(Publisher::stop_new_events);
     cluster.advance(end_ns + 4 * NS_PER_S, |_| false)
+}
+
+fn outlast_retention(cluster: &mut Cluster) -> Result<(), Violation> {
+    let leader = cluster.reach_standby()?;
+    let last_deleted = |cluster: &Cluster| raft(cluster, leader).map(|raft| raft.log().base().index);
+    cluster.run_for(NS_PER_S)?;
+    cluster.isolate_only(FAR);
+    cluster.run_for(4 * NS_PER_S)?;
+    let stored = last_index(cluster, FAR);
+    if last_deleted(cluster) > Some(stored) {
+        let what = format!("the standby node needs the entry after {stored}");
+        return Err(Violation::new("retention waits within the slack", what));
+    }
+    cluster.world.borrow_mut().heal_all();
+    cluster.reach("a trim after the outage", |cluster| last_deleted(cluster) > Some(stored))
 }

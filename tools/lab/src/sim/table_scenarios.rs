@@ -40,8 +40,12 @@ pub(super) const SHORT_SPACE: Profile = Profile {
         (shape.segment_bytes, shape.batcher.tables_bytes_max) = (64 << 10, u64::MAX);
         // The parts of the state must fit in `parts_ahead`.
         (shape.batcher.service.part_bytes, shape.batcher.service.growth_bytes_min) = (8 << 10, 64 << 20);
-        shape.retention =
-            [RetentionSettings { bytes: Some(64 << 10), age_ns: None, slack_bytes: 1 << 20 }; 2];
+        shape.retention = [RetentionSettings {
+            bytes: Some(64 << 10),
+            age_ns: None,
+            slack_bytes: 1 << 20,
+            slack_age_ns: None,
+        }; 2];
     },
     script: Some(Cluster::shorten_space),
     reaches: &[rare::SAVED_FOR_SPACE, "trim"],

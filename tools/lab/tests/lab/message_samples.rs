@@ -144,8 +144,9 @@ fn append_frame(entries: Vec<Entry>) -> PeerFrame<'static> {
 const NODE_4: PeerAddress<'_> =
     PeerAddress { node_id: NodeId(4), client: "node-4.example:9001", peer: "node-4.example:9101" };
 
-fn reports() -> [Report; 13] {
-    let settings = RetentionSettings { bytes: Some(10 << 30), age_ns: None, slack_bytes: 256 << 20 };
+fn reports() -> [Report; 14] {
+    let settings =
+        RetentionSettings { bytes: Some(10 << 30), age_ns: None, slack_bytes: 256 << 20, slack_age_ns: None };
     let part = StatePart {
         id: ProducerId(3),
         save: 77,
@@ -160,6 +161,7 @@ fn reports() -> [Report; 13] {
         Report::ClockTime { unix_ns: 1_797_869_988_000_000_000 },
         Report::Subscribers { has_subscribers: true },
         Report::Retention(settings),
+        Report::RetentionWithSlack { settings, slack_age_ns: 600_000_000_000 },
         Report::CopyRefused { start: StartId { count: 4, nonce: 0x5eed } },
         Report::DiskSpace(DiskSpace { free_bytes: 10 << 30, segment_bytes: 64 << 20 }),
         Report::Standby(StandbyReport { next_offset: Offset(1708), can_be_restored: true }),

@@ -57,7 +57,8 @@ impl Plan {
         shape.durability = if focus == Focus::NewSegments { Durability::Memory } else { Durability::Disk };
         shape.segment_bytes = 64 << 10;
         if focus == Focus::Checkpoints {
-            shape.retention = [RetentionSettings { bytes: Some(0), age_ns: None, slack_bytes: 0 }; 2];
+            shape.retention =
+                [RetentionSettings { bytes: Some(0), age_ns: None, slack_bytes: 0, slack_age_ns: None }; 2];
         }
         // With these small segments, a follower that is behind would need minutes.
         self.features.retain(|feature| *feature != Feature::SlowDisks);
