@@ -43,6 +43,11 @@ const WIDE_ENCODINGS: [(&[u8], ForeignFormat); 4] = [
 
 const OLD_MAC: ForeignFormat = format("text whose lines end with CR alone", r"tr '\r' '\n'");
 
+const KEYED_LINES: ForeignFormat = format(
+    "a key and an object on each line, as for `kcat -K`",
+    r#"jq -Rc 'capture("^(?<key>[^{]*).(?<body>[{].*)") // error | {body, attributes: [["key", {text: .key}]]}' | tercet publish --input-format json --topic TOPIC"#,
+);
+
 /// The format of a file that isn't UTF-8 text. `start` has at least its first line.
 #[must_use]
 pub fn find_foreign_format(start: &[u8]) -> Option<ForeignFormat> {
@@ -70,10 +75,16 @@ pub fn find_format_without_objects(start: &[u8]) -> Option<ForeignFormat> {
         _ if first == b"{" => Some(format("JSON with several lines for each object", "jq -c .")),
         [b'{' | b'[', ..] => None,
         _ if lines.any(|line| line.starts_with(b"{")) => None,
+        _ if has_key_before_object(first) => Some(KEYED_LINES),
         _ if has(b'\t') => Some(format("TSV", "mlr --itsv --ojsonl cat")),
         _ if has(b';') => Some(format("CSV", "mlr --icsv --ifs ';' --ojsonl cat")),
         _ => has(b',').then_some(format("CSV", "mlr --icsv --ojsonl cat")),
     }
+}
+
+fn has_key_before_object(line: &[u8]) -> bool {
+    let key = line.split(|byte| *byte == b'{').next().unwrap_or_default();
+    line.ends_with(b"}") && key.last().is_some_and(|separator| b":\t;,|=".contains(separator))
 }
 
 /// Every newline is this one, and no character is zero. Or over three quarters of the characters have their zeros where it has them, and the first newline
@@ -134,6 +145,15 @@ mod tests {
         }
         // The read ended within the first newline.
         assert_eq!(name(b"o\0r\0d\0e\0r\0\n"), Some("UTF-16LE"));
+    }
+
+    #[test]
+    fn lines_with_keys_are_no_csv() {
+        let find = |line: &str| super::find_format_without_objects(line.as_bytes());
+        for line in [r#"k1:{"id":1,"n":2}"#, r#"user:7:{"id":1}"#, "k\t{\"a\":[1,2]}\r\n"] {
+            assert_eq!(find(line), Some(super::KEYED_LINES), "{line}");
+        }
+        assert_eq!(find(r#"1,"{""id"":1}""#).unwrap().name, "CSV");
     }
 
     #[test]

@@ -20,31 +20,56 @@ impl fmt::Display for UnitError {
 
 impl std::error::Error for UnitError {}
 
-const DURATION: &str = "a duration such as 250us, 250ms, 10s, 5m, 24h or 7d";
+const DURATION: &str = "a duration such as 250us, 250ms, 10s, 5m, 1h30m, 7d, 2w or 1y";
+const WITHOUT_MONTHS: &str = "clear, because m means minutes; write months as days, such as 1y183d";
 const SIZE: &str = "a size such as 512, 64KiB, 64MiB or 2GiB";
 /// Continues "is not", as the two above.
 const IN_RANGE: &str = "in the range of 64 bits; use a lower value";
 
-/// Parses a duration into nanoseconds. A unit is required, except for `0`.
+const DAY_NS: u64 = 86_400 * NS_PER_S;
+
+/// Parses a duration, or a sum such as `1h30m`, into nanoseconds. A unit is required, except for `0`.
 ///
 /// # Errors
 /// [`UnitError`] if the text is not a duration or the result does not fit 64 bits.
 pub fn parse_duration_ns(text: &str) -> Result<u64, UnitError> {
-    let error = || UnitError { text: text.to_owned(), expected: DURATION };
-    let (number, unit) = split(text).ok_or_else(error)?;
-    let scale: u64 = match unit {
+    let error = |expected| UnitError { text: text.to_owned(), expected };
+    let mut total_ns = 0_u64;
+    let mut rest = text;
+    let mut previous_unit = "";
+    loop {
+        let (number, after) = split(rest).ok_or_else(|| error(DURATION))?;
+        let (unit, next) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
+        let unit = unit.trim();
+        if (previous_unit, unit) == ("y", "m") {
+            return Err(error(WITHOUT_MONTHS));
+        }
+        let is_plain_zero = number == "0" && after.is_empty();
+        let scale = if is_plain_zero { Some(1) } else { unit_ns(unit) };
+        let part_ns = scale.and_then(|scale| scaled(number, scale)).ok_or_else(|| error(DURATION))?;
+        total_ns = u64::try_from(u128::from(total_ns) + part_ns).map_err(|_| error(IN_RANGE))?;
+        if next.is_empty() {
+            return Ok(total_ns);
+        }
+        rest = next;
+        previous_unit = unit;
+    }
+}
+
+fn unit_ns(unit: &str) -> Option<u64> {
+    Some(match unit {
         "ns" => 1,
         "us" | "µs" => 1_000,
-        "ms" => 1_000_000,
-        "s" => 1_000_000_000,
-        "m" => 60 * 1_000_000_000,
-        "h" => 3_600 * 1_000_000_000,
-        "d" => 86_400 * 1_000_000_000,
-        "" if number == "0" => 1,
-        _ => return Err(error()),
-    };
-    let value = scaled(number, scale).ok_or_else(error)?;
-    u64::try_from(value).map_err(|_| UnitError { expected: IN_RANGE, ..error() })
+        "ms" => NS_PER_MS,
+        "s" => NS_PER_S,
+        "m" => 60 * NS_PER_S,
+        "h" => 3_600 * NS_PER_S,
+        "d" => DAY_NS,
+        "w" => 7 * DAY_NS,
+        // A leap year, so that a rule never keeps events for less than the calendar says.
+        "y" => 366 * DAY_NS,
+        _ => return None,
+    })
 }
 
 /// Parses a size into bytes. A number without a unit counts bytes.
@@ -160,7 +185,6 @@ pub fn duration_text(ns: u64) -> String {
 /// The same, but whole days are days.
 #[must_use]
 pub fn days_text(ns: u64) -> String {
-    const DAY_NS: u64 = 86_400 * NS_PER_S;
     if ns > 0 && ns.is_multiple_of(DAY_NS) { format!("{}d", ns / DAY_NS) } else { duration_text(ns) }
 }
 
@@ -203,6 +227,9 @@ mod tests {
         assert_eq!(parse_duration_ns("1.5s"), Ok(1_500_000_000));
         assert_eq!(parse_duration_ns("24h"), Ok(86_400_000_000_000));
         assert_eq!(parse_duration_ns("0"), Ok(0));
+        for (text, same) in [("1h30m", "90m"), ("2m 5s", "125s"), ("1w2d", "9d"), ("7y", "2562d")] {
+            assert_eq!(parse_duration_ns(text).unwrap(), parse_duration_ns(same).unwrap(), "{text}");
+        }
         assert_eq!(parse_size_bytes("64MiB"), Ok(64 << 20));
         assert_eq!(parse_size_bytes("1_000"), Ok(1000));
         assert_eq!(parse_size_bytes("1.5 GiB"), Ok(3 << 29));
@@ -211,6 +238,9 @@ mod tests {
     #[test]
     fn invalid_durations_and_sizes_are_rejected() {
         for bad in ["", "ms", "5", "-1s", "1x", "99999999999999999999s", "1.2.3s", "18446744073709551615s"] {
+            assert!(parse_duration_ns(bad).is_err(), "{bad}");
+        }
+        for bad in ["1h30", "1h-5m", "1h.5m", "1y6m", "1mo", "300y300y"] {
             assert!(parse_duration_ns(bad).is_err(), "{bad}");
         }
         for bad in ["", "MiB", "5 mib", "-1", "99999999999TiB"] {

@@ -162,7 +162,7 @@ fn environment_sets_all_keys_except_nodes() {
         ("TERCET_PRODUCERS_WINDOW", "1h"),
         ("TERCET_PRODUCERS_MAX", "1_000"),
         ("TERCET_THREADS_MODE", "dedicated"),
-        ("TERCET_THREADS_CORES", "2, 3,5"),
+        ("TERCET_THREADS_CORES", "2-3, 5"),
         ("TERCET_THREADS_IDLE", "spin"),
         ("TERCET_LIMITS_CONNECTIONS_MAX", "99"),
         // Not settings. Kubernetes sets the last two for a service named `tercet`.

@@ -206,6 +206,8 @@ const INVALID_VALUES: &[(&str, &str)] = &[
     ("[threads]\nmode = \"fast\"", "t.toml:13: threads.mode: 'fast' is not one of auto, shared, dedicated"),
     ("[threads]\nidle = \"nap\"", "t.toml:13: threads.idle: 'nap' is not one of park, backoff, spin"),
     ("[threads]\ncores = [1, 1]", "t.toml:13: threads.cores: core 1 is listed twice"),
+    ("[threads]\ncores = \"0-2,1\"", "t.toml:13: threads.cores: core 1 is listed twice"),
+    ("[threads]\ncores = \"3-2\"", "t.toml:13: threads.cores: '3-2' is not a list"),
     ("[threads]\ncores = [-1]", "t.toml:13: threads.cores: -1 is not a core number (0 to 1023)"),
     (
         "[threads]\ncores = [\"1\"]",

@@ -249,6 +249,13 @@ pub fn check_port(port: u16) -> Result<(), String> {
     Ok(())
 }
 
+/// One part of a list of cores, as the kernel writes it: `3` or `2-5`.
+pub fn parse_core_range(text: &str) -> Option<RangeInclusive<usize>> {
+    let number = |text: &str| text.trim().parse().ok().filter(|core| *core <= CORE_MAX as usize);
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Some(number(first)?..=number(last)?).filter(|range| !range.is_empty())
+}
+
 /// A list of processor cores.
 pub struct Cores;
 
@@ -256,10 +263,13 @@ impl Format<Vec<usize>> for Cores {
     fn read(&self, value: &RawValue) -> Result<Vec<usize>, String> {
         let numbers = match value {
             RawValue::Integers(numbers) => numbers.clone(),
-            RawValue::Text { text, in_file: false } => {
+            RawValue::Text { text, .. } => {
                 let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-                let numbers: Result<_, _> = parts.map(str::parse).collect();
-                numbers.map_err(|_| format!("'{text}' is not a list such as 2,3,4"))?
+                let ranges: Option<Vec<_>> = parts.map(parse_core_range).collect();
+                let ranges = ranges.ok_or_else(|| {
+                    format!("'{text}' is not a list such as 2,3,4 or 2-4, of the cores 0 to {CORE_MAX}")
+                })?;
+                ranges.into_iter().flatten().map(|core| core as i64).collect()
             }
             other => return Err(other.is_not("a list of core numbers such as [2, 3, 4]")),
         };

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 pub use self::define::{Row, Section, rows};
 use self::define::{row, settings};
 use self::format::{Cores, Duration, FilePath, ListenAddress, Name, OneOf, Optional, Secret, TrueOrFalse};
-pub use self::format::{Format, Integer, RawValue, Size, check_port};
+pub use self::format::{Format, Integer, RawValue, Size, check_port, parse_core_range};
 pub use self::types::{Durability, IdleStrategy, LogFormat, NodeAddresses, ThreadingMode, Token};
 use super::clock::{NS_PER_MS, NS_PER_S};
 use super::ids::NodeId;

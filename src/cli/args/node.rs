@@ -46,6 +46,18 @@ pub fn find_mistake(dir: &Path) -> Option<String> {
     if text.chars().any(char::is_control) {
         return Some(format!("the directory '{}' has a control character in its name", text.escape_debug()));
     }
+    if text == "-" {
+        return Some("'-' is not possible here, because this needs a directory; write its path".to_owned());
+    }
+    // A URL, or a target of `scp`.
+    let first = text.split('/').next().unwrap_or_default();
+    let has_user =
+        first.split_once(':').is_some_and(|(host, _)| host.contains('@')) && first.matches(':').count() == 1;
+    if text.contains("://") || first.ends_with(':') || has_user {
+        return Some(format!(
+            "'{text}' is not on this machine; use a local or mounted directory, and copy it with another program"
+        ));
+    }
     (text == "~" || text.starts_with("~/"))
         .then(|| format!("the directory '{text}' is not in your home directory; write its full path"))
 }

@@ -125,7 +125,8 @@ pub fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
     if rest.is_empty() {
         return Err(Some("add the time of day and the time zone, as in 2026-12-17T06:00:00Z".to_owned()));
     }
-    let (time_text, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-']).unwrap_or(rest.len()));
+    let (time_text, zone) = rest.split_at(rest.find(['Z', 'z', 'U', '+', '-']).unwrap_or(rest.len()));
+    let time_text = time_text.trim_end();
     // Without seconds, as in `date -Iminutes`.
     let seconds = if time_text.len() == "06:00".len() { ":00" } else { "" };
     let Ok(Datetime { date: None, time: Some(time), .. }) =
@@ -141,23 +142,8 @@ pub fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
     Ok(UNIX_EPOCH + Duration::new(seconds, time.nanosecond))
 }
 
-/// A sum of durations, such as `1h30m`. Here, they can also have weeks.
 fn parse_ago(text: &str) -> Result<Duration, Option<String>> {
-    let (mut total, mut rest) = (Duration::ZERO, text);
-    loop {
-        let unit = rest.find(char::is_alphabetic).unwrap_or(rest.len());
-        let end = rest[unit..].find(|c: char| c.is_ascii_digit()).map_or(rest.len(), |digit| unit + digit);
-        let (part, next) = rest.split_at(end);
-        let weeks = part.strip_suffix('w').map(|number| format!("{number}d"));
-        let ns =
-            parse_duration_ns(weeks.as_deref().unwrap_or(part)).map_err(|error| Some(error.to_string()))?;
-        let part = Duration::from_nanos(ns).checked_mul(if weeks.is_some() { 7 } else { 1 });
-        total = part.and_then(|part| total.checked_add(part)).ok_or(None)?;
-        if next.is_empty() {
-            return Ok(total);
-        }
-        rest = next;
-    }
+    parse_duration_ns(text).map(Duration::from_nanos).map_err(|error| Some(error.to_string()))
 }
 
 /// Seconds since 1970, with up to nine decimal places.
@@ -200,7 +186,7 @@ fn parse_zone(text: &str) -> Result<i64, Option<String>> {
             let examples = "2026-12-17T06:00:00Z or 2026-12-17T06:00:00+01:00";
             return Err(Some(format!("add the time zone, as in {examples}")));
         }
-        Some(("Z" | "z", "")) => Some(0),
+        Some(("Z" | "z", "") | ("U", "TC")) => Some(0),
         Some(("+", ahead)) => minutes(ahead),
         Some(("-", behind)) => minutes(behind).map(|minutes| -minutes),
         Some(_) => None,
@@ -257,7 +243,7 @@ mod tests {
             ("2026-12-17T24:00:00Z", "'24:00:00' is no time of day"),
             ("2026-12-17T06:00:00+1", "'+1' is no time zone"),
             ("2026-12-17T06:00:00CET", "'06:00:00CET' is no time of day"),
-            ("-1h5x", "'5x' is not a duration"),
+            ("-1h5x", "'1h5x' is not a duration"),
             ("@now", "@1797487200"),
             ("@1797987600000", "use seconds: @1797987600.000"),
         ] {
@@ -273,9 +259,14 @@ mod tests {
         assert_eq!(seconds("2000-02-29T23:59:59.5Z"), 951_868_799.5);
         assert_eq!(seconds("2026-12-17T06:00:00+02:00"), 1_797_480_000.0);
         assert_eq!(seconds("2100-03-01T00:00:00-01:30"), 4_107_547_800.0);
-        for same in
-            ["2026-12-17T06:00:00+0200", "2026-12-17 06:00+02", "@1797480000", "2026-12-17T04:00:00,0Z"]
-        {
+        for same in [
+            "2026-12-17T06:00:00+0200",
+            "2026-12-17 06:00+02",
+            "2026-12-17 06:00:00 +0200",
+            "2026-12-17 04:00 UTC",
+            "@1797480000",
+            "2026-12-17T04:00:00,0Z",
+        ] {
             assert_eq!(seconds(same), 1_797_480_000.0, "{same}");
         }
         assert_eq!(seconds("2026-12-17T06:00:00,250000000+02:00"), 1_797_480_000.25);

@@ -7,6 +7,7 @@ use std::process::Command;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use super::processes::own_cores;
+use crate::base::settings::parse_core_range;
 
 /// Different cores, in the order in which the user named them.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -14,13 +15,9 @@ pub struct CoreList(pub Vec<usize>);
 
 /// Reads a list in the format of `taskset` and the kernel, for example `0,2-5`.
 pub fn parse_cores(text: &str) -> Result<CoreList, String> {
-    let number = |text: &str| text.trim().parse().ok().filter(|core| *core < CpuSet::MAX_CPU);
     let mut cores = Vec::new();
     for part in text.split(',') {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let range = number(first).zip(number(last)).filter(|(first, last)| first <= last);
-        let (first, last) = range.ok_or("use a list of cores such as 0,2-5")?;
-        for core in first..=last {
+        for core in parse_core_range(part).ok_or("use a list of cores such as 0,2-5")? {
             if cores.contains(&core) {
                 return Err(format!("core {core} is listed twice; use each core once"));
             }

@@ -26,6 +26,7 @@ use self::run::Run;
 use self::setup::{NODES_DEFAULT, Setup};
 use self::target::Target;
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
+use crate::cli::args::node::check_new_dir;
 use crate::cli::local::machine::Environment;
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
@@ -38,6 +39,7 @@ pub fn run(options: &BenchOptions) -> Outcome {
     }
     check_options(options)?;
     if let Some(dir) = &options.output {
+        check_new_dir(dir)?;
         fs::create_dir_all(dir)
             .map_err(|error| Failure::usage(format!("cannot create {}: {error}", dir.display())))?;
     }
