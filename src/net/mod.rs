@@ -34,7 +34,7 @@ pub use in_buffer::{InBuffer, OverLimit, ReadOutcome, ReadUntil, SharedBytes};
 pub use listener::{BindError, bind_listener};
 pub use mio_net::{MioNet, MioStream, SharedCredentials};
 pub use out_queue::{FlushOutcome, OutQueue};
-pub use resolver::{LookUp, Resolver, look_up};
+pub use resolver::{ADDRESS_CHECK_NS, LookUp, Resolver, look_up};
 pub use tls::{Credentials, CredentialsError};
 
 /// The files with a certificate, its key, and the accepted CAs. They can be the same file.

@@ -6,8 +6,11 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::base::address::Address;
+use crate::base::clock::NS_PER_MS;
 use crate::base::threads::spawn_without_signals;
 
+/// How often to check whether a host name still has the address that doesn't answer.
+pub const ADDRESS_CHECK_NS: u64 = 200 * NS_PER_MS;
 /// A lookup may take this long before addresses of an earlier process are used.
 const LOOKUP_FIRST: Duration = Duration::from_millis(200);
 

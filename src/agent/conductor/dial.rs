@@ -15,14 +15,12 @@ use crate::base::net::Net;
 use crate::base::prng::Prng;
 use crate::base::tls::{TlsError, node_name};
 use crate::log::{Hosts, KnownAddresses, Pin};
-use crate::net::{Resolver, look_up};
+use crate::net::{ADDRESS_CHECK_NS, Resolver, look_up};
 
 const BACKOFF_MIN_NS: u64 = 2 * NS_PER_MS;
 const BACKOFF_MAX_NS: u64 = 500 * NS_PER_MS;
 /// How often to check whether the lookup of a host name has ended.
 const LOOKUP_CHECK_NS: u64 = 2 * NS_PER_MS;
-/// How often to check whether a host name still has the address that doesn't answer.
-const ADDRESS_CHECK_NS: u64 = 100 * NS_PER_MS;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {

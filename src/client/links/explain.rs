@@ -7,6 +7,21 @@ use super::{Links, REFUSED};
 use crate::client::error::Error;
 
 impl Links {
+    pub(in super::super) fn describe(&self) -> String {
+        let mut texts = Vec::new();
+        // A load balancer has several links.
+        for text in self.servers().map(|link| link.listed().to_string()) {
+            if !texts.contains(&text) {
+                texts.push(text);
+            }
+        }
+        texts.join(", ")
+    }
+
+    pub(in super::super) fn describe_failure(&self) -> String {
+        self.last_failure.clone().unwrap_or_else(|| "no answer yet".to_owned())
+    }
+
     /// Why the latest connection to this address has ended.
     pub(in super::super) fn failure_at(&self, slot: usize) -> Option<Error> {
         let link = self.links.get(slot).filter(|link| !link.last_failure.is_empty())?;

@@ -96,9 +96,14 @@ impl Links {
         if !is_server || (known_elsewhere && !self.policy.all_addresses) {
             let pause_ns = if is_server { ALIAS_PAUSE_NS } else { ASK_INTERVAL_NS };
             self.close(link.slot, now_ns.saturating_add(pause_ns));
+            self.links[link.slot].is_alias = is_server;
             return Ok(None);
         }
         let found = &mut self.links[link.slot];
+        if let Stage::Handshaking { deadline_ns } = found.stage {
+            let sent_ns = deadline_ns.saturating_sub(self.policy.connect_timeout_ns);
+            found.round_trip_ns = now_ns.saturating_sub(sent_ns);
+        }
         found.stage = Stage::Ready { since_ns: now_ns };
         found.credit = Credit {
             events: accept.credit_events as usize,

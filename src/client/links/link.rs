@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 
+use crate::base::address::Address;
 use crate::base::ids::NodeId;
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::client::error::Error;
 use crate::client::system::Stream;
-use crate::net::{InBuffer, OutQueue, ReadUntil, Resolver};
+use crate::net::{ADDRESS_CHECK_NS, InBuffer, OutQueue, ReadUntil, Resolver};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
@@ -62,6 +63,14 @@ pub(super) struct Link {
     /// The handler has left a complete frame in the inbox.
     pub(super) kept: bool,
     pub(super) node: Option<NodeId>,
+    /// This address of the client's list is not the one that its node reports.
+    pub(super) may_be_balancer: bool,
+    /// It was closed because another connection reaches the same node.
+    pub(super) is_alias: bool,
+    /// When to check that the host name of an unanswered attempt still has this address.
+    address_check_ns: u64,
+    /// The time from the hello to its reply.
+    pub(super) round_trip_ns: u64,
     pub(super) credit: Credit,
     /// Failures in a row.
     pub(super) failures: u32,
@@ -122,6 +131,10 @@ impl Link {
             is_closing: false,
             kept: false,
             node: None,
+            may_be_balancer: false,
+            is_alias: false,
+            address_check_ns: u64::MAX,
+            round_trip_ns: 0,
             credit: Credit::default(),
             failures: 0,
             lost_ns: 0,
@@ -136,6 +149,21 @@ impl Link {
             watch: None,
             leaderless_since_ns: None,
         }
+    }
+
+    pub(super) fn plan_address_check(&mut self, now_ns: u64) {
+        let has_name = matches!(self.resolver().address(), Address::Name { .. });
+        self.address_check_ns = if has_name { now_ns + ADDRESS_CHECK_NS } else { u64::MAX };
+    }
+
+    /// Whether the current attempt uses an address that its host name has lost.
+    pub(super) fn has_moved(&mut self, now_ns: u64) -> bool {
+        if now_ns < self.address_check_ns {
+            return false;
+        }
+        self.plan_address_check(now_ns);
+        let address = self.address;
+        self.resolver_mut().has_left(address)
     }
 
     pub(super) const fn note_received(&mut self, now_ns: u64) {
@@ -173,7 +201,8 @@ impl Link {
     pub(super) fn deadline_ns(&self, now_ns: u64) -> u64 {
         match self.stage {
             Stage::Waiting { due_ns } => due_ns,
-            Stage::Connecting { deadline_ns } | Stage::Handshaking { deadline_ns } => deadline_ns,
+            Stage::Connecting { deadline_ns } => deadline_ns.min(self.address_check_ns),
+            Stage::Handshaking { deadline_ns } => deadline_ns,
             Stage::Ready { .. } => match self.silence(now_ns) {
                 Silence::Until(at_ns) => at_ns,
                 Silence::Ping | Silence::TooLong => now_ns,

@@ -86,6 +86,9 @@ impl Links {
         if self.uses_list(reporter.slot) && !self.policy.all_addresses {
             let listed = self.links[reporter.slot].resolver().address();
             self.addresses.note_answer(listed, accept.node_id, self.policy.purpose, accept.cluster_id);
+            let names = [listed.to_string(), self.address_of(reporter).to_string()];
+            let is_own = accept.members.iter().any(|member| names.iter().any(|name| name == member.address));
+            self.links[reporter.slot].may_be_balancer = !is_own && accept.members.len() > 1;
         }
         for member in &accept.members {
             self.add_member(reporter, member.node_id, member.address);
@@ -119,7 +122,7 @@ impl Links {
     }
 
     /// If there are too many, the one that failed most often makes way.
-    fn add_link(&mut self, node: NodeId, address: Address) {
+    pub(super) fn add_link(&mut self, node: NodeId, address: Address) {
         let mut link =
             Link::new(Resolver::new(address, Vec::new(), self.policy.look_up), self.policy.inbox_bytes);
         (link.node, link.lost_ns) = (Some(node), self.now_ns());

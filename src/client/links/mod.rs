@@ -9,6 +9,7 @@
 //! A connection that failed isn't read any more, so an old answer can't be taken for a new one. A [`LinkRef`] belongs to one
 //! connection and is invalid after it.
 
+mod balancer;
 mod direct;
 mod explain;
 mod handshake;
@@ -27,6 +28,7 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
+use self::balancer::Search;
 use self::link::{Link, Silence, Stage, Watch};
 use super::cluster::{Cluster, Server};
 use super::error::Error;
@@ -164,6 +166,7 @@ pub(super) struct Links {
     /// The expected cluster, or the first one that answered.
     cluster_id: Option<ClusterId>,
     leadership: Leadership,
+    search: Option<Search>,
     last_failure: Option<String>,
     next_request: u64,
     /// The publish frames of the current write, without their events.
@@ -211,6 +214,7 @@ impl Links {
             },
             cluster_id: cluster.cluster_id,
             leadership: Leadership::default(),
+            search: None,
             last_failure: None,
             next_request: 1,
             heads: Vec::new(),
@@ -340,21 +344,16 @@ impl Links {
         self.get(link).map_or_else(Credit::default, |found| found.credit)
     }
 
+    pub(super) fn round_trip_ns(&self, link: LinkRef) -> u64 {
+        self.get(link).map_or(0, |found| found.round_trip_ns)
+    }
+
     pub(super) fn address_of(&self, link: LinkRef) -> SocketAddr {
         self.links[link.slot].address
     }
 
     pub(super) fn unsent_bytes(&self, link: LinkRef) -> usize {
         self.get(link).map_or(0, |found| found.out.len_bytes())
-    }
-
-    pub(super) fn describe(&self) -> String {
-        let texts: Vec<String> = self.servers().map(|link| link.listed().to_string()).collect();
-        texts.join(", ")
-    }
-
-    pub(super) fn describe_failure(&self) -> String {
-        self.last_failure.clone().unwrap_or_else(|| "no answer yet".to_owned())
     }
 
     /// Whether no address of this server has worked.
@@ -434,6 +433,7 @@ impl Links {
         self.direct_until_ns = None;
         let now_ns = self.now_ns();
         self.idle.total_ns += pause_ns(self.idle.since_ns.take(), now_ns);
+        self.search_leader(now_ns);
         self.connect_due(now_ns);
         for slot in 0..self.links.len() {
             self.write(slot);
@@ -479,7 +479,8 @@ impl Links {
 
     fn until_deadline(&self, now_ns: u64) -> Duration {
         let wanted = self.links.iter().enumerate().filter(|(slot, _)| self.is_wanted(*slot));
-        let deadline_ns = wanted.map(|(_, link)| link.deadline_ns(now_ns)).min().unwrap_or(u64::MAX);
+        let deadlines = wanted.map(|(_, link)| link.deadline_ns(now_ns));
+        let deadline_ns = deadlines.chain(self.search.map(|search| search.due_ns)).min().unwrap_or(u64::MAX);
         Duration::from_nanos(deadline_ns.saturating_sub(now_ns))
     }
 
@@ -518,6 +519,8 @@ impl Links {
             }
             let timeout_ns = self.links[slot].connect_timeout_ns(self.policy.connect_timeout_ns);
             let deadline_ns = now_ns.saturating_add(timeout_ns);
+            self.links[slot].is_alias = false;
+            self.links[slot].plan_address_check(now_ns);
             match self.connect(slot) {
                 Ok(true) => self.links[slot].stage = Stage::Connecting { deadline_ns },
                 Ok(false) => {
@@ -684,11 +687,15 @@ impl Links {
         let now_ns = self.now_ns();
         for slot in 0..self.links.len() {
             let link = &mut self.links[slot];
-            match link.stage {
+            let stage = link.stage;
+            match stage {
                 Stage::Connecting { deadline_ns } | Stage::Handshaking { deadline_ns }
                     if deadline_ns <= now_ns =>
                 {
                     self.fail(slot, "no answer to the connection attempt".to_owned());
+                }
+                Stage::Connecting { .. } if link.has_moved(now_ns) => {
+                    self.fail(slot, "its name has another address now".to_owned());
                 }
                 Stage::Ready { .. } => match link.silence(now_ns) {
                     Silence::Until(_) => {}

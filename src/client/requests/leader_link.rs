@@ -18,6 +18,8 @@ const DOUBLINGS_MAX: u32 = 3;
 /// The limit while another node is connected, which reports a new leader at once. A leader that is only busy would get even more
 /// work from clients that leave it and connect again.
 const WATCHED_LIMIT_NS: u64 = 2 * NS_PER_S;
+/// A distant leader may be silent for this many round trips. A ping gets half of them.
+const ROUND_TRIPS_MIN: u64 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Current {
@@ -89,7 +91,8 @@ impl LeaderLink {
     pub(in super::super) fn watch(&self, links: &mut Links, expects_answer: bool) {
         if let Some(current) = self.current {
             let is_watched = links.ready().any(|link| link != current.link);
-            let least_ns = if is_watched { WATCHED_LIMIT_NS } else { 0 };
+            let of_distance_ns = ROUND_TRIPS_MIN * links.round_trip_ns(current.link);
+            let least_ns = if is_watched { WATCHED_LIMIT_NS } else { of_distance_ns.min(WATCHED_LIMIT_NS) };
             let limit_ns = self.silence_limit_ns.max(least_ns) << self.doublings;
             links.set_silence_limit(current.link, expects_answer.then_some(limit_ns));
         }

@@ -391,7 +391,9 @@ impl Subscriber {
         let timeout = timeout.min(self.until_next_server());
         self.links.set_busy(self.feed.has_entries());
         let turned = self.links.run_once(&mut self.feed, timeout);
-        if self.cluster.servers.len() > 1 {
+        if self.cluster.servers.len() > 1
+            || self.feed.link.is_some_and(|link| self.links.may_be_balanced(link))
+        {
             self.feed.leave_if_leaderless(&mut self.links);
         }
         self.choose_server();

@@ -7,6 +7,7 @@ mod archive_operation;
 mod archive_reads;
 mod arguments;
 mod backup;
+mod balancer;
 mod bench;
 mod causes;
 mod certificate_files;

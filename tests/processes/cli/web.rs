@@ -546,3 +546,17 @@ fn refused_topic_ends_no_other_request() {
     });
     assert_eq!(web.get("/v1/events?topic=secret").0, 403);
 }
+
+#[test]
+fn probes_need_no_token() {
+    let mut cluster = TestCluster::start(1);
+    let token = cluster.path("token");
+    std::fs::write(&token, "a-long-and-secret-token").unwrap();
+    let web = Web::start(&cluster, &["--token-file", token.to_str().unwrap()]);
+    let probe = |path| read(web.send("GET", path, &[("Host", "web.shop.svc")], b"")).0;
+    wait_for("a ready web", || (probe("/readyz") == 200).then_some(()));
+    assert_eq!(web.get("/v1/status").0, 401);
+    cluster.nodes[0].kill();
+    wait_for("a web without a leader", || (probe("/readyz") == 503).then_some(()));
+    assert_eq!(probe("/livez"), 200);
+}

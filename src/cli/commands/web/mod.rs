@@ -169,8 +169,22 @@ impl Web {
         exchange.add_header("Cross-Origin-Resource-Policy", "same-origin");
         exchange.add_header("Referrer-Policy", "no-referrer");
         exchange.add_header("Cache-Control", "no-store");
-        let answered = self.guards.check(exchange).and_then(|()| self.route(exchange));
+        let answered = match exchange.request.path.as_str() {
+            "/livez" | "/readyz" => self.answer_probe(exchange),
+            _ => self.guards.check(exchange).and_then(|()| self.route(exchange)),
+        };
         answered.or_else(|error| error.answer(exchange))
+    }
+
+    /// Probes have no token, and use any host name. So the answer has no details.
+    fn answer_probe(&self, exchange: &mut Exchange) -> Result<(), WebError> {
+        if !matches!(exchange.request.method.as_str(), "GET" | "HEAD") {
+            return Err(WebError::wrong_method(exchange, "GET, HEAD", ""));
+        }
+        let is_ok = exchange.request.path == "/livez" || self.overview.reaches_leader();
+        let (status, text) =
+            if is_ok { ("200 OK", "ok\n") } else { ("503 Service Unavailable", "no leader is reachable\n") };
+        Ok(exchange.answer(status, "text/plain; charset=utf-8", text.as_bytes())?)
     }
 
     fn route(&self, exchange: &mut Exchange) -> Result<(), WebError> {

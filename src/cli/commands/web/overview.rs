@@ -1,6 +1,7 @@
 //! The state of the cluster, for the page. One thread asks the nodes, however many pages are open.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
@@ -23,6 +24,7 @@ pub const SHARED_FOR: Duration = Duration::from_secs(5);
 pub struct Overview {
     state: Mutex<(History, Record)>,
     has_sample: Condvar,
+    reaches_leader: AtomicBool,
 }
 
 /// A question to the leader that many pages ask.
@@ -53,16 +55,25 @@ impl Overview {
     pub fn start(cluster: Cluster) -> Arc<Self> {
         let overview = Arc::new(Self::default());
         let own = Arc::clone(&overview);
+        let leader = cluster.clone().with_timeout(INTERVAL);
         std::thread::spawn(move || {
             loop {
-                match Sample::take(&cluster) {
+                let sample = Sample::take(&cluster);
+                let is_leader_listed = sample.as_ref().is_ok_and(|sample| sample.leader().is_some());
+                match sample {
                     Ok(sample) => own.add(sample),
                     Err(error) => tracing::warn!("cannot ask the nodes: {error}"),
                 }
+                let reaches_leader = is_leader_listed || leader.last_offset().is_ok();
+                own.reaches_leader.store(reaches_leader, Ordering::Relaxed);
                 std::thread::sleep(INTERVAL);
             }
         });
         overview
+    }
+
+    pub fn reaches_leader(&self) -> bool {
+        self.reaches_leader.load(Ordering::Relaxed)
     }
 
     fn add(&self, sample: Sample) {

@@ -34,9 +34,9 @@ const REPAIR_TIMEOUT_NS: u64 = 5_000 * NS_PER_MS;
 const FIRST_CONTACT_NS: u64 = 25_000 * NS_PER_MS;
 /// Events that each publisher adds in a phase after most faults.
 pub const LATE_EVENTS: u64 = 20;
-const PUBLISHERS: Host = 100;
+pub(super) const PUBLISHERS: Host = 100;
 /// The producer of the real client, which follows the other publishers.
-const LIBRARY: u16 = 4;
+pub(super) const LIBRARY: u16 = 4;
 const BACKUP: Host = 108;
 const OPERATOR: Host = 109;
 const SUBSCRIBERS: Host = 200;

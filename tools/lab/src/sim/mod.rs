@@ -10,6 +10,7 @@
 
 mod archive;
 mod archive_scenarios;
+mod balancer;
 pub mod cluster;
 pub mod command;
 mod convergence;

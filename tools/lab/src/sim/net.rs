@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::BuildHasher;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 
 use foldhash::quality::FixedState;
@@ -57,6 +57,8 @@ const SOCKET_BYTES: usize = 64 << 10;
 /// Checkpoint frames are duplicated at this multiple of the normal rate, because there are so few of them.
 const RARE_COPIES: u64 = 20;
 const LATE_COPY_MAX_NS: u64 = 2 * NS_PER_S;
+/// The address of a load balancer, which chooses any node that listens.
+pub const BALANCER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 1, 1)), 9000);
 /// The Unix time at which a run begins.
 pub const EPOCH_NS: u64 = 1_700_000_000 * NS_PER_S;
 /// A stream breaks after a time in this range once a cut or a dead host has dropped its bytes.
@@ -170,6 +172,8 @@ pub struct World {
     cuts: Vec<(Host, Host)>,
     /// The first host gets no connection to the second one.
     pub blocked_dial: Option<(Host, Host)>,
+    /// This client reaches the nodes only at [`BALANCER`].
+    pub balanced_host: Option<Host>,
     /// Frames from one host to another are held up until this time.
     clogs: BTreeMap<(Host, Host), u64>,
     trace: u64,
@@ -201,6 +205,7 @@ impl World {
             ready: BTreeMap::new(),
             cuts: Vec::new(),
             blocked_dial: None,
+            balanced_host: None,
             clogs: BTreeMap::new(),
             trace: 0,
             replies: Vec::new(),
@@ -432,7 +437,18 @@ impl World {
         self.in_flight.insert((at_ns, self.next_serial), (id, side, Arrival::Bytes(frame)));
     }
 
+    /// Where a connection of the balanced client ends. Nobody listens at the balancer's own address.
+    fn balance(&mut self, address: SocketAddr) -> SocketAddr {
+        let nodes = self.listeners.iter().filter(|(_, listening)| !listening.peer_port);
+        let nodes = Vec::from_iter(nodes.map(|(address, _)| *address));
+        if address != BALANCER || nodes.is_empty() {
+            return BALANCER;
+        }
+        nodes[self.prng.below(nodes.len() as u64) as usize]
+    }
+
     fn connect(&mut self, host: Host, address: SocketAddr) -> u64 {
+        let address = if self.balanced_host == Some(host) { self.balance(address) } else { address };
         let id = self.next_pair;
         self.next_pair += 1;
         let target = self.listeners.get(&address).map(|listening| (listening.host, listening.peer_port));

@@ -2,6 +2,7 @@
 //! reaches them in a few. Each injected bug names a profile that finds it.
 
 use super::archive_scenarios::ARCHIVE_SCENARIOS;
+use super::balancer::BALANCED;
 use super::copies::COPIES;
 use super::coverage::rare;
 use super::faults::{Focus, fault};
@@ -462,9 +463,20 @@ const CLIENTS: &[Profile] = &[
 impl Profile {
     /// All profiles and scenarios.
     pub fn all() -> impl Iterator<Item = &'static Self> {
-        [GENERAL, CONSENSUS, STORAGE, CLIENTS, SCENARIOS, ROUND_TRIPS, STANDBY, COPIES, ARCHIVE_SCENARIOS]
-            .into_iter()
-            .flatten()
+        [
+            GENERAL,
+            CONSENSUS,
+            STORAGE,
+            CLIENTS,
+            SCENARIOS,
+            ROUND_TRIPS,
+            STANDBY,
+            COPIES,
+            BALANCED,
+            ARCHIVE_SCENARIOS,
+        ]
+        .into_iter()
+        .flatten()
     }
 
     #[must_use]

@@ -23,7 +23,7 @@ use tercet::agent::peer_sender::PeerSender;
 use tercet::agent::reader::Reader;
 use tercet::agent::repair::RepairAgent;
 use tercet::agent::ring::{RingReceiver, RingSender};
-use tercet::base::ids::{LogIndex, NodeId};
+use tercet::base::ids::LogIndex;
 use tercet::base::prng::Prng;
 use tercet::entry::Entry;
 use tercet::metrics::Counters;

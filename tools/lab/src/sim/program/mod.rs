@@ -21,7 +21,7 @@ use std::time::Duration;
 use self::gateway::Sockets;
 use self::machine::{Machine, Process};
 use super::invariants::tables::History;
-use super::net::{Causes, Host, SharedWorld};
+use super::net::{BALANCER, Causes, Host, SharedWorld};
 use super::node::client_address;
 use super::report::Violation;
 use super::workload::Fact;
@@ -170,7 +170,7 @@ pub struct Record {
     /// The position and the attempts of the last request that the cluster has confirmed.
     stored: (Offset, u32),
     /// The last event that it has published.
-    acknowledged: u64,
+    pub acknowledged: u64,
     /// All programs with tables share it.
     pub history: Rc<RefCell<History>>,
     /// All gateways and their clients share them.
@@ -298,6 +298,8 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
         servers.rotate_left(machine.between(0, u64::from(nodes) - 1) as usize);
         if kind == Kind::Subscriber {
             servers = vec![client_address(NodeId(machine.record.borrow().number))];
+        } else if machine.is_balanced() {
+            servers = vec![BALANCER];
         }
         let cluster = Cluster::at(&servers).expect("the list is valid").with_timeout(TIMEOUT);
         let cluster = cluster.with_system(machine.system());

@@ -59,6 +59,10 @@ impl Machine {
         self.world.borrow().now_ns()
     }
 
+    pub fn is_balanced(&self) -> bool {
+        self.world.borrow().balanced_host == Some(self.host)
+    }
+
     pub fn is_slow(&self) -> bool {
         self.world.borrow().client_timeout_ns > tercet::base::clock::NS_PER_S
     }
