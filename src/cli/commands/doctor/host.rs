@@ -38,7 +38,6 @@ impl Host {
         checks.extend(mount.as_ref().and_then(|mount| self.check_device(mount)));
         checks.extend(self.check_clock_source());
         checks.push(check_open_files(getrlimit(Resource::Nofile).maximum));
-        checks.extend(self.check_governor());
         checks.extend(self.check_huge_pages());
         checks
     }
@@ -64,13 +63,6 @@ impl Host {
         );
         let advice = "reading this clock is slow: use `tsc`, if the processor has a stable one";
         Some(Check::new("clock source", source, is_slow.then_some(advice)))
-    }
-
-    fn check_governor(&self) -> Option<Check> {
-        let governor = self.read("sys/devices/system/cpu/cpu0/cpufreq/scaling_governor")?;
-        let advice = "the processor wakes up slowly: set the governor `performance`";
-        let is_slow = governor != "performance";
-        Some(Check::new("CPU governor", governor, is_slow.then_some(advice)))
     }
 
     fn check_huge_pages(&self) -> Option<Check> {
@@ -130,10 +122,9 @@ pub mod tests {
     fn slow_settings_get_advice() {
         let (_dir, host) = host(&[
             ("sys/devices/system/clocksource/clocksource0/current_clocksource", "hpet\n"),
-            ("sys/devices/system/cpu/cpu0/cpufreq/scaling_governor", "powersave\n"),
             ("sys/kernel/mm/transparent_hugepage/enabled", "[always] madvise never\n"),
         ]);
-        for check in [host.check_clock_source(), host.check_governor(), host.check_huge_pages()] {
+        for check in [host.check_clock_source(), host.check_huge_pages()] {
             assert!(check.as_ref().is_some_and(|check| check.advice.is_some()), "{check:?}");
         }
     }
@@ -150,7 +141,6 @@ pub mod tests {
             Mount { device: "8:1".to_owned(), kind: "ext4".to_owned(), options: "rw,noatime".to_owned() };
         let disk = host.check_device(&mount).unwrap();
         assert_eq!((disk.value.as_str(), disk.advice), ("solid state, write through cache", None));
-        assert_eq!(host.check_governor(), None, "a virtual machine has none");
         assert_eq!(host.check_huge_pages().unwrap().advice, None);
         assert_eq!(check_file_system(&mount).advice, None);
         assert_eq!(check_open_files(None).advice, None);

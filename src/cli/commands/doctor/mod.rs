@@ -1,6 +1,7 @@
 //! `tercet doctor`: measures what limits the latency on this machine, and says what to change. It changes nothing.
 
 mod check;
+mod cores;
 mod host;
 mod measure;
 mod wakeups;
@@ -13,6 +14,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use self::check::Check;
+use self::cores::{Cores, find_node};
 use self::host::Host;
 use self::measure::RoundTrips;
 use crate::Durability;
@@ -75,11 +77,11 @@ pub fn run(options: &DoctorOptions) -> Outcome {
     checks.extend(peers.iter().map(RoundTrips::check));
     checks.push(check_gaps(&measure::scheduler_gaps(SPIN_TIME)));
     checks.extend(host.checks(&dir));
-    checks.extend(wakeups::checks(&host, settings.as_ref().map(|settings| &settings.threads)));
+    let cores = Cores::read(&host, find_node(&host, &dir));
+    let threads = settings.as_ref().map(|settings| &settings.threads);
+    checks.extend(cores.checks(&host, threads, peers.len()));
+    checks.extend(wakeups::checks(&host, &cores, threads));
     checks.extend(settings.as_ref().map(check_certificate));
-    checks.extend(
-        settings.as_ref().and_then(|settings| wakeups::check_cores(&host, &settings.threads, peers.len())),
-    );
     let durability = settings.as_ref().map_or(Durability::Disk, |settings| settings.log.durability);
     let expected = Expected::new(&limits, &peers, durability);
     if options.json {

@@ -1,8 +1,10 @@
 //! Checks what delays a thread by microseconds: sleeping cores, and interrupts.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::check::Check;
+use super::cores::Cores;
 use super::host::Host;
 use crate::base::settings::{IdleStrategy, ThreadSettings};
 use crate::cli::local::cores::{join_cores, parse_cores};
@@ -13,35 +15,20 @@ const EXIT_LATENCY_US_MAX: u64 = 10;
 const INTERRUPTS_SHOWN_MAX: usize = 4;
 
 /// `threads` is `None` without a configuration file.
-pub fn checks(host: &Host, threads: Option<&ThreadSettings>) -> Vec<Check> {
+pub fn checks(host: &Host, cores: &Cores, threads: Option<&ThreadSettings>) -> Vec<Check> {
     let pinned = threads.map_or(&[][..], |threads| &threads.cores);
     let may_help = threads.is_some_and(|threads| !pinned.is_empty() && threads.idle != IdleStrategy::Spin);
-    let checks =
-        [check_sleep_states(host, pinned), check_busy_poll(host, may_help), check_interrupts(host, pinned)];
+    let checks = [
+        check_sleep_states(host, cores, pinned),
+        check_busy_poll(host, may_help),
+        check_interrupts(host, pinned),
+    ];
     checks.into_iter().flatten().collect()
 }
 
-/// Checks that the machine has the pinned cores, and a core for each spinning thread.
-pub fn check_cores(host: &Host, threads: &ThreadSettings, peers: usize) -> Option<Check> {
-    let (online, spinning) = (read_online_cores(host)?, threads.count_spinning(peers));
-    let advice = match threads.cores.iter().find(|core| !online.contains(core)) {
-        Some(core) => Some(format!("this machine has no core {core}, so the node won't start: change `threads.cores`")),
-        None if spinning >= online.len() => {
-            Some("spinning threads leave no core for other work: use `threads.mode = \"shared\"`, or `threads.idle = \"park\"`".to_owned())
-        }
-        None => None,
-    };
-    let value = format!("{} online, {} pinned, {spinning} threads spin", online.len(), threads.cores.len());
-    (spinning + threads.cores.len() > 0).then(|| Check::new("cores", value, advice.as_deref()))
-}
-
-fn read_online_cores(host: &Host) -> Option<Vec<usize>> {
-    Some(parse_cores(&host.read("sys/devices/system/cpu/online")?).ok()?.0)
-}
-
-/// Checks the pinned cores, or else all cores. Most virtual machines have no sleep states.
-fn check_sleep_states(host: &Host, pinned: &[usize]) -> Option<Check> {
-    let cores = if pinned.is_empty() { read_online_cores(host)? } else { pinned.to_vec() };
+/// Checks the pinned cores, or else all usable ones. Most virtual machines have no sleep states.
+fn check_sleep_states(host: &Host, cores: &Cores, pinned: &[usize]) -> Option<Check> {
+    let cores = if pinned.is_empty() { cores.list_used(&[]) } else { pinned.to_vec() };
     let (mut has_states, mut deep) = (false, BTreeSet::new());
     for core in cores {
         let read = |state: u32, file: &str| {
@@ -78,7 +65,7 @@ fn check_busy_poll(host: &Host, may_help: bool) -> Option<Check> {
     Some(Check::new("net.core.busy_poll", value, (may_help && time_us == 0).then_some(advice)))
 }
 
-/// Finds the interrupts of devices that have occurred, and that the kernel now sends to a pinned core.
+/// Finds the interrupts of devices that have occurred, and that the kernel now sends to a pinned core. The busiest come first.
 fn check_interrupts(host: &Host, pinned: &[usize]) -> Option<Check> {
     if pinned.is_empty() {
         return None;
@@ -90,14 +77,16 @@ fn check_interrupts(host: &Host, pinned: &[usize]) -> Option<Check> {
         let mut fields = line.split_whitespace();
         // Devices have numbers. Timers and other cores have names.
         let number: u32 = fields.next()?.strip_suffix(':')?.parse().ok()?;
-        fields.clone().take(columns).find(|count| *count != "0")?;
+        let count: u64 = fields.clone().take(columns).filter_map(|count| count.parse::<u64>().ok()).sum();
         let read = |file: &str| host.read(&format!("proc/irq/{number}/{file}"));
         let cores =
             parse_cores(&read("effective_affinity_list").or_else(|| read("smp_affinity_list"))?).ok()?;
         let core = cores.0.into_iter().find(|core| pinned.contains(core))?;
-        Some(format!("{number} ({}) on core {core}", fields.last()?))
+        Some((count, format!("{number} ({}, {count} times) on core {core}", fields.last()?)))
     };
-    let mut found: Vec<String> = lines.filter_map(describe).collect();
+    let mut counted = Vec::from_iter(lines.filter_map(describe).filter(|(count, _)| *count > 0));
+    counted.sort_by_key(|(count, _)| Reverse(*count));
+    let mut found = Vec::from_iter(counted.into_iter().map(|(_, text)| text));
     let name = "interrupts on pinned cores";
     if found.is_empty() {
         return Some(Check::good(name, "none"));
@@ -113,8 +102,7 @@ fn check_interrupts(host: &Host, pinned: &[usize]) -> Option<Check> {
 #[cfg(test)]
 mod tests {
     use super::super::host::tests::host;
-    use super::{check_busy_poll, check_cores, check_interrupts, check_sleep_states, checks};
-    use crate::base::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
+    use super::{Cores, check_busy_poll, check_interrupts, check_sleep_states, checks};
 
     #[test]
     fn only_enabled_deep_states_get_advice() {
@@ -128,7 +116,7 @@ mod tests {
             ("sys/devices/system/cpu/cpu1/cpuidle/state1/disable", "0\n"),
             ("sys/devices/system/cpu/cpu1/cpuidle/state1/name", "C6\n"),
         ]);
-        let check = |pinned| check_sleep_states(&host, pinned).unwrap();
+        let check = |pinned| check_sleep_states(&host, &Cores::read(&host, None), pinned).unwrap();
         assert_eq!(check(&[]).value, "C6 enabled");
         assert!(check(&[]).advice.unwrap().contains("up to 133 µs"));
         assert!(check(&[0, 1]).advice.unwrap().ends_with("`cpupower -c 0,1 idle-set -D 11`"));
@@ -153,7 +141,7 @@ mod tests {
                       24:      0   900     0  PCI-MSI 1-edge  eth0-rx\n\
                       25:     70     0     5  PCI-MSI 2-edge  moved\n\
                       26:      0     0     0  PCI-MSI 3-edge  unused\n\
-                      27:      3     0     0  IO-APIC 4-edge  ttyS0\n\
+                      27:   3000     0     0  IO-APIC 4-edge  ttyS0\n\
                      LOC:    999   999   999  Local timer interrupts\n";
         let (_dir, host) = host(&[
             ("proc/interrupts", table),
@@ -164,29 +152,17 @@ mod tests {
             ("proc/irq/27/smp_affinity_list", "0-1\n"),
         ]);
         let found = check_interrupts(&host, &[1, 2]).unwrap();
-        assert_eq!(found.value, "24 (eth0-rx) on core 1, 27 (ttyS0) on core 1");
+        assert_eq!(found.value, "27 (ttyS0, 3000 times) on core 1, 24 (eth0-rx, 900 times) on core 1");
         assert!(found.advice.is_some());
         assert_eq!(check_interrupts(&host, &[2]).unwrap().advice, None);
         assert_eq!(check_interrupts(&host, &[]), None);
     }
 
     #[test]
-    fn missing_and_too_few_cores_get_advice() {
-        let (_dir, host) = host(&[("sys/devices/system/cpu/online", "0-3")]);
-        let advice = |mode, cores: &[usize]| {
-            let threads = ThreadSettings { mode, cores: cores.to_vec(), idle: IdleStrategy::Spin };
-            check_cores(&host, &threads, 2).unwrap().advice
-        };
-        assert_eq!(advice(ThreadingMode::Shared, &[1, 2, 3]), None);
-        assert!(advice(ThreadingMode::Shared, &[7]).unwrap().contains("no core 7"));
-        assert!(advice(ThreadingMode::Dedicated, &[]).unwrap().contains("leave no core"));
-    }
-
-    #[test]
     fn missing_and_strange_files_give_no_check() {
         let (_dir, host) =
             host(&[("sys/devices/system/cpu/online", "0-3"), ("proc/sys/net/core/busy_poll", "?")]);
-        assert_eq!(checks(&host, None), []);
+        assert_eq!(checks(&host, &Cores::read(&host, None), None), []);
         assert_eq!(check_interrupts(&host, &[0]), None);
     }
 }
