@@ -40,11 +40,9 @@ use self::times::Moment;
 use self::work::Work;
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchiveRules, NEVER, Span};
+pub use crate::log::layout::ARCHIVE_NAME;
 use crate::log::{Disk, DiskError, DiskErrorKind, LogReader, ReadError, ReplacedLog};
 use crate::protocol::archive::{ArchiveReport, GAPS_MAX};
-
-/// The directory of the archive, beside the segments.
-pub const ARCHIVE_NAME: &str = "archive";
 
 /// For the tables of `docs/PROTOCOL.md`.
 pub const LAYOUTS: &[crate::base::layout::Layout] = &[FileHeader::LAYOUT, Block::LAYOUT];

@@ -11,14 +11,15 @@ use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::error::{IdentityError, REPLACE_NODE};
 use super::hard_state::{HardStateFile, StoredHardState};
 use super::layout::{
-    ADDRESSES_NAME, ENTRIES_POSITION, HARD_STATE_NAME, IDENTITY_NAME, IDENTITY_TEMPORARY, LOCK_NAME, Slot,
-    encode_head, group_dir, segment_name,
+    ADDRESSES_NAME, ARCHIVE_NAME, ENTRIES_POSITION, HARD_STATE_NAME, IDENTITY_NAME, IDENTITY_TEMPORARY,
+    LOCK_NAME, Slot, encode_head, group_dir, segment_name,
 };
 use super::scanner::Tail;
 use super::zeros::fill_with_zeros;
 use crate::base::bytes::ByteReader;
 use crate::base::ids::{ClusterId, Incarnation, LogIndex, NodeId, Offset};
 use crate::base::layout::{LayoutError, layout};
+use crate::base::limits::NODE_ID_MAX;
 use crate::entry::Entry;
 
 /// The version of the data directory's format.
@@ -120,10 +121,13 @@ pub fn format<D: Disk>(
         return Ok(found);
     }
 
+    // A mount point can't be moved, so a node that is restored or replaced keeps its old files in a subdirectory. For a new cluster or
+    // a backup, such a subdirectory means that the path lacks its last part.
+    let may_have_old = first_entry.is_none() && identity.node_id.0 <= NODE_ID_MAX;
     // The first check keeps the lock file out of a refused directory. The second one runs under the lock.
-    find_unfinished(disk, data_dir, &group_dir)?;
+    find_unfinished(disk, data_dir, &group_dir, may_have_old)?;
     let _lock = disk.lock(&data_dir.join(LOCK_NAME), true)?;
-    let unfinished = find_unfinished(disk, data_dir, &group_dir)?;
+    let unfinished = find_unfinished(disk, data_dir, &group_dir, may_have_old)?;
     let temporary = data_dir.join(IDENTITY_TEMPORARY);
     // A node that was to begin with a backup must not begin with an empty log.
     let begun =
@@ -202,6 +206,7 @@ fn find_unfinished<D: Disk>(
     disk: &D,
     data_dir: &Path,
     group_dir: &Path,
+    may_have_old: bool,
 ) -> Result<Vec<PathBuf>, FormatError> {
     let is_unfinished = disk.exists(&data_dir.join(IDENTITY_TEMPORARY))?;
     let (mut unfinished, mut others) = (Vec::new(), Vec::new());
@@ -211,11 +216,13 @@ fn find_unfinished<D: Disk>(
             LOST_AND_FOUND | LOCK_NAME | IDENTITY_TEMPORARY | ADDRESSES_NAME => {}
             HARD_STATE_NAME if is_unfinished => unfinished.push(path),
             _ if is_unfinished && path == group_dir => {
-                for name in disk.list(group_dir)? {
+                // An interrupted restore continues with the files of its archive.
+                for name in disk.list(group_dir)?.into_iter().filter(|name| name != ARCHIVE_NAME) {
                     let is_first = name == segment_name(1);
                     if is_first { unfinished.push(path.join(name)) } else { others.push(name) }
                 }
             }
+            _ if may_have_old && has_node_files(disk, &path) => {}
             _ => others.push(name),
         }
     }
@@ -224,6 +231,11 @@ fn find_unfinished<D: Disk>(
     }
     others.truncate(5);
     Err(FormatError::NotEmpty { dir: data_dir.to_owned(), names: others })
+}
+
+/// Whether this is a data directory or a backup, also a damaged one.
+fn has_node_files<D: Disk>(disk: &D, dir: &Path) -> bool {
+    [IDENTITY_NAME, HARD_STATE_NAME].iter().any(|name| matches!(disk.exists(&dir.join(name)), Ok(true)))
 }
 
 fn write_identity<D: Disk>(disk: &D, path: &Path, identity: &Identity) -> Result<(), DiskError> {

@@ -207,6 +207,8 @@ pub const IDENTITY_TEMPORARY: &str = "identity.tmp";
 pub const HARD_STATE_NAME: &str = "hard_state";
 /// The file with the last known addresses in the data directory.
 pub const ADDRESSES_NAME: &str = "addresses";
+/// The directory of the archive, beside the segments.
+pub const ARCHIVE_NAME: &str = "archive";
 /// Shows at which event a service has ended the process.
 pub const SERVICE_NAME: &str = "service";
 /// The file in which the tables note the event that they apply.

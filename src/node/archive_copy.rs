@@ -68,6 +68,11 @@ impl ArchiveNeeds {
         }
     }
 
+    /// The index of the newest rules.
+    pub fn rules_index(&self) -> LogIndex {
+        self.rules.index
+    }
+
     /// The start of the log as of this entry. Only the archive has the kept events before it.
     pub fn log_start(&self, last: LogIndex) -> Offset {
         let trims = self.trims.iter().filter(|(index, _)| *index <= last);

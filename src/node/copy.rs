@@ -177,8 +177,12 @@ pub struct Restored {
     pub cluster_id: ClusterId,
     /// The last entry that was restored. Both clusters have the events up to here.
     pub last: Point,
-    /// A later entry that also precedes the wanted time, because a clock was wrong.
-    pub later_point: Option<Point>,
+    /// The last restored entry with events. `None`: there is none, or retention has deleted it.
+    pub last_events: Option<Point>,
+    /// A clock went back near the last entry.
+    pub is_time_uncertain: bool,
+    /// The cluster id also depends on rules or erasures that follow the last entry.
+    pub has_later_rules: bool,
     /// The copy has no later entries.
     pub is_whole: bool,
     /// The copy comes from a node and not from a backup, so it may lack acknowledged events.
@@ -208,7 +212,7 @@ pub fn restore(
         .and_then(|dir| dir.ancestors().find_map(|dir| dir.canonicalize().ok()));
     if parent.zip(input.canonicalize().ok()).is_some_and(|(parent, input)| parent.starts_with(input)) {
         return Err(NodeFailure::Unusable(format!(
-            "a restore never changes {}, but the data directory is there; move the input away, or choose another data directory",
+            "a restore never changes {}, but the data directory is there; move its files into a subdirectory and restore from that, or choose another data directory",
             input.display()
         )));
     }
@@ -258,7 +262,7 @@ pub fn restore_to<D: Disk + Clone>(
     until: Until,
     wanted: Configuration,
 ) -> Result<Restored, NodeFailure> {
-    let (Found { point, configuration, checkpoint, later_point }, mut read) =
+    let (Found { point, configuration, checkpoint, last_events, is_time_uncertain }, mut read) =
         find_point(source, input, &place.options, until)?;
     let last = point.header;
     let log_start = read.archive.log_start(last.index);
@@ -273,21 +277,14 @@ pub fn restore_to<D: Disk + Clone>(
     };
     let newest = read.archive.open(source.clone(), input)?;
     let mut archive = restored_input.plan_archive(newest, place.archive_policy)?;
-    let cluster_id =
-        new_cluster_id(wanted.cluster_id, point.chain ^ restored_input.hash_change(&archive.rules));
+    let rules_hash = restored_input.hash_change(&archive.rules);
+    let cluster_id = new_cluster_id(wanted.cluster_id, point.chain ^ rules_hash);
     let wanted = Configuration {
         archive: Arc::clone(&archive.rules),
         cluster_version: archive.cluster_version,
         ..wanted
     };
-    let context = SealContext {
-        term: last.term,
-        index: last.index.next(),
-        prev_chain: point.chain,
-        base_offset: last.next_offset(),
-        log_time_ns: last.log_time_ns,
-        timestamp_unix_ns: last.timestamp_unix_ns,
-    };
+    let context = context_after(&point);
     let new_voters = || wanted.voters.iter().map(|voter| voter.node_id);
     // A takeover has none of the old voters.
     let has_old_voter = new_voters().any(|node| configuration.is_voter(node));
@@ -316,13 +313,26 @@ pub fn restore_to<D: Disk + Clone>(
     Ok(Restored {
         cluster_id,
         last: point,
-        later_point,
+        last_events,
+        is_time_uncertain,
+        has_later_rules: rules_hash != 0 && read.archive.rules_index() > last.index,
         is_whole: read.last == Some(last.index),
         is_from_node: read.is_from_node,
         was_restored,
         promoted,
         archive_warnings: archive.warnings,
     })
+}
+
+fn context_after(Point { header, chain }: &Point) -> SealContext {
+    SealContext {
+        term: header.term,
+        index: header.index.next(),
+        prev_chain: *chain,
+        base_offset: header.next_offset(),
+        log_time_ns: header.log_time_ns,
+        timestamp_unix_ns: header.timestamp_unix_ns,
+    }
 }
 
 /// What a restore has read of its input.
@@ -529,6 +539,7 @@ mod tests {
         let (path, unused) = (settings.data_dir.join(HARD_STATE_NAME), StoredHardState::default());
         std::fs::remove_file(&path).unwrap();
         HardStateFile::create(&RealDisk, &path, &unused).unwrap();
+        std::fs::create_dir(settings.data_dir.join("group-0/archive")).unwrap();
         assert_eq!(restore(), first, "after an interruption");
         assert!(restore().was_restored);
     }

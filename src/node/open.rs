@@ -67,6 +67,7 @@ fn check_configuration(settings: &Settings, configuration: &Configuration) -> Re
             configuration.durability.as_str()
         )));
     }
+    warn_of_other_nodes(settings, configuration);
     let names_max = configuration.producers_names_max;
     if settings.producers.window_ns != configuration.producers_window_ns
         || settings.producers.max != configuration.producers_max
@@ -77,4 +78,19 @@ fn check_configuration(settings: &Settings, configuration: &Configuration) -> Re
         );
     }
     Ok(())
+}
+
+/// After a restore, the file of the old cluster can still be in place. Its retention would then delete the events of the new one.
+fn warn_of_other_nodes(settings: &Settings, configuration: &Configuration) {
+    let strangers = settings.others().filter(|node| configuration.member(node.id).is_none());
+    let strangers = Vec::from_iter(strangers.map(|node| node.id.to_string()));
+    // In a running cluster, a file can list a few nodes that were removed, or that will be added.
+    let is_suspect = !configuration.has_started() || 2 * strangers.len() >= settings.nodes.len();
+    if !strangers.is_empty() && is_suspect && configuration.is_voter(settings.node_id) {
+        tracing::warn!(
+            "the settings list nodes that are no members of this cluster: {}. After a restore, start the node with the settings file \
+             of that restore",
+            strangers.join(", ")
+        );
+    }
 }

@@ -51,6 +51,11 @@ impl Point {
         UNIX_EPOCH + Duration::from_nanos(self.header.timestamp_unix_ns)
     }
 
+    /// The clocks of two leaders always differ a little.
+    const fn is_clearly_before(&self, unix_ns: u64) -> bool {
+        self.header.timestamp_unix_ns.saturating_add(NS_PER_S) < unix_ns
+    }
+
     /// Rounded up to a second, so that a restore to this time includes the entry.
     pub fn time_text(&self) -> String {
         utc_text(UNIX_EPOCH + Duration::from_secs(self.header.timestamp_unix_ns.div_ceil(NS_PER_S)))
@@ -81,6 +86,18 @@ pub enum NoPoint {
     TooOld(Box<Point>),
     #[error("ends before that point; the newest possible one is {0}")]
     TooNew(Box<Point>),
+    #[error(
+        "reaches that time twice, because a leader's clock was wrong: after {first}, and after {last}. Entries between them have \
+         later times. Choose with --until-index {} or --until-index {}; `tercet log dump` shows the entries",
+        first.header.index,
+        last.header.index
+    )]
+    Ambiguous { first: Box<Point>, last: Box<Point> },
+    #[error(
+        "begins after that time, but a leader's clock was wrong, and {last} precedes it. To end there, use --until-index {}",
+        last.header.index
+    )]
+    OnlyLater { last: Box<Point> },
 }
 
 /// What a restore needs besides the entries.
@@ -90,8 +107,10 @@ pub struct Found {
     pub configuration: Configuration,
     /// `None` if the log was never trimmed.
     pub checkpoint: Option<Checkpoint>,
-    /// The last entry up to the wanted time, if a wrong clock has ended the search before it.
-    pub later_point: Option<Point>,
+    /// The last entry with events up to the point. `None`: there is none, or retention has deleted it.
+    pub last_events: Option<Point>,
+    /// A clock went back near the wanted time, so the times of the entries around the point can be wrong.
+    pub is_time_uncertain: bool,
 }
 
 /// Gets all entries of a log, in order.
@@ -107,7 +126,15 @@ pub struct PointSearch {
     chosen: Option<(Point, bool)>,
     /// An entry was not included. Later ones aren't either, even if a wrong clock has given them an earlier time.
     is_past: bool,
+    /// The last entry that precedes the wanted time again.
     later_point: Option<Point>,
+    last_events: Option<Point>,
+    /// The highest time up to the chosen entry.
+    highest_ns: u64,
+    /// The time of the entry after it.
+    next_ns: Option<u64>,
+    /// An entry after that one has an earlier time.
+    is_next_ahead: bool,
     configuration: Option<Configuration>,
 }
 
@@ -122,6 +149,10 @@ impl PointSearch {
             chosen: None,
             is_past: false,
             later_point: None,
+            last_events: None,
+            highest_ns: 0,
+            next_ns: None,
+            is_next_ahead: false,
             configuration: None,
         }
     }
@@ -146,8 +177,16 @@ impl PointSearch {
             if point.header.kind == EntryKind::Configuration {
                 self.configuration = entry.configuration().ok();
             }
-        } else if matches!(self.until, Until::Time(_)) && self.until.includes(&point) {
-            self.later_point = Some(point);
+            if point.header.event_count > 0 {
+                self.last_events = Some(point);
+            }
+            self.highest_ns = self.highest_ns.max(point.header.timestamp_unix_ns);
+        } else if matches!(self.until, Until::Time(_)) {
+            self.is_next_ahead |=
+                point.is_clearly_before(*self.next_ns.get_or_insert(point.header.timestamp_unix_ns));
+            if self.until.includes(&point) && is_possible {
+                self.later_point = Some(point);
+            }
         }
     }
 
@@ -178,6 +217,12 @@ impl PointSearch {
 
     /// A time after the last entry is no error, because the cluster may have been quiet.
     pub fn finish(mut self) -> Result<Found, NoPoint> {
+        if let Some(last) = self.later_point.map(Box::new) {
+            return Err(match self.chosen {
+                Some((first, true)) => NoPoint::Ambiguous { first: Box::new(first), last },
+                _ => NoPoint::OnlyLater { last },
+            });
+        }
         let Some((point, true)) = self.chosen else { return Err(NoPoint::TooOld(Box::new(self.oldest()?))) };
         let is_missing = match self.until {
             Until::Index(index) => point.header.index < index,
@@ -193,7 +238,8 @@ impl PointSearch {
             point,
             configuration: configuration.ok_or(NoPoint::Empty)?,
             checkpoint,
-            later_point: self.later_point,
+            last_events: self.last_events,
+            is_time_uncertain: self.is_next_ahead || point.is_clearly_before(self.highest_ns),
         })
     }
 }

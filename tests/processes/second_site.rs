@@ -1,9 +1,14 @@
 //! The drill of `docs/playbooks/second-site.md`, with the commands of that page: the first site is killed under load, the second one
 //! takes over, and the cluster goes back. The nodes run the service of the example `ledger`.
 //!
+//! Each machine has the layout of the Debian package: the data directory is a mount point, a service user runs the node, and root
+//! runs the commands. This test stands in for systemd, and starts the node with the settings file that the unit names.
+//!
 //! `DRILL_MIB=1024 cargo test --release --test processes second_site -- --nocapture` prints the times for a larger log.
 
 use std::fs::{self, File};
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,6 +26,7 @@ use crate::files::root;
 const FIRST: [usize; 3] = [1, 2, 3];
 const SECOND: [usize; 3] = [4, 5, 6];
 const ACCOUNTS: u64 = 10;
+const SERVICE_USER: u32 = 10_001;
 
 /// It is killed when it is dropped.
 struct Process(Child);
@@ -41,6 +47,25 @@ struct Drill {
 }
 
 impl Drill {
+    /// `None`: this user may not mount.
+    fn install() -> Option<Self> {
+        let addresses = std::array::from_fn(|_| [unused_address(), unused_address()]);
+        let drill =
+            Self { nodes: Default::default(), addresses, dir: tempfile::tempdir().expect("a directory") };
+        fs::set_permissions(drill.dir.path(), fs::Permissions::from_mode(0o755)).expect("its owner");
+        // The service user may have no access to the build directory.
+        fs::copy(target().join("examples/ledger"), drill.dir.path().join("ledger")).expect("the example");
+        for id in FIRST.into_iter().chain(SECOND) {
+            let data = drill.path("data", id);
+            fs::create_dir(drill.path("etc", id)).expect("a new directory");
+            fs::create_dir_all(data.join("lost+found")).expect("a new directory");
+            chown(&data, Some(SERVICE_USER), Some(SERVICE_USER)).ok()?;
+            let mount = Command::new("mount").arg("--bind").args([&data, &data]).status();
+            mount.ok().filter(|status| status.success())?;
+        }
+        Some(drill)
+    }
+
     fn path(&self, name: &str, id: usize) -> PathBuf {
         self.dir.path().join(format!("{name}-{id}"))
     }
@@ -53,7 +78,7 @@ impl Drill {
         Cluster::new(&self.servers(ids)).expect("addresses")
     }
 
-    fn write_settings(&self, id: usize, listed: &[usize]) {
+    fn write_settings(&self, id: usize, file: &str, listed: &[usize]) {
         let mut text = format!(
             "cluster = 'drill'\nnode_id = {id}\ndata_dir = {:?}\n[election]\nmissed_heartbeats = {MISSED_HEARTBEATS}\n\
              disk_stall_limit = '{DISK_STALL_LIMIT_S}s'\n",
@@ -62,30 +87,45 @@ impl Drill {
         for (id, [client, peer]) in listed.iter().map(|id| (id, &self.addresses[*id])) {
             text += &format!("[[nodes]]\nid = {id}\nclient = '{client}'\npeer = '{peer}'\n");
         }
-        fs::write(self.path("settings", id), text).expect("a file");
+        fs::write(self.path("etc", id).join(file), text).expect("a file");
     }
 
     fn start(&mut self, id: usize) {
         let log = File::options().create(true).append(true).open(self.path("log", id)).expect("a file");
-        let mut ledger = Command::new(target().join("examples/ledger"));
-        let child = ledger.arg("node").arg(self.path("settings", id)).stderr(log).spawn();
+        let unit = fs::read_to_string(root().join("tools/packages/tercet.service")).expect("the unit");
+        let settings =
+            unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/bin/tercet node --config "));
+        let mut ledger = Command::new(self.dir.path().join("ledger"));
+        ledger.args(["node", &self.place_on_machine(settings.expect("a command"), id)]);
+        let child = ledger.uid(SERVICE_USER).gid(SERVICE_USER).stderr(log).spawn();
         self.nodes[id] = Some(Process(child.expect("it starts")));
+    }
+
+    fn place_on_machine(&self, path: &str, id: usize) -> String {
+        let [data, etc] = ["data", "etc"].map(|name| self.path(name, id).display().to_string());
+        path.replace("/var/lib/tercet", &data).replace("/etc/tercet", &etc)
+    }
+
+    fn follow_block(&mut self, start: &str, id: usize) {
+        for command in find_commands(start) {
+            match command.as_str() {
+                "systemctl stop tercet" => self.nodes[id] = None,
+                "systemctl start tercet" => self.start(id),
+                command => drop(self.follow(command, id, SECOND, 0)),
+            }
+        }
     }
 
     /// Runs the playbook's command that begins with `start`, for node `id`. `number` replaces an index or an offset.
     fn follow(&self, start: &str, id: usize, voters: [usize; 3], number: u64) -> CommandOutput {
-        let page = fs::read_to_string(root().join("docs/playbooks/second-site.md")).expect("the page");
-        let mut lines = page.lines().map(|line| line.trim().trim_start_matches("$ "));
-        let line = lines.find(|line| line.starts_with(start)).expect("a command of the page");
-        let (data, settings) = (self.path("data", id).display().to_string(), self.path("settings", id));
+        let line = &find_commands(start)[0];
         let words = line.split(' ').map(|word| match word {
             "tercet" => TERCET[0].to_owned(),
-            "1" | "4" => id.to_string(),
+            "1" | "4" if line.starts_with("tercet") => id.to_string(),
             "6278" | "400001" => number.to_string(),
             "far-1:9001" => self.addresses[id][0].clone(),
             "far-1:9101" => self.addresses[id][1].clone(),
-            _ if word.ends_with(".toml") => settings.display().to_string(),
-            _ => word.replace("/var/lib/tercet", &data),
+            _ => self.place_on_machine(word, id),
         });
         let mut shell = Command::new("sh");
         shell.args(["-ec", &words.collect::<Vec<_>>().join(" ")]).current_dir(self.dir.path());
@@ -94,7 +134,8 @@ impl Drill {
 
     fn add_standbys(&mut self, standbys: [usize; 3], voters: [usize; 3]) {
         for id in standbys {
-            self.write_settings(id, &[&voters[..], &[id]].concat());
+            self.write_settings(id, "cluster.toml", &[&voters[..], &[id]].concat());
+            self.write_settings(id, "second-site.toml", &standbys);
             self.follow("tercet format --join", id, voters, 0);
             self.start(id);
             self.follow("tercet member add", id, voters, 0);
@@ -108,24 +149,23 @@ impl Drill {
             rest.split_whitespace().next().and_then(|number| number.parse().ok()).expect("a number")
         };
         let lasts = SECOND.map(|id| {
-            self.nodes[id] = None;
-            self.write_settings(id, &SECOND);
-            self.follow("mv ", id, SECOND, 0);
+            self.follow_block("systemctl stop", id);
             number_after(&self.follow("tercet log verify", id, SECOND, 0).text(), "last: index ")
         });
         let lowest = lasts.into_iter().min().expect("three nodes");
         let printed = SECOND.map(|id| self.follow("tercet restore", id, SECOND, lowest).text());
         let clusters = printed.each_ref().map(|text| text.split_once("new cluster").expect("an id").1);
         assert!(clusters.iter().all(|cluster| *cluster == clusters[0]), "{printed:?}");
-        SECOND.into_iter().for_each(|id| self.start(id));
+        SECOND.into_iter().for_each(|id| self.follow_block("cp --backup", id));
         number_after(&printed[0], "up to offset ")
     }
 
     fn go_back(&mut self, last_offset: u64) {
         for id in FIRST {
-            self.follow("mv ", id, SECOND, 0);
+            self.follow_block("systemctl stop", id);
             self.follow("tercet log export", id, SECOND, last_offset + 1);
         }
+        self.follow("grep ", FIRST[0], SECOND, 0);
         self.add_standbys(FIRST, SECOND);
         FIRST.into_iter().for_each(|id| drop(self.follow("tercet member promote", id, SECOND, 0)));
         for id in SECOND {
@@ -151,11 +191,24 @@ impl Drill {
     }
 }
 
+/// The lines of the playbook from the one that begins with `start` to the end of its code block.
+fn find_commands(start: &str) -> Vec<String> {
+    let page = fs::read_to_string(root().join("docs/playbooks/second-site.md")).expect("the page");
+    let lines = page.lines().map(|line| line.trim().trim_start_matches("$ "));
+    let block = lines.skip_while(|line| !line.starts_with(start)).take_while(|line| *line != "```");
+    let commands = Vec::from_iter(block.map(str::to_owned));
+    assert!(!commands.is_empty(), "the playbook has no command `{start}`");
+    commands
+}
+
 impl Drop for Drill {
     fn drop(&mut self) {
         let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
         for id in (1..=6).filter(|_| std::thread::panicking()) {
             println!("node {id}:\n{}", read(&self.path("log", id)));
+        }
+        for id in FIRST.into_iter().chain(SECOND) {
+            let _ = Command::new("umount").arg("-l").arg(self.path("data", id)).output();
         }
     }
 }
@@ -248,18 +301,17 @@ fn check_orders(client: &Cluster) -> Vec<String> {
 mod deep {
     use super::{
         AtomicBool, Drill, Duration, Event, FIRST, Instant, LIMIT, Ordering, SECOND, build_examples,
-        check_orders, send_orders, unused_address, wait_for, with_workers,
+        check_orders, send_orders, wait_for, with_workers,
     };
+    use crate::needs::{Skip, require, skip};
 
     #[test]
     fn second_site_takes_over_and_goes_back() {
-        crate::needs::require(&["kcat"]);
+        require(&["kcat", "mount"]);
         build_examples();
-        let addresses = std::array::from_fn(|_| [unused_address(), unused_address()]);
-        let mut drill =
-            Drill { nodes: Default::default(), addresses, dir: tempfile::tempdir().expect("a directory") };
+        let Some(mut drill) = Drill::install() else { return skip(Skip::NotPermitted, "can't mount") };
         for id in FIRST {
-            drill.write_settings(id, &FIRST);
+            drill.write_settings(id, "cluster.toml", &FIRST);
             drill.start(id);
         }
         let first = drill.client(FIRST).with_timeout(LIMIT);

@@ -56,9 +56,12 @@ make_machines() {
         for file in alternatives containers group nsswitch.conf passwd; do
             [ ! -e "/etc/$file" ] || cp -a "/etc/$file" "$dir/$id/etc"
         done
-        # The second names are those of the pods in Kubernetes.
-        printf '%s\n' '127.0.0.1 localhost' '10.0.0.1 tercet-1 tercet-0.tercet' '10.0.0.2 tercet-2 tercet-1.tercet' \
-            '10.0.0.3 tercet-3 tercet-2.tercet' > "$dir/$id/etc/hosts"
+        # The longer names are those of the pods in the Kubernetes namespace `shop`.
+        echo '127.0.0.1 localhost' > "$dir/$id/etc/hosts"
+        for other in 1 2 3; do
+            pod=tercet-$((other - 1)).tercet
+            echo "10.0.0.$other tercet-$other $pod $pod.shop.svc" >> "$dir/$id/etc/hosts"
+        done
         # This process keeps the namespaces.
         nsenter --net="/run/netns/m$id" unshare --mount sh -ec '
             mount --bind "$0/etc" /etc

@@ -10,6 +10,11 @@ data:
     data_dir = "/var/lib/tercet/data"
     log_format = "json"
 
+    # By default the log keeps all events, until the disks are full. See docs/RETENTION.md.
+    # [log]
+    # retention_bytes = "50GiB"
+    # retention_age = "7d"
+
     [http]
     listen = "[::]:9201"
 
@@ -73,6 +78,7 @@ spec:
   template:
     metadata:
       labels: { app: tercet }
+      annotations: { kubectl.kubernetes.io/default-container: tercet }
     spec:
       terminationGracePeriodSeconds: 30
       enableServiceLinks: false
@@ -91,15 +97,32 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: { app: tercet }
+      initContainers:
+        # For a restore, it waits while the ConfigMap `tercet-hold` exists: see docs/playbooks/back-up-and-restore.md.
+        - name: hold
+          image: &image registry.example.com/tercet:0.5.0
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: { drop: [ALL] }
+          env:
+            - { name: TERCET_CONFIG, value: "/etc/tercet/cluster.toml" }
+            - { name: HOLD, valueFrom: { configMapKeyRef: { name: tercet-hold, key: hold, optional: true } } }
+          command: ["/bin/sh", "-c", 'trap "exit 1" TERM; while [ -n "$HOLD" ]; do sleep 1; done']
+          resources:
+            requests: { cpu: "2", memory: 1Gi }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/tercet }
+            - { name: settings, mountPath: /etc/tercet }
       containers:
         - name: tercet
-          image: registry.example.com/tercet:0.5.0
+          image: *image
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: { drop: [ALL] }
           env:
             - { name: TERCET_CONFIG, value: "/etc/tercet/cluster.toml" }
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
             # Without certificates, remove these two and TERCET_TLS_CERT, and the volume `certificates`.
             - { name: TERCET_SECURITY_TLS_CERT, value: "/etc/tercet-certificates/$(POD_NAME).pem" }
             - { name: TERCET_SECURITY_CLIENTS, value: "/etc/tercet/clients.toml" }
@@ -109,13 +132,17 @@ spec:
           command: ["/bin/sh", "-c"]
           # Pod tercet-0 is node 1. `tercet format` leaves a formatted directory as it is. A new disk joins the cluster if
           # that runs. Then follow docs/playbooks/node-lost-its-disk.md, or add-and-remove-nodes.md.
+          # The `client` addresses get the namespace, for clients in other ones. The `peer` addresses stay short, so that a copy in
+          # another namespace finds its own peers.
           args:
             - |
               set -e
               export TERCET_NODE_ID=$((${HOSTNAME##*-} + 1))
               if timeout 5 tercet status > /dev/null 2>&1; then join=--join; fi
               tercet format ${join-}
-              exec tercet node
+              settings=$(mktemp)
+              sed "/^client/s/[.]tercet:/.tercet.$POD_NAMESPACE.svc:/" "$TERCET_CONFIG" > "$settings"
+              exec tercet node --config "$settings"
           ports:
             - { name: clients, containerPort: 9001 }
             - { name: peers, containerPort: 9101 }

@@ -18,6 +18,7 @@ use crate::cli::events::duplicates::Duplicates;
 use crate::cli::events::engine::{Engine, Job};
 use crate::cli::events::event::{Fields, id_prefix};
 use crate::cli::events::input::{Input, Rules, open_input};
+use crate::cli::events::lost_times::LostTimes;
 use crate::cli::events::place::parse_due_time;
 use crate::cli::health::{ANSWER_TIMEOUT, counter};
 use crate::cli::local::pace::Pace;
@@ -198,7 +199,10 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let job =
         Job { topic, producer, first_sequence, pace: options.rate.map(Pace::new), interrupt: &interrupt };
     let notes_format = options.input_format.is_none() && !options.raw;
-    let engine = Engine::new(&mut publisher, input, duplicates, job);
+    let mut engine = Engine::new(&mut publisher, input, duplicates, job);
+    if options.is_json() && !options.rows {
+        engine.lost_times = LostTimes::count_in(&options.input, rules, topic, producer);
+    }
     let (tally, outcome) = engine.with_reports(&bar, ack_log, notes_format).run();
     bar.finish_and_clear();
     publisher.abandon();

@@ -9,6 +9,7 @@ use super::ack_log::AckLog;
 use super::duplicates::{Difference, Duplicates, quote};
 use super::event::{InputEvent, is_printed_event};
 use super::input::{Input, InputEnd, Next};
+use super::lost_times::{LostTimes, loses_time};
 use super::tally::Tally;
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::base::units::counted;
@@ -26,6 +27,8 @@ const WAIT: Duration = Duration::from_millis(250);
 
 const COPY_OF_ROWS: &str = "the input has events of a table. Their copy lacks the rows whose events retention has deleted, and under \
     another topic it makes no rows. To copy a table, use `tercet table export` and `tercet table import`";
+const STORED_AS_TEXT: &str = "tercet: the input looks like the output of `subscribe --json`, but each line is stored as text; to \
+    publish the events in it, use --input-format json";
 
 pub struct Job<'a> {
     /// Empty: each line has its own.
@@ -53,6 +56,7 @@ pub struct Engine<'a> {
     notes_format: bool,
     /// The first event of a table in the input gets a warning.
     notes_rows: bool,
+    pub lost_times: LostTimes,
     on_done: Option<&'a mut dyn FnMut(u64)>,
 }
 
@@ -103,6 +107,7 @@ impl<'a> Engine<'a> {
             started,
             is_fenced: false,
             notes_format: false,
+            lost_times: LostTimes::default(),
             on_done: None,
         }
     }
@@ -167,6 +172,20 @@ impl<'a> Engine<'a> {
     }
 
     fn publish(&mut self) -> Result<(), Stop> {
+        self.warn(self.lost_times.warn_at_start());
+        let outcome = self.publish_lines();
+        self.warn(self.lost_times.warn_at_end());
+        outcome
+    }
+
+    fn warn(&mut self, warning: Option<String>) {
+        if let Some(warning) = warning {
+            self.print(&warning);
+            self.tally.warning = Some(warning);
+        }
+    }
+
+    fn publish_lines(&mut self) -> Result<(), Stop> {
         self.started = Instant::now();
         loop {
             let pause = self.send_lines();
@@ -200,10 +219,7 @@ impl<'a> Engine<'a> {
         self.duplicates.record_not_stored(self.publisher.take_not_stored());
         let compared = self.duplicates.compare(is_last);
         self.tally.id_conflicts = self.duplicates.conflicts;
-        if let Some(warning) = compared.map_err(Stop::Different)? {
-            self.print(&warning);
-            self.tally.warning = Some(warning);
-        }
+        self.warn(compared.map_err(Stop::Different)?);
         Ok(())
     }
 
@@ -322,18 +338,21 @@ impl<'a> Engine<'a> {
             }
             let Some(sequence) = sent? else { return Ok(Pause::Full) };
             self.duplicates.record_sent(sequence, &event, timing);
-            if let Some(row) = RowChange::find(event.topic, attributes.iter().copied(), event.body) {
-                self.tally.record_row(&row);
-            }
+            let row = RowChange::find(event.topic, attributes.iter().copied(), event.body);
+            row.inspect(|row| self.tally.record_row(row));
+            let is_time_lost =
+                fields.due.is_none() && row.is_some_and(|row| loses_time(&row, self.job.producer));
             let copies_rows = self.notes_rows && attributes.iter().any(|(name, _)| *name == ROW_ATTRIBUTE);
             if std::mem::take(&mut self.notes_format) && is_printed_event(line) {
-                let note = "tercet: the input looks like the output of `subscribe --json`, but each line is stored as text; to \
-                            publish the events in it, use --input-format json";
-                self.print(note);
+                self.print(STORED_AS_TEXT);
             }
             if copies_rows {
                 self.print(&format!("warning: {COPY_OF_ROWS}"));
                 (self.notes_rows, self.tally.warning) = (false, Some(COPY_OF_ROWS.to_owned()));
+            }
+            if is_time_lost {
+                let warning = self.lost_times.add(number);
+                self.warn(warning);
             }
             self.input.advance();
             self.tally.record_sent(now);

@@ -6,6 +6,7 @@ pub mod engine;
 pub mod event;
 mod field;
 pub mod input;
+pub mod lost_times;
 pub mod place;
 pub mod print;
 pub mod retry;

@@ -36,6 +36,7 @@ mod standby;
 mod start;
 mod table_copies;
 mod tables;
+mod takeover;
 mod time;
 mod time_windows;
 mod topics;

@@ -38,6 +38,13 @@ fn cluster_follows_the_kubernetes_manifest() {
     follow("kubernetes");
 }
 
+mod deep {
+    #[test]
+    fn cluster_follows_the_compose_file() {
+        super::follow("compose");
+    }
+}
+
 /// Runs the commands of a playbook that show their output, and returns both as in the document.
 fn run_commands(page: &str, servers: &str) -> (String, String) {
     let page = std::fs::read_to_string(format!("{}/docs/playbooks/{page}", env!("CARGO_MANIFEST_DIR")));

@@ -209,3 +209,32 @@ fn damaged_checkpoint_is_named() {
     node.start();
     node.wait_log("checkpoint-0 is damaged");
 }
+
+#[test]
+fn wrong_clock_never_cuts_the_log_in_silence() {
+    crate::needs::require(&["faketime"]);
+    let now = || format!("@{:.6}", UNIX_EPOCH.elapsed().unwrap().as_secs_f64());
+    let mut cluster = TestCluster::start(1);
+    cluster.publish("before\n".repeat(10));
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start_with_wrong_clock("+1d");
+    cluster.publish("wrong\n");
+    cluster.nodes[0].kill();
+    let during = now();
+    cluster.nodes[0].start();
+    cluster.publish("after\n".repeat(1000));
+    let after = now();
+    let last = command(&cluster, "subscribe --from 1011 --count 1 --json").json();
+    cluster.publish("mistake\n");
+    let backup = cluster.path("backup").display().to_string();
+    command(&cluster, &format!("backup --output {backup}")).expect_code(0);
+
+    let refused = restore(&mut cluster, &backup, ["--until", &after]).expect_code(2);
+    let refused = refused.expect_line("(offset 10, ").expect_line("(offset 1011, ");
+    assert!(!cluster.nodes[0].data_dir.exists());
+    let index = refused.stderr.rsplit_once("--until-index ").unwrap().1.split(';').next().unwrap();
+    let restored = restore(&mut cluster, &backup, ["--until-index", index]).expect_code(0).json();
+    assert_eq!(restored["last_offset"], 1011);
+    assert_eq!(restored["last_written_unix_ns"].as_u64().unwrap(), last["written_unix_ns"]);
+    restore(&mut cluster, &backup, ["--until", &during]).expect_code(0).expect_line("clock was wrong there");
+}

@@ -3,6 +3,7 @@
 mod archive;
 mod files;
 mod history;
+mod owner;
 mod previous;
 mod update;
 
@@ -17,8 +18,9 @@ use self::history::HistoryCheck;
 use self::update::OldBackup;
 use crate::Cluster;
 use crate::base::ids::{LogIndex, Offset};
+use crate::base::units::utc_text;
 use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::args::node::{NodeOptions, check_new_dir};
+use crate::cli::args::node::{NodeOptions, check_new_dir, find_mistake};
 use crate::cli::args::parse_timeout;
 use crate::cli::events::place::parse_time;
 use crate::cli::health::checksum_text;
@@ -29,7 +31,8 @@ use crate::client::LogSource;
 use crate::entry::Entry;
 use crate::log::{Checkpoint, RealDisk};
 use crate::node::{
-    ArchiveNeeds, ArchivePolicy, LogCopy, Restored, Until, add_deleted_topics, remove_copy, restore,
+    ArchiveNeeds, ArchivePolicy, LogCopy, Restored, Until, add_deleted_topics, find_backup, remove_copy,
+    restore,
 };
 
 #[derive(Args)]
@@ -282,11 +285,23 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
     let until = options.until.or(index).unwrap_or(Until::End);
     let policy =
         ArchivePolicy { accepts_loss: options.accept_loss, uses_rules_at_point: options.rules_at_point };
+    if let Some(mistake) = find_mistake(&options.input).filter(|_| !options.input.exists()) {
+        return Err(Failure::usage(mistake));
+    }
+    let new_parents = owner::list_missing_parents(&settings.data_dir);
     let restored = restore(&settings, &options.input, until, policy)?;
+    owner::copy_owner(&find_backup(&options.input), &options.node.config, &settings.data_dir, &new_parents)?;
     let offset = restored.last.last_offset();
     let dir = settings.data_dir.display();
     for warning in find_warning(&restored, until, &options.input).iter().chain(&restored.archive_warnings) {
         output::print_stderr(format_args!("warning: {warning}"));
+    }
+    if restored.has_later_rules && restored.is_from_node && settings.nodes.len() > 1 {
+        output::print_stderr(format_args!(
+            "warning: {} has erasures or rules for kept topics from after that point. A directory without them gives another cluster \
+             id. If the ids differ, copy the directory with the newest log to all machines, and restore from it",
+            options.input.display()
+        ));
     }
     if let Some(node) = restored.promoted {
         output::print_stderr(format_args!(
@@ -300,10 +315,15 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
             "node_id": settings.node_id.0,
             "last_index": restored.last.header.index.0,
             "last_offset": offset.0,
+            "last_written_unix_ns": restored.last_events.map(|point| point.header.timestamp_unix_ns),
         }))?;
     } else {
+        let end = match restored.last_events {
+            Some(point) => format!("Its last event is from {}", utc_text(point.time())),
+            None => format!("Its log has no events, and ends at {}", utc_text(restored.last.time())),
+        };
         output::print_stdout(format_args!(
-            "{} for node {} of the new cluster {}. Both clusters have the events up to offset {offset}\n",
+            "{} for node {} of the new cluster {}. {end}. Both clusters have the events up to offset {offset}\n",
             if restored.was_restored {
                 format!("{dir} was already restored")
             } else {
@@ -320,13 +340,6 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
 fn find_warning(restored: &Restored, until: Until, input: &Path) -> Option<String> {
     let last = restored.last;
     let input = input.display();
-    if let Some(later) = restored.later_point {
-        return Some(format!(
-            "the log ends at {last}, because the next entry has a later time. But a leader's clock was wrong, and {later} also \
-             precedes that time. To include it, restore into an empty directory with --until-index {}",
-            later.header.index
-        ));
-    }
     match until {
         Until::End if restored.is_from_node => Some(format!(
             "{input} is not a backup, and events that only other nodes had are lost. Of all remaining directories, use the one \
@@ -343,6 +356,10 @@ fn find_warning(restored: &Restored, until: Until, input: &Path) -> Option<Strin
         Until::Offset(offset) if last.header.event_count == 0 && offset > Offset::ZERO => Some(format!(
             "{input} does not reach back to the entry of offset {offset}, so the log ends at {last}. It has no later event, but it \
              includes the changes of rules, erasures and consumers until then. To undo those, use an older backup"
+        )),
+        Until::Time(_) if restored.is_time_uncertain => Some(format!(
+            "the log ends at {last}, but a leader's clock was wrong there. So it can have later events, or lack earlier ones. Check \
+             with `tercet log dump`; for another end, restore into an empty directory with --until-index"
         )),
         Until::Time(time) if restored.is_whole && last.time() < time => Some(format!(
             "{input} ends before that time, at {last}. If the cluster wrote more events until then, they are missing"

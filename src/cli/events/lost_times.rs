@@ -1,0 +1,64 @@
+//! Copies of rows that had a due time. The time counts only for the producer that has set it, so such a copy stays for ever.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read};
+use std::path::Path;
+
+use super::event::InputEvent;
+use super::input::Rules;
+use crate::base::text::BYTE_ORDER_MARK;
+use crate::base::units::counted;
+use crate::entry::{ROW_ATTRIBUTE, RowChange};
+
+const CONSEQUENCE: &str = "Each replaces the row with its key: a timer then never fires, and a lock or a row never expires. Leave \
+                           out such lines; `tercet table export` and `import` keep the times";
+
+/// Warns of such rows before they are sent, and once with their number.
+#[derive(Default)]
+pub struct LostTimes {
+    /// Their number in the input, if that could be read in advance.
+    announced: u64,
+    sent: u64,
+}
+
+pub fn loses_time(row: &RowChange<'_>, producer: Option<&str>) -> bool {
+    row.time.is_some() && row.value.is_some() && producer.and_then(|name| row.time_of(name)).is_none()
+}
+
+impl LostTimes {
+    /// Counts them in a regular file with events in JSON. The real read reports all errors.
+    pub fn count_in(path: &Path, rules: Rules, topic: &str, producer: Option<&str>) -> Self {
+        let path = if path == Path::new("-") { Path::new("/dev/stdin") } else { path };
+        let Some(Ok(file)) = path.is_file().then(|| File::open(path)) else { return Self::default() };
+        let is_lost = |line: &[u8]| {
+            let event = InputEvent::parse(topic, line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)).ok()?;
+            Some(loses_time(&RowChange::find(&event.topic, event.attributes(), &event.body)?, producer))
+        };
+        let mut reader = BufReader::new(file);
+        let mut line = String::new();
+        let mut announced = 0;
+        while let Ok(1..) = reader.by_ref().take(rules.line_bytes_max() as u64).read_line(&mut line) {
+            announced += u64::from(line.contains(ROW_ATTRIBUTE) && is_lost(line.as_bytes()) == Some(true));
+            line.clear();
+        }
+        Self { announced, sent: 0 }
+    }
+
+    pub fn warn_at_start(&self) -> Option<String> {
+        let rows = counted(self.announced, "row of the input loses its", "rows of the input lose their");
+        (self.announced > 0).then(|| format!("warning: {rows} due time. {CONSEQUENCE}"))
+    }
+
+    /// Counts a row that is about to leave. Returns a warning for the first one of a pipe.
+    pub fn add(&mut self, line: u64) -> Option<String> {
+        self.sent += 1;
+        let is_unannounced = self.sent == self.announced + 1;
+        is_unannounced
+            .then(|| format!("warning: from line {line} on, rows lose their due time. {CONSEQUENCE}"))
+    }
+
+    pub fn warn_at_end(&self) -> Option<String> {
+        let rows = counted(self.sent, "row was sent without its", "rows were sent without their");
+        (self.sent > self.announced).then(|| format!("warning: {rows} due time. {CONSEQUENCE}"))
+    }
+}

@@ -1,0 +1,121 @@
+//! Restores on real installations, and the mistakes of their operators. `second_site` has the whole drill.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::Path;
+
+use tercet::config::Settings;
+
+use crate::cluster::{CommandOutput, TestCluster, run, run_with, spawn_program, tercet};
+use crate::needs::{Skip, skip};
+
+fn command(cluster: &TestCluster, words: &str, input: &[u8]) -> CommandOutput {
+    run_with(&[&Vec::from_iter(words.split(' '))[..], &["--servers", &cluster.servers()]].concat(), input)
+}
+
+fn restore(input: &Path, config: &str, options: &[&str]) -> CommandOutput {
+    run(&[&["restore", "--input", input.to_str().expect("UTF-8"), "--config", config], options].concat())
+}
+
+#[test]
+fn old_files_stay_in_a_subdirectory() {
+    let mut cluster = TestCluster::start(3);
+    cluster.publish("order\n");
+    cluster.wait_in_sync();
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    let (moved, alone) = (cluster.path("moved"), cluster.path("alone.toml"));
+    let node = &mut cluster.nodes[0];
+    let old = node.data_dir.join("before");
+    fs::rename(&node.data_dir, &moved).unwrap();
+    fs::create_dir(&node.data_dir).unwrap();
+    fs::rename(moved, &old).unwrap();
+    run(&["format", "--config", node.config()]).expect_code(2).expect_line("is not empty");
+
+    let mut settings = Settings::from_file(&node.config).unwrap();
+    settings.nodes.truncate(1);
+    fs::write(&alone, settings.render()).unwrap();
+    assert!(
+        restore(&old, alone.to_str().unwrap(), &[])
+            .expect_code(0)
+            .text()
+            .contains("Its last event is from 2")
+    );
+    // The operator forgets the new settings.
+    node.start();
+    node.wait_log("the settings list nodes that are no members of this cluster: 2, 3");
+    assert_eq!(cluster.read(0, "t"), b"order\n");
+    run(&["log", "verify", "--data-dir", old.to_str().unwrap()]).expect_code(0);
+}
+
+#[test]
+fn root_restores_for_the_owner_of_the_input() {
+    const SERVICE_USER: u32 = 10_001;
+    let mut cluster = TestCluster::start(1);
+    cluster.nodes[0].stop();
+    let node = &cluster.nodes[0];
+    if let Err(error) = chown(node.data_dir.join("identity"), Some(SERVICE_USER), None) {
+        return skip(Skip::NotPermitted, error);
+    }
+    let new = cluster.path("new/data");
+    restore(&node.data_dir, node.config(), &["--data-dir", new.to_str().unwrap()]).expect_code(0);
+    let owner = |path: &str| new.join(path).metadata().unwrap().uid();
+    for path in ["..", ".", "lock", "hard_state", "group-0", "group-0/seg-0000000000000001.log"] {
+        assert_eq!(owner(path), SERVICE_USER, "{path}");
+    }
+    assert_eq!(owner("../.."), 0);
+}
+
+#[test]
+fn later_erasure_explains_another_cluster_id() {
+    let mut cluster = TestCluster::start_with(3, |settings| settings.log.retention_bytes = Some(1 << 30));
+    command(&cluster, "topic keep t --forever", b"").expect_code(0);
+    cluster.publish("secret\n");
+    let index = cluster.wait_in_sync()[2]["last_index"].to_string();
+    cluster.nodes[2].stop();
+    command(&cluster, "topic erase t --all --yes", b"").expect_code(0);
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    let restore_as = |source: usize, target: usize| {
+        let dir = cluster.path(&format!("new-{source}-{target}"));
+        let options = ["--until-index", &index, "--json", "--data-dir", dir.to_str().unwrap()];
+        restore(&cluster.nodes[source].data_dir, cluster.nodes[target].config(), &options).expect_code(0)
+    };
+    let newest = restore_as(0, 0);
+    assert!(newest.stderr.contains("A directory without them gives another cluster id"), "{}", newest.stderr);
+    assert_ne!(restore_as(2, 2).json()["cluster_id"], newest.json()["cluster_id"]);
+    assert_eq!(restore_as(0, 2).json()["cluster_id"], newest.json()["cluster_id"], "the remedy");
+}
+
+#[test]
+fn publish_counts_the_rows_that_lose_their_time() {
+    let cluster = TestCluster::start(1);
+    command(&cluster, "publish --topic reminders --after 1h30m", b"call\n").expect_code(0);
+    command(&cluster, "table put sessions alice 1 --expire 1w", b"").expect_code(0);
+    command(&cluster, "table put prices EURUSD 1", b"").expect_code(0);
+    let [backup, file] = ["backup", "lost.ndjson"].map(|name| cluster.path(name).display().to_string());
+    command(&cluster, &format!("backup --output {backup}"), b"").expect_code(0);
+    let lost = run(&["log", "export", "--data-dir", &backup]).expect_code(0).text();
+    fs::write(&file, &lost).unwrap();
+
+    let of_file = command(&cluster, &format!("publish --input-format json --input {file}"), b"").stderr;
+    assert!(of_file.starts_with("warning: 2 rows of the input lose their due time"), "{of_file}");
+    let of_pipe = command(&cluster, "publish --input-format json", lost.as_bytes()).stderr;
+    assert!(of_pipe.contains("from line 1 on") && of_pipe.contains("2 rows were sent without"), "{of_pipe}");
+}
+
+#[test]
+fn backup_to_another_machine_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    for (output, cause) in [
+        ("s3://backups/tercet", "is not on this machine"),
+        ("vault:/backups", "is not on this machine"),
+        ("backup@vault:tercet", "is not on this machine"),
+        ("-", "needs a directory"),
+    ] {
+        let arguments = ["backup", "--servers", &crate::cluster::unused_address(), "--output", output];
+        spawn_program(tercet().args(arguments).current_dir(dir.path()))
+            .wait()
+            .expect_code(2)
+            .expect_line(cause);
+    }
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+}
