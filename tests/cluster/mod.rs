@@ -263,7 +263,7 @@ pub struct TestNode {
 
 impl TestNode {
     /// Writes the settings file.
-    fn new(dir: &Path, settings: &Settings) -> Self {
+    pub fn new(dir: &Path, settings: &Settings) -> Self {
         let config = dir.join(format!("node-{}.toml", settings.node_id));
         fs::write(&config, settings.render()).expect("a writable directory");
         Self {

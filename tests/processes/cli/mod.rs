@@ -16,6 +16,7 @@ mod cluster_ids;
 mod config;
 mod confirm;
 mod consumers;
+mod copies;
 mod demo;
 mod expiry;
 mod ids;

@@ -2,9 +2,11 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use tercet::base::clock::NS_PER_S;
 use tercet::base::ids::{ClusterId, GroupId};
 use tercet::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Purpose, ServerMessage};
 use tercet::protocol::frame::{ProtocolOffer, split_frame};
@@ -196,4 +198,44 @@ fn restore_warns_if_a_standby_node_gets_a_vote() {
     run(&["restore", "--input", &backup, "--config", cluster.nodes[far].config(), "--data-dir", &dir])
         .expect_code(0)
         .expect_line("node 2 was a standby node");
+}
+
+/// A standby node and a consumer are away. Only one voter has the slack in its settings, because the largest value applies.
+fn outlast_retention(retention_s: u64, outage: Duration) {
+    let mut cluster = TestCluster::start_with(3, |settings| {
+        settings.log.retention_age_ns = Some(retention_s * NS_PER_S);
+        settings.log.retention_slack_age_ns = (settings.node_id.0 == 3).then_some(600 * NS_PER_S);
+    });
+    let voters = cluster.servers();
+    run(&["transfer", "--servers", &voters, "--to", "1"]).expect_code(0);
+    let standby = cluster.add_standby();
+    let consume = || {
+        run(&["subscribe", "--servers", &voters, "--consumer", "mailer", "--until-end"]).expect_code(0).text()
+    };
+    consume();
+    cluster.nodes[standby].stop();
+    let started = Instant::now();
+    let mut lines = String::new();
+    while started.elapsed() < outage {
+        let line = format!("{}\n", lines.len());
+        cluster.publish(&line);
+        lines += &line;
+        std::thread::sleep(Duration::from_millis(300));
+    }
+    cluster.nodes[standby].start();
+    assert_eq!(cluster.read(standby, "t"), lines.as_bytes());
+    assert_eq!(consume(), lines);
+    cluster.wait_deleted(lines.lines().count() as u64);
+}
+
+#[test]
+fn slack_age_outlasts_short_retention() {
+    outlast_retention(1, Duration::from_secs(5));
+}
+
+mod deep {
+    #[test]
+    fn slack_age_outlasts_two_minutes() {
+        super::outlast_retention(3, super::Duration::from_secs(120));
+    }
 }

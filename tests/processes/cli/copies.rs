@@ -1,0 +1,137 @@
+//! Copies of data directories that run beside the cluster.
+
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tercet::config::Settings;
+
+use super::security::Files;
+use crate::cluster::{
+    TestCluster, TestNode, run, spawn, spawn_program, unused_address, use_certificate, wait_for,
+};
+
+#[derive(Clone, Copy)]
+enum Kind {
+    /// The machine of one node.
+    Clone,
+    /// The volumes of all nodes. Each copy finds the next one, and still has the original's address for the third.
+    Staging,
+}
+
+/// Copies the directories of running nodes. `round` chooses the cloned one.
+fn make_copies(cluster: &TestCluster, kind: Kind, round: usize) -> Vec<TestNode> {
+    let dir = cluster.path("copies");
+    std::fs::create_dir(&dir).expect("a new directory");
+    let addresses = [(); 3].map(|()| [unused_address(), unused_address()]);
+    let copy = |place: usize| {
+        let node = &cluster.nodes[place];
+        let mut settings = Settings::from_file(&node.config).expect("valid settings");
+        settings.data_dir = dir.join(node.id.to_string());
+        node.signal(Signal::STOP);
+        let copied =
+            spawn_program(Command::new("cp").arg("-a").args([&node.data_dir, &settings.data_dir])).wait();
+        node.signal(Signal::CONT);
+        copied.expect_code(0);
+        let next = matches!(kind, Kind::Staging).then_some((place + 1) % 3);
+        for moved in next.into_iter().chain([place]) {
+            settings.nodes[moved].client = addresses[moved][0].parse().expect("an address");
+            settings.nodes[moved].peer = addresses[moved][1].parse().expect("an address");
+        }
+        TestNode::new(&dir, &settings)
+    };
+    (0..3).filter(|place| matches!(kind, Kind::Staging) || *place == round % 3).map(copy).collect()
+}
+
+/// Publishes numbered lines during `work`, and returns them.
+fn with_load(servers: &str, work: impl FnOnce()) -> String {
+    let mut publisher = spawn(&["publish", "--servers", servers, "--topic", "t"]);
+    let is_done = AtomicBool::new(false);
+    let mut lines = String::new();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for burst in (0..2000).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                let new: String = (0..50).map(|line| format!("{burst}.{line}\n")).collect();
+                publisher.feed(new.as_bytes());
+                lines += &new;
+                std::thread::sleep(Duration::from_millis(50));
+            }
+        });
+        work();
+        is_done.store(true, Ordering::Relaxed);
+    });
+    publisher.wait().expect_code(0);
+    lines
+}
+
+/// Odd rounds have certificates.
+fn run_beside_copies(kind: Kind, round: usize) {
+    let files = (round % 2 == 1).then(Files::new);
+    use_certificate(files.as_ref().map(|files| files.client("billing")));
+    let mut cluster = TestCluster::start_with(3, |settings| {
+        // Only a copy may cause an election, and no pause of the machine.
+        settings.election.missed_heartbeats = 60;
+        files.iter().for_each(|files| files.secure(settings));
+    });
+    cluster.wait_in_sync();
+    let mut copies = make_copies(&cluster, kind, round);
+    let lines = with_load(&cluster.servers(), || {
+        let term = cluster.status()[0]["term"].clone();
+        copies.iter_mut().for_each(TestNode::start);
+        for copy in &copies {
+            copy.wait_log(&format!("this is a copy of node {}, which runs at", copy.id));
+            let status = || run(&["status", "--servers", &copy.client.to_string()]).text();
+            wait_for("the copy's status", || status().contains("a copy of a node that runs").then_some(()));
+            let warning = "a copy of this node runs elsewhere";
+            assert_eq!(cluster.nodes[usize::from(copy.id) - 1].wait_log(warning).matches(warning).count(), 1);
+        }
+        // The copies dial twice a second, also while a real node is down.
+        let follower = (cluster.leader() + 1 + round / 6 % 2) % 3;
+        cluster.nodes[follower].kill();
+        std::thread::sleep(Duration::from_millis(700));
+        cluster.nodes[follower].start();
+        wait_for("the restarted node", || cluster.status()[follower]["leader_id"].as_u64());
+        assert!(cluster.status().iter().all(|row| row["term"] == term), "an election");
+    });
+    cluster.assert_events(lines.as_bytes());
+    assert!(cluster.status().iter().all(|row| row["rolled_back"] == false));
+}
+
+#[test]
+fn clone_displaces_no_node() {
+    run_beside_copies(Kind::Clone, 0);
+}
+
+#[test]
+fn staging_with_certificates_displaces_no_node() {
+    run_beside_copies(Kind::Staging, 1);
+}
+
+mod deep {
+    use super::{Kind, run_beside_copies};
+
+    const ROUNDS: usize = 50;
+    /// The rounds mostly wait.
+    const THREADS: usize = 3;
+
+    fn repeat(kind: Kind) {
+        std::thread::scope(|scope| {
+            for first in 0..THREADS {
+                scope.spawn(move || {
+                    (first..ROUNDS).step_by(THREADS).for_each(|round| run_beside_copies(kind, round))
+                });
+            }
+        });
+    }
+
+    #[test]
+    fn fifty_clones_displace_no_node() {
+        repeat(Kind::Clone);
+    }
+
+    #[test]
+    fn fifty_staging_copies_displace_no_node() {
+        repeat(Kind::Staging);
+    }
+}
