@@ -29,7 +29,7 @@ pub fn status_json(rows: &[Row], slowest: Option<Option<&[SlowEvent]>>) -> Value
     object
 }
 
-fn node_to_json((server, row): &Row) -> Value {
+pub fn node_to_json((server, row): &Row) -> Value {
     let status = match row {
         Ok(status) => status,
         Err(error) => return json!({ "server": server, "error": error.to_string() }),

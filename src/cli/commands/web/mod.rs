@@ -31,7 +31,7 @@ use serde_json::Value;
 
 use self::error::WebError;
 use self::guards::{Guards, parse_origin};
-use self::overview::{Overview, Shared};
+use self::overview::{Overview, Shared, ask_standbys};
 use self::parameters::Parameters;
 use self::publish::publish;
 use self::publishers::Publishers;
@@ -119,6 +119,7 @@ struct Web {
     consumers: Shared,
     producers: Shared,
     archive: Shared,
+    standbys: Shared,
     table_list: Shared,
     tables: Tables,
     topics: Topics,
@@ -140,6 +141,7 @@ pub fn run(options: &WebOptions) -> Outcome {
         allows_publish: options.allow_publish,
         consumers: Shared::new(|cluster| Ok(lists::consumers_json(&cluster.consumers()?))),
         archive: Shared::new(|cluster| Ok(ArchiveList::read(cluster)?.to_json())),
+        standbys: Shared::new(ask_standbys),
         producers: Shared::new(|cluster| Ok(lists::producers_json(&cluster.producers()?))),
         table_list: Shared::new(|cluster| Ok(TableList::read(cluster)?.to_json())),
         tables: Tables::new(cluster(TIMEOUT)?)?,
@@ -195,7 +197,7 @@ impl Web {
         let page = PAGE.iter().find(|(name, ..)| *name == path);
         let methods: &[&str] = match path.as_str() {
             "/v1/status" | "/v1/history" | "/v1/consumers" | "/v1/consumers/show" | "/v1/producers"
-            | "/v1/tables" | "/v1/topics" | "/v1/archive" => &["GET", "HEAD"],
+            | "/v1/tables" | "/v1/topics" | "/v1/archive" | "/v1/standbys" => &["GET", "HEAD"],
             "/v1/events" => &["GET", "HEAD", "POST"],
             "/v1/timers" => &["GET", "HEAD", "DELETE"],
             "/v1/consumers/retry" => &["POST"],
@@ -269,6 +271,7 @@ impl Web {
             "/v1/history" => Ok(self.overview.history(since.unwrap_or(0))),
             "/v1/consumers" => self.consumers.get(&self.publishers.cluster),
             "/v1/archive" => self.archive.get(&self.publishers.cluster),
+            "/v1/standbys" => self.standbys.get(&self.publishers.cluster),
             "/v1/tables" => self.table_list.get(&self.publishers.cluster),
             _ => self.producers.get(&self.publishers.cluster),
         }

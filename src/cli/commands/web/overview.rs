@@ -5,15 +5,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::error::WebError;
 use super::history::Record;
-use crate::cli::health::report::status_json;
+use crate::cli::health::report::{node_to_json, status_json};
 use crate::cli::health::sample::{History, Sample};
 use crate::{Cluster, Error};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than the nodes have for their first answer.
 const FIRST_SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -49,6 +50,23 @@ impl Shared {
         };
         Ok(answer.clone()?)
     }
+}
+
+/// The status of each standby node. The list of servers usually has only the first site, so the leader names their addresses.
+pub fn ask_standbys(cluster: &Cluster) -> Result<Value, Error> {
+    let standbys = cluster.members()?.members.into_iter().filter(|member| member.is_standby);
+    let mut nodes = Vec::new();
+    for (node_id, address) in standbys.filter_map(|member| Some((member.node_id, member.address?))) {
+        let status = Cluster::new(&address).and_then(|found| {
+            let mut standby = cluster.clone().with_timeout(STANDBY_TIMEOUT);
+            standby.servers = found.servers;
+            standby.status_by_name()?.remove(0).1
+        });
+        let mut node = node_to_json(&(address, status));
+        node["node_id"] = node_id.into();
+        nodes.push(node);
+    }
+    Ok(json!({ "nodes": nodes }))
 }
 
 impl Overview {

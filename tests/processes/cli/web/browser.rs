@@ -189,3 +189,37 @@ fn event_source_continues_after_failures() {
     let expected: Vec<String> = (0..EVENTS).map(|number| number.to_string()).collect();
     assert_eq!(browser.run("return bodies"), json!(expected));
 }
+
+#[test]
+fn page_shows_standbys_dates_and_rules() {
+    let browser = Browser::start();
+    let mut cluster = TestCluster::start(1);
+    let servers = cluster.servers();
+    let web = Web::start(&cluster, &[]);
+    let standby = cluster.add_standby();
+    let command = |words: &str| {
+        run_with(&[&Vec::from_iter(words.split(' '))[..], &["--servers", &servers]].concat(), b"x\n")
+            .expect_code(0)
+    };
+    command("topic keep orders.* --for 7y");
+    command("publish --topic orders.new");
+    command("publish --topic reminders --at 2099-01-04T16:30:00Z");
+    let written_ns = command("subscribe --count 1 --json").json()["written_unix_ns"].as_u64().unwrap();
+    let written =
+        tercet::base::units::utc_text(std::time::UNIX_EPOCH + std::time::Duration::from_nanos(written_ns));
+    for (view, text) in [
+        ("kept", &written.replace('T', " ")[..16]),
+        ("topics", "2562 d"),
+        ("timers", "2099-01-04 16:30:00"),
+        ("tables", "0 of 0 tables"),
+        ("overview", &cluster.server(standby)),
+    ] {
+        browser.open(&web.url(&format!("/#{view}")));
+        browser.wait_for_text(&[text]);
+    }
+    assert_eq!(browser.run("return document.querySelectorAll('#node-rows progress').length"), 2);
+    cluster.nodes[standby].kill();
+    browser.wait_for_text(&["0 of 1 standby nodes connected"]);
+    let is_whole = "const warning = document.querySelector('#state b'); return warning.scrollWidth <= warning.clientWidth";
+    assert_eq!(browser.run(is_whole), true);
+}

@@ -35,6 +35,7 @@ const count = number => number.toLocaleString("en", { maximumFractionDigits: 0 }
 const short = number => number.toLocaleString("en", { maximumSignificantDigits: 3 });
 const latency = us => us >= 1e6 ? short(us / 1e6) + " s" : short(us / 1e3) + " ms";
 const clock = ms => new Date(ms).toISOString().slice(11, 19);
+const dateAndTime = ms => new Date(ms).toISOString().slice(0, 19).replace("T", " ");
 const UNITS = [["d", 864e5], ["h", 36e5], ["min", 6e4], ["s", 1e3]];
 const duration = ms => {
   const at = UNITS.findIndex(([, size]) => ms >= size);

@@ -41,10 +41,14 @@ const tableRow = ({ name, rows, bytes: size, state_of: owners }) => [
   make("a", { href: "#table?" + new URLSearchParams({ name }) }, name), count(rows), bytes(size),
   owners.flatMap((owner, at) => [at ? ", " : "", consumerLink(owner)]),
 ];
+const LATER = "tercet.later.";
+const hasTimers = ({ name }) => name.startsWith(LATER);
 let tablesTotal = "";
 const showTables = ({ tables, bytes: size, bytes_max: limit }) => {
-  lists.tables = tables;
-  tablesTotal = limit ? ` · ${bytes(size)} of ${bytes(limit)} in use (tables.bytes_max)` : "";
+  lists.tables = tables.filter(table => !hasTimers(table));
+  const timerBytes = tables.filter(hasTimers).reduce((sum, table) => sum + table.bytes, 0);
+  const ofTimers = timerBytes ? `, ${bytes(timerBytes)} of it for timers` : "";
+  tablesTotal = limit ? ` · ${bytes(size)} of ${bytes(limit)} in use (tables.bytes_max)${ofTimers}` : "";
   showList("tables");
 };
 
@@ -75,14 +79,51 @@ const showProducers = producers => {
 };
 for (const name in lists) $(name).firstElementChild.oninput = () => showList(name);
 
-const RULE_COLUMNS = [["Pattern", "wide"], ["Kept for", "n"], ["First offset", "n"], ["Archived events", "n rare"], ["Size", "n"]];
+// As on the nodes, a short prefix selects no timers.
+const selects = (pattern, topic) => {
+  const [prefix, suffix] = pattern.split("*");
+  if (suffix === undefined) return topic === pattern;
+  const hidesTimers = prefix.length > 0 && prefix.length < LATER.length && topic.startsWith(LATER);
+  return topic.startsWith(prefix) && topic.endsWith(suffix) && !hidesTimers;
+};
+
+const OLDEST_FOR_MS = 60_000;
+const oldestEvents = new Map(); // By pattern: the time of its oldest stored event, and when that was read.
+const readOldestEvent = async (pattern, signal) => {
+  let topic = pattern;
+  if (pattern.startsWith("*.")) {
+    // A reader can't select topics by their end.
+    const { topics } = await json("topics", { suffix: pattern.slice(1), count: 100_000 }, signal);
+    topic = topics.sort((one, other) => one.first_offset - other.first_offset)[0]?.name;
+  }
+  const event = topic && (await readEvents({ topic, from: "earliest", count: 1, body_max: 1 }, signal)).events[0];
+  return event ? dateAndTime(event.written_unix_ns / 1e6) : "none";
+};
+
+const showKept = async signal => {
+  const archive = await json("archive", {}, signal);
+  showArchive(archive);
+  for (const { pattern } of archive.rules) {
+    if (Date.now() - oldestEvents.get(pattern)?.readAt < OLDEST_FOR_MS) continue;
+    const text = await readOldestEvent(pattern, signal).catch(() => "unknown");
+    if (signal.aborted) return;
+    oldestEvents.set(pattern, { text, readAt: Date.now() });
+    showArchive(archive);
+  }
+};
+
+const RULE_COLUMNS = [
+  ["Pattern", "wide"], ["Kept for", "n"], ["Oldest event (UTC)", "n"], ["First offset", "n rare"], ["Archived events", "n rare"],
+  ["Size", "n"],
+];
 const ARCHIVE_COLUMNS = [["Archive of", "wide"], ["Files", "n"], ["On disk", "n"], ["Missing offsets", "n"]];
 const showArchive = ({ rules, nodes, lost, log_start: logStart }) => {
   const [ruleTable, nodeTable, note] = $("kept").children;
   const known = (value, format) => value === null ? mark("dim", "unknown") : format(value);
   showTable(ruleTable, RULE_COLUMNS, rules.map(rule => [
     rule.pattern.startsWith("*.") ? named(rule.pattern) : link({ topic: rule.pattern }, rule.pattern),
-    rule.age_ms === null ? "ever" : duration(rule.age_ms), count(rule.first_offset), known(rule.events, count), known(rule.bytes, bytes),
+    rule.age_ms === null ? "ever" : duration(rule.age_ms), oldestEvents.get(rule.pattern)?.text ?? "…",
+    count(rule.first_offset), known(rule.events, count), known(rule.bytes, bytes),
   ]));
   showTable(nodeTable, ARCHIVE_COLUMNS, (rules.length ? nodes : []).map(node => [
     `node ${node.node_id}`, known(node.files, count), known(node.bytes, bytes),
@@ -93,11 +134,23 @@ const showArchive = ({ rules, nodes, lost, log_start: logStart }) => {
   show(note, mark("dim", rules.length ? `The log begins at offset ${count(logStart)}.` : advice), ...losses);
 };
 
-const TOPIC_COLUMNS = [["Topic", "wide"], ["Events", "n"], ["First offset", "n rare"], ["Last offset", "n"], ["Idle", "n"]];
-const showTopics = ({ topics, has_more: hasMore }) => {
+// The longest rule counts. `archive` is null if the rules can't be read.
+const describeKeeping = (archive, topic) => {
+  if (!archive) return mark("dim", "unknown");
+  const ages = archive.rules.filter(rule => selects(rule.pattern, topic)).map(rule => rule.age_ms);
+  if (ages.length === 0) return "";
+  return ages.includes(null) ? "ever" : duration(Math.max(...ages));
+};
+
+const TOPIC_COLUMNS = [
+  ["Topic", "wide"], ["Kept for", "n"], ["Events", "n"], ["First offset", "n rare"], ["Last offset", "n"], ["Idle", "n"],
+];
+const showTopics = async ({ topics, has_more: hasMore }, signal) => {
+  const archive = await json("archive", {}, signal).catch(() => null);
+  if (signal.aborted) return;
   const [, table, note] = $("topics").children;
   showTable(table, TOPIC_COLUMNS, topics.map(topic => [
-    link({ topic: topic.name }, topic.name), count(topic.events), offsetLink(topic.first_offset),
+    link({ topic: topic.name }, topic.name), describeKeeping(archive, topic.name), count(topic.events), offsetLink(topic.first_offset),
     offsetLink(topic.last_offset), duration(topic.idle_ms),
   ]));
   show(note, mark("dim", hasMore ? `the first ${ROWS_MAX} are shown` : `${count(topics.length)} topic${topics.length === 1 ? "" : "s"}`));

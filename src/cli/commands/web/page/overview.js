@@ -1,7 +1,7 @@
 // State and problems
 
 // What the last answers have said. `failure`: `tercet web` itself has not answered.
-const health = { status: null, failure: null, stuck: [] };
+const health = { status: null, failure: null, stuck: [], standbys: [] };
 
 // The worst first. All other problems follow.
 const WORST = ["corruption-reported", "lost-quorum", "a-node-died", "disk-failing", "disk-full", "service-does-not-work"];
@@ -29,7 +29,9 @@ const showHealth = () => {
   if (failure) return showState("bad", failure, "trying again");
   if (!status) return;
   const answers = status.nodes.filter(node => !node.error).length, leader = findLeader(status), problems = findProblems();
-  const nodes = `${answers} of ${status.nodes.length} nodes answer`, [worst] = problems;
+  const { standbys } = status, connected = standbys.filter(standby => standby.connected).length;
+  const secondSite = standbys.length ? ` · ${connected} of ${standbys.length} standby nodes connected` : "";
+  const nodes = `${answers} of ${status.nodes.length} nodes answer${secondSite}`, [worst] = problems;
   const more = problems.length > 1 ? ` (and ${problems.length - 1} more)` : "";
   if (answers === 0) showState("bad", `none of ${status.nodes.length} nodes answers`, "trying again");
   else if (!leader) showState("bad", "no leader", nodes);
@@ -103,7 +105,12 @@ const showNodes = ({ nodes, problems, standbys }, leader) => {
   };
   // The list of servers often has only those of the first site.
   const unlisted = standbys.filter(standby => !nodes.some(node => node.node_id === standby.node_id));
-  const standbyRow = standby => [String(standby.node_id), "", "standby", describeLag(standby), "", "", "", "", ""];
+  const standbyRow = standby => {
+    const node = health.standbys.find(node => node.node_id === standby.node_id);
+    if (node && !node.error) return row(node);
+    const silence = node ? make("span", { class: "dim", title: node.error }, "no answer") : "";
+    return [String(standby.node_id), named(node?.server ?? ""), "standby", describeLag(standby), "", "", silence, "", ""];
+  };
   showTable($("node-rows"), columns, [...nodes.map(row), ...unlisted.map(standbyRow)]);
 };
 

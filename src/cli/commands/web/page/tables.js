@@ -23,11 +23,14 @@ const EXPIRY_COLUMN = ["Expires in", "n"];
 const msLeft = row => row.expires_in_ms ?? Math.max(row.expires_at_unix_ms - Date.now(), 0);
 const expiryCell = row => Number.isNaN(msLeft(row)) ? "" : duration(msLeft(row));
 
-const TIMER_COLUMNS = [["Due in", "n"], ["Topic", "name"], ["Name", "name"], ["Body", "name value rare"], ["Offset", "n rare"]];
+const TIMER_COLUMNS = [
+  ["Due in", "n"], ["Due at (UTC)", "n rare"], ["Topic", "name"], ["Name", "name"], ["Body", "name value rare"], ["Offset", "n rare"],
+];
 const showTimers = ({ timers, has_more: hasMore }) => {
   const [, table, note] = $("timers").children;
   showTable(table, TIMER_COLUMNS, timers.map(timer => [
-    duration(timer.due_in_ms), link({ topic: timer.topic }, timer.topic), mark("mono", previewOf(timer, "name", 1024)),
+    duration(timer.due_in_ms), dateAndTime(timer.at_unix_ms ?? Date.now() + timer.due_in_ms),
+    link({ topic: timer.topic }, timer.topic), mark("mono", previewOf(timer, "name", 1024)),
     mark("mono", previewOf(timer, "body", PREVIEW)), offsetLink(timer.offset),
   ]));
   const all = `${count(timers.length)} delayed event${timers.length === 1 ? "" : "s"}`;

@@ -9,7 +9,7 @@ const listByTopic = (name, interval, showAnswer) => {
     isShown: () => view === name,
     run: async signal => {
       const topic = $(name).firstElementChild.value.trim().replace(/\*$/, "") + "*";
-      showAnswer(await json(name, { topic, count: ROWS_MAX }, signal));
+      await showAnswer(await json(name, { topic, count: ROWS_MAX }, signal), signal);
     },
     fail: failIn(name),
   };
@@ -33,7 +33,7 @@ const tasks = [
   {
     interval: 5000,
     isShown: () => view === "kept",
-    run: async signal => showArchive(await json("archive", {}, signal)),
+    run: showKept,
     fail: failIn("kept"),
   },
   listByTopic("timers", 1000, showTimers),
@@ -46,6 +46,14 @@ const tasks = [
       health.failure = error.message;
       showHealth();
     },
+  },
+  {
+    interval: 2000,
+    isShown: () => view === "overview",
+    run: async signal => {
+      if (health.status?.standbys.length) health.standbys = (await json("standbys", {}, signal)).nodes;
+    },
+    fail: () => { health.standbys = []; },
   },
   {
     interval: 1000,
