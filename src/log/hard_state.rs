@@ -295,6 +295,13 @@ impl<F: DiskFile> HardStateFile<F> {
         let is_copied =
             matches!((&even, &odd), (SlotFound::Good(_, even), SlotFound::Good(_, odd)) if even == odd);
         let number_in_odd = if let SlotFound::Good(number, _) = &odd { Some(*number) } else { None };
+        let is_one_damaged = (even == SlotFound::Damaged) != (odd == SlotFound::Damaged);
+        if write && is_one_damaged {
+            tracing::warn!(
+                "one of the two copies in {} is damaged; the node uses the other one. Check the disk",
+                path.display()
+            );
+        }
         let chosen = choose_slot(even, odd);
         let (number, state) = chosen.map_err(|what| LogError::HardState { file: path.to_owned(), what })?;
         let newest = usize::from(number_in_odd == Some(number));

@@ -11,6 +11,8 @@ use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::Incarnation;
 use tercet::base::prng::Prng;
 use tercet::entry::{EntryHeader, EntryView};
+use tercet::log::StoredHardState;
+use tercet::log::hard_state::SlotFound;
 use tercet::log::layout::{BLOCK_BYTES, ENTRIES_POSITION, HARD_STATE_NAME, Slot, parse_segment_name};
 
 const PAGE_BYTES: u64 = 4096;
@@ -311,7 +313,11 @@ fn pick_target(prng: &mut Prng, disk: &SimDisk) -> Option<Target> {
     if kind < 8 {
         let path = Path::new(DATA_DIR).join(HARD_STATE_NAME);
         let begins = prng.below(2) * BLOCK_BYTES;
-        let is_settled = !disk.is_dirty(&path);
+        // A power loss can have dropped the second copy. Then the file is clean, but one slot has the only copy of a vote.
+        let slots = [0, BLOCK_BYTES].map(|at| StoredHardState::decode(&disk.peek(&path, at, 512)));
+        let has_one_copy =
+            matches!(&slots, [SlotFound::Good(_, even), SlotFound::Good(_, odd)] if even != odd);
+        let is_settled = !disk.is_dirty(&path) && !has_one_copy;
         return is_settled.then_some(Target { path, begins, ends: begins + 512, must_go: true });
     }
     let files = disk.files();
