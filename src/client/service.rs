@@ -166,10 +166,10 @@ impl Question for Round<'_> {
             return self.result = Some(Err(Error::NotReady { text }));
         }
         // Other members stand in only while no listed one is connected.
-        let may_use_all = !links.is_connecting() && links.ready().all(|link| link.server() >= self.servers);
+        let may_use_all = !links.is_connecting() && links.ready().all(|link| !links.is_listed(link));
         let has_refused = |link: &LinkRef| self.refusals.iter().any(|(server, _)| *server == link.server());
         let usable =
-            links.ready().filter(|link| (may_use_all || link.server() < self.servers) && !has_refused(link));
+            links.ready().filter(|link| (may_use_all || links.is_listed(*link)) && !has_refused(link));
         let Some(link) = usable.min_by_key(|link| (link.server() < *self.server, link.server())) else {
             if !links.is_connecting() && self.behind.is_none() {
                 self.result = self.refusals.first().map(|(_, error)| Err(error.clone()));

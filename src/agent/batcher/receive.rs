@@ -9,7 +9,7 @@ use crate::agent::commands::{
 use crate::base::clock::Clock;
 use crate::base::ids::{Incarnation, NodeId};
 use crate::entry::Member;
-use crate::protocol::frame::FEATURE_COPIES;
+use crate::protocol::frame::{FEATURE_COPIES, FEATURE_SLACK_AGE};
 use crate::protocol::peer::Report;
 use crate::raft::Message;
 
@@ -106,6 +106,8 @@ impl<C: Clock> Batcher<C> {
             }
             PeerMessageBody::Report(Report::CopyRefused { start }, _) => self.members.note_copy(from, start),
             PeerMessageBody::Report(report, start) => {
+                // A peer sends only to a start that it has stored. Its reply to a hello proves nothing, because a copy gets one too.
+                self.members.note_start_seen(&mut self.cx);
                 let report = self.limit_to_confirmed(report);
                 if let Some(report) = report.and_then(|report| self.receive_for_archive(from, report)) {
                     self.peers.note_report(slot, (report, start), self.publishing.clock(), self.cx.now_ns);
@@ -178,9 +180,23 @@ impl<C: Clock> Batcher<C> {
         self.leader_watch.connection_changed(id);
         if self.members.is_linked(&self.peers[slot]) {
             self.peers.connected(slot);
-            self.members.note_start_seen(&mut self.cx);
+            self.warn_of_ignored_slack(slot);
         }
         self.cx.raft.connection_changed(id);
+    }
+
+    fn warn_of_ignored_slack(&self, slot: usize) {
+        let peer = &self.peers[slot];
+        let is_old = peer.link.is_some_and(|link| link.features & FEATURE_SLACK_AGE == 0);
+        if is_old
+            && self.cx.settings.retention.slack_age_ns.is_some()
+            && self.cx.raft.membership().is_voter(peer.id())
+        {
+            tracing::warn!(
+                "node {} ignores log.retention_slack_age, and deletes events sooner while it leads; upgrade it",
+                peer.id()
+            );
+        }
     }
 
     fn receive_entries(&mut self, reply: CatchUpReply) {

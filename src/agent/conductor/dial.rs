@@ -277,7 +277,7 @@ impl<N: Net> Conductor<N> {
     /// Gives up a dial if the peer's name has another address by now. The old one of a pod often answers nothing until the timeout.
     fn check_address(&mut self, place: usize, address: SocketAddr) -> usize {
         let dial = &mut self.dials[place];
-        let is_connecting = |handshake: &&mut Option<Handshake<N::Stream>>| matches!(handshake, Some(Handshake { stage: Stage::Connecting { peer }, .. }) if *peer == dial.peer);
+        let is_connecting = |handshake: &&mut Option<Handshake<N::Stream>>| matches!(handshake, Some(Handshake { stage: Stage::Connecting { peer }, has_sent: false, .. }) if *peer == dial.peer);
         let attempt = self.handshakes.iter_mut().find(is_connecting);
         let check_ns = attempt.is_some().then_some(self.now_ns + ADDRESS_CHECK_NS);
         dial.state = State::Dialling { address, check_ns };

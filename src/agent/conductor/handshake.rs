@@ -99,7 +99,7 @@ pub(super) struct Handshake<S> {
     pub(super) stage: Stage,
     pub(super) deadline_ns: u64,
     /// The other end has sent something.
-    has_sent: bool,
+    pub(super) has_sent: bool,
     is_forwarded: bool,
     pub(super) slot: usize,
 }
@@ -503,7 +503,7 @@ impl<N: Net> Conductor<N> {
                 }
             } else if verdict == ContactVerdict::Copy {
                 let text = format!(
-                    "a copy of node {peer} answers there, while node {peer} itself still runs; stop the copy"
+                    "a new process answers there, while the old one of node {peer} is still connected; if the new one is a copy, stop it"
                 );
                 self.dial_refused(peer, &text);
                 self.close(handshake);

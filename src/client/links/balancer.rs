@@ -16,6 +16,8 @@ const DIRECT_NS: u64 = 50 * NS_PER_MS;
 const LEADERLESS_NS: u64 = NS_PER_S;
 /// A pause is this part of the time so far. A random balancer needs many attempts, so the pauses don't double.
 const PAUSES_PER_SEARCH: u64 = 8;
+/// An attempt can hang at a frozen node, so this many can run at once.
+const ATTEMPTS_MAX: usize = 3;
 
 /// A time without a connection to the leader.
 #[derive(Clone, Copy)]
@@ -25,16 +27,21 @@ pub(super) struct Search {
 }
 
 impl Links {
-    /// Whether another connection to the same address may reach another node.
-    pub(in super::super) fn may_be_balanced(&self, link: LinkRef) -> bool {
-        self.links[link.slot].may_be_balancer
+    /// Whether another connection to a listed address may reach another node.
+    pub(in super::super) fn may_have_balancer(&self) -> bool {
+        self.links.iter().any(|link| link.may_be_balancer)
+    }
+
+    /// Whether the connection is for an address of the client's list, also as a further one to a balancer.
+    pub(in super::super) fn is_listed(&self, link: LinkRef) -> bool {
+        self.links[..self.policy.given].iter().any(|given| given.listed() == self.links[link.slot].listed())
     }
 
     /// Call this before the connections that are due are opened.
     pub(super) fn search_leader(&mut self, now_ns: u64) {
         let leader = self.leadership.leader;
         let is_needed = self.policy.follow_members
-            && self.links.iter().any(|link| link.may_be_balancer)
+            && self.may_have_balancer()
             && leader.is_none_or(|leader| self.of_node(leader).is_none());
         if !is_needed {
             self.search = None;
@@ -58,19 +65,18 @@ impl Links {
         }
     }
 
-    /// Has one more connection to a listed address opened, unless an attempt is under way or has just failed.
+    /// Makes one more connection to a listed address due.
     fn dial_again(&mut self, slot: usize) {
         let listed = &self.links[slot];
         let Some(node) = listed.node.filter(|_| listed.may_be_balancer) else { return };
         let address = listed.listed().clone();
-        let is_unused = |link: &&mut Link| *link.listed() == address && !link.is_ready();
-        let mut unused = self.links.iter_mut().filter(is_unused).peekable();
-        if unused.peek().is_none() {
-            return self.add_link(node, address);
-        }
-        if let Some(link) = unused.find(|link| link.is_alias) {
-            assert!(link.stream.is_none(), "an alias is closed");
-            link.stage = Stage::Waiting { due_ns: 0 };
+        let is_unused = |link: &Link| *link.listed() == address && !link.is_ready();
+        if let Some(alias) = self.links.iter_mut().find(|link| is_unused(link) && link.is_alias) {
+            assert!(alias.stream.is_none(), "an alias is closed");
+            alias.place = 0;
+            alias.stage = Stage::Waiting { due_ns: 0 };
+        } else if self.links.iter().filter(|link| is_unused(link)).count() < ATTEMPTS_MAX {
+            self.add_link(node, address);
         }
     }
 }

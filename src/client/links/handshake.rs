@@ -27,6 +27,7 @@ impl Links {
                 (link.readable, link.writable) = (false, false);
                 // The handshake of TLS makes progress. Another attempt would take a busy node even longer.
                 let timeout_ns = link.connect_timeout_ns(self.policy.connect_timeout_ns);
+                link.address_check_ns = u64::MAX;
                 link.stage = Stage::Connecting { deadline_ns: now_ns.saturating_add(timeout_ns) };
                 return Ok(false);
             }

@@ -68,7 +68,7 @@ pub(super) struct Link {
     /// It was closed because another connection reaches the same node.
     pub(super) is_alias: bool,
     /// When to check that the host name of an unanswered attempt still has this address.
-    address_check_ns: u64,
+    pub(super) address_check_ns: u64,
     /// The time from the hello to its reply.
     pub(super) round_trip_ns: u64,
     pub(super) credit: Credit,

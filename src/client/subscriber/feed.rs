@@ -32,6 +32,8 @@ const SILENCE_LIMIT_NS: u64 = 1_000_000_000;
 const LEADERLESS_LIMIT_NS: u64 = 1_000_000_000;
 /// If a node can't continue a subscription, the client waits this long for those that are slow or restart.
 const OTHER_NODES_NS: u64 = 2_000_000_000;
+/// Behind a load balancer, this many connections must be unable to continue, because each can reach another node.
+const BALANCER_ATTEMPTS: usize = 6;
 
 /// A committed event, borrowed from its [`Subscriber`](crate::Subscriber). To keep it or pass it to another thread, copy the parts that you need,
 /// for example `event.body.to_vec()`.
@@ -192,6 +194,8 @@ pub(super) struct Feed {
     source: SocketAddr,
     /// The servers that couldn't continue at `position`, each with the time of its first answer.
     unable: BTreeMap<usize, u64>,
+    /// The number of their answers.
+    unable_count: usize,
     /// The latest error of such a server.
     error: Option<Error>,
     /// While the node knows no leader: where the subscription is, and since when.
@@ -224,6 +228,7 @@ impl Feed {
             current: None,
             source: SocketAddr::from(([0, 0, 0, 0], 0)),
             unable: BTreeMap::new(),
+            unable_count: 0,
             error: None,
             waiting: None,
         }
@@ -578,14 +583,18 @@ impl Feed {
     }
 
     fn note_unable(&mut self, links: &Links, link: LinkRef, error: Error) {
+        self.unable_count = if self.unable.is_empty() { 1 } else { self.unable_count + 1 };
         self.unable.entry(link.server()).or_insert_with(|| links.now_ns());
         self.error = Some(error);
     }
 
     /// The latest error, once no server is left to try, or the others have not answered for a while.
-    pub(super) fn take_error(&mut self, servers: usize, now_ns: u64) -> Option<Error> {
-        let is_late = |since_ns: &u64| now_ns >= since_ns + OTHER_NODES_NS;
-        self.error.take().filter(|_| self.unable.len() >= servers || self.unable.values().any(is_late))
+    pub(super) fn take_error(&mut self, servers: usize, links: &Links) -> Option<Error> {
+        let error = self.error.take()?;
+        let may_reach_others = links.may_have_balancer() && self.unable_count < BALANCER_ATTEMPTS;
+        let has_tried_all = self.unable.len() >= servers && !may_reach_others;
+        let is_late = |since_ns: &u64| links.now_ns() >= since_ns + OTHER_NODES_NS;
+        (has_tried_all || self.unable.values().any(is_late)).then_some(error)
     }
 
     /// Takes a frame. One at a time: the next one waits in the connection's buffer.

@@ -391,9 +391,7 @@ impl Subscriber {
         let timeout = timeout.min(self.until_next_server());
         self.links.set_busy(self.feed.has_entries());
         let turned = self.links.run_once(&mut self.feed, timeout);
-        if self.cluster.servers.len() > 1
-            || self.feed.link.is_some_and(|link| self.links.may_be_balanced(link))
-        {
+        if self.cluster.servers.len() > 1 || self.links.may_have_balancer() {
             self.feed.leave_if_leaderless(&mut self.links);
         }
         self.choose_server();
@@ -404,7 +402,7 @@ impl Subscriber {
             self.connected_ns = self.links.active_ns();
             return Err(self.links.explain_no_connection(self.cluster.timeout));
         }
-        self.feed.take_error(self.cluster.servers.len(), self.links.now_ns()).map_or(Ok(()), Err)
+        self.feed.take_error(self.cluster.servers.len(), &self.links).map_or(Ok(()), Err)
     }
 
     fn until_no_connection(&self) -> Duration {
