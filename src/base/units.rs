@@ -41,7 +41,7 @@ pub fn parse_duration_ns(text: &str) -> Result<u64, UnitError> {
         let (number, after) = split(rest).ok_or_else(|| error(DURATION))?;
         let (unit, next) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
         let unit = unit.trim();
-        if (previous_unit, unit) == ("y", "m") {
+        if matches!((previous_unit, unit), ("y", "m") | ("m", "d" | "w" | "y")) {
             return Err(error(WITHOUT_MONTHS));
         }
         let is_plain_zero = number == "0" && after.is_empty();
@@ -240,7 +240,7 @@ mod tests {
         for bad in ["", "ms", "5", "-1s", "1x", "99999999999999999999s", "1.2.3s", "18446744073709551615s"] {
             assert!(parse_duration_ns(bad).is_err(), "{bad}");
         }
-        for bad in ["1h30", "1h-5m", "1h.5m", "1y6m", "1mo", "300y300y"] {
+        for bad in ["1h30", "1h-5m", "1h.5m", "1y6m", "6m2w", "1mo", "300y300y"] {
             assert!(parse_duration_ns(bad).is_err(), "{bad}");
         }
         for bad in ["", "MiB", "5 mib", "-1", "99999999999TiB"] {

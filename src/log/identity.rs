@@ -82,8 +82,8 @@ pub enum FormatError {
     NotEmpty { dir: PathBuf, names: Vec<String> },
     /// An interrupted call has begun to fill the directory for another cluster.
     #[error(
-        "{} contains an unfinished `tercet restore`, or a `tercet format` with other settings: repeat that command, or delete \
-         the directory",
+        "{} contains an unfinished `tercet restore`, or a `tercet format` with other settings: repeat that command, or move its \
+         files away",
         dir.display()
     )]
     OtherUnfinished { dir: PathBuf },
@@ -235,7 +235,9 @@ fn find_unfinished<D: Disk>(
 
 /// Whether this is a data directory or a backup, also a damaged one.
 fn has_node_files<D: Disk>(disk: &D, dir: &Path) -> bool {
-    [IDENTITY_NAME, HARD_STATE_NAME].iter().any(|name| matches!(disk.exists(&dir.join(name)), Ok(true)))
+    [IDENTITY_NAME, IDENTITY_TEMPORARY, HARD_STATE_NAME]
+        .iter()
+        .any(|name| matches!(disk.exists(&dir.join(name)), Ok(true)))
 }
 
 fn write_identity<D: Disk>(disk: &D, path: &Path, identity: &Identity) -> Result<(), DiskError> {

@@ -183,6 +183,8 @@ pub struct Restored {
     pub is_time_uncertain: bool,
     /// The cluster id also depends on rules or erasures that follow the last entry.
     pub has_later_rules: bool,
+    /// The copy is damaged after that entry.
+    pub is_rest_damaged: bool,
     /// The copy has no later entries.
     pub is_whole: bool,
     /// The copy comes from a node and not from a backup, so it may lack acknowledged events.
@@ -316,6 +318,7 @@ pub fn restore_to<D: Disk + Clone>(
         last_events,
         is_time_uncertain,
         has_later_rules: rules_hash != 0 && read.archive.rules_index() > last.index,
+        is_rest_damaged: read.last.is_none(),
         is_whole: read.last == Some(last.index),
         is_from_node: read.is_from_node,
         was_restored,

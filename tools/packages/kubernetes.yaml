@@ -138,7 +138,12 @@ spec:
             - |
               set -e
               export TERCET_NODE_ID=$((${HOSTNAME##*-} + 1))
-              if timeout 5 tercet status > /dev/null 2>&1; then join=--join; fi
+              if timeout 5 tercet status > /dev/null 2>&1; then
+                join=--join
+              elif [ ! -e /var/lib/tercet/data/identity ] && ls /var/lib/tercet/*/identity > /dev/null 2>&1; then
+                echo "this volume has old data, but no data directory; finish the restore, or move the old data back" >&2
+                exit 2
+              fi
               tercet format ${join-}
               settings=$(mktemp)
               sed "/^client/s/[.]tercet:/.tercet.$POD_NAMESPACE.svc:/" "$TERCET_CONFIG" > "$settings"

@@ -51,11 +51,12 @@ pub fn find_mistake(dir: &Path) -> Option<String> {
     }
     // A URL, or a target of `scp`.
     let first = text.split('/').next().unwrap_or_default();
-    let has_user =
-        first.split_once(':').is_some_and(|(host, _)| host.contains('@')) && first.matches(':').count() == 1;
-    if text.contains("://") || first.ends_with(':') || has_user {
+    // In a name with a time of day, a digit follows the colon.
+    let has_host = first.split_once(':').is_some_and(|(_, path)| !path.starts_with(char::is_numeric));
+    if text.contains("://") || has_host {
         return Some(format!(
-            "'{text}' is not on this machine; use a local or mounted directory, and copy it with another program"
+            "'{text}' is not on this machine; use a local or mounted directory, and copy it with another program. For a local name \
+             with a colon, begin with ./"
         ));
     }
     (text == "~" || text.starts_with("~/"))

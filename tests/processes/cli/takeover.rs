@@ -108,7 +108,7 @@ fn backup_to_another_machine_is_refused() {
     for (output, cause) in [
         ("s3://backups/tercet", "is not on this machine"),
         ("vault:/backups", "is not on this machine"),
-        ("backup@vault:tercet", "is not on this machine"),
+        ("nas:backups/tercet", "is not on this machine"),
         ("-", "needs a directory"),
     ] {
         let arguments = ["backup", "--servers", &crate::cluster::unused_address(), "--output", output];

@@ -361,6 +361,10 @@ fn find_warning(restored: &Restored, until: Until, input: &Path) -> Option<Strin
             "the log ends at {last}, but a leader's clock was wrong there. So it can have later events, or lack earlier ones. Check \
              with `tercet log dump`; for another end, restore into an empty directory with --until-index"
         )),
+        Until::Time(_) if restored.is_rest_damaged => Some(format!(
+            "the log ends at {last}, because the next entry has a later time. {input} is damaged after that, so a wrong clock would \
+             not show. If the end is too early, use another copy"
+        )),
         Until::Time(time) if restored.is_whole && last.time() < time => Some(format!(
             "{input} ends before that time, at {last}. If the cluster wrote more events until then, they are missing"
         )),
