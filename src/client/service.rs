@@ -37,8 +37,7 @@ const QUICK: Duration = Duration::from_millis(250);
 pub struct ServiceClient {
     admin: Admin,
     name: String,
-    /// The number of listed servers, and the one that is asked first.
-    servers: usize,
+    /// The server that is asked first.
     server: usize,
     /// The last event that an answer has included.
     seen: Offset,
@@ -51,8 +50,7 @@ impl Cluster {
     /// The name is not valid.
     pub fn service(&self, name: &str) -> Result<ServiceClient, Error> {
         check_service_name(name)?;
-        let (admin, name, servers) = (Admin::new(self)?, name.to_owned(), self.servers.len());
-        Ok(ServiceClient { admin, name, servers, server: 0, seen: Offset::ZERO })
+        Ok(ServiceClient { admin: Admin::new(self)?, name: name.to_owned(), server: 0, seen: Offset::ZERO })
     }
 }
 
@@ -94,7 +92,6 @@ impl ServiceClient {
             name: &self.name,
             offset: offset.max(self.seen),
             request,
-            servers: self.servers,
             server: &mut self.server,
             sent: None,
             has_arrived: false,
@@ -129,7 +126,6 @@ struct Round<'a> {
     name: &'a str,
     offset: Offset,
     request: &'a [u8],
-    servers: usize,
     server: &'a mut usize,
     /// The connection and id of the request that waits for its answer.
     sent: Option<(LinkRef, u64)>,

@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn slack_age_limits_the_wait_for_a_member() {
+    fn pitfall_83_slack_age_limits_the_wait() {
         let mut log = retention(10);
         let keep = |slack_age_ns| RetentionSettings {
             bytes: None,

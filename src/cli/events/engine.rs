@@ -350,10 +350,8 @@ impl<'a> Engine<'a> {
                 self.print(&format!("warning: {COPY_OF_ROWS}"));
                 (self.notes_rows, self.tally.warning) = (false, Some(COPY_OF_ROWS.to_owned()));
             }
-            if is_time_lost {
-                let warning = self.lost_times.add(number);
-                self.warn(warning);
-            }
+            let warning = if is_time_lost { self.lost_times.add(number) } else { None };
+            self.warn(warning);
             self.input.advance();
             self.tally.record_sent(now);
         }

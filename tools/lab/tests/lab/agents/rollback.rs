@@ -88,7 +88,7 @@ fn new_start_of_a_peer_is_durable_before_the_peer_counts() {
 
 /// An operator starts a copy of a running node's directory on another machine.
 #[test]
-fn copy_of_a_live_node_does_not_replace_it() {
+fn pitfall_82_copy_does_not_replace_a_live_node() {
     let mut bench = Bench::new(&formatted(1), BatcherLimits::default());
     let original =
         Contact { peer: n(2), identity: identity(pinned(2), 1), has_accepted: false, has_rival: false };
