@@ -303,6 +303,7 @@ mod deep {
         AtomicBool, Drill, Duration, Event, FIRST, Instant, LIMIT, Ordering, SECOND, build_examples,
         check_orders, send_orders, wait_for, with_workers,
     };
+    use crate::cluster::run;
     use crate::needs::{Skip, require, skip};
 
     #[test]
@@ -312,6 +313,8 @@ mod deep {
         let Some(mut drill) = Drill::install() else { return skip(Skip::NotPermitted, "can't mount") };
         for id in FIRST {
             drill.write_settings(id, "cluster.toml", &FIRST);
+            run(&["format", "--config", &drill.place_on_machine("/etc/tercet/cluster.toml", id)])
+                .expect_code(0);
             drill.start(id);
         }
         let first = drill.client(FIRST).with_timeout(LIMIT);

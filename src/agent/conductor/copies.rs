@@ -9,13 +9,24 @@
 
 use std::collections::VecDeque;
 
+use crate::agent::access::PeerConnection;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::StartId;
+use crate::log::Pin;
 
 /// A stream to a dead machine breaks sooner: a node sends something every second, and waits 3 s for the acknowledgement.
 const PROOF_NS: u64 = 5 * NS_PER_S;
 /// Older ones are forgotten, and reported again if they return.
 const RIVALS_MAX: usize = 64;
+
+/// A stream that another agent has got.
+#[derive(Default)]
+pub(super) struct OpenStream {
+    pub connection: PeerConnection,
+    /// The process at its other end, and its address.
+    pub pin: Pin,
+    pub label: String,
+}
 
 /// What is known of a start that dials while another one is connected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

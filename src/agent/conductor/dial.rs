@@ -3,10 +3,10 @@
 use std::io;
 use std::net::SocketAddr;
 
-use super::copies::Rivals;
+use super::copies::{OpenStream, Rivals};
 use super::handshake::{Handshake, Stage};
 use super::{Conductor, ConductorSettings, RecentWarnings};
-use crate::agent::access::{Access, PeerConnection};
+use crate::agent::access::Access;
 use crate::agent::commands::{ConductorRequest, DialError};
 use crate::base::address::Address;
 use crate::base::clock::NS_PER_MS;
@@ -33,14 +33,6 @@ enum State {
         check_ns: Option<u64>,
     },
     Connected,
-}
-
-/// A stream that another agent has got.
-#[derive(Default)]
-pub(super) struct OpenStream {
-    pub connection: PeerConnection,
-    /// The process at its other end.
-    pub pin: Pin,
 }
 
 pub(super) struct Dial {
@@ -120,6 +112,11 @@ impl Dial {
     /// The process that has answered at the peer's address.
     pub(super) fn outbound_pin(&self) -> Option<Pin> {
         self.outbound.as_ref().map(|stream| stream.pin)
+    }
+
+    /// The IP address of that process. Its name can have another one by now.
+    pub(super) fn outbound_label(&self) -> &str {
+        self.outbound.as_ref().map_or("", |stream| &stream.label)
     }
 
     /// The peer has dialled this node, so it runs. Its stream can wait for this node's dial until `deadline_ns`.

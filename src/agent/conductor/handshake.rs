@@ -5,8 +5,7 @@ use std::io::{Error, ErrorKind};
 use super::checks::{
     Refusal, check_client, check_incarnation, check_peer, known_peer, may_lead, rollback_refusal,
 };
-use super::copies::Rivalry;
-use super::dial::{Dial, OpenStream};
+use super::copies::{OpenStream, Rivalry};
 use super::{Conductor, ConductorSettings, FIRST_HANDSHAKE, Port};
 use crate::agent::commands::{
     ConductorRequest, Contact, ContactVerdict, DialError, Exclusion, NewClient, NewPeer, PeerIdentity,
@@ -18,7 +17,8 @@ use crate::base::tls::{Certificate, TlsError};
 use crate::log::Pin;
 use crate::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Purpose, ServerMessage};
 use crate::protocol::frame::{
-    Agreed, FEATURE_COPIES, HELLO_FRAME_BYTES_MAX, ProtocolError, RefuseCode, split_frame_within,
+    Agreed, FEATURE_COPIES, HELLO_FRAME_BYTES_MAX, ProtocolError, REQUEST_STARTS, RefuseCode,
+    split_frame_within,
 };
 use crate::protocol::peer::{PeerFrame, PeerHello, PeerHelloReply, decode_peer_frame};
 
@@ -135,7 +135,7 @@ impl<S: NetStream> Handshake<S> {
 
 enum Hello {
     /// Contains the cluster's id for the reply.
-    Client(Purpose, (ClusterId, Agreed)),
+    Client { purpose: Purpose, accepted: (ClusterId, Agreed), wants_starts: bool },
     /// From a peer. The batcher may still have to decide about its incarnation.
     Peer(Stage),
 }
@@ -288,7 +288,8 @@ impl<N: Net> Conductor<N> {
         let outcome = self.check_frame(handshake, &mut connection);
         handshake.connection = Some(connection);
         match outcome {
-            Ok(Hello::Client(purpose, agreed)) => self.forward_client(handshake, purpose, agreed),
+            Ok(Hello::Client { wants_starts: true, .. }) if !self.send_starts(handshake) => Outcome::Over,
+            Ok(Hello::Client { purpose, accepted, .. }) => self.forward_client(handshake, purpose, accepted),
             Ok(Hello::Peer(stage)) => {
                 handshake.stage = stage;
                 self.forward_or_ask_batcher(handshake)
@@ -320,7 +321,11 @@ impl<N: Net> Conductor<N> {
                 Ok(ClientMessage::Hello(hello)) => self
                     .check_permission(connection.stream.certificate(), &hello)
                     .and_then(|()| check_client(&self.settings, self.id_for_clients, &hello))
-                    .map(|agreed| Hello::Client(hello.purpose, agreed))
+                    .map(|accepted| Hello::Client {
+                        purpose: hello.purpose,
+                        accepted,
+                        wants_starts: hello.offer.features & REQUEST_STARTS != 0,
+                    })
                     .map_err(Outcome::Refuse),
                 Ok(_) => Err(malformed("expected a hello as the first frame".to_owned())),
                 Err(error) => Err(malformed(error.to_string())),
@@ -378,8 +383,8 @@ impl<N: Net> Conductor<N> {
     fn check_for_copy(&mut self, stream: &N::Stream, hello: &PeerHello) -> Result<(), Refusal> {
         let (peer, start) = (hello.from, hello.start);
         let pin = PeerIdentity::of(hello).pin();
-        let has_rival = |dial: &&mut Dial| dial.peer == peer && are_rivals(dial.outbound_pin(), pin);
-        let Some(dial) = self.dials.iter_mut().find(has_rival) else { return Ok(()) };
+        let dial = self.dials.iter_mut().find(|dial| dial.peer == peer);
+        let Some(dial) = dial.filter(|dial| are_rivals(dial.outbound_pin(), pin)) else { return Ok(()) };
         match dial.rivals.judge(start, self.now_ns) {
             Rivalry::Undecided => {
                 let text = format!("it is still connected to another process of node {peer}");
@@ -389,7 +394,7 @@ impl<N: Net> Conductor<N> {
                 tracing::warn!(
                     "refused a copy of node {peer}, which connects from {}; node {peer} itself runs at {}. Stop the copy",
                     stream.peer_label(),
-                    dial.address()
+                    dial.outbound_label()
                 );
                 // If this is lost, the original lacks only a warning.
                 let _ = self.rings.to_batcher.push(ConductorRequest::FoundCopy { peer, start });
@@ -398,7 +403,7 @@ impl<N: Net> Conductor<N> {
         }
         let knows_code = hello.offer.features & FEATURE_COPIES != 0;
         let code = if knows_code { RefuseCode::Copy } else { RefuseCode::NotReady };
-        Err((code, format!("this is a copy of node {peer}, which runs at {}", dial.address())))
+        Err((code, format!("this is a copy of node {peer}, which runs at {}", dial.outbound_label())))
     }
 
     fn check_reply(&mut self, peer: NodeId, reply: &PeerHelloReply<'_>) -> Result<Stage, Outcome> {
@@ -582,6 +587,7 @@ impl<N: Net> Conductor<N> {
         if !self.settings.access.allows_peer(&connection, peer) {
             return Outcome::Over;
         }
+        let label = stream.peer_label();
         let new = NewPeer { stream, leftover, identity };
         let refused = if is_inbound {
             rings.to_receiver.push(Some(new)).err().flatten()
@@ -594,7 +600,7 @@ impl<N: Net> Conductor<N> {
                 self.dial_failed(peer);
             }
         } else if let Some(dial) = self.dial_of(peer) {
-            let stream = OpenStream { connection, pin: identity.pin() };
+            let stream = OpenStream { connection, pin: identity.pin(), label };
             if is_inbound {
                 dial.inbound_opened(stream);
             } else {
@@ -603,6 +609,14 @@ impl<N: Net> Conductor<N> {
         }
         handshake.is_forwarded = true;
         Outcome::Over
+    }
+
+    /// False: the connection has failed.
+    fn send_starts(&self, handshake: &mut Handshake<N::Stream>) -> bool {
+        let Some(connection) = handshake.connection.as_mut() else { return false };
+        let message = ServerMessage::Starts { members: self.list_starts() };
+        connection.outbox.push_with(|out| message.encode(self.settings.group, out));
+        connection.write().is_ok() && connection.outbox.is_empty()
     }
 
     fn forward_client(

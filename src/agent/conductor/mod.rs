@@ -235,6 +235,8 @@ impl<N: Net> Conductor<N> {
             .counters
             .clients_max
             .set(settings.connections_limit.min(settings.client_descriptors) as u64);
+        // Programs that read JSON keep only 53 bits.
+        counters.register(names::START_NONCE).set(settings.start.nonce >> 32);
         conductor.update_peers();
         Ok(conductor)
     }

@@ -9,8 +9,10 @@ use crate::agent::commands::PeerIdentity;
 use crate::agent::greeter::ClientAddress;
 use crate::agent::rings::ConductorPeerRings;
 use crate::base::ids::NodeId;
+use crate::base::limits::NODES_MAX;
 use crate::base::net::Net;
 use crate::entry::{CLUSTER_VERSION_MAX, Member, MemberAddresses};
+use crate::protocol::client::MemberStart;
 use crate::protocol::frame::{
     Agreed, FEATURE_CLUSTER_VERSION_2, FEATURE_RANDOM_ID, ProtocolOffer, cluster_version_features,
 };
@@ -136,6 +138,14 @@ impl<N: Net> Conductor<N> {
         };
         accept.encode(settings.group, &mut frames);
         frames
+    }
+
+    /// This node, and each peer that has answered its dial.
+    pub(super) fn list_starts(&self) -> Vec<MemberStart> {
+        let own = MemberStart { node_id: self.settings.node_id, start: self.settings.start };
+        let of_peer =
+            |dial: &Dial| Some(MemberStart { node_id: dial.peer, start: dial.outbound_pin()?.start });
+        [own].into_iter().chain(self.dials.iter().filter_map(of_peer)).take(NODES_MAX).collect()
     }
 
     /// A peer with a later configuration has told the members' addresses. They count until the log names them.

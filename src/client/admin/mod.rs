@@ -484,6 +484,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::Assignment(_)
         | ServerMessage::PublishError(_)
         | ServerMessage::Subscribed { .. }
+        | ServerMessage::Starts { .. }
         | ServerMessage::Stored { .. }
         | ServerMessage::Entries(_)
         | ServerMessage::Events(_)

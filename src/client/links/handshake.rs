@@ -6,8 +6,8 @@ use crate::base::clock::NS_PER_S;
 use crate::base::ids::ClusterId;
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
-use crate::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Leader};
-use crate::protocol::frame::{ProtocolError, ProtocolOffer, RefuseCode, kind, negotiate};
+use crate::protocol::client::{ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, Leader};
+use crate::protocol::frame::{ProtocolError, ProtocolOffer, REQUEST_STARTS, RefuseCode, kind, negotiate};
 
 /// Pause before the next attempt at an address whose node is already connected by another one.
 const ALIAS_PAUSE_NS: u64 = 30 * NS_PER_S;
@@ -34,7 +34,10 @@ impl Links {
             Err(error) => return self.on_stream_error(slot, &error).map(|()| false),
         }
         let hello = ClientMessage::Hello(ClientHello {
-            offer: ProtocolOffer::OURS,
+            offer: ProtocolOffer {
+                features: ProtocolOffer::OURS.features | REQUEST_STARTS,
+                ..ProtocolOffer::OURS
+            },
             purpose: self.policy.purpose,
             cluster_id: expected.unwrap_or(ClusterId(0)),
             name: &self.policy.name,
@@ -83,7 +86,20 @@ impl Links {
                 return self.refuse(link.slot, Error::WrongCluster { server, text });
             }
             self.cluster_id = Some(accept.cluster_id);
+            if let Some(reason) = self.check_for_copy(link) {
+                return Ok(Some(reason));
+            }
         }
+        self.use_connection(link, accept, handler)
+    }
+
+    /// A node of the right cluster has accepted the connection. `Some`: the reason to close it.
+    fn use_connection(
+        &mut self,
+        link: LinkRef,
+        accept: &ClientHelloAccept<'_>,
+        handler: &mut impl Handler,
+    ) -> Result<Option<String>, Error> {
         let now_ns = self.now_ns();
         let known_elsewhere = self.of_node(accept.node_id).is_some();
         let found = &mut self.links[link.slot];

@@ -8,6 +8,7 @@ use crate::base::limits::FRAME_BYTES_MAX;
 use crate::client::error::Error;
 use crate::client::system::Stream;
 use crate::net::{ADDRESS_CHECK_NS, InBuffer, OutQueue, ReadUntil, Resolver};
+use crate::protocol::client::MemberStart;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
@@ -63,6 +64,8 @@ pub(super) struct Link {
     /// The handler has left a complete frame in the inbox.
     pub(super) kept: bool,
     pub(super) node: Option<NodeId>,
+    /// The processes of that node and of its peers, as of the hello. Empty before release 0.5.
+    pub(super) starts: Vec<MemberStart>,
     /// This address of the client's list is not the one that its node reports.
     pub(super) may_be_balancer: bool,
     /// It was closed because another connection reaches the same node.
@@ -131,6 +134,7 @@ impl Link {
             is_closing: false,
             kept: false,
             node: None,
+            starts: Vec::new(),
             may_be_balancer: false,
             is_alias: false,
             address_check_ns: u64::MAX,

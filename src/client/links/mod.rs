@@ -10,6 +10,7 @@
 //! connection and is invalid after it.
 
 mod balancer;
+mod copies;
 mod direct;
 mod explain;
 mod handshake;
@@ -655,6 +656,10 @@ impl Links {
                     }
                     Flow::Next
                 }
+                ServerMessage::Starts { members } if !ready => {
+                    self.links[slot].starts = members;
+                    Flow::Next
+                }
                 _ if !ready => return Ok(Some("its first message is not a hello reply".to_owned())),
                 ServerMessage::Pong { .. } => {
                     handler.on_notice(link, &message);
@@ -762,6 +767,7 @@ impl Links {
         link.stage = Stage::Waiting { due_ns };
         link.inbox = InBuffer::new(self.policy.inbox_bytes, FRAME_BYTES_MAX);
         link.out.clear();
+        link.starts.clear();
         (link.readable, link.writable, link.kept, link.is_closing) = (false, false, false, false);
         (link.pinged_ns, link.is_last_read, link.watch, link.leaderless_since_ns) = (None, false, None, None);
     }

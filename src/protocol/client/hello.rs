@@ -1,7 +1,7 @@
 //! The handshake between a client and a node.
 
 use crate::base::bytes::ByteWriter;
-use crate::base::ids::{ClusterId, NodeId, Term};
+use crate::base::ids::{ClusterId, NodeId, StartId, Term};
 use crate::base::limits::NODES_MAX;
 use crate::entry::Durability;
 
@@ -125,3 +125,12 @@ wire_struct!(ClientHelloAccept<'a> {
 });
 
 wire_struct!(MemberAddress<'a> { node_id, address: name(ADDRESS_BYTES_MAX) });
+
+/// The process of a member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MemberStart {
+    pub node_id: NodeId,
+    pub start: StartId,
+}
+
+wire_struct!(MemberStart { node_id, start });

@@ -25,7 +25,7 @@ pub use consumers::{
 };
 pub use hello::{
     CLIENT_MAGIC, CLIENT_NAME_BYTES_MAX, ClientHello, ClientHelloAccept, ClientHelloReply, MemberAddress,
-    Purpose,
+    MemberStart, Purpose,
 };
 pub use latency::{
     EventTimes, HISTOGRAM_TIMES_MAX, HISTOGRAMS_MAX, LatencyReply, SLOWEST_MAX, STAGES, TimeCount,
@@ -390,6 +390,8 @@ wire_messages! {
     ServerMessage<'a> {
         /// The reply to the hello. The node closes the connection after a refusal.
         CLIENT_HELLO_REPLY => HelloReply(reply: ClientHelloReply<'a>),
+        /// This node and its connected peers. It precedes the reply to a hello with `REQUEST_STARTS`.
+        STARTS => Starts { members: Vec<MemberStart> as list(NODES_MAX) },
         /// The reply to a ping.
         PONG => Pong { request_id: u64 },
         /// The reply to a status query.

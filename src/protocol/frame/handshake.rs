@@ -68,6 +68,8 @@ pub const FEATURE_STORED: u64 = 1 << 25;
 pub const FEATURE_COPIES: u64 = 1 << 26;
 /// Peers may send the node `retention_with_slack`.
 pub const FEATURE_SLACK_AGE: u64 = 1 << 27;
+/// Only in a client's hello: it wants `starts` before the reply. So this bit is never agreed on.
+pub const REQUEST_STARTS: u64 = 1 << 28;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {

@@ -27,8 +27,8 @@ pub use handshake::{
     FEATURE_NOT_STORED, FEATURE_PRODUCER_NAMES, FEATURE_RANDOM_ID, FEATURE_RETENTION, FEATURE_SLACK_AGE,
     FEATURE_STAGES, FEATURE_STATE_WRITERS, FEATURE_STORED, FEATURE_SUBSCRIBERS, FEATURE_TERMS,
     FEATURE_TOPICS, FEATURE_UNSUBSCRIBE, FEATURE_USE_PRODUCER, FEATURE_WORKERS, FEATURES_KNOWN,
-    HANDSHAKE_TIMEOUT_NS, HELLO_FRAME_BYTES_MAX, PROTOCOL_MAX, PROTOCOL_MIN, ProtocolOffer, RefuseCode,
-    TEXT_BYTES_MAX, cluster_version_features, negotiate,
+    HANDSHAKE_TIMEOUT_NS, HELLO_FRAME_BYTES_MAX, PROTOCOL_MAX, PROTOCOL_MIN, ProtocolOffer, REQUEST_STARTS,
+    RefuseCode, TEXT_BYTES_MAX, cluster_version_features, negotiate,
 };
 pub(crate) use layout::{
     Field, Variants, put_field, put_list, read_field, read_list, wire_choice, wire_messages, wire_struct,

@@ -9,7 +9,7 @@ use tercet::config::Settings;
 
 use super::security::Files;
 use crate::cluster::{
-    TestCluster, TestNode, run, spawn, spawn_program, unused_address, use_certificate, wait_for,
+    TestCluster, TestNode, run, run_with, spawn, spawn_program, unused_address, use_certificate, wait_for,
 };
 
 #[derive(Clone, Copy)]
@@ -106,6 +106,34 @@ fn clone_displaces_no_node() {
 #[test]
 fn staging_with_certificates_displaces_no_node() {
     run_beside_copies(Kind::Staging, 1);
+}
+
+#[test]
+fn client_of_a_copy_never_reaches_the_cluster() {
+    let cluster = TestCluster::start(3);
+    cluster.wait_in_sync();
+    let mut copy = make_copies(&cluster, Kind::Clone, 2).remove(0);
+    copy.start();
+    let address = copy.client.to_string();
+    run_with(&["publish", "--servers", &address, "--topic", "t", "--timeout", "2s"], b"test\n")
+        .expect_code(3);
+    run(&["topic", "keep", "t", "--forever", "--servers", &address, "--timeout", "2s"]).expect_code(3);
+    let status = run(&["status", "--servers", &format!("{},{address}", cluster.servers())]).text();
+    assert!(status.contains("two processes answer as node 3"), "{status}");
+    cluster.assert_events(b"");
+}
+
+#[test]
+fn copy_of_an_only_voter_stops_accepting_events() {
+    let mut cluster = TestCluster::start(1);
+    cluster.add_standby();
+    cluster.wait_in_sync();
+    let mut copy = make_copies(&cluster, Kind::Clone, 0).remove(0);
+    copy.start();
+    copy.wait_log("this node takes no part: its data directory is a copy");
+    let publish = ["publish", "--servers", &copy.client.to_string(), "--topic", "t", "--timeout", "1s"];
+    run_with(&publish, b"test\n").expect_code(3);
+    cluster.publish("real\n");
 }
 
 mod deep {

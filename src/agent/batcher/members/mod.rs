@@ -48,6 +48,8 @@ pub struct Members {
     refused_by: BTreeMap<NodeId, Exclusion>,
     /// The last copy of this node that a peer has reported.
     copy: Option<StartId>,
+    /// This node is a copy, and has no leader. So it refuses clients, who would wait for ever.
+    is_copy: bool,
     /// Peers that belong to another cluster.
     other_cluster: BTreeSet<NodeId>,
     next_report_ns: Option<u64>,
@@ -72,6 +74,7 @@ impl Members {
             refused: BTreeMap::new(),
             refused_by: BTreeMap::new(),
             copy: None,
+            is_copy: false,
             other_cluster: BTreeSet::new(),
             next_report_ns: None,
         }
@@ -125,8 +128,12 @@ impl Members {
     }
 
     /// `peer` refuses this node.
-    pub fn note_refused_by(&mut self, peer: NodeId, reason: Exclusion) {
+    pub fn note_refused_by(&mut self, peer: NodeId, reason: Exclusion, raft: &mut Raft) {
         self.refused_by.insert(peer, reason);
+        // The copy of an only voter needs no peer to acknowledge events.
+        if reason == Exclusion::Copy && raft.membership().voters() == [self.own] && !raft.is_halted() {
+            raft.log_failed();
+        }
     }
 
     fn is_refused_as(&self, reason: Exclusion) -> bool {
@@ -277,6 +284,7 @@ impl Members {
             let committed = configurations.committed().members().copied().collect();
             let id_for_clients = configurations.id_for_clients(cx.settings.cluster_id);
             cx.counters.cluster_id_low.set(id_for_clients.map_or(0, |id| id.0 as u64));
+            let id_for_clients = id_for_clients.filter(|_| !self.is_copy);
             let notice = ConductorNotice::Configuration { index, configuration, committed, id_for_clients };
             let sent = cx.rings.to_conductor.push(notice);
             self.is_conductor_outdated = sent.is_err();
@@ -317,12 +325,16 @@ impl Members {
         let is_linked = |node: NodeId| peers.find(node).is_some_and(|peer| peer.link.is_some());
         self.refused_by.retain(|node, _| cx.raft.leader().is_none() && !is_linked(*node));
         self.other_cluster.retain(|node| !cx.raft.knows_all_voters() && !is_linked(*node));
+        if self.is_copy != self.is_refused_as(Exclusion::Copy) {
+            self.is_copy = !self.is_copy;
+            self.is_conductor_outdated = true;
+            cx.counters.is_copy.set(self.is_copy.into());
+        }
         if !self.is_kept_out(&cx.raft) {
             if self.next_report_ns.take().is_some() {
                 cx.counters.voters_unmet.set(0);
                 cx.counters.refused_by.set(0);
                 cx.counters.unknown_to.set(0);
-                cx.counters.is_copy.set(0);
                 cx.counters.other_cluster.set(0);
             }
             return;
@@ -331,7 +343,6 @@ impl Members {
         cx.counters.voters_unmet.set(missing.len() as u64);
         let refused_by = &self.refused_by;
         cx.counters.refused_by.set(refused_by.len() as u64);
-        cx.counters.is_copy.set(self.is_refused_as(Exclusion::Copy).into());
         let is_unknown = refused_by.values().all(|reason| *reason == Exclusion::NoMember);
         cx.counters.unknown_to.set(if is_unknown { refused_by.len() as u64 } else { 0 });
         cx.counters.other_cluster.set(self.other_cluster.len() as u64);
@@ -349,7 +360,7 @@ impl Members {
         };
         let plural = if self.refused_by.len() > 1 { "s" } else { "" };
         let refused_by = format!("node{plural} {}", list(&mut self.refused_by.keys()));
-        if self.is_refused_as(Exclusion::Copy) {
+        if self.is_copy {
             format!(
                 "this node takes no part: its data directory is a copy of node {id}, which runs (refused by {refused_by}). Stop it. \
                  To make a second cluster from a copy, use `tercet restore`"

@@ -163,6 +163,7 @@ impl<'a> ClusterView<'a> {
             return vec![exclusion];
         }
         let mut found = Vec::new();
+        found.extend(self.check_twin(status));
         found.extend(check_disk(status));
         found.extend(check_security(status));
         found.extend(check_service(status, &self.answers));
@@ -245,6 +246,17 @@ impl<'a> ClusterView<'a> {
                 "start-a-cluster.md",
             )
         })
+    }
+
+    fn check_twin(&self, status: &NodeStatus) -> Option<Finding> {
+        let start = |node: &NodeStatus| counter(node, names::START_NONCE);
+        self.answers.iter().find(|other| other.node_id == status.node_id && start(other) != start(status))?;
+        let advice = "One runs on a copy of the data directory, so keep clients away from it. Use `tercet restore` for copies";
+        Some(finding(
+            format!("two processes answer as node {}", status.node_id),
+            advice,
+            "back-up-and-restore.md",
+        ))
     }
 
     fn check_lag(&self, status: &NodeStatus) -> Option<Finding> {

@@ -633,7 +633,13 @@ fn hold_save(cluster: &mut Cluster) -> Result<(), Violation> {
     record.holds_saves.store(false, Ordering::Relaxed);
     cluster.watch(3 * pause_ns, |_| saves() > 1)?;
     let what = "no other node has begun to save";
-    if saves() > 1 { Ok(()) } else { Err(Violation::new("a dead node is no saver", what)) }
+    if saves() <= 1 {
+        return Err(Violation::new("a dead node is no saver", what));
+    }
+    cluster.reach("a saved state", |cluster| {
+        let mut running = cluster.nodes.iter().filter_map(|node| node.running.as_ref());
+        running.any(|node| node.counters.value("service_states_saved") > Some(0))
+    })
 }
 
 /// In the simulator, the reader runs the syncs.

@@ -9,6 +9,7 @@ use tercet::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, Offse
 use tercet::base::prng::Prng;
 use tercet::config::Settings;
 use tercet::entry::Durability;
+use tercet::log::hard_state::HardStateFile;
 use tercet::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Purpose, ServerMessage};
 use tercet::protocol::frame::{ProtocolOffer, RefuseCode, split_frame};
 use tercet::protocol::peer::{PeerFrame, PeerHello, PeerHelloReply, decode_peer_frame, encode_message};
@@ -201,7 +202,9 @@ fn peer_frames_need_a_known_group() {
     publish_works(&cluster, 1);
     assert_equal(&cluster, 1);
     // Connect as node 2, which has stopped.
-    let hello = PeerHello { start: StartId { count: 2, nonce: 1 }, ..peer_hello(&cluster) };
+    let file = cluster.nodes[1].data_dir.join("hard_state");
+    let (_, stored) = HardStateFile::open(&RealDisk, &file, false).expect("a hard state");
+    let hello = PeerHello { start: stored.start, ..peer_hello(&cluster) };
     assert_eq!(cluster.nodes.remove(1).stop(), Some(0));
     let settings = first_settings(&cluster);
     let mut bytes = Vec::new();

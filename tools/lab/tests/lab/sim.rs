@@ -136,3 +136,8 @@ fn same_seed_gives_same_trace() {
     assert_eq!(first, second);
     assert_ne!(first.trace_hash, run(4, options).trace_hash);
 }
+
+#[test]
+fn pitfall_84_leader_is_found_behind_a_balancer() {
+    run_scenario("balancer");
+}

@@ -1,0 +1,46 @@
+//! Keeps a client from crossing between a cluster and its copy.
+//!
+//! A copy has the cluster's id, and often reports the original's addresses. So a client of staging would follow them into production.
+//! But each node names the processes that it is connected to. If it knows another process of a node than the one that this client
+//! has reached, the two are not in the same cluster.
+
+use super::{LinkRef, Links};
+use crate::base::ids::NodeId;
+use crate::client::error::warn::warn;
+use crate::protocol::client::{ClientMessage, MemberStart};
+
+/// After the reboot of a machine, one of the two connections is dead. That shows within this many attempts.
+const FAILURES_BEFORE_WARNING: u32 = 3;
+
+impl Links {
+    /// An open connection to a listed server, of whose node the new connection knows another process.
+    fn find_contradiction(&self, slot: usize) -> Option<(LinkRef, NodeId)> {
+        self.ready().filter(|open| self.is_listed(*open)).find_map(|open| {
+            let node = self.node_of(open)?;
+            let find = |starts: &[MemberStart]| starts.iter().find(|member| member.node_id == node).copied();
+            (find(&self.links[open.slot].starts)? != find(&self.links[slot].starts)?).then_some((open, node))
+        })
+    }
+
+    /// Returns the reason to close a new connection. The user has chosen the listed servers, so those get only a warning.
+    pub(super) fn check_for_copy(&mut self, new: LinkRef) -> Option<String> {
+        let (open, node) = self.find_contradiction(new.slot)?;
+        // If that process is gone, this ends its connection.
+        self.send(open, &ClientMessage::Ping { request_id: 0 });
+        let text = format!(
+            "it knows another process as node {node} than the one at {}, so one of them runs on a copy of the data",
+            self.address_of(open)
+        );
+        let is_chosen = self.is_listed(new) && self.links[new.slot].uses_first_address();
+        let link = &mut self.links[new.slot];
+        if (is_chosen || link.failures >= FAILURES_BEFORE_WARNING)
+            && !std::mem::replace(&mut link.has_warned, true)
+        {
+            warn(format_args!(
+                "{}: {text}; check the list of servers, and use `tercet restore` for copies",
+                link.address
+            ));
+        }
+        (!is_chosen).then_some(text)
+    }
+}
