@@ -45,7 +45,7 @@ const OLD_MAC: ForeignFormat = format("text whose lines end with CR alone", r"tr
 
 const KEYED_LINES: ForeignFormat = format(
     "a key and an object on each line, as for `kcat -K`",
-    r#"jq -Rc 'capture("^(?<key>[^{]*).(?<body>[{].*)") // error | {body, attributes: [["key", {text: .key}]]}' | tercet publish --input-format json --topic TOPIC"#,
+    r#"jq -Rc 'capture("^(?<key>.*?)[:\t;,|=] *(?<body>[{] *[\"}].*)") // error | (.body | fromjson) as $valid | {body, attributes: [["key", {text: .key}]]}' | tercet publish --input-format json --topic TOPIC"#,
 );
 
 /// The format of a file that isn't UTF-8 text. `start` has at least its first line.
@@ -84,7 +84,8 @@ pub fn find_format_without_objects(start: &[u8]) -> Option<ForeignFormat> {
 
 fn has_key_before_object(line: &[u8]) -> bool {
     let key = line.split(|byte| *byte == b'{').next().unwrap_or_default();
-    line.ends_with(b"}") && key.last().is_some_and(|separator| b":\t;,|=".contains(separator))
+    line.ends_with(b"}")
+        && key.iter().rfind(|byte| **byte != b' ').is_some_and(|separator| b":\t;,|=".contains(separator))
 }
 
 /// Every newline is this one, and no character is zero. Or over three quarters of the characters have their zeros where it has them, and the first newline

@@ -222,7 +222,7 @@ fn find_unfinished<D: Disk>(
                     if is_first { unfinished.push(path.join(name)) } else { others.push(name) }
                 }
             }
-            _ if may_have_old && has_node_files(disk, &path) => {}
+            _ if may_have_old && (name.starts_with("old") || has_node_files(disk, &path)) => {}
             _ => others.push(name),
         }
     }

@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use super::archive_copy::{ArchiveNeeds, copy_archive, open_archive};
 use super::format::{NO_NODE, log_options, random_incarnation};
@@ -179,7 +180,9 @@ pub struct Restored {
     pub last: Point,
     /// The last restored entry with events. `None`: there is none, or retention has deleted it.
     pub last_events: Option<Point>,
-    /// A clock went back near the last entry.
+    /// The time of the first entry after the wanted time.
+    pub next_time: Option<SystemTime>,
+    /// A clock jumped near the last entry.
     pub is_time_uncertain: bool,
     /// The cluster id also depends on rules or erasures that follow the last entry.
     pub has_later_rules: bool,
@@ -264,7 +267,7 @@ pub fn restore_to<D: Disk + Clone>(
     until: Until,
     wanted: Configuration,
 ) -> Result<Restored, NodeFailure> {
-    let (Found { point, configuration, checkpoint, last_events, is_time_uncertain }, mut read) =
+    let (Found { point, configuration, checkpoint, last_events, next_time, is_time_uncertain }, mut read) =
         find_point(source, input, &place.options, until)?;
     let last = point.header;
     let log_start = read.archive.log_start(last.index);
@@ -316,6 +319,7 @@ pub fn restore_to<D: Disk + Clone>(
         cluster_id,
         last: point,
         last_events,
+        next_time,
         is_time_uncertain,
         has_later_rules: rules_hash != 0 && read.archive.rules_index() > last.index,
         is_rest_damaged: read.last.is_none(),

@@ -56,6 +56,10 @@ impl Point {
         self.header.timestamp_unix_ns.saturating_add(NS_PER_S) < unix_ns
     }
 
+    pub fn exact_time_text(&self) -> String {
+        utc_text(self.time()).replace('Z', &format!(".{:09}Z", self.header.timestamp_unix_ns % NS_PER_S))
+    }
+
     /// Rounded up to a second, so that a restore to this time includes the entry.
     pub fn time_text(&self) -> String {
         utc_text(UNIX_EPOCH + Duration::from_secs(self.header.timestamp_unix_ns.div_ceil(NS_PER_S)))
@@ -88,7 +92,7 @@ pub enum NoPoint {
     TooNew(Box<Point>),
     #[error(
         "reaches that time twice, because a leader's clock was wrong: after {first}, and after {last}. Entries between them have \
-         later times. Choose with --until-index {} or --until-index {}; `tercet log dump` shows the entries",
+         later times. Choose with --until-index {} or --until-index {}; `tercet log dump --json` shows the entries",
         first.header.index,
         last.header.index
     )]
@@ -109,7 +113,9 @@ pub struct Found {
     pub checkpoint: Option<Checkpoint>,
     /// The last entry with events up to the point. `None`: there is none, or retention has deleted it.
     pub last_events: Option<Point>,
-    /// A clock went back near the wanted time, so the times of the entries around the point can be wrong.
+    /// The time of the first entry after the wanted time.
+    pub next_time: Option<SystemTime>,
+    /// A clock jumped near the wanted time, so the times of the entries around the point can be wrong.
     pub is_time_uncertain: bool,
 }
 
@@ -131,9 +137,9 @@ pub struct PointSearch {
     last_events: Option<Point>,
     /// The highest time up to the chosen entry.
     highest_ns: u64,
-    /// The time of the entry after it.
-    next_ns: Option<u64>,
-    /// An entry after that one has an earlier time.
+    /// The entry after it.
+    next: Option<Point>,
+    /// Later entries show that its time is too high.
     is_next_ahead: bool,
     configuration: Option<Configuration>,
 }
@@ -151,7 +157,7 @@ impl PointSearch {
             later_point: None,
             last_events: None,
             highest_ns: 0,
-            next_ns: None,
+            next: None,
             is_next_ahead: false,
             configuration: None,
         }
@@ -182,12 +188,22 @@ impl PointSearch {
             }
             self.highest_ns = self.highest_ns.max(point.header.timestamp_unix_ns);
         } else if matches!(self.until, Until::Time(_)) {
+            let next = *self.next.get_or_insert(point);
             self.is_next_ahead |=
-                point.is_clearly_before(*self.next_ns.get_or_insert(point.header.timestamp_unix_ns));
+                point.is_clearly_before(next.header.timestamp_unix_ns) || self.is_misdated(&next, &point);
             if self.until.includes(&point) && is_possible {
                 self.later_point = Some(point);
             }
         }
+    }
+
+    /// Whether the clock that wrote `witness` puts an entry clearly earlier, and before the wanted time. The log's own time, which
+    /// never jumps, gives the distance between the two.
+    fn is_misdated(&self, entry: &Point, witness: &Point) -> bool {
+        let mut corrected = *entry;
+        let shifted_ns = witness.header.timestamp_unix_ns.saturating_add(entry.header.log_time_ns);
+        corrected.header.timestamp_unix_ns = shifted_ns.saturating_sub(witness.header.log_time_ns);
+        corrected.is_clearly_before(entry.header.timestamp_unix_ns) && self.until.includes(&corrected)
     }
 
     /// An entry without events keeps the offset, but can reset a consumer. So the first entry that reaches an offset counts.
@@ -232,6 +248,10 @@ impl PointSearch {
         if is_missing {
             return Err(NoPoint::TooNew(Box::new(point)));
         }
+        // Between two terms, the log's time can stand still.
+        let has_jumped = self
+            .next
+            .is_some_and(|next| next.header.term == point.header.term && self.is_misdated(&next, &point));
         let checkpoint = self.checkpoints.pop();
         let configuration = self.configuration.or_else(|| checkpoint.as_ref()?.configuration().ok());
         Ok(Found {
@@ -239,7 +259,8 @@ impl PointSearch {
             configuration: configuration.ok_or(NoPoint::Empty)?,
             checkpoint,
             last_events: self.last_events,
-            is_time_uncertain: self.is_next_ahead || point.is_clearly_before(self.highest_ns),
+            next_time: self.next.map(|next| next.time()),
+            is_time_uncertain: has_jumped || self.is_next_ahead || point.is_clearly_before(self.highest_ns),
         })
     }
 }

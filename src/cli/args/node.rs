@@ -51,8 +51,7 @@ pub fn find_mistake(dir: &Path) -> Option<String> {
     }
     // A URL, or a target of `scp`.
     let first = text.split('/').next().unwrap_or_default();
-    // In a name with a time of day, a digit follows the colon.
-    let has_host = first.split_once(':').is_some_and(|(_, path)| !path.starts_with(char::is_numeric));
+    let has_host = first.split_once(':').is_some_and(|(host, path)| !is_time_of_day(host, path));
     if text.contains("://") || has_host {
         return Some(format!(
             "'{text}' is not on this machine; use a local or mounted directory, and copy it with another program. For a local name \
@@ -61,6 +60,14 @@ pub fn find_mistake(dir: &Path) -> Option<String> {
     }
     (text == "~" || text.starts_with("~/"))
         .then(|| format!("the directory '{text}' is not in your home directory; write its full path"))
+}
+
+/// Whether the colon between these texts belongs to a time, as in `backup-09:30`.
+fn is_time_of_day(before: &str, after: &str) -> bool {
+    let has_minutes = after.bytes().take_while(u8::is_ascii_digit).count() == 2;
+    let has_hours = before.ends_with(|c: char| c.is_ascii_digit());
+    let has_host_name = before.contains('@') || before.parse::<std::net::Ipv4Addr>().is_ok();
+    has_hours && has_minutes && !has_host_name
 }
 
 /// Refuses names of new data directories that come from a mistake.

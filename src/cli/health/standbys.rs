@@ -75,8 +75,8 @@ pub(super) fn check_without_leader(status: &NodeStatus) -> Option<Finding> {
     if counter(status, names::IS_UNRESTORABLE) > 0 {
         return Some(finding("this standby node cannot be restored now", UNRESTORABLE, PAGE));
     }
-    let advice =
-        "Either its line is broken, or the first site has no leader. Find out which before you take over";
+    let advice = "Either its line is broken, or the first site has no leader, or it refuses this node; the log of this node says why. Find \
+         out which before you take over";
     (is_standby(status) && status.leader_id.is_none())
         .then(|| finding("this standby node has no leader", advice, PAGE))
 }

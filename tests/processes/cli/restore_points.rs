@@ -191,8 +191,8 @@ fn restore_to_a_time_names_the_point_after_a_wrong_clock() {
     let backup = cluster.path("backup").display().to_string();
     let last_index = &command(&cluster, &format!("backup --json --output {backup}")).json()["commit_index"];
     let time = format!("@{}", UNIX_EPOCH.elapsed().unwrap().as_secs() + 1);
-    let restored = restore(&mut cluster, &backup, ["--until", &time]).expect_code(0);
-    assert_eq!(restored.expect_line(&format!("--until-index {last_index}")).json()["last_offset"], 1);
+    let refused = restore(&mut cluster, &backup, ["--until", &time]).expect_code(2);
+    refused.expect_line(&format!("--until-index {last_index}"));
 }
 
 #[test]
@@ -221,6 +221,20 @@ fn wrong_clock_never_cuts_the_log_in_silence() {
     cluster.publish("wrong\n");
     cluster.nodes[0].kill();
     let during = now();
+    let [stopped, new] =
+        [&cluster.nodes[0].data_dir, &cluster.path("new")].map(|dir| dir.display().to_string());
+    run(&[
+        "restore",
+        "--input",
+        &stopped,
+        "--data-dir",
+        &new,
+        "--config",
+        cluster.nodes[0].config(),
+        "--until",
+        &during,
+    ])
+    .expect_line("clock was wrong there");
     cluster.nodes[0].start();
     cluster.publish("after\n".repeat(1000));
     let after = now();

@@ -9,7 +9,7 @@ mod update;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
 use serde_json::json;
@@ -18,7 +18,6 @@ use self::history::HistoryCheck;
 use self::update::OldBackup;
 use crate::Cluster;
 use crate::base::ids::{LogIndex, Offset};
-use crate::base::units::utc_text;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::node::{NodeOptions, check_new_dir, find_mistake};
 use crate::cli::args::parse_timeout;
@@ -117,6 +116,7 @@ struct Destination<'a> {
 
 pub fn run_backup(options: &BackupOptions) -> Outcome {
     let dir = options.output.as_ref().or(options.update.as_ref()).expect("one is required");
+    check_new_dir(dir)?;
     update::check_unowned(dir)?;
     let old = options.update.as_deref().map(OldBackup::open).transpose()?;
     let destination =
@@ -319,8 +319,12 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
         }))?;
     } else {
         let end = match restored.last_events {
-            Some(point) => format!("Its last event is from {}", utc_text(point.time())),
-            None => format!("Its log has no events, and ends at {}", utc_text(restored.last.time())),
+            Some(point) => format!("Its last event is from {}", point.exact_time_text()),
+            None if offset == Offset::ZERO => "It has no events".to_owned(),
+            None => format!(
+                "Its last event is older than the retention, and its log ends at {}",
+                restored.last.exact_time_text()
+            ),
         };
         output::print_stdout(format_args!(
             "{} for node {} of the new cluster {}. {end}. Both clusters have the events up to offset {offset}\n",
@@ -357,10 +361,12 @@ fn find_warning(restored: &Restored, until: Until, input: &Path) -> Option<Strin
             "{input} does not reach back to the entry of offset {offset}, so the log ends at {last}. It has no later event, but it \
              includes the changes of rules, erasures and consumers until then. To undo those, use an older backup"
         )),
-        Until::Time(_) if restored.is_time_uncertain => Some(format!(
-            "the log ends at {last}, but a leader's clock was wrong there. So it can have later events, or lack earlier ones. Check \
-             with `tercet log dump`; for another end, restore into an empty directory with --until-index"
-        )),
+        Until::Time(_) if restored.is_time_uncertain || restored.next_time > Some(SystemTime::now()) => {
+            Some(format!(
+                "the log ends at {last}, but a leader's clock was wrong there. So it can have later events, or lack earlier ones. Check \
+             with `tercet log dump --json`; for another end, restore into an empty directory with --until-index"
+            ))
+        }
         Until::Time(_) if restored.is_rest_damaged => Some(format!(
             "the log ends at {last}, because the next entry has a later time. {input} is damaged after that, so a wrong clock would \
              not show. If the end is too early, use another copy"
