@@ -54,7 +54,7 @@ use std::borrow::Cow;
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{EntryId, GroupId, LogIndex, NodeId, Offset};
 use crate::base::limits::{
-    FILTERS_MAX, KEY_BYTES_MAX, PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX, TOPIC_BYTES_MAX,
+    FILTERS_MAX, KEY_BYTES_MAX, NODES_MAX, PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX, TOPIC_BYTES_MAX,
 };
 use crate::entry::{Durability, Passing, Stored};
 

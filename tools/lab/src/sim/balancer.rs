@@ -2,6 +2,7 @@
 
 use super::cluster::{Cluster, LIBRARY, PUBLISHERS};
 use super::coverage::rare;
+use super::net::BALANCER;
 use super::node::Crash;
 use super::plan::Feature;
 use super::profile::Profile;
@@ -23,7 +24,7 @@ pub(super) const BALANCED: &[Profile] = &[Profile {
 }];
 
 fn change_leaders(cluster: &mut Cluster) -> Result<(), Violation> {
-    cluster.world.borrow_mut().balanced_host = Some(PUBLISHERS + LIBRARY);
+    cluster.world.borrow_mut().only_server = Some((PUBLISHERS + LIBRARY, BALANCER));
     let acknowledged = |cluster: &Cluster| cluster.programs[0].record().acknowledged;
     for round in 0..ROUNDS {
         let leader = cluster.reach_leader()?;

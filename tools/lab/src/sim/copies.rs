@@ -1,12 +1,14 @@
 //! Copies of data directories that run beside the cluster, on machines of their own (decision 0006).
 
-use super::cluster::Cluster;
-use super::node::{Crash, SimNode};
+use super::cluster::{Cluster, LIBRARY, PUBLISHERS};
+use super::coverage::rare;
+use super::node::{Crash, SimNode, client_address};
 use super::plan::Feature;
 use super::profile::Profile;
 use super::report::Violation;
 use super::scenarios::raft;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet::base::ids::NodeId;
 use tercet::base::prng::Prng;
 use tercet::metrics::names;
 use tercet::raft::Raft;
@@ -32,7 +34,42 @@ pub(super) const COPIES: &[Profile] = &[
         reaches: &["refused_as_copy"],
         ..Profile::PLAIN
     },
+    Profile {
+        name: "client-of-a-copy",
+        about: "a publisher lists only a copy, which reports the addresses of the real nodes",
+        features: &[Feature::Library],
+        adjust: |plan| plan.publishers.truncate(1),
+        script: Some(publish_to_copy),
+        reaches: &[rare::LIBRARY_ACKNOWLEDGED],
+        ..Profile::PLAIN
+    },
 ];
+
+fn publish_to_copy(cluster: &mut Cluster) -> Result<(), Violation> {
+    let acknowledged = |cluster: &Cluster| cluster.programs[0].record().acknowledged;
+    let follower = (cluster.reach_leader()? + 1) % 3;
+    cluster.run_for(NS_PER_S)?;
+    cluster.reach("an event of the program", |cluster| acknowledged(cluster) > 0)?;
+    let seed = cluster.world.borrow().trace();
+    let copy = cluster.nodes[follower].make_copy(&cluster.shape, seed);
+    cluster.world.borrow_mut().only_server =
+        Some((PUBLISHERS + LIBRARY, client_address(NodeId(copy.host()))));
+    cluster.programs[0].crash();
+    cluster.run_for(NS_PER_S)?;
+    let before = acknowledged(cluster);
+    cluster.copies.push(copy);
+    cluster.run_for(3 * NS_PER_S)?;
+    if acknowledged(cluster) > before {
+        return Err(Violation::new(
+            "clients of a copy never reach the original",
+            "it has acknowledged events",
+        ));
+    }
+    cluster.world.borrow_mut().only_server = None;
+    cluster.programs[0].crash();
+    cluster.copies.drain(..).for_each(|mut copy| copy.close());
+    Ok(())
+}
 
 fn run_clone(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.reach_standby()?;

@@ -172,8 +172,8 @@ pub struct World {
     cuts: Vec<(Host, Host)>,
     /// The first host gets no connection to the second one.
     pub blocked_dial: Option<(Host, Host)>,
-    /// This client reaches the nodes only at [`BALANCER`].
-    pub balanced_host: Option<Host>,
+    /// This client lists only this server. If that is [`BALANCER`], it reaches no other address.
+    pub only_server: Option<(Host, SocketAddr)>,
     /// Frames from one host to another are held up until this time.
     clogs: BTreeMap<(Host, Host), u64>,
     trace: u64,
@@ -205,7 +205,7 @@ impl World {
             ready: BTreeMap::new(),
             cuts: Vec::new(),
             blocked_dial: None,
-            balanced_host: None,
+            only_server: None,
             clogs: BTreeMap::new(),
             trace: 0,
             replies: Vec::new(),
@@ -448,7 +448,8 @@ impl World {
     }
 
     fn connect(&mut self, host: Host, address: SocketAddr) -> u64 {
-        let address = if self.balanced_host == Some(host) { self.balance(address) } else { address };
+        let address =
+            if self.only_server == Some((host, BALANCER)) { self.balance(address) } else { address };
         let id = self.next_pair;
         self.next_pair += 1;
         let target = self.listeners.get(&address).map(|listening| (listening.host, listening.peer_port));

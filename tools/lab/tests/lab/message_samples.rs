@@ -17,10 +17,11 @@ use tercet::protocol::client::{
     AckKind, AckRun, Advance, AdvanceOutcome, Assignment, ChangeKind, ChangeOutcome, ClientHello,
     ClientHelloAccept, ClientHelloReply, ClientMessage, CommitAnswer, ConsumerDetails, ConsumerOpened,
     ConsumerRow, CopyKind, Counter, Entries, EventRun, EventTimes, Events, GoodbyeReason, LatencyReply,
-    Leader, LeaderMembers, List, MemberAddress, MemberChange, MemberRow, MembersAnswer, NodeRole, PeerState,
-    PeerStatus, ProducerOpened, ProducerRow, Publish, PublishAck, PublishError, PublishErrorCode, Purpose,
-    QueryOutcome, RequestErrorCode, ServerMessage, StatusReply, Subscribe, SubscribeFrom, SubscriptionError,
-    SubscriptionErrorCode, TimeCount, TimeHistogram, TransferOutcome, Waiting, Work, WorkerRow,
+    Leader, LeaderMembers, List, MemberAddress, MemberChange, MemberRow, MemberStart, MembersAnswer,
+    NodeRole, PeerState, PeerStatus, ProducerOpened, ProducerRow, Publish, PublishAck, PublishError,
+    PublishErrorCode, Purpose, QueryOutcome, RequestErrorCode, ServerMessage, StatusReply, Subscribe,
+    SubscribeFrom, SubscriptionError, SubscriptionErrorCode, TimeCount, TimeHistogram, TransferOutcome,
+    Waiting, Work, WorkerRow,
 };
 use tercet::protocol::client::{ReadKind, TableRead};
 use tercet::protocol::frame::{ProtocolOffer, RefuseCode, kind};

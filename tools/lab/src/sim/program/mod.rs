@@ -21,7 +21,7 @@ use std::time::Duration;
 use self::gateway::Sockets;
 use self::machine::{Machine, Process};
 use super::invariants::tables::History;
-use super::net::{BALANCER, Causes, Host, SharedWorld};
+use super::net::{Causes, Host, SharedWorld};
 use super::node::client_address;
 use super::report::Violation;
 use super::workload::Fact;
@@ -298,8 +298,8 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
         servers.rotate_left(machine.between(0, u64::from(nodes) - 1) as usize);
         if kind == Kind::Subscriber {
             servers = vec![client_address(NodeId(machine.record.borrow().number))];
-        } else if machine.is_balanced() {
-            servers = vec![BALANCER];
+        } else if let Some(server) = machine.only_server() {
+            servers = vec![server];
         }
         let cluster = Cluster::at(&servers).expect("the list is valid").with_timeout(TIMEOUT);
         let cluster = cluster.with_system(machine.system());

@@ -59,8 +59,8 @@ impl Machine {
         self.world.borrow().now_ns()
     }
 
-    pub fn is_balanced(&self) -> bool {
-        self.world.borrow().balanced_host == Some(self.host)
+    pub fn only_server(&self) -> Option<std::net::SocketAddr> {
+        self.world.borrow().only_server.filter(|(host, _)| *host == self.host).map(|(_, server)| server)
     }
 
     pub fn is_slow(&self) -> bool {
