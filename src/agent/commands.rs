@@ -193,6 +193,8 @@ pub enum ConductorRequest {
     Refused { peer: NodeId, incarnation: Incarnation },
     /// A peer refuses this node. Sent at every such dial.
     RefusedBy { peer: NodeId, reason: Exclusion },
+    /// A peer is connected to another process of this node, which may be dead. Sent at every such dial.
+    DoubtedBy(NodeId),
     /// This node refuses a copy of a peer. Sent once for each start of the copy.
     FoundCopy { peer: NodeId, start: StartId },
     /// A peer belongs to another cluster. Sent at every such dial.

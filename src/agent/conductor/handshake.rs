@@ -444,15 +444,18 @@ impl<N: Net> Conductor<N> {
                 let request = match code {
                     RefuseCode::IncarnationMismatch => excluded(Exclusion::OtherIncarnation),
                     RefuseCode::UnknownMember => excluded(Exclusion::NoMember),
+                    RefuseCode::NotReady => Some(ConductorRequest::DoubtedBy(peer)),
                     RefuseCode::Copy => excluded(Exclusion::Copy),
                     // A peer that has an open stream to this node has accepted this start. Then a copy has answered.
                     RefuseCode::RolledBack if inbound.is_none() => Some(ConductorRequest::RolledBack),
                     RefuseCode::WrongCluster => Some(ConductorRequest::OtherCluster(peer)),
                     _ => None,
                 };
+                // The batcher keeps a doubt only beside a refused dial, so that comes first.
+                let outcome = self.dial_refused(peer, &format!("node {peer} refuses this node: {text}"));
                 // May get lost: the next dial sends it again.
                 let _ = request.map(|request| self.rings.to_batcher.push(request));
-                Err(self.dial_refused(peer, &format!("node {peer} refuses this node: {text}")))
+                Err(outcome)
             }
         }
     }

@@ -136,6 +136,23 @@ fn copy_of_an_only_voter_stops_accepting_events() {
     cluster.publish("real\n");
 }
 
+#[test]
+fn copies_of_a_majority_accept_no_events() {
+    let cluster = TestCluster::start(3);
+    cluster.wait_in_sync();
+    let mut copies = make_copies(&cluster, Kind::Staging, 0);
+    // The first two find each other, and the real third node.
+    let mut second = Settings::from_file(&copies[1].config).unwrap();
+    second.nodes = Settings::from_file(&copies[0].config).unwrap().nodes;
+    std::fs::write(&copies[1].config, second.render()).unwrap();
+    copies[..2].iter_mut().for_each(TestNode::start);
+    copies[0].wait_log("is the leader");
+    copies[..2].iter().for_each(|copy| drop(copy.wait_log("node 3 refuses this node")));
+    let servers = format!("{},{}", copies[0].client, copies[1].client);
+    run_with(&["publish", "--servers", &servers, "--topic", "t", "--timeout", "1s"], b"test\n")
+        .expect_code(3);
+}
+
 mod deep {
     use super::{Kind, run_beside_copies};
 

@@ -16,7 +16,7 @@ use self::configurations::{membership_of, missing_voters, recovery_after_rollbac
 use self::hard_state::HardStateWriter;
 use super::context::Context;
 use super::peers::{Peer, Peers};
-use crate::agent::commands::{ConductorNotice, Exclusion};
+use crate::agent::commands::{ConductorNotice, DialError, Exclusion};
 use crate::agent::control::Fatal;
 use crate::base::address::Address;
 use crate::base::clock::NS_PER_S;
@@ -48,8 +48,10 @@ pub struct Members {
     refused_by: BTreeMap<NodeId, Exclusion>,
     /// The last copy of this node that a peer has reported.
     copy: Option<StartId>,
-    /// This node is a copy, and has no leader. So it refuses clients, who would wait for ever.
-    is_copy: bool,
+    /// Peers that are connected to another process of this node.
+    doubted_by: BTreeSet<NodeId>,
+    /// This node refuses clients: a copy would let them wait for ever, or keep their events for itself.
+    may_be_copy: bool,
     /// Peers that belong to another cluster.
     other_cluster: BTreeSet<NodeId>,
     next_report_ns: Option<u64>,
@@ -74,7 +76,8 @@ impl Members {
             refused: BTreeMap::new(),
             refused_by: BTreeMap::new(),
             copy: None,
-            is_copy: false,
+            doubted_by: BTreeSet::new(),
+            may_be_copy: false,
             other_cluster: BTreeSet::new(),
             next_report_ns: None,
         }
@@ -128,12 +131,38 @@ impl Members {
     }
 
     /// `peer` refuses this node.
-    pub fn note_refused_by(&mut self, peer: NodeId, reason: Exclusion, raft: &mut Raft) {
+    pub fn note_refused_by(&mut self, peer: NodeId, reason: Exclusion) {
         self.refused_by.insert(peer, reason);
-        // The copy of an only voter needs no peer to acknowledge events.
-        if reason == Exclusion::Copy && raft.membership().voters() == [self.own] && !raft.is_halted() {
-            raft.log_failed();
+        if reason == Exclusion::Copy {
+            self.note_doubted_by(peer);
         }
+    }
+
+    /// `peer` is connected to another process of this node.
+    pub fn note_doubted_by(&mut self, peer: NodeId) {
+        self.doubted_by.insert(peer);
+    }
+
+    /// Forgets the refusals that are over, and decides whether clients may use this node.
+    fn review_refusals(&mut self, peers: &Peers, cx: &Context) {
+        // Copies can elect their own leader, so a leader ends no doubt. But if the peer has ever sent to this process, it had accepted
+        // it, and now a copy answers at the peer's address.
+        let has_only_refused =
+            |peer: &Peer| peer.last_message_ns == 0 && peer.dial_error == Some(DialError::Refused);
+        self.doubted_by.retain(|node| peers.find(*node).is_some_and(has_only_refused));
+        // Any other refusal is over once the peer accepts a stream, or once this node has a leader.
+        let is_linked = |node: NodeId| peers.find(node).is_some_and(|peer| peer.link.is_some());
+        self.refused_by.retain(|node, _| {
+            self.doubted_by.contains(node) || (cx.raft.leader().is_none() && !is_linked(*node))
+        });
+        self.other_cluster.retain(|node| !cx.raft.knows_all_voters() && !is_linked(*node));
+        let is_copy = self.is_refused_as(Exclusion::Copy);
+        let may_be_copy = is_copy || !self.doubted_by.is_empty();
+        if may_be_copy || self.may_be_copy {
+            cx.counters.is_copy.set(is_copy.into());
+        }
+        self.is_conductor_outdated |= may_be_copy != self.may_be_copy;
+        self.may_be_copy = may_be_copy;
     }
 
     fn is_refused_as(&self, reason: Exclusion) -> bool {
@@ -284,7 +313,7 @@ impl Members {
             let committed = configurations.committed().members().copied().collect();
             let id_for_clients = configurations.id_for_clients(cx.settings.cluster_id);
             cx.counters.cluster_id_low.set(id_for_clients.map_or(0, |id| id.0 as u64));
-            let id_for_clients = id_for_clients.filter(|_| !self.is_copy);
+            let id_for_clients = id_for_clients.filter(|_| !self.may_be_copy);
             let notice = ConductorNotice::Configuration { index, configuration, committed, id_for_clients };
             let sent = cx.rings.to_conductor.push(notice);
             self.is_conductor_outdated = sent.is_err();
@@ -321,15 +350,7 @@ impl Members {
 
     /// Logs from time to time what keeps this node out of the cluster.
     pub fn report_if_kept_out(&mut self, peers: &Peers, cx: &Context) {
-        // A refusal is over once the peer accepts a stream, or once this node has a leader.
-        let is_linked = |node: NodeId| peers.find(node).is_some_and(|peer| peer.link.is_some());
-        self.refused_by.retain(|node, _| cx.raft.leader().is_none() && !is_linked(*node));
-        self.other_cluster.retain(|node| !cx.raft.knows_all_voters() && !is_linked(*node));
-        if self.is_copy != self.is_refused_as(Exclusion::Copy) {
-            self.is_copy = !self.is_copy;
-            self.is_conductor_outdated = true;
-            cx.counters.is_copy.set(self.is_copy.into());
-        }
+        self.review_refusals(peers, cx);
         if !self.is_kept_out(&cx.raft) {
             if self.next_report_ns.take().is_some() {
                 cx.counters.voters_unmet.set(0);
@@ -360,7 +381,7 @@ impl Members {
         };
         let plural = if self.refused_by.len() > 1 { "s" } else { "" };
         let refused_by = format!("node{plural} {}", list(&mut self.refused_by.keys()));
-        if self.is_copy {
+        if self.is_refused_as(Exclusion::Copy) {
             format!(
                 "this node takes no part: its data directory is a copy of node {id}, which runs (refused by {refused_by}). Stop it. \
                  To make a second cluster from a copy, use `tercet restore`"
