@@ -18,6 +18,7 @@ mod open;
 mod open_files;
 mod removals;
 mod repair;
+mod restore_clocks;
 mod restore_point;
 mod restore_rules;
 mod security;

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use super::restore_clocks::{ClockCheck, Stamp};
 use super::service_needs::ServiceNeeds;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{LogIndex, Offset, Term};
@@ -24,6 +25,10 @@ pub enum Until {
 }
 
 impl Until {
+    const fn time(self) -> Option<SystemTime> {
+        if let Self::Time(time) = self { Some(time) } else { None }
+    }
+
     fn includes(self, point: &Point) -> bool {
         match self {
             Self::End => true,
@@ -49,11 +54,6 @@ impl Point {
 
     pub fn time(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_nanos(self.header.timestamp_unix_ns)
-    }
-
-    /// The clocks of two leaders always differ a little.
-    const fn is_clearly_before(&self, unix_ns: u64) -> bool {
-        self.header.timestamp_unix_ns.saturating_add(NS_PER_S) < unix_ns
     }
 
     pub fn exact_time_text(&self) -> String {
@@ -135,17 +135,12 @@ pub struct PointSearch {
     /// The last entry that precedes the wanted time again.
     later_point: Option<Point>,
     last_events: Option<Point>,
-    /// The highest time up to the chosen entry.
-    highest_ns: u64,
-    /// The entry after it.
-    next: Option<Point>,
-    /// Later entries show that its time is too high.
-    is_next_ahead: bool,
+    clocks: ClockCheck,
     configuration: Option<Configuration>,
 }
 
 impl PointSearch {
-    pub const fn new(until: Until, checkpoints: Vec<Checkpoint>) -> Self {
+    pub fn new(until: Until, checkpoints: Vec<Checkpoint>) -> Self {
         Self {
             until,
             checkpoints,
@@ -156,9 +151,7 @@ impl PointSearch {
             is_past: false,
             later_point: None,
             last_events: None,
-            highest_ns: 0,
-            next: None,
-            is_next_ahead: false,
+            clocks: ClockCheck::new(until.time()),
             configuration: None,
         }
     }
@@ -186,24 +179,13 @@ impl PointSearch {
             if point.header.event_count > 0 {
                 self.last_events = Some(point);
             }
-            self.highest_ns = self.highest_ns.max(point.header.timestamp_unix_ns);
+            self.clocks.note_included(Stamp::of(&point.header));
         } else if matches!(self.until, Until::Time(_)) {
-            let next = *self.next.get_or_insert(point);
-            self.is_next_ahead |=
-                point.is_clearly_before(next.header.timestamp_unix_ns) || self.is_misdated(&next, &point);
+            self.clocks.note_excluded(Stamp::of(&point.header));
             if self.until.includes(&point) && is_possible {
                 self.later_point = Some(point);
             }
         }
-    }
-
-    /// Whether the clock that wrote `witness` puts an entry clearly earlier, and before the wanted time. The log's own time, which
-    /// never jumps, gives the distance between the two.
-    fn is_misdated(&self, entry: &Point, witness: &Point) -> bool {
-        let mut corrected = *entry;
-        let shifted_ns = witness.header.timestamp_unix_ns.saturating_add(entry.header.log_time_ns);
-        corrected.header.timestamp_unix_ns = shifted_ns.saturating_sub(witness.header.log_time_ns);
-        corrected.is_clearly_before(entry.header.timestamp_unix_ns) && self.until.includes(&corrected)
     }
 
     /// An entry without events keeps the offset, but can reset a consumer. So the first entry that reaches an offset counts.
@@ -248,10 +230,6 @@ impl PointSearch {
         if is_missing {
             return Err(NoPoint::TooNew(Box::new(point)));
         }
-        // Between two terms, the log's time can stand still.
-        let has_jumped = self
-            .next
-            .is_some_and(|next| next.header.term == point.header.term && self.is_misdated(&next, &point));
         let checkpoint = self.checkpoints.pop();
         let configuration = self.configuration.or_else(|| checkpoint.as_ref()?.configuration().ok());
         Ok(Found {
@@ -259,8 +237,8 @@ impl PointSearch {
             configuration: configuration.ok_or(NoPoint::Empty)?,
             checkpoint,
             last_events: self.last_events,
-            next_time: self.next.map(|next| next.time()),
-            is_time_uncertain: has_jumped || self.is_next_ahead || point.is_clearly_before(self.highest_ns),
+            next_time: self.clocks.next_time(),
+            is_time_uncertain: self.clocks.is_uncertain(),
         })
     }
 }

@@ -65,7 +65,8 @@ pub fn find_mistake(dir: &Path) -> Option<String> {
 /// Whether the colon between these texts belongs to a time, as in `backup-09:30`.
 fn is_time_of_day(before: &str, after: &str) -> bool {
     let has_minutes = after.bytes().take_while(u8::is_ascii_digit).count() == 2;
-    let has_hours = before.ends_with(|c: char| c.is_ascii_digit());
+    let name = before.trim_end_matches(|c: char| c.is_ascii_digit());
+    let has_hours = name.len() < before.len() && !name.ends_with(char::is_lowercase);
     let has_host_name = before.contains('@') || before.parse::<std::net::Ipv4Addr>().is_ok();
     has_hours && has_minutes && !has_host_name
 }

@@ -109,7 +109,7 @@ fn backup_to_another_machine_is_refused() {
         ("s3://backups/tercet", "is not on this machine"),
         ("vault:/backups", "is not on this machine"),
         ("nas:backups/tercet", "is not on this machine"),
-        ("nas1:2026-12-31", "is not on this machine"),
+        ("nas1:31-12-2026", "is not on this machine"),
         ("-", "needs a directory"),
     ] {
         let arguments = ["backup", "--servers", &crate::cluster::unused_address(), "--output", output];

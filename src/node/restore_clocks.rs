@@ -1,0 +1,131 @@
+//! Finds out whether a wrong clock may have moved the point of `restore --until TIME`.
+//!
+//! An entry has the leader's wall clock, and the log's own time. The second never jumps, but it stands still between two terms. So the
+//! clock that wrote one entry also says when another one was written. The point is uncertain if that puts an entry on the other side of
+//! the wanted time. A single jump long before the point proves nothing, because it may have corrected the clock.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::base::clock::NS_PER_S;
+use crate::base::ids::Term;
+use crate::entry::EntryHeader;
+
+/// The clocks of two leaders always differ a little.
+const TOLERANCE_NS: i128 = NS_PER_S as i128;
+
+/// The times of one entry.
+#[derive(Clone, Copy)]
+pub(super) struct Stamp {
+    term: Term,
+    unix_ns: i128,
+    log_time_ns: i128,
+}
+
+impl Stamp {
+    pub fn of(header: &EntryHeader) -> Self {
+        Self {
+            term: header.term,
+            unix_ns: header.timestamp_unix_ns.into(),
+            log_time_ns: header.log_time_ns.into(),
+        }
+    }
+
+    /// When the other entry was written, by this entry's clock.
+    const fn date(self, other: Self) -> i128 {
+        self.unix_ns + other.log_time_ns - self.log_time_ns
+    }
+}
+
+/// Gets all entries of a log, in order.
+#[derive(Default)]
+pub(super) struct ClockCheck {
+    wanted_ns: i128,
+    /// The last included entry.
+    last: Option<Stamp>,
+    /// The included entry whose clock was furthest ahead.
+    fastest: Option<Stamp>,
+    /// The highest time of an included entry.
+    highest_ns: i128,
+    /// The first excluded entry.
+    next: Option<Stamp>,
+    has_contradiction: bool,
+}
+
+impl ClockCheck {
+    pub fn new(wanted: Option<SystemTime>) -> Self {
+        let to_ns = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as i128;
+        Self { wanted_ns: wanted.map_or(i128::MAX, to_ns), ..Self::default() }
+    }
+
+    /// Whether the clock of `witness` clearly moves this entry after the wanted time.
+    fn dates_after(&self, witness: Stamp, entry: Stamp) -> bool {
+        witness.date(entry) > self.wanted_ns.max(entry.unix_ns + TOLERANCE_NS)
+    }
+
+    fn dates_before(&self, witness: Stamp, entry: Stamp) -> bool {
+        witness.date(entry) <= self.wanted_ns.min(entry.unix_ns - TOLERANCE_NS)
+    }
+
+    pub fn note_included(&mut self, entry: Stamp) {
+        self.has_contradiction |= self.last.is_some_and(|last| self.dates_after(last, entry));
+        self.last = Some(entry);
+        self.highest_ns = self.highest_ns.max(entry.unix_ns);
+        if self.fastest.is_none_or(|fastest| fastest.date(entry) < entry.unix_ns) {
+            self.fastest = Some(entry);
+        }
+    }
+
+    pub fn note_excluded(&mut self, entry: Stamp) {
+        let next = *self.next.get_or_insert(entry);
+        let went_back = entry.unix_ns + TOLERANCE_NS < next.unix_ns || self.dates_before(entry, next);
+        let Some((last, fastest)) = self.last.zip(self.fastest) else { return };
+        let jumped_ahead = last.term == next.term && self.dates_before(last, next);
+        let was_behind = self.dates_after(fastest, last) && self.dates_after(entry, last);
+        self.has_contradiction |= went_back || jumped_ahead || was_behind;
+    }
+
+    pub fn next_time(&self) -> Option<SystemTime> {
+        self.next.map(|next| UNIX_EPOCH + Duration::from_nanos(next.unix_ns as u64))
+    }
+
+    pub fn is_uncertain(&self) -> bool {
+        self.has_contradiction || self.last.is_some_and(|last| last.unix_ns + TOLERANCE_NS < self.highest_ns)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ClockCheck, Duration, NS_PER_S, Stamp, Term, UNIX_EPOCH};
+
+    /// Each entry has a term, the wall clock and the log's time, in seconds. The wanted time is 100.
+    fn is_uncertain(entries: &[[u64; 3]]) -> bool {
+        let mut check = ClockCheck::new(Some(UNIX_EPOCH + Duration::from_secs(100)));
+        for [term, unix_s, log_s] in entries {
+            let stamp = Stamp {
+                term: Term(*term),
+                unix_ns: (unix_s * NS_PER_S).into(),
+                log_time_ns: (log_s * NS_PER_S).into(),
+            };
+            if *unix_s <= 100 { check.note_included(stamp) } else { check.note_excluded(stamp) }
+        }
+        check.is_uncertain()
+    }
+
+    #[test]
+    fn outages_and_old_corrections_are_harmless() {
+        assert!(!is_uncertain(&[[1, 90, 0], [1, 99, 9], [1, 105, 15]]));
+        assert!(!is_uncertain(&[[1, 90, 0], [2, 200, 1], [3, 400, 2]]));
+        assert!(!is_uncertain(&[[1, 50, 0], [1, 20, 1], [1, 99, 80], [1, 101, 82]]));
+    }
+
+    #[test]
+    fn jump_over_the_wanted_time_is_noticed() {
+        assert!(is_uncertain(&[[1, 95, 0], [1, 104, 1]]), "ahead");
+        assert!(is_uncertain(&[[1, 95, 0], [2, 104, 1], [2, 106, 11]]), "ahead, and corrected later");
+        assert!(is_uncertain(&[[1, 93, 0], [1, 96, 9], [1, 101, 14]]), "back in a quiet period");
+        assert!(
+            is_uncertain(&[[1, 50, 0], [1, 20, 1], [1, 99, 80], [1, 101, 82], [1, 133, 83]]),
+            "behind for long"
+        );
+    }
+}
