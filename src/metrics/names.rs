@@ -17,7 +17,7 @@ pub const REFUSED_BY: &str = "batcher_refused_by";
 pub const RETENTION_AGE_NS: &str = "retention_age_ns";
 pub const RETENTION_BYTES: &str = "retention_bytes";
 pub const RETENTION_SLACK_AGE_NS: &str = "retention_slack_age_ns";
-pub const START_NONCE: &str = "start_nonce";
+pub const PROCESS_NONCE: &str = "process_nonce";
 pub const UNKNOWN_TO: &str = "batcher_unknown_to";
 pub const VOTERS_UNMET: &str = "batcher_voters_unmet";
 

@@ -71,7 +71,7 @@ pub struct ConductorSettings {
     pub handshake_timeout_ns: u64,
     /// Who may connect.
     pub access: Access,
-    /// Seed of the dials' jitter.
+    /// Seed of the dials' jitter. Clients also identify this process by it.
     pub seed: u64,
 }
 
@@ -236,7 +236,7 @@ impl<N: Net> Conductor<N> {
             .clients_max
             .set(settings.connections_limit.min(settings.client_descriptors) as u64);
         // Programs that read JSON keep only 53 bits.
-        counters.register(names::START_NONCE).set(settings.start.nonce >> 32);
+        counters.register(names::PROCESS_NONCE).set(settings.seed % (1 << 53));
         conductor.update_peers();
         Ok(conductor)
     }

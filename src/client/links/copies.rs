@@ -14,17 +14,20 @@ const FAILURES_BEFORE_WARNING: u32 = 3;
 
 impl Links {
     /// An open connection to a listed server, of whose node the new connection knows another process.
-    fn find_contradiction(&self, slot: usize) -> Option<(LinkRef, NodeId)> {
+    fn find_contradiction(&self, slot: usize, new_node: NodeId) -> Option<(LinkRef, NodeId)> {
         self.ready().filter(|open| self.is_listed(*open)).find_map(|open| {
             let node = self.node_of(open)?;
             let find = |starts: &[MemberStart]| starts.iter().find(|member| member.node_id == node).copied();
-            (find(&self.links[open.slot].starts)? != find(&self.links[slot].starts)?).then_some((open, node))
+            let (old, new) = (&self.links[open.slot], &self.links[slot]);
+            let has_other_start = find(&old.starts)? != find(&new.starts)?;
+            let is_twin = node == new_node && old.process != new.process;
+            (has_other_start || is_twin).then_some((open, node))
         })
     }
 
     /// Returns the reason to close a new connection. The user has chosen the listed servers, so those get only a warning.
-    pub(super) fn check_for_copy(&mut self, new: LinkRef) -> Option<String> {
-        let (open, node) = self.find_contradiction(new.slot)?;
+    pub(super) fn check_for_copy(&mut self, new: LinkRef, new_node: NodeId) -> Option<String> {
+        let (open, node) = self.find_contradiction(new.slot, new_node)?;
         // If that process is gone, this ends its connection.
         self.send(open, &ClientMessage::Ping { request_id: 0 });
         let text = format!(

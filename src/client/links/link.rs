@@ -66,6 +66,8 @@ pub(super) struct Link {
     pub(super) node: Option<NodeId>,
     /// The processes of that node and of its peers, as of the hello. Empty before release 0.5.
     pub(super) starts: Vec<MemberStart>,
+    /// The random number that came with them.
+    pub(super) process: u64,
     /// This address of the client's list is not the one that its node reports.
     pub(super) may_be_balancer: bool,
     /// It was closed because another connection reaches the same node.
@@ -135,6 +137,7 @@ impl Link {
             kept: false,
             node: None,
             starts: Vec::new(),
+            process: 0,
             may_be_balancer: false,
             is_alias: false,
             address_check_ns: u64::MAX,

@@ -656,7 +656,8 @@ impl Links {
                     }
                     Flow::Next
                 }
-                ServerMessage::Starts { members } if !ready => {
+                ServerMessage::Starts { process, members } if !ready => {
+                    self.links[slot].process = process;
                     self.links[slot].starts = members;
                     Flow::Next
                 }

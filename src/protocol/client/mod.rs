@@ -391,7 +391,11 @@ wire_messages! {
         /// The reply to the hello. The node closes the connection after a refusal.
         CLIENT_HELLO_REPLY => HelloReply(reply: ClientHelloReply<'a>),
         /// This node and its connected peers. It precedes the reply to a hello with `REQUEST_STARTS`.
-        STARTS => Starts { members: Vec<MemberStart> as list(NODES_MAX) },
+        STARTS => Starts {
+            /// A random number. A node without peers keeps its start, so only this tells it from a copy.
+            process: u64,
+            members: Vec<MemberStart> as list(NODES_MAX),
+        },
         /// The reply to a ping.
         PONG => Pong { request_id: u64 },
         /// The reply to a status query.

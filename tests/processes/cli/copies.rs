@@ -153,6 +153,18 @@ fn copies_of_a_majority_accept_no_events() {
         .expect_code(3);
 }
 
+#[test]
+fn status_tells_a_single_node_from_its_copy() {
+    let cluster = TestCluster::start(1);
+    let mut copy = make_copies(&cluster, Kind::Clone, 0).remove(0);
+    copy.start();
+    let status = run(&["status", "--servers", &format!("{},{}", cluster.servers(), copy.client)]).text();
+    assert!(
+        status.contains("two processes answer as node 1") && !status.contains("second cluster"),
+        "{status}"
+    );
+}
+
 mod deep {
     use super::{Kind, run_beside_copies};
 

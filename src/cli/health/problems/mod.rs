@@ -224,7 +224,8 @@ impl<'a> ClusterView<'a> {
                 finding("excluded: another data directory than before", advice, lost_disk)
             });
         }
-        if status.role == NodeRole::Leader && status.peers.is_empty() && self.leader != Some(status) {
+        let leads_alone = status.role == NodeRole::Leader && status.peers.is_empty();
+        if leads_alone && self.leader != Some(status) && self.check_twin(status).is_none() {
             let advice = format!(
                 "If it belongs to the cluster of the others, stop it, and keep its data directory. Format another one with `tercet \
                  format --join`, start the node with it, and run `tercet member replace --servers LIST --node {id}`"
@@ -249,8 +250,10 @@ impl<'a> ClusterView<'a> {
     }
 
     fn check_twin(&self, status: &NodeStatus) -> Option<Finding> {
-        let start = |node: &NodeStatus| counter(node, names::START_NONCE);
-        self.answers.iter().find(|other| other.node_id == status.node_id && start(other) != start(status))?;
+        let process = |node: &NodeStatus| counter(node, names::PROCESS_NONCE);
+        self.answers
+            .iter()
+            .find(|other| other.node_id == status.node_id && process(other) != process(status))?;
         let advice = "One runs on a copy of the data directory, so keep clients away from it. Use `tercet restore` for copies";
         Some(finding(
             format!("two processes answer as node {}", status.node_id),
