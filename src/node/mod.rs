@@ -24,6 +24,7 @@ mod restore_rules;
 mod security;
 mod service_needs;
 
+use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 pub use self::archive_copy::{
@@ -472,9 +473,10 @@ fn conductor(
     }
 }
 
-/// A different seed for each node and each start, so that nodes do not campaign at the same time again and again.
+/// A different seed for each node and each start, so that nodes do not campaign at the same time again and again. The process id
+/// would not do: it is the same in each container.
 fn seed(identity: &Identity) -> u64 {
-    fold64(identity.incarnation.0 as u64, u64::from(std::process::id()))
+    RandomState::new().hash_one(identity.incarnation.0)
 }
 
 fn parts<D: Disk>(
