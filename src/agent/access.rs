@@ -105,12 +105,8 @@ impl LimitedClient {
         is_within || self.permissions.read.iter().any(|allowed| rule.covers(&allowed.to_string()))
     }
 
-    /// Its filters, with a space between them.
-    pub fn readable_topics(&self) -> String {
-        let text = |filter: &TopicFilter| {
-            if *filter == TopicFilter::All { "*".to_owned() } else { filter.to_string() }
-        };
-        self.permissions.read.iter().map(text).collect::<Vec<_>>().join(" ")
+    pub fn readable_topics(&self) -> TopicFilter {
+        TopicFilter::any_of(self.permissions.read.clone())
     }
 
     /// Whether its subscriptions get whole entries.

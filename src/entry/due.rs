@@ -1,4 +1,4 @@
-//! Rows with a due time, and delayed events, which wait as such rows (decision 0032).
+//! Rows with a due time, and delayed events, which wait as such rows. `agent/batcher/due.rs` describes the whole way of a timer.
 
 use super::advance::POSITION_ATTRIBUTE;
 use super::attributes::{AttributesView, ID_ATTRIBUTE};
@@ -26,6 +26,46 @@ impl RowTime {
     /// by another producer, and neither does any value that a program has chosen itself.
     pub fn to_value(self, producer: &str) -> String {
         format!("{} {:08x}", self.ns, crc32fast::hash(consumer_of(producer).as_bytes()))
+    }
+}
+
+/// A time on each of the two clocks: what they show, or when the first row is due. Either can be missing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClockTimes {
+    pub log_ns: Option<u64>,
+    pub unix_ns: Option<u64>,
+}
+
+impl ClockTimes {
+    pub const NONE: Self = Self { log_ns: None, unix_ns: None };
+
+    pub fn from_fn(time_of: impl Fn(DueClock) -> Option<u64>) -> Self {
+        Self { log_ns: time_of(DueClock::Log), unix_ns: time_of(DueClock::Unix) }
+    }
+
+    pub const fn get(self, clock: DueClock) -> Option<u64> {
+        match clock {
+            DueClock::Log => self.log_ns,
+            DueClock::Unix => self.unix_ns,
+        }
+    }
+
+    pub fn iter(self) -> impl Iterator<Item = RowTime> {
+        DueClock::ALL.into_iter().filter_map(move |clock| Some(RowTime { clock, ns: self.get(clock)? }))
+    }
+
+    pub fn plus(self, ns: u64) -> Self {
+        Self::from_fn(|clock| self.get(clock)?.checked_add(ns))
+    }
+
+    /// For how long a row has been due. It is negative while the row waits. `None`: the row's clock is missing.
+    pub fn lateness_ns(self, due: RowTime) -> Option<i128> {
+        Some(i128::from(self.get(due.clock)?) - i128::from(due.ns))
+    }
+
+    /// No row expires before this holds.
+    pub fn has_reached(self, due: RowTime) -> bool {
+        self.get(due.clock).is_some_and(|now_ns| now_ns >= due.ns)
     }
 }
 

@@ -54,8 +54,8 @@ pub use configuration::{
 };
 pub use dead_letter::{DEAD_LETTER_SUFFIX, LETTER_OFFSET_ATTRIBUTE};
 pub use due::{
-    EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, delayed_attributes, encode_delayed,
-    find_key_of_timer, find_target, is_time_attribute, matches_prefix, strip_later,
+    ClockTimes, EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, delayed_attributes,
+    encode_delayed, find_key_of_timer, find_target, is_time_attribute, matches_prefix, strip_later,
 };
 pub use error::EntryError;
 pub use event::{

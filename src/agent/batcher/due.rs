@@ -1,11 +1,26 @@
-//! Connects the due times of rows with the leader's clocks (decision 0032).
+//! How a timer fires: exactly once, and never early.
+//!
+//! A timer must outlive its leader and the log's retention. So it is a row of the tables, with a due time. A delayed event waits in the
+//! table `tercet.later.TOPIC`; a lock or any other row that expires takes the same way, without an event.
+//!
+//! 1. The client publishes a put with its time in an attribute (`client/due.rs`, `entry/due.rs`).
+//! 2. The tables of each node keep such rows in the order of their times, and report the earliest time (`agent/service/due.rs`).
+//! 3. The leader compares that time with its two clocks (this file). A duration counts in log time. A time of day needs the wall clocks
+//!    of a majority, so one wrong clock fires nothing.
+//! 4. The leader asks its tables for the due rows. They answer when they have applied all events that the leader had taken by then.
+//! 5. The leader skips the rows that a client has changed since the question. For each other row that is due, it appends the delete
+//!    and the delayed event in one entry (`publishing/due.rs`).
+//!
+//! If an election loses that entry, the row still exists, and the next leader finds it. If the entry is committed, the row is gone.
+//! The tables can't write the delete themselves: they lag behind the log, so they could delete a lock that was just renewed.
 
 use super::{Batcher, Peer};
 use crate::agent::commands::{PublishFrame, Rows};
-use crate::agent::service::DueQuestion;
+use crate::agent::service::Question;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
+use crate::base::ids::NodeId;
 use crate::base::service::ServiceKind::Tables;
-use crate::entry::{DueClock, TIMES_SINCE};
+use crate::entry::{ClockTimes, TIMES_SINCE};
 use crate::protocol::client::RequestErrorCode;
 
 /// The answer takes up to one commit, so it also has the rows that can become due meanwhile.
@@ -23,73 +38,77 @@ fn find_majority_time(mut clocks_ns: Vec<u64>, quorum: usize) -> Option<u64> {
 
 impl<C: Clock> Batcher<C> {
     /// As leader: the earliest due time of each clock.
-    fn first_due_ns(&self) -> [Option<u64>; 2] {
+    fn first_due(&self) -> ClockTimes {
         let tables = &self.services[Tables as usize];
-        if tables.is_used() && self.cx.raft.is_leader() { tables.first_due_ns() } else { [None; 2] }
+        if tables.is_used() && self.cx.raft.is_leader() { tables.first_due() } else { ClockTimes::NONE }
     }
 
-    /// The time of each clock on which a row waits. One wrong wall clock changes nothing. `missing_ns` stands for each voter whose
-    /// clock is not known.
-    fn read_due_clocks(
-        &self,
-        [_, first_unix_ns]: [Option<u64>; 2],
-        missing_ns: Option<u64>,
-    ) -> [Option<u64>; 2] {
-        let (membership, now_ns) = (self.cx.raft.membership(), self.cx.now_ns);
-        let read = |node| {
-            if node == self.cx.settings.node_id {
-                return Some(self.publishing.clock().unix_ns());
-            }
-            let (unix_ns, received_ns) = self.peers.find(node)?.clock?;
-            let age_ns = now_ns.saturating_sub(received_ns);
-            (age_ns <= CLOCK_AGE_NS_MAX).then(|| unix_ns.saturating_add(age_ns))
-        };
-        let clocks_ns = || membership.voters().iter().filter_map(|node| read(*node).or(missing_ns)).collect();
-        let unix_ns = first_unix_ns.and_then(|_| find_majority_time(clocks_ns(), membership.quorum()));
-        [Some(self.cx.log.log_time_ns(now_ns)), unix_ns]
+    /// `None`: the node has not sent its clock recently.
+    fn read_wall_clock(&self, node: NodeId) -> Option<u64> {
+        if node == self.cx.settings.node_id {
+            return Some(self.publishing.clock().unix_ns());
+        }
+        let (unix_ns, received_ns) = self.peers.find(node)?.clock?;
+        let age_ns = self.cx.now_ns.saturating_sub(received_ns);
+        (age_ns <= CLOCK_AGE_NS_MAX).then(|| unix_ns.saturating_add(age_ns))
+    }
+
+    /// `missing_ns` stands for each voter whose clock is not known.
+    fn read_majority_clock(&self, missing_ns: Option<u64>) -> Option<u64> {
+        let membership = self.cx.raft.membership();
+        let clocks_ns =
+            membership.voters().iter().filter_map(|node| self.read_wall_clock(*node).or(missing_ns));
+        find_majority_time(clocks_ns.collect(), membership.quorum())
     }
 
     /// Call this before the requests of publishers, which could take all capacity.
     pub(super) fn expire_rows(&mut self) -> usize {
         self.next_due_ns = None;
-        let first_ns = self.first_due_ns();
-        if first_ns == [None; 2] && !self.publishing.awaits_due_rows() {
+        let first_due = self.first_due();
+        if first_due == ClockTimes::NONE && !self.publishing.awaits_due_rows() {
             return 0;
         }
-        let now_ns = self.read_due_clocks(first_ns, None);
-        let Self { services, publishing, cx, .. } = self;
-        let tables = &mut services[Tables as usize];
-        tables.take_due_rows().for_each(|(number, page)| publishing.note_due_rows(number, page));
-        let work = publishing.expire_rows(now_ns, cx);
-        let waits =
-            first_ns.iter().zip(now_ns).filter_map(|(first, now)| Some((*first)?.saturating_sub(now?)));
-        match waits.min().filter(|_| publishing.producers().may_have_times()) {
-            Some(0) => {
-                let question = DueQuestion {
-                    now_ns: now_ns.map(|now_ns| now_ns?.checked_add(LOOKAHEAD_NS)),
-                    timestamp_unix_ns: publishing.clock().unix_ns(),
-                };
-                publishing.ask_due_rows(|number, last| tables.ask_due_rows(number, last, question, cx), cx);
-            }
+        let now = ClockTimes {
+            log_ns: Some(self.cx.log.log_time_ns(self.cx.now_ns)),
+            unix_ns: first_due.unix_ns.and_then(|_| self.read_majority_clock(None)),
+        };
+        for reply in self.services[Tables as usize].take_due_rows() {
+            self.publishing.note_due_rows(reply.number, reply.answer);
+        }
+        let work = self.publishing.expire_rows(now, &mut self.cx);
+        if !self.publishing.producers().may_have_times() {
+            return work;
+        }
+        let waits_ns = first_due.iter().filter_map(|due| Some(due.ns.saturating_sub(now.get(due.clock)?)));
+        match waits_ns.min() {
+            Some(0) => self.ask_due_rows(now.plus(LOOKAHEAD_NS)),
             // Other deadlines come within a heartbeat, so a long wait doesn't miss a change of a clock.
-            wait_ns => self.next_due_ns = wait_ns.map(|wait_ns| cx.now_ns.saturating_add(wait_ns)),
+            Some(wait_ns) => self.next_due_ns = Some(self.cx.now_ns.saturating_add(wait_ns)),
+            None => {}
         }
         work
     }
 
-    /// As leader: for how long the next row has been due. It is negative while that row waits. The voters whose clocks are missing
-    /// count as ahead, so a clock that holds timers back doesn't hide that.
+    fn ask_due_rows(&mut self, until: ClockTimes) {
+        let Self { services, publishing, cx, .. } = self;
+        let tables = &mut services[Tables as usize];
+        let question = Question::DueRows { until, timestamp_unix_ns: publishing.clock().unix_ns() };
+        publishing.ask_due_rows(|number, last| tables.ask_due_rows(number, last, question, cx), cx);
+    }
+
+    /// As leader: for how long the next row has been due. It is negative while that row waits.
     pub fn measure_lateness_ns(&self) -> Option<i128> {
-        let first_ns = self.first_due_ns();
-        let is_known = |now_ns: &u64| *now_ns < u64::MAX;
-        let now_ns = self
-            .read_due_clocks(first_ns, Some(u64::MAX))
-            .map(|now_ns| now_ns.filter(is_known).unwrap_or_else(|| self.publishing.clock().unix_ns()));
-        first_ns
-            .iter()
-            .zip(now_ns)
-            .filter_map(|(first, now)| Some(i128::from(now) - i128::from((*first)?)))
-            .max()
+        // Missing clocks count as far ahead, so a clock that holds timers back doesn't hide the delay.
+        const AHEAD_NS: u64 = u64::MAX;
+        let first_due = self.first_due();
+        let majority_ns = first_due.unix_ns.and_then(|_| self.read_majority_clock(Some(AHEAD_NS)));
+        let now = ClockTimes {
+            log_ns: Some(self.cx.log.log_time_ns(self.cx.now_ns)),
+            unix_ns: majority_ns
+                .filter(|ns| *ns < AHEAD_NS)
+                .or_else(|| Some(self.publishing.clock().unix_ns())),
+        };
+        first_due.iter().filter_map(|due| now.lateness_ns(due)).max()
     }
 
     /// Whether the log needs an entry that only moves its time on.
@@ -98,7 +117,7 @@ impl<C: Clock> Batcher<C> {
         // A node that has just started knows only the time of the last entry.
         let is_new = |peer: &Peer| peer.link.is_some() && peer.linked_ns + quiet_ns > self.cx.now_ns;
         (quiet_ns > QUIET_NS_MAX || self.peers.iter().any(is_new))
-            && self.first_due_ns()[DueClock::Log as usize].is_some()
+            && self.first_due().log_ns.is_some()
             && self.publishing.has_capacity(&self.cx)
     }
 

@@ -56,7 +56,7 @@ impl<C: Clock> Batcher<C> {
                 if let Some((reply_to, query)) =
                     self.publishing.finish_query(token, outcome.is_ok(), &mut self.cx)
                 {
-                    self.read_current_table(reply_to, &query);
+                    self.read_current_table(reply_to, query);
                 }
             }
         }

@@ -109,7 +109,7 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::WindowEnd { unix_ns, .. } => self.find_window_end(to, unix_ns),
             ClientMessage::Copy { what, from, .. } => self.copy(to, what, from),
             ClientMessage::Query { name, offset, request, .. } => {
-                self.query_service(to, (name, offset, request))
+                self.query_service(to, name, offset, request)
             }
             ClientMessage::ReadTable { is_current, offset, read, .. } => {
                 self.read_table(to, (!is_current).then_some(offset), read, limited);

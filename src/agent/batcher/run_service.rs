@@ -4,6 +4,7 @@ use super::Batcher;
 use super::service::{Services, View, service_start};
 use crate::agent::commands::ReplyTo;
 use crate::agent::service::BatcherServiceRings;
+use crate::agent::service::Question;
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::{LogIndex, NodeId, Offset};
 use crate::base::service::ServiceKind::{self, Program, Tables};
@@ -100,8 +101,10 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    pub(super) fn query_service(&mut self, reply_to: ReplyTo, query: (&str, Offset, &[u8])) {
-        self.services[Program as usize].query(reply_to, query, self.publishing.producers(), &mut self.cx);
+    pub(super) fn query_service(&mut self, reply_to: ReplyTo, name: &str, offset: Offset, request: &[u8]) {
+        let question = Question::Program { request_id: reply_to.request_id, request: request.to_vec() };
+        let service = &mut self.services[Program as usize];
+        service.query(reply_to, name, offset, question, self.publishing.producers(), &mut self.cx);
     }
 
     /// The other voters with nearly the whole log at which most kinds of services work.

@@ -4,13 +4,15 @@ use super::publishing::Query;
 use super::{Batcher, Publishing};
 use crate::agent::access::LimitedClient;
 use crate::agent::commands::{PublishFrame, ReplyTo, Rows};
+use crate::agent::service::{ClientRead, Question};
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
 use crate::base::limits::{KEY_BYTES_MAX, QUERY_BYTES_MAX};
 use crate::base::service::ServiceKind::Tables;
 use crate::entry::{TABLES_SINCE, consumer_of};
 use crate::protocol::client::{
-    PublishErrorCode, QueryOutcome, ReadKind, RequestErrorCode, RowRef, ServerMessage, TableRead, encode_page,
+    EMPTY_PAGE, Owner, PublishErrorCode, QueryOutcome, ReadKind, RequestErrorCode, ServerMessage, TableRead,
+    encode_list,
 };
 
 impl<C: Clock> Batcher<C> {
@@ -57,10 +59,11 @@ impl<C: Clock> Batcher<C> {
     pub(super) fn check_conditions(&mut self) -> usize {
         let Self { services, publishing, cx, .. } = self;
         let tables = &mut services[Tables as usize];
-        tables.take_versions().for_each(|(number, page)| publishing.note_version(number, page.as_deref()));
+        tables.take_versions().for_each(|reply| publishing.note_version(reply.number, reply.answer));
         let work = publishing.finish_conditions(cx);
         if publishing.producers().stored(Tables).is_some() {
-            publishing.ask_conditions(|number, offset, query| tables.ask_version(number, offset, query, cx));
+            publishing
+                .ask_conditions(|number, last, question| tables.ask_version(number, last, question, cx));
         }
         work
     }
@@ -76,51 +79,46 @@ impl<C: Clock> Batcher<C> {
         if let Some((code, text)) = self.obstacle_to_tables() {
             return self.cx.refuse(reply_to, code, &text);
         }
-        let query = match read.kind {
+        if read.kind == ReadKind::Owners {
             // Only a confirmed leader knows all writes.
-            ReadKind::Owners
-                if offset.is_none()
-                    && !read.table.is_empty()
-                    && !read.key.is_empty()
-                    && limited.is_none_or(|client| client.may_read(read.table)) =>
-            {
-                read.to_query()
+            let asks_for_writes = offset.is_none()
+                && !read.table.is_empty()
+                && !read.key.is_empty()
+                && limited.is_none_or(|client| client.may_read(read.table));
+            if !asks_for_writes {
+                return self.list_owners(reply_to, &read, limited, false);
             }
-            ReadKind::Owners => return self.list_owners(reply_to, &read, limited, false),
-            ReadKind::Tables | ReadKind::Timers => {
-                let filters = limited.map_or_else(|| "*".to_owned(), LimitedClient::readable_topics);
-                TableRead { table: &filters, ..read }.to_query()
-            }
-            _ => read.to_query(),
-        };
+        }
+        let lister = limited.filter(|_| matches!(read.kind, ReadKind::Tables | ReadKind::Timers));
+        let read =
+            Box::new(ClientRead::new(read, lister.map(LimitedClient::readable_topics).unwrap_or_default()));
         match offset {
-            Some(offset) => self.query_tables(reply_to, offset, &query),
-            None => self.publishing.ask_quorum(reply_to, Query::Tables(query), &mut self.cx),
+            Some(offset) => self.query_tables(reply_to, offset, read),
+            None => self.publishing.ask_quorum(reply_to, Query::Tables(read), &mut self.cx),
         }
     }
 
     /// A quorum has confirmed this leader.
-    pub(super) fn read_current_table(&mut self, reply_to: ReplyTo, query: &[u8]) {
-        match TableRead::from_query(query).filter(|read| read.kind == ReadKind::Owners) {
-            Some(read) => self.list_owners(reply_to, &read, None, true),
-            None => self.query_tables(reply_to, self.cx.log.applied().last_offset(), query),
+    pub(super) fn read_current_table(&mut self, reply_to: ReplyTo, read: Box<ClientRead>) {
+        if read.request().kind == ReadKind::Owners {
+            self.list_owners(reply_to, &read.request(), None, true);
+        } else {
+            self.query_tables(reply_to, self.cx.log.applied().last_offset(), read);
         }
     }
 
-    fn query_tables(&mut self, reply_to: ReplyTo, offset: Offset, query: &[u8]) {
-        let (producers, applied) = (self.publishing.producers(), self.cx.log.applied().last_offset());
+    fn query_tables(&mut self, reply_to: ReplyTo, offset: Offset, read: Box<ClientRead>) {
+        let producers = self.publishing.producers();
         if let Some(stored) = producers.stored(Tables) {
-            let query = &[query, &self.cx.log.log_time_ns(self.cx.now_ns).to_le_bytes()].concat();
-            return self.services[Tables as usize].query(
-                reply_to,
-                (stored.name, offset, query),
-                producers,
-                &mut self.cx,
-            );
+            let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns);
+            let question = Question::Read { request_id: reply_to.request_id, read, log_time_ns };
+            let tables = &mut self.services[Tables as usize];
+            return tables.query(reply_to, stored.name, offset, question, producers, &mut self.cx);
         }
+        let applied = self.cx.log.applied().last_offset();
         // Rows before the cluster version never count, so a reader of the log must start after them.
         let outcome = match offset <= applied && producers.may_have_tables() && !self.publishing.is_ahead() {
-            true => QueryOutcome::Answered { offset: applied, answer: &encode_page([], 0) },
+            true => QueryOutcome::Answered { offset: applied, answer: EMPTY_PAGE },
             false => QueryOutcome::NotYet { offset: applied },
         };
         self.cx.answer(
@@ -150,14 +148,18 @@ impl<C: Clock> Batcher<C> {
                 && (read.key.is_empty() || read.key == name.as_bytes())
                 && limited.is_none_or(|client| client.may_read(table))
         });
-        let owners: Vec<_> =
-            owners.into_iter().map(|(name, table)| (name.to_owned(), table.to_owned())).collect();
-        let rows = owners.iter().map(|(name, table)| RowRef {
-            offset: if has_writes { self.publishing.find_other_write(table, name, &self.cx).0 } else { 0 },
-            key: name.as_bytes(),
-            value: table.as_bytes(),
-        });
-        let (answer, offset) = (&encode_page(rows, QUERY_BYTES_MAX), self.cx.log.applied().last_offset());
+        let mut owners = Vec::from_iter(owners.into_iter().map(|(consumer, table)| Owner {
+            consumer: consumer.to_owned(),
+            table: table.to_owned(),
+            other_write: Offset::ZERO,
+        }));
+        if has_writes {
+            for owner in &mut owners {
+                owner.other_write = self.publishing.find_other_write(&owner.table, &owner.consumer, &self.cx);
+            }
+        }
+        let answer = &encode_list(owners, QUERY_BYTES_MAX);
+        let offset = self.cx.log.applied().last_offset();
         let outcome = QueryOutcome::Answered { offset, answer };
         self.cx.answer(
             reply_to.connection,

@@ -13,12 +13,13 @@ mod kept;
 mod key;
 mod map;
 mod marker;
+mod question;
 mod rings;
 mod state;
 mod tables;
 
-pub use due::DueQuestion;
 pub use marker::Marker;
+pub use question::{Answer, ClientRead, Expiry, Question};
 pub use rings::{
     BatcherServiceRings, Claim, FeedRings, Phase, QUERIES_MAX, Query, ReadReply, ReadRequest,
     ReaderServiceRings, SavePiece, ServiceAssignment, ServiceEvent, ServiceOutputs, ServiceRings,
@@ -38,11 +39,11 @@ use self::state::{Saver, StateReader};
 use super::backlog::Backlog;
 use super::control::Control;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{LogIndex, NodeId, Offset, ProducerId, Sequence};
+use crate::base::ids::{GroupId, LogIndex, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::QUERY_BYTES_MAX;
 use crate::base::service::ServiceKind;
 use crate::entry::{Entry, EntryHeader, EventView, EventsView, STATE_PART_BYTES_MAX, StatePart};
-use crate::protocol::client::QueryOutcome;
+use crate::protocol::client::{QueryOutcome, ServerMessage};
 
 /// Nothing wakes the service when a ring has space again, or when committed entries have reached the files.
 const RETRY_NS: u64 = 2 * NS_PER_MS;
@@ -77,18 +78,8 @@ pub trait StateMachine {
 
     fn load(&mut self, state: &mut dyn Read) -> Result<(), String>;
 
-    /// The rows and bytes of tables.
-    fn size(&self) -> (u64, u64) {
-        (0, 0)
-    }
-
-    /// The number of rows with a due time, and the earliest time of each clock.
-    fn due_times(&self) -> (u64, [Option<u64>; 2]) {
-        (0, [None; 2])
-    }
-
-    /// The rows of tables, as they are now.
-    fn share_rows(&self) -> Option<Tables> {
+    /// The tables answer more questions than a program's service.
+    fn as_tables(&self) -> Option<&Tables> {
         None
     }
 
@@ -165,6 +156,33 @@ impl Running {
     /// The first entry that is not applied completely.
     fn next_index(&self) -> LogIndex {
         self.unfinished.as_ref().map_or_else(|| self.entries.next_index(), Entry::index)
+    }
+
+    fn answer(&self, question: &Question) -> Answer {
+        let tables = || self.machine.as_tables().expect("only the tables get this question");
+        match question {
+            Question::Program { request_id, request } => {
+                let answer = guard_query(|| self.machine.query(request));
+                self.encode_reply(*request_id, answer.and_then(check_answer_size))
+            }
+            Question::Read { request_id, read, log_time_ns } => {
+                self.encode_reply(*request_id, guard_query(|| tables().answer_read(read, *log_time_ns)))
+            }
+            Question::Version { table, key } => Answer::Version(tables().find_version(table, key)),
+            Question::DueRows { until, timestamp_unix_ns } => {
+                Answer::DueRows(tables().list_due_rows(*until, *timestamp_unix_ns))
+            }
+        }
+    }
+
+    fn encode_reply(&self, request_id: u64, answer: Result<Vec<u8>, String>) -> Answer {
+        let outcome = match &answer {
+            Ok(answer) => QueryOutcome::Answered { offset: self.next_offset.prev(), answer },
+            Err(text) => QueryOutcome::Failed { text },
+        };
+        let mut frame = Vec::new();
+        ServerMessage::QueryReply { request_id, outcome }.encode(GroupId(0), &mut frame);
+        Answer::Frame(frame)
     }
 }
 
@@ -283,9 +301,9 @@ impl ServiceRunner {
         }
         if work > 0
             && self.assignment.is_some_and(|assignment| assignment.full_at.is_some())
-            && let Some(rows) = self.running.as_ref().and_then(|running| running.machine.share_rows())
+            && let Some(rows) = self.running.as_ref().and_then(|running| running.machine.as_tables())
         {
-            self.events.push(ServiceEvent::Rows(Box::new(rows)));
+            self.events.push(ServiceEvent::Rows(Box::new(rows.clone())));
         }
         work
     }
@@ -469,9 +487,11 @@ impl ServiceRunner {
         match &self.running {
             Some(running) => {
                 let phase = if self.is_paused() { Phase::Paused } else { Phase::Running };
-                progress.set_size(running.machine.size());
-                if progress.set_due_times(running.machine.due_times()) {
-                    self.rings.wake_batcher.notify();
+                if let Some(tables) = running.machine.as_tables() {
+                    progress.set_size(tables.size());
+                    if progress.set_due_times(tables) {
+                        self.rings.wake_batcher.notify();
+                    }
                 }
                 progress.set_next_output(self.kept.next_output());
                 progress.set(phase, running.next_index(), running.next_offset.prev());
@@ -493,8 +513,8 @@ impl ServiceRunner {
                 break;
             };
             let running = self.running.as_ref().filter(|_| query.offset < next_offset && query.claim.take());
-            let frame = running.map(|running| answer(self.plan.kind, running, &query));
-            self.events.push(ServiceEvent::Answered { number: query.number, frame });
+            let answer = running.map(|running| running.answer(&query.question));
+            self.events.push(ServiceEvent::Answered { number: query.number, answer });
             // The next query may take long.
             self.events.flush(&mut self.rings.events);
             answered += 1;
@@ -503,18 +523,15 @@ impl ServiceRunner {
     }
 }
 
-fn answer(kind: ServiceKind, running: &Running, query: &Query) -> Vec<u8> {
-    let failed = |text: String| query.encode_reply(QueryOutcome::Failed { text: &text });
-    // The state can't change here, so the service continues after a panic. Otherwise any client could stop it on all nodes.
-    match guard(|| running.machine.query(&query.request)) {
-        Ok(answer) if kind == ServiceKind::Program && answer.len() > QUERY_BYTES_MAX => failed(format!(
-            "the answer has {} bytes, the limit is {QUERY_BYTES_MAX}; ask for less",
-            answer.len()
-        )),
-        Ok(answer) => {
-            query.encode_reply(QueryOutcome::Answered { offset: running.next_offset.prev(), answer: &answer })
-        }
-        Err(text) => failed(format!("the service panicked at this query: {text}; correct the program")),
+/// A query can't change the state, so the service continues after a panic. Otherwise any client could stop it on all nodes.
+fn guard_query(query: impl FnOnce() -> Vec<u8>) -> Result<Vec<u8>, String> {
+    guard(query).map_err(|text| format!("the service panicked at this query: {text}; correct the program"))
+}
+
+fn check_answer_size(answer: Vec<u8>) -> Result<Vec<u8>, String> {
+    match answer.len() {
+        ..=QUERY_BYTES_MAX => Ok(answer),
+        bytes => Err(format!("the answer has {bytes} bytes, the limit is {QUERY_BYTES_MAX}; ask for less")),
     }
 }
 

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
 
+use super::question::{Answer, Question};
 use super::tables::Tables;
 use crate::agent::control::CommitTail;
 use crate::agent::ring::{RingReceiver, RingSender, WakeHandle, ring};
-use crate::base::ids::{GroupId, LogIndex, Offset, ProducerId, Sequence, Term};
-use crate::entry::{Entry, StatePart, checked_events};
+use crate::base::ids::{LogIndex, Offset, ProducerId, Sequence, Term};
+use crate::entry::{ClockTimes, DueClock, Entry, StatePart, checked_events};
 use crate::log::ReadError;
 use crate::metrics::Counter;
-use crate::protocol::client::{QueryOutcome, ServerMessage};
 use crate::stream::SavedState;
 
 /// Most queries that wait for the service.
@@ -39,12 +39,10 @@ pub struct ServiceAssignment {
 pub struct Query {
     /// The batcher's number for it.
     pub number: u64,
-    /// `None`: the batcher asks for itself, and gets only the answer.
-    pub request_id: Option<u64>,
     /// It waits for this event.
     pub offset: Offset,
     pub deadline_ns: u64,
-    pub request: Vec<u8>,
+    pub question: Question,
     pub claim: Claim,
 }
 
@@ -56,20 +54,6 @@ impl Claim {
     /// True for the first caller.
     pub fn take(&self) -> bool {
         !self.0.swap(true, Ordering::Relaxed)
-    }
-}
-
-impl Query {
-    pub(super) fn encode_reply(&self, outcome: QueryOutcome<'_>) -> Vec<u8> {
-        let mut frame = Vec::new();
-        match (self.request_id, outcome) {
-            (Some(request_id), _) => {
-                ServerMessage::QueryReply { request_id, outcome }.encode(GroupId(0), &mut frame)
-            }
-            (None, QueryOutcome::Answered { answer, .. }) => frame.extend(answer),
-            (None, _) => {}
-        }
-        frame
     }
 }
 
@@ -108,10 +92,10 @@ pub struct StartedSave {
 
 /// Service to batcher.
 pub enum ServiceEvent {
-    /// Each query gets one. Without the encoded reply: its time is over.
+    /// Each query gets one. Without an answer, its time is over.
     Answered {
         number: u64,
-        frame: Option<Vec<u8>>,
+        answer: Option<Answer>,
     },
     Saving(StartedSave),
     /// The rows of full tables. The leader accepts puts that make none of them larger.
@@ -140,7 +124,7 @@ pub struct Progress {
     taken_bytes: AtomicU64,
     size: [AtomicU64; 2],
     due_rows: AtomicU64,
-    /// For each clock: the earliest due time and 1, or zero.
+    /// For each clock: one more than the earliest due time, or zero.
     first_due: [AtomicU64; 2],
 }
 
@@ -175,16 +159,17 @@ impl Progress {
     }
 
     /// Returns whether a row is due earlier than before.
-    pub(super) fn set_due_times(&self, (rows, first_ns): (u64, [Option<u64>; 2])) -> bool {
-        if rows == 0 && self.due_rows() == 0 {
+    pub(super) fn set_due_times(&self, tables: &Tables) -> bool {
+        if tables.due_rows() == 0 && self.due_rows() == 0 {
             return false;
         }
-        let is_earlier =
-            |(old, new): (&Option<u64>, _)| matches!(new, Some(new) if old.is_none_or(|old| new < old));
-        let is_earlier = self.first_due_ns().iter().zip(first_ns).any(is_earlier);
-        self.due_rows.store(rows, Ordering::Relaxed);
-        for (shown, ns) in self.first_due.iter().zip(first_ns) {
-            shown.store(ns.map_or(0, |ns| ns.saturating_add(1)), Ordering::Relaxed);
+        let old = self.first_due();
+        let new = tables.first_due();
+        let is_earlier = new.iter().any(|due| old.get(due.clock).is_none_or(|old_ns| due.ns < old_ns));
+        self.due_rows.store(tables.due_rows(), Ordering::Relaxed);
+        for clock in DueClock::ALL {
+            let shown = new.get(clock).map_or(0, |ns| ns.saturating_add(1));
+            self.first_due[clock as usize].store(shown, Ordering::Relaxed);
         }
         is_earlier
     }
@@ -195,8 +180,8 @@ impl Progress {
     }
 
     /// The earliest due time of each clock.
-    pub fn first_due_ns(&self) -> [Option<u64>; 2] {
-        self.first_due.each_ref().map(|shown| shown.load(Ordering::Relaxed).checked_sub(1))
+    pub fn first_due(&self) -> ClockTimes {
+        ClockTimes::from_fn(|clock| self.first_due[clock as usize].load(Ordering::Relaxed).checked_sub(1))
     }
 
     pub(super) fn note_taken(&self, entry: &Entry) {

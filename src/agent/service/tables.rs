@@ -5,23 +5,26 @@ use std::io::{self, BufReader, Read, Write};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::due::{DueQuestion, DueRow, DueRows, Found};
+use super::due::{DueRow, DueRows, Found};
 use super::key::{Bytes, Key};
 use super::map::Map;
+use super::question::{ClientRead, Expiry};
 use super::{Input, ServicePlan, StateMachine, WriteState};
 use crate::base::bytes::ByteReader;
 use crate::base::heap::release_free_memory;
-use crate::base::ids::Sequence;
+use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::{
     EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, ROW_OVERHEAD_BYTES, TIME_OVERHEAD_BYTES,
 };
 use crate::base::prefetch::prefetch_shared;
 use crate::base::service::ServiceKind;
 use crate::entry::{
-    DueClock, EventView, EventsView, KEY_ATTRIBUTE, RowChange, RowTime, encode_delayed, parse_event,
-    strip_later, validate_topic,
+    ClockTimes, DueClock, EventView, EventsView, KEY_ATTRIBUTE, RowChange, RowTime, encode_delayed,
+    parse_event, strip_later, validate_topic,
 };
-use crate::protocol::client::{ReadKind, RowDue, RowRef, TableRead, encode_page, encode_timed_page};
+use crate::protocol::client::{
+    DuePlace, EMPTY_PAGE, ReadKind, Record, RowDue, RowRef, TableSize, encode_list, encode_page,
+};
 use crate::stream::{TABLES_NAME, TopicFilter};
 
 /// The first byte of a saved state.
@@ -53,10 +56,9 @@ fn find_delayed(row: &EventView<'_>) -> Option<Bytes> {
     encode_delayed(row.topic, row.attributes, (row.priority, row.timestamp_unix_ns)).map(Bytes::from)
 }
 
-/// The batcher has put the filters of the client's readable topics into the place of the table.
-fn find_readable(read: &TableRead<'_>) -> impl Fn(&[u8]) -> bool + use<> {
-    let filters: Vec<_> = read.table.split_whitespace().flat_map(TopicFilter::parse).collect();
-    move |name| str::from_utf8(name).is_ok_and(|name| filters.iter().any(|it| it.matches(strip_later(name))))
+/// A table of timers counts as the topic of its events.
+fn matches_table(filter: &TopicFilter, table: &[u8]) -> bool {
+    str::from_utf8(table).is_ok_and(|table| filter.matches(strip_later(table)))
 }
 
 impl Table {
@@ -168,7 +170,8 @@ impl Tables {
         let table = self.tables.get_mut(name)?;
         let (offset, _) = table.rows.get(key).filter(|(offset, _)| self.due.find(*offset).is_none())?;
         let row = DueRow { table: Arc::clone(&table.name), key: key.into(), event };
-        (table.bytes, self.bytes) = (table.bytes + row.size(), self.bytes + row.size());
+        table.bytes += row.size();
+        self.bytes += row.size();
         self.peak_bytes = self.peak_bytes.max(self.bytes);
         self.due.insert(*offset, time, row);
         Some(())
@@ -181,85 +184,147 @@ impl Tables {
         let Some((offset, old)) = old else { return true };
         let event_bytes = || find_delayed(event).map_or(0, |event| event.len() as u64);
         let time_bytes = row.time.map_or(0, |_| TIME_OVERHEAD_BYTES + event_bytes());
-        let old_time_bytes = self.due.find(*offset).map_or(0, |(.., due)| due.size());
+        let old_time_bytes = self.due.find(*offset).map_or(0, |found| found.row.size());
         value.len() as u64 + time_bytes > old.len() as u64 + old_time_bytes
     }
 
-    /// The approximate size of the saved state of tables with this [size](StateMachine::size).
+    /// The approximate size of the saved state of tables with this [size](Self::size).
     pub const fn estimate_saved_bytes((rows, bytes): (u64, u64)) -> u64 {
-        bytes.saturating_sub(rows * (ROW_OVERHEAD_BYTES - RowRef::HEAD_BYTES as u64))
+        bytes.saturating_sub(rows * (ROW_OVERHEAD_BYTES - Record::HEAD_BYTES as u64))
     }
 
-    fn row_of<'a>(&'a self, (time, offset, due): Found<'a>) -> (RowRef<'a>, Option<RowDue<'a>>) {
-        let key: &[u8] = due.key.borrow();
-        let row = self.tables.get(&*due.table).and_then(|table| table.rows.get(key));
-        let (_, value) = row.filter(|(version, _)| *version == offset).expect("a time ends with its row");
-        (RowRef { offset, key, value }, Some(due.to_due(time)))
+    /// The rows and bytes of all tables.
+    pub const fn size(&self) -> (u64, u64) {
+        (self.rows, self.bytes)
+    }
+
+    /// The number of rows with a due time.
+    pub const fn due_rows(&self) -> u64 {
+        self.due.len() as u64
+    }
+
+    /// The earliest due time of each clock.
+    pub fn first_due(&self) -> ClockTimes {
+        self.due.first()
+    }
+
+    fn find_row<'a>(&'a self, table: &[u8], key: &'a [u8]) -> Option<RowRef<'a>> {
+        let (offset, value) = self.tables.get(table)?.rows.get(key)?;
+        Some(RowRef { offset: *offset, key, value })
+    }
+
+    /// Zero: the key has no row.
+    pub fn find_version(&self, table: &str, key: &[u8]) -> Offset {
+        Offset(self.find_row(table.as_bytes(), key).map_or(0, |row| row.offset))
+    }
+
+    fn row_of<'a>(&'a self, found: Found<'a>) -> RowRef<'a> {
+        let row =
+            self.find_row(&found.row.table, found.row.key.borrow()).expect("a delete cancels the timer");
+        assert_eq!(row.offset, found.offset, "a put replaces the timer");
+        row
     }
 
     fn with_time<'a>(&'a self, row: RowRef<'a>) -> (RowRef<'a>, Option<RowDue<'a>>) {
-        (row, self.due.find(row.offset).map(|(time, _, due)| due.to_due(time)))
+        (row, self.due.find(row.offset).map(Found::to_due))
     }
 
-    fn list_timers(&self, read: &TableRead<'_>, log_time_ns: u64, bytes_max: usize) -> Option<Vec<u8>> {
-        let ((clock, filter), mut after) = (read.key.split_first()?, ByteReader::new(read.after));
-        let (filter, is_readable) =
-            (TopicFilter::parse_list(str::from_utf8(filter).ok()?)?, find_readable(read));
-        let after = (after.u64().unwrap_or(0), after.u64().unwrap_or(0));
-        let is_wanted = |(.., due): &Found<'_>| {
-            let topic = || strip_later(str::from_utf8(&due.table).unwrap_or_default());
-            due.event.is_some() && filter.matches(topic()) && is_readable(&due.table)
-        };
-        let timers = self.due.iter_after(DueClock::from_code(*clock)?, &after).filter(is_wanted);
-        Some(encode_timed_page(timers.map(|found| self.row_of(found)), Some(log_time_ns), bytes_max))
+    /// Returns an encoded page.
+    pub fn answer_read(&self, read: &ClientRead, log_time_ns: u64) -> Vec<u8> {
+        let request = read.request();
+        let bytes_max = QUERY_BYTES_MAX.min(request.bytes_max as usize);
+        let has_times = request.kind != request.kind.without_times() && self.due.len() > 0;
+        let page_time_ns = has_times.then_some(log_time_ns);
+        match request.kind {
+            ReadKind::Row | ReadKind::TimedRow => {
+                let row = self.find_row(request.table.as_bytes(), request.key);
+                encode_page(row.map(|row| self.with_time(row)), page_time_ns, bytes_max)
+            }
+            ReadKind::Version => {
+                let row = self.find_row(request.table.as_bytes(), request.key);
+                encode_page(row.map(|row| (RowRef { value: &[], ..row }, None)), None, bytes_max)
+            }
+            ReadKind::Page | ReadKind::TimedPage => {
+                let first = if request.after < request.key {
+                    Bound::Included(request.key)
+                } else {
+                    Bound::Excluded(request.after)
+                };
+                let table = self.tables.get(request.table.as_bytes());
+                let rows = table.into_iter().flat_map(|table| table.rows_from(first));
+                let rows = rows.take_while(|row| row.key.starts_with(request.key));
+                encode_page(rows.map(|row| self.with_time(row)), page_time_ns, bytes_max)
+            }
+            ReadKind::Timers => {
+                self.list_timers(read, log_time_ns, bytes_max).unwrap_or_else(|| EMPTY_PAGE.to_vec())
+            }
+            ReadKind::Tables => self.list_tables(read, bytes_max),
+            ReadKind::Owners => unreachable!("the batcher knows the consumers, and answers this read"),
+        }
     }
 
-    fn list_due_rows(&self, question: DueQuestion) -> Vec<u8> {
-        let mut page = encode_page([], 0);
-        for found @ (time, offset, due) in self.due.due_at(question.now_ns).take(DUE_ROWS_MAX) {
-            let events = due.encode_events(offset, self.row_of(found).0.value, question.timestamp_unix_ns);
-            RowRef { offset: time.ns, key: &[time.clock as u8], value: &events }.put(&mut page);
-            if page.len() >= QUERY_BYTES_MAX {
+    /// `None`: the clock or the filter is not valid.
+    fn list_timers(&self, read: &ClientRead, log_time_ns: u64, bytes_max: usize) -> Option<Vec<u8>> {
+        let (clock, filter) = read.request().key.split_first()?;
+        let clock = DueClock::from_code(*clock)?;
+        let filter = TopicFilter::parse_list(str::from_utf8(filter).ok()?)?;
+        let after = DuePlace::decode(read.request().after);
+        let timers = self.due.iter_after(clock, &after).filter(|Found { row, .. }| {
+            row.event.is_some()
+                && matches_table(&filter, &row.table)
+                && matches_table(&read.readable, &row.table)
+        });
+        let rows = timers.map(|found| (self.row_of(found), Some(found.to_due())));
+        Some(encode_page(rows, Some(log_time_ns), bytes_max))
+    }
+
+    /// The rows that the leader can delete for one commit.
+    pub fn list_due_rows(&self, until: ClockTimes, timestamp_unix_ns: u64) -> Vec<Expiry> {
+        let mut expiries = Vec::new();
+        let mut bytes = 0;
+        for found in self.due.due_at(until).take(DUE_ROWS_MAX) {
+            let events = found.encode_events(self.row_of(found).value, timestamp_unix_ns);
+            bytes += events.len();
+            expiries.push(Expiry { time: found.time, events });
+            if bytes >= QUERY_BYTES_MAX {
                 break;
             }
         }
-        page
+        expiries
     }
 
-    fn list_tables(&self, read: &TableRead<'_>, bytes_max: usize) -> Vec<u8> {
-        let is_visible = find_readable(read);
-        let later = self.tables.iter_from(Bound::Excluded(read.after));
-        let found: Vec<_> = later
-            .filter(|(name, _)| is_visible(name))
-            .take(bytes_max / RowRef::HEAD_BYTES + 2)
-            .map(|(name, table)| (name, table.rows.len() as u64, table.bytes.to_le_bytes()))
-            .collect();
-        encode_page(
-            found.iter().map(|(key, rows, bytes)| RowRef { offset: *rows, key, value: bytes }),
-            bytes_max,
-        )
+    fn list_tables(&self, read: &ClientRead, bytes_max: usize) -> Vec<u8> {
+        let later = self.tables.iter_from(Bound::Excluded(read.request().after));
+        let visible = later.filter(|(name, _)| matches_table(&read.readable, name));
+        let sizes = visible.map(|(name, table)| TableSize {
+            name: String::from_utf8_lossy(name).into_owned(),
+            rows: table.rows.len() as u64,
+            bytes: table.bytes,
+        });
+        encode_list(sizes, bytes_max)
     }
 
-    /// Each table is a row with its name as the key and the number of its rows as the offset. These follow. In the second version,
-    /// a row for each due time comes last: it has the key of its row, and as its value a [`RowDue`] and the name of the table.
+    /// Each table has a record with its name and the number of its rows, and then those rows. In the second version, a record for
+    /// each due time comes last. It has the offset and the key of its row, a [`RowDue`], and the name of the table.
     fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut piece = vec![if self.due.len() > 0 { TIMED_STATE_VERSION } else { STATE_VERSION }];
-        let mut put = |row: RowRef<'_>| {
-            row.put(&mut piece);
+        let mut put = |record: Record<'_>| {
+            record.put(&mut piece);
             if piece.len() < 64 << 10 { Ok(()) } else { out.write_all(&piece).map(|()| piece.clear()) }
         };
         for (name, table) in self.tables.iter_from::<[u8]>(Bound::Unbounded) {
-            put(RowRef { offset: table.rows.len() as u64, key: name, value: &[] })?;
-            table.rows_from(Bound::Unbounded).try_for_each(&mut put)?;
+            put(Record { number: table.rows.len() as u64, name, data: &[] })?;
+            table.rows_from(Bound::Unbounded).try_for_each(|row| put(row.to_record()))?;
         }
-        // An empty key ends each part.
-        let (end, mut value) = (RowRef { offset: 0, key: &[], value: &[] }, Vec::new());
+        // An empty name ends each part.
+        let end = Record { number: 0, name: &[], data: &[] };
         put(end)?;
-        for (time, offset, due) in self.due.iter() {
-            value.clear();
-            RowDue::put(Some(due.to_due(time)), &mut value);
-            value.extend_from_slice(&due.table);
-            put(RowRef { offset, key: due.key.borrow(), value: &value })?;
+        let mut data = Vec::new();
+        for found in self.due.iter() {
+            data.clear();
+            RowDue::put(Some(found.to_due()), &mut data);
+            data.extend_from_slice(&found.row.table);
+            put(Record { number: found.offset, name: found.row.key.borrow(), data: &data })?;
         }
         if self.due.len() > 0 {
             put(end)?;
@@ -273,19 +338,19 @@ impl Tables {
         if !matches!(version, [STATE_VERSION | TIMED_STATE_VERSION]) {
             return Err(io::Error::other("a newer release has saved it"));
         }
-        while let RowRef { key: name @ [_, ..], offset: count, .. } = read_row(state, &mut name)? {
+        while let Record { name: name @ [_, ..], number: count, .. } = read_record(state, &mut name)? {
             if !str::from_utf8(name).is_ok_and(|name| validate_topic(name).is_ok()) {
                 return Err(io::Error::other("the name of a table is not valid"));
             }
             for _ in 0..count {
-                let row = read_row(state, &mut buffer)?;
+                let row = RowRef::from_record(read_record(state, &mut buffer)?);
                 self.set(name, row.key, Some(row.value), row.offset);
             }
         }
         while version == [TIMED_STATE_VERSION]
-            && let row @ RowRef { key: [_, ..], .. } = read_row(state, &mut buffer)?
+            && let record @ Record { name: [_, ..], .. } = read_record(state, &mut buffer)?
         {
-            self.read_time(row).ok_or_else(|| io::Error::other("a due time is not valid"))?;
+            self.read_time(record).ok_or_else(|| io::Error::other("a due time is not valid"))?;
         }
         if self.due.len() > 0 && self.count_due_rows() != self.due.len() {
             return Err(io::Error::other("two rows have the same offset"));
@@ -299,24 +364,24 @@ impl Tables {
         rows.filter(|row| self.due.find(row.offset).is_some()).count()
     }
 
-    fn read_time(&mut self, row: RowRef<'_>) -> Option<()> {
-        let mut reader = ByteReader::new(row.value);
+    fn read_time(&mut self, record: Record<'_>) -> Option<()> {
+        let mut reader = ByteReader::new(record.data);
         let RowDue { time, event } = RowDue::read(&mut reader)??;
         let event = if event.is_empty() { None } else { Some(parse_event(event).ok()?.0.encoded.into()) };
-        self.set_time(reader.take(reader.left()).ok()?, row.key, time, event)
+        self.set_time(reader.take(reader.left()).ok()?, record.name, time, event)
     }
 }
 
-fn read_row<'a>(state: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Result<RowRef<'a>> {
-    let mut head = [0; RowRef::HEAD_BYTES];
+fn read_record<'a>(state: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Result<Record<'a>> {
+    let mut head = [0; Record::HEAD_BYTES];
     state.read_exact(&mut head)?;
-    let head = RowRef::read_head(&mut ByteReader::new(&head)).ok();
-    let head = head.filter(|(_, key, value)| *key <= KEY_BYTES_MAX && *value <= EVENT_BODY_BYTES_MAX);
-    let (offset, key_bytes, value_bytes) = head.ok_or_else(|| io::Error::other("a row is too large"))?;
-    buffer.resize(key_bytes + value_bytes, 0);
+    let head = Record::read_head(&mut ByteReader::new(&head)).ok();
+    let head = head.filter(|(_, name, data)| *name <= KEY_BYTES_MAX && *data <= EVENT_BODY_BYTES_MAX);
+    let (number, name_bytes, data_bytes) = head.ok_or_else(|| io::Error::other("a row is too large"))?;
+    buffer.resize(name_bytes + data_bytes, 0);
     state.read_exact(buffer)?;
-    let (key, value) = buffer.split_at(key_bytes);
-    Ok(RowRef { offset, key, value })
+    let (name, data) = buffer.split_at(name_bytes);
+    Ok(Record { number, name, data })
 }
 
 impl StateMachine for Tables {
@@ -332,40 +397,8 @@ impl StateMachine for Tables {
         events.may_have_rows()
     }
 
-    /// A read is followed by the log time, which matters only to reads of times.
-    fn query(&self, request: &[u8]) -> Vec<u8> {
-        if let Some(question) = DueQuestion::from_query(request) {
-            return self.list_due_rows(question);
-        }
-        let read = TableRead::from_query(request).expect("the batcher has encoded it");
-        let bytes_max = QUERY_BYTES_MAX.min(read.bytes_max as usize);
-        let now_ns = request.last_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-        let log_time_ns = (read.kind != read.kind.without_times() && self.due.len() > 0).then_some(now_ns);
-        let table = self.tables.get(read.table.as_bytes());
-        match read.kind {
-            ReadKind::Row | ReadKind::TimedRow | ReadKind::Version => {
-                let row = table.and_then(|table| table.rows.get(read.key)).map(|(offset, value)| {
-                    let value = if read.kind == ReadKind::Version { &[] } else { &value[..] };
-                    self.with_time(RowRef { offset: *offset, key: read.key, value })
-                });
-                encode_timed_page(row, log_time_ns, bytes_max)
-            }
-            ReadKind::Page | ReadKind::TimedPage => {
-                let first = if read.after < read.key {
-                    Bound::Included(read.key)
-                } else {
-                    Bound::Excluded(read.after)
-                };
-                let rows = table.into_iter().flat_map(|table| table.rows_from(first));
-                let rows = rows.take_while(|row| row.key.starts_with(read.key));
-                encode_timed_page(rows.map(|row| self.with_time(row)), log_time_ns, bytes_max)
-            }
-            ReadKind::Timers => {
-                self.list_timers(&read, now_ns, bytes_max).unwrap_or_else(|| encode_page([], 0))
-            }
-            ReadKind::Tables => self.list_tables(&read, bytes_max),
-            ReadKind::Owners => encode_page([], 0),
-        }
+    fn query(&self, _: &[u8]) -> Vec<u8> {
+        unreachable!("only a program's service gets queries in bytes")
     }
 
     fn save(&self) -> WriteState {
@@ -377,16 +410,8 @@ impl StateMachine for Tables {
         self.read(&mut BufReader::with_capacity(64 << 10, state)).map_err(|error| error.to_string())
     }
 
-    fn size(&self) -> (u64, u64) {
-        (self.rows, self.bytes)
-    }
-
-    fn due_times(&self) -> (u64, [Option<u64>; 2]) {
-        (self.due.len() as u64, self.due.first_ns())
-    }
-
-    fn share_rows(&self) -> Option<Tables> {
-        Some(self.clone())
+    fn as_tables(&self) -> Option<&Tables> {
+        Some(self)
     }
 
     /// The rows that are left would keep most pages of the heap in use, so it copies them.
@@ -400,8 +425,8 @@ impl StateMachine for Tables {
                 .rows_from(Bound::Unbounded)
                 .for_each(|row| self.set(name, row.key, Some(row.value), row.offset));
         }
-        for (time, _, due) in old.due.iter() {
-            self.set_time(&due.table, due.key.borrow(), time, due.event.as_deref().map(Bytes::from));
+        for Found { time, row, .. } in old.due.iter() {
+            self.set_time(&row.table, row.key.borrow(), time, row.event.as_deref().map(Bytes::from));
         }
         assert_eq!(self.size(), old.size(), "a compaction keeps all rows");
         drop(old);
@@ -413,10 +438,12 @@ impl StateMachine for Tables {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{DueQuestion, ReadKind, RowRef, Sequence, StateMachine, TableRead, Tables};
+    use super::{ClientRead, ClockTimes, ReadKind, Sequence, StateMachine, Tables, TopicFilter};
     use crate::base::prng::Prng;
-    use crate::entry::{DueClock, EventParts, EventView, RowChange, RowTime, encode_event, parse_event};
-    use crate::protocol::client::decode_page;
+    use crate::entry::{
+        DueClock, EventParts, EventView, RowChange, RowTime, checked_events, encode_event, parse_event,
+    };
+    use crate::protocol::client::{Page, TableRead};
 
     fn list(tables: &Tables, prefix: &[u8]) -> BTreeMap<Vec<u8>, u64> {
         let mut found: BTreeMap<Vec<u8>, u64> = BTreeMap::new();
@@ -424,10 +451,10 @@ mod tests {
             let after = found.keys().next_back().cloned().unwrap_or_default();
             let read =
                 TableRead { after: &after, bytes_max: 500, ..TableRead::new(ReadKind::Page, "t", prefix) };
-            let page = tables.query(&read.to_query());
-            let (rows, has_more) = decode_page(&page).unwrap();
-            assert!(rows.iter().all(|row| row.value == row.offset.to_string().as_bytes()));
-            found.extend(rows.iter().map(|row| (row.key.to_vec(), row.offset)));
+            let page = tables.answer_read(&ClientRead::new(read, TopicFilter::All), 0);
+            let Page { rows, has_more, .. } = Page::decode(&page).unwrap();
+            assert!(rows.iter().all(|(row, _)| row.value == row.offset.to_string().as_bytes()));
+            found.extend(rows.iter().map(|(row, _)| (row.key.to_vec(), row.offset)));
             if !has_more {
                 return found;
             }
@@ -491,16 +518,10 @@ mod tests {
     }
 
     /// The topics of the leader's events for the rows that are due.
-    fn find_due(tables: &Tables, now_ns: [Option<u64>; 2]) -> Vec<String> {
-        let page = tables.query(&DueQuestion { now_ns, timestamp_unix_ns: 0 }.to_query());
-        let mut topics = Vec::new();
-        for RowRef { value: mut events, .. } in decode_page(&page).unwrap().0 {
-            while let Ok((event, bytes)) = parse_event(events) {
-                topics.push(event.topic.to_owned());
-                events = &events[bytes..];
-            }
-        }
-        topics
+    fn find_due(tables: &Tables, log_ns: Option<u64>, unix_ns: Option<u64>) -> Vec<String> {
+        let expiries = tables.list_due_rows(ClockTimes { log_ns, unix_ns }, 0);
+        let events = expiries.iter().flat_map(|expiry| checked_events(&expiry.events));
+        events.map(|event| event.topic.to_owned()).collect()
     }
 
     #[test]
@@ -534,10 +555,11 @@ mod tests {
         loaded.load(&mut &state[..]).unwrap();
         assert_eq!((state[0], loaded.size()), (2, tables.size()));
         for tables in [&tables, &loaded] {
-            assert_eq!(tables.due_times(), (3, [Some(120), Some(7)]));
-            assert_eq!(find_due(tables, [Some(119), Some(6)]), [""; 0]);
-            assert_eq!(find_due(tables, [Some(120), None]), ["a"]);
-            assert_eq!(find_due(tables, [Some(150), Some(27)]), ["a", "tercet.later.b", "b", "moved"]);
+            assert_eq!(tables.due_rows(), 3);
+            assert_eq!(tables.first_due(), ClockTimes { log_ns: Some(120), unix_ns: Some(7) });
+            assert_eq!(find_due(tables, Some(119), Some(6)), [""; 0]);
+            assert_eq!(find_due(tables, Some(120), None), ["a"]);
+            assert_eq!(find_due(tables, Some(150), Some(27)), ["a", "tercet.later.b", "b", "moved"]);
         }
         // Without times, the state is one that release 0.3.1 loads.
         for table in ["a", "tercet.later.b", "moved"] {
@@ -545,7 +567,7 @@ mod tests {
         }
         state.clear();
         tables.save()(&mut state).unwrap();
-        assert_eq!((state[0], tables.due_times().0, tables.size().0), (1, 0, 1));
+        assert_eq!((state[0], tables.due_rows(), tables.size().0), (1, 0, 1));
     }
 
     #[test]
@@ -557,6 +579,6 @@ mod tests {
         }
         tables.compact();
         assert_eq!((tables.peak_bytes, list(&tables, b"")), (tables.bytes, [(b"kept".to_vec(), 12)].into()));
-        assert_eq!(find_due(&tables, [None, Some(5)]), ["t"]);
+        assert_eq!(find_due(&tables, None, Some(5)), ["t"]);
     }
 }

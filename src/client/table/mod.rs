@@ -122,14 +122,8 @@ impl Cluster {
     /// # Errors
     /// There is no leader in time, or the cluster has no tables yet because a node is too old.
     pub fn tables(&self) -> Result<Vec<TableStatus>, Error> {
-        let pages =
-            RowReader::new(self)?.read_pages(TableRead::new(ReadKind::Tables, "", &[]), usize::MAX)?;
-        let status = |Row { key, value, offset, .. }| TableStatus {
-            name: String::from_utf8_lossy(&key).into_owned(),
-            rows: offset,
-            bytes: value.try_into().map_or(0, u64::from_le_bytes),
-        };
-        Ok(pages.rows.into_iter().map(status).collect())
+        let sizes = RowReader::new(self)?.list_tables()?.into_iter();
+        Ok(sizes.map(|size| TableStatus { name: size.name, rows: size.rows, bytes: size.bytes }).collect())
     }
 
     /// The name of a table that a reader wants. This is only for a hint, so it doesn't wait for tables that are loading.
@@ -156,10 +150,8 @@ impl Cluster {
 
     /// The names of consumers and the tables with their states. An empty argument stands for any.
     pub(crate) fn find_states(&self, consumer: &str, table: &str) -> Result<Vec<(String, String)>, Error> {
-        let read = TableRead::new(ReadKind::Owners, table, consumer.as_bytes());
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let rows = RowReader::new(self)?.read(read, None)?.rows;
-        Ok(rows.iter().map(|row| (text(&row.key), text(&row.value))).collect())
+        let (owners, _) = RowReader::new(self)?.list_owners(table, consumer)?;
+        Ok(owners.items.into_iter().map(|owner| (owner.consumer, owner.table)).collect())
     }
 }
 

@@ -6,7 +6,7 @@ use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
 use crate::client::error::warn::warn;
 use crate::client::links::{LinkRef, Links};
-use crate::protocol::client::{ClientMessage, QueryOutcome, ReadKind, TableRead, decode_page};
+use crate::protocol::client::{ClientMessage, ListPage, Owner, QueryOutcome, ReadKind, TableRead};
 use crate::protocol::frame::FEATURE_STATE_WRITERS;
 
 /// After this time, a program that still writes a table asks again.
@@ -59,9 +59,8 @@ impl OwnerCheck {
     /// `own` is the name of the consumer that writes, or empty.
     pub fn on_reply(&mut self, outcome: QueryOutcome<'_>, own: &str) {
         let QueryOutcome::Answered { answer, .. } = outcome else { return };
-        let rows = decode_page(answer).unwrap_or_default().0;
-        let Some(row) = rows.iter().find(|row| row.key != own.as_bytes()) else { return };
-        let (consumer, table) = (String::from_utf8_lossy(row.key), String::from_utf8_lossy(row.value));
+        let mut owners = ListPage::<Owner>::decode(answer).into_iter().flat_map(|list| list.items);
+        let Some(Owner { consumer, table, .. }) = owners.find(|owner| owner.consumer != own) else { return };
         let text = format!(
             "the table '{table}' is the state of the consumer '{consumer}', which can overwrite this change; write it only while \
              that consumer is stopped"
@@ -69,7 +68,7 @@ impl OwnerCheck {
         if self.given.insert(text.clone()) {
             warn(format_args!("warning: {text}"));
         }
-        self.warnings.insert(table.into_owned(), text);
+        self.warnings.insert(table, text);
     }
 
     pub fn warning(&self, table: &str) -> Option<String> {

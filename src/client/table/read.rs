@@ -7,7 +7,8 @@ use crate::client::cluster::Cluster;
 use crate::client::due::DueTime;
 use crate::client::error::Error;
 use crate::protocol::client::{
-    ClientMessage, Page, QueryOutcome, ReadKind, RequestErrorCode, RowDue, RowRef, ServerMessage, TableRead,
+    ClientMessage, DuePlace, ListPage, Owner, Page, QueryOutcome, ReadKind, RequestErrorCode, RowDue, RowRef,
+    ServerMessage, TableRead, TableSize,
 };
 
 pub(super) struct RowReader {
@@ -20,8 +21,32 @@ pub(super) struct Pages {
     /// The last event that the first answer includes, and the same for the last answer.
     pub offsets: (Offset, Offset),
     pub has_more: bool,
-    /// The time and the offset of the last row. The next page of timers begins there.
-    last_due: Vec<u8>,
+    /// The next page of timers begins after this row.
+    last_due: DuePlace,
+}
+
+impl Pages {
+    /// The answer includes the event at `applied`.
+    fn decode(answer: &[u8], applied: Offset) -> Option<Self> {
+        let Page { rows, has_more, log_time_ns } = Page::decode(answer)?;
+        let own = |(RowRef { offset, key, value }, due): (_, Option<RowDue<'_>>)| Row {
+            key: key.to_vec(),
+            value: value.to_vec(),
+            offset,
+            expiry: due.map(|due| DueTime::of_row(due.time, log_time_ns)),
+            delayed: due.map_or_else(Vec::new, |due| due.event.to_vec()),
+        };
+        let last_due = match rows.last() {
+            Some((row, Some(due))) => DuePlace { ns: due.time.ns, offset: row.offset },
+            _ => DuePlace::START,
+        };
+        Some(Self {
+            rows: rows.into_iter().map(own).collect(),
+            offsets: (applied, applied),
+            has_more,
+            last_due,
+        })
+    }
 }
 
 impl RowReader {
@@ -49,15 +74,37 @@ impl RowReader {
     /// An event after which only this consumer has written the table, and the last committed event. A leader of release 0.3.1 always
     /// returns zero as the first one.
     pub fn find_other_write(&mut self, table: &str, consumer: &str) -> Result<(Offset, Offset), Error> {
-        let page = self.read(TableRead::new(ReadKind::Owners, table, consumer.as_bytes()), None)?;
-        Ok((Offset(page.rows.first().map_or(0, |row| row.offset)), page.offsets.0))
+        let (owners, applied) = self.list_owners(table, consumer)?;
+        Ok((owners.items.first().map_or(Offset::ZERO, |owner| owner.other_write), applied))
+    }
+
+    /// Also returns the last event that the answer includes. An empty argument stands for any.
+    pub fn list_owners(&mut self, table: &str, consumer: &str) -> Result<(ListPage<Owner>, Offset), Error> {
+        let read = TableRead::new(ReadKind::Owners, table, consumer.as_bytes());
+        self.ask(read, None, |answer, applied| Some((ListPage::decode(answer)?, applied)))
+    }
+
+    pub fn list_tables(&mut self) -> Result<Vec<TableSize>, Error> {
+        let mut tables: Vec<TableSize> = Vec::new();
+        let mut offset = None;
+        loop {
+            let after = tables.last().map_or("", |table| &table.name).as_bytes();
+            let read = TableRead { after, ..TableRead::new(ReadKind::Tables, "", &[]) };
+            let (mut list, applied) =
+                self.ask(read, offset, |answer, applied| Some((ListPage::decode(answer)?, applied)))?;
+            tables.append(&mut list.items);
+            if !list.has_more {
+                return Ok(tables);
+            }
+            offset = Some(applied);
+        }
     }
 
     /// The first page is current, and each further one is at least as new as the one before. It stops when it has `rows_max`.
     pub(super) fn read_pages(&mut self, read: TableRead<'_>, rows_max: usize) -> Result<Pages, Error> {
         let mut all = self.read(read, None)?;
         while let Some(last) = all.rows.last().filter(|_| all.has_more && all.rows.len() < rows_max) {
-            let after = if read.kind == ReadKind::Timers { &all.last_due } else { &last.key };
+            let after = if read.kind == ReadKind::Timers { &all.last_due.encode() } else { &last.key };
             let mut next = self.read(TableRead { after, ..read }, Some(all.offsets.1))?;
             all.rows.append(&mut next.rows);
             (all.offsets.1, all.has_more, all.last_due) = (next.offsets.1, next.has_more, next.last_due);
@@ -66,34 +113,25 @@ impl RowReader {
     }
 
     pub(super) fn read(&mut self, read: TableRead<'_>, offset: Option<Offset>) -> Result<Pages, Error> {
+        self.ask(read, offset, Pages::decode)
+    }
+
+    fn ask<T>(&mut self, read: TableRead<'_>, offset: Option<Offset>, decode: Decode<T>) -> Result<T, Error> {
         self.admin.links().check_process()?;
         let (is_current, offset) = (offset.is_none(), offset.unwrap_or_default());
         let request = |request_id, _| ClientMessage::ReadTable { request_id, is_current, offset, read };
-        self.admin.ask(request, |answer| judge(answer, offset))
+        self.admin.ask(request, |answer| judge(answer, offset, decode))
     }
 }
 
-fn judge(answer: &ServerMessage<'_>, wanted: Offset) -> Option<Verdict<Pages>> {
+/// It gets an answer, and the last event that the answer includes.
+type Decode<T> = fn(&[u8], Offset) -> Option<T>;
+
+fn judge<T>(answer: &ServerMessage<'_>, wanted: Offset, decode: Decode<T>) -> Option<Verdict<T>> {
     let not_ready = |text: String| Verdict::Retry(Some(Error::NotReady { text }));
     Some(match *answer {
         ServerMessage::QueryReply { outcome, .. } => match outcome {
-            QueryOutcome::Answered { offset, answer } => {
-                let Page { rows, has_more, log_time_ns } = Page::decode(answer)?;
-                let own = |(RowRef { offset, key, value }, due): (_, Option<RowDue<'_>>)| Row {
-                    key: key.to_vec(),
-                    value: value.to_vec(),
-                    offset,
-                    expiry: due.map(|due| DueTime::of_row(due.time, log_time_ns)),
-                    delayed: due.map_or_else(Vec::new, |due| due.event.to_vec()),
-                };
-                let last_due = rows.last().and_then(|(row, due)| Some([due.as_ref()?.time.ns, row.offset]));
-                Verdict::Done(Pages {
-                    last_due: last_due.into_iter().flatten().flat_map(u64::to_le_bytes).collect(),
-                    rows: rows.into_iter().map(own).collect(),
-                    offsets: (offset, offset),
-                    has_more,
-                })
-            }
+            QueryOutcome::Answered { offset, answer } => Verdict::Done(decode(answer, offset)?),
             QueryOutcome::NotYet { offset } if offset < wanted => not_ready(format!(
                 "the tables have applied offset {offset}, not {wanted}; check the offset, and `tercet status`"
             )),

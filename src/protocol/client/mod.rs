@@ -46,7 +46,10 @@ pub use subscribe::{
     Entries, EntriesError, EventRun, Events, Subscribe, SubscribeFrom, SubscriptionError,
     SubscriptionErrorCode,
 };
-pub use tables::{Page, ReadKind, RowDue, RowRef, TableRead, decode_page, encode_page, encode_timed_page};
+pub use tables::{
+    DuePlace, EMPTY_PAGE, ListPage, Owner, Page, ReadKind, Record, RowDue, RowRef, TableRead, TableSize,
+    encode_list, encode_page,
+};
 pub use work::{Assignment, WORKER_SILENCE_NS, WORKERS_MAX, Work, WorkerRow};
 
 use std::borrow::Cow;

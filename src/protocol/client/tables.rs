@@ -2,6 +2,7 @@
 
 use super::super::frame::{wire_enum, wire_struct};
 use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
+use crate::base::ids::Offset;
 use crate::base::limits::{KEY_BYTES_MAX, TOPIC_BYTES_MAX};
 use crate::entry::{DueClock, RowTime};
 
@@ -14,16 +15,15 @@ wire_enum! {
         Version = 2,
         /// The rows whose keys begin with this one.
         Page = 3,
-        /// A row for each table: its name as the key, its number of rows as the offset, and its bytes as the value.
+        /// A [`TableSize`] for each table.
         Tables = 4,
-        /// A row for each consumer with a state: its name as the key, and its table as the value. If the read names both,
-        /// the offset is that of an event after which no other producer has written the table.
+        /// An [`Owner`] for each consumer with a state.
         Owners = 5,
         /// Like `Row`, with the due time.
         TimedRow = 6,
         /// Like `Page`, with the due times.
         TimedPage = 7,
-        /// The delayed events of one clock, by time. The key is the clock and a topic filter. `after` is a time and an offset.
+        /// The delayed events of one clock, by time. The key is the clock and a topic filter. `after` is a [`DuePlace`].
         Timers = 8,
     }
 }
@@ -73,24 +73,62 @@ impl<'a> TableRead<'a> {
     pub const fn new(kind: ReadKind, table: &'a str, key: &'a [u8]) -> Self {
         Self { kind, table, key, after: &[], bytes_max: u32::MAX }
     }
+}
 
-    /// As a query for the state machine.
-    pub fn to_query(self) -> Vec<u8> {
-        let mut out = vec![self.kind.code()];
-        out.put_u32(self.bytes_max);
-        [self.table.as_bytes(), self.key, self.after].iter().for_each(|part| put_part(&mut out, part));
-        out
+/// Where a row is among those that are due on its clock.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct DuePlace {
+    pub ns: u64,
+    pub offset: u64,
+}
+
+impl DuePlace {
+    /// Before all rows.
+    pub const START: Self = Self { ns: 0, offset: 0 };
+
+    pub fn encode(self) -> Vec<u8> {
+        [self.ns.to_le_bytes(), self.offset.to_le_bytes()].concat()
     }
 
-    pub fn from_query(query: &'a [u8]) -> Option<Self> {
-        let mut reader = ByteReader::new(query);
-        let (kind, bytes_max) = (ReadKind::from_code(reader.u8().ok()?)?, reader.u32().ok()?);
-        let mut part = || read_part(&mut reader).ok();
-        Some(Self { kind, table: str::from_utf8(part()?).ok()?, key: part()?, after: part()?, bytes_max })
+    /// Missing numbers are zero.
+    pub fn decode(bytes: &[u8]) -> Self {
+        let mut reader = ByteReader::new(bytes);
+        Self { ns: reader.u64().unwrap_or(0), offset: reader.u64().unwrap_or(0) }
     }
 }
 
-/// A row in an answer, and in the saved state of the tables.
+/// The layout of each item in an answer, and in a snapshot of the tables.
+#[derive(Clone, Copy)]
+pub struct Record<'a> {
+    pub number: u64,
+    pub name: &'a [u8],
+    pub data: &'a [u8],
+}
+
+impl<'a> Record<'a> {
+    /// Its number and both lengths.
+    pub const HEAD_BYTES: usize = 14;
+
+    pub fn put(self, out: &mut Vec<u8>) {
+        out.put_u64(self.number);
+        out.put_u16(self.name.len() as u16);
+        out.put_u32(self.data.len() as u32);
+        out.put(self.name);
+        out.put(self.data);
+    }
+
+    /// The number, and the lengths of name and data.
+    pub fn read_head(reader: &mut ByteReader<'_>) -> Result<(u64, usize, usize), ShortInput> {
+        Ok((reader.u64()?, reader.u16()?.into(), reader.u32()? as usize))
+    }
+
+    fn read(reader: &mut ByteReader<'a>) -> Result<Self, ShortInput> {
+        let (number, name_bytes, data_bytes) = Self::read_head(reader)?;
+        Ok(Self { number, name: reader.take(name_bytes)?, data: reader.take(data_bytes)? })
+    }
+}
+
+/// A row of a table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RowRef<'a> {
     pub offset: u64,
@@ -99,25 +137,59 @@ pub struct RowRef<'a> {
 }
 
 impl<'a> RowRef<'a> {
-    /// Its offset and both lengths.
-    pub const HEAD_BYTES: usize = 14;
-
-    pub fn put(&self, out: &mut Vec<u8>) {
-        out.put_u64(self.offset);
-        out.put_u16(self.key.len() as u16);
-        out.put_u32(self.value.len() as u32);
-        out.put(self.key);
-        out.put(self.value);
+    pub const fn to_record(self) -> Record<'a> {
+        Record { number: self.offset, name: self.key, data: self.value }
     }
 
-    /// The offset, and the lengths of key and value.
-    pub fn read_head(reader: &mut ByteReader<'_>) -> Result<(u64, usize, usize), ShortInput> {
-        Ok((reader.u64()?, reader.u16()?.into(), reader.u32()? as usize))
+    pub const fn from_record(record: Record<'a>) -> Self {
+        Self { offset: record.number, key: record.name, value: record.data }
+    }
+}
+
+/// An item of an answer that has no rows.
+pub trait ListItem: Sized {
+    fn put(self, out: &mut Vec<u8>);
+
+    fn from_record(record: Record<'_>) -> Option<Self>;
+}
+
+pub struct TableSize {
+    pub name: String,
+    pub rows: u64,
+    pub bytes: u64,
+}
+
+impl ListItem for TableSize {
+    fn put(self, out: &mut Vec<u8>) {
+        Record { number: self.rows, name: self.name.as_bytes(), data: &self.bytes.to_le_bytes() }.put(out);
     }
 
-    fn read(reader: &mut ByteReader<'a>) -> Result<Self, ShortInput> {
-        let (offset, key_bytes, value_bytes) = Self::read_head(reader)?;
-        Ok(Self { offset, key: reader.take(key_bytes)?, value: reader.take(value_bytes)? })
+    fn from_record(record: Record<'_>) -> Option<Self> {
+        let name = str::from_utf8(record.name).ok()?.to_owned();
+        Some(Self { name, rows: record.number, bytes: u64::from_le_bytes(record.data.try_into().ok()?) })
+    }
+}
+
+/// A consumer, and the table with its state.
+pub struct Owner {
+    pub consumer: String,
+    pub table: String,
+    /// An event after which no other producer has written the table. It is zero unless the read names the consumer and the table.
+    pub other_write: Offset,
+}
+
+impl ListItem for Owner {
+    fn put(self, out: &mut Vec<u8>) {
+        Record { number: self.other_write.0, name: self.consumer.as_bytes(), data: self.table.as_bytes() }
+            .put(out);
+    }
+
+    fn from_record(record: Record<'_>) -> Option<Self> {
+        Some(Self {
+            consumer: str::from_utf8(record.name).ok()?.to_owned(),
+            table: str::from_utf8(record.data).ok()?.to_owned(),
+            other_write: Offset(record.number),
+        })
     }
 }
 
@@ -152,7 +224,10 @@ const HAS_MORE: u8 = 1;
 /// The log time of the node follows, and each row is followed by its [`RowDue`].
 const HAS_TIMES: u8 = 2;
 
-/// The answer to a read.
+/// An answer without items.
+pub const EMPTY_PAGE: &[u8] = &[0];
+
+/// The answer to a read of rows or timers.
 pub struct Page<'a> {
     pub rows: Vec<(RowRef<'a>, Option<RowDue<'a>>)>,
     pub has_more: bool,
@@ -160,30 +235,48 @@ pub struct Page<'a> {
     pub log_time_ns: u64,
 }
 
-/// The answer with as many of these rows as fit, and at least one.
-pub fn encode_page<'a>(rows: impl IntoIterator<Item = RowRef<'a>>, bytes_max: usize) -> Vec<u8> {
-    encode_timed_page(rows.into_iter().map(|row| (row, None)), None, bytes_max)
+/// Appends as many items as fit, and at least one.
+fn fill_page<T>(
+    page: &mut Vec<u8>,
+    items: impl IntoIterator<Item = T>,
+    bytes_max: usize,
+    put: impl Fn(T, &mut Vec<u8>),
+) {
+    let head_bytes = page.len();
+    for item in items {
+        let start = page.len();
+        put(item, page);
+        if start > head_bytes && page.len() > bytes_max {
+            page.truncate(start);
+            page[0] |= HAS_MORE;
+            return;
+        }
+    }
 }
 
-/// Like [`encode_page`]. With a log time, the answer has the due times.
-pub fn encode_timed_page<'a>(
+pub fn encode_list<T: ListItem>(items: impl IntoIterator<Item = T>, bytes_max: usize) -> Vec<u8> {
+    let mut page = EMPTY_PAGE.to_vec();
+    fill_page(&mut page, items, bytes_max, T::put);
+    page
+}
+
+/// With a log time, the answer has the due times.
+pub fn encode_page<'a>(
     rows: impl IntoIterator<Item = (RowRef<'a>, Option<RowDue<'a>>)>,
     log_time_ns: Option<u64>,
     bytes_max: usize,
 ) -> Vec<u8> {
-    let mut page = vec![log_time_ns.map_or(0, |_| HAS_TIMES)];
-    log_time_ns.iter().for_each(|ns| page.put_u64(*ns));
-    let head_bytes = page.len();
-    for (row, due) in rows {
-        let start = page.len();
-        row.put(&mut page);
-        log_time_ns.iter().for_each(|_| RowDue::put(due, &mut page));
-        if start > head_bytes && page.len() > bytes_max {
-            page.truncate(start);
-            page[0] |= HAS_MORE;
-            break;
-        }
+    let mut page = EMPTY_PAGE.to_vec();
+    if let Some(log_time_ns) = log_time_ns {
+        page[0] |= HAS_TIMES;
+        page.put_u64(log_time_ns);
     }
+    fill_page(&mut page, rows, bytes_max, |(row, due), page| {
+        row.to_record().put(page);
+        if log_time_ns.is_some() {
+            RowDue::put(due, page);
+        }
+    });
     page
 }
 
@@ -196,7 +289,7 @@ impl<'a> Page<'a> {
         let log_time_ns = if has_times { reader.u64().ok()? } else { 0 };
         while reader.left() > 0 {
             rows.push((
-                RowRef::read(&mut reader).ok()?,
+                RowRef::from_record(Record::read(&mut reader).ok()?),
                 if has_times { RowDue::read(&mut reader)? } else { None },
             ));
         }
@@ -204,7 +297,21 @@ impl<'a> Page<'a> {
     }
 }
 
-/// The rows without their times, and whether more follow.
-pub fn decode_page(page: &[u8]) -> Option<(Vec<RowRef<'_>>, bool)> {
-    Page::decode(page).map(|page| (page.rows.into_iter().map(|(row, _)| row).collect(), page.has_more))
+/// The answer to a read of tables or owners.
+pub struct ListPage<T> {
+    pub items: Vec<T>,
+    pub has_more: bool,
+}
+
+impl<T: ListItem> ListPage<T> {
+    /// `None`: these bytes are no such answer.
+    pub fn decode(page: &[u8]) -> Option<Self> {
+        let mut reader = ByteReader::new(page);
+        let has_more = reader.u8().ok()? & HAS_MORE != 0;
+        let mut items = Vec::new();
+        while reader.left() > 0 {
+            items.push(T::from_record(Record::read(&mut reader).ok()?)?);
+        }
+        (!has_more || !items.is_empty()).then_some(Self { items, has_more })
+    }
 }

@@ -1,4 +1,4 @@
-//! The leader deletes the rows that are due, and adds their delayed events (decision 0032).
+//! The leader deletes the rows that are due, and adds their delayed events. `batcher/due.rs` describes the whole way of a timer.
 
 use std::collections::BTreeSet;
 
@@ -6,14 +6,14 @@ use super::rows::hash_of;
 use super::{Publishing, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::PublishFrame;
+use crate::agent::service::Expiry;
 use crate::base::clock::Clock;
 use crate::base::ids::{Epoch, Offset, Sequence};
 use crate::base::service::ServiceKind;
 use crate::entry::{
-    EntryError, EventView, ProducerRef, RowChange, TIMERS_PRODUCER, checked_events, consumer_of,
-    delayed_attributes, find_target, set_sequences,
+    ClockTimes, DueClock, EntryError, EventView, ProducerRef, RowChange, TIMERS_PRODUCER, checked_events,
+    consumer_of, delayed_attributes, find_target, set_sequences,
 };
-use crate::protocol::client::decode_page;
 
 /// The question of this leader to its tables. At most one is open.
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub(super) struct DueRows {
     /// The tables can still answer earlier numbers.
     number: u64,
     is_open: bool,
-    answer: Option<Vec<u8>>,
+    answer: Option<Vec<Expiry>>,
     /// The hashes of the rows that the leader has taken since the question. The answer may have older versions of them.
     changed: BTreeSet<u64>,
     /// The tables that consumers use as their state, each with one consumer. `None`: they may have changed.
@@ -30,7 +30,8 @@ pub(super) struct DueRows {
 
 impl DueRows {
     pub(super) fn close(&mut self) {
-        (self.is_open, self.answer) = (false, None);
+        self.is_open = false;
+        self.answer = None;
         self.changed.clear();
     }
 
@@ -41,9 +42,8 @@ impl DueRows {
         }
     }
 
-    fn has_changed(&self, events: &[u8]) -> bool {
-        let row = || checked_events(events).next().and_then(|delete| delete.row());
-        !self.changed.is_empty() && self.changed.contains(&hash_of(&row().expect("it begins with a delete")))
+    fn has_changed(&self, expiry: &Expiry) -> bool {
+        !self.changed.is_empty() && self.changed.contains(&hash_of(&expiry.row()))
     }
 }
 
@@ -60,33 +60,34 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// Without a page, the tables have given up the question.
-    pub fn note_due_rows(&mut self, number: u64, page: Option<Vec<u8>>) {
-        match page {
-            _ if number != self.due.number || !self.due.is_open => {}
-            None => self.due.close(),
-            page => self.due.answer = page,
+    /// Without an answer, the tables have given up the question.
+    pub fn note_due_rows(&mut self, number: u64, answer: Option<Vec<Expiry>>) {
+        if number != self.due.number || !self.due.is_open {
+            return;
+        }
+        assert!(self.due.answer.is_none(), "a second answer would fire its timers again");
+        self.due.answer = answer;
+        if self.due.answer.is_none() {
+            self.due.close();
         }
     }
 
-    /// Appends the events of the answer's rows that are due at these times. The next question finds those that are left out.
-    pub fn expire_rows(&mut self, now_ns: [Option<u64>; 2], cx: &mut Context) -> usize {
+    /// Appends the events of the answer's rows that are due. The next question finds those that are left out.
+    pub fn expire_rows(&mut self, now: ClockTimes, cx: &mut Context) -> usize {
         if self.due.answer.is_none() || !accepts_events(cx) || !self.has_capacity(cx) {
             return 0;
         }
-        let page = self.due.answer.take().unwrap_or_default();
-        let (mut rows, _) = decode_page(&page).expect("the tables have encoded it");
-        rows.retain(|row| {
-            Some(row.offset) <= now_ns[usize::from(row.key[0])] && !self.due.has_changed(row.value)
-        });
+        let mut expiries = self.due.answer.take().unwrap_or_default();
+        expiries.retain(|expiry| now.has_reached(expiry.time) && !self.due.has_changed(expiry));
         self.due.close();
-        if rows.is_empty() {
+        if expiries.is_empty() {
             return 1;
         }
         // Their producer has no sequences to check, so they share no entry with staged events.
         self.seal_batch(cx);
-        for row in rows {
-            let mut events = row.value.to_vec();
+        for Expiry { time, mut events } in expiries {
+            let is_early = time.clock == DueClock::Log && cx.log.log_time_ns(cx.now_ns) < time.ns;
+            assert!(!is_early, "the entry of an expiry has at least the row's time");
             if self.push_expiry(&mut events, cx).is_err() {
                 self.seal_batch(cx);
                 if !self.has_capacity(cx) {
@@ -104,8 +105,8 @@ impl<C: Clock> Publishing<C> {
     fn push_expiry(&mut self, events: &mut [u8], cx: &Context) -> Result<(), EntryError> {
         let id = self.producers.stored(ServiceKind::Tables).expect("the tables have answered").id;
         let producer = ProducerRef { id, epoch: Epoch(1), name: TIMERS_PRODUCER };
-        let (count, was_empty) =
-            (set_sequences(events, Sequence(self.last_taken().next().0)), self.batch.events.is_empty());
+        let was_empty = self.batch.events.is_empty();
+        let count = set_sequences(events, Sequence(self.last_taken().next().0));
         self.batch.events.push_together(cx.now_ns, producer, events, count)?;
         if was_empty {
             self.batch_clock.open(cx.now_ns, cx.now_ns);

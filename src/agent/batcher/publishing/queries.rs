@@ -3,6 +3,7 @@
 use super::Publishing;
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::{BatcherReply, ReplyTo};
+use crate::agent::service::ClientRead;
 use crate::base::ids::Offset;
 use crate::protocol::client::{CommitAnswer, RequestErrorCode, ServerMessage};
 
@@ -11,8 +12,7 @@ const QUERIES_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub enum Query {
-    /// The bytes are the query for the tables.
-    Tables(Vec<u8>),
+    Tables(Box<ClientRead>),
     Commit,
     Terms,
     /// A consumer has sent this position, when the log had this last event. A deposed leader may only lack the events.
@@ -52,19 +52,19 @@ impl<C> Publishing<C> {
         token: u64,
         is_confirmed: bool,
         cx: &mut Context,
-    ) -> Option<(ReplyTo, Vec<u8>)> {
+    ) -> Option<(ReplyTo, Box<ClientRead>)> {
         let waiting = &mut self.queries.waiting;
         let (_, reply_to, query) = waiting.swap_remove(waiting.iter().position(|query| query.0 == token)?);
         Some((reply_to, finish(reply_to, query, is_confirmed, cx)?))
     }
 }
 
-fn finish(reply_to: ReplyTo, query: Query, is_confirmed: bool, cx: &mut Context) -> Option<Vec<u8>> {
+fn finish(reply_to: ReplyTo, query: Query, is_confirmed: bool, cx: &mut Context) -> Option<Box<ClientRead>> {
     let ReplyTo { connection, request_id } = reply_to;
     match query {
         Query::Commit => answer(reply_to, is_confirmed, is_confirmed, cx),
         _ if !is_confirmed => cx.reply(BatcherReply::NotLeader { connection }),
-        Query::Tables(query) => return Some(query),
+        Query::Tables(read) => return Some(read),
         Query::Terms => {
             cx.answer(connection, &ServerMessage::Terms { request_id, terms: cx.rings.terms.list() })
         }

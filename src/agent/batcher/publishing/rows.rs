@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, VecDeque};
 use super::{Publishing, WaitingRequest, accepts_events, ack_run};
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::{ConnectionId, PublishFrame};
+use crate::agent::service::Question;
 use crate::base::checksum::hash64;
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{Offset, ProducerId};
 use crate::entry::{RowChange, TIMERS_PRODUCER, checked_events, consumer_of, encode_begin_tables};
-use crate::protocol::client::{AckKind, PublishErrorCode, ReadKind, TableRead, decode_page};
+use crate::protocol::client::{AckKind, PublishErrorCode};
 use crate::stream::Admit;
 
 /// A condition that waits longer is refused for now. Otherwise such requests could take the memory of all publishers.
@@ -142,15 +143,15 @@ impl<C: Clock> Publishing<C> {
         accepts_events(cx) && self.may_use(frame) && admit == Admit::Append
     }
 
-    /// Passes new questions to `ask`: a number, the last event that the answer must include, and the query. That returns false if
+    /// Passes new questions to `ask`: a number, the last event that the answer must include, and the question. That returns false if
     /// the tables can't take one now.
-    pub fn ask_conditions(&mut self, mut ask: impl FnMut(u64, Offset, &[u8]) -> bool) {
+    pub fn ask_conditions(&mut self, mut ask: impl FnMut(u64, Offset, Question) -> bool) {
         let last = self.last_taken();
         let Conditions { waiting, keys, unasked, .. } = &mut self.conditions;
         while let Some(number) = unasked.front() {
             if let Some(condition) = waiting.get_mut(number) {
                 let row = first_row(&condition.frame);
-                if !ask(*number, last, &TableRead::new(ReadKind::Version, row.table, row.key).to_query()) {
+                if !ask(*number, last, Question::Version { table: row.table.into(), key: row.key.into() }) {
                     return;
                 }
                 condition.changes = keys[&condition.hash].changes;
@@ -159,10 +160,10 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// Without a page, the tables have given up the question.
-    pub fn note_version(&mut self, number: u64, page: Option<&[u8]>) {
-        match page.and_then(decode_page).map(|(rows, _)| rows.first().map_or(0, |row| row.offset)) {
-            Some(version) => self.conditions.answered.push_back((number, Offset(version))),
+    /// Without a version, the tables have given up the question.
+    pub fn note_version(&mut self, number: u64, version: Option<Offset>) {
+        match version {
+            Some(version) => self.conditions.answered.push_back((number, version)),
             None => self.conditions.unasked.push_back(number),
         }
     }

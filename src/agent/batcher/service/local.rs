@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::queries::{Asker, WaitingQueries, answer_not_yet};
+use super::queries::{Asker, Reply, WaitingQueries, answer_not_yet};
 use super::save::Save;
 use super::{Services, View, has_later_state};
 use crate::agent::batcher::context::Context;
@@ -10,13 +10,13 @@ use crate::agent::batcher::peers::Peers;
 use crate::agent::batcher::publishing::Publishing;
 use crate::agent::commands::{ReplyTo, SenderCommand};
 use crate::agent::service::{
-    BatcherServiceRings, DueQuestion, Phase, ServiceAssignment, ServiceEvent, Tables,
+    BatcherServiceRings, Expiry, Phase, Question, ServiceAssignment, ServiceEvent, Tables,
 };
 use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::base::service::{ServiceCondition, ServiceKind};
-use crate::entry::{Entry, SERVICES_SINCE, StatePart, TIMES_SINCE};
+use crate::entry::{ClockTimes, Entry, SERVICES_SINCE, StatePart, TIMES_SINCE};
 use crate::protocol::client::PublishErrorCode;
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
 use crate::protocol::peer::{Report, ServiceReport};
@@ -208,11 +208,11 @@ impl LocalService {
         &mut self,
         reply_to: ReplyTo,
         offset: Offset,
-        request: &[u8],
+        question: Question,
         cx: &mut Context,
     ) -> Result<(), String> {
         self.problem.clone().map_or(Ok(()), Err)?;
-        if !self.queries.add(Asker::Client(reply_to), offset, request, &mut self.rings, cx.now_ns) {
+        if !self.queries.add(Asker::Client(reply_to), offset, question, &mut self.rings, cx.now_ns) {
             answer_not_yet(reply_to, self.rings.progress.get().2, cx);
         }
         Ok(())
@@ -238,8 +238,8 @@ impl Services {
         {
             work += 1;
             match event {
-                ServiceEvent::Answered { number, frame } => {
-                    local.queries.finish(number, frame, local.rings.progress.get().2, cx);
+                ServiceEvent::Answered { number, answer } => {
+                    local.queries.finish(number, answer, local.rings.progress.get().2, cx);
                     continue;
                 }
                 ServiceEvent::Rows(rows) => {
@@ -284,30 +284,29 @@ impl Services {
     }
 
     /// Asks for the version of a row. False: try again later.
-    pub fn ask_version(&mut self, number: u64, offset: Offset, query: &[u8], cx: &Context) -> bool {
-        self.ask(Asker::Condition(number), offset, query, cx)
+    pub fn ask_version(&mut self, number: u64, offset: Offset, question: Question, cx: &Context) -> bool {
+        self.ask(Asker::Condition(number), offset, question, cx)
     }
 
-    pub fn ask_due_rows(&mut self, number: u64, offset: Offset, question: DueQuestion, cx: &Context) -> bool {
-        self.ask(Asker::Due(number), offset, &question.to_query(), cx)
+    pub fn ask_due_rows(&mut self, number: u64, offset: Offset, question: Question, cx: &Context) -> bool {
+        self.ask(Asker::Due(number), offset, question, cx)
     }
 
-    fn ask(&mut self, asker: Asker, offset: Offset, query: &[u8], cx: &Context) -> bool {
+    fn ask(&mut self, asker: Asker, offset: Offset, question: Question, cx: &Context) -> bool {
         let local = self.local.as_mut().filter(|local| local.problem.is_none());
-        local.is_some_and(|it| it.queries.add(asker, offset, query, &mut it.rings, cx.now_ns))
+        local.is_some_and(|it| it.queries.add(asker, offset, question, &mut it.rings, cx.now_ns))
     }
 
-    pub fn take_due_rows(&mut self) -> impl Iterator<Item = (u64, Option<Vec<u8>>)> {
+    pub fn take_due_rows(&mut self) -> impl Iterator<Item = Reply<Vec<Expiry>>> {
         self.local.iter_mut().flat_map(|local| local.queries.take_due_rows())
     }
 
     /// The earliest due time of each clock, as far as these tables have applied the log.
-    pub fn first_due_ns(&self) -> [Option<u64>; 2] {
-        self.local.as_ref().map_or([None; 2], |local| local.rings.progress.first_due_ns())
+    pub fn first_due(&self) -> ClockTimes {
+        self.local.as_ref().map_or(ClockTimes::NONE, |local| local.rings.progress.first_due())
     }
 
-    /// The answers about versions. `None`: ask again.
-    pub fn take_versions(&mut self) -> impl Iterator<Item = (u64, Option<Vec<u8>>)> {
+    pub fn take_versions(&mut self) -> impl Iterator<Item = Reply<Offset>> {
         self.local.iter_mut().flat_map(|local| local.queries.take_versions())
     }
 

@@ -28,7 +28,7 @@ use super::peers::Peers;
 use super::retention::Retention;
 use crate::agent::access::LimitedClient;
 use crate::agent::commands::{ReplyTo, SenderCommand};
-use crate::agent::service::{BatcherServiceRings, ServiceLimits};
+use crate::agent::service::{BatcherServiceRings, Question, ServiceLimits};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, LogIndex, NodeId, Offset};
 use crate::base::service::{ServiceCondition, ServiceKind};
@@ -355,7 +355,9 @@ impl Services {
     pub fn query(
         &mut self,
         reply_to: ReplyTo,
-        (name, offset, request): (&str, Offset, &[u8]),
+        name: &str,
+        offset: Offset,
+        question: Question,
         producers: &Producers,
         cx: &mut Context,
     ) {
@@ -369,7 +371,7 @@ impl Services {
             Some(local) if local.name != name => {
                 format!("node {node} runs another service than '{name}'; `tercet status` shows its name")
             }
-            Some(local) => match local.query(reply_to, offset, request, cx) {
+            Some(local) => match local.query(reply_to, offset, question, cx) {
                 Ok(()) => return,
                 Err(text) => text,
             },

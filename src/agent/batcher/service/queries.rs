@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::{BatcherReply, ReplyTo};
-use crate::agent::service::{BatcherServiceRings, Claim, QUERIES_MAX, Query};
+use crate::agent::service::{Answer, BatcherServiceRings, Claim, Expiry, QUERIES_MAX, Query, Question};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Offset;
 use crate::protocol::client::{QueryOutcome, ServerMessage};
@@ -23,6 +23,14 @@ pub(super) enum Asker {
     Due(u64),
 }
 
+/// The outcome of one of the leader's own questions.
+pub struct Reply<T> {
+    /// As in [`Asker`].
+    pub number: u64,
+    /// `None`: the tables have given up the question.
+    pub answer: Option<T>,
+}
+
 struct Waiting {
     /// `None`: it has its reply, but the service still has the query.
     asker: Option<Asker>,
@@ -36,8 +44,8 @@ pub(super) struct WaitingQueries {
     waiting: BTreeMap<u64, Waiting>,
     bytes: usize,
     last_number: u64,
-    versions: Vec<(u64, Option<Vec<u8>>)>,
-    due_rows: Vec<(u64, Option<Vec<u8>>)>,
+    versions: Vec<Reply<Offset>>,
+    due_rows: Vec<Reply<Vec<Expiry>>>,
 }
 
 impl WaitingQueries {
@@ -46,51 +54,59 @@ impl WaitingQueries {
         &mut self,
         asker: Asker,
         offset: Offset,
-        request: &[u8],
+        question: Question,
         rings: &mut BatcherServiceRings,
         now_ns: u64,
     ) -> bool {
-        let (number, deadline_ns, bytes) = (self.last_number + 1, now_ns + WAIT_NS, request.len());
-        let request_id = if let Asker::Client(reply_to) = asker { Some(reply_to.request_id) } else { None };
+        let number = self.last_number + 1;
+        let deadline_ns = now_ns + WAIT_NS;
+        // The questions for the tables are small.
+        let bytes = if let Question::Program { request, .. } = &question { request.len() } else { 0 };
         let claim = Claim::default();
-        let query = || Query {
-            number,
-            request_id,
-            offset,
-            deadline_ns,
-            request: request.to_vec(),
-            claim: claim.clone(),
-        };
-        let is_added = self.waiting.len() < QUERIES_MAX
-            && self.bytes + bytes <= BYTES_MAX
-            && rings.queries.push(query()).is_ok();
-        if is_added {
-            self.waiting.insert(number, Waiting { asker: Some(asker), claim, deadline_ns, bytes });
-            (self.last_number, self.bytes) = (number, self.bytes + bytes);
+        let query = Query { number, offset, deadline_ns, question, claim: claim.clone() };
+        let has_room = self.waiting.len() < QUERIES_MAX && self.bytes + bytes <= BYTES_MAX;
+        if !has_room || rings.queries.push(query).is_err() {
+            return false;
         }
-        is_added
+        self.waiting.insert(number, Waiting { asker: Some(asker), claim, deadline_ns, bytes });
+        self.last_number = number;
+        self.bytes += bytes;
+        true
     }
 
     /// The service has answered a query, or given it up. It has applied the events up to `applied`.
-    pub(super) fn finish(&mut self, number: u64, frame: Option<Vec<u8>>, applied: Offset, cx: &mut Context) {
+    pub(super) fn finish(&mut self, number: u64, answer: Option<Answer>, applied: Offset, cx: &mut Context) {
         let Some(Waiting { asker, bytes, .. }) = self.waiting.remove(&number) else { return };
         self.bytes -= bytes;
-        match (asker, frame) {
-            (Some(Asker::Client(ReplyTo { connection, .. })), Some(frame)) => {
-                cx.reply(BatcherReply::Message { connection, frame })
+        let Some(asker) = asker else { return };
+        let Some(answer) = answer else { return self.give_up(asker, applied, cx) };
+        match (asker, answer) {
+            (Asker::Client(ReplyTo { connection, .. }), Answer::Frame(frame)) => {
+                cx.reply(BatcherReply::Message { connection, frame });
             }
-            (Some(Asker::Client(reply_to)), None) => answer_not_yet(reply_to, applied, cx),
-            (Some(Asker::Condition(number)), page) => self.versions.push((number, page)),
-            (Some(Asker::Due(number)), page) => self.due_rows.push((number, page)),
-            (None, _) => {}
+            (Asker::Condition(number), Answer::Version(version)) => {
+                self.versions.push(Reply { number, answer: Some(version) });
+            }
+            (Asker::Due(number), Answer::DueRows(rows)) => {
+                self.due_rows.push(Reply { number, answer: Some(rows) })
+            }
+            _ => unreachable!("each asker has one kind of question"),
         }
     }
 
-    pub(super) fn take_versions(&mut self) -> impl Iterator<Item = (u64, Option<Vec<u8>>)> {
+    fn give_up(&mut self, asker: Asker, applied: Offset, cx: &mut Context) {
+        match asker {
+            Asker::Client(reply_to) => answer_not_yet(reply_to, applied, cx),
+            Asker::Condition(number) => self.versions.push(Reply { number, answer: None }),
+            Asker::Due(number) => self.due_rows.push(Reply { number, answer: None }),
+        }
+    }
+
+    pub(super) fn take_versions(&mut self) -> impl Iterator<Item = Reply<Offset>> {
         self.versions.drain(..)
     }
 
-    pub(super) fn take_due_rows(&mut self) -> impl Iterator<Item = (u64, Option<Vec<u8>>)> {
+    pub(super) fn take_due_rows(&mut self) -> impl Iterator<Item = Reply<Vec<Expiry>>> {
         self.due_rows.drain(..)
     }
 
@@ -107,13 +123,9 @@ impl WaitingQueries {
     pub(super) fn end_overdue(&mut self, applied: Offset, cx: &mut Context) {
         let now_ns = cx.now_ns;
         let overdue = self.waiting.values_mut().take_while(|query| query.deadline_ns <= now_ns);
-        for query in overdue.filter(|query| query.claim.take()) {
-            match query.asker.take() {
-                Some(Asker::Client(reply_to)) => answer_not_yet(reply_to, applied, cx),
-                Some(Asker::Condition(number)) => self.versions.push((number, None)),
-                Some(Asker::Due(number)) => self.due_rows.push((number, None)),
-                None => {}
-            }
+        let askers = overdue.filter(|query| query.claim.take()).filter_map(|query| query.asker.take());
+        for asker in Vec::from_iter(askers) {
+            self.give_up(asker, applied, cx);
         }
     }
 }

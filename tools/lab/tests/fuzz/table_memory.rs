@@ -1,6 +1,6 @@
 //! The size that `tables.bytes_max` limits, beside the memory that the tables take.
 
-use tercet::agent::service::{StateMachine, Tables};
+use tercet::agent::service::Tables;
 use tercet::base::ids::Sequence;
 use tercet::base::prng::Prng;
 use tercet::entry::{DueClock, EventParts, RowChange, RowTime, encode_event, parse_event};
@@ -20,7 +20,7 @@ fn set_timer(tables: &mut Tables, row: RowChange<'_>, number: u64) {
         EventParts { sequence: Sequence(1), timestamp_unix_ns: 0, priority: 0, topic, attributes, body };
     encode_event(&mut bytes, &parts).unwrap();
     tables.apply_event(&parse_event(&bytes).unwrap().0, "p", number, 0);
-    assert_eq!(tables.due_times().0, tables.size().0);
+    assert_eq!(tables.due_rows(), tables.size().0);
 }
 
 /// Puts rows in order or at random, and deletes more and more of them.

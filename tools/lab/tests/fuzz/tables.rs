@@ -1,10 +1,11 @@
 //! Snapshots of the tables.
 
-use tercet::agent::service::{DueQuestion, StateMachine, Tables};
+use tercet::agent::service::{ClientRead, StateMachine, Tables};
 use tercet::base::ids::Sequence;
 use tercet::base::limits::EVENT_BODY_BYTES_MAX;
-use tercet::entry::{DueClock, EventParts, RowChange, RowTime, encode_event, parse_event};
+use tercet::entry::{ClockTimes, DueClock, EventParts, RowChange, RowTime, encode_event, parse_event};
 use tercet::protocol::client::{Page, ReadKind, TableRead};
+use tercet::stream::TopicFilter;
 
 use crate::alloc::with_memory_limit;
 
@@ -28,12 +29,12 @@ fn save(tables: &Tables) -> Vec<u8> {
 pub fn snapshot(bytes: &[u8]) {
     let Some(mut tables) = load(bytes) else { return };
     let mut reads = Vec::from(TABLES.map(|table| TableRead::new(ReadKind::TimedPage, table, b"")));
-    reads.push(TableRead::new(ReadKind::Tables, "*", b""));
-    reads.extend([b"\0*", b"\x01*"].map(|key| TableRead::new(ReadKind::Timers, "*", key)));
+    reads.push(TableRead::new(ReadKind::Tables, "", b""));
+    reads.extend([b"\0*", b"\x01*"].map(|key| TableRead::new(ReadKind::Timers, "", key)));
     for read in reads {
-        assert!(Page::decode(&tables.query(&read.to_query())).is_some());
+        assert!(Page::decode(&tables.answer_read(&ClientRead::new(read, TopicFilter::All), 0)).is_some());
     }
-    tables.query(&DueQuestion { now_ns: [Some(u64::MAX - 1); 2], timestamp_unix_ns: 0 }.to_query());
+    tables.list_due_rows(ClockTimes::from_fn(|_| Some(u64::MAX)), 0);
 
     // An input can have rows twice or out of order, so it can differ from the first snapshot.
     let saved = save(&tables);
