@@ -468,8 +468,8 @@ mod tests {
         assert!(!needs(&log, 25, 10), "no limit of age");
         log.in_force.age_ns = Some(100);
         assert!(needs(&log, 25, 1000), "the last segment has events, so it must be closed");
-        assert!(needs(&log, 21, 211));
-        assert!(!needs(&log, 21, 212), "all events are too old, also for a member that is behind");
+        assert!(needs(&log, 21, 210));
+        assert!(!needs(&log, 21, 211), "all events are too old, also for a member that is behind");
         assert!(log.trim(LogStart { index: LogIndex(21), offset: Offset(21) }));
         assert!(!needs(&log, 21, 10), "all events are deleted");
         assert!(needs(&log, 22, 1000), "there is a new one");

@@ -158,7 +158,7 @@ fn newest_common_protocol_is_used() {
 #[test]
 fn refuse_codes_round_trip() {
     let codes: Vec<u8> = (0..=255).filter(|code| RefuseCode::from_code(*code).is_some()).collect();
-    assert_eq!(codes, (1..=13).collect::<Vec<u8>>());
+    assert_eq!(codes, (1..=14).collect::<Vec<u8>>());
     assert!(codes.iter().all(|code| RefuseCode::from_code(*code).map(RefuseCode::code) == Some(*code)));
 }
 
