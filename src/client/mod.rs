@@ -74,6 +74,8 @@ pub use self::read::{LogEnd, Read, ReadFrom, Reading, Until};
 pub use self::service::ServiceClient;
 #[cfg(feature = "node")]
 pub(crate) use self::service::check_service_name;
+#[cfg(feature = "cli")]
+pub(crate) use self::subscriber::filter::Filter;
 pub use self::subscriber::position::Position;
 pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
 #[cfg(feature = "cli")]

@@ -7,7 +7,7 @@ use crate::entry::{LATER_PREFIX, matches_prefix, validate_topic};
 
 /// One or more topics, or prefixes that end in `*`. An empty one selects everything.
 #[derive(Clone, Debug)]
-pub(in super::super) struct Filter {
+pub(crate) struct Filter {
     /// Sorted, so that copies of a program have the same list.
     parts: Vec<String>,
     /// Those that name tables of timers, also if another one selects everything.
@@ -75,6 +75,10 @@ impl Filter {
 
     pub fn matches(&self, topic: &str) -> bool {
         matches_any(&self.parts, topic)
+    }
+
+    pub const fn names_any_timers(&self) -> bool {
+        !self.of_timers.is_empty()
     }
 
     /// Whether it asks for this table of timers, and not just for all topics.

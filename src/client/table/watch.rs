@@ -13,7 +13,7 @@ use crate::client::error::Error;
 use crate::client::links::Waker;
 use crate::client::subscriber::{StartAt, StoredEvent, Subscriber};
 use crate::client::wait::{Client, sealed::Wait};
-use crate::entry::{KEY_ATTRIBUTE, RowChange, TIMERS_PRODUCER, check_key, encode_delayed};
+use crate::entry::{KEY_ATTRIBUTE, LATER_PREFIX, RowChange, TIMERS_PRODUCER, check_key, encode_delayed};
 
 /// A [`Watcher`] returns all rows as `Put`, then `CaughtUp` once, and then each change.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -77,6 +77,14 @@ impl StoredEvent<'_> {
     pub fn is_expiry(&self) -> bool {
         self.producer == TIMERS_PRODUCER && matches!(self.change(), Some(Change::Delete { .. }))
     }
+
+    /// Whether it only sets or ends a timer. Such a row can have the body of an event that is not due yet, so a subscriber of all
+    /// topics should skip it. The delayed event comes later, in its own topic.
+    #[must_use]
+    pub fn is_timer_row(&self) -> bool {
+        Change::is_table_of_timers(self.topic)
+            && RowChange::find(self.topic, self.attributes(), &[]).is_some()
+    }
 }
 
 impl Change {
@@ -94,6 +102,13 @@ impl Change {
             Some(value) => Self::Put(Row { key, value: value.to_vec(), offset, expiry, delayed: Vec::new() }),
             None => Self::Delete { key, offset },
         })
+    }
+
+    /// For [`StoredEvent::is_timer_row`] in other languages.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_table_of_timers(topic: &str) -> bool {
+        topic.starts_with(LATER_PREFIX)
     }
 
     /// [`StoredEvent::is_expiry`] for clients in other languages. A delayed event is never a row.

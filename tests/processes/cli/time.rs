@@ -287,6 +287,23 @@ fn attributes_of_older_programs_set_no_timer() {
 }
 
 #[test]
+fn plain_output_has_no_waiting_event() {
+    let cluster = TestCluster::start(1);
+    command(&cluster, "publish --topic market --after 120h --name far", "close").expect_code(0);
+    command(&cluster, "publish --topic market --after 0s", "open").expect_code(0);
+    let subscribe = |options: &str| command(&cluster, &format!("subscribe {options}"), "").expect_code(0);
+    assert_eq!(subscribe("--count 1").text(), "open\n");
+    assert_eq!(subscribe("--until-end").text(), "open\n");
+    assert_eq!(subscribe("--until-offset 3").text(), "");
+    assert_eq!(subscribe("--until-end --topic * --topic tercet.later.*").text(), "close\nopen\n\nopen\n");
+    assert_eq!(subscribe("--until-end --json").json_lines().len(), 4);
+    let mut subscriber = client(&cluster).subscribe_to(StartAt::Earliest, &["*"]).expect("a node");
+    let are_rows =
+        [(); 4].map(|()| subscriber.next(LIMIT).expect("a node").expect("an event").is_timer_row());
+    assert_eq!(are_rows, [true, true, true, false]);
+}
+
+#[test]
 fn consumers_get_only_the_delayed_event() {
     let cluster = TestCluster::start(1);
     command(&cluster, "publish --topic orders --after 0s", "first").expect_code(0);

@@ -22,8 +22,8 @@ use crate::cli::terminal::output::{
     Stdout, is_broken_pipe, is_stdout_remote, print_stderr, wait_until_stdout_closes,
     wait_until_stdout_is_taken, was_stdout_closed,
 };
-use crate::client::{End, explain_start_beyond_end};
-use crate::{Cluster, ErrorKind, ReadFrom};
+use crate::client::{End, Filter, explain_start_beyond_end};
+use crate::{Cluster, ErrorKind, ReadFrom, StoredEvent};
 
 #[derive(Args)]
 #[command(
@@ -92,6 +92,12 @@ pub struct SubscribeOptions {
     pub json: bool,
 }
 
+impl SubscribeOptions {
+    fn filters(&self) -> Vec<&str> {
+        self.topic.iter().map(String::as_str).collect()
+    }
+}
+
 /// The longest time without a connection, or without progress towards `--until-end`.
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same until a note says why `--until-end` waits.
@@ -145,6 +151,7 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
     let mut output = Output {
         out: BufWriter::with_capacity(STDOUT_BYTES, Stdout),
         printer: if options.json { Printer::Json } else { Printer::Raw },
+        filter: Filter::parse(&options.filters())?,
         confirmations: options.confirm.then(Confirmations::default),
         remaining: options.count,
         end,
@@ -220,6 +227,7 @@ fn explain_several_lines(offset: u64) -> Failure {
 struct Output {
     out: BufWriter<Stdout>,
     printer: Printer,
+    filter: Filter,
     /// Each event is done when a line on stdin has confirmed it.
     confirmations: Option<Confirmations>,
     /// Events still to print.
@@ -339,6 +347,11 @@ impl Output {
             if self.end.is_reached(event.offset) {
                 return Ok(true);
             }
+            wait = Duration::ZERO;
+            if self.is_hidden(&event) {
+                self.next_offset += 1;
+                continue;
+            }
             if let Some(confirmations) = &mut self.confirmations {
                 if self.printer == Printer::Raw && has_several_lines(event.body) {
                     return Err(explain_several_lines(event.offset));
@@ -357,9 +370,13 @@ impl Output {
             if self.remaining == Some(0) {
                 return Ok(true);
             }
-            wait = Duration::ZERO;
         }
         Ok(true)
+    }
+
+    /// Plain output has no topics, so the row of a timer would look like its event.
+    fn is_hidden(&self, event: &StoredEvent<'_>) -> bool {
+        self.printer == Printer::Raw && event.is_timer_row() && !self.filter.names_timers(event.topic)
     }
 }
 
@@ -375,6 +392,7 @@ mod tests {
         let mut output = Output {
             out: BufWriter::new(Stdout),
             printer: Printer::Raw,
+            filter: super::Filter::parse(&["*"]).unwrap(),
             confirmations: None,
             remaining: None,
             end: super::End::NEVER,

@@ -19,7 +19,7 @@ pub enum Source {
 impl Source {
     /// Also returns the end of the read. Prints the warnings, and says so if `--from` has no effect, because the consumer is known.
     pub fn open(options: &SubscribeOptions, cluster: &Cluster, from: ReadFrom) -> Result<(Self, End), Error> {
-        let filters: Vec<&str> = options.topic.iter().map(String::as_str).collect();
+        let filters = options.filters();
         let log_end = if options.until_end { LogEnd::OfAnyNode } else { LogEnd::Follow };
         let until = Until { offset: options.until_offset, time: options.until_time, log_end };
         let read = Read { filters: &filters, from, is_strict: options.strict, until };

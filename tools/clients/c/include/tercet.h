@@ -440,6 +440,9 @@ int tercet_watcher_expiry(tercet_watcher *watcher, tercet_due *expiry);
 int tercet_watcher_was_expiry(tercet_watcher *watcher);
 /* The same for a stored event, with the result of tercet_event_change(). */
 int tercet_event_is_expiry(tercet_bytes producer, int change);
+/* 1: the stored event only sets or ends a timer, so a subscriber of all topics should skip it. The delayed event comes
+ * later, in its own topic. `change` is the result of tercet_event_change(). */
+int tercet_event_is_timer_row(tercet_bytes topic, int change);
 
 /* Lock: a row that expires after `expiry_ms`, which is at least 100, and that a thread renews. 1: this program has it.
  * 0: another one has had it for `wait_ms`. */

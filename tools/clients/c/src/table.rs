@@ -325,6 +325,11 @@ extern "C" fn tercet_event_is_expiry(producer: Bytes, change: c_int) -> c_int {
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn tercet_event_is_timer_row(topic: Bytes, change: c_int) -> c_int {
+    (matches!(change, PUT | DELETE) && topic.text().is_some_and(Change::is_table_of_timers)).into()
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn tercet_watcher_was_expiry(watcher: Option<&Watcher>) -> c_int {
     guard(|| Ok(Handle::lock(watcher)?.watcher.was_expiry().into()))
 }

@@ -110,6 +110,12 @@ impl Event {
         Ok(change.map(|change| Change::new(change, is_expiry)))
     }
 
+    /// Whether it only sets or ends a timer. A subscriber of all topics should skip it: the event comes later.
+    #[getter]
+    fn is_timer_row(&self, py: Python<'_>) -> PyResult<bool> {
+        Ok(client::Change::is_table_of_timers(self.topic.to_str(py)?) && self.change(py)?.is_some())
+    }
+
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
         let (topic, body) = (self.topic.bind(py).repr()?, self.body.bind(py).repr()?);
         Ok(format!("Event(offset={}, topic={topic}, body={body})", self.offset))

@@ -130,6 +130,9 @@ class Event:
     @property
     def change(self) -> Change | None:
         """The put or the delete that it is, in the table that has its topic as its name. `None`: it is no row."""
+    @property
+    def is_timer_row(self) -> bool:
+        """Whether it only sets or ends a timer. A subscriber of all topics should skip it: the event comes later."""
 
 @final
 class Ack:
