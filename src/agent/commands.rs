@@ -698,7 +698,7 @@ pub struct ColdReadRequest {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Wanted {
     /// The entries with matching events, for a subscriber that is behind. It passes these missing events.
-    Entries(Passing),
+    Entries { passing: Passing, passes_timers: bool },
     /// A row for each matching topic that this client may read.
     Topics(Option<Arc<LimitedClient>>),
 }

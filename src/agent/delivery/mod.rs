@@ -354,6 +354,7 @@ impl<N: Net> Delivery<N> {
         let is_trimmed = |it: &mut Subscription| {
             it.next_offset() < target.log_start
                 && *it.filter() == TopicFilter::All
+                && !it.passes_timers
                 && it.next_offset() < find_first(it)
         };
         for subscription in subscriber.state.subscriptions.extract_if(.., is_trimmed) {
@@ -389,8 +390,11 @@ impl<N: Net> Delivery<N> {
             if queued.is_cold {
                 let asker = (subscriber.id, Asker::Subscription(subscription.id));
                 let (filter, offset) = (subscription.filter(), subscription.next_offset());
-                subscription.cold =
-                    self.request_read(asker, Wanted::Entries(subscription.passing), filter, offset, now_ns);
+                let wanted = Wanted::Entries {
+                    passing: subscription.passing,
+                    passes_timers: subscription.passes_timers,
+                };
+                subscription.cold = self.request_read(asker, wanted, filter, offset, now_ns);
                 work += usize::from(subscription.cold.is_some());
             }
             if outbox.len_bytes() >= outbox_bytes_limit {

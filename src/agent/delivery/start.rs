@@ -20,17 +20,23 @@ pub(super) struct Request<'a> {
     key_prefix: Option<&'a [u8]>,
     /// `None`: the message is older than that field, so its earliest event is the first one after all missing ones.
     passing: Option<Passing>,
+    passes_timers: bool,
     gets_entries: bool,
 }
 
 impl<'a> Request<'a> {
     pub fn of(message: &ClientMessage<'a>, may_read_all: bool) -> Self {
-        let plain =
-            |subscribe| Self { subscribe, key_prefix: None, passing: None, gets_entries: may_read_all };
+        let plain = |subscribe| Self {
+            subscribe,
+            key_prefix: None,
+            passing: None,
+            passes_timers: false,
+            gets_entries: may_read_all,
+        };
         match *message {
             ClientMessage::Subscribe(subscribe) => plain(subscribe),
-            ClientMessage::SubscribeStored { subscribe, passing } => {
-                Self { passing: Some(passing), ..plain(subscribe) }
+            ClientMessage::SubscribeStored { subscribe, passing, passes_timers } => {
+                Self { passing: Some(passing), passes_timers, ..plain(subscribe) }
             }
             ClientMessage::SubscribeKeys { subscribe, prefix } => {
                 Self { key_prefix: Some(prefix), gets_entries: false, ..plain(subscribe) }
@@ -86,7 +92,7 @@ impl<N: Net> Delivery<N> {
         }
         let may_pass = || !rules.get().find_passable(&filter.to_string(), start, passing).is_empty();
         let is_deleted = start < first_offset && !may_pass();
-        if is_deleted && !is_filtered {
+        if is_deleted && !is_filtered && !request.passes_timers {
             return Some(below_log_start(id, first_offset));
         }
         self.counters.subscriptions.increment();
@@ -94,6 +100,7 @@ impl<N: Net> Delivery<N> {
         let mut subscription = Subscription::new(id, cursor, credit_bytes.into(), now_ns);
         subscription.gets_entries = request.gets_entries;
         subscription.passing = passing;
+        subscription.passes_timers = request.passes_timers && !is_filtered;
         subscription.is_watcher = request.key_prefix.is_some();
         let answer = if is_deleted { None } else { subscription.confirm(&target) };
         subscriptions.push(subscription);

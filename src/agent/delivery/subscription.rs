@@ -26,6 +26,8 @@ pub(super) struct Subscription {
     pub passing: Passing,
     /// It follows the rows of a table. If it missed an erased delete, it would keep that row for ever.
     pub is_watcher: bool,
+    /// It belongs to a consumer of all topics, which needs no rows of timers.
+    pub passes_timers: bool,
     /// It gets whole entries. Otherwise it gets only the matching events.
     pub gets_entries: bool,
     /// Bytes of entries or events that may still be sent. The last frame may take it below zero.
@@ -78,6 +80,7 @@ impl Subscription {
             cursor,
             passing: Passing::NONE,
             is_watcher: false,
+            passes_timers: false,
             gets_entries: true,
             credit_bytes,
             cold: None,

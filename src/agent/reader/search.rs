@@ -48,12 +48,12 @@ impl<D: Disk> Search<'_, D> {
         let mut found = Found { first_offset: offset, next_offset: offset, ..Found::default() };
         let limited = match &self.request.wanted {
             Wanted::Topics(limited) => limited,
-            Wanted::Entries(passing) => {
+            Wanted::Entries { passing, passes_timers } => {
                 let mut has_read_archive = false;
                 while has_time() {
                     has_read_archive |= found.next_offset > offset && found.last_index == LogIndex::ZERO
                         || !found.runs.is_empty();
-                    match self.find_events(&mut found, *passing) {
+                    match self.find_events(&mut found, *passing, *passes_timers) {
                         Ok(true) => {}
                         // The events before a gap come first.
                         Err(error) if !has_read_archive => return Err(error),
@@ -85,7 +85,12 @@ impl<D: Disk> Search<'_, D> {
     }
 
     /// One step. False: the answer is complete.
-    fn find_events(&mut self, found: &mut Found, passing: Passing) -> Result<bool, ColdReadError> {
+    fn find_events(
+        &mut self,
+        found: &mut Found,
+        passing: Passing,
+        passes_timers: bool,
+    ) -> Result<bool, ColdReadError> {
         let (request, mut runs) = (self.request, RunWriter::default());
         let mut missing = None;
         if found.next_offset < self.log_start && found.entries.is_empty() {
@@ -96,6 +101,11 @@ impl<D: Disk> Search<'_, D> {
                     found.next_offset = next;
                     found.runs.extend(runs.take());
                     return Ok(found.runs.len() < request.bytes_max / 2);
+                }
+                Ok(None) if passes_timers => {
+                    found.next_offset =
+                        self.pass_timer_rows(found.next_offset)?.ok_or(ColdReadError::Trimmed)?;
+                    return Ok(true);
                 }
                 Ok(None) => {}
                 Err(error) => missing = Some(error),
@@ -144,6 +154,20 @@ impl<D: Disk> Search<'_, D> {
             }
             ColdReadError::Failed(error.to_string())
         })
+    }
+
+    /// The end of a deleted part from `first` on that had only rows of timers. `None`: no topic list shows such a part.
+    pub fn pass_timer_rows(&mut self, first: Offset) -> Result<Option<Offset>, ColdReadError> {
+        assert!(first < self.log_start, "the log still has this event");
+        let list = self.lists.find(first, self.request.upto).filter(|list| list.first_offset <= first);
+        let Some(list) = list else { return Ok(None) };
+        let mut end = list.next_offset.min(self.log_start);
+        let is_read = self.read_list(&list, |topic, row| {
+            if row.last_offset >= first && !topic.starts_with(entry::LATER_PREFIX) {
+                end = end.min(row.first_offset);
+            }
+        })?;
+        Ok((is_read && end > first).then_some(end))
     }
 
     /// The end of a part from `first` on in which the rules keep each matching event.

@@ -119,13 +119,16 @@ impl<D: Disk> Search<'_, D> {
     fn scan_archive(&mut self, scan: &mut Scan<'_>, log_time_ns: u64) -> Result<(), ColdReadError> {
         let consumer = &*scan.consumer;
         let mut waiting = None;
-        let next = self.read_archive(scan.next, &consumer.filter, consumer.passing, |archived| {
+        let mut next = self.read_archive(scan.next, &consumer.filter, consumer.passing, |archived| {
             if waiting.is_none()
                 && is_waiting(consumer, archived.offset, &archived.event, || archived.producer)
             {
                 waiting = Some((archived.offset, archived.written_unix_ns));
             }
         })?;
+        if next.is_none() && consumer.filter == TopicFilter::All {
+            next = self.pass_timer_rows(scan.next)?;
+        }
         let Some((offset, written_unix_ns)) = waiting else {
             scan.next = next.unwrap_or(scan.next);
             return Ok(());

@@ -159,6 +159,8 @@ pub(super) struct Feed {
     pub(super) filter: Filter,
     /// A consumer, for which its outputs and the rows of timers don't match. A shared one has no id.
     pub(super) excluded: Option<(String, Option<ProducerId>)>,
+    /// That consumer reads all topics, and has met deleted events. So it asks the nodes whether those were only rows of timers.
+    passes_timers: bool,
     /// Where the first connection starts.
     from: SubscribeFrom,
     /// The missing events that it passes. `None`: those of `stored`.
@@ -207,6 +209,7 @@ impl Feed {
         Self {
             filter,
             excluded: None,
+            passes_timers: false,
             from,
             passing: None,
             stored: None,
@@ -283,8 +286,9 @@ impl Feed {
         // An older node passes nothing, so it reports a missing event. Then the next node is tried.
         let message = if let Some(prefix) = prefix.filter(|_| has_feature(FEATURE_KEY_PREFIX)) {
             ClientMessage::SubscribeKeys { subscribe: request, prefix }
-        } else if (asks_for_stored || !passing.is_none()) && has_feature(FEATURE_STORED) {
-            ClientMessage::SubscribeStored { subscribe: request, passing }
+        } else if (asks_for_stored || !passing.is_none() || self.passes_timers) && has_feature(FEATURE_STORED)
+        {
+            ClientMessage::SubscribeStored { subscribe: request, passing, passes_timers: self.passes_timers }
         } else {
             ClientMessage::Subscribe(request)
         };
@@ -553,8 +557,9 @@ impl Feed {
         match error.code {
             SubscriptionErrorCode::BelowLogStart { first_offset } => {
                 let error = Error::Trimmed { asked: offset, first_offset: first_offset.0 };
-                if self.filter.matches_all() {
-                    return Err(error);
+                if self.filter.matches_all() && !self.passes_timers {
+                    self.passes_timers = self.excluded.is_some() && !self.filter.names_any_timers();
+                    return if self.passes_timers { Ok(()) } else { Err(error) };
                 }
                 // Another node may have the topic lists which show that no deleted event matches.
                 self.note_unable(links, link, error);

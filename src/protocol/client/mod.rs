@@ -342,7 +342,12 @@ wire_messages! {
         SUBSCRIBE_KEYS => SubscribeKeys { subscribe: Subscribe<'a>, prefix: &'a [u8] as bytes(KEY_BYTES_MAX) },
         /// Like `Subscribe`, and passes missing events. For the earliest event, the node chooses which, and first replies with
         /// [`ServerMessage::Stored`]. Requires the feature `FEATURE_STORED`.
-        SUBSCRIBE_STORED => SubscribeStored { subscribe: Subscribe<'a>, passing: Passing },
+        SUBSCRIBE_STORED => SubscribeStored {
+            subscribe: Subscribe<'a>,
+            passing: Passing,
+            /// A subscription for all topics passes deleted events of the tables of timers.
+            passes_timers: bool,
+        },
         /// Gives a consumer a position from which it passes missing events. Leader only. The reply is
         /// [`ServerMessage::ConsumerOpened`]. Requires the feature `FEATURE_CLUSTER_VERSION_9`.
         PLACE_CONSUMER => PlaceConsumer {

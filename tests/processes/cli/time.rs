@@ -304,6 +304,25 @@ fn plain_output_has_no_waiting_event() {
 }
 
 #[test]
+fn deleted_timer_rows_stop_no_consumer() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(1_000_000_000));
+    let subscribe = |options: &str| command(&cluster, &format!("subscribe --until-end {options}"), "");
+    let auditor = "--consumer auditor --topic * --topic tercet.later.*";
+    subscribe("--consumer all").expect_code(0);
+    subscribe(auditor).expect_code(0);
+    command(&cluster, "publish --topic due --after 1h", "a\nb\n").expect_code(0);
+    cluster.wait_deleted(2);
+    assert_eq!(subscribe("--consumer all").expect_code(0).text(), "");
+    assert_eq!(client(&cluster).consumer_status("all").expect("a leader").deleted_unread, 0);
+    assert!(subscribe(auditor).expect_code(1).stderr.contains("consumer reset"));
+
+    command(&cluster, "publish --topic due --after 0s", "fired").expect_code(0);
+    wait_for("the timer", || (list(&cluster).len() == 2).then_some(()));
+    cluster.wait_deleted(5);
+    assert!(subscribe("--consumer all").expect_code(1).stderr.contains("consumer reset"));
+}
+
+#[test]
 fn consumers_get_only_the_delayed_event() {
     let cluster = TestCluster::start(1);
     command(&cluster, "publish --topic orders --after 0s", "first").expect_code(0);

@@ -672,6 +672,7 @@ const ARCHIVE_REQUESTS: [(&str, ClientMessage<'_>); 4] = [
                 filter: "fills prices",
             },
             passing: PASSING,
+            passes_timers: false,
         },
     ),
     (
