@@ -693,12 +693,15 @@ class Time(unittest.TestCase):
     def test_timers_are_listed_and_cancelled(self) -> None:
         with CLUSTER.publisher() as publisher:
             for name, hours in ("a", 3), ("b", 2), ("c", 1):
-                publisher.send_later("timed", name, after=hours * 3600, name=name)
+                publisher.send_later("timed", name, after=hours * 3600, name=name, attributes={"key": name * 2})
             publisher.cancel("timed", "b")
             now = datetime.datetime.now(datetime.UTC)
             for bad in {}, {"after": -1}, {"after": float("nan")}, {"after": 1e10}, {"after": 1, "at": now}:
                 self.assertRaises(tercet.BadInput, publisher.publish_later, "timed", "", **bad)
         self.assertEqual([timer.name for timer in CLUSTER.timers("timed")], [b"c", b"a"])
+        self.assertEqual([copy.copy(timer).key for timer in CLUSTER.timers("timed")], [b"cc", b"aa"])
+        rows = [event.topic for event in CLUSTER.subscribe(until_end=True) if event.is_timer_row]
+        self.assertEqual(rows, ["tercet.later.timed"] * 4)
         self.assertEqual([CLUSTER.cancel_timer("timed", name) for name in "abc"], [True, False, True])
 
     def test_lost_lock_raises_at_its_end(self) -> None:

@@ -259,6 +259,7 @@ impl PublishOptions {
             id_prefix: id_prefix(cluster),
             are_rows: self.rows,
             are_exported: false,
+            repeats_timers: false,
             skips_bad_keys: self.skip_bad_keys,
             due: due.map(|due| Due { name: self.name.as_ref().map(|name| name.as_bytes().to_vec()), ..due }),
         };

@@ -62,7 +62,7 @@ fn list(filter: &str, count: usize, options: &ClusterOptions) -> Result<(), Fail
     if options.json {
         return Ok(output::print_json(&timers_json(&timers, count))?);
     }
-    let head = ["DUE IN", "AT", "TOPIC", "NAME", "BODY"].map(str::to_owned).to_vec();
+    let head = ["DUE IN", "AT", "TOPIC", "NAME", "BODY", "KEY"].map(str::to_owned).to_vec();
     let rows: Vec<_> = std::iter::once(head).chain(timers.iter().take(count).map(to_cells)).collect();
     output::print_stdout(output::table(&rows))?;
     if timers.len() > count {
@@ -75,7 +75,8 @@ fn to_cells(timer: &Timer) -> Vec<String> {
     let at = if let DueTime::At(time) = timer.due { utc_text(time) } else { "-".to_owned() };
     let rest = if timer.body.len() > BODY_BYTES { "…" } else { "" };
     let body = escape(&timer.body[..timer.body.len().min(BODY_BYTES)]) + rest;
-    vec![age_text(timer.due.remaining()), at, timer.topic.clone(), escape(&timer.name), body]
+    let key = timer.key.as_deref().map_or_else(|| "-".to_owned(), escape);
+    vec![age_text(timer.due.remaining()), at, timer.topic.clone(), escape(&timer.name), body, key]
 }
 
 fn cancel(topic: &str, name: &[u8], options: &ClusterOptions) -> Result<(), Failure> {

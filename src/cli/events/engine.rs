@@ -413,7 +413,7 @@ fn parse_line<'a>(
     duplicates: &Duplicates,
 ) -> Result<Result<InputEvent<'a>, (&'static str, String)>, String> {
     if duplicates.fields.are_exported {
-        return Ok(InputEvent::parse_row(topic, line, &duplicates.fields.id_prefix)?
+        return Ok(InputEvent::parse_row(topic, line, duplicates.fields.id_prefix_of_timers())?
             .map_err(|reason| ("key", reason)));
     }
     let event =

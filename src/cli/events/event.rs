@@ -29,6 +29,8 @@ pub struct Fields {
     pub are_rows: bool,
     /// Each line is a row as `table export` prints it.
     pub are_exported: bool,
+    /// Exported timers get no ids, so they are set even if an earlier import has set them.
+    pub repeats_timers: bool,
     /// A line without a valid key is only counted.
     pub skips_bad_keys: bool,
     /// When each row expires, or when each other event is due.
@@ -39,6 +41,10 @@ impl Fields {
     /// Whether each line must be a JSON object.
     pub const fn are_used(&self) -> bool {
         self.key.is_some() || self.id.is_some() || self.are_exported
+    }
+
+    pub fn id_prefix_of_timers(&self) -> Option<&str> {
+        (!self.repeats_timers).then_some(&self.id_prefix)
     }
 
     /// An empty line can't have a field, so it is no event.
@@ -181,8 +187,12 @@ impl<'a> InputEvent<'a> {
         })
     }
 
-    /// The put of an exported row. The inner error says why its key is not valid.
-    pub fn parse_row(table: &'a str, line: &[u8], id_prefix: &str) -> Result<Result<Self, String>, String> {
+    /// The put of an exported row. The inner error says why its key is not valid. Without a prefix, a timer gets no id.
+    pub fn parse_row(
+        table: &'a str,
+        line: &[u8],
+        id_prefix: Option<&str>,
+    ) -> Result<Result<Self, String>, String> {
         let line: RowLine = serde_json::from_slice(line).map_err(|error| explain(&error))?;
         let body = Cow::Owned(choose_bytes("value", line.value, line.value_base64)?);
         let time = match (
@@ -210,13 +220,17 @@ impl<'a> InputEvent<'a> {
                 event.mark_as_put();
             }
             (Some(DelayedLine { attributes, priority, timestamp_unix_ns }), Some((topic, time))) => {
-                // With an id, a repeated import doesn't set a timer again that has fired meanwhile.
-                let (name, offset) = (crc32fast::hash(&key), line.offset.unwrap_or(0));
-                let id = format!("{id_prefix}timer/{offset}-{timestamp_unix_ns}-{name:x}");
-                (event.topic, event.due) = (topic.into(), Some(Due::from(time).named(key)));
-                (event.priority, event.timestamp_unix_ns) = (priority, Some(timestamp_unix_ns));
+                event.topic = topic.into();
+                event.priority = priority;
+                event.timestamp_unix_ns = Some(timestamp_unix_ns);
                 event.attributes = decode_attributes(attributes)?;
-                event.set(ID_ATTRIBUTE, id);
+                // With an id, a repeated import doesn't set a timer again that has fired meanwhile.
+                if let Some(prefix) = id_prefix {
+                    let offset = line.offset.unwrap_or(0);
+                    let name = crc32fast::hash(&key);
+                    event.set(ID_ATTRIBUTE, format!("{prefix}timer/{offset}-{timestamp_unix_ns}-{name:x}"));
+                }
+                event.due = Some(Due::from(time).named(key));
             }
             (Some(_), None) => {
                 return Err("it is a timer, so it needs a time, the table tercet.later.TOPIC, and --timers"

@@ -108,7 +108,8 @@ pub fn timers_json(timers: &[Timer], count: usize) -> Value {
         let (due_in_ms, at) = (to_ms(timer.due.remaining()), split_time(timer.due).1);
         let mut object =
             json!({ "topic": timer.topic, "due_in_ms": due_in_ms, "at_unix_ms": at, "offset": timer.offset });
-        for (field, bytes) in [("name", &timer.name), ("body", &timer.body)] {
+        let key = timer.key.as_ref().map(|key| ("key", key));
+        for (field, bytes) in [("name", &timer.name), ("body", &timer.body)].into_iter().chain(key) {
             match text_or_base64(bytes) {
                 (Some(text), _) => object[field] = text.into(),
                 (None, base64) => object[format!("{field}_base64")] = base64.into(),

@@ -1,5 +1,7 @@
 //! Reads rows from the nodes' tables.
 
+use std::time::Duration;
+
 use super::{Row, check_key};
 use crate::base::ids::Offset;
 use crate::client::admin::{Admin, Verdict};
@@ -23,6 +25,8 @@ pub(super) struct Pages {
     pub has_more: bool,
     /// The next page of timers begins after this row.
     last_due: DuePlace,
+    /// The durations of the rows count from this time.
+    log_time_ns: u64,
 }
 
 impl Pages {
@@ -45,7 +49,24 @@ impl Pages {
             offsets: (applied, applied),
             has_more,
             last_due,
+            log_time_ns,
         })
+    }
+
+    /// Lets the durations count from a later time, so that rows of different pages compare.
+    fn count_from(&mut self, log_time_ns: u64) {
+        let passed = Duration::from_nanos(log_time_ns - self.log_time_ns);
+        for row in &mut self.rows {
+            if let Some(DueTime::After(left)) = &mut row.expiry {
+                *left = left.saturating_sub(passed);
+            }
+        }
+        self.log_time_ns = log_time_ns;
+    }
+
+    fn append(mut self, mut next: Self) -> Self {
+        self.rows.append(&mut next.rows);
+        Self { rows: self.rows, offsets: (self.offsets.0, next.offsets.1), ..next }
     }
 }
 
@@ -102,14 +123,19 @@ impl RowReader {
 
     /// The first page is current, and each further one is at least as new as the one before. It stops when it has `rows_max`.
     pub(super) fn read_pages(&mut self, read: TableRead<'_>, rows_max: usize) -> Result<Pages, Error> {
-        let mut all = self.read(read, None)?;
-        while let Some(last) = all.rows.last().filter(|_| all.has_more && all.rows.len() < rows_max) {
-            let after = if read.kind == ReadKind::Timers { &all.last_due.encode() } else { &last.key };
-            let mut next = self.read(TableRead { after, ..read }, Some(all.offsets.1))?;
-            all.rows.append(&mut next.rows);
-            (all.offsets.1, all.has_more, all.last_due) = (next.offsets.1, next.has_more, next.last_due);
+        let mut pages = vec![self.read(read, None)?];
+        let mut rows = pages[0].rows.len();
+        while let Some(page) = pages.last().filter(|page| page.has_more && rows < rows_max)
+            && let Some(last) = page.rows.last()
+        {
+            let after = if read.kind == ReadKind::Timers { &page.last_due.encode() } else { &last.key };
+            let next = self.read(TableRead { after, ..read }, Some(page.offsets.1))?;
+            rows += next.rows.len();
+            pages.push(next);
         }
-        Ok(all)
+        let latest_ns = pages.iter().map(|page| page.log_time_ns).max().unwrap_or(0);
+        pages.iter_mut().for_each(|page| page.count_from(latest_ns));
+        Ok(pages.into_iter().reduce(Pages::append).expect("it has read the first page"))
     }
 
     pub(super) fn read(&mut self, read: TableRead<'_>, offset: Option<Offset>) -> Result<Pages, Error> {

@@ -28,7 +28,7 @@ pub struct Timer {
     /// The offset of the event that has set the timer.
     pub offset: u64,
     /// The attribute `key` of its event.
-    pub(crate) key: Option<Vec<u8>>,
+    pub key: Option<Vec<u8>>,
 }
 
 impl Timer {

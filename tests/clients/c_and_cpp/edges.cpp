@@ -320,20 +320,25 @@ static void check_time(const char *servers) {
   auto publisher = cluster.anonymous_publisher();
   publisher.put_expiring("timed", "short", "2", tercet::due::at(std::chrono::system_clock::now() - 1h));
   publisher.send_later({"timed-far", "3"}, tercet::due::after(1h).named("a"));
-  publisher.send_later({"timed-far", "4"}, tercet::due::after(2h).named("b"));
+  publisher.send_later(tercet::event("timed-far", "4").with_attribute("key", "k"), tercet::due::after(2h).named("b"));
   publisher.cancel("timed-far", "a");
   publisher.publish_later({"timed-in", "5"}, tercet::due::after(0s));
   while (watcher.next(tercet::no_timeout)->kind != tercet::change_kind::put) {
   }
   expect(watcher.expiry().has_value() && !watcher.was_expiry(), "the put has a time");
   expect(watcher.next(tercet::no_timeout) && watcher.was_expiry(), "the delete is an expiry");
-  auto timers = cluster.timers().list("timed-far");
+  auto waiting = cluster.timers();
+  auto timers = waiting.list("timed-far");
+  expect(waiting.key(0) == "k", "the timer has its event's key");
+  auto rows = cluster.subscribe(tercet::earliest, "tercet.later.timed-far");
+  expect(rows.next(tercet::no_timeout)->is_timer_row(), "the row of a timer is known as one");
   expect(timers.size() == 1 && timers[0].body == "4" && timers[0].due.name() == "b", "one timer is left");
   expect(kind_of([&] { publisher.send_later({"t", ""}, tercet::due::after(-1s)); }) == tercet::error_kind::bad_input,
          "a negative delay is taken");
 
   auto consumer = cluster.consumer("timed", tercet::earliest, "timed-in");
   consumer.run([&](const tercet::stored_event &event, tercet::outputs &outputs) {
+    expect(!event.is_timer_row(), "a delayed event is no row");
     if (event.body == "6") return consumer.wake();
     outputs.cancel("timed-far", "b");
     outputs.put_expiring("timed", "output", "", tercet::due::after(1h));

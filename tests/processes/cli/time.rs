@@ -258,6 +258,33 @@ fn imported_timers_fire_once_and_replace_none() {
 }
 
 #[test]
+fn imported_timers_keep_their_order_and_keys() {
+    let cluster = TestCluster::start(1);
+    let bodies = Vec::from_iter((1..=12).map(|number| json!({ "n": number }).to_string()));
+    command(&cluster, "publish --topic due --after 1h --key n", bodies.join("\n")).expect_code(0);
+    let by_time = printed(&cluster, "export tercet.later.due");
+    let mut by_name = Vec::from_iter(by_time.lines());
+    by_name.sort_unstable();
+    let keys = |topic: &str| {
+        let mut listed = command(&cluster, &format!("timer list --json --topic {topic}"), "").json();
+        let timers = listed["timers"].as_array_mut().expect("a list");
+        Vec::from_iter(timers.iter_mut().map(|timer| timer["key"].take()))
+    };
+    let numbers = Vec::from_iter((1..=12).map(|number| number.to_string()));
+    let import = |words: &str, lines: &str| {
+        command(&cluster, &format!("table import --timers tercet.later.{words}"), lines).expect_code(0)
+    };
+    assert_eq!(import("new", &by_time).stderr, "");
+    assert_eq!(keys("new"), numbers);
+
+    printed(&cluster, "drop tercet.later.new --yes");
+    let repeated = import("new", &by_time).expect_line("12 timers were imported before, and not set again");
+    assert_eq!(repeated.text(), "imported 0 lines into 'tercet.later.new'; 12 duplicates\n");
+    assert_eq!(import("new --again --json", &by_name.join("\n")).json()["duplicates"], 0);
+    assert_eq!(keys("new"), numbers);
+}
+
+#[test]
 fn replayed_consumer_replaces_no_unnamed_timer() {
     let cluster = TestCluster::start(1);
     cluster.publish("order\n");

@@ -1,10 +1,12 @@
 //! The commands for many rows: `export`, `import`, `drop` and `delete --prefix`.
 
+use std::io::{Cursor, Read};
 use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
 
+use super::timer_order::{sort_lines, sort_rows};
 use crate::base::units::counted;
 use crate::cli::args::connect::ClusterOptions;
 use crate::cli::events::duplicates::Duplicates;
@@ -12,6 +14,7 @@ use crate::cli::events::engine::{Engine, Job, Stop};
 use crate::cli::events::event::{Fields, id_prefix};
 use crate::cli::events::input::{Input, InputEnd, Rules, open_input};
 use crate::cli::events::rows::write_row;
+use crate::cli::events::tally::Tally;
 use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
@@ -35,6 +38,9 @@ pub struct ImportOptions {
     /// Set the timers of an export of tercet.later.TOPIC. They also fire in the original, unless you drop that table
     #[arg(long)]
     timers: bool,
+    /// Also set the timers that an earlier import has set. Those that have fired since then fire again
+    #[arg(long, requires = "timers")]
+    again: bool,
     #[command(flatten)]
     pub cluster: ClusterOptions,
 }
@@ -47,11 +53,14 @@ pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
     if output::was_stdout_closed() {
         return Err(Failure::usage("stdout is closed; redirect it to a file or a pipe"));
     }
-    let (rows, offset) = table.list_with_offset(prefix)?;
+    let (mut rows, offset) = table.list_with_offset(prefix)?;
     let (name, mut piece) = (table.name(), Vec::new());
     if rows.is_empty() {
         let line = format!("the table '{name}' has no such rows; `tercet table list` shows all tables");
         return Err(Failure::new(FAILED, line));
+    }
+    if find_target(name).is_some() {
+        sort_rows(&mut rows);
     }
     for row in &rows {
         write_row(&mut piece, row);
@@ -67,30 +76,42 @@ pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt) -> Result<(), Failure> {
-    let ImportOptions { table, .. } = options;
+fn open_rows(options: &ImportOptions) -> Result<Box<dyn Read + Send>, Failure> {
+    let ImportOptions { table, input, .. } = options;
     check_table_name(table)?;
     match (find_target(table), options.timers) {
-        (Some(topic), false) => {
-            return Err(Failure::usage(format!(
-                "'{table}' has the timers of '{topic}', so each imported one would fire here and in the original; to move them, add --timers"
-            )));
-        }
+        (Some(topic), false) => Err(Failure::usage(format!(
+            "'{table}' has the timers of '{topic}', so each imported one would fire here and in the original; to move them, add --timers"
+        ))),
         (None, true) => {
-            return Err(Failure::usage(format!(
-                "--timers needs the table {LATER_PREFIX}TOPIC, and not '{table}'"
-            )));
+            Err(Failure::usage(format!("--timers needs the table {LATER_PREFIX}TOPIC, and not '{table}'")))
         }
-        _ => {}
+        (None, false) => open_input(input),
+        (Some(_), true) => {
+            let mut lines = Vec::new();
+            let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", input.display()));
+            open_input(input)?.read_to_end(&mut lines).map_err(unreadable)?;
+            Ok(Box::new(Cursor::new(sort_lines(table, &lines))))
+        }
     }
-    let source = open_input(&options.input)?;
+}
+
+pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt) -> Result<(), Failure> {
+    let ImportOptions { table, .. } = options;
+    let source = open_rows(options)?;
     let mut publisher = cluster.publisher_for_tables()?;
     interrupt.add_waker(publisher.waker());
     let rules = Rules { is_json: true, needs_objects: true, ..Rules::default() };
     let input = Input::spawn_for(source, rules, &publisher);
     let mut duplicates = Duplicates::new(cluster.clone(), table, "", (1, 1));
-    let (skips_bad_keys, id_prefix) = (options.skip_bad_keys, id_prefix(cluster));
-    duplicates.fields = Fields { are_exported: true, skips_bad_keys, id_prefix, ..Fields::default() }.into();
+    let fields = Fields {
+        are_exported: true,
+        repeats_timers: options.again,
+        skips_bad_keys: options.skip_bad_keys,
+        id_prefix: id_prefix(cluster),
+        ..Fields::default()
+    };
+    duplicates.fields = fields.into();
     let job = Job { topic: table, producer: None, first_sequence: 1, pace: None, interrupt };
     let bar = output::progress_bar("lines");
     let (tally, outcome) = Engine::new(&mut publisher, input, duplicates, job)
@@ -102,26 +123,43 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     if outcome.is_ok() && lines + tally.skipped == 0 {
         return Err(Failure::usage("the input is empty, so nothing is imported; check the export"));
     }
-    if options.cluster.json {
-        let (keys, skipped, complete) = (tally.keys(), tally.skipped, outcome.is_ok());
-        output::print_json(
-            &json!({ "lines": lines, "keys": keys, "skipped": skipped, "complete": complete }),
-        )?;
-    } else if outcome.is_ok() {
-        let lines = counted(lines, "line", "lines");
-        output::print_stdout(format_args!("imported {lines} into '{table}'{}\n", tally.describe_keys()))?;
-    }
+    report_import(options, &tally, outcome.is_ok())?;
     outcome.map_err(|stop| {
-        let failure = explain_stop(stop);
+        let Failure { code, line, .. } = explain_stop(stop);
         let stored = counted(lines, "line is", "lines are");
-        Failure::new(
-            failure.code,
-            format!(
-                "{}. At least {stored} imported; when that is solved, it is safe to run the command again",
-                failure.line
-            ),
-        )
+        let advice = if options.again {
+            "another run with --again repeats the timers that fire meanwhile"
+        } else {
+            "when that is solved, it is safe to run the command again"
+        };
+        Failure::new(code, format!("{line}. At least {stored} imported; {advice}"))
     })
+}
+
+fn report_import(options: &ImportOptions, tally: &Tally, is_complete: bool) -> Result<(), Failure> {
+    if options.cluster.json {
+        output::print_json(&json!({
+            "lines": tally.acknowledged,
+            "duplicates": tally.duplicates,
+            "keys": tally.keys(),
+            "skipped": tally.skipped,
+            "complete": is_complete,
+        }))?;
+    } else if is_complete {
+        let lines = counted(tally.acknowledged - tally.duplicates, "line", "lines");
+        let mut result = format!("imported {lines} into '{}'{}", options.table, tally.describe_keys());
+        if tally.duplicates > 0 {
+            result += &format!("; {}", counted(tally.duplicates, "duplicate", "duplicates"));
+        }
+        output::print_stdout(result + "\n")?;
+    }
+    if tally.duplicates > 0 {
+        output::print_stderr(format_args!(
+            "warning: {} imported before, and not set again; if `tercet timer list` lacks timers that must still fire, add --again",
+            counted(tally.duplicates, "timer was", "timers were")
+        ));
+    }
+    Ok(())
 }
 
 fn explain_stop(stop: Stop) -> Failure {
@@ -135,9 +173,9 @@ fn explain_stop(stop: Stop) -> Failure {
             Failure::usage(format!("{ending}. To skip such lines, use --skip-bad-keys"))
         }
         Stop::Input(ending) => Failure::usage(ending),
-        Stop::Different(_) => Failure::usage(
-            "a timer was imported before with another body; to set it again, remove its `offset`",
-        ),
+        Stop::Different(_) => {
+            Failure::usage("a timer was imported before with another body; to set it again, add --again")
+        }
         Stop::AckLog(_) => unreachable!("an import has no such log"),
     }
 }

@@ -1,6 +1,7 @@
 //! `tercet table`.
 
 mod bulk;
+mod timer_order;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read, Write};

@@ -232,6 +232,7 @@ fn run_engine(
         id_prefix: id_prefix(cluster),
         are_rows: options.are_rows,
         are_exported: false,
+        repeats_timers: false,
         skips_bad_keys: options.skips_bad_keys,
         due: options.due.clone(),
     };

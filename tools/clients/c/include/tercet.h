@@ -416,6 +416,8 @@ int tercet_timers_open(tercet_cluster *cluster, tercet_timers **timers);
 /* The next `count_max` timers, the earliest first. `filter` is a topic, or a prefix that ends in '*'. */
 int tercet_timers_list(tercet_timers *timers, const char *filter, size_t count_max, const tercet_timer **found,
                        size_t *count);
+/* The attribute "key" of the event at this place of the last list, from 0. It returns 1, or 0 if the event has none. */
+int tercet_timers_key(tercet_timers *timers, size_t place, tercet_bytes *key);
 /* 1: its event is never published. 0: there is no such timer, for example because it has fired. */
 int tercet_timers_cancel(tercet_timers *timers, tercet_bytes topic, tercet_bytes name);
 void tercet_timers_free(tercet_timers *timers);

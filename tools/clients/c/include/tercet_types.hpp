@@ -315,6 +315,12 @@ public:
       all.push_back({std::string(detail::view(it->topic)), std::string(detail::view(it->body)), due(it->due), it->offset});
     return all;
   }
+  /// The attribute "key" of the event at this place of the last `list`. Empty: it has none.
+  std::string key(std::size_t place) {
+    tercet_bytes found{};
+    detail::check(tercet_timers_key(handle_.get(), place, &found));
+    return std::string(detail::view(found));
+  }
   /// True: its event is never published. False: there is no such timer, for example because it has fired.
   bool cancel(std::string_view topic, std::string_view name) {
     return detail::check(tercet_timers_cancel(handle_.get(), detail::bytes(topic), detail::bytes(name))) > 0;

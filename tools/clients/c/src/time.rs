@@ -90,6 +90,17 @@ extern "C" fn tercet_timers_list(
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn tercet_timers_key(timers: Option<&Timers>, place: usize, key: Out<Bytes>) -> c_int {
+    guard(|| {
+        let list = Handle::lock(timers)?;
+        let missing = || bad_input(format!("the last list has no timer at place {place}"));
+        let found = list.found.get(place).ok_or_else(missing)?.key.as_deref();
+        put(key, Bytes::of(found.unwrap_or_default()));
+        Ok(found.is_some().into())
+    })
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn tercet_timers_cancel(timers: Option<&Timers>, topic: Bytes, name: Bytes) -> c_int {
     guard(|| {
         Handle::lock(timers)?.timers.cancel(topic.text().ok_or_else(bad_text)?, data(&name)?).map(c_int::from)

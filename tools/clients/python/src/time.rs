@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use client::{Due, DueTime, Timing};
 use pyo3::exceptions::PyUserWarning;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDateTime, PyDelta, PyType};
+use pyo3::types::{PyBytes, PyDateTime, PyDelta, PyTuple, PyType};
 
 use crate::call::{SIGNALS_INTERVAL, Timeout, call, release, to_seconds};
 use crate::error::bad_input;
 use crate::event::Data;
-use crate::pickle::{Reduced, reduce};
+use crate::pickle::{Reduced, reduce, split_fields};
 use crate::selection::Time;
 
 /// Seconds, or a `timedelta`.
@@ -85,23 +85,32 @@ pub struct Timer {
     due_in: f64,
     /// The offset of the event that has set the timer.
     offset: u64,
+    /// The attribute "key" of the event. Empty: it has none.
+    key: Vec<u8>,
 }
 
-type TimerFields = (String, Vec<u8>, Vec<u8>, f64, u64);
+type TimerFields = (String, Vec<u8>, Vec<u8>, f64, u64, Vec<u8>);
 
 #[pymethods]
 impl Timer {
     fn __reduce__<'py>(&self, py: Python<'py>) -> Reduced<'py, TimerFields> {
         reduce::<Self, _>(
             py,
-            (self.topic.clone(), self.name.clone(), self.body.clone(), self.due_in, self.offset),
+            (
+                self.topic.clone(),
+                self.name.clone(),
+                self.body.clone(),
+                self.due_in,
+                self.offset,
+                self.key.clone(),
+            ),
         )
     }
 
     #[classmethod]
-    fn _restore(_class: &Bound<'_, PyType>, fields: TimerFields) -> Self {
-        let (topic, name, body, due_in, offset) = fields;
-        Self { topic, name, body, due_in, offset }
+    fn _restore(_class: &Bound<'_, PyType>, fields: &Bound<'_, PyTuple>) -> PyResult<Self> {
+        let ((topic, name, body, due_in, offset), (key,)) = split_fields(fields, 5)?;
+        Ok(Self { topic, name, body, due_in, offset, key })
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
@@ -112,8 +121,8 @@ impl Timer {
 
 impl From<client::Timer> for Timer {
     fn from(timer: client::Timer) -> Self {
-        let client::Timer { topic, name, body, due, offset, .. } = timer;
-        Self { topic, name, body, due_in: to_seconds(due), offset }
+        let client::Timer { topic, name, body, due, offset, key, .. } = timer;
+        Self { topic, name, body, due_in: to_seconds(due), offset, key: key.unwrap_or_default() }
     }
 }
 

@@ -24,14 +24,16 @@ const msLeft = row => row.expires_in_ms ?? Math.max(row.expires_at_unix_ms - Dat
 const expiryCell = row => Number.isNaN(msLeft(row)) ? "" : duration(msLeft(row));
 
 const TIMER_COLUMNS = [
-  ["Due in", "n"], ["Due at (UTC)", "n rare"], ["Topic", "name"], ["Name", "name"], ["Body", "name value rare"], ["Offset", "n rare"],
+  ["Due in", "n"], ["Due at (UTC)", "n rare"], ["Topic", "name"], ["Name", "name"], ["Body", "name value rare"],
+  ["Key", "name rare"], ["Offset", "n rare"],
 ];
 const showTimers = ({ timers, has_more: hasMore }) => {
   const [, table, note] = $("timers").children;
   showTable(table, TIMER_COLUMNS, timers.map(timer => [
     duration(timer.due_in_ms), dateAndTime(timer.at_unix_ms ?? Date.now() + timer.due_in_ms),
     link({ topic: timer.topic }, timer.topic), mark("mono", previewOf(timer, "name", 1024)),
-    mark("mono", previewOf(timer, "body", PREVIEW)), offsetLink(timer.offset),
+    mark("mono", previewOf(timer, "body", PREVIEW)),
+    (timer.key ?? timer.key_base64) ? mark("mono", previewOf(timer, "key", PREVIEW)) : "", offsetLink(timer.offset),
   ]));
   const all = `${count(timers.length)} delayed event${timers.length === 1 ? "" : "s"}`;
   show(note, mark("dim", hasMore ? `the next ${ROWS_MAX} are shown` : all));

@@ -675,6 +675,9 @@ class Timer:
     @property
     def offset(self) -> int:
         """The offset of the event that has set the timer."""
+    @property
+    def key(self) -> bytes:
+        """The attribute "key" of the event. Empty: it has none."""
 
 @final
 class Lock:
