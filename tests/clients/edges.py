@@ -9,7 +9,9 @@ import asyncio
 import contextlib
 import copy
 import datetime
+import decimal
 import faulthandler
+import fractions
 import importlib
 import inspect
 import multiprocessing
@@ -689,6 +691,18 @@ class Time(unittest.TestCase):
             publisher.put("timed-rows", "short", "2", expire=datetime.datetime(2001, 1, 1, tzinfo=datetime.UTC))
         found = [(change.kind, change.is_expiry) for _, change in zip(range(3), changes, strict=False)]
         self.assertEqual(found, [("caught_up", False), ("put", False), ("delete", True)])
+
+    def test_only_numbers_are_seconds(self) -> None:
+        class Flag:
+            def __float__(self) -> float:
+                return 0.0
+
+        table = CLUSTER.table("timed-numbers")
+        for bad in False, True, Flag():
+            self.assertRaises(tercet.BadInput, table.put, "bad", "", expire=bad)
+        for number in decimal.Decimal("3600.5"), fractions.Fraction(7201, 2):
+            table.put(str(number), "", expire=number)  # type: ignore[arg-type]
+        self.assertEqual([3000 < (row.expires_in or 0) <= 3600.5 for row in table.list()], [True, True])
 
     def test_timers_are_listed_and_cancelled(self) -> None:
         with CLUSTER.publisher() as publisher:

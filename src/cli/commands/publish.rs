@@ -20,6 +20,7 @@ use crate::cli::events::event::{Fields, id_prefix};
 use crate::cli::events::input::{Input, Rules, open_input};
 use crate::cli::events::lost_times::LostTimes;
 use crate::cli::events::place::parse_due_time;
+use crate::cli::events::rows::{explain_instant_expiry, explain_overdue_event};
 use crate::cli::health::{ANSWER_TIMEOUT, counter};
 use crate::cli::local::pace::Pace;
 use crate::cli::terminal::exit::{Failure, Outcome, USAGE};
@@ -165,6 +166,7 @@ fn check_options(options: &PublishOptions) -> Result<(), Failure> {
 
 pub fn run(options: &PublishOptions) -> Outcome {
     check_options(options)?;
+    options.warn_of_past_time();
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet publish", options.timeout)?;
     let (fields, rules) = options.describe_lines(&cluster);
     let source = open_input(&options.input)?;
@@ -251,8 +253,19 @@ fn read_only_line(source: impl Read, rules: Rules) -> Result<Box<dyn Read + Send
 }
 
 impl PublishOptions {
+    fn due(&self) -> Option<Due> {
+        self.after.or(self.expire).map(Due::after).or(self.at.or(self.expire_at).map(Due::at))
+    }
+
+    fn warn_of_past_time(&self) {
+        let explain = if self.rows { explain_instant_expiry } else { explain_overdue_event };
+        if let Some(warning) = self.due().and_then(|due| explain(due.time)) {
+            output::print_stderr(format_args!("warning: {warning}"));
+        }
+    }
+
     fn describe_lines(&self, cluster: &Cluster) -> (Fields, Rules) {
-        let due = self.after.or(self.expire).map(Due::after).or(self.at.or(self.expire_at).map(Due::at));
+        let due = self.due();
         let fields = Fields {
             key: self.key.clone(),
             id: self.id.clone(),

@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::print::attributes_json;
+use crate::base::units::utc_text;
 use crate::cli::terminal::json::write_json_line;
 use crate::entry::parse_event;
 use crate::{Change, DueTime, Row, Timer};
@@ -47,6 +48,31 @@ pub fn split_time(time: DueTime) -> (Option<u64>, Option<u64>) {
         DueTime::After(delay) => (Some(to_ms(delay)), None),
         DueTime::At(time) => (None, Some(to_ms(time.duration_since(UNIX_EPOCH).unwrap_or_default()))),
     }
+}
+
+/// A warning if this expiry deletes its row at once. In memcached, zero means 'never', and a small number is a duration.
+pub fn explain_instant_expiry(expiry: DueTime) -> Option<String> {
+    expiry.remaining().is_zero().then(|| match expiry {
+        DueTime::After(_) => {
+            "an expiry of 0 deletes the row at once; for a permanent row, leave the expiry out".to_owned()
+        }
+        DueTime::At(time) => format!(
+            "the expiry {} is in the past, so the row is deleted at once; use a later time, or a duration",
+            utc_text(time)
+        ),
+    })
+}
+
+/// A warning if a delayed event is so long overdue that its time is probably a mistake.
+pub fn explain_overdue_event(due: DueTime) -> Option<String> {
+    const OVERDUE: Duration = Duration::from_secs(60);
+    let DueTime::At(time) = due else { return None };
+    (time.elapsed().ok()? > OVERDUE).then(|| {
+        format!(
+            "the time {} is in the past, so the event is not delayed; use a later time, or a duration",
+            utc_text(time)
+        )
+    })
 }
 
 fn text_or_base64(bytes: &[u8]) -> (Option<&str>, Option<String>) {

@@ -86,9 +86,22 @@ impl Timers {
     /// # Errors
     /// As for [`Table::delete_if`]. After [`UnknownResult`](Error::UnknownResult), it may be cancelled or not.
     pub fn cancel(&self, topic: &str, name: impl AsRef<[u8]>) -> Result<bool, Error> {
-        let (mut table, name) = (Table::new(Arc::clone(&self.0), later_table(topic)?), name.as_ref());
+        self.cancel_if(topic, name.as_ref(), |_| true)
+    }
+
+    /// `is_wanted` gets the offset of the timer. If it returns false, the error is [`Conflict`](Error::Conflict).
+    pub(crate) fn cancel_if(
+        &self,
+        topic: &str,
+        name: &[u8],
+        is_wanted: impl Fn(u64) -> bool,
+    ) -> Result<bool, Error> {
+        let mut table = Table::new(Arc::clone(&self.0), later_table(topic)?);
         check_timer_name(name)?;
         while let Some(row) = table.get(name)?.filter(|row| row.expiry.is_some()) {
+            if !is_wanted(row.offset) {
+                return Err(Error::Conflict { text: format!("the timer has the offset {}", row.offset) });
+            }
             match table.delete_if(name, row.offset) {
                 Err(Error::Conflict { .. }) => {}
                 deleted => return deleted.map(|_| true),

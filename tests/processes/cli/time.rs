@@ -285,6 +285,21 @@ fn imported_timers_keep_their_order_and_keys() {
 }
 
 #[test]
+fn times_that_have_passed_get_a_warning() {
+    let cluster = TestCluster::start(1);
+    let run = |words: &str| command(&cluster, words, r#"{"k": 1}"#).expect_code(0).stderr;
+    for write in ["table put t k v", "publish --topic t --rows --key k"] {
+        assert!(
+            run(&format!("{write} --expire 0")).contains("warning: an expiry of 0 deletes the row at once")
+        );
+        assert!(run(&format!("{write} --expire-at @3600")).contains("1970-01-01T01:00:00Z is in the past"));
+        assert!(!run(&format!("{write} --expire 1ms")).contains("warning"));
+    }
+    assert!(run("publish --topic due --at @3600").contains("the event is not delayed"));
+    assert!(!run("publish --topic due --after 0").contains("warning"));
+}
+
+#[test]
 fn replayed_consumer_replaces_no_unnamed_timer() {
     let cluster = TestCluster::start(1);
     cluster.publish("order\n");

@@ -18,7 +18,9 @@ use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
 use crate::cli::args::{parse_delay, parse_timeout};
 use crate::cli::events::place::parse_due_time;
-use crate::cli::events::rows::{RowJson, escape, write_change, write_escaped, write_row};
+use crate::cli::events::rows::{
+    RowJson, escape, explain_instant_expiry, write_change, write_escaped, write_row,
+};
 use crate::cli::health::tables::TableList;
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
@@ -193,13 +195,15 @@ pub fn run(command: &TableCommand) -> Outcome {
             let value = if value == "-" && !literal { read_value()? } else { value.as_bytes().to_vec() };
             interrupt.check()?;
             let (key, has_condition) = (key.as_bytes(), if_offset.is_some() || *if_absent);
-            let written = write(table, cluster, |it| {
-                match (expire.map(DueTime::from).or(expire_at.map(DueTime::from)), has_condition) {
-                    (None, false) => it.put(key, value),
-                    (None, true) => it.put_if(key, value, *if_offset),
-                    (Some(expiry), false) => it.put_expiring(key, value, expiry),
-                    (Some(expiry), true) => it.put_expiring_if(key, value, expiry, *if_offset),
-                }
+            let expiry = expire.map(DueTime::from).or(expire_at.map(DueTime::from));
+            if let Some(warning) = expiry.and_then(explain_instant_expiry) {
+                output::print_stderr(format_args!("warning: {warning}"));
+            }
+            let written = write(table, cluster, |it| match (expiry, has_condition) {
+                (None, false) => it.put(key, value),
+                (None, true) => it.put_if(key, value, *if_offset),
+                (Some(expiry), false) => it.put_expiring(key, value, expiry),
+                (Some(expiry), true) => it.put_expiring_if(key, value, expiry, *if_offset),
             });
             if has_condition { written.map_err(reserve_code_1) } else { written }
         }

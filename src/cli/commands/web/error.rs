@@ -33,6 +33,13 @@ pub enum WebError {
     Connection(io::Error),
 }
 
+/// Adds a sentence to the field `warning` of a successful answer.
+pub fn add_warning(answer: &mut serde_json::Value, warning: Option<String>) {
+    let Some(warning) = warning else { return };
+    let earlier = answer["warning"].as_str().map(|text| format!("{text}. Also, ")).unwrap_or_default();
+    answer["warning"] = (earlier + warning.trim_start_matches("warning: ")).into();
+}
+
 impl WebError {
     pub fn new(status: &'static str, kind: &str, text: impl ToString) -> Self {
         Self::Answer { status, kind: kind.to_owned(), text: text.to_string(), fields: Map::new() }

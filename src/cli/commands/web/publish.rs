@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use super::error::{STOPS, TOO_LARGE, WebError};
+use super::error::{STOPS, TOO_LARGE, WebError, add_warning};
 use super::parameters::{Parameters, take_time};
 use super::publishers::{Named, Publishers};
 use super::source::{OTHER_EVENT, Source, explain_known_key, explain_other_role};
@@ -15,6 +15,7 @@ use crate::cli::events::duplicates::Duplicates;
 use crate::cli::events::engine::{Engine, Job, Stop};
 use crate::cli::events::event::{Fields, KEY_BYTES_MAX, id_prefix};
 use crate::cli::events::input::{Input, InputEnd, Rules};
+use crate::cli::events::rows::{explain_instant_expiry, explain_overdue_event};
 use crate::cli::events::tally::Tally;
 use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, validate_topic};
 use crate::http::{Body, Exchange};
@@ -122,9 +123,9 @@ pub fn publish(
     };
     let mut answer = tally.to_json();
     answer["complete"] = true.into();
-    if let Some(warning) = &tally.warning {
-        answer["warning"] = warning.trim_start_matches("warning: ").into();
-    }
+    let explain = if options.are_rows { explain_instant_expiry } else { explain_overdue_event };
+    add_warning(&mut answer, options.due.and_then(|due| explain(due.time)));
+    add_warning(&mut answer, tally.warning);
     Ok(answer)
 }
 

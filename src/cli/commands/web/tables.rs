@@ -5,13 +5,13 @@ use std::time::Instant;
 use serde_json::json;
 
 use super::conditions::Conditions;
-use super::error::WebError;
+use super::error::{WebError, add_warning};
 use super::parameters::{Parameters, take_time};
 use super::read::{Count, Opened};
 use super::upload::{Budgets, read_body};
 use super::{JSON, TIMEOUT};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
-use crate::cli::events::rows::to_ms;
+use crate::cli::events::rows::{explain_instant_expiry, to_ms};
 use crate::cli::terminal::json::to_json_line;
 use crate::client::check_table_name;
 use crate::entry::check_key;
@@ -157,9 +157,8 @@ impl Tables {
         }
         let status = if is_put && is_new { "201 Created" } else { "200 OK" };
         let mut answer = json!({ "offset": offset });
-        if let Some(warning) = warning {
-            answer["warning"] = warning.into();
-        }
+        add_warning(&mut answer, expiry.and_then(explain_instant_expiry));
+        add_warning(&mut answer, warning);
         Ok(exchange.answer(status, JSON, &to_json_line(&answer))?)
     }
 }

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::conditions::Conditions;
 use super::error::WebError;
 use super::parameters::Parameters;
 use super::tables::Tables;
@@ -32,7 +33,10 @@ pub fn cancel(request: &mut Request, tables: &Tables) -> Result<Value, WebError>
     parameters.finish()?;
     let (topic, name) =
         wanted.ok_or_else(|| WebError::bad_input("name the timer with the parameters topic and name"))?;
-    if tables.take_turn(false, || tables.cluster.timers().cancel(&topic, &name))? {
+    let conditions = Conditions::of(request)?;
+    let is_wanted =
+        |offset| conditions.passes_if_match(Some(offset)) && conditions.passes_if_none_match(Some(offset));
+    if tables.take_turn(false, || tables.cluster.timers().cancel_if(&topic, &name, is_wanted))? {
         return Ok(json!({ "cancelled": true }));
     }
     let text = format!("the topic '{topic}' has no timer '{}'; it may have fired", escape(&name));

@@ -453,5 +453,20 @@ fn rows_and_events_take_times() {
     }
     let timers = web.get_json("/v1/timers?topic=d*")["timers"].clone();
     assert_eq!((timers.as_array().map(Vec::len), &timers[0]["name"]), (Some(1), &json!("a")));
-    assert_eq!([(); 2].map(|()| web.ask("DELETE", "/v1/timers?topic=due&name=a", &[], "").0), [200, 404]);
+    let cancel = |headers: &[(&str, &str)]| web.ask("DELETE", "/v1/timers?topic=due&name=a", headers, "").0;
+    let tag = format!("\"{}\"", timers[0]["offset"]);
+    assert_eq!([cancel(&[("If-Match", "\"99\"")]), cancel(&[("If-None-Match", &tag)])], [412, 412]);
+    assert_eq!([cancel(&[("If-Match", &tag)]), cancel(&[])], [200, 404]);
+    for (method, path, warning) in [
+        ("PUT", "/v1/tables/t/k?expire=0", "an expiry of 0 deletes the row at once"),
+        (
+            "POST",
+            "/v1/events?topic=t&rows=true&lines=true&key=k&expire_at=@3600",
+            "1970-01-01T01:00:00Z is in the past",
+        ),
+        ("POST", "/v1/events?topic=due&at=@3600", "the event is not delayed"),
+    ] {
+        let (status, answer) = web.ask(method, path, &[], r#"{"k": 1}"#);
+        assert!(status == 200 && answer.contains(warning), "{path}: {answer}");
+    }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use client::{Due, DueTime, Timing};
 use pyo3::exceptions::PyUserWarning;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDateTime, PyDelta, PyTuple, PyType};
+use pyo3::types::{PyBool, PyBytes, PyDateTime, PyDelta, PyFloat, PyInt, PyTuple, PyType};
 
 use crate::call::{SIGNALS_INTERVAL, Timeout, call, release, to_seconds};
 use crate::error::bad_input;
@@ -24,7 +24,14 @@ impl FromPyObject<'_, '_> for Delay {
         let seconds: f64 = if delay.is_instance_of::<PyDelta>() {
             delay.call_method0("total_seconds")?.extract()?
         } else {
-            match delay.extract()? {
+            let seconds = delay.extract()?;
+            if !is_number(&delay)? {
+                return Err(bad_input(format!(
+                    "bad duration {}: use a number of seconds, or a timedelta",
+                    delay.repr()?
+                )));
+            }
+            match seconds {
                 seconds @ 1e9.. => {
                     return Err(bad_input(format!(
                         "bad duration {seconds}: it looks like a Unix time; use a datetime"
@@ -39,6 +46,19 @@ impl FromPyObject<'_, '_> for Delay {
         // The client refuses what is too long.
         Ok(Self(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)))
     }
+}
+
+/// Other values convert to a float too. `False` would delete a row at once, and NumPy's `timedelta64` has its own unit.
+fn is_number(value: &Bound<'_, PyAny>) -> PyResult<bool> {
+    if value.is_instance_of::<PyInt>() || value.is_instance_of::<PyFloat>() {
+        return Ok(!value.is_instance_of::<PyBool>());
+    }
+    if let Some(dtype) = value.getattr_opt("dtype")?
+        && let Some(kind) = dtype.getattr_opt("kind")?
+    {
+        return Ok(kind.eq("i")? || kind.eq("u")? || kind.eq("f")?);
+    }
+    value.is_instance(&value.py().import("numbers")?.getattr("Number")?)
 }
 
 /// A [`Delay`], or a `datetime`.
