@@ -24,10 +24,15 @@ pub fn stop_signals() -> io::Result<Signals> {
 }
 
 fn handle_unless_ignored(signals: &[c_int]) -> io::Result<Signals> {
+    Signals::new(without_ignored(signals))
+}
+
+/// Leaves out the signals that this process ignores.
+pub fn without_ignored(signals: &[c_int]) -> Vec<c_int> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored =
         status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    Signals::new(signals.iter().filter(|signal| ignored.unwrap_or(0) & (1 << (**signal - 1)) == 0))
+    signals.iter().copied().filter(|signal| ignored.unwrap_or(0) & (1 << (signal - 1)) == 0).collect()
 }
 
 /// Makes a write beyond the file size limit (`ulimit -f`) fail like one on a full disk. By default, it kills the process.

@@ -1,4 +1,7 @@
-//! A lock: a row that expires unless its holder renews it (decision 0032).
+//! A lock: a row that expires unless its holder renews it.
+//!
+//! Two programs must never both believe that they hold it, even if one can't reach the cluster. So the holder counts the expiry on its
+//! own clock, from before its request. The cluster counts from a later moment, and the holder always gives up first.
 
 use std::fmt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -16,6 +19,8 @@ use crate::client::system::{Stopwatch, System, ns};
 use crate::entry::KEY_ATTRIBUTE;
 
 const EXPIRY_MIN: Duration = Duration::from_millis(100);
+/// An election can delay one put. This many slow ones show that the expiry is too short.
+const SLOW_PUTS_MAX: u32 = 4;
 /// The pause after an error.
 const RETRY: Duration = Duration::from_millis(20);
 /// Dropping a lock waits this long for the delete. The row expires anyway.
@@ -73,6 +78,8 @@ struct Holder {
     version: Option<u64>,
     /// The boot time before the last stored put was requested. The row's time counts from a later moment.
     started_ns: u64,
+    /// The puts that were stored too late to begin the work.
+    slow_puts: u32,
 }
 
 /// The result of a conditional write.
@@ -83,6 +90,14 @@ enum Written {
     Free,
 }
 
+/// How the wait for a lock has ended.
+enum Acquired {
+    Held,
+    TimedOut,
+    /// No renewal would arrive in time.
+    TooSlow,
+}
+
 impl Holder {
     fn boot_ns(&self) -> u64 {
         self.table.cluster().system.boot_ns()
@@ -90,7 +105,9 @@ impl Holder {
 
     /// The last tenth covers clocks that differ in speed, and lets the program stop.
     fn until_ns(&self) -> u64 {
-        self.started_ns + ns(self.expiry) / 10 * 9
+        let held_ns = ns(self.expiry) / 10 * 9;
+        assert!(held_ns < ns(self.expiry), "the holder gives up before the cluster deletes its row");
+        self.started_ns + held_ns
     }
 
     /// Puts the row, or deletes it, if it is the one that this holder knows or has written.
@@ -119,24 +136,23 @@ impl Holder {
         }
     }
 
-    /// Returns whether it has the lock. It waits until `left` returns zero. `has_answer` becomes true when the cluster has answered.
-    fn acquire(&mut self, left: impl Fn() -> Duration, has_answer: &mut bool) -> Result<bool, Error> {
-        let mut slow_puts = 0;
-        loop {
+    /// It waits until `left` returns zero. `has_answer` becomes true when the cluster has answered.
+    fn acquire(&mut self, left: impl Fn() -> Duration, has_answer: &mut bool) -> Result<Acquired, Error> {
+        while self.slow_puts < SLOW_PUTS_MAX {
             let written = self.write(true)?;
             *has_answer = true;
+            let is_quick = self.boot_ns() < self.started_ns + ns(self.expiry) / 2;
             match written {
-                Written::Stored if self.boot_ns() < self.started_ns + ns(self.expiry) / 2 => return Ok(true),
-                Written::Stored if slow_puts < 3 => slow_puts += 1,
-                Written::Stored => {
-                    let text =
-                        "the cluster needs over half of the lock's expiry for a write; use a longer expiry";
-                    return Err(Error::NotReady { text: text.to_owned() });
+                Written::Stored if is_quick => return Ok(Acquired::Held),
+                Written::Stored => self.slow_puts += 1,
+                Written::Taken(offset) if !self.wait_for_delete(offset, &left)? => {
+                    return Ok(Acquired::TimedOut);
                 }
-                Written::Taken(offset) if !self.wait_for_delete(offset, &left)? => return Ok(false),
                 Written::Taken(_) | Written::Free => {}
             }
         }
+        // The row expires sooner than a delete would arrive.
+        Ok(Acquired::TooSlow)
     }
 
     /// Follows the log after this offset. False: the time is over.
@@ -242,6 +258,7 @@ impl Lease {
     fn extend(&self, until_ns: u64) -> bool {
         self.change(|state| {
             let is_held = !self.remaining(state).is_zero();
+            assert!(until_ns >= state.until_ns, "a renewal never shortens the time that the program knows");
             state.until_ns = if is_held { until_ns } else { 0 };
             is_held
         })
@@ -272,7 +289,7 @@ impl Table {
     ///
     /// # Errors
     /// Those of [`put_expiring`](Self::put_expiring) and [`get`](Self::get). Once the cluster has answered, an outage doesn't end the
-    /// wait early.
+    /// wait early. [`NotReady`](Error::NotReady): four writes have each needed over half of `expiry`.
     pub fn lock(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -293,14 +310,21 @@ impl Table {
         );
         let value = format!("{} {:016x}", cluster.system.describe_process(), cluster.system.random());
         let table = Self::new(Arc::clone(&self.pool), self.name.clone());
-        let mut holder = Holder { table, key, value, expiry, version: None, started_ns: 0 };
-        let (started, mut has_answer, mut has_warned) =
-            (Stopwatch::start(&cluster.system), cluster.retries_forever, false);
+        let mut holder = Holder { table, key, value, expiry, version: None, started_ns: 0, slow_puts: 0 };
+        let started = Stopwatch::start(&cluster.system);
+        let mut has_answer = cluster.retries_forever;
+        let mut has_warned = false;
         let left = || wait.saturating_sub(started.elapsed());
         loop {
             match holder.acquire(left, &mut has_answer) {
-                Ok(true) => return Lock::start(holder, name).map(Some),
-                Ok(false) => return Ok(None),
+                Ok(Acquired::Held) => return Lock::start(holder, name).map(Some),
+                Ok(Acquired::TimedOut) => return Ok(None),
+                Ok(Acquired::TooSlow) => {
+                    let text = format!(
+                        "a write needs over half of the expiry of {name}; use a longer expiry than {expiry:?}"
+                    );
+                    return Err(Error::NotReady { text });
+                }
                 Err(error) if !is_passing(&error) || !has_answer || left().is_zero() => return Err(error),
                 Err(error) if !std::mem::replace(&mut has_warned, true) => {
                     warn(format_args!("warning: {error}; still waiting for {name}"));
@@ -356,11 +380,11 @@ impl Lock {
         !self.process.is_current() || self.lease.wait(timeout, |state| self.lease.remaining(state).is_zero())
     }
 
-    /// Waits until the boot time at which the lock ends differs from `known_ns`, and returns it. Zero: it is lost or released.
+    /// Waits until the boot time at which the lock ends differs from `known_ns`, and returns it. `None`: it is lost or released.
     #[cfg(feature = "cli")]
-    pub(crate) fn wait_for_renewal(&self, known_ns: u64) -> u64 {
-        let find = |state: &State| if self.lease.remaining(state).is_zero() { 0 } else { state.until_ns };
-        self.lease.wait(Duration::MAX, |state| find(state) != known_ns);
+    pub(crate) fn wait_for_renewal(&self, known_ns: Option<u64>) -> Option<u64> {
+        let find = |state: &State| (!self.lease.remaining(state).is_zero()).then_some(state.until_ns);
+        self.lease.wait(Duration::MAX, |state| find(state).is_none_or(|until_ns| Some(until_ns) != known_ns));
         find(&self.lease.lock())
     }
 

@@ -3,13 +3,15 @@
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use tercet::Error;
 
 use super::tables::{client, printed};
-use crate::cluster::{LIMIT, Running, TestCluster, spawn_program, tercet, wait_for};
+use crate::cluster::{LIMIT, Running, TestCluster, signal_pid, spawn_program, tercet, wait_for};
+use crate::needs::{Skip, require, skip};
 
 /// `$0` of the script is the file `out` beside the nodes.
 fn lock(cluster: &TestCluster, options: &[&str], script: &str) -> Running {
@@ -99,6 +101,55 @@ fn signals_leave_no_process_of_the_command() {
         }
         wait_ended(&pid);
     }
+}
+
+#[test]
+fn it_does_what_flock_and_timeout_do() {
+    require(&["python3", "flock", "timeout", "setsid"]);
+    let cluster = TestCluster::start(1);
+    let mut cases = Command::new("python3");
+    cases.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/cli/lock_cases.py"));
+    cases.arg(tercet().get_program()).env("TERCET_SERVERS", cluster.servers()).current_dir(cluster.path(""));
+    spawn_program(&mut cases).wait().expect_code(0);
+}
+
+/// Runs `tercet lock` through another program, whose words are separated by spaces.
+fn lock_through(cluster: &TestCluster, program: &str, expiry: &str, script: &str) -> Running {
+    let mut command = Command::new("env");
+    command.args(program.split(' ')).arg(tercet().get_program());
+    command.args(["lock", "job", "--timeout", "60s", "--expire", expiry, "--", "sh", "-c", script]);
+    spawn_program(command.env("TERCET_SERVERS", cluster.servers()).current_dir(cluster.path("")))
+}
+
+#[test]
+fn process_of_another_user_is_named() {
+    require(&["setpriv"]);
+    let probe =
+        spawn_program(Command::new("setpriv").args(["--bounding-set", "-kill", "--reuid", "65534", "true"]))
+            .wait();
+    if probe.code != Some(0) {
+        return skip(Skip::NotPermitted, probe.stderr);
+    }
+    let cluster = TestCluster::start(1);
+    let script = "exec setpriv --reuid 65534 sh -c 'echo $$; exec sleep 600' >out 2>/dev/null";
+    let running = lock_through(&cluster, "setpriv --bounding-set -kill --inh-caps -kill", "3s", script);
+    let pid = wait_started(&cluster);
+    printed(&cluster, "put locks job thief");
+    let stderr = running.wait().expect_code(3).stderr;
+    signal_pid(pid.parse().expect("a number"), Signal::KILL);
+    assert!(
+        stderr.contains(&format!("but process {pid} (")) && !stderr.contains("ended the command"),
+        "{stderr}"
+    );
+}
+
+#[test]
+fn slow_writes_end_the_attempt() {
+    require(&["strace"]);
+    let cluster = TestCluster::start(1);
+    let slow = "strace -f -o /dev/null -e inject=sendto,sendmsg,writev:delay_enter=60000";
+    let refused = lock_through(&cluster, slow, "100ms", "echo ran").wait().expect_code(3);
+    assert_eq!(refused.expect_line("use a longer expiry than 100ms").text(), "");
 }
 
 #[test]

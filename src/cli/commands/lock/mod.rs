@@ -7,26 +7,33 @@
 //! This process holds the lock. The guard is another process, so it ends the command also if this one is killed or frozen.
 
 pub mod guard;
+mod messages;
+mod processes;
+mod signals;
 
 use std::ffi::OsString;
-use std::io::{self, PipeWriter, Write};
+use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
-use std::process::{Command, ExitCode};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Child, Command, ExitCode, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use rustix::io::{FdFlags, fcntl_setfd};
-use signal_hook::consts::SIGINT;
 
-use self::guard::{adopt_orphans, kill_descendants};
+use self::messages::{CommandEnded, Order, receive, send};
+use self::processes::{adopt_orphans, kill_descendants};
+use self::signals::Received;
 use crate::Lock;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::{parse_delay, parse_timeout};
 use crate::cli::events::rows::escape;
-use crate::cli::terminal::exit::{FAILED, Failure, Outcome, UNAVAILABLE, reserve_code_1};
-use crate::cli::terminal::interrupt::{Interrupt, stop_signals};
+use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome, UNAVAILABLE, reserve_code_1};
+use crate::cli::terminal::interrupt::Interrupt;
+use crate::cli::terminal::output::print_stderr;
 
 #[derive(Args)]
 #[command(
@@ -60,49 +67,44 @@ pub struct LockOptions {
     command: Vec<OsString>,
 }
 
+enum Ending {
+    /// The command has ended by itself, or by a signal of the user.
+    Command(ExitStatus),
+    /// The guard has ended the command, or not started it. It has printed the reason, and has this exit code.
+    Guard(u8),
+}
+
 pub fn run(options: &LockOptions) -> Outcome {
-    let (reader, writer) = io::pipe()?;
-    let (interrupt, writer) = (Interrupt::default(), Arc::new(writer));
-    pass_signals_on(interrupt.clone(), Arc::clone(&writer))?;
-    let lock = Arc::new(acquire(options, &interrupt)?);
-    interrupt.check()?;
-    let renewed = Arc::clone(&lock);
-    std::thread::spawn(move || {
-        let mut until_ns = u64::MAX;
-        while until_ns > 0 {
-            until_ns = renewed.wait_for_renewal(until_ns);
-            send(&writer, until_ns);
-        }
-    });
-    let started = adopt_orphans().and_then(|()| Ok(fcntl_setfd(&reader, FdFlags::empty())?)).and_then(|()| {
-        Command::new("/proc/self/exe")
-            .args([
-                "lock-guard",
-                &reader.as_raw_fd().to_string(),
-                &(options.expire / 20).as_nanos().to_string(),
-                "--",
-            ])
-            .args(&options.command)
-            .env("TERCET_LOCK_TOKEN", lock.token().to_string())
-            .status()
-    });
-    let code = started.as_ref().ok().and_then(|status| u8::try_from(status.code()?).ok());
-    if code.is_none() {
-        kill_descendants();
-    }
+    let (socket, socket_of_guard) = UnixStream::pair()?;
+    let received = Received::pass_on(socket.try_clone()?)?;
+    let lock = Arc::new(acquire(options, &received.interrupt).inspect_err(|_| received.end_if_fatal())?);
+    report_renewals(Arc::clone(&lock), socket.try_clone()?);
+    let ending = start_guard(options, lock.token(), socket_of_guard)
+        .map_err(|error| Failure::usage(format!("cannot start the guard of the command: {error}")))
+        .and_then(|guard| wait_for_guard(guard, &socket, &received));
     let released = lock.release();
-    match (code, started) {
-        // The guard has said why it has ended the command.
-        (Some(UNAVAILABLE), _) => Ok(ExitCode::from(UNAVAILABLE)),
-        (Some(code), _) => {
-            released.map(|()| ExitCode::from(code)).map_err(|error| Failure::new(UNAVAILABLE, error))
+    let status = match ending? {
+        Ending::Command(status) => status,
+        Ending::Guard(code) => {
+            if code == INTERRUPTED {
+                received.end_if_fatal();
+            }
+            return Ok(ExitCode::from(code));
         }
-        (None, Ok(status)) => Err(Failure::new(
-            UNAVAILABLE,
-            format!("the command is killed, because its guard has ended with {status}"),
-        )),
-        (None, Err(error)) => Err(Failure::usage(format!("cannot start the guard of the command: {error}"))),
+    };
+    if let Err(error) = &released {
+        print_stderr(format_args!("tercet: {error}"));
     }
+    if status.signal() == Some(libc::SIGINT) && received.has_sigint() {
+        signals::end_by(libc::SIGINT);
+    }
+    Ok(ExitCode::from(if released.is_ok() { to_exit_code(status) } else { UNAVAILABLE }))
+}
+
+/// As in a shell, a signal adds 128.
+fn to_exit_code(status: ExitStatus) -> u8 {
+    let code = status.code().or(status.signal().map(|number| 128 + number));
+    code.expect("the process has ended") as u8
 }
 
 fn acquire(options: &LockOptions, interrupt: &Interrupt) -> Result<Lock, Failure> {
@@ -120,28 +122,48 @@ fn acquire(options: &LockOptions, interrupt: &Interrupt) -> Result<Lock, Failure
     })
 }
 
-/// Before the command runs, a signal ends the wait. Later the command decides when it ends, and keeps the lock until then.
-fn pass_signals_on(interrupt: Interrupt, guard: Arc<PipeWriter>) -> io::Result<()> {
-    let mut signals = stop_signals()?;
+fn report_renewals(lock: Arc<Lock>, guard: UnixStream) {
     std::thread::spawn(move || {
-        for signal in signals.forever() {
-            interrupt.set();
-            // A terminal sends Ctrl-C to the command itself.
-            if signal != SIGINT || !is_in_foreground() {
-                send(&guard, signal.unsigned_abs().into());
-            }
+        let mut known_ns = None;
+        while let Some(until_ns) = lock.wait_for_renewal(known_ns) {
+            send(&guard, Order::HeldUntil(until_ns));
+            known_ns = Some(until_ns);
         }
+        send(&guard, Order::Lost);
     });
-    Ok(())
 }
 
-fn is_in_foreground() -> bool {
-    // SAFETY: both functions only read, and the descriptor is open.
-    std::fs::File::open("/dev/tty")
-        .is_ok_and(|terminal| unsafe { libc::tcgetpgrp(terminal.as_raw_fd()) == libc::getpgrp() })
+fn start_guard(options: &LockOptions, token: u64, socket: UnixStream) -> io::Result<Child> {
+    // If the caller ignores this signal, the kernel drops the exit codes of children.
+    signals::restore_default(libc::SIGCHLD);
+    adopt_orphans()?;
+    fcntl_setfd(&socket, FdFlags::empty())?;
+    let descriptor = socket.as_raw_fd().to_string();
+    let grace_ns = (options.expire / 20).as_nanos().to_string();
+    Command::new("/proc/self/exe")
+        .args(["lock-guard", &descriptor, &grace_ns, "--"])
+        .args(&options.command)
+        .env("TERCET_LOCK_TOKEN", token.to_string())
+        .spawn()
 }
 
-/// If this fails, the guard has ended.
-fn send(mut guard: &PipeWriter, message: u64) {
-    let _ = guard.write_all(&message.to_le_bytes());
+fn wait_for_guard(mut guard: Child, socket: &UnixStream, received: &Received) -> Result<Ending, Failure> {
+    let ended: Option<CommandEnded> = receive(socket).next();
+    send(socket, Order::Finish { was_stopped: received.has_stop() });
+    let status = guard.wait()?;
+    match (ended, status.signal()) {
+        (Some(ended), _) if status.success() => Ok(Ending::Command(ExitStatus::from_raw(ended.status))),
+        (_, None) => Ok(Ending::Guard(to_exit_code(status))),
+        // The guard handles these before it starts the command. So a signal for the whole group came even earlier.
+        (_, Some(number)) if signals::list_passed().contains(&number) => Ok(Ending::Command(status)),
+        (_, Some(_)) => {
+            let line = match kill_descendants() {
+                Ok(()) => format!("the command is killed, because its guard has ended with {status}"),
+                Err(survivors) => {
+                    format!("the guard of the command has ended with {status}, and {survivors}")
+                }
+            };
+            Err(Failure::new(UNAVAILABLE, line))
+        }
+    }
 }

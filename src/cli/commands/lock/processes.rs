@@ -1,0 +1,116 @@
+//! Finds and ends the processes of a command. A process group would miss those that have left it, so this follows their parents.
+
+use std::ffi::c_int;
+use std::time::{Duration, Instant};
+use std::{fmt, fs, io};
+
+use rustix::io::Errno;
+use rustix::process::{self, Pid, WaitOptions};
+
+use crate::cli::events::rows::escape;
+use crate::client::system::boot_ns;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// A killed process needs time to free its memory.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A search can miss a process whose parent ends meanwhile.
+const VAIN_SEARCHES_MAX: usize = 20;
+
+struct Process {
+    pid: Pid,
+    parent: Pid,
+    name: String,
+}
+
+impl Process {
+    fn read(entry: &fs::DirEntry) -> Option<Self> {
+        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        let stat = fs::read(entry.path().join("stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        // The name is in parentheses, and can contain anything.
+        let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
+        let parent = Pid::from_raw(fields.split_whitespace().nth(1)?.parse().ok()?)?;
+        Some(Self { pid, parent, name: escape(name.as_bytes()) })
+    }
+}
+
+/// The processes that run after SIGKILL. The list is empty if `/proc` hides them.
+pub struct Survivors(Vec<Process>);
+
+impl fmt::Display for Survivors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names =
+            Vec::from_iter(self.0.iter().map(|it| format!("{} ({})", it.pid.as_raw_nonzero(), it.name)));
+        match &names[..] {
+            [] => write!(f, "a process of the command still runs; end it")?,
+            [name] => write!(f, "process {name} of the command still runs; end it")?,
+            names => write!(f, "processes {} of the command still run; end them", names.join(", "))?,
+        }
+        write!(f, ". If the command changes its user, run `tercet lock` as that user")
+    }
+}
+
+/// From now on, a process whose parent has ended stays a descendant of this one.
+pub fn adopt_orphans() -> io::Result<()> {
+    Ok(process::set_child_subreaper(Some(process::getpid()))?)
+}
+
+/// False: the process belongs to another user.
+pub fn send_signal(pid: Pid, number: c_int) -> bool {
+    // SAFETY: the call takes no memory, and the id is that of one process.
+    let result = unsafe { libc::kill(pid.as_raw_nonzero().get(), number) };
+    result == 0 || io::Error::last_os_error().kind() != io::ErrorKind::PermissionDenied
+}
+
+/// Sends SIGTERM, and SIGKILL at this boot time.
+pub fn end_descendants(kill_ns: u64) -> Result<(), Survivors> {
+    for descendant in find_descendants() {
+        send_signal(descendant.pid, libc::SIGTERM);
+    }
+    while has_children() && boot_ns() < kill_ns {
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    kill_descendants()
+}
+
+pub fn kill_descendants() -> Result<(), Survivors> {
+    let started = Instant::now();
+    let mut vain_searches = 0;
+    // A process can start another one between the search and the signal.
+    while has_children() {
+        let descendants = find_descendants();
+        let killed = descendants.iter().filter(|it| send_signal(it.pid, libc::SIGKILL)).count();
+        vain_searches += usize::from(killed == 0);
+        std::thread::sleep(POLL_INTERVAL);
+        let is_hopeless = vain_searches >= VAIN_SEARCHES_MAX || started.elapsed() > KILL_TIMEOUT;
+        if is_hopeless && has_children() {
+            return Err(Survivors(descendants));
+        }
+    }
+    Ok(())
+}
+
+/// Also reaps the children that have ended.
+fn has_children() -> bool {
+    loop {
+        match process::wait(WaitOptions::NOHANG) {
+            Ok(Some(_)) => {}
+            result => return !matches!(result, Err(Errno::CHILD)),
+        }
+    }
+}
+
+/// Parents come before their children.
+fn find_descendants() -> Vec<Process> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let mut others = Vec::from_iter(entries.filter_map(|entry| Process::read(&entry)));
+    let mut found = Vec::new();
+    let mut parents = vec![process::getpid()];
+    while let Some(parent) = parents.pop() {
+        for child in others.extract_if(.., |other| other.parent == parent) {
+            parents.push(child.pid);
+            found.push(child);
+        }
+    }
+    found
+}

@@ -1,0 +1,98 @@
+//! The signals that `tercet lock` gets, and passes on to its command.
+
+use std::ffi::c_int;
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use libc::{SIGALRM, SIGHUP, SIGINT, SIGIO, SIGPROF, SIGPWR, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGVTALRM};
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithOrigin;
+use signal_hook::low_level::siginfo::Cause;
+
+use super::messages::{Order, send};
+use crate::cli::terminal::interrupt::{Interrupt, without_ignored};
+use crate::cli::terminal::output::flush_stderr;
+use crate::client::system::boot_ns;
+
+/// These ask the command to end.
+pub const STOP_SIGNALS: [c_int; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
+
+/// The signals that would end a process, except those that report its own faults.
+pub fn list_passed() -> Vec<c_int> {
+    let mut signals = vec![SIGUSR1, SIGUSR2, SIGALRM, SIGVTALRM, SIGPROF, SIGIO, SIGPWR];
+    signals.extend(STOP_SIGNALS);
+    signals.extend(libc::SIGRTMIN()..=libc::SIGRTMAX());
+    without_ignored(&signals)
+}
+
+/// What this process has received so far.
+#[derive(Clone, Default)]
+pub struct Received {
+    /// Any signal ends the wait for the lock.
+    pub interrupt: Interrupt,
+    has_stop: Arc<AtomicBool>,
+    has_sigint: Arc<AtomicBool>,
+    fatal: Arc<OnceLock<c_int>>,
+}
+
+impl Received {
+    /// From now on, each signal becomes an order for the guard.
+    pub fn pass_on(guard: UnixStream) -> io::Result<Self> {
+        let received = Self::default();
+        let passed = list_passed();
+        let mut signals = SignalsInfo::<WithOrigin>::new(&passed)?;
+        // The handler sets these flags, because the command can end before the thread runs.
+        for number in passed.into_iter().filter(|number| STOP_SIGNALS.contains(number)) {
+            let flag = if number == SIGINT { &received.has_sigint } else { &received.has_stop };
+            signal_hook::flag::register(number, Arc::clone(flag))?;
+        }
+        let shared = received.clone();
+        std::thread::spawn(move || {
+            for origin in signals.forever() {
+                let number = origin.signal;
+                let is_typed = origin.cause == Cause::Kernel && matches!(number, SIGINT | SIGQUIT);
+                if is_typed || !matches!(number, SIGHUP | SIGINT | SIGTERM) {
+                    shared.fatal.get_or_init(|| number);
+                }
+                shared.interrupt.set();
+                send(&guard, Order::Signal { number, typed_ns: is_typed.then(boot_ns) });
+            }
+        });
+        Ok(received)
+    }
+
+    pub fn has_sigint(&self) -> bool {
+        self.has_sigint.load(Ordering::SeqCst)
+    }
+
+    pub fn has_stop(&self) -> bool {
+        self.has_sigint() || self.has_stop.load(Ordering::SeqCst)
+    }
+
+    /// For a command that has not begun. SIGHUP, SIGINT and SIGTERM from a program give the exit code of each interrupted command.
+    /// Ctrl-C and all other signals end this process.
+    pub fn end_if_fatal(&self) {
+        if let Some(number) = self.fatal.get() {
+            end_by(*number);
+        }
+    }
+}
+
+/// After Ctrl-C, a shell continues its script unless the program has died of SIGINT. This returns only in process 1 of a container.
+pub fn end_by(number: c_int) {
+    flush_stderr();
+    restore_default(number);
+    let _ = signal_hook::low_level::raise(number);
+}
+
+pub fn restore_default(number: c_int) {
+    // SAFETY: this installs no handler.
+    unsafe { libc::signal(number, libc::SIG_DFL) };
+}
+
+pub fn ignore(number: c_int) {
+    // SAFETY: this installs no handler.
+    unsafe { libc::signal(number, libc::SIG_IGN) };
+}

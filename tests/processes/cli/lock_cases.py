@@ -1,0 +1,129 @@
+"""Runs `flock`, `timeout` and `tercet lock` through one table of cases, with and without a terminal.
+
+The argument is the program `tercet`. Its lock lasts an hour, so a case that doesn't release it stops the next one.
+"""
+
+import contextlib
+import os
+import pty
+import resource
+import select
+import signal
+import socket
+import sys
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+LIMIT_S = 50
+WRAPPERS = {
+    "flock": "flock --close job.lock",
+    "timeout": "timeout --foreground 1h",
+    "tercet": f"{sys.argv[1]} lock job --timeout 60s --expire 1h --",
+}
+BOTH = ("flock", "timeout")
+# Without a terminal, this is SIGINT for the process group.
+CTRL_C = 0
+
+READY = "python3 -c 'import signal as s; s.signal(2, s.SIG_DFL); print(\"ready\", flush=True); s.pause()'"
+TRAP = "exec $W sh -c 'trap \"echo got it; exit 9\" {}; echo ready; while sleep 0.05; do :; done'"
+# The background process answers only when the wrapper has ended.
+LEAVE = "mkfifo a b; $W sh -c 'cat a >b & exit {}'; code=$?; echo alive >a; echo $code $(cat b); rm a b"
+
+
+class Case(NamedTuple):
+    # The programs that do the same as `tercet lock`.
+    models: tuple[str, ...]
+    # For Bash. `$W` is the wrapper.
+    script: str
+    # The end of the output.
+    output: str
+    # The exit code of the script, or the negative signal that ends it.
+    code: int = 0
+    # The script's process gets this signal after the word `ready`.
+    sent: int | None = None
+
+
+CASES = [
+    *(Case(BOTH, LEAVE.format(code), f"{code} alive") for code in (0, 130, 255)),
+    Case(BOTH, "$W sh -c 'kill $$'; echo $?", "143"),
+    Case(("flock",), "exec $W sh -c 'kill -INT $$'", "", 130),
+    Case(BOTH, "$W sh -c 'read line; echo read $line'", "read input"),
+    Case(BOTH, "trap '' CHLD; exec $W sh -c 'exit 7'", "", 7),
+    Case(("flock",), "trap '' HUP; $W sh -c 'kill -HUP $$; echo ignored'", "ignored"),
+    Case(BOTH, "stty tostop; $W mistyped || echo failed", "failed"),
+    Case(("flock",), f"$W {READY}; echo step 2", "ready", -signal.SIGINT, CTRL_C),
+    Case(("timeout",), f"exec $W setsid {READY}", "ready", -signal.SIGINT, CTRL_C),
+    *(
+        Case(("timeout",), TRAP.format(int(number)), "got it", 9, number)
+        for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
+    ),
+    # `flock` and `timeout` die of these signals, and their command continues.
+    *(Case((), TRAP.format(int(number)), "got it", 9, number) for number in (signal.SIGUSR1, signal.SIGRTMAX)),
+    Case((), f"exec $W {READY}", "ready", 128 + signal.SIGUSR2, signal.SIGUSR2),
+]
+
+
+def start(script, wrapper, has_terminal):
+    """Returns the id of a new session, and the other end of its standard streams."""
+    outer, inner = pty.openpty() if has_terminal else (end.detach() for end in socket.socketpair())
+    os.write(outer, b"input\n")
+    pid = os.fork()
+    if pid == 0:
+        if has_terminal:
+            os.login_tty(inner)
+        else:
+            os.setsid()
+            for stream in range(3):
+                os.dup2(inner, stream)
+        for number in signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGPIPE:
+            signal.signal(number, signal.SIG_DFL)
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+        os.execvpe("bash", ["bash", "-c", script], {**os.environ, "W": wrapper})
+    os.close(inner)
+    return pid, outer
+
+
+def read(stream):
+    assert select.select([stream], [], [], LIMIT_S)[0], "it hangs"
+    # A terminal reports its end as an error.
+    with contextlib.suppress(OSError):
+        return os.read(stream, 4096).decode()
+    return ""
+
+
+def check(case, wrapper, has_terminal):
+    pid, stream = start(case.script, wrapper, has_terminal)
+    output = ""
+    try:
+        while "ready" not in output and (piece := read(stream)):
+            output += piece
+        if "ready" in output:
+            wait_until_asleep(pid)
+        if case.sent == CTRL_C and has_terminal:
+            os.write(stream, b"\x03")
+        elif case.sent == CTRL_C:
+            os.killpg(pid, signal.SIGINT)
+        elif case.sent:
+            os.kill(pid, case.sent)
+        while piece := read(stream):
+            output += piece
+    except AssertionError:
+        os.killpg(pid, signal.SIGKILL)
+        raise
+    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    os.close(stream)
+    assert (code, output.replace("^C", "").rstrip().endswith(case.output)) == (case.code, True), (code, output)
+
+
+def wait_until_asleep(pid):
+    """`timeout` passes a signal on only when it has returned from `fork`."""
+    while ") S " not in Path(f"/proc/{pid}/stat").read_text():
+        time.sleep(0.01)
+
+
+for case in CASES:
+    for name in *case.models, "tercet":
+        for has_terminal in False, True:
+            print(name, "with" if has_terminal else "without", "a terminal:", case.script, flush=True)
+            check(case, WRAPPERS[name], has_terminal)
