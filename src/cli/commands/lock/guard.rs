@@ -64,7 +64,10 @@ pub fn run(options: &GuardOptions) -> Outcome {
         Ok(News::Order(Order::Signal { .. })) => return Err(crate::Error::Interrupted.into()),
         Ok(News::Order(Order::HeldUntil(until_ns))) if until_ns > boot_ns() => until_ns,
         _ => {
-            return Err(Failure::new(UNAVAILABLE, "the lock was lost before the command began; run it again"));
+            return Err(Failure::new(
+                UNAVAILABLE,
+                "the lock was lost before the command began; run it again",
+            ));
         }
     };
     let group = find_group(process::getpid());

@@ -126,6 +126,11 @@ pub fn publish(
     let explain = if options.are_rows { explain_instant_expiry } else { explain_overdue_event };
     add_warning(&mut answer, options.due.and_then(|due| explain(due.time)));
     add_warning(&mut answer, tally.warning);
+    if ["if-match", "if-none-match"].iter().any(|name| exchange.request.header(name).is_some()) {
+        let warning =
+            "If-Match and If-None-Match have no effect on events; for a row, use PUT /v1/tables/NAME/KEY";
+        add_warning(&mut answer, Some(warning.to_owned()));
+    }
     Ok(answer)
 }
 
