@@ -20,7 +20,7 @@ pub(crate) const UNNAMED_PREFIX: &str = "~";
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum DueTime {
     /// This long after the cluster has got the request. In the result of a read, it is the time that is left. No change of a wall
-    /// clock affects it, and it stands still while all nodes are down.
+    /// clock affects it, and it can stand still while no majority of the nodes runs.
     After(Duration),
     /// When the wall clocks of a majority of the nodes have reached this time. A time in the past is due at once.
     At(SystemTime),

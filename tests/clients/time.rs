@@ -4,20 +4,57 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Command;
 
 use tercet::{Cluster, Event, StartAt};
 
-use crate::cluster::{LIMIT, Running, TestCluster, spawn_program};
+use crate::cluster::{LIMIT, Running, TestCluster, run, spawn_program, tercet, wait_for};
 use crate::files::code_block;
 use crate::python::program;
 
-/// Starts a program of the page, after it has replaced one text.
-fn start(nodes: &TestCluster, name: &str, [shown, used]: [&str; 2]) -> Running {
-    let (file, text) = (nodes.path(name), code_block("docs/TIME.md", name));
+/// A program of the page, with one text replaced.
+fn prepare(nodes: &TestCluster, name: &str, [shown, used]: [&str; 2]) -> Command {
+    let file = nodes.path(name);
+    let text = code_block("docs/TIME.md", name);
     assert!(text.contains(shown), "{name}");
     fs::write(&file, text.replace(shown, used)).expect("a writable directory");
-    let dir = file.parent().unwrap_or(Path::new("."));
-    spawn_program(program(&file).env("TERCET_SERVERS", nodes.servers()).current_dir(dir))
+    program(&file)
+}
+
+fn spawn_beside(nodes: &TestCluster, command: &mut Command) -> Running {
+    spawn_program(command.env("TERCET_SERVERS", nodes.servers()).current_dir(nodes.path("")))
+}
+
+fn start(nodes: &TestCluster, name: &str, replacement: [&str; 2]) -> Running {
+    spawn_beside(nodes, &mut prepare(nodes, name, replacement))
+}
+
+fn write_script(file: &Path, text: &str) {
+    fs::write(file, format!("#!/bin/sh\n{text}\n")).expect("a writable directory");
+    fs::set_permissions(file, fs::Permissions::from_mode(0o755)).expect("its own file");
+}
+
+/// The body is also the key. Returns the offset.
+fn publish(client: &Cluster, topic: &str, body: &str) -> u64 {
+    let mut publisher = client.anonymous_publisher().expect("a leader");
+    let ack = publisher.publish(Event::new(topic, body).with_attributes(&[("key", body.as_bytes())]));
+    ack.expect("a leader").offset.expect("a new event")
+}
+
+/// One node that deletes events after a second, except those of these topics.
+fn start_forgetful(kept: &[&str]) -> (TestCluster, Cluster) {
+    let nodes = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(1_000_000_000));
+    for topic in kept {
+        run(&["topic", "keep", topic, "--forever", "--servers", &nodes.servers()]).expect_code(0);
+    }
+    let client = Cluster::new(&nodes.servers()).expect("addresses").with_timeout(LIMIT);
+    (nodes, client)
+}
+
+/// Waits until all timers have fired, and retention has deleted their events from the log.
+fn outlast_retention(nodes: &TestCluster, client: &Cluster) {
+    wait_for("the timers", || client.timers().list("*", 1).ok().filter(Vec::is_empty));
+    nodes.wait_deleted(publish(client, "other", "last"));
 }
 
 /// The topics and bodies of the first events that match.
@@ -39,32 +76,95 @@ fn recipes_for_time_work() {
     let sessions = start(&nodes, "sessions.py", ["1800", "1"]).wait().expect_code(0).text();
     assert!(sessions.ends_with("\nb'c0ffee' has timed out\n"), "{sessions}");
 
-    let mut publisher = client.publisher("shop").expect("a leader");
-    for (topic, body) in [
-        ("orders.new", "1"),
-        ("orders.new", "2"),
-        ("orders.fill", "1"),
-        ("payments", "bad"),
-        ("payments", "good"),
-        ("minutes", "0"),
-    ] {
-        publisher
-            .publish(Event::new(topic, body).with_attributes(&[("key", body.as_bytes())]))
-            .expect("a leader");
-    }
-    fs::write(nodes.path("charge"), "#!/bin/sh\ntee -a calls | grep -q good\n")
-        .expect("a writable directory");
-    fs::set_permissions(nodes.path("charge"), fs::Permissions::from_mode(0o755)).expect("its own file");
+    publish(&client, "payments", "bad");
+    publish(&client, "payments", "good");
+    publish(&client, "orders.new", "1");
+    publish(&client, "orders.fill", "1");
+    write_script(&nodes.path("charge"), "tee -a calls | grep -q good");
     let _running = [
-        start(&nodes, "orders.py", ["after=30", "after=0"]),
+        start(&nodes, "orders.py", ["LIFETIME = 30", "LIFETIME = 600"]),
         start(&nodes, "payments.py", ["[1, 10, 60]", "[0.001, 0.01, 0.06]"]),
         start(&nodes, "minutes.py", ["PERIOD = 60", "PERIOD = 1"]),
     ];
-    let results = BTreeSet::from_iter(take(&client, &["filled", "expired"], 2));
-    assert_eq!(Vec::from_iter(results), ["expired 2", "filled 1"]);
+    assert_eq!(take(&client, &["filled", "expired"], 1), ["filled 1"]);
     assert_eq!(take(&client, &["paid", "payer.dead-letter"], 2), ["paid good", "payer.dead-letter bad"]);
     assert_eq!(fs::read_to_string(nodes.path("calls")).expect("a file"), "badgoodbadbadbad");
     assert!(take(&client, &["reports"], 3).is_sorted_by(|one, other| one < other));
+}
+
+#[test]
+fn recipes_are_right_after_an_outage() {
+    let (nodes, client) = start_forgetful(&["filled", "expired", "paid", "reports", "tercet.later.*"]);
+    let keep = code_block("docs/TIME.md", "keep.sh").replace("tercet ", "\"$0\" ");
+    spawn_beside(&nodes, Command::new("sh").args(["-ec", &keep]).arg(tercet().get_program()))
+        .wait()
+        .expect_code(0);
+    write_script(&nodes.path("charge"), "test -e bank");
+    let start_workers = || {
+        [
+            start(&nodes, "orders.py", ["LIFETIME = 30", "LIFETIME = 1"]),
+            start(&nodes, "payments.py", ["[1, 10, 60]", "[1] * 600"]),
+            start(&nodes, "minutes.py", ["PERIOD = 60", "PERIOD = 1"]),
+        ]
+    };
+    let workers = start_workers();
+    publish(&client, "payments", "retried");
+    take(&client, &["tercet.later.payments"], 1);
+    take(&client, &["tercet.later.minutes"], 1);
+    publish(&client, "orders.new", "seen");
+    take(&client, &["tercet.later.orders.due"], 1);
+    drop(workers);
+
+    publish(&client, "orders.new", "late");
+    outlast_retention(&nodes, &client);
+    publish(&client, "orders.fill", "late");
+    fs::write(nodes.path("bank"), "").expect("a writable directory");
+    let mut reports = client.subscribe_to(StartAt::Latest, &["reports"]).expect("a node");
+    let _workers = start_workers();
+    let results = BTreeSet::from_iter(take(&client, &["filled", "expired", "paid"], 3));
+    assert_eq!(Vec::from_iter(results), ["expired late", "expired seen", "paid retried"]);
+    assert!(reports.next(LIMIT).expect("a node").is_some());
+}
+
+#[test]
+fn job_continues_after_its_event_is_deleted() {
+    let (nodes, client) = start_forgetful(&["reports"]);
+    let start_worker = || start(&nodes, "minutes.py", ["PERIOD = 60", "PERIOD = 1"]);
+    let command = |words: &str| spawn_beside(&nodes, tercet().args(words.split(' '))).wait().expect_code(0);
+    command("subscribe --consumer reporter --topic minutes --until-end");
+    publish(&client, "minutes", "0");
+    outlast_retention(&nodes, &client);
+    assert!(start_worker().wait().expect_code(1).stderr.contains("consumer reset"));
+    outlast_retention(&nodes, &client);
+    command("consumer reset reporter --to earliest");
+    // A busy machine must not cause a second outage.
+    command("topic keep minutes --forever");
+    let mut reports = client.subscribe_to(StartAt::Latest, &["reports"]).expect("a node");
+    let _worker = start_worker();
+    for _ in 0..2 {
+        assert!(reports.next(LIMIT).expect("a node").is_some());
+    }
+}
+
+#[test]
+fn daily_job_succeeds_once() {
+    let (nodes, client) = start_forgetful(&[]);
+    write_script(&nodes.path("backup"), "echo run >>runs; test $(wc -l <runs) != 1");
+    let run_on_machines = |count: usize, now: &str| {
+        let daily = prepare(&nodes, "daily.py", ["time.time()", now]);
+        let mut locked = tercet();
+        locked
+            .args(["lock", "backup", "--timeout", "60s", "--"])
+            .arg(daily.get_program())
+            .args(daily.get_args());
+        let machines = Vec::from_iter((0..count).map(|_| spawn_beside(&nodes, &mut locked)));
+        let failures = machines.into_iter().map(Running::wait).filter(|ended| ended.code != Some(0)).count();
+        (failures, fs::read_to_string(nodes.path("runs")).expect("a file").lines().count())
+    };
+    assert_eq!(run_on_machines(3, "90000"), (1, 2), "the second machine repeats the failed job");
+    outlast_retention(&nodes, &client);
+    assert_eq!(run_on_machines(1, "99000"), (0, 2));
+    assert_eq!(run_on_machines(2, "900000"), (0, 3));
 }
 
 /// `.ci/deep` runs this module, because each test takes over a minute.
@@ -132,7 +232,7 @@ while True:
     fn orders_are_filled_or_expire_through_faults() {
         let mut nodes = start_nodes();
         let client = Cluster::new(&nodes.servers()).expect("addresses").with_timeout(LIMIT);
-        let start = |nodes: &TestCluster| start(nodes, "orders.py", ["after=30", "after=1"]);
+        let start = |nodes: &TestCluster| start(nodes, "orders.py", ["LIFETIME = 30", "LIFETIME = 1"]);
         let mut workers = [(); 3].map(|()| start(&nodes));
         wait_for("the consumer", || client.consumers().ok().filter(|found| !found.is_empty()));
         let results = scope(|scope| {
