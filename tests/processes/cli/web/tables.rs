@@ -457,7 +457,7 @@ fn rows_and_events_take_times() {
     let tag = format!("\"{}\"", timers[0]["offset"]);
     assert_eq!([cancel(&[("If-Match", "\"99\"")]), cancel(&[("If-None-Match", &tag)])], [412, 412]);
     assert_eq!([cancel(&[("If-Match", &tag)]), cancel(&[])], [200, 404]);
-    let (_, answer) = web.ask("POST", "/v1/events?topic=due&after=1h&name=a", &[("If-Match", &tag)], "");
+    let (_, _, answer) = web.ask("POST", "/v1/events?topic=due&after=1h&name=a", &[("If-Match", &tag)], "");
     assert!(answer.contains("no effect on events"), "{answer}");
     for (method, path, warning) in [
         ("PUT", "/v1/tables/t/k?expire=0", "an expiry of 0 deletes the row at once"),
@@ -468,7 +468,7 @@ fn rows_and_events_take_times() {
         ),
         ("POST", "/v1/events?topic=due&at=@3600", "the event is not delayed"),
     ] {
-        let (status, answer) = web.ask(method, path, &[], r#"{"k": 1}"#);
+        let (status, _, answer) = web.ask(method, path, &[], r#"{"k": 1}"#);
         assert!(status == 200 && answer.contains(warning), "{path}: {answer}");
     }
 }

@@ -203,7 +203,7 @@ fn peer_frames_need_a_known_group() {
     assert_equal(&cluster, 1);
     // Connect as node 2, which has stopped.
     let file = cluster.nodes[1].data_dir.join("hard_state");
-    let (_, stored) = HardStateFile::open(&RealDisk, &file, false).expect("a hard state");
+    let (_, stored) = HardStateFile::open(&tercet::log::RealDisk, &file, false).expect("a hard state");
     let hello = PeerHello { start: stored.start, ..peer_hello(&cluster) };
     assert_eq!(cluster.nodes.remove(1).stop(), Some(0));
     let settings = first_settings(&cluster);
