@@ -416,6 +416,19 @@ const CLIENTS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "deleted-timers",
+        about: "retention overtakes a consumer of all topics, and deletes events and rows of timers",
+        features: &[Feature::Timers, Feature::Consumers],
+        faults: &[fault::KILL, fault::STREAM_RESET],
+        adjust: |plan| {
+            delete_soon(plan);
+            plan.publishers.truncate(1);
+            plan.shape.batcher.service.growth_bytes_min = 16 << 10;
+        },
+        reaches: &["row_expired", "trim"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "kafka",
         about: "gateways for Kafka freeze and crash, with all faults of the nodes and short retention",
         features: &[Feature::Kafka],
