@@ -142,9 +142,15 @@ impl<N: Net> Conductor<N> {
 
     /// This node, and each peer that has answered its dial.
     pub(super) fn list_starts(&self) -> Vec<MemberStart> {
-        let own = MemberStart { node_id: self.settings.node_id, start: self.settings.start };
-        let of_peer =
-            |dial: &Dial| Some(MemberStart { node_id: dial.peer, start: dial.outbound_pin()?.start });
+        let own = MemberStart {
+            node_id: self.settings.node_id,
+            incarnation: self.settings.incarnation,
+            start: self.settings.start,
+        };
+        let of_peer = |dial: &Dial| {
+            let pin = dial.outbound_pin()?;
+            Some(MemberStart { node_id: dial.peer, incarnation: pin.incarnation, start: pin.start })
+        };
         [own].into_iter().chain(self.dials.iter().filter_map(of_peer)).take(NODES_MAX).collect()
     }
 

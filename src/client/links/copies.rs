@@ -12,7 +12,22 @@ use crate::protocol::client::{ClientMessage, MemberStart};
 /// After the reboot of a machine, one of the two connections is dead. That shows within this many attempts.
 const FAILURES_BEFORE_WARNING: u32 = 3;
 
+/// Whether `other` is a start of the same data directory that can't have followed `known`.
+fn is_rival(known: MemberStart, other: MemberStart) -> bool {
+    let is_same_directory = other.node_id == known.node_id && other.incarnation == known.incarnation;
+    is_same_directory && other.start != known.start && other.start.count <= known.start.count
+}
+
 impl Links {
+    /// A listed server that may have stopped, of whose node the new connection knows a rival.
+    fn find_stopped_copy(&self, slot: usize) -> Option<(String, NodeId)> {
+        self.links.iter().find_map(|old| {
+            let known = old.listed_start?;
+            let has_rival = self.links[slot].starts.iter().any(|other| is_rival(known, *other));
+            has_rival.then(|| (old.listed().to_string(), known.node_id))
+        })
+    }
+
     /// An open connection to a listed server, of whose node the new connection knows another process.
     fn find_contradiction(&self, slot: usize, new_node: NodeId) -> Option<(LinkRef, NodeId)> {
         self.ready().filter(|open| self.is_listed(*open)).find_map(|open| {
@@ -27,14 +42,22 @@ impl Links {
 
     /// Returns the reason to close a new connection. The user has chosen the listed servers, so those get only a warning.
     pub(super) fn check_for_copy(&mut self, new: LinkRef, new_node: NodeId) -> Option<String> {
-        let (open, node) = self.find_contradiction(new.slot, new_node)?;
-        // If that process is gone, this ends its connection.
-        self.send(open, &ClientMessage::Ping { request_id: 0 });
-        let text = format!(
-            "it knows another process as node {node} than the one at {}, so one of them runs on a copy of the data",
-            self.address_of(open)
-        );
         let is_chosen = self.is_listed(new) && self.links[new.slot].uses_first_address();
+        if is_chosen {
+            let link = &mut self.links[new.slot];
+            link.listed_start = link.starts.iter().find(|member| member.node_id == new_node).copied();
+        }
+        let (address, node) = match self.find_contradiction(new.slot, new_node) {
+            Some((open, node)) => {
+                // If that process is gone, this ends its connection.
+                self.send(open, &ClientMessage::Ping { request_id: 0 });
+                (self.address_of(open).to_string(), node)
+            }
+            None => self.find_stopped_copy(new.slot)?,
+        };
+        let text = format!(
+            "it knows another process as node {node} than the one at {address}, so one of them runs on a copy of the data"
+        );
         let link = &mut self.links[new.slot];
         if (is_chosen || link.failures >= FAILURES_BEFORE_WARNING)
             && !std::mem::replace(&mut link.has_warned, true)

@@ -1,7 +1,7 @@
 //! The handshake between a client and a node.
 
 use crate::base::bytes::ByteWriter;
-use crate::base::ids::{ClusterId, NodeId, StartId, Term};
+use crate::base::ids::{ClusterId, Incarnation, NodeId, StartId, Term};
 use crate::base::limits::NODES_MAX;
 use crate::entry::Durability;
 
@@ -130,7 +130,8 @@ wire_struct!(MemberAddress<'a> { node_id, address: name(ADDRESS_BYTES_MAX) });
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemberStart {
     pub node_id: NodeId,
+    pub incarnation: Incarnation,
     pub start: StartId,
 }
 
-wire_struct!(MemberStart { node_id, start });
+wire_struct!(MemberStart { node_id, incarnation, start });

@@ -124,6 +124,25 @@ fn client_of_a_copy_never_reaches_the_cluster() {
 }
 
 #[test]
+fn client_of_a_stopped_copy_stays_away_too() {
+    let cluster = TestCluster::start(3);
+    cluster.wait_in_sync();
+    let mut copy = make_copies(&cluster, Kind::Clone, 2).remove(0);
+    // The copy reaches no real node, so it accepts clients.
+    let mut settings = Settings::from_file(&copy.config).unwrap();
+    settings.nodes[..2].iter_mut().for_each(|node| node.peer = unused_address().parse().unwrap());
+    std::fs::write(&copy.config, settings.render()).unwrap();
+    copy.start();
+    let mut publisher =
+        spawn(&["publish", "--servers", &copy.client.to_string(), "--topic", "t", "--timeout", "4s"]);
+    publisher.feed(b"test\n");
+    std::thread::sleep(Duration::from_secs(1));
+    copy.kill();
+    publisher.wait().expect_code(3);
+    cluster.assert_events(b"");
+}
+
+#[test]
 fn copy_of_an_only_voter_stops_accepting_events() {
     let mut cluster = TestCluster::start(1);
     cluster.add_standby();

@@ -530,7 +530,11 @@ fn server_samples(entry: &Entry) -> Vec<(&'static str, ServerMessage<'_>)> {
     all.push(("", ServerMessage::ArchiveReply { request_id: 5, answer }));
     let stored =
         Stored { first: Offset(20), passing: PASSING, lost: vec![Span::new(Offset(90), Offset(100))] };
-    let own = MemberStart { node_id: NodeId(1), start: StartId { count: 4, nonce: 0x5eed } };
+    let own = MemberStart {
+        node_id: NodeId(1),
+        incarnation: Incarnation(0xaa << 120 | 1),
+        start: StartId { count: 4, nonce: 0x5eed },
+    };
     all.push(("", ServerMessage::Starts { process: 77, members: vec![own] }));
     all.push(("", ServerMessage::Stored { subscription: 1, stored: Box::new(stored) }));
     let code = SubscriptionErrorCode::BelowLogStart { first_offset: Offset(500) };
