@@ -196,7 +196,7 @@ impl PointSearch {
 
     /// Whether later entries can't change the result, so that their damage does no harm.
     pub fn is_decided(&self) -> bool {
-        self.is_past || self.is_exact()
+        (self.is_past || self.is_exact()) && self.later_point.is_none()
     }
 
     /// The last entry so far, if the log can end there.

@@ -146,7 +146,7 @@ spec:
               fi
               tercet format ${join-}
               settings=$(mktemp)
-              sed "/^client/s/[.]tercet:/.tercet.$POD_NAMESPACE.svc:/" "$TERCET_CONFIG" > "$settings"
+              sed "/^ *client/s/[.]tercet:/.tercet.$POD_NAMESPACE.svc:/" "$TERCET_CONFIG" > "$settings"
               exec tercet node --config "$settings"
           ports:
             - { name: clients, containerPort: 9001 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use crate::cli::terminal::exit::Failure;
+use crate::cli::terminal::output::print_stderr;
 use crate::config::{Settings, Sources};
 use crate::log::layout::IDENTITY_NAME;
 
@@ -74,7 +75,17 @@ fn is_time_of_day(before: &str, after: &str) -> bool {
 /// Refuses names of new data directories that come from a mistake.
 pub fn check_new_dir(dir: &Path) -> Result<(), Failure> {
     match find_mistake(dir) {
-        Some(mistake) if !dir.join(IDENTITY_NAME).exists() => Err(Failure::usage(mistake)),
-        _ => Ok(()),
+        Some(mistake) if !dir.join(IDENTITY_NAME).exists() => return Err(Failure::usage(mistake)),
+        None if could_have_host(dir) => print_stderr(format_args!(
+            "warning: '{}' is a directory on this machine; if you mean that, begin it with ./",
+            dir.display()
+        )),
+        _ => {}
     }
+    Ok(())
+}
+
+/// `nas-01:22` can be a time or a host.
+fn could_have_host(dir: &Path) -> bool {
+    dir.to_string_lossy().split('/').next().is_some_and(|first| first.contains(':'))
 }

@@ -119,4 +119,8 @@ fn backup_to_another_machine_is_refused() {
             .expect_line(cause);
     }
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    let cluster = TestCluster::start(1);
+    let arguments = ["backup", "--servers", &cluster.servers(), "--output", "nas-01:22"];
+    let unclear = spawn_program(tercet().args(arguments).current_dir(dir.path())).wait().expect_code(0);
+    assert!(unclear.stderr.contains("'nas-01:22' is a directory on this machine"), "{}", unclear.stderr);
 }
