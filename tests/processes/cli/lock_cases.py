@@ -28,7 +28,7 @@ CTRL_C = 0
 READY = "python3 -c 'import signal as s; s.signal(2, s.SIG_DFL); print(\"ready\", flush=True); s.pause()'"
 TRAP = "exec $W sh -c 'trap \"echo got it; exit 9\" {}; echo ready; while sleep 0.05; do :; done'"
 # The background process answers only when the wrapper has ended.
-LEAVE = "mkfifo a b; $W sh -c 'cat a >b & exit {}'; code=$?; echo alive >a; echo $code $(cat b); rm a b"
+LEAVE = "mkfifo a b; $W sh -c 'cat <a >b & exit {}'; code=$?; echo alive >a; echo $code $(cat b); rm a b"
 
 
 class Case(NamedTuple):

@@ -87,7 +87,7 @@ fn unusable_input_is_named_or_skipped() {
     let rows = "{\"key\":\"\",\"value\":\"1\"}\n{\"key\":\"k\",\"value\":\"1\"}\n";
     feed(&cluster, "table import t", rows).expect_code(2).expect_line("line 1 has no valid key");
     let result = feed(&cluster, "table import t --skip-bad-keys --json", rows).json();
-    assert_eq!(result, json!({ "lines": 1, "keys": 1, "skipped": 1, "complete": true }));
+    assert_eq!(result, json!({ "lines": 1, "duplicates": 0, "keys": 1, "skipped": 1, "complete": true }));
 }
 
 #[test]

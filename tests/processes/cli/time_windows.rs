@@ -110,11 +110,9 @@ pub fn start_old_node(node: String, feature: u64) -> String {
             to_server.shutdown(Shutdown::Both)
         });
         let (mut answers, mut to_client) = (server, client);
-        let mut length = [0; 4];
-        answers.read_exact(&mut length)?;
-        let mut hello = length.to_vec();
-        hello.resize(u32::from_le_bytes(length) as usize, 0);
-        answers.read_exact(&mut hello[4..])?;
+        // An old node doesn't send the message `starts`.
+        read_frame(&mut answers)?;
+        let mut hello = read_frame(&mut answers)?;
         // The common features.
         hello[19..].iter_mut().zip(feature.to_le_bytes()).for_each(|(byte, bits)| *byte &= !bits);
         hello[12..16].fill(0);
@@ -131,6 +129,15 @@ pub fn start_old_node(node: String, feature: u64) -> String {
         }
     });
     address
+}
+
+fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length)?;
+    let mut frame = length.to_vec();
+    frame.resize(u32::from_le_bytes(length) as usize, 0);
+    stream.read_exact(&mut frame[4..])?;
+    Ok(frame)
 }
 
 fn crc32(bytes: &[u8]) -> u32 {

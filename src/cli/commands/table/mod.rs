@@ -196,15 +196,15 @@ pub fn run(command: &TableCommand) -> Outcome {
             interrupt.check()?;
             let (key, has_condition) = (key.as_bytes(), if_offset.is_some() || *if_absent);
             let expiry = expire.map(DueTime::from).or(expire_at.map(DueTime::from));
-            if let Some(warning) = expiry.and_then(explain_instant_expiry) {
-                output::print_stderr(format_args!("warning: {warning}"));
-            }
             let written = write(table, cluster, |it| match (expiry, has_condition) {
                 (None, false) => it.put(key, value),
                 (None, true) => it.put_if(key, value, *if_offset),
                 (Some(expiry), false) => it.put_expiring(key, value, expiry),
                 (Some(expiry), true) => it.put_expiring_if(key, value, expiry, *if_offset),
             });
+            if let Some(warning) = expiry.filter(|_| written.is_ok()).and_then(explain_instant_expiry) {
+                output::print_stderr(format_args!("warning: {warning}"));
+            }
             if has_condition { written.map_err(reserve_code_1) } else { written }
         }
         Delete { table, key: Some(key), if_offset, cluster, .. } => match if_offset {
