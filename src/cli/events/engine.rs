@@ -311,7 +311,7 @@ impl<'a> Engine<'a> {
             }
             let number = self.duplicates.number(sequence);
             let bad = |reason| Ok(Pause::End(InputEnd::NoEvent { line: number, reason }));
-            let event = match parse_line(self.job.topic, line, &self.duplicates) {
+            let parsed = match parse_line(self.job.topic, line, &self.duplicates) {
                 Ok(Ok(event)) => event,
                 Ok(Err((flag, reason))) => {
                     let ending = InputEnd::NoField { line: number, flag, reason };
@@ -326,11 +326,11 @@ impl<'a> Engine<'a> {
                 }
                 Err(reason) => return bad(reason),
             };
-            if event.body.len() > EVENT_BODY_BYTES_MAX {
+            if parsed.body.len() > EVENT_BODY_BYTES_MAX {
                 return Ok(Pause::End(InputEnd::TooLong { line: number }));
             }
-            let (attributes, fields) = (event.attributes(), Rc::clone(&self.duplicates.fields));
-            let (event, timing) = (event.to_event(&attributes), event.timing(&fields));
+            let (attributes, fields) = (parsed.attributes(), Rc::clone(&self.duplicates.fields));
+            let (event, timing) = (parsed.to_event(&attributes), parsed.timing(&fields));
             let sent = self.publisher.try_send_timed(event, timing);
             self.is_fenced = matches!(sent, Err(Error::Fenced { .. }));
             if let Err(error @ (Error::BadName(_) | Error::EventTooLarge { .. })) = sent {
@@ -340,6 +340,7 @@ impl<'a> Engine<'a> {
             self.duplicates.record_sent(sequence, &event, timing);
             let row = RowChange::find(event.topic, attributes.iter().copied(), event.body);
             row.inspect(|row| self.tally.record_row(row));
+            self.tally.imported_times.note(&parsed);
             let is_time_lost =
                 fields.due.is_none() && row.is_some_and(|row| loses_time(&row, self.job.producer));
             let copies_rows = self.notes_rows && attributes.iter().any(|(name, _)| *name == ROW_ATTRIBUTE);

@@ -67,6 +67,8 @@ pub struct InputEvent<'a> {
     pub timestamp_unix_ns: Option<u64>,
     /// The expiry of an exported row, or the timer of an exported event.
     pub due: Option<Due>,
+    /// The offset that an exported timer had, or zero.
+    pub exported_offset: u64,
 }
 
 /// One object. An unknown field is an error, because its contents would be lost.
@@ -165,6 +167,7 @@ impl<'a> InputEvent<'a> {
             priority: 0,
             timestamp_unix_ns: None,
             due: None,
+            exported_offset: 0,
         }
     }
 
@@ -184,6 +187,7 @@ impl<'a> InputEvent<'a> {
             priority: line.priority,
             timestamp_unix_ns: line.timestamp_unix_ns,
             due: None,
+            exported_offset: 0,
         })
     }
 
@@ -222,11 +226,12 @@ impl<'a> InputEvent<'a> {
             (Some(DelayedLine { attributes, priority, timestamp_unix_ns }), Some((topic, time))) => {
                 event.topic = topic.into();
                 event.priority = priority;
+                event.exported_offset = line.offset.unwrap_or(0);
                 event.timestamp_unix_ns = Some(timestamp_unix_ns);
                 event.attributes = decode_attributes(attributes)?;
                 // With an id, a repeated import doesn't set a timer again that has fired meanwhile.
                 if let Some(prefix) = id_prefix {
-                    let offset = line.offset.unwrap_or(0);
+                    let offset = event.exported_offset;
                     let name = crc32fast::hash(&key);
                     event.set(ID_ATTRIBUTE, format!("{prefix}timer/{offset}-{timestamp_unix_ns}-{name:x}"));
                 }

@@ -5,6 +5,7 @@ pub mod duplicates;
 pub mod engine;
 pub mod event;
 mod field;
+pub mod imported_times;
 pub mod input;
 pub mod lost_times;
 pub mod place;

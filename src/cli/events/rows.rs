@@ -63,11 +63,14 @@ pub fn explain_instant_expiry(expiry: DueTime) -> Option<String> {
     })
 }
 
-/// A warning if a delayed event is so long overdue that its time is probably a mistake.
+/// A program can compute a time that has just passed. A much earlier one is probably a mistake.
+pub fn is_long_overdue(due: DueTime) -> bool {
+    matches!(due, DueTime::At(time) if time.elapsed().is_ok_and(|late| late > Duration::from_secs(60)))
+}
+
 pub fn explain_overdue_event(due: DueTime) -> Option<String> {
-    const OVERDUE: Duration = Duration::from_secs(60);
     let DueTime::At(time) = due else { return None };
-    (time.elapsed().ok()? > OVERDUE).then(|| {
+    is_long_overdue(due).then(|| {
         format!(
             "the time {} is in the past, so the event is not delayed; use a later time, or a duration",
             utc_text(time)

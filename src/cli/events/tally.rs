@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use super::imported_times::ImportedTimes;
 use crate::Ack;
 use crate::base::units::counted;
 use crate::entry::RowChange;
@@ -27,6 +28,7 @@ pub struct Tally {
     pub first_skipped: Option<String>,
     /// The hashes of the keys of rows.
     keys: HashSet<u64>,
+    pub imported_times: ImportedTimes,
     /// Why a duplicate could not be compared.
     pub warning: Option<String>,
     /// The lowest acknowledged offset. `None` also if the cluster has forgotten the offset of a line.

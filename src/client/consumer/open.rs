@@ -168,6 +168,12 @@ fn open(cluster: &Cluster, wanted: &Wanted<'_>) -> Result<Consumer, Error> {
             "consumer '{name}' doesn't receive its own dead letters; use another name to read them"
         ));
     }
+    if filter.matches_all() && filter.names_any_timers() {
+        warn(format_args!(
+            "warning: the rows of timers don't count as waiting events of consumer '{name}', because it also reads all topics; to \
+             monitor them, use a separate consumer"
+        ));
+    }
     cluster.retry("consumer", name, || open_once(cluster, wanted, &filter))
 }
 

@@ -280,8 +280,13 @@ fn imported_timers_keep_their_order_and_keys() {
     printed(&cluster, "drop tercet.later.new --yes");
     let repeated = import("new", &by_time).expect_line("12 timers were imported before, and not set again");
     assert_eq!(repeated.text(), "imported 0 lines into 'tercet.later.new'; 12 duplicates\n");
-    assert_eq!(import("new --again --json", &by_name.join("\n")).json()["duplicates"], 0);
+    assert_eq!(
+        import("new --again --json", &by_time).expect_line("later import can repeat").json()["duplicates"],
+        0
+    );
     assert_eq!(keys("new"), numbers);
+    assert!(import("old --again", &by_name.join("\n")).stderr.contains("the timers are listed by name"));
+    import("other", r#"{"key": "k", "value": "v"}"#).expect_line("1 line has no `event`");
 }
 
 #[test]
@@ -294,6 +299,11 @@ fn times_that_have_passed_get_a_warning() {
         );
         assert!(run(&format!("{write} --expire-at @3600")).contains("1970-01-01T01:00:00Z is in the past"));
         assert!(!run(&format!("{write} --expire 1ms")).contains("warning"));
+    }
+    for expiry in [r#""expires_in_ms": 0"#, r#""expires_at_unix_ms": 1900000000"#] {
+        let imported =
+            command(&cluster, "table import t", format!(r#"{{"key": "k", "value": "v", {expiry}}}"#));
+        imported.expect_code(0).expect_line("1 line has an expiry of 0 or in the past");
     }
     assert!(run("publish --topic due --at @3600").contains("the event is not delayed"));
     assert!(!run("publish --topic due --after 0").contains("warning"));
@@ -351,7 +361,7 @@ fn deleted_timer_rows_stop_no_consumer() {
     let subscribe = |options: &str| command(&cluster, &format!("subscribe --until-end {options}"), "");
     let auditor = "--consumer auditor --topic * --topic tercet.later.*";
     subscribe("--consumer all").expect_code(0);
-    subscribe(auditor).expect_code(0);
+    subscribe(auditor).expect_code(0).expect_line("use a separate consumer");
     command(&cluster, "publish --topic due --after 1h", "a\nb\n").expect_code(0);
     cluster.wait_deleted(2);
     assert_eq!(subscribe("--consumer all").expect_code(0).text(), "");

@@ -1,17 +1,17 @@
 //! The commands for many rows: `export`, `import`, `drop` and `delete --prefix`.
 
-use std::io::{Cursor, Read};
+use std::io::Read;
 use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
 
-use super::timer_order::{sort_lines, sort_rows};
 use crate::base::units::counted;
 use crate::cli::args::connect::ClusterOptions;
 use crate::cli::events::duplicates::Duplicates;
 use crate::cli::events::engine::{Engine, Job, Stop};
 use crate::cli::events::event::{Fields, id_prefix};
+use crate::cli::events::imported_times::sort_timers;
 use crate::cli::events::input::{Input, InputEnd, Rules, open_input};
 use crate::cli::events::rows::write_row;
 use crate::cli::events::tally::Tally;
@@ -60,7 +60,7 @@ pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
         return Err(Failure::new(FAILED, line));
     }
     if find_target(name).is_some() {
-        sort_rows(&mut rows);
+        sort_timers(&mut rows);
     }
     for row in &rows {
         write_row(&mut piece, row);
@@ -86,13 +86,7 @@ fn open_rows(options: &ImportOptions) -> Result<Box<dyn Read + Send>, Failure> {
         (None, true) => {
             Err(Failure::usage(format!("--timers needs the table {LATER_PREFIX}TOPIC, and not '{table}'")))
         }
-        (None, false) => open_input(input),
-        (Some(_), true) => {
-            let mut lines = Vec::new();
-            let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", input.display()));
-            open_input(input)?.read_to_end(&mut lines).map_err(unreadable)?;
-            Ok(Box::new(Cursor::new(sort_lines(table, &lines))))
-        }
+        _ => open_input(input),
     }
 }
 
@@ -153,11 +147,21 @@ fn report_import(options: &ImportOptions, tally: &Tally, is_complete: bool) -> R
         }
         output::print_stdout(result + "\n")?;
     }
+    let mut warnings = tally.imported_times.warnings();
     if tally.duplicates > 0 {
-        output::print_stderr(format_args!(
-            "warning: {} imported before, and not set again; if `tercet timer list` lacks timers that must still fire, add --again",
+        warnings.push(format!(
+            "{} imported before, and not set again; if `tercet timer list` lacks timers that must still fire, add --again",
             counted(tally.duplicates, "timer was", "timers were")
         ));
+    }
+    if options.again {
+        warnings.push(
+            "the cluster doesn't remember an import with --again, so any later import can repeat its timers"
+                .to_owned(),
+        );
+    }
+    for warning in warnings {
+        output::print_stderr(format_args!("warning: {warning}"));
     }
     Ok(())
 }

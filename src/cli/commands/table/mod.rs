@@ -1,7 +1,6 @@
 //! `tercet table`.
 
 mod bulk;
-mod timer_order;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read, Write};
