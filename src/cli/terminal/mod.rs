@@ -2,6 +2,7 @@
 
 pub mod exit;
 pub mod heap;
+pub mod inherited;
 pub mod interrupt;
 pub mod json;
 pub mod log_lines;

@@ -4,7 +4,6 @@ use std::ffi::c_int;
 use std::fmt::Display;
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -14,6 +13,7 @@ use rustix::io::{Errno, ioctl_fionread, retry_on_intr};
 use rustix::ioctl::{Getter, Opcode, ioctl};
 use socket2::{Domain, SockRef};
 
+pub use super::inherited::was_stdout_closed;
 use super::json::to_json_line;
 pub use super::log_lines::{flush_stderr, init_logging, print_stderr};
 
@@ -22,20 +22,6 @@ const TAKEN_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// Bytes in a socket that its reader has not taken, on x86, ARM and RISC-V.
 const TIOCOUTQ: Opcode = 0x5411;
-
-static WAS_STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);
-
-/// Runs before Rust's own start, which opens /dev/null in place of a closed stdout.
-// SAFETY: the C library calls the functions of this section, which can have no arguments. This one makes only system calls.
-#[used]
-#[unsafe(link_section = ".init_array")]
-static CHECK_STDOUT: extern "C" fn() = check_stdout;
-
-extern "C" fn check_stdout() {
-    let is_missing = |path| rustix::fs::lstat(path).is_err_and(|error| error == Errno::NOENT);
-    let is_closed = is_missing(c"/proc/self/fd/1") && !is_missing(c"/proc/self/fd");
-    WAS_STDOUT_CLOSED.store(is_closed, Ordering::Relaxed);
-}
 
 /// Stdin without a buffer. Unlike [`io::Stdin`], it waits if another program has made the pipe non-blocking, as Node.js and ssh do.
 pub struct Stdin;
@@ -173,11 +159,6 @@ pub fn is_stdout_remote() -> io::Result<bool> {
     let stdout = io::stdout();
     let is_socket = FileType::from_raw_mode(fstat(&stdout)?.st_mode) == FileType::Socket;
     Ok(is_socket && SockRef::from(&stdout).domain()? != Domain::UNIX)
-}
-
-/// Whether stdout was closed when the program started, as by `>&-`.
-pub fn was_stdout_closed() -> bool {
-    WAS_STDOUT_CLOSED.load(Ordering::Relaxed)
 }
 
 /// True when the reader of stdout closed the pipe, as `| head` does. A socket with unread data returns the second error.

@@ -104,6 +104,18 @@ fn signals_leave_no_process_of_the_command() {
 }
 
 #[test]
+fn step_of_a_stopped_script_can_clean_up() {
+    let cluster = TestCluster::start(1);
+    let step = "trap 'sleep 1; echo saved; exit' TERM; echo > $0; while :; do sleep 0.05; done";
+    let running = lock(&cluster, &[], &format!("trap 'exit 0' TERM; ({step}) & wait"));
+    wait_started(&cluster);
+    running.signal(Signal::TERM);
+    let ended = running.wait().expect_code(0);
+    assert_eq!(ended.text(), "saved\n");
+    assert!(ended.stderr.contains("warning: sent SIGTERM to process"), "{}", ended.stderr);
+}
+
+#[test]
 fn it_does_what_flock_and_timeout_do() {
     require(&["python3", "flock", "timeout", "setsid"]);
     let cluster = TestCluster::start(1);

@@ -13,12 +13,14 @@ import socket
 import sys
 import time
 from pathlib import Path
+from shlex import quote
 from typing import NamedTuple
 
 LIMIT_S = 50
 WRAPPERS = {
     "flock": "flock --close job.lock",
     "timeout": "timeout --foreground 1h",
+    "timeout for a group": "timeout 1h",
     "tercet": f"{sys.argv[1]} lock job --timeout 60s --expire 1h --",
 }
 BOTH = ("flock", "timeout")
@@ -51,6 +53,11 @@ CASES = [
     Case(BOTH, "$W sh -c 'read line; echo read $line'", "read input"),
     Case(BOTH, "trap '' CHLD; exec $W sh -c 'exit 7'", "", 7),
     Case(("flock",), "trap '' HUP; $W sh -c 'kill -HUP $$; echo ignored'", "ignored"),
+    Case(BOTH, "trap '' PIPE; $W sh -c 'kill -PIPE $$; echo ignored'", "ignored"),
+    Case(BOTH, "$W echo lost >&- || echo failed", "failed"),
+    Case(
+        ("timeout for a group",), f"exec $W bash -c {quote(READY + '; echo 2')}", "ready", -signal.SIGINT, signal.SIGINT
+    ),
     Case(BOTH, "stty tostop; $W mistyped || echo failed", "failed"),
     Case(("flock",), f"$W {READY}; echo step 2", "ready", -signal.SIGINT, CTRL_C),
     Case(("timeout",), f"exec $W setsid {READY}", "ready", -signal.SIGINT, CTRL_C),

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use clap::Args;
@@ -15,14 +15,20 @@ use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
 use signal_hook::iterator::Signals;
 
 use super::messages::{CommandEnded, Order, receive, send};
-use super::processes::{Survivors, adopt_orphans, end_descendants, send_signal};
+use super::processes::{
+    POLL_INTERVAL, adopt_orphans, describe, end_descendants, find_descendants, has_children,
+    kill_descendants, send_signal, terminate_descendants,
+};
 use super::signals::{self, STOP_SIGNALS};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
+use crate::cli::terminal::inherited;
 use crate::cli::terminal::output::print_stderr;
 use crate::client::system::boot_ns;
 
 /// A wait doesn't count while the machine is suspended, so the guard looks at the boot time this often.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+/// While the lock is held, processes get at least this long between SIGTERM and SIGKILL.
+const CLEANUP_MIN: Duration = Duration::from_secs(10);
 
 #[derive(Args)]
 pub struct GuardOptions {
@@ -41,6 +47,9 @@ enum News {
     CommandEnded(WaitStatus),
 }
 
+/// Why the command must end.
+struct Loss(&'static str);
+
 struct Guard {
     holder: UnixStream,
     news: Receiver<News>,
@@ -49,6 +58,8 @@ struct Guard {
     grace_ns: u64,
     /// `None`: it has ended.
     command: Option<Pid>,
+    /// Known once `tercet lock` has replied to the end of the command.
+    was_stopped: Option<bool>,
     /// The command began after this boot time, in this process group.
     started_ns: u64,
     group: libc::pid_t,
@@ -78,32 +89,24 @@ pub fn run(options: &GuardOptions) -> Outcome {
     let program = options.command[0].display();
     let command = started.map_err(|error| Failure::usage(format!("cannot run {program}: {error}")))?;
     reap_children(command, sender);
-    Guard { holder, news, until_ns, grace_ns: options.grace_ns, command: Some(command), started_ns, group }
-        .watch()
+    Guard {
+        holder,
+        news,
+        until_ns,
+        grace_ns: options.grace_ns,
+        command: Some(command),
+        was_stopped: None,
+        started_ns,
+        group,
+    }
+    .watch()
 }
 
 impl Guard {
     fn watch(mut self) -> Outcome {
-        let reason = loop {
-            // A guard that was frozen first takes the renewals that have arrived.
-            match self.news.recv_timeout(self.time_left().min(WAIT_MAX)) {
-                Ok(News::Order(Order::HeldUntil(until_ns))) => self.until_ns = until_ns,
-                Ok(News::Order(Order::Signal { number, typed_ns })) => self.pass_on(number, typed_ns),
-                Ok(News::CommandEnded(status)) => {
-                    self.command = None;
-                    send(&self.holder, CommandEnded { status: status.as_raw() });
-                    if status.signaled() {
-                        return Ok(self.finish(true));
-                    }
-                }
-                Ok(News::Order(Order::Finish { was_stopped })) => return Ok(self.finish(was_stopped)),
-                Ok(News::Order(Order::Lost)) => break "the lock is lost",
-                Ok(News::HolderEnded) => break "`tercet lock` has ended",
-                Err(_) if self.time_left().is_zero() => break "the lock was not renewed in time",
-                Err(_) => {}
-            }
-        };
-        let line = match self.end_processes() {
+        let Err(Loss(reason)) = self.wait_for_end() else { return Ok(ExitCode::SUCCESS) };
+        let kill_ns = self.until_ns.min(boot_ns()).saturating_add(self.grace_ns);
+        let line = match end_descendants(kill_ns) {
             Ok(()) => {
                 format!("ended the command, because {reason}; check what it has done before you run it again")
             }
@@ -112,37 +115,93 @@ impl Guard {
         Err(Failure::new(UNAVAILABLE, line))
     }
 
+    fn wait_for_end(&mut self) -> Result<(), Loss> {
+        let status = loop {
+            if let Some(status) = self.take_news(WAIT_MAX)? {
+                break status;
+            }
+        };
+        self.command = None;
+        send(&self.holder, CommandEnded { status: status.as_raw() });
+        while self.was_stopped.is_none() {
+            self.take_news(WAIT_MAX)?;
+        }
+        if (status.signaled() || self.was_stopped == Some(true)) && has_children() {
+            self.end_leftovers(status)?;
+        }
+        Ok(())
+    }
+
+    /// Waits for one message. Returns the command's status if that is the message.
+    fn take_news(&mut self, timeout: Duration) -> Result<Option<WaitStatus>, Loss> {
+        // A guard that was frozen first takes the renewals that have arrived.
+        match self.news.recv_timeout(self.time_left().min(timeout)) {
+            Ok(News::CommandEnded(status)) => return Ok(Some(status)),
+            Ok(News::Order(Order::HeldUntil(until_ns))) => self.until_ns = until_ns,
+            Ok(News::Order(Order::Signal { number, typed_ns })) => self.pass_on(number, typed_ns),
+            Ok(News::Order(Order::Finish { was_stopped })) => self.was_stopped = Some(was_stopped),
+            Ok(News::Order(Order::Lost)) => return Err(Loss("the lock is lost")),
+            Ok(News::HolderEnded) => return Err(Loss("`tercet lock` has ended")),
+            Err(_) if self.time_left().is_zero() => return Err(Loss("the lock was not renewed in time")),
+            Err(_) => {}
+        }
+        Ok(None)
+    }
+
     fn time_left(&self) -> Duration {
         Duration::from_nanos(self.until_ns.saturating_sub(boot_ns()))
     }
 
     fn pass_on(&self, number: c_int, typed_ns: Option<u64>) {
         let Some(command) = self.command else { return };
-        let has_it_from_terminal = typed_ns > Some(self.started_ns) && find_group(command) == self.group;
+        let group = find_group(command);
+        let has_it_from_terminal = typed_ns > Some(self.started_ns) && group == self.group;
         if has_it_from_terminal {
             return;
         }
-        if !send_signal(command, number) {
-            let pid = command.as_raw_nonzero();
+        let mut receivers = vec![command];
+        // A shell expects that its current step gets the signals of the keyboard too, and otherwise ignores them.
+        if matches!(number, libc::SIGINT | libc::SIGQUIT) {
+            let descendants = find_descendants().into_iter().map(|descendant| descendant.pid);
+            receivers.extend(descendants.filter(|pid| *pid != command && find_group(*pid) == group));
+        }
+        for pid in receivers {
+            if !send_signal(pid, number) {
+                let pid = pid.as_raw_nonzero();
+                print_stderr(format_args!(
+                    "warning: process {pid} belongs to another user; send it signal {number} yourself"
+                ));
+            } else if STOP_SIGNALS.contains(&number) {
+                // A process that is suspended would keep the lock for ever.
+                send_signal(pid, libc::SIGCONT);
+            }
+        }
+    }
+
+    /// A shell that a signal ends leaves its current step running. The lock stays while that step cleans up.
+    fn end_leftovers(&mut self, status: WaitStatus) -> Result<(), Loss> {
+        let terminated = terminate_descendants();
+        if status.exited() && !terminated.is_empty() {
+            let processes = describe(&terminated);
             print_stderr(format_args!(
-                "warning: cannot pass signal {number} on, because the command has changed its user; send it to process {pid}"
+                "warning: sent SIGTERM to {processes}, which the command has left after a signal"
             ));
-        } else if STOP_SIGNALS.contains(&number) {
-            // A command that is suspended would keep the lock for ever.
-            send_signal(command, libc::SIGCONT);
         }
-    }
-
-    /// A shell that a signal ends leaves its current step running.
-    fn finish(&self, was_stopped: bool) -> ExitCode {
-        if was_stopped && let Err(survivors) = self.end_processes() {
-            print_stderr(format_args!("warning: the lock is released, but {survivors}"));
+        let started = Instant::now();
+        let limit = CLEANUP_MIN.max(Duration::from_nanos(self.grace_ns));
+        while has_children() && started.elapsed() < limit {
+            self.take_news(POLL_INTERVAL)?;
         }
-        ExitCode::SUCCESS
-    }
-
-    fn end_processes(&self) -> Result<(), Survivors> {
-        end_descendants(self.until_ns.min(boot_ns()).saturating_add(self.grace_ns))
+        if has_children() {
+            let processes = describe(&find_descendants());
+            print_stderr(match kill_descendants() {
+                Ok(()) => format!(
+                    "warning: killed {processes}, {limit:?} after SIGTERM; for more time, let the command wait"
+                ),
+                Err(survivors) => format!("warning: the lock is released, but {survivors}"),
+            });
+        }
+        Ok(())
     }
 }
 
@@ -179,7 +238,7 @@ fn start(words: &[OsString], group: libc::pid_t) -> io::Result<Pid> {
     // SAFETY: the closure makes one system call, and allocates nothing.
     unsafe { command.pre_exec(|| Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?)) };
     adopt_orphans()?;
-    Ok(Pid::from_child(&command.args(&words[1..]).spawn()?))
+    Ok(Pid::from_child(&inherited::pass_to(&mut command).args(&words[1..]).spawn()?))
 }
 
 /// Orphans of the command become children of the guard, so it waits for all of them.

@@ -32,6 +32,7 @@ use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::{parse_delay, parse_timeout};
 use crate::cli::events::rows::escape;
 use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome, UNAVAILABLE, reserve_code_1};
+use crate::cli::terminal::inherited;
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output::print_stderr;
 
@@ -140,7 +141,7 @@ fn start_guard(options: &LockOptions, token: u64, socket: UnixStream) -> io::Res
     fcntl_setfd(&socket, FdFlags::empty())?;
     let descriptor = socket.as_raw_fd().to_string();
     let grace_ns = (options.expire / 20).as_nanos().to_string();
-    Command::new("/proc/self/exe")
+    inherited::pass_to(&mut Command::new("/proc/self/exe"))
         .args(["lock-guard", &descriptor, &grace_ns, "--"])
         .args(&options.command)
         .env("TERCET_LOCK_TOKEN", token.to_string())

@@ -10,14 +10,14 @@ use rustix::process::{self, Pid, WaitOptions};
 use crate::cli::events::rows::escape;
 use crate::client::system::boot_ns;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A killed process needs time to free its memory.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A search can miss a process whose parent ends meanwhile.
 const VAIN_SEARCHES_MAX: usize = 20;
 
-struct Process {
-    pid: Pid,
+pub struct Process {
+    pub pid: Pid,
     parent: Pid,
     name: String,
 }
@@ -34,17 +34,24 @@ impl Process {
     }
 }
 
+pub fn describe(processes: &[Process]) -> String {
+    let names =
+        Vec::from_iter(processes.iter().map(|it| format!("{} ({})", it.pid.as_raw_nonzero(), it.name)));
+    match &names[..] {
+        [] => "a process".to_owned(),
+        [name] => format!("process {name}"),
+        names => format!("processes {}", names.join(", ")),
+    }
+}
+
 /// The processes that run after SIGKILL. The list is empty if `/proc` hides them.
 pub struct Survivors(Vec<Process>);
 
 impl fmt::Display for Survivors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names =
-            Vec::from_iter(self.0.iter().map(|it| format!("{} ({})", it.pid.as_raw_nonzero(), it.name)));
-        match &names[..] {
-            [] => write!(f, "a process of the command still runs; end it")?,
-            [name] => write!(f, "process {name} of the command still runs; end it")?,
-            names => write!(f, "processes {} of the command still run; end them", names.join(", "))?,
+        match self.0.len() {
+            ..=1 => write!(f, "{} of the command still runs; end it", describe(&self.0))?,
+            _ => write!(f, "{} of the command still run; end them", describe(&self.0))?,
         }
         write!(f, ". If the command changes its user, run `tercet lock` as that user")
     }
@@ -62,11 +69,16 @@ pub fn send_signal(pid: Pid, number: c_int) -> bool {
     result == 0 || io::Error::last_os_error().kind() != io::ErrorKind::PermissionDenied
 }
 
+/// Returns the processes to which it has sent SIGTERM.
+pub fn terminate_descendants() -> Vec<Process> {
+    let mut descendants = find_descendants();
+    descendants.retain(|descendant| send_signal(descendant.pid, libc::SIGTERM));
+    descendants
+}
+
 /// Sends SIGTERM, and SIGKILL at this boot time.
 pub fn end_descendants(kill_ns: u64) -> Result<(), Survivors> {
-    for descendant in find_descendants() {
-        send_signal(descendant.pid, libc::SIGTERM);
-    }
+    terminate_descendants();
     while has_children() && boot_ns() < kill_ns {
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -91,7 +103,7 @@ pub fn kill_descendants() -> Result<(), Survivors> {
 }
 
 /// Also reaps the children that have ended.
-fn has_children() -> bool {
+pub fn has_children() -> bool {
     loop {
         match process::wait(WaitOptions::NOHANG) {
             Ok(Some(_)) => {}
@@ -101,7 +113,7 @@ fn has_children() -> bool {
 }
 
 /// Parents come before their children.
-fn find_descendants() -> Vec<Process> {
+pub fn find_descendants() -> Vec<Process> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let mut others = Vec::from_iter(entries.filter_map(|entry| Process::read(&entry)));
     let mut found = Vec::new();

@@ -1,0 +1,52 @@
+//! What this process has inherited from its caller. Rust's start opens /dev/null in place of closed streams, and ignores SIGPIPE.
+
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// For stdin, stdout and stderr.
+static WAS_CLOSED: [AtomicBool; 3] = [const { AtomicBool::new(false) }; 3];
+static WAS_SIGPIPE_IGNORED: AtomicBool = AtomicBool::new(false);
+
+/// Runs before Rust's start.
+// SAFETY: the C library calls the functions of this section, which can have no arguments. This one makes only system calls.
+#[used]
+#[unsafe(link_section = ".init_array")]
+static RECORD: extern "C" fn() = record;
+
+extern "C" fn record() {
+    for (descriptor, was_closed) in (0..).zip(&WAS_CLOSED) {
+        // SAFETY: this request takes no memory, and changes nothing.
+        was_closed.store(unsafe { libc::fcntl(descriptor, libc::F_GETFD) } < 0, Ordering::Relaxed);
+    }
+    // SAFETY: zeros are a valid action. Without a new one, the call only fills it.
+    let action = unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(libc::SIGPIPE, std::ptr::null(), &raw mut action);
+        action
+    };
+    WAS_SIGPIPE_IGNORED.store(action.sa_sigaction == libc::SIG_IGN, Ordering::Relaxed);
+}
+
+/// Whether stdout was closed when the program started, as by `>&-`.
+pub fn was_stdout_closed() -> bool {
+    WAS_CLOSED[libc::STDOUT_FILENO as usize].load(Ordering::Relaxed)
+}
+
+/// Lets a command start as if the caller of this process had started it.
+pub fn pass_to(command: &mut Command) -> &mut Command {
+    // SAFETY: the closure only makes system calls, in the new process. There, nothing else owns the standard streams.
+    unsafe {
+        command.pre_exec(|| {
+            for (descriptor, was_closed) in (0..).zip(&WAS_CLOSED) {
+                if was_closed.load(Ordering::Relaxed) {
+                    libc::close(descriptor);
+                }
+            }
+            if WAS_SIGPIPE_IGNORED.load(Ordering::Relaxed) {
+                libc::signal(libc::SIGPIPE, libc::SIG_IGN);
+            }
+            Ok(())
+        })
+    }
+}
