@@ -292,13 +292,7 @@ impl<C: Clock> Batcher<C> {
         if !is_leader {
             return 0;
         }
-        let own = self.cx.settings.node_id;
-        let others = self.cx.raft.membership().members().filter(|member| *member != own);
-        let reached = others.filter_map(|member| self.cx.raft.progress(member)).map(Progress::stable).min();
-        let applied = self.cx.log.applied().index;
-        let reached = reached.map_or(applied, |reached| reached.min(applied));
-        let index = self.first_needed_by_services().map_or(reached.next(), |index| index.min(reached.next()));
-        let needed = LogStart { index, offset: self.find_needed_offset() };
+        let needed = self.find_needed(None);
         let trim = self.retention.find_trim(needed, self.find_kept(), &self.cx.log, self.cx.now_ns);
         if let Some((log_start, reason)) = trim {
             let Some(index) =
@@ -324,6 +318,18 @@ impl<C: Clock> Batcher<C> {
     /// As leader: this entry and this event stay in the log, whatever the settings say.
     pub(super) fn find_kept(&self) -> LogStart {
         LogStart { index: self.service_start(), offset: self.find_archive_bound() }
+    }
+
+    /// As leader: the first entry and the first event that consumers, services and members still need, except one member.
+    pub(super) fn find_needed(&mut self, except: Option<NodeId>) -> LogStart {
+        let own = self.cx.settings.node_id;
+        let others =
+            self.cx.raft.membership().members().filter(|member| *member != own && Some(*member) != except);
+        let reached = others.filter_map(|member| self.cx.raft.progress(member)).map(Progress::stable).min();
+        let applied = self.cx.log.applied().index;
+        let reached = reached.map_or(applied, |reached| reached.min(applied));
+        let index = self.first_needed_by_services().map_or(reached.next(), |index| index.min(reached.next()));
+        LogStart { index, offset: self.find_needed_offset() }
     }
 
     /// Sends this node's settings to a peer that understands them.

@@ -348,10 +348,20 @@ impl Retention {
         }
     }
 
-    /// Where the log of a peer is to start that gets a checkpoint: it needs only what the settings keep. The log may be
-    /// trimmed up to there before the peer has fetched more. It also gets `kept`, if this node has that.
-    pub fn log_start_for_peer(&self, kept: LogStart, log: &LogTail, now_ns: u64) -> LogStart {
-        let mark = self.last_unneeded(log.log_time_ns(now_ns)).map(|(at, _)| self.marks[at].log_start);
+    /// Where the log of a peer is to start that gets a checkpoint. It gets what the settings keep, what the slack holds for `needed`,
+    /// and `kept` if this node has that. The log may be trimmed up to there before the peer has fetched more.
+    pub fn log_start_for_peer(
+        &self,
+        needed: Option<LogStart>,
+        kept: LogStart,
+        log: &LogTail,
+        now_ns: u64,
+    ) -> LogStart {
+        let log_time_ns = log.log_time_ns(now_ns);
+        let mark = match needed {
+            Some(needed) => self.trim_to(log_time_ns, needed).map(|(start, _)| start),
+            None => self.last_unneeded(log_time_ns).map(|(at, _)| self.marks[at].log_start),
+        };
         let mark = mark.and_then(|start| self.last_mark_before(start, kept));
         let start = mark.filter(|start| start.index <= log.applied().index);
         start.map_or(self.log_start, |start| start.max(self.log_start))

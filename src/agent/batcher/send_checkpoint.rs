@@ -6,7 +6,7 @@
 use super::Batcher;
 use crate::base::clock::Clock;
 use crate::base::ids::EntryId;
-use crate::entry::LogBase;
+use crate::entry::{LogBase, LogStart};
 
 /// After this many attempts in which the log's start has passed it, a peer gets only the state.
 const ATTEMPTS_MAX: u32 = 3;
@@ -40,7 +40,14 @@ impl<C: Clock> Batcher<C> {
         let incarnation = self.members.accepted(peer);
         let failures = self.peers[slot].checkpoint.failures(incarnation, self.retention.log_start().index);
         let is_too_slow = failures >= ATTEMPTS_MAX;
-        let base = if is_too_slow { self.base_after_applied() } else { self.base_for_peer(slot)? };
+        let needed = self.find_needed(Some(peer));
+        let kept = self.find_kept();
+        let find_start =
+            |needed| self.retention.log_start_for_peer(needed, kept, &self.cx.log, self.cx.now_ns);
+        let with_slack = find_start(Some(needed));
+        // At the end of the slack, the next trim overtakes a slow peer.
+        let wanted = if failures == 0 { with_slack } else { find_start(None) };
+        let base = if is_too_slow { self.base_after_applied() } else { self.base_for_peer(slot, wanted)? };
         let (order, end) = self.take_checkpoint_copy()?;
         // The log has grown while the state was encoded.
         let base = if base.id.index > end.id.index { end } else { base };
@@ -56,6 +63,12 @@ impl<C: Clock> Batcher<C> {
                  be missing there; a higher log.retention_slack_bytes keeps them for a slow node",
                 start.offset
             );
+        } else if with_slack.offset < wanted.offset {
+            tracing::warn!(
+                "node {peer} was too slow for the events before offset {}, which a consumer or another node still needs; replace no \
+                 other node until retention has deleted them",
+                wanted.offset
+            );
         }
         self.cx.counters.checkpoints_sent.increment();
         self.peers.start_checkpoint(slot, order, base, incarnation, failures);
@@ -64,8 +77,7 @@ impl<C: Clock> Batcher<C> {
 
     /// After which entry the peer's log is to start. `None` while the reader fetches the first entry, which contains the
     /// chain value.
-    fn base_for_peer(&mut self, slot: usize) -> Option<LogBase> {
-        let start = self.retention.log_start_for_peer(self.find_kept(), &self.cx.log, self.cx.now_ns);
+    fn base_for_peer(&mut self, slot: usize, start: LogStart) -> Option<LogBase> {
         if start.index > self.cx.log.applied().index {
             return Some(self.base_after_applied());
         }

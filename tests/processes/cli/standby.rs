@@ -233,6 +233,22 @@ fn slack_age_outlasts_short_retention() {
     outlast_retention(1, Duration::from_secs(5));
 }
 
+#[test]
+fn new_node_gets_what_the_slack_holds() {
+    let mut cluster = TestCluster::start_with(1, |settings| {
+        settings.log.retention_age_ns = Some(NS_PER_S);
+        settings.log.retention_slack_age_ns = Some(600 * NS_PER_S);
+    });
+    cluster.publish("deleted\n");
+    cluster.wait_deleted(1);
+    run(&["subscribe", "--servers", &cluster.servers(), "--consumer", "mailer", "--until-end"])
+        .expect_code(0);
+    cluster.publish("unread\n");
+    std::thread::sleep(Duration::from_secs(3));
+    let standby = cluster.add_standby();
+    assert_eq!(cluster.read(standby, "t"), b"unread\n");
+}
+
 mod deep {
     #[test]
     fn slack_age_outlasts_two_minutes() {

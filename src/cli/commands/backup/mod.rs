@@ -160,7 +160,8 @@ fn copy_log(
         checkpoint = Some(read);
     }
     let cluster_id = source.cluster_id().expect("a node has answered");
-    let topics = read_deleted_topics(cluster, entries[0].header().base_offset);
+    let first_offset = entries[0].header().base_offset;
+    let topics = read_deleted_topics(cluster, first_offset);
     let mut needs = ArchiveNeeds::new(checkpoint.as_slice());
     let identity = old.map(|old| old.check_cluster(cluster_id)).transpose()?;
     let mut history = old.map(|old| old.begin_history_check(end)).transpose()?;
@@ -184,6 +185,7 @@ fn copy_log(
         copied.bytes += archive::copy(cluster, &mut needs, destination, history.as_ref(), source, interrupt)?;
         history.iter().try_for_each(HistoryCheck::conclude)?;
         copy.finish()?;
+        warn_of_longer_logs(cluster, first_offset, end);
         Ok(Some(copied))
     };
     let copied = complete();
@@ -191,6 +193,25 @@ fn copy_log(
         remove_copy(dir)?;
     }
     copied
+}
+
+/// The log of a node that has joined recently can begin later than the others.
+fn warn_of_longer_logs(cluster: &Cluster, first_offset: Offset, end: LogIndex) {
+    if first_offset <= Offset(1) {
+        return;
+    }
+    let answers = cluster.clone().with_timeout(LISTS_TIMEOUT).status_by_name().unwrap_or_default();
+    let starts = answers.into_iter().filter_map(|(server, status)| {
+        // A node that is behind may not have applied the last trim.
+        let status = status.ok().filter(|status| status.commit_index >= end.0)?;
+        Some((status.first_offset?, server))
+    });
+    if let Some((offset, server)) = starts.min().filter(|(offset, _)| *offset < first_offset.0) {
+        output::print_stderr(format_args!(
+            "warning: the copied log begins at offset {first_offset}, but that of {server} at {offset}; for the earlier events, \
+             run the command again with --servers {server}"
+        ));
+    }
 }
 
 /// What the topic lists say of the events before `end`. With that, a consumer of a rare topic continues after a restore.

@@ -62,7 +62,7 @@ pub(super) const STANDBY: &[Profile] = &[
     },
     Profile {
         name: "long-outage",
-        about: "the standby node is cut off for much longer than the retention age, but within the slack",
+        about: "the standby node is cut off for much longer than the retention age, but within the slack; meanwhile a voter is replaced",
         features: &[Feature::Standby],
         adjust: |plan| {
             let short = RetentionSettings {
@@ -317,6 +317,13 @@ fn outlast_retention(cluster: &mut Cluster) -> Result<(), Violation> {
     if last_deleted(cluster) > Some(stored) {
         let what = format!("the standby node needs the entry after {stored}");
         return Err(Violation::new("retention waits within the slack", what));
+    }
+    let new = (leader + 1) % FAR;
+    cluster.adversary.replace_disk(cluster.now_ns(), &mut cluster.nodes, new, &cluster.shape);
+    cluster.reach("the log of the new node", |cluster| last_index(cluster, new) > stored)?;
+    if raft(cluster, new).is_some_and(|raft| raft.log().base().index > stored) {
+        let what = format!("it lacks the entry after {stored}, which the standby node needs");
+        return Err(Violation::new("a new node gets what the slack holds", what));
     }
     cluster.world.borrow_mut().heal_all();
     cluster.reach("a trim after the outage", |cluster| last_deleted(cluster) > Some(stored))
