@@ -9,7 +9,7 @@ use crate::base::address::Address;
 use crate::base::ids::{ClusterId, NodeId};
 use crate::base::limits::NODES_MAX;
 use crate::client::system::process::lock_unless_forked;
-use crate::protocol::client::Purpose;
+use crate::protocol::client::{MemberStart, Purpose};
 
 /// While a node moves, some nodes report its old address and some its new one.
 const REPORTS_PER_NODE: usize = 2;
@@ -26,6 +26,8 @@ struct Known {
     cluster_ids: [Option<ClusterId>; 2],
     /// The node that answered last at an address of the client's list.
     listed: Vec<(Address, NodeId)>,
+    /// The processes that the node at such an address has named. They tell the cluster from a copy of it.
+    starts: Vec<(Address, Vec<MemberStart>)>,
     /// The latest report is the last one.
     reported: Vec<(NodeId, Address)>,
 }
@@ -78,6 +80,16 @@ impl KnownAddresses {
         }
         known.listed.retain(|(at, _)| at != listed);
         known.listed.push((listed.clone(), node));
+    }
+
+    pub(in super::super) fn note_starts(&self, listed: &Address, starts: &[MemberStart]) {
+        let Some(mut known) = lock_unless_forked(&self.0) else { return };
+        known.starts.retain(|(at, _)| at != listed);
+        known.starts.push((listed.clone(), starts.to_vec()));
+    }
+
+    pub(in super::super) fn starts(&self) -> Vec<(Address, Vec<MemberStart>)> {
+        self.read(|known| known.starts.clone())
     }
 
     pub(in super::super) fn note_report(&self, node: NodeId, address: Address) {

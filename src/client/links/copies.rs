@@ -19,12 +19,13 @@ fn is_rival(known: MemberStart, other: MemberStart) -> bool {
 }
 
 impl Links {
-    /// A listed server that may have stopped, of whose node the new connection knows a rival.
-    fn find_stopped_copy(&self, slot: usize) -> Option<(String, NodeId)> {
-        self.links.iter().find_map(|old| {
-            let known = old.listed_start?;
-            let has_rival = self.links[slot].starts.iter().any(|other| is_rival(known, *other));
-            has_rival.then(|| (old.listed().to_string(), known.node_id))
+    /// A listed server that knows none of these processes, but a rival of one. It may have stopped since.
+    fn find_rival(&self, starts: &[MemberStart]) -> Option<(String, NodeId)> {
+        let mut strangers = self.addresses.starts();
+        strangers.retain(|(_, known)| !known.iter().any(|start| starts.contains(start)));
+        strangers.into_iter().find_map(|(address, known)| {
+            let rival = starts.iter().find(|other| known.iter().any(|known| is_rival(*known, **other)))?;
+            Some((address.to_string(), rival.node_id))
         })
     }
 
@@ -44,8 +45,8 @@ impl Links {
     pub(super) fn check_for_copy(&mut self, new: LinkRef, new_node: NodeId) -> Option<String> {
         let is_chosen = self.is_listed(new) && self.links[new.slot].uses_first_address();
         if is_chosen {
-            let link = &mut self.links[new.slot];
-            link.listed_start = link.starts.iter().find(|member| member.node_id == new_node).copied();
+            let link = &self.links[new.slot];
+            self.addresses.note_starts(link.listed(), &link.starts);
         }
         let (address, node) = match self.find_contradiction(new.slot, new_node) {
             Some((open, node)) => {
@@ -53,10 +54,10 @@ impl Links {
                 self.send(open, &ClientMessage::Ping { request_id: 0 });
                 (self.address_of(open).to_string(), node)
             }
-            None => self.find_stopped_copy(new.slot)?,
+            None => self.find_rival(&self.links[new.slot].starts)?,
         };
         let text = format!(
-            "it knows another process as node {node} than the one at {address}, so one of them runs on a copy of the data"
+            "it knows another process as node {node} than {address} does, so one of them runs on a copy of the data"
         );
         let link = &mut self.links[new.slot];
         if (is_chosen || link.failures >= FAILURES_BEFORE_WARNING)

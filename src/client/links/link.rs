@@ -68,8 +68,6 @@ pub(super) struct Link {
     pub(super) starts: Vec<MemberStart>,
     /// The random number that came with them.
     pub(super) process: u64,
-    /// The start that has answered last at this listed address. It outlasts the connection.
-    pub(super) listed_start: Option<MemberStart>,
     /// This address of the client's list is not the one that its node reports.
     pub(super) may_be_balancer: bool,
     /// It was closed because another connection reaches the same node.
@@ -140,7 +138,6 @@ impl Link {
             node: None,
             starts: Vec::new(),
             process: 0,
-            listed_start: None,
             may_be_balancer: false,
             is_alias: false,
             address_check_ns: u64::MAX,

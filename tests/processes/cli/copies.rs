@@ -143,6 +143,34 @@ fn client_of_a_stopped_copy_stays_away_too() {
 }
 
 #[test]
+fn later_clients_of_staging_stay_away() {
+    let mut cluster = TestCluster::start(3);
+    cluster.wait_in_sync();
+    let mut copies = make_copies(&cluster, Kind::Staging, 0);
+    // The copies find only each other, but the first one reports the originals' addresses for clients.
+    let all = Vec::from_iter(copies.iter().map(|copy| Settings::from_file(&copy.config).unwrap()));
+    for (place, copy) in copies.iter_mut().enumerate() {
+        let mut settings = Settings::from_file(&copy.config).unwrap();
+        for other in (0..3).filter(|other| *other != place) {
+            settings.nodes[other].peer = all[other].nodes[other].peer.clone();
+            settings.nodes[other].client = cluster.server(other).parse().unwrap();
+        }
+        std::fs::write(&copy.config, settings.render()).unwrap();
+        copy.start();
+    }
+    let servers = Vec::from_iter(copies.iter().map(|copy| copy.client.to_string())).join(",");
+    run(&["transfer", "--servers", &servers, "--to", "1", "--timeout", "60s"]).expect_code(0);
+    let staging = tercet::Cluster::new(&copies[0].client.to_string()).unwrap();
+    let publish =
+        |client: &tercet::Cluster| client.anonymous_publisher()?.publish(tercet::Event::new("t", "test"));
+    publish(&staging).unwrap();
+    cluster.nodes[0].stop();
+    copies.iter_mut().for_each(TestNode::kill);
+    assert!(publish(&staging.with_timeout(Duration::from_secs(2))).is_err());
+    assert_eq!(cluster.read(1, "t"), b"");
+}
+
+#[test]
 fn copy_of_an_only_voter_stops_accepting_events() {
     let mut cluster = TestCluster::start(1);
     cluster.add_standby();
