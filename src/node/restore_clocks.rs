@@ -80,7 +80,9 @@ impl ClockCheck {
         let went_back = entry.unix_ns + TOLERANCE_NS < next.unix_ns || self.dates_before(entry, next);
         let Some((last, fastest)) = self.last.zip(self.fastest) else { return };
         let jumped_ahead = last.term == next.term && self.dates_before(last, next);
-        let was_behind = self.dates_after(fastest, last) && self.dates_after(entry, last);
+        // After an outage, no earlier entry shows that the clock was behind. Then the leader's own correction must do.
+        let is_suspect = entry.term == last.term || self.dates_after(fastest, last);
+        let was_behind = is_suspect && self.dates_after(entry, last);
         self.has_contradiction |= went_back || jumped_ahead || was_behind;
     }
 
@@ -123,6 +125,7 @@ mod tests {
         assert!(is_uncertain(&[[1, 95, 0], [1, 104, 1]]), "ahead");
         assert!(is_uncertain(&[[1, 95, 0], [2, 104, 1], [2, 106, 11]]), "ahead, and corrected later");
         assert!(is_uncertain(&[[1, 93, 0], [1, 96, 9], [1, 101, 14]]), "back in a quiet period");
+        assert!(is_uncertain(&[[1, 80, 0], [2, 99, 1], [2, 101, 3], [2, 115, 7]]), "behind since a restart");
         assert!(
             is_uncertain(&[[1, 50, 0], [1, 20, 1], [1, 99, 80], [1, 101, 82], [1, 133, 83]]),
             "behind for long"
