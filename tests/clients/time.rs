@@ -118,11 +118,12 @@ fn recipes_are_right_after_an_outage() {
     publish(&client, "orders.new", "late");
     outlast_retention(&nodes, &client);
     publish(&client, "orders.fill", "late");
+    client.table("open-orders").and_then(|mut open| open.put("skipped", "1")).expect("a leader");
     fs::write(nodes.path("bank"), "").expect("a writable directory");
     let mut reports = client.subscribe_to(StartAt::Latest, &["reports"]).expect("a node");
     let _workers = start_workers();
-    let results = BTreeSet::from_iter(take(&client, &["filled", "expired", "paid"], 3));
-    assert_eq!(Vec::from_iter(results), ["expired late", "expired seen", "paid retried"]);
+    let results = BTreeSet::from_iter(take(&client, &["filled", "expired", "paid"], 4));
+    assert_eq!(Vec::from_iter(results), ["expired late", "expired seen", "expired skipped", "paid retried"]);
     assert!(reports.next(LIMIT).expect("a node").is_some());
 }
 
@@ -136,6 +137,7 @@ fn job_continues_after_its_event_is_deleted() {
     outlast_retention(&nodes, &client);
     assert!(start_worker().wait().expect_code(1).stderr.contains("consumer reset"));
     outlast_retention(&nodes, &client);
+    command("table put last-report minute 9999999999");
     command("consumer reset reporter --to earliest");
     // A busy machine must not cause a second outage.
     command("topic keep minutes --forever");
@@ -165,6 +167,7 @@ fn daily_job_succeeds_once() {
     outlast_retention(&nodes, &client);
     assert_eq!(run_on_machines(1, "99000"), (0, 2));
     assert_eq!(run_on_machines(2, "900000"), (0, 3));
+    assert_eq!(run_on_machines(1, "200000"), (1, 3), "a clock that was wrong once is reported");
 }
 
 /// `.ci/deep` runs this module, because each test takes over a minute.
