@@ -80,6 +80,8 @@ struct Holder {
     started_ns: u64,
     /// The puts that were stored too late to begin the work.
     slow_puts: u32,
+    /// A write has failed since the last stored one, and may be stored too.
+    has_unknown_write: bool,
 }
 
 /// The result of a conditional write.
@@ -120,16 +122,22 @@ impl Holder {
             };
             match written {
                 Err(Error::Conflict { .. }) => {}
-                written => {
-                    (self.version, self.started_ns) = (Some(written?), started_ns);
+                Err(error) => {
+                    self.has_unknown_write = true;
+                    return Err(error);
+                }
+                Ok(version) => {
+                    self.version = Some(version);
+                    self.started_ns = started_ns;
+                    self.has_unknown_write = false;
                     return Ok(Written::Stored);
                 }
             }
-            // An earlier put without a result may be stored.
             let (row, offset) =
                 self.table.pool.read(|reader| reader.get(&self.table.name, &self.key, None))?;
-            self.version =
-                row.as_ref().filter(|row| row.value == self.value.as_bytes()).map(|row| row.offset);
+            // Otherwise a row with this value is a copy, and another program may have had the lock meanwhile.
+            let own = row.as_ref().filter(|row| self.has_unknown_write && row.value == self.value.as_bytes());
+            self.version = own.map(|row| row.offset);
             if self.version.is_none() {
                 return Ok(row.map_or(Written::Free, |_| Written::Taken(offset)));
             }
@@ -310,7 +318,16 @@ impl Table {
         );
         let value = format!("{} {:016x}", cluster.system.describe_process(), cluster.system.random());
         let table = Self::new(Arc::clone(&self.pool), self.name.clone());
-        let mut holder = Holder { table, key, value, expiry, version: None, started_ns: 0, slow_puts: 0 };
+        let mut holder = Holder {
+            table,
+            key,
+            value,
+            expiry,
+            version: None,
+            started_ns: 0,
+            slow_puts: 0,
+            has_unknown_write: false,
+        };
         let started = Stopwatch::start(&cluster.system);
         let mut has_answer = cluster.retries_forever;
         let mut has_warned = false;

@@ -175,6 +175,16 @@ fn release_reports_a_deleted_row() {
 }
 
 #[test]
+fn copy_of_its_row_revives_no_lock() {
+    let cluster = TestCluster::start(1);
+    let mut locks = client(&cluster).table("locks").expect("a name");
+    let held = locks.lock("job", 10 * LIMIT, LIMIT).expect("a leader").expect("a free lock");
+    let row = locks.get("job").expect("a leader").expect("the lock's row");
+    locks.delete("job").and_then(|_| locks.put("job", row.value)).expect("a leader");
+    wait_for("the loss", || matches!(held.release(), Err(Error::LockLost { .. })).then_some(()));
+}
+
+#[test]
 fn holder_learns_of_a_loss_without_the_cluster() {
     let mut cluster = TestCluster::start(1);
     let mut locks = client(&cluster).table("locks").expect("a name");

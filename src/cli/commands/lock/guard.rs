@@ -16,7 +16,7 @@ use signal_hook::iterator::Signals;
 
 use super::messages::{CommandEnded, Order, receive, send};
 use super::processes::{
-    POLL_INTERVAL, adopt_orphans, describe, end_descendants, find_descendants, has_children,
+    POLL_INTERVAL, adopt_orphans, describe, end_descendants, find_descendants, find_steps, has_children,
     kill_descendants, send_signal, terminate_descendants,
 };
 use super::signals::{self, STOP_SIGNALS};
@@ -161,9 +161,9 @@ impl Guard {
         }
         let mut receivers = vec![command];
         // A shell expects that its current step gets the signals of the keyboard too, and otherwise ignores them.
+        // Other programs may pass them on, and a second one would interrupt the cleanup.
         if matches!(number, libc::SIGINT | libc::SIGQUIT) {
-            let descendants = find_descendants().into_iter().map(|descendant| descendant.pid);
-            receivers.extend(descendants.filter(|pid| *pid != command && find_group(*pid) == group));
+            receivers.extend(find_steps(command).into_iter().filter(|step| find_group(*step) == group));
         }
         for pid in receivers {
             if !send_signal(pid, number) {

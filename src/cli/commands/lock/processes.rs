@@ -17,7 +17,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const VAIN_SEARCHES_MAX: usize = 20;
 
 pub struct Process {
-    pub pid: Pid,
+    pid: Pid,
     parent: Pid,
     name: String,
 }
@@ -110,6 +110,23 @@ pub fn has_children() -> bool {
             result => return !matches!(result, Err(Errno::CHILD)),
         }
     }
+}
+
+/// The current steps of a script: the children of this process if it is a shell, and so on.
+pub fn find_steps(command: Pid) -> Vec<Pid> {
+    let mut steps = Vec::new();
+    for Process { pid, parent, .. } in find_descendants() {
+        if (parent == command || steps.contains(&parent)) && is_shell(parent) {
+            steps.push(pid);
+        }
+    }
+    steps
+}
+
+fn is_shell(pid: Pid) -> bool {
+    const SHELLS: [&str; 8] = ["sh", "bash", "dash", "zsh", "ksh", "ksh93", "mksh", "busybox"];
+    let program = fs::read_link(format!("/proc/{}/exe", pid.as_raw_nonzero()));
+    program.is_ok_and(|program| SHELLS.iter().any(|shell| program.ends_with(shell)))
 }
 
 /// Parents come before their children.
