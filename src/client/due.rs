@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::error::Error;
+use super::error::warn::{take_once, warn};
 use super::publisher::event::Event;
 use super::system::{ns, unix_ns};
 use crate::base::limits::{ATTRIBUTES_COUNT_MAX, KEY_BYTES_MAX, TOPIC_BYTES_MAX};
@@ -187,6 +188,23 @@ impl Timing<'_> {
             )));
         }
         send(Event { topic: &table, attributes: &attributes, ..event })
+    }
+}
+
+/// A warning for a write to a table of timers that doesn't come from a timer.
+pub(crate) fn explain_direct_write(table: &str) -> Option<String> {
+    let topic = table.strip_prefix(LATER_PREFIX)?;
+    Some(format!(
+        "'{table}' is only for timers: a put without a time disarms one, and consumers can miss other events there; publish a \
+         delayed event to '{topic}' instead"
+    ))
+}
+
+/// Cancels and copies of timers get no warning.
+#[inline]
+pub(super) fn warn_of_direct_write(topic: &str, row: Option<&RowChange<'_>>) {
+    if topic.starts_with(LATER_PREFIX) && row.is_none_or(|row| row.value.is_some() && row.time.is_none()) {
+        explain_direct_write(topic).and_then(take_once).into_iter().for_each(warn);
     }
 }
 

@@ -53,7 +53,7 @@ pub use self::cluster::Cluster;
 pub use self::consumer::{Batch, Consumer, Outputs, Reject};
 pub use self::due::{Due, DueTime, Timing};
 #[cfg(feature = "cli")]
-pub(crate) use self::due::{UNNAMED_PREFIX, check_timer_name, later_table};
+pub(crate) use self::due::{UNNAMED_PREFIX, check_timer_name, explain_direct_write, later_table};
 #[cfg(feature = "cli")]
 pub(crate) use self::end::End;
 pub use self::error::Error;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
-use crate::client::due::{Due, DueTime, Timing, disarm_copy};
+use crate::client::due::{Due, DueTime, Timing, disarm_copy, warn_of_direct_write};
 use crate::client::error::Error;
 use crate::client::publisher::Event;
 use crate::client::subscriber::StoredEvent;
@@ -250,7 +250,9 @@ impl Outputs {
         if usize::from(self.count) == BATCH_EVENTS_MAX {
             return Err(exceeded);
         }
-        if let Some(row) = RowChange::find(event.topic, event.attributes.iter().copied(), event.body) {
+        let row = RowChange::find(event.topic, event.attributes.iter().copied(), event.body);
+        warn_of_direct_write(event.topic, row.as_ref());
+        if let Some(row) = row {
             check_key(row.key)?;
             if let Some(attributes) = disarm_copy(&event, &row, &self.writer).filter(|_| !has_time) {
                 return self.add(event.with_attributes(&attributes), false);

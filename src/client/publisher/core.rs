@@ -14,7 +14,7 @@ use crate::base::limits::ID_BYTES_MAX;
 use crate::client::admin::explain_old_node;
 use crate::client::cluster::Cluster;
 use crate::client::cluster::notice::Notice;
-use crate::client::due::{Timing, disarm_copy};
+use crate::client::due::{Timing, disarm_copy, warn_of_direct_write};
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::client::links::{LinkRef, Links, PUBLISHES_MAX};
@@ -162,6 +162,7 @@ impl Core {
         }
         self.check_leader(id.is_some(), row.is_some(), has_time)?;
         let sequence = self.outbox.push(&event.to_parts(Sequence(1)), self.event_bytes_max)?;
+        warn_of_direct_write(event.topic, row.as_ref());
         self.last_with_id = id.map_or(self.last_with_id, |_| sequence);
         if let Some(row) = row {
             self.last_row = sequence;

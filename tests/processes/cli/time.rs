@@ -286,7 +286,7 @@ fn imported_timers_keep_their_order_and_keys() {
     );
     assert_eq!(keys("new"), numbers);
     assert!(import("old --again", &by_name.join("\n")).stderr.contains("the timers are listed by name"));
-    import("other", r#"{"key": "k", "value": "v"}"#).expect_line("1 line has no `event`");
+    assert!(import("other", r#"{"key": "k", "value": "v"}"#).stderr.contains("1 line has no `event`"));
 }
 
 #[test]
@@ -307,6 +307,16 @@ fn times_that_have_passed_get_a_warning() {
     }
     assert!(run("publish --topic due --at @3600").contains("the event is not delayed"));
     assert!(!run("publish --topic due --after 0").contains("warning"));
+}
+
+#[test]
+fn direct_writes_to_timers_get_a_warning() {
+    let cluster = TestCluster::start(1);
+    for write in ["table put tercet.later.due k v", "publish --topic tercet.later.due"] {
+        let stderr = command(&cluster, write, "v").expect_code(0).stderr;
+        assert!(stderr.contains("'tercet.later.due' is only for timers"), "{write}: {stderr}");
+    }
+    assert_eq!(table(&cluster, "delete tercet.later.due k").expect_code(0).stderr, "");
 }
 
 #[test]

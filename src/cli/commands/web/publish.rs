@@ -17,6 +17,7 @@ use crate::cli::events::event::{Fields, KEY_BYTES_MAX, id_prefix};
 use crate::cli::events::input::{Input, InputEnd, Rules};
 use crate::cli::events::rows::{explain_instant_expiry, explain_overdue_event};
 use crate::cli::events::tally::Tally;
+use crate::client::explain_direct_write;
 use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, validate_topic};
 use crate::http::{Body, Exchange};
 use crate::{Ack, Due, Error, Event, Publisher, Timing};
@@ -125,6 +126,7 @@ pub fn publish(
     answer["complete"] = true.into();
     let explain = if options.are_rows { explain_instant_expiry } else { explain_overdue_event };
     add_warning(&mut answer, options.due.and_then(|due| explain(due.time)));
+    add_warning(&mut answer, explain_direct_write(&options.topic));
     add_warning(&mut answer, tally.warning);
     if ["if-match", "if-none-match"].iter().any(|name| exchange.request.header(name).is_some()) {
         let warning =

@@ -14,6 +14,7 @@ use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::cli::events::rows::{explain_instant_expiry, to_ms};
 use crate::cli::terminal::json::to_json_line;
 use crate::client::check_table_name;
+use crate::client::explain_direct_write;
 use crate::entry::check_key;
 use crate::http::{Exchange, Request, decode_path, decode_path_bytes};
 use crate::{Cluster, DueTime, Error, Table};
@@ -158,6 +159,7 @@ impl Tables {
         let status = if is_put && is_new { "201 Created" } else { "200 OK" };
         let mut answer = json!({ "offset": offset });
         add_warning(&mut answer, expiry.and_then(explain_instant_expiry));
+        add_warning(&mut answer, explain_direct_write(name).filter(|_| is_put));
         add_warning(&mut answer, warning);
         Ok(exchange.answer(status, JSON, &to_json_line(&answer))?)
     }
