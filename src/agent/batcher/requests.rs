@@ -17,6 +17,10 @@ use crate::protocol::frame::Frame;
 use crate::raft::{ProgressState, Role};
 use crate::stream::join_filter;
 
+const fn is_allowed_on_copy(message: &ClientMessage<'_>) -> bool {
+    matches!(message, ClientMessage::StatusQuery { .. } | ClientMessage::UseProducer { .. })
+}
+
 impl<C: Clock> Batcher<C> {
     /// Takes publishers' requests while there is capacity. The others wait in the ring (rule 4). Requests of control
     /// connections never wait for capacity: a node with a full disk still answers `status`.
@@ -58,6 +62,16 @@ impl<C: Clock> Batcher<C> {
             BatcherRequest::Message { connection, limited, features, header, payload } => {
                 let message = ClientMessage::decode(Frame { header, payload: &payload });
                 match message.expect("the dispatcher has decoded this frame") {
+                    message
+                        if self.members.refuses_requests(&self.cx.raft) && !is_allowed_on_copy(&message) =>
+                    {
+                        let text = "a peer knows another process as this node, so this one may run on a copy; see `tercet status`";
+                        self.cx.refuse(
+                            ReplyTo { connection, request_id: message.request_id() },
+                            RequestErrorCode::NotReady,
+                            text,
+                        );
+                    }
                     ClientMessage::AskArchive { request_id, question } => {
                         self.ask_archive(ReplyTo { connection, request_id }, question, limited, features);
                     }

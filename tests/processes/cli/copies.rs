@@ -179,7 +179,15 @@ fn copy_of_an_only_voter_stops_accepting_events() {
     copy.start();
     copy.wait_log("this node takes no part: its data directory is a copy");
     let publish = ["publish", "--servers", &copy.client.to_string(), "--topic", "t", "--timeout", "1s"];
+    cluster.nodes[1].stop();
     run_with(&publish, b"test\n").expect_code(3);
+    let backup = format!("backup --output {} --timeout 1s", cluster.path("backup").display());
+    for words in ["table get t k --timeout 1s", "topic keep t --forever --timeout 1s", &backup, "status"] {
+        let mut command = crate::cluster::tercet();
+        command.args(words.split(' ')).env("TERCET_SERVERS", copy.client.to_string());
+        let refused = spawn_program(&mut command).wait().expect_code(3);
+        assert!(refused.stderr.contains("may run on a copy"), "{words}: {}", refused.stderr);
+    }
     cluster.publish("real\n");
 }
 

@@ -147,8 +147,11 @@ impl Members {
     fn review_refusals(&mut self, peers: &Peers, cx: &Context) {
         // Copies can elect their own leader, so a leader ends no doubt. But if the peer has ever sent to this process, it had accepted
         // it, and now a copy answers at the peer's address.
-        let has_only_refused =
-            |peer: &Peer| peer.last_message_ns == 0 && peer.dial_error == Some(DialError::Refused);
+        let has_only_refused = |peer: &Peer| {
+            // A proof outlasts the peer that gave it.
+            let is_proved = self.refused_by.get(&peer.id()) == Some(&Exclusion::Copy);
+            peer.last_message_ns == 0 && (is_proved || peer.dial_error == Some(DialError::Refused))
+        };
         self.doubted_by.retain(|node| peers.find(*node).is_some_and(has_only_refused));
         // Any other refusal is over once the peer accepts a stream, or once this node has a leader.
         let is_linked = |node: NodeId| peers.find(node).is_some_and(|peer| peer.link.is_some());
@@ -163,6 +166,11 @@ impl Members {
         }
         self.is_conductor_outdated |= may_be_copy != self.may_be_copy;
         self.may_be_copy = may_be_copy;
+    }
+
+    /// Whether this node answers only the requests for its status. A follower that is only doubted can still name its leader.
+    pub fn refuses_requests(&self, raft: &Raft) -> bool {
+        self.may_be_copy && (raft.is_leader() || self.is_refused_as(Exclusion::Copy))
     }
 
     fn is_refused_as(&self, reason: Exclusion) -> bool {

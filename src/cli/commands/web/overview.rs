@@ -9,8 +9,10 @@ use serde_json::{Value, json};
 
 use super::error::WebError;
 use super::history::Record;
+use crate::cli::health::counter;
 use crate::cli::health::report::{node_to_json, status_json};
 use crate::cli::health::sample::{History, Sample};
+use crate::metrics::names;
 use crate::{Cluster, Error};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -77,7 +79,9 @@ impl Overview {
         std::thread::spawn(move || {
             loop {
                 let sample = Sample::take(&cluster);
-                let is_leader_listed = sample.as_ref().is_ok_and(|sample| sample.leader().is_some());
+                let listed_leader = sample.as_ref().ok().and_then(Sample::leader);
+                let is_leader_listed =
+                    listed_leader.is_some_and(|status| counter(status, names::IS_COPY) == 0);
                 match sample {
                     Ok(sample) => own.add(sample),
                     Err(error) => tracing::warn!("cannot ask the nodes: {error}"),
