@@ -194,6 +194,10 @@ pub struct Restored {
     pub is_from_node: bool,
     /// The directory was already restored.
     pub was_restored: bool,
+    /// Its node has run since then.
+    pub is_used: bool,
+    /// As in [`Found`].
+    pub misplaced_event: Option<Offset>,
     /// A standby node of the old cluster that is a voter beside the old voters.
     pub promoted: Option<NodeId>,
     /// Lines for the operator about the kept events that the restore deletes, gives up or brings back.
@@ -267,8 +271,8 @@ pub fn restore_to<D: Disk + Clone>(
     until: Until,
     wanted: Configuration,
 ) -> Result<Restored, NodeFailure> {
-    let (Found { point, configuration, checkpoint, last_events, next_time, is_time_uncertain }, mut read) =
-        find_point(source, input, &place.options, until)?;
+    let (found, mut read) = find_point(source, input, &place.options, until)?;
+    let Found { point, configuration, checkpoint, last_events, next_time, is_time_uncertain, .. } = found;
     let last = point.header;
     let log_start = read.archive.log_start(last.index);
     let has_tables = read.tables_since.is_some_and(|since| since <= last.index);
@@ -326,6 +330,8 @@ pub fn restore_to<D: Disk + Clone>(
         is_whole: read.last == Some(last.index),
         is_from_node: read.is_from_node,
         was_restored,
+        is_used,
+        misplaced_event: found.misplaced_event,
         promoted,
         archive_warnings: archive.warnings,
     })

@@ -3,12 +3,14 @@
 //! An entry has the leader's wall clock, and the log's own time. The second never jumps, but it stands still between two terms. So the
 //! clock that wrote one entry also says when another one was written. The point is uncertain if that puts an entry on the other side of
 //! the wanted time. A single jump long before the point proves nothing, because it may have corrected the clock.
+//!
+//! A leader whose clock was wrong for its whole term looks like an outage. Only the timestamps of the publishers can show that.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::clock::NS_PER_S;
-use crate::base::ids::Term;
-use crate::entry::EntryHeader;
+use crate::base::ids::{Offset, Term};
+use crate::entry::{EntryHeader, EntryView};
 
 /// The clocks of two leaders always differ a little.
 const TOLERANCE_NS: i128 = NS_PER_S as i128;
@@ -49,6 +51,17 @@ pub(super) struct ClockCheck {
     /// The first excluded entry.
     next: Option<Stamp>,
     has_contradiction: bool,
+    /// The first events of the two entries around the point.
+    included_event: Option<Witness>,
+    excluded_event: Option<Witness>,
+}
+
+#[derive(Clone, Copy)]
+struct Witness {
+    offset: Offset,
+    /// By the publisher's clock.
+    published_ns: i128,
+    written_ns: i128,
 }
 
 impl ClockCheck {
@@ -84,6 +97,29 @@ impl ClockCheck {
         let is_suspect = entry.term == last.term || self.dates_after(fastest, last);
         let was_behind = is_suspect && self.dates_after(entry, last);
         self.has_contradiction |= went_back || jumped_ahead || was_behind;
+    }
+
+    pub fn note_events(&mut self, entry: &EntryView<'_>, is_included: bool) {
+        let Some((offset, event)) = entry.events().ok().and_then(|events| events.iter().next()) else {
+            return;
+        };
+        let written_ns = entry.header().timestamp_unix_ns.into();
+        let witness = Witness { offset, published_ns: event.timestamp_unix_ns.into(), written_ns };
+        if is_included {
+            self.included_event = Some(witness);
+        } else {
+            self.excluded_event.get_or_insert(witness);
+        }
+    }
+
+    pub fn misplaced_event(&self) -> Option<Offset> {
+        let mut witnesses = self.included_event.into_iter().chain(self.excluded_event);
+        let misplaced = witnesses.find(|event| {
+            let is_on_other_side =
+                (event.published_ns > self.wanted_ns) != (event.written_ns > self.wanted_ns);
+            is_on_other_side && (event.published_ns - event.written_ns).abs() > TOLERANCE_NS
+        });
+        misplaced.map(|event| event.offset)
     }
 
     pub fn next_time(&self) -> Option<SystemTime> {

@@ -117,6 +117,8 @@ pub struct Found {
     pub next_time: Option<SystemTime>,
     /// A clock jumped near the wanted time, so the times of the entries around the point can be wrong.
     pub is_time_uncertain: bool,
+    /// An event next to the point, whose publisher puts it on the other side of the wanted time.
+    pub misplaced_event: Option<Offset>,
 }
 
 /// Gets all entries of a log, in order.
@@ -171,6 +173,7 @@ impl PointSearch {
         let is_possible = is_complete && point.header.term > Term::ZERO;
         (self.oldest, self.last) = (self.oldest.or(Some(point)).filter(|_| is_possible), Some(point));
         self.is_past |= self.is_exact() || !self.until.includes(&point);
+        self.clocks.note_events(entry, !self.is_past);
         if !self.is_past {
             self.chosen = Some((point, is_possible || (is_complete && self.until == Until::End)));
             if point.header.kind == EntryKind::Configuration {
@@ -239,6 +242,7 @@ impl PointSearch {
             last_events: self.last_events,
             next_time: self.clocks.next_time(),
             is_time_uncertain: self.clocks.is_uncertain(),
+            misplaced_event: self.clocks.misplaced_event(),
         })
     }
 }

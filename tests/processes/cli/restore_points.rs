@@ -42,6 +42,25 @@ fn read_files(dir: &Path) -> Vec<(std::path::PathBuf, u32)> {
 }
 
 #[test]
+fn late_timestamps_and_used_directories_get_a_warning() {
+    let mut cluster = TestCluster::start(1);
+    let mut publisher = super::tables::client(&cluster).anonymous_publisher().unwrap();
+    publisher.publish(tercet::Event::new("t", "mistake").with_timestamp_unix_ns(1 << 62)).unwrap();
+    let wanted = format!("@{:.6}", std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64());
+    cluster.publish("later\n");
+    let backup = cluster.path("backup").display().to_string();
+    command(&cluster, &format!("backup --output {backup}")).expect_code(0);
+    restore(&mut cluster, &backup, ["--until", &wanted])
+        .expect_line("timestamp of offset 1 is on the other side");
+    cluster.nodes[0].start();
+    cluster.publish("junk\n");
+    cluster.nodes[0].stop();
+    let again =
+        run(&["restore", "--input", &backup, "--config", cluster.nodes[0].config(), "--until", &wanted]);
+    again.expect_code(0).expect_line("nothing is reset");
+}
+
+#[test]
 fn backup_is_restored_to_an_index_offset_or_time() {
     let mut cluster = TestCluster::start(1);
     let mut points = Vec::new();

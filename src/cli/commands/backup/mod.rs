@@ -366,6 +366,10 @@ fn find_warning(restored: &Restored, until: Until, input: &Path) -> Option<Strin
     let last = restored.last;
     let input = input.display();
     match until {
+        _ if restored.is_used => Some(
+            "the node has run since its restore, so nothing is reset, and its later events stay. To go back to the backup, restore \
+             into an empty directory".to_owned(),
+        ),
         Until::End if restored.is_from_node => Some(format!(
             "{input} is not a backup, and events that only other nodes had are lost. Of all remaining directories, use the one \
              whose last entry has the highest term, and among these the highest index. Here it is index {} of term {}. Use \
@@ -395,6 +399,11 @@ fn find_warning(restored: &Restored, until: Until, input: &Path) -> Option<Strin
         Until::Time(time) if restored.is_whole && last.time() < time => Some(format!(
             "{input} ends before that time, at {last}. If the cluster wrote more events until then, they are missing"
         )),
-        _ => None,
+        _ => restored.misplaced_event.map(|offset| {
+            format!(
+                "the log ends at {last}, by the leader's clock. The publisher's timestamp of offset {offset} is on the other side of \
+                 that time; if the leader's clock was wrong, restore into an empty directory with --until OFFSET"
+            )
+        }),
     }
 }
