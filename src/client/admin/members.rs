@@ -12,6 +12,7 @@ use crate::client::admin::status::{NodeStatus, StandbyProgress};
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
+use crate::client::error::warn::{take_once, warn};
 use crate::client::publisher::check_name;
 use crate::entry::IDS_MAX_SINCE;
 use crate::protocol::client::{
@@ -534,13 +535,23 @@ impl Admin {
                 let text = format!("was used before (its log ends at index {})", status.last_index);
                 Err(Error::UsedDirectory { node: member.node_id, text })
             }
+            None if member.new_incarnation.is_some() => {
+                let unchecked = format!(
+                    "node {} doesn't answer at its client address, so its data directory is not checked; if that was used before, \
+                     its events can be replaced",
+                    member.node_id
+                );
+                take_once(unchecked).into_iter().for_each(warn);
+                Ok(())
+            }
             _ => Ok(()),
         }
     }
 
     /// Refuses a node that belongs to another cluster. Returns its status if it answers.
     fn check_cluster(&mut self, node: u16, address: &str) -> Result<Option<NodeStatus>, Error> {
-        let Ok(cluster) = Cluster::new(address) else { return Ok(None) };
+        let Ok(mut cluster) = Cluster::new(address) else { return Ok(None) };
+        cluster.credentials.clone_from(&self.cluster.credentials);
         let answers = cluster.with_timeout(STATUS_TIMEOUT).status()?.into_iter();
         // The address can belong to another node by now.
         let status = answers.filter_map(|(_, answer)| answer.ok()).find(|status| status.node_id == node);

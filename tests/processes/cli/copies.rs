@@ -171,6 +171,29 @@ fn later_clients_of_staging_stay_away() {
 }
 
 #[test]
+fn used_directory_is_refused_with_certificates_too() {
+    let files = Files::new();
+    use_certificate(Some(files.client("billing")));
+    let [cluster, other] =
+        [1, 2].map(|nodes| TestCluster::start_with(nodes, |settings| files.secure(settings)));
+    let [client, peer] = other.nodes[1].addresses();
+    run(&[
+        "member",
+        "add",
+        "--servers",
+        &cluster.servers(),
+        "--node",
+        "2",
+        "--client",
+        &client,
+        "--peer",
+        &peer,
+    ])
+    .expect_code(1)
+    .expect_line("belongs to another cluster");
+}
+
+#[test]
 fn copy_of_an_only_voter_stops_accepting_events() {
     let mut cluster = TestCluster::start(1);
     cluster.add_standby();
