@@ -20,10 +20,13 @@ use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
 use crate::client::check_table_name;
 use crate::entry::{LATER_PREFIX, find_target};
-use crate::{Cluster, Row, Table};
+use crate::{Cluster, Table};
 
 /// `export` prints its lines in pieces of about this size.
 const PIECE_BYTES: usize = 256 << 10;
+const MOVING_TIMERS: &str = "warning: to move timers, first stop the programs that set them, and each mirror of all topics. Otherwise \
+    new timers are missing or out of order, and a mirror cancels the imported ones. Until you drop this table, they fire here too; \
+    the ids of their publishers don't move";
 
 #[derive(Args)]
 pub struct ImportOptions {
@@ -49,34 +52,19 @@ fn count_rows(rows: u64) -> String {
     counted(rows, "row", "rows")
 }
 
-/// The rows in the order of their times, and the last event that they include.
-fn list_timers(table: &mut Table, prefix: &[u8]) -> Result<(Vec<Row>, u64), Failure> {
-    let (first_rows, first_offset, has_more) = table.read_page(prefix, &[])?;
-    let (mut rows, offset) =
-        if has_more { table.list_with_offset(prefix)? } else { (first_rows, first_offset) };
-    // Such rows come from the log, with their whole duration in place of the time that is left.
-    if rows.iter().any(|row| row.offset > first_offset) {
-        output::print_stderr(
-            "warning: timers were set during the export, so their copies can fire a little later and in another order; stop the \
-             programs that set them, and export again",
-        );
-    }
-    sort_timers(&mut rows);
-    Ok((rows, offset))
-}
-
 pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
     if output::was_stdout_closed() {
         return Err(Failure::usage("stdout is closed; redirect it to a file or a pipe"));
     }
-    let (rows, offset) = match find_target(table.name()) {
-        Some(_) => list_timers(&mut table, prefix)?,
-        None => table.list_with_offset(prefix)?,
-    };
+    let (mut rows, offset) = table.list_with_offset(prefix)?;
     let (name, mut piece) = (table.name(), Vec::new());
     if rows.is_empty() {
         let line = format!("the table '{name}' has no such rows; `tercet table list` shows all tables");
         return Err(Failure::new(FAILED, line));
+    }
+    if find_target(name).is_some() {
+        sort_timers(&mut rows);
+        output::print_stderr(MOVING_TIMERS);
     }
     for row in &rows {
         write_row(&mut piece, row);
