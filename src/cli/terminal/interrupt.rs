@@ -1,12 +1,14 @@
 //! Signals. An interrupted client command still prints its results, then exits with code 5.
 
 use std::ffi::c_int;
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rustix::process::Pid;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
 
@@ -29,10 +31,19 @@ fn handle_unless_ignored(signals: &[c_int]) -> io::Result<Signals> {
 
 /// Leaves out the signals that this process ignores.
 pub fn without_ignored(signals: &[c_int]) -> Vec<c_int> {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored =
-        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    signals.iter().copied().filter(|signal| ignored.unwrap_or(0) & (1 << (signal - 1)) == 0).collect()
+    let ignored = read_ignored("self");
+    signals.iter().copied().filter(|signal| ignored & (1 << (signal - 1)) == 0).collect()
+}
+
+pub fn is_ignored_by(pid: Pid, signal: c_int) -> bool {
+    read_ignored(pid.as_raw_nonzero()) & (1 << (signal - 1)) != 0
+}
+
+/// One bit for each signal.
+fn read_ignored(process: impl Display) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    ignored.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok()).unwrap_or(0)
 }
 
 /// Makes a write beyond the file size limit (`ulimit -f`) fail like one on a full disk. By default, it kills the process.

@@ -30,6 +30,7 @@ CTRL_C = 0
 READY = "python3 -c 'import signal as s; s.signal(2, s.SIG_DFL); print(\"ready\", flush=True); s.pause()'"
 TRAP = "exec $W sh -c 'trap \"echo got it; exit 9\" {}; echo ready; while sleep 0.05; do :; done'"
 CLEAN_UP = "import time\ntry:\n print('ready', flush=True)\n while 1: time.sleep(0.05)\nexcept: time.sleep(0.2); print('clean')"
+SYSTEM = f"import os; os.system({'exec ' + READY!r})"
 # The background process answers only when the wrapper has ended.
 LEAVE = "mkfifo a b; $W sh -c 'cat <a >b & exit {}'; code=$?; echo alive >a; echo $code $(cat b); rm a b"
 
@@ -67,6 +68,8 @@ CASES = [
         for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
     ),
     Case((), f"exec $W ${{W/ job / inner }} python3 -c {quote(CLEAN_UP)}", "clean", 0, signal.SIGINT),
+    Case(("timeout for a group",), f"exec $W python3 -c {quote(SYSTEM)}", "ready", 0, signal.SIGINT),
+    Case((), f"exec $W xargs python3 -c {quote(CLEAN_UP)} </dev/null", "clean", -signal.SIGINT, CTRL_C),
     # `flock` and `timeout` die of these signals, and their command continues.
     *(Case((), TRAP.format(int(number)), "got it", 9, number) for number in (signal.SIGUSR1, signal.SIGRTMAX)),
     Case((), f"exec $W {READY}", "ready", 128 + signal.SIGUSR2, signal.SIGUSR2),

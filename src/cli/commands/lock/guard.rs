@@ -14,14 +14,15 @@ use rustix::io::{Errno, FdFlags, fcntl_setfd};
 use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
 use signal_hook::iterator::Signals;
 
-use super::messages::{CommandEnded, Order, receive, send};
+use super::messages::{CommandEnded, Order, Stop, receive, send};
 use super::processes::{
-    POLL_INTERVAL, adopt_orphans, describe, end_descendants, find_descendants, find_steps, has_children,
-    kill_descendants, send_signal, terminate_descendants,
+    adopt_orphans, describe, end_descendants, find_descendants, find_steps, has_children, kill_descendants,
+    send_signal, terminate_descendants,
 };
 use super::signals::{self, STOP_SIGNALS};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::inherited;
+use crate::cli::terminal::interrupt::is_ignored_by;
 use crate::cli::terminal::output::print_stderr;
 use crate::client::system::boot_ns;
 
@@ -29,6 +30,7 @@ use crate::client::system::boot_ns;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// While the lock is held, processes get at least this long between SIGTERM and SIGKILL.
 const CLEANUP_MIN: Duration = Duration::from_secs(10);
+const CLEANUP_POLL: Duration = Duration::from_millis(20);
 
 #[derive(Args)]
 pub struct GuardOptions {
@@ -59,7 +61,7 @@ struct Guard {
     /// `None`: it has ended.
     command: Option<Pid>,
     /// Known once `tercet lock` has replied to the end of the command.
-    was_stopped: Option<bool>,
+    stop: Option<Stop>,
     /// The command began after this boot time, in this process group.
     started_ns: u64,
     group: libc::pid_t,
@@ -95,7 +97,7 @@ pub fn run(options: &GuardOptions) -> Outcome {
         until_ns,
         grace_ns: options.grace_ns,
         command: Some(command),
-        was_stopped: None,
+        stop: None,
         started_ns,
         group,
     }
@@ -123,11 +125,14 @@ impl Guard {
         };
         self.command = None;
         send(&self.holder, CommandEnded { status: status.as_raw() });
-        while self.was_stopped.is_none() {
+        let stop = loop {
+            if let Some(stop) = self.stop {
+                break stop;
+            }
             self.take_news(WAIT_MAX)?;
-        }
-        if (status.signaled() || self.was_stopped == Some(true)) && has_children() {
-            self.end_leftovers(status)?;
+        };
+        if (status.signaled() || stop != Stop::None) && has_children() {
+            self.end_leftovers(stop)?;
         }
         Ok(())
     }
@@ -139,13 +144,21 @@ impl Guard {
             Ok(News::CommandEnded(status)) => return Ok(Some(status)),
             Ok(News::Order(Order::HeldUntil(until_ns))) => self.until_ns = until_ns,
             Ok(News::Order(Order::Signal { number, typed_ns })) => self.pass_on(number, typed_ns),
-            Ok(News::Order(Order::Finish { was_stopped })) => self.was_stopped = Some(was_stopped),
+            Ok(News::Order(Order::Finish(stop))) => self.stop = Some(stop),
             Ok(News::Order(Order::Lost)) => return Err(Loss("the lock is lost")),
             Ok(News::HolderEnded) => return Err(Loss("`tercet lock` has ended")),
             Err(_) if self.time_left().is_zero() => return Err(Loss("the lock was not renewed in time")),
             Err(_) => {}
         }
         Ok(None)
+    }
+
+    fn wait_while(&mut self, limit: Duration, is_waiting: impl Fn() -> bool) -> Result<(), Loss> {
+        let started = Instant::now();
+        while is_waiting() && started.elapsed() < limit {
+            self.take_news(CLEANUP_POLL)?;
+        }
+        Ok(())
     }
 
     fn time_left(&self) -> Duration {
@@ -163,7 +176,8 @@ impl Guard {
         // A shell expects that its current step gets the signals of the keyboard too, and otherwise ignores them.
         // Other programs may pass them on, and a second one would interrupt the cleanup.
         if matches!(number, libc::SIGINT | libc::SIGQUIT) {
-            receivers.extend(find_steps(command).into_iter().filter(|step| find_group(*step) == group));
+            receivers
+                .extend(find_steps(command, number).into_iter().filter(|step| find_group(*step) == group));
         }
         for pid in receivers {
             if !send_signal(pid, number) {
@@ -179,19 +193,24 @@ impl Guard {
     }
 
     /// A shell that a signal ends leaves its current step running. The lock stays while that step cleans up.
-    fn end_leftovers(&mut self, status: WaitStatus) -> Result<(), Loss> {
+    fn end_leftovers(&mut self, stop: Stop) -> Result<(), Loss> {
+        let limit = CLEANUP_MIN.max(Duration::from_nanos(self.grace_ns));
+        if stop == Stop::Interrupt {
+            let group = self.group;
+            // SIGTERM would end the cleanup that SIGINT has begun.
+            let is_interrupted = |pid| find_group(pid) == group && !is_ignored_by(pid, libc::SIGINT);
+            self.wait_while(limit, || {
+                has_children() && find_descendants().iter().any(|it| is_interrupted(it.pid))
+            })?;
+        }
         let terminated = terminate_descendants();
-        if status.exited() && !terminated.is_empty() {
+        if !terminated.is_empty() {
             let processes = describe(&terminated);
             print_stderr(format_args!(
                 "warning: sent SIGTERM to {processes}, which the command has left after a signal"
             ));
         }
-        let started = Instant::now();
-        let limit = CLEANUP_MIN.max(Duration::from_nanos(self.grace_ns));
-        while has_children() && started.elapsed() < limit {
-            self.take_news(POLL_INTERVAL)?;
-        }
+        self.wait_while(limit, has_children)?;
         if has_children() {
             let processes = describe(&find_descendants());
             print_stderr(match kill_descendants() {

@@ -18,9 +18,15 @@ pub enum Order {
         typed_ns: Option<u64>,
     },
     /// The reply to [`CommandEnded`]. A signal for the group can end the command before its order arrives, so the guard waits for this.
-    Finish {
-        was_stopped: bool,
-    },
+    Finish(Stop),
+}
+
+/// The signal with which somebody has asked `tercet lock` to end.
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    None,
+    Interrupt,
+    Other,
 }
 
 /// From the guard to `tercet lock`: the command has ended while the lock was held.

@@ -24,7 +24,7 @@ use std::time::Duration;
 use clap::Args;
 use rustix::io::{FdFlags, fcntl_setfd};
 
-use self::messages::{CommandEnded, Order, receive, send};
+use self::messages::{CommandEnded, Order, Stop, receive, send};
 use self::processes::{adopt_orphans, kill_descendants};
 use self::signals::Received;
 use crate::Lock;
@@ -96,7 +96,7 @@ pub fn run(options: &LockOptions) -> Outcome {
     if let Err(error) = &released {
         print_stderr(format_args!("tercet: {error}"));
     }
-    if status.signal() == Some(libc::SIGINT) && received.has_sigint() {
+    if status.signal() == Some(libc::SIGINT) && received.stop() == Stop::Interrupt {
         signals::end_by(libc::SIGINT);
     }
     Ok(ExitCode::from(if released.is_ok() { to_exit_code(status) } else { UNAVAILABLE }))
@@ -150,7 +150,7 @@ fn start_guard(options: &LockOptions, token: u64, socket: UnixStream) -> io::Res
 
 fn wait_for_guard(mut guard: Child, socket: &UnixStream, received: &Received) -> Result<Ending, Failure> {
     let ended: Option<CommandEnded> = receive(socket).next();
-    send(socket, Order::Finish { was_stopped: received.has_stop() });
+    send(socket, Order::Finish(received.stop()));
     let status = guard.wait()?;
     match (ended, status.signal()) {
         (Some(ended), _) if status.success() => Ok(Ending::Command(ExitStatus::from_raw(ended.status))),

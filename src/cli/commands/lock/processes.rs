@@ -8,16 +8,17 @@ use rustix::io::Errno;
 use rustix::process::{self, Pid, WaitOptions};
 
 use crate::cli::events::rows::escape;
+use crate::cli::terminal::interrupt::is_ignored_by;
 use crate::client::system::boot_ns;
 
-pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A killed process needs time to free its memory.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A search can miss a process whose parent ends meanwhile.
 const VAIN_SEARCHES_MAX: usize = 20;
 
 pub struct Process {
-    pid: Pid,
+    pub pid: Pid,
     parent: Pid,
     name: String,
 }
@@ -112,11 +113,13 @@ pub fn has_children() -> bool {
     }
 }
 
-/// The current steps of a script: the children of this process if it is a shell, and so on.
-pub fn find_steps(command: Pid) -> Vec<Pid> {
+/// The current steps of a script: the children of this process if it leaves a signal to them, and so on. Shells do that, and
+/// `system` and `time` ignore the signal meanwhile.
+pub fn find_steps(command: Pid, signal: c_int) -> Vec<Pid> {
     let mut steps = Vec::new();
     for Process { pid, parent, .. } in find_descendants() {
-        if (parent == command || steps.contains(&parent)) && is_shell(parent) {
+        let is_reached = parent == command || steps.contains(&parent);
+        if is_reached && (is_shell(parent) || is_ignored_by(parent, signal)) {
             steps.push(pid);
         }
     }
@@ -125,8 +128,10 @@ pub fn find_steps(command: Pid) -> Vec<Pid> {
 
 fn is_shell(pid: Pid) -> bool {
     const SHELLS: [&str; 8] = ["sh", "bash", "dash", "zsh", "ksh", "ksh93", "mksh", "busybox"];
-    let program = fs::read_link(format!("/proc/{}/exe", pid.as_raw_nonzero()));
-    program.is_ok_and(|program| SHELLS.iter().any(|shell| program.ends_with(shell)))
+    let program = fs::read_link(format!("/proc/{}/exe", pid.as_raw_nonzero())).unwrap_or_default();
+    let name = program.file_name().unwrap_or_default().to_string_lossy();
+    // An upgrade can replace the file of a shell that runs.
+    SHELLS.contains(&name.trim_end_matches(" (deleted)"))
 }
 
 /// Parents come before their children.

@@ -11,7 +11,7 @@ use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
 use signal_hook::low_level::siginfo::Cause;
 
-use super::messages::{Order, send};
+use super::messages::{Order, Stop, send};
 use crate::cli::terminal::interrupt::{Interrupt, without_ignored};
 use crate::cli::terminal::output::flush_stderr;
 use crate::client::system::boot_ns;
@@ -63,12 +63,14 @@ impl Received {
         Ok(received)
     }
 
-    pub fn has_sigint(&self) -> bool {
-        self.has_sigint.load(Ordering::SeqCst)
-    }
-
-    pub fn has_stop(&self) -> bool {
-        self.has_sigint() || self.has_stop.load(Ordering::SeqCst)
+    pub fn stop(&self) -> Stop {
+        if self.has_sigint.load(Ordering::SeqCst) {
+            Stop::Interrupt
+        } else if self.has_stop.load(Ordering::SeqCst) {
+            Stop::Other
+        } else {
+            Stop::None
+        }
     }
 
     /// For a command that has not begun. SIGHUP, SIGINT and SIGTERM from a program give the exit code of each interrupted command.
