@@ -26,10 +26,17 @@ struct Known {
     cluster_ids: [Option<ClusterId>; 2],
     /// The node that answered last at an address of the client's list.
     listed: Vec<(Address, NodeId)>,
-    /// The processes that the node at such an address has named. They tell the cluster from a copy of it.
-    starts: Vec<(Address, Vec<MemberStart>)>,
+    starts: Vec<ListedStarts>,
     /// The latest report is the last one.
     reported: Vec<(NodeId, Address)>,
+}
+
+/// The last message `starts` from an address of the client's list. It tells the cluster from a copy of it.
+#[derive(Clone, Debug)]
+pub(in super::super) struct ListedStarts {
+    pub address: Address,
+    pub process: u64,
+    pub members: Vec<MemberStart>,
 }
 
 impl KnownAddresses {
@@ -82,13 +89,13 @@ impl KnownAddresses {
         known.listed.push((listed.clone(), node));
     }
 
-    pub(in super::super) fn note_starts(&self, listed: &Address, starts: &[MemberStart]) {
+    pub(in super::super) fn note_starts(&self, starts: ListedStarts) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
-        known.starts.retain(|(at, _)| at != listed);
-        known.starts.push((listed.clone(), starts.to_vec()));
+        known.starts.retain(|old| old.address != starts.address);
+        known.starts.push(starts);
     }
 
-    pub(in super::super) fn starts(&self) -> Vec<(Address, Vec<MemberStart>)> {
+    pub(in super::super) fn starts(&self) -> Vec<ListedStarts> {
         self.read(|known| known.starts.clone())
     }
 

@@ -6,6 +6,7 @@
 
 use super::{LinkRef, Links};
 use crate::base::ids::NodeId;
+use crate::client::cluster::addresses::ListedStarts;
 use crate::client::error::warn::warn;
 use crate::protocol::client::{ClientMessage, MemberStart};
 
@@ -18,15 +19,40 @@ fn is_rival(known: MemberStart, other: MemberStart) -> bool {
     is_same_directory && other.start != known.start && other.start.count <= known.start.count
 }
 
+/// A node of which the two servers know rivals, unless a common start shows that they are in one cluster.
+fn find_rival(known: &ListedStarts, new: &ListedStarts) -> Option<NodeId> {
+    if known.members.iter().any(|start| new.members.contains(start)) {
+        return None;
+    }
+    let rival = new.members.iter().find(|other| known.members.iter().any(|known| is_rival(*known, **other)));
+    rival.map(|rival| rival.node_id)
+}
+
+/// A node without peers keeps its start, so its copy shows only as another process at another address.
+fn find_twin(known: &ListedStarts, new: &ListedStarts) -> Option<NodeId> {
+    let [only] = new.members[..] else { return None };
+    (known.members == [only] && known.address != new.address && known.process != new.process)
+        .then_some(only.node_id)
+}
+
 impl Links {
-    /// A listed server that knows none of these processes, but a rival of one. It may have stopped since.
-    fn find_rival(&self, starts: &[MemberStart]) -> Option<(String, NodeId)> {
-        let mut strangers = self.addresses.starts();
-        strangers.retain(|(_, known)| !known.iter().any(|start| starts.contains(start)));
-        strangers.into_iter().find_map(|(address, known)| {
-            let rival = starts.iter().find(|other| known.iter().any(|known| is_rival(*known, **other)))?;
-            Some((address.to_string(), rival.node_id))
-        })
+    /// Compares a new connection with the earlier answers of the listed servers, which may have stopped since.
+    fn compare_with_earlier(&self, slot: usize, is_chosen: bool) -> Option<(String, NodeId)> {
+        let link = &self.links[slot];
+        let new = ListedStarts {
+            address: link.listed().clone(),
+            process: link.process,
+            members: link.starts.clone(),
+        };
+        let found = self.addresses.starts().iter().find_map(|known| {
+            // At a reported address, a twin is the same node after a move.
+            let node = find_rival(known, &new).or(find_twin(known, &new).filter(|_| is_chosen))?;
+            Some((known.address.to_string(), node))
+        });
+        if is_chosen {
+            self.addresses.note_starts(new);
+        }
+        found
     }
 
     /// An open connection to a listed server, of whose node the new connection knows another process.
@@ -44,20 +70,17 @@ impl Links {
     /// Returns the reason to close a new connection. The user has chosen the listed servers, so those get only a warning.
     pub(super) fn check_for_copy(&mut self, new: LinkRef, new_node: NodeId) -> Option<String> {
         let is_chosen = self.is_listed(new) && self.links[new.slot].uses_first_address();
-        if is_chosen {
-            let link = &self.links[new.slot];
-            self.addresses.note_starts(link.listed(), &link.starts);
-        }
+        let earlier = self.compare_with_earlier(new.slot, is_chosen);
         let (address, node) = match self.find_contradiction(new.slot, new_node) {
             Some((open, node)) => {
                 // If that process is gone, this ends its connection.
                 self.send(open, &ClientMessage::Ping { request_id: 0 });
                 (self.address_of(open).to_string(), node)
             }
-            None => self.find_rival(&self.links[new.slot].starts)?,
+            None => earlier?,
         };
         let text = format!(
-            "it knows another process as node {node} than {address} does, so one of them runs on a copy of the data"
+            "it knows another process as node {node} than {address} did, so one of them runs on a copy of the data"
         );
         let link = &mut self.links[new.slot];
         if (is_chosen || link.failures >= FAILURES_BEFORE_WARNING)
@@ -69,5 +92,40 @@ impl Links {
             ));
         }
         (!is_chosen).then_some(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ListedStarts, MemberStart, NodeId, find_rival, find_twin};
+    use crate::base::ids::{Incarnation, StartId};
+
+    /// Each start has a count and a nonce, from node 1 on.
+    fn answer(port: u64, starts: &[[u64; 2]]) -> ListedStarts {
+        let member = |(node, &[count, nonce])| MemberStart {
+            node_id: NodeId(node),
+            incarnation: Incarnation(1),
+            start: StartId { count, nonce },
+        };
+        ListedStarts {
+            address: format!("127.0.0.1:{port}").parse().unwrap(),
+            process: port,
+            members: (1..).zip(starts).map(member).collect(),
+        }
+    }
+
+    #[test]
+    fn copies_differ_from_restarts() {
+        let known = answer(1, &[[2, 10], [2, 20]]);
+        assert_eq!(find_rival(&known, &answer(1, &[[3, 11], [2, 21]])), Some(NodeId(2)));
+        assert_eq!(find_rival(&known, &answer(1, &[[3, 11], [3, 21]])), None, "both have restarted");
+        assert_eq!(find_rival(&known, &answer(2, &[[1, 9], [2, 20]])), None, "node 2 has missed a restart");
+        let single = answer(1, &[[1, 10]]);
+        assert_eq!(find_twin(&single, &answer(2, &[[1, 10]])), Some(NodeId(1)));
+        assert_eq!(
+            find_twin(&single, &ListedStarts { process: 5, ..single.clone() }),
+            None,
+            "it has restarted"
+        );
     }
 }

@@ -57,6 +57,10 @@ fn publish_to_copy(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.programs[0].crash();
     cluster.run_for(NS_PER_S)?;
     let before = acknowledged(cluster);
+    // If a real node refused the copy, that would refuse its clients.
+    for node in &cluster.nodes {
+        cluster.world.borrow_mut().set_cut(copy.host(), node.host(), true);
+    }
     cluster.copies.push(copy);
     cluster.run_for(3 * NS_PER_S)?;
     if acknowledged(cluster) > before {
