@@ -53,7 +53,7 @@ pub fn find_mistake(dir: &Path) -> Option<String> {
     // A URL, or a target of `scp`.
     let first = text.split('/').next().unwrap_or_default();
     let has_host = first.split_once(':').is_some_and(|(host, path)| !is_time_of_day(host, path));
-    if text.contains("://") || has_host {
+    if text.contains("://") || text.starts_with(r"\\") || has_host {
         return Some(format!(
             "'{text}' is not on this machine; use a local or mounted directory, and copy it with another program. For a local name \
              with a colon, begin with ./"
@@ -76,8 +76,8 @@ fn is_time_of_day(before: &str, after: &str) -> bool {
 pub fn check_new_dir(dir: &Path) -> Result<(), Failure> {
     match find_mistake(dir) {
         Some(mistake) if !dir.join(IDENTITY_NAME).exists() => return Err(Failure::usage(mistake)),
-        None if could_have_host(dir) => print_stderr(format_args!(
-            "warning: '{}' is a directory on this machine; if you mean that, begin it with ./",
+        None if could_be_elsewhere(dir) => print_stderr(format_args!(
+            "warning: '{}' is below the current directory; if you mean that, begin it with ./",
             dir.display()
         )),
         _ => {}
@@ -85,7 +85,7 @@ pub fn check_new_dir(dir: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `nas-01:22` can be a time or a host.
-fn could_have_host(dir: &Path) -> bool {
-    dir.to_string_lossy().split('/').next().is_some_and(|first| first.contains(':'))
+/// `nas-01:22` can be a time or a host, and `~ada` a name or a home directory.
+fn could_be_elsewhere(dir: &Path) -> bool {
+    dir.to_string_lossy().split('/').next().is_some_and(|first| first.contains(':') || first.starts_with('~'))
 }

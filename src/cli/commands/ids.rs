@@ -34,9 +34,19 @@ pub fn run(IdsOptions { max, cluster: options }: &IdsOptions) -> Outcome {
     if let Some(max) = max {
         cluster.set_ids_max(*max)?;
     }
-    let rows = cluster.with_timeout(options.timeout.min(ANSWER_TIMEOUT)).status_by_name()?;
+    let cluster = cluster.with_timeout(options.timeout.min(ANSWER_TIMEOUT));
+    let rows = cluster.status_by_name()?;
     let answers = || rows.iter().filter_map(|(_, row)| row.as_ref().ok());
     let newest = answers().max_by_key(|status| status.commit_index).ok_or_else(|| no_answer(&rows))?;
+    // A listed node may have been removed, or be a copy.
+    let leader = cluster.last_offset().and_then(|_| cluster.leader_status());
+    let newest = leader.as_ref().unwrap_or_else(|error| {
+        output::print_stderr(format_args!(
+            "warning: these numbers of node {} may be outdated: {error}",
+            newest.node_id
+        ));
+        newest
+    });
     // Older nodes have only the limit of names.
     let shown = [names::IDS_MAX, names::PRODUCERS_NAMES_MAX].map(|name| counter(newest, name));
     let max = max.map(u64::from).or(shown.into_iter().find(|max| *max > 0)).unwrap_or(0);

@@ -234,6 +234,31 @@ fn slack_age_outlasts_short_retention() {
 }
 
 #[test]
+fn backup_from_a_new_node_warns_of_missing_lists() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(NS_PER_S));
+    run(&[
+        "subscribe",
+        "--servers",
+        &cluster.servers(),
+        "--consumer",
+        "rare",
+        "--topic",
+        "rare",
+        "--until-end",
+    ])
+    .expect_code(0);
+    cluster.publish("other\n");
+    cluster.wait_deleted(1);
+    let new = cluster.add_node();
+    let server = cluster.server(new);
+    run(&["member", "remove", "--servers", &cluster.servers(), "--node", "1"]).expect_code(0);
+    cluster.nodes[0].kill();
+    let backup =
+        run(&["backup", "--servers", &server, "--output", &cluster.path("backup").display().to_string()]);
+    backup.expect_code(0).expect_line("consumer 'rare' needs a reset after a restore");
+}
+
+#[test]
 fn new_node_gets_what_the_slack_holds() {
     let mut cluster = TestCluster::start_with(1, |settings| {
         settings.log.retention_age_ns = Some(NS_PER_S);

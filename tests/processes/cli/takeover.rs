@@ -110,6 +110,7 @@ fn backup_to_another_machine_is_refused() {
         ("vault:/backups", "is not on this machine"),
         ("nas:backups/tercet", "is not on this machine"),
         ("nas1:31-12-2026", "is not on this machine"),
+        (r"\\nas\backups", "is not on this machine"),
         ("-", "needs a directory"),
     ] {
         let arguments = ["backup", "--servers", &crate::cluster::unused_address(), "--output", output];
@@ -122,5 +123,5 @@ fn backup_to_another_machine_is_refused() {
     let cluster = TestCluster::start(1);
     let arguments = ["backup", "--servers", &cluster.servers(), "--output", "nas-01:22"];
     let unclear = spawn_program(tercet().args(arguments).current_dir(dir.path())).wait().expect_code(0);
-    assert!(unclear.stderr.contains("'nas-01:22' is a directory on this machine"), "{}", unclear.stderr);
+    assert!(unclear.stderr.contains("'nas-01:22' is below the current directory"), "{}", unclear.stderr);
 }

@@ -186,6 +186,7 @@ fn copy_log(
         history.iter().try_for_each(HistoryCheck::conclude)?;
         copy.finish()?;
         warn_of_longer_logs(cluster, first_offset, end);
+        warn_of_missing_lists(cluster, topics.first().map_or(first_offset, |(offset, _)| *offset));
         Ok(Some(copied))
     };
     let copied = complete();
@@ -210,6 +211,26 @@ fn warn_of_longer_logs(cluster: &Cluster, first_offset: Offset, end: LogIndex) {
         output::print_stderr(format_args!(
             "warning: the copied log begins at offset {first_offset}, but that of {server} at {offset}; for the earlier events, \
              run the command again with --servers {server}"
+        ));
+    }
+}
+
+/// The backup knows the topics of the events from `first_known` on.
+fn warn_of_missing_lists(cluster: &Cluster, first_known: Offset) {
+    if first_known <= Offset(1) {
+        return;
+    }
+    let affected = match cluster.consumers() {
+        Ok(consumers) => consumers
+            .into_iter()
+            .find(|consumer| consumer.deleted_unread > 0 && consumer.position < Some(first_known.0))
+            .map(|consumer| format!("consumer '{}' needs", consumer.name.escape_debug())),
+        Err(_) => Some("consumers can need".to_owned()),
+    };
+    if let Some(affected) = affected {
+        output::print_stderr(format_args!(
+            "warning: no node that answered has the topic lists before offset {first_known}, so {affected} a reset after a restore; \
+             list the oldest node in --servers"
         ));
     }
 }
