@@ -270,6 +270,10 @@ fn reuse_archived_offsets(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.reach("a quiet log", |cluster| {
         cluster.publishers[1].is_done() && commit_index(cluster, VOTER) == last_index(cluster, VOTER)
     })?;
+    // Otherwise it can get a checkpoint in place of the next events.
+    cluster.reach("a standby node that has caught up", |cluster| {
+        last_index(cluster, STANDBY) == last_index(cluster, VOTER)
+    })?;
     let before_loss = cluster.nodes[VOTER].disk.snapshot(0);
     let first_lost = cluster.find_next_offset(VOTER);
     let chain = cluster.nodes[VOTER].serving().map_or(0, |it| it.batcher.applied().1);
