@@ -538,7 +538,10 @@ fn lead_with_second_disk(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.change_members(change(ChangeKind::Remove), (3, 0))?;
     cluster.shape.founders = founders;
     cluster.adversary.replace_disk(cluster.now_ns(), &mut cluster.nodes, 3, &cluster.shape);
-    cluster.change_members(Job::Add(node), (3, 1))?;
+    // The operator can promote the node before the next look.
+    cluster.repeat_job("a new member", Job::Add(node), |cluster, leader| {
+        matches!(count_members(cluster, leader), Some((3, 1) | (4, 0)))
+    })?;
     cluster.change_members(change(ChangeKind::Promote), (4, 0))?;
     cluster.shape.founders = cluster.shape.nodes;
     cluster.transfer_to(3)?;
