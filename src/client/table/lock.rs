@@ -23,6 +23,8 @@ const EXPIRY_MIN: Duration = Duration::from_millis(100);
 const SLOW_PUTS_MAX: u32 = 4;
 /// The pause after an error.
 const RETRY: Duration = Duration::from_millis(20);
+/// At the end of a wait, the leader must answer within this time.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Dropping a lock waits this long for the delete. The row expires anyway.
 const DROP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -189,6 +191,8 @@ impl Holder {
                 return Ok(true);
             }
         }
+        // Without a leader, the log is quiet too, although the holder has lost its lock.
+        cluster.clone().with_timeout(cluster.timeout.min(LEADER_TIMEOUT)).last_offset()?;
         Ok(false)
     }
 
@@ -297,7 +301,7 @@ impl Table {
     ///
     /// # Errors
     /// Those of [`put_expiring`](Self::put_expiring) and [`get`](Self::get). Once the cluster has answered, an outage doesn't end the
-    /// wait early. [`NotReady`](Error::NotReady): four writes have each needed over half of `expiry`.
+    /// wait early, but is an error at its end. [`NotReady`](Error::NotReady): four writes have each needed over half of `expiry`.
     pub fn lock(
         &mut self,
         key: impl AsRef<[u8]>,

@@ -185,6 +185,18 @@ fn copy_of_its_row_revives_no_lock() {
 }
 
 #[test]
+fn outage_is_no_busy_lock() {
+    let mut cluster = TestCluster::start(2);
+    printed(&cluster, "put locks job other");
+    let mut locks = client(&cluster).with_timeout(Duration::from_secs(5)).table("locks").expect("a name");
+    let waiter = std::thread::spawn(move || locks.lock("job", LIMIT, Duration::from_secs(4)));
+    std::thread::sleep(Duration::from_millis(500));
+    cluster.nodes[1].kill();
+    let has_ended_before = waiter.is_finished();
+    assert!(waiter.join().expect("no panic").is_err() || has_ended_before);
+}
+
+#[test]
 fn holder_learns_of_a_loss_without_the_cluster() {
     let mut cluster = TestCluster::start(1);
     let mut locks = client(&cluster).table("locks").expect("a name");
