@@ -152,7 +152,7 @@ fn report_import(options: &ImportOptions, tally: &Tally, is_complete: bool) -> R
         output::print_stdout(result + "\n")?;
     }
     let mut warnings = tally.imported_times.warnings();
-    if tally.duplicates > 0 {
+    if is_complete && tally.duplicates > 0 {
         warnings.push(format!(
             "{} imported before, and not set again; if `tercet timer list` lacks timers that must still fire, add --again",
             counted(tally.duplicates, "timer was", "timers were")
