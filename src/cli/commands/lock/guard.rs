@@ -17,7 +17,7 @@ use signal_hook::iterator::Signals;
 use super::messages::{CommandEnded, Order, Stop, receive, send};
 use super::processes::{
     adopt_orphans, describe, end_descendants, find_descendants, find_steps, has_children, kill_descendants,
-    send_signal, terminate_descendants,
+    send_to_all, terminate_descendants,
 };
 use super::signals::{self, STOP_SIGNALS};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
@@ -179,16 +179,19 @@ impl Guard {
             receivers
                 .extend(find_steps(command, number).into_iter().filter(|step| find_group(*step) == group));
         }
-        for pid in receivers {
-            if !send_signal(pid, number) {
-                let pid = pid.as_raw_nonzero();
-                print_stderr(format_args!(
-                    "warning: process {pid} belongs to another user; send it signal {number} yourself"
-                ));
-            } else if STOP_SIGNALS.contains(&number) {
-                // A process that is suspended would keep the lock for ever.
-                send_signal(pid, libc::SIGCONT);
-            }
+        // All must have the signal before one runs. Otherwise the reader of a pipe can succeed, because its writer has died.
+        if receivers.len() > 1 {
+            send_to_all(receivers.iter(), libc::SIGSTOP);
+        }
+        for pid in send_to_all(receivers.iter(), number) {
+            let pid = pid.as_raw_nonzero();
+            print_stderr(format_args!(
+                "warning: process {pid} belongs to another user; send it signal {number} yourself"
+            ));
+        }
+        // This also wakes a command that was suspended, which would keep the lock for ever.
+        if STOP_SIGNALS.contains(&number) {
+            send_to_all(receivers.iter().rev(), libc::SIGCONT);
         }
     }
 

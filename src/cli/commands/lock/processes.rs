@@ -63,8 +63,13 @@ pub fn adopt_orphans() -> io::Result<()> {
     Ok(process::set_child_subreaper(Some(process::getpid()))?)
 }
 
+/// Returns the processes that belong to another user.
+pub fn send_to_all<'a>(pids: impl Iterator<Item = &'a Pid>, number: c_int) -> Vec<Pid> {
+    pids.copied().filter(|pid| !send_signal(*pid, number)).collect()
+}
+
 /// False: the process belongs to another user.
-pub fn send_signal(pid: Pid, number: c_int) -> bool {
+fn send_signal(pid: Pid, number: c_int) -> bool {
     // SAFETY: the call takes no memory, and the id is that of one process.
     let result = unsafe { libc::kill(pid.as_raw_nonzero().get(), number) };
     result == 0 || io::Error::last_os_error().kind() != io::ErrorKind::PermissionDenied
