@@ -166,7 +166,7 @@ fn check_options(options: &PublishOptions) -> Result<(), Failure> {
 
 pub fn run(options: &PublishOptions) -> Outcome {
     check_options(options)?;
-    options.warn_of_past_time();
+    let has_warned = options.warn_of_past_time();
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet publish", options.timeout)?;
     let (fields, rules) = options.describe_lines(&cluster);
     let source = open_input(&options.input)?;
@@ -210,6 +210,9 @@ pub fn run(options: &PublishOptions) -> Outcome {
     publisher.abandon();
     if options.id.is_some() && producer.is_none() && outcome.is_ok() && tally.published >= IMPORT_LINES_MIN {
         warn_of_forgotten_ids(cluster);
+    }
+    if !has_warned {
+        options.warn_of_past_time();
     }
     // Prints the result also after an error.
     if options.json {
@@ -257,11 +260,11 @@ impl PublishOptions {
         self.after.or(self.expire).map(Due::after).or(self.at.or(self.expire_at).map(Due::at))
     }
 
-    fn warn_of_past_time(&self) {
+    /// Returns whether it has warned. A time can also pass while the input arrives.
+    fn warn_of_past_time(&self) -> bool {
         let explain = if self.rows { explain_instant_expiry } else { explain_overdue_event };
-        if let Some(warning) = self.due().and_then(|due| explain(due.time)) {
-            output::print_stderr(format_args!("warning: {warning}"));
-        }
+        let warning = self.due().and_then(|due| explain(due.time));
+        warning.inspect(|warning| output::print_stderr(format_args!("warning: {warning}"))).is_some()
     }
 
     fn describe_lines(&self, cluster: &Cluster) -> (Fields, Rules) {
