@@ -109,6 +109,14 @@ impl<N: Net, T: Default> Clients<N, T> {
         self.slots.iter_mut().filter_map(|slot| slot.take_if(has_changed)).collect()
     }
 
+    /// Takes all publishers and subscribers.
+    pub fn take_all_but_control(&mut self) -> Vec<Client<N::Stream, T>> {
+        self.slots
+            .iter_mut()
+            .filter_map(|slot| slot.take_if(|client| client.purpose != Purpose::Control))
+            .collect()
+    }
+
     /// Queues a goodbye for a client that has broken the protocol. It gets it only if the socket takes it at once.
     pub fn refuse(&self, client: &mut Client<N::Stream, T>, reason: &str) {
         let what = if client.purpose == Purpose::Subscriber { "subscriber" } else { "client" };

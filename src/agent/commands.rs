@@ -355,6 +355,8 @@ pub enum BatcherReply {
     OldNode(Option<NodeId>),
     /// This many bytes of publish frames return to the dispatcher's budget.
     Taken { bytes: usize },
+    /// This node may run on a copy, so it closes the connections of publishers and subscribers.
+    MayBeCopy,
 }
 
 impl BatcherReply {

@@ -264,6 +264,11 @@ impl<N: Net> Dispatcher<N> {
                     self.restart_workers();
                 }
             }
+            BatcherReply::MayBeCopy => {
+                for client in self.clients.take_all_but_control() {
+                    self.close(client);
+                }
+            }
             BatcherReply::OldNode(node) => {
                 self.old_node = node;
                 self.restart_workers();

@@ -43,6 +43,8 @@ pub enum DeliveryNotice {
     Committed(Entry),
     /// A new term or leader.
     Leadership { term: Term, leader: Option<NodeId> },
+    /// This node may run on a copy, so it closes the connections of publishers and subscribers.
+    MayBeCopy,
 }
 
 /// The conductor's ends towards the two agents of one peer.

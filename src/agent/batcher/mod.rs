@@ -146,7 +146,7 @@ impl<C: Clock> Agent for Batcher<C> {
         self.handle_ready();
         work += self.receive_from_conductor();
         self.members.notify_of_members(&mut self.peers, &mut self.cx);
-        self.members.report_if_kept_out(&self.peers, &self.cx);
+        self.members.report_if_kept_out(&self.peers, &mut self.cx);
         if self.disk_watch.watch(&self.members, &self.peers, &mut self.cx) {
             self.notify_subscribers();
         }

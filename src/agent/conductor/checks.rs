@@ -156,7 +156,7 @@ pub(super) fn check_client(
             // The log of a removed node ends early.
             let is_member = settings.committed.iter().any(|member| member.node_id == settings.node_id);
             id_for_clients.filter(|_| is_member).ok_or_else(|| {
-                let text = "this node is no member of its cluster, or not yet; `tercet status` shows why";
+                let text = "this node is no member of its cluster, or not yet, or it runs on a copy; `tercet status` shows why";
                 (RefuseCode::NotReady, text.to_owned())
             })?
         }

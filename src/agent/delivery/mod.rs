@@ -179,6 +179,11 @@ impl<N: Net> Delivery<N> {
             work += 1;
             match notice {
                 DeliveryNotice::Committed(entry) => self.window.push(entry),
+                DeliveryNotice::MayBeCopy => {
+                    for subscriber in self.clients.take_all_but_control() {
+                        self.close(subscriber);
+                    }
+                }
                 DeliveryNotice::Leadership { term, leader } => {
                     self.clients.announce_leader(term, leader);
                 }

@@ -199,8 +199,14 @@ fn copy_of_an_only_voter_stops_accepting_events() {
     cluster.add_standby();
     cluster.wait_in_sync();
     let mut copy = make_copies(&cluster, Kind::Clone, 0).remove(0);
+    cluster.nodes[1].signal(Signal::STOP);
     copy.start();
+    let client = tercet::Cluster::new(&copy.client.to_string()).unwrap();
+    wait_for("the copy's election", || client.last_offset().ok());
+    let mut early = client.with_timeout(Duration::from_secs(3)).anonymous_publisher().unwrap();
+    cluster.nodes[1].signal(Signal::CONT);
     copy.wait_log("this node takes no part: its data directory is a copy");
+    assert!(early.publish(tercet::Event::new("t", "test")).is_err());
     let publish = ["publish", "--servers", &copy.client.to_string(), "--topic", "t", "--timeout", "1s"];
     cluster.nodes[1].stop();
     run_with(&publish, b"test\n").expect_code(3);

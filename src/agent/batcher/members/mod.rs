@@ -16,8 +16,9 @@ use self::configurations::{membership_of, missing_voters, recovery_after_rollbac
 use self::hard_state::HardStateWriter;
 use super::context::Context;
 use super::peers::{Peer, Peers};
-use crate::agent::commands::{ConductorNotice, DialError, Exclusion};
+use crate::agent::commands::{BatcherReply, ConductorNotice, DialError, Exclusion};
 use crate::agent::control::Fatal;
+use crate::agent::rings::DeliveryNotice;
 use crate::base::address::Address;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{Incarnation, LogIndex, NodeId, StartId, Term};
@@ -52,6 +53,8 @@ pub struct Members {
     doubted_by: BTreeSet<NodeId>,
     /// This node refuses clients: a copy would let them wait for ever, or keep their events for itself.
     may_be_copy: bool,
+    /// When it closes their connections again.
+    next_close_ns: u64,
     /// Peers that belong to another cluster.
     other_cluster: BTreeSet<NodeId>,
     next_report_ns: Option<u64>,
@@ -78,6 +81,7 @@ impl Members {
             copy: None,
             doubted_by: BTreeSet::new(),
             may_be_copy: false,
+            next_close_ns: 0,
             other_cluster: BTreeSet::new(),
             next_report_ns: None,
         }
@@ -144,7 +148,7 @@ impl Members {
     }
 
     /// Forgets the refusals that are over, and decides whether clients may use this node.
-    fn review_refusals(&mut self, peers: &Peers, cx: &Context) {
+    fn review_refusals(&mut self, peers: &Peers, cx: &mut Context) {
         // Copies can elect their own leader, so a leader ends no doubt. But if the peer has ever sent to this process, it had accepted
         // it, and now a copy answers at the peer's address.
         let has_only_refused = |peer: &Peer| {
@@ -166,6 +170,12 @@ impl Members {
         }
         self.is_conductor_outdated |= may_be_copy != self.may_be_copy;
         self.may_be_copy = may_be_copy;
+        // This repeats, because a ring can be full, and the conductor can still have accepted a client.
+        if self.refuses_requests(&cx.raft) && cx.now_ns >= self.next_close_ns {
+            self.next_close_ns = cx.now_ns + NS_PER_S;
+            cx.reply(BatcherReply::MayBeCopy);
+            let _ = cx.rings.to_delivery.push(DeliveryNotice::MayBeCopy);
+        }
     }
 
     /// Whether this node answers only the requests for its status. A follower that is only doubted can still name its leader.
@@ -357,7 +367,7 @@ impl Members {
     }
 
     /// Logs from time to time what keeps this node out of the cluster.
-    pub fn report_if_kept_out(&mut self, peers: &Peers, cx: &Context) {
+    pub fn report_if_kept_out(&mut self, peers: &Peers, cx: &mut Context) {
         self.review_refusals(peers, cx);
         if !self.is_kept_out(&cx.raft) {
             if self.next_report_ns.take().is_some() {

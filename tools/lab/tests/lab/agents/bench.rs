@@ -421,7 +421,7 @@ impl Bench {
         let ring = &mut self.delivery.from_batcher;
         let notices = std::iter::from_fn(|| ring.pop()).filter_map(|notice| match notice {
             DeliveryNotice::Committed(entry) => Some(entry),
-            DeliveryNotice::Leadership { .. } => None,
+            DeliveryNotice::Leadership { .. } | DeliveryNotice::MayBeCopy => None,
         });
         notices.collect()
     }
