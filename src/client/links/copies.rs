@@ -102,7 +102,7 @@ mod tests {
 
     /// Each start has a count and a nonce, from node 1 on.
     fn answer(port: u64, starts: &[[u64; 2]]) -> ListedStarts {
-        let member = |(node, &[count, nonce])| MemberStart {
+        let member = |(node, &[count, nonce]): (u16, &[u64; 2])| MemberStart {
             node_id: NodeId(node),
             incarnation: Incarnation(1),
             start: StartId { count, nonce },
