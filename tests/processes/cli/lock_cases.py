@@ -46,6 +46,7 @@ class Case(NamedTuple):
     code: int = 0
     # The script's process gets this signal after the word `ready`.
     sent: int | None = None
+    needs_terminal: bool = False
 
 
 CASES = [
@@ -69,7 +70,21 @@ CASES = [
     ),
     Case((), f"exec $W ${{W/ job / inner }} python3 -c {quote(CLEAN_UP)}", "clean", 0, signal.SIGINT),
     Case(("timeout for a group",), f"exec $W python3 -c {quote(SYSTEM)}", "ready", 0, signal.SIGINT),
-    Case((), f"exec $W xargs python3 -c {quote(CLEAN_UP)} </dev/null", "clean", -signal.SIGINT, CTRL_C),
+    Case(
+        (),
+        f"exec $W xargs python3 -c {quote(CLEAN_UP)} </dev/null",
+        "clean",
+        -signal.SIGINT,
+        CTRL_C,
+        needs_terminal=True,
+    ),
+    Case(
+        (),
+        "exec $W xargs sh -c 'echo ready; sleep 9; echo 2' </dev/null",
+        "after a signal",
+        -signal.SIGINT,
+        signal.SIGINT,
+    ),
     # `flock` and `timeout` die of these signals, and their command continues.
     *(Case((), TRAP.format(int(number)), "got it", 9, number) for number in (signal.SIGUSR1, signal.SIGRTMAX)),
     Case((), f"exec $W {READY}", "ready", 128 + signal.SIGUSR2, signal.SIGUSR2),
@@ -136,6 +151,6 @@ def wait_until_asleep(pid):
 
 for case in CASES:
     for name in *case.models, "tercet":
-        for has_terminal in False, True:
+        for has_terminal in [True] if case.needs_terminal else [False, True]:
             print(name, "with" if has_terminal else "without", "a terminal:", case.script, flush=True)
             check(case, WRAPPERS[name], has_terminal)

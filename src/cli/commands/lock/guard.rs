@@ -62,6 +62,8 @@ struct Guard {
     command: Option<Pid>,
     /// Known once `tercet lock` has replied to the end of the command.
     stop: Option<Stop>,
+    /// The steps of a script to which the guard has sent SIGINT or SIGQUIT.
+    interrupted: Vec<Pid>,
     /// The command began after this boot time, in this process group.
     started_ns: u64,
     group: libc::pid_t,
@@ -98,6 +100,7 @@ pub fn run(options: &GuardOptions) -> Outcome {
         grace_ns: options.grace_ns,
         command: Some(command),
         stop: None,
+        interrupted: Vec::new(),
         started_ns,
         group,
     }
@@ -165,7 +168,7 @@ impl Guard {
         Duration::from_nanos(self.until_ns.saturating_sub(boot_ns()))
     }
 
-    fn pass_on(&self, number: c_int, typed_ns: Option<u64>) {
+    fn pass_on(&mut self, number: c_int, typed_ns: Option<u64>) {
         let Some(command) = self.command else { return };
         let group = find_group(command);
         let has_it_from_terminal = typed_ns > Some(self.started_ns) && group == self.group;
@@ -181,6 +184,7 @@ impl Guard {
         }
         // All must have the signal before one runs. Otherwise the reader of a pipe can succeed, because its writer has died.
         if receivers.len() > 1 {
+            self.interrupted.clone_from(&receivers);
             send_to_all(receivers.iter(), libc::SIGSTOP);
         }
         for pid in send_to_all(receivers.iter(), number) {
@@ -198,14 +202,16 @@ impl Guard {
     /// A shell that a signal ends leaves its current step running. The lock stays while that step cleans up.
     fn end_leftovers(&mut self, stop: Stop) -> Result<(), Loss> {
         let limit = CLEANUP_MIN.max(Duration::from_nanos(self.grace_ns));
-        if stop == Stop::Interrupt {
-            let group = self.group;
-            // SIGTERM would end the cleanup that SIGINT has begun.
-            let is_interrupted = |pid| find_group(pid) == group && !is_ignored_by(pid, libc::SIGINT);
-            self.wait_while(limit, || {
-                has_children() && find_descendants().iter().any(|it| is_interrupted(it.pid))
-            })?;
-        }
+        let group = self.group;
+        let interrupted = std::mem::take(&mut self.interrupted);
+        let is_cleaning_up = |pid| {
+            let has_signal = interrupted.contains(&pid) || (stop == Stop::Typed && find_group(pid) == group);
+            has_signal && !is_ignored_by(pid, libc::SIGINT)
+        };
+        // SIGTERM would end the cleanup that SIGINT has begun.
+        self.wait_while(limit, || {
+            has_children() && find_descendants().iter().any(|it| is_cleaning_up(it.pid))
+        })?;
         let terminated = terminate_descendants();
         if !terminated.is_empty() {
             let processes = describe(&terminated);

@@ -25,7 +25,8 @@ pub enum Order {
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq)]
 pub enum Stop {
     None,
-    Interrupt,
+    /// A terminal has sent it to the whole process group.
+    Typed,
     Other,
 }
 

@@ -24,7 +24,7 @@ use std::time::Duration;
 use clap::Args;
 use rustix::io::{FdFlags, fcntl_setfd};
 
-use self::messages::{CommandEnded, Order, Stop, receive, send};
+use self::messages::{CommandEnded, Order, receive, send};
 use self::processes::{adopt_orphans, kill_descendants};
 use self::signals::Received;
 use crate::Lock;
@@ -96,7 +96,7 @@ pub fn run(options: &LockOptions) -> Outcome {
     if let Err(error) = &released {
         print_stderr(format_args!("tercet: {error}"));
     }
-    if status.signal() == Some(libc::SIGINT) && received.stop() == Stop::Interrupt {
+    if status.signal() == Some(libc::SIGINT) && received.has_sigint() {
         signals::end_by(libc::SIGINT);
     }
     Ok(ExitCode::from(if released.is_ok() { to_exit_code(status) } else { UNAVAILABLE }))

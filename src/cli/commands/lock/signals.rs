@@ -34,6 +34,7 @@ pub struct Received {
     pub interrupt: Interrupt,
     has_stop: Arc<AtomicBool>,
     has_sigint: Arc<AtomicBool>,
+    first_stop: Arc<OnceLock<Stop>>,
     fatal: Arc<OnceLock<c_int>>,
 }
 
@@ -56,6 +57,9 @@ impl Received {
                 if is_typed || !matches!(number, SIGHUP | SIGINT | SIGTERM) {
                     shared.fatal.get_or_init(|| number);
                 }
+                if STOP_SIGNALS.contains(&number) {
+                    shared.first_stop.get_or_init(|| if is_typed { Stop::Typed } else { Stop::Other });
+                }
                 shared.interrupt.set();
                 send(&guard, Order::Signal { number, typed_ns: is_typed.then(boot_ns) });
             }
@@ -63,14 +67,16 @@ impl Received {
         Ok(received)
     }
 
+    pub fn has_sigint(&self) -> bool {
+        self.has_sigint.load(Ordering::SeqCst)
+    }
+
     pub fn stop(&self) -> Stop {
-        if self.has_sigint.load(Ordering::SeqCst) {
-            Stop::Interrupt
-        } else if self.has_stop.load(Ordering::SeqCst) {
-            Stop::Other
-        } else {
-            Stop::None
+        if !self.has_sigint() && !self.has_stop.load(Ordering::SeqCst) {
+            return Stop::None;
         }
+        // Only the thread learns the sender, and the same handler has woken it.
+        *self.first_stop.wait()
     }
 
     /// For a command that has not begun. SIGHUP, SIGINT and SIGTERM from a program give the exit code of each interrupted command.
