@@ -122,6 +122,11 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
         return Err(Failure::usage("the input is empty, so nothing is imported; check the export"));
     }
     report_import(options, &tally, outcome.is_ok())?;
+    if let Some(name) = cluster.certificate_name.as_ref().filter(|_| options.timers && lines > 0) {
+        output::print_stderr(format_args!(
+            "warning: only imports with the certificate '{name}' count as duplicates of this one; with another, fired timers repeat"
+        ));
+    }
     outcome.map_err(|stop| {
         let Failure { code, line, .. } = explain_stop(stop);
         let stored = counted(lines, "line is", "lines are");
