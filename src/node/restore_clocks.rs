@@ -119,7 +119,19 @@ impl ClockCheck {
                 (event.published_ns > self.wanted_ns) != (event.written_ns > self.wanted_ns);
             is_on_other_side && (event.published_ns - event.written_ns).abs() > TOLERANCE_NS
         });
-        misplaced.map(|event| event.offset)
+        misplaced.or_else(|| self.find_skewed_witness()).map(|event| event.offset)
+    }
+
+    /// Entries without events, such as the reset of a consumer, have no publisher. If the events around them agree on an error of the
+    /// leader's clock, it applies to them too.
+    fn find_skewed_witness(&self) -> Option<Witness> {
+        let before = self.included_event?;
+        let after = self.excluded_event.unwrap_or(before);
+        let skew_ns = before.published_ns - before.written_ns;
+        let is_common = (after.published_ns - after.written_ns - skew_ns).abs() <= TOLERANCE_NS;
+        let moves_point =
+            self.last?.unix_ns + skew_ns > self.wanted_ns || self.next?.unix_ns + skew_ns <= self.wanted_ns;
+        (is_common && skew_ns.abs() > TOLERANCE_NS && moves_point).then_some(before)
     }
 
     pub fn next_time(&self) -> Option<SystemTime> {
@@ -133,7 +145,7 @@ impl ClockCheck {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClockCheck, Duration, NS_PER_S, Stamp, Term, UNIX_EPOCH};
+    use super::{ClockCheck, Duration, NS_PER_S, Offset, Stamp, Term, UNIX_EPOCH, Witness};
 
     /// Each entry has a term, the wall clock and the log's time, in seconds. The wanted time is 100.
     fn is_uncertain(entries: &[[u64; 3]]) -> bool {
@@ -147,6 +159,18 @@ mod tests {
             if *unix_s <= 100 { check.note_included(stamp) } else { check.note_excluded(stamp) }
         }
         check.is_uncertain()
+    }
+
+    #[test]
+    fn skew_of_events_applies_to_other_entries() {
+        let to_ns = |seconds: u64| i128::from(seconds * NS_PER_S);
+        let mut check = ClockCheck::new(Some(UNIX_EPOCH + Duration::from_secs(100)));
+        check.note_included(Stamp { term: Term(1), unix_ns: to_ns(97), log_time_ns: 0 });
+        for (published_s, misplaced) in [(93, None), (99, Some(Offset(2)))] {
+            check.included_event =
+                Some(Witness { offset: Offset(2), published_ns: to_ns(published_s), written_ns: to_ns(93) });
+            assert_eq!(check.misplaced_event(), misplaced);
+        }
     }
 
     #[test]

@@ -117,7 +117,7 @@ pub struct Found {
     pub next_time: Option<SystemTime>,
     /// A clock jumped near the wanted time, so the times of the entries around the point can be wrong.
     pub is_time_uncertain: bool,
-    /// An event next to the point, whose publisher puts it on the other side of the wanted time.
+    /// An event next to the point, whose publisher's clock gives another point.
     pub misplaced_event: Option<Offset>,
 }
 

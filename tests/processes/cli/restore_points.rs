@@ -51,7 +51,7 @@ fn late_timestamps_and_used_directories_get_a_warning() {
     let backup = cluster.path("backup").display().to_string();
     command(&cluster, &format!("backup --output {backup}")).expect_code(0);
     restore(&mut cluster, &backup, ["--until", &wanted])
-        .expect_line("timestamp of offset 1 is on the other side");
+        .expect_line("timestamp of offset 1 gives another end");
     cluster.nodes[0].start();
     cluster.publish("junk\n");
     cluster.nodes[0].stop();

@@ -422,8 +422,8 @@ fn find_warning(restored: &Restored, until: Until, input: &Path) -> Option<Strin
         )),
         _ => restored.misplaced_event.map(|offset| {
             format!(
-                "the log ends at {last}, by the leader's clock. The publisher's timestamp of offset {offset} is on the other side of \
-                 that time; if the leader's clock was wrong, restore into an empty directory with --until OFFSET"
+                "the log ends at {last}, by the leader's clock. The publisher's timestamp of offset {offset} gives another end; if \
+                 the leader's clock was wrong, restore into an empty directory with --until OFFSET"
             )
         }),
     }
