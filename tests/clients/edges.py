@@ -697,8 +697,9 @@ class Time(unittest.TestCase):
             def __float__(self) -> float:
                 return 0.0
 
+        naive = type("Naive", (datetime.tzinfo,), {"utcoffset": lambda *_: None})()
         table = CLUSTER.table("timed-numbers")
-        for bad in False, True, Flag():
+        for bad in False, True, Flag(), datetime.datetime(2100, 1, 1, tzinfo=naive):
             self.assertRaises(tercet.BadInput, table.put, "bad", "", expire=bad)
         for number in decimal.Decimal("3600.5"), fractions.Fraction(7201, 2):
             table.put(str(number), "", expire=number)  # type: ignore[arg-type]

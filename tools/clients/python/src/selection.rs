@@ -47,13 +47,14 @@ impl FromPyObject<'_, '_> for Time {
 
     fn extract(time: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
         let time = time.cast::<PyDateTime>()?;
-        if time.get_tzinfo().is_none() {
+        if time.get_tzinfo().is_none() || time.call_method0("utcoffset")?.is_none() {
             let text =
                 format!("the time {} has no time zone; use `datetime.now(timezone.utc)`, for example", *time);
             return Err(bad_input(text));
         }
         // An earlier one is before all events.
-        Ok(Self(time.extract().unwrap_or(SystemTime::UNIX_EPOCH)))
+        let is_before_1970 = time.call_method0("timestamp")?.lt(0)?;
+        Ok(Self(if is_before_1970 { SystemTime::UNIX_EPOCH } else { time.extract()? }))
     }
 }
 
