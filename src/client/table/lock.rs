@@ -65,6 +65,8 @@ struct State {
     is_released: bool,
     /// The thread has deleted the row, or given that up.
     has_ended: bool,
+    /// The cluster has answered that delete.
+    is_confirmed: bool,
     /// At the release, somebody else had deleted or replaced the row.
     was_removed: bool,
 }
@@ -230,11 +232,15 @@ impl Holder {
 
     fn end(mut self, lease: &Lease) {
         // The row expires if the delete fails. That can also happen while the delete is on its way.
-        let was_removed = self.version.is_some()
-            && matches!(self.write(false), Ok(Written::Taken(_) | Written::Free))
+        let deleted = self.version.is_some().then(|| self.write(false));
+        let was_removed = matches!(deleted, Some(Ok(Written::Taken(_) | Written::Free)))
             && self.boot_ns() < self.until_ns();
         drop(self);
-        lease.change(|state| (state.has_ended, state.was_removed) = (true, was_removed));
+        lease.change(|state| {
+            state.has_ended = true;
+            state.is_confirmed = matches!(deleted, Some(Ok(_)));
+            state.was_removed = was_removed;
+        });
     }
 }
 
@@ -409,12 +415,13 @@ impl Lock {
         find(&self.lease.lock())
     }
 
-    /// Lets the next program have the lock. It waits for at most a second; without an answer, the lock expires.
+    /// Lets the next program have the lock. It waits for at most a second; without an answer, it warns, and the lock expires.
     ///
     /// # Errors
     /// [`LockLost`](Error::LockLost): it was lost before this call, so another program may have worked at the same time.
     pub fn release(&self) -> Result<(), Error> {
         self.process.check()?;
+        let was_held = self.lease.is_held();
         let was_lost = self.lease.change(|state| {
             let was_lost = !state.is_released && self.lease.remaining(state).is_zero();
             state.is_released = true;
@@ -423,6 +430,13 @@ impl Lock {
         let holder = self.holder.lock().unwrap_or_else(PoisonError::into_inner).take();
         holder.into_iter().for_each(|holder| holder.end(&self.lease));
         self.lease.wait(DROP_TIMEOUT, |state| state.has_ended);
+        if was_held && !self.lease.lock().is_confirmed {
+            warn(format_args!(
+                "warning: the release of {} is not confirmed, so it can stay taken until it expires; a delete of its row since the \
+                 last renewal would not be noticed",
+                self.lease.name
+            ));
+        }
         let was_lost = was_lost || std::mem::take(&mut self.lease.lock().was_removed);
         if was_lost { Err(Error::LockLost { text: self.lease.name.clone() }) } else { Ok(()) }
     }

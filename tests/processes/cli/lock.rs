@@ -197,6 +197,16 @@ fn outage_is_no_busy_lock() {
 }
 
 #[test]
+fn unconfirmed_release_gets_a_warning() {
+    let mut cluster = TestCluster::start(1);
+    let running = lock(&cluster, &["--expire", "1h"], "echo > $0; cat");
+    wait_started(&cluster);
+    cluster.nodes[0].kill();
+    let stderr = running.wait().expect_code(0).stderr;
+    assert!(stderr.contains("is not confirmed, so it can stay taken"), "{stderr}");
+}
+
+#[test]
 fn holder_learns_of_a_loss_without_the_cluster() {
     let mut cluster = TestCluster::start(1);
     let mut locks = client(&cluster).table("locks").expect("a name");

@@ -140,6 +140,8 @@ def check(case, wrapper, has_terminal):
         raise
     code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     os.close(stream)
+    # A busy machine can delay the release.
+    output = "\n".join(line for line in output.splitlines() if "warning: the release of" not in line)
     assert (code, output.replace("^C", "").rstrip().endswith(case.output)) == (case.code, True), (code, output)
 
 
