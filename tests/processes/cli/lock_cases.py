@@ -11,7 +11,9 @@ import select
 import signal
 import socket
 import sys
+import termios
 import time
+import tty
 from pathlib import Path
 from shlex import quote
 from typing import NamedTuple
@@ -94,6 +96,13 @@ CASES = [
 def start(script, wrapper, has_terminal):
     """Returns the id of a new session, and the other end of its standard streams."""
     outer, inner = pty.openpty() if has_terminal else (end.detach() for end in socket.socketpair())
+    if has_terminal:
+        # The echo of the input could come at any time.
+        modes = termios.tcgetattr(inner)
+        modes[tty.LFLAG] &= ~termios.ECHO
+        # Otherwise Ctrl-C discards the output that waits.
+        modes[tty.LFLAG] |= termios.NOFLSH
+        termios.tcsetattr(inner, termios.TCSANOW, modes)
     os.write(outer, b"input\n")
     pid = os.fork()
     if pid == 0:
@@ -142,7 +151,7 @@ def check(case, wrapper, has_terminal):
     os.close(stream)
     # A busy machine can delay the release.
     output = "\n".join(line for line in output.splitlines() if "warning: the release of" not in line)
-    assert (code, output.replace("^C", "").rstrip().endswith(case.output)) == (case.code, True), (code, output)
+    assert (code, output.rstrip().endswith(case.output)) == (case.code, True), (code, output)
 
 
 def wait_until_asleep(pid):
