@@ -82,8 +82,8 @@ CASES = [
     ),
     Case(
         (),
-        "exec $W xargs sh -c 'echo ready; sleep 9; echo 2' </dev/null",
-        "after a signal",
+        "exec $W xargs sh -c 'echo ready; exec sleep 600' </dev/null",
+        "ready",
         -signal.SIGINT,
         signal.SIGINT,
     ),

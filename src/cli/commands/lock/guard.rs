@@ -16,8 +16,8 @@ use signal_hook::iterator::Signals;
 
 use super::messages::{CommandEnded, Order, Stop, receive, send};
 use super::processes::{
-    adopt_orphans, describe, end_descendants, find_descendants, find_steps, has_children, kill_descendants,
-    send_to_all, terminate_descendants,
+    adopt_orphans, describe, end_descendants, find_descendants, find_group, find_job, has_children,
+    kill_descendants, send_to_all, terminate_descendants,
 };
 use super::signals::{self, STOP_SIGNALS};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
@@ -175,13 +175,9 @@ impl Guard {
         if has_it_from_terminal {
             return;
         }
-        let mut receivers = vec![command];
-        // A shell expects that its current step gets the signals of the keyboard too, and otherwise ignores them.
-        // Other programs may pass them on, and a second one would interrupt the cleanup.
-        if matches!(number, libc::SIGINT | libc::SIGQUIT) {
-            receivers
-                .extend(find_steps(command, number).into_iter().filter(|step| find_group(*step) == group));
-        }
+        // Shells and `make` expect that their children get the signals of the keyboard too.
+        let is_of_keyboard = matches!(number, libc::SIGINT | libc::SIGQUIT);
+        let receivers = if is_of_keyboard { find_job(command) } else { vec![command] };
         // All must have the signal before one runs. Otherwise the reader of a pipe can succeed, because its writer has died.
         if receivers.len() > 1 {
             self.interrupted.clone_from(&receivers);
@@ -248,12 +244,6 @@ fn read_orders(holder: UnixStream, news: Sender<News>) {
         receive(&holder).try_for_each(|order| news.send(News::Order(order)))?;
         news.send(News::HolderEnded)
     });
-}
-
-/// Zero: the process group belongs to another PID namespace.
-fn find_group(pid: Pid) -> libc::pid_t {
-    // SAFETY: the call takes no memory.
-    unsafe { libc::getpgid(pid.as_raw_nonzero().get()) }
 }
 
 /// A signal for the group of `tercet lock` must not reach the guard. The command stays there, so that it can use the terminal.

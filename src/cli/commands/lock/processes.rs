@@ -8,7 +8,6 @@ use rustix::io::Errno;
 use rustix::process::{self, Pid, WaitOptions};
 
 use crate::cli::events::rows::escape;
-use crate::cli::terminal::interrupt::is_ignored_by;
 use crate::client::system::boot_ns;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -118,25 +117,23 @@ pub fn has_children() -> bool {
     }
 }
 
-/// The current steps of a script: the children of this process if it leaves a signal to them, and so on. Shells do that, and
-/// `system` and `time` ignore the signal meanwhile.
-pub fn find_steps(command: Pid, signal: c_int) -> Vec<Pid> {
-    let mut steps = Vec::new();
+/// The command and the descendants that share its process group. The guard of a nested `tercet lock` has another group, so its
+/// command is left out.
+pub fn find_job(command: Pid) -> Vec<Pid> {
+    let group = find_group(command);
+    let mut job = vec![command];
     for Process { pid, parent, .. } in find_descendants() {
-        let is_reached = parent == command || steps.contains(&parent);
-        if is_reached && (is_shell(parent) || is_ignored_by(parent, signal)) {
-            steps.push(pid);
+        if job.contains(&parent) && find_group(pid) == group {
+            job.push(pid);
         }
     }
-    steps
+    job
 }
 
-fn is_shell(pid: Pid) -> bool {
-    const SHELLS: [&str; 8] = ["sh", "bash", "dash", "zsh", "ksh", "ksh93", "mksh", "busybox"];
-    let program = fs::read_link(format!("/proc/{}/exe", pid.as_raw_nonzero())).unwrap_or_default();
-    let name = program.file_name().unwrap_or_default().to_string_lossy();
-    // An upgrade can replace the file of a shell that runs.
-    SHELLS.contains(&name.trim_end_matches(" (deleted)"))
+/// Zero: the process group belongs to another PID namespace.
+pub fn find_group(pid: Pid) -> libc::pid_t {
+    // SAFETY: the call takes no memory.
+    unsafe { libc::getpgid(pid.as_raw_nonzero().get()) }
 }
 
 /// Parents come before their children.
