@@ -339,11 +339,9 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     fn find_waiting(&mut self) -> usize {
         let (results, requests) = &mut self.rings.searches;
         let Some(mut waiting) = (results.slots() > 0).then(|| requests.pop()).flatten() else { return 0 };
-        let (wanted, filter, upto) = (
-            commands::Wanted::Entries { passing: Passing::NONE, passes_timers: false },
-            TopicFilter::All,
-            waiting.upto,
-        );
+        let wanted = commands::Wanted::Entries { passing: Passing::NONE, passes_timers: false };
+        let filter = TopicFilter::All;
+        let upto = waiting.upto;
         let request =
             ColdReadRequest { key: 0, wanted, filter, offset: Offset::ZERO, upto, bytes_max: PIECE_BYTES };
         let mut searched = std::mem::take(&mut self.searched);

@@ -178,6 +178,12 @@ impl<'a> Engine<'a> {
         outcome
     }
 
+    fn warn_of_copied_rows(&mut self) {
+        self.print(&format!("warning: {COPY_OF_ROWS}"));
+        self.notes_rows = false;
+        self.tally.warning = Some(COPY_OF_ROWS.to_owned());
+    }
+
     fn warn(&mut self, warning: Option<String>) {
         if let Some(warning) = warning {
             self.print(&warning);
@@ -318,8 +324,7 @@ impl<'a> Engine<'a> {
                     if flag != "key" || !self.duplicates.fields.skips_bad_keys {
                         return Ok(Pause::End(ending));
                     }
-                    self.tally.skipped += 1;
-                    self.tally.first_skipped.get_or_insert_with(|| ending.to_string());
+                    self.tally.record_skipped(&ending);
                     self.duplicates.record_skipped(sequence);
                     self.input.advance();
                     continue;
@@ -329,8 +334,10 @@ impl<'a> Engine<'a> {
             if parsed.body.len() > EVENT_BODY_BYTES_MAX {
                 return Ok(Pause::End(InputEnd::TooLong { line: number }));
             }
-            let (attributes, fields) = (parsed.attributes(), Rc::clone(&self.duplicates.fields));
-            let (event, timing) = (parsed.to_event(&attributes), parsed.timing(&fields));
+            let attributes = parsed.attributes();
+            let fields = Rc::clone(&self.duplicates.fields);
+            let event = parsed.to_event(&attributes);
+            let timing = parsed.timing(&fields);
             let sent = self.publisher.try_send_timed(event, timing);
             self.is_fenced = matches!(sent, Err(Error::Fenced { .. }));
             if let Err(error @ (Error::BadName(_) | Error::EventTooLarge { .. })) = sent {
@@ -348,8 +355,7 @@ impl<'a> Engine<'a> {
                 self.print(STORED_AS_TEXT);
             }
             if copies_rows {
-                self.print(&format!("warning: {COPY_OF_ROWS}"));
-                (self.notes_rows, self.tally.warning) = (false, Some(COPY_OF_ROWS.to_owned()));
+                self.warn_of_copied_rows();
             }
             let warning = if is_time_lost { self.lost_times.add(number) } else { None };
             self.warn(warning);

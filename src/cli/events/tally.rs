@@ -48,6 +48,11 @@ impl Tally {
         self.first_send.get_or_insert(now);
     }
 
+    pub fn record_skipped(&mut self, reason: &impl ToString) {
+        self.skipped += 1;
+        self.first_skipped.get_or_insert_with(|| reason.to_string());
+    }
+
     pub fn record_row(&mut self, row: &RowChange<'_>) {
         if self.keys.len() < KEYS_MAX {
             self.keys.insert(self.keys.hasher().hash_one((row.table, row.key)));

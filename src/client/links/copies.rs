@@ -60,7 +60,8 @@ impl Links {
         self.ready().filter(|open| self.is_listed(*open)).find_map(|open| {
             let node = self.node_of(open)?;
             let find = |starts: &[MemberStart]| starts.iter().find(|member| member.node_id == node).copied();
-            let (old, new) = (&self.links[open.slot], &self.links[slot]);
+            let old = &self.links[open.slot];
+            let new = &self.links[slot];
             let has_other_start = find(&old.starts)? != find(&new.starts)?;
             let is_twin = node == new_node && old.process != new.process;
             (has_other_start || is_twin).then_some((open, node))
