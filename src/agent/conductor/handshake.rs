@@ -617,7 +617,11 @@ impl<N: Net> Conductor<N> {
     /// False: the connection has failed.
     fn send_starts(&self, handshake: &mut Handshake<N::Stream>) -> bool {
         let Some(connection) = handshake.connection.as_mut() else { return false };
-        let message = ServerMessage::Starts { process: self.settings.seed, members: self.list_starts() };
+        let message = ServerMessage::Starts {
+            process: self.settings.seed,
+            cluster_id: self.id_for_clients.unwrap_or_default(),
+            members: self.list_starts(),
+        };
         connection.outbox.push_with(|out| message.encode(self.settings.group, out));
         connection.write().is_ok() && connection.outbox.is_empty()
     }

@@ -27,16 +27,25 @@ struct Known {
     /// The node that answered last at an address of the client's list.
     listed: Vec<(Address, NodeId)>,
     starts: Vec<ListedStarts>,
+    /// The processes that belong to the cluster of the listed servers. The latest one is the last.
+    met: Vec<MemberStart>,
     /// The latest report is the last one.
     reported: Vec<(NodeId, Address)>,
 }
 
-/// The last message `starts` from an address of the client's list. It tells the cluster from a copy of it.
+/// The message `starts`. It tells the cluster from a copy of it.
+#[derive(Clone, Debug, Default)]
+pub(in super::super) struct Starts {
+    pub process: u64,
+    pub cluster_id: ClusterId,
+    pub members: Vec<MemberStart>,
+}
+
+/// The last such message from an address of the client's list.
 #[derive(Clone, Debug)]
 pub(in super::super) struct ListedStarts {
     pub address: Address,
-    pub process: u64,
-    pub members: Vec<MemberStart>,
+    pub starts: Starts,
 }
 
 impl KnownAddresses {
@@ -97,6 +106,20 @@ impl KnownAddresses {
 
     pub(in super::super) fn starts(&self) -> Vec<ListedStarts> {
         self.read(|known| known.starts.clone())
+    }
+
+    pub(in super::super) fn note_met(&self, members: &[MemberStart]) {
+        let Some(mut known) = lock_unless_forked(&self.0) else { return };
+        known.met.retain(|old| !members.contains(old));
+        known.met.extend(members);
+        let excess = known.met.len().saturating_sub(REPORTS_MAX);
+        known.met.drain(..excess);
+    }
+
+    /// Whether the clients have met only other processes. Nodes before release 0.5 name none, so nothing is known of them.
+    pub(in super::super) fn are_strangers(&self, members: &[MemberStart]) -> bool {
+        let met = self.read(|known| known.met.clone());
+        !met.is_empty() && !members.is_empty() && !members.iter().any(|member| met.contains(member))
     }
 
     pub(in super::super) fn note_report(&self, node: NodeId, address: Address) {

@@ -1,14 +1,17 @@
 //! Keeps a client from crossing between a cluster and its copy.
 //!
 //! A copy has the cluster's id, and often reports the original's addresses. So a client of staging would follow them into production.
-//! But each node names the processes that it is connected to. If it knows another process of a node than the one that this client
-//! has reached, the two are not in the same cluster.
+//! But each node names the processes that it is connected to, and the client compares those with the ones that it knows:
+//!
+//! * If two processes can't both be the same node, one is a copy. The client doesn't use the reported address.
+//! * Otherwise, one common process shows that the node is in the same cluster.
+//! * Without one, a copy looks like a restart or a cut network. The client uses the address, and warns.
 
 use super::{LinkRef, Links};
-use crate::base::ids::NodeId;
-use crate::client::cluster::addresses::ListedStarts;
+use crate::base::ids::{ClusterId, NodeId};
+use crate::client::cluster::addresses::{ListedStarts, Starts};
 use crate::client::error::warn::warn;
-use crate::protocol::client::{ClientMessage, MemberStart};
+use crate::protocol::client::{ClientHelloAccept, ClientMessage, MemberStart};
 
 /// After the reboot of a machine, one of the two connections is dead. That shows within this many attempts.
 const FAILURES_BEFORE_WARNING: u32 = 3;
@@ -20,7 +23,7 @@ fn is_rival(known: MemberStart, other: MemberStart) -> bool {
 }
 
 /// A node of which the two servers know rivals, unless a common start shows that they are in one cluster.
-fn find_rival(known: &ListedStarts, new: &ListedStarts) -> Option<NodeId> {
+fn find_rival(known: &Starts, new: &Starts) -> Option<NodeId> {
     if known.members.iter().any(|start| new.members.contains(start)) {
         return None;
     }
@@ -30,23 +33,58 @@ fn find_rival(known: &ListedStarts, new: &ListedStarts) -> Option<NodeId> {
 
 /// A node without peers keeps its start, so its copy shows only as another process at another address.
 fn find_twin(known: &ListedStarts, new: &ListedStarts) -> Option<NodeId> {
-    let [only] = new.members[..] else { return None };
-    (known.members == [only] && known.address != new.address && known.process != new.process)
-        .then_some(only.node_id)
+    let [only] = new.starts.members[..] else { return None };
+    let is_other_process = known.address != new.address && known.starts.process != new.starts.process;
+    (known.starts.members == [only] && is_other_process).then_some(only.node_id)
+}
+
+/// The hello of a control connection compares only the id in the data directory, which two clusters can share.
+fn are_two_clusters(one: &Starts, other: &Starts) -> bool {
+    let ids = [one.cluster_id, other.cluster_id];
+    !ids.contains(&ClusterId(0)) && one.cluster_id != other.cluster_id
 }
 
 impl Links {
+    /// Whether the user has named the address of this connection.
+    fn is_chosen(&self, link: LinkRef) -> bool {
+        self.is_listed(link) && self.links[link.slot].uses_first_address()
+    }
+
+    /// Whether a new connection has another cluster id for publishers than this client's servers.
+    pub(super) fn is_of_other_cluster(&self, new: LinkRef) -> bool {
+        let differs = |known: &Starts| are_two_clusters(known, &self.links[new.slot].starts);
+        let listed = self.addresses.starts();
+        // At the listed addresses, a new cluster may have replaced the old one.
+        let has_left_list = !self.is_chosen(new) && listed.last().is_some_and(|last| differs(&last.starts));
+        has_left_list || self.ready().any(|open| differs(&self.links[open.slot].starts))
+    }
+
+    /// Warns of a node at a reported address that nothing connects with the listed servers.
+    pub(super) fn check_for_stranger(&mut self, new: LinkRef, accept: &ClientHelloAccept<'_>) {
+        let slot = new.slot;
+        if !self.is_chosen(new) && self.addresses.are_strangers(&self.links[slot].starts.members) {
+            // It may just have started. The client doesn't need it yet, and connects again if the node leads.
+            if accept.leader_id.is_none() && self.ready().next().is_some() {
+                self.links[slot].is_stranger = true;
+                return;
+            }
+            warn(format_args!(
+                "warning: using node {} at {}, which has no connection to the listed servers. If one of them runs on a copy of the \
+                 data, this client crosses between the copy and the original; list all nodes of the right cluster",
+                accept.node_id, self.links[slot].address
+            ));
+        }
+        self.addresses.note_met(&self.links[slot].starts.members);
+    }
+
     /// Compares a new connection with the earlier answers of the listed servers, which may have stopped since.
     fn compare_with_earlier(&self, slot: usize, is_chosen: bool) -> Option<(String, NodeId)> {
         let link = &self.links[slot];
-        let new = ListedStarts {
-            address: link.listed().clone(),
-            process: link.process,
-            members: link.starts.clone(),
-        };
+        let new = ListedStarts { address: link.listed().clone(), starts: link.starts.clone() };
         let found = self.addresses.starts().iter().find_map(|known| {
             // At a reported address, a twin is the same node after a move.
-            let node = find_rival(known, &new).or(find_twin(known, &new).filter(|_| is_chosen))?;
+            let node =
+                find_rival(&known.starts, &new.starts).or(find_twin(known, &new).filter(|_| is_chosen))?;
             Some((known.address.to_string(), node))
         });
         if is_chosen {
@@ -60,9 +98,9 @@ impl Links {
         self.ready().filter(|open| self.is_listed(*open)).find_map(|open| {
             let node = self.node_of(open)?;
             let find = |starts: &[MemberStart]| starts.iter().find(|member| member.node_id == node).copied();
-            let old = &self.links[open.slot];
-            let new = &self.links[slot];
-            let has_other_start = find(&old.starts)? != find(&new.starts)?;
+            let old = &self.links[open.slot].starts;
+            let new = &self.links[slot].starts;
+            let has_other_start = find(&old.members)? != find(&new.members)?;
             let is_twin = node == new_node && old.process != new.process;
             (has_other_start || is_twin).then_some((open, node))
         })
@@ -70,7 +108,7 @@ impl Links {
 
     /// Returns the reason to close a new connection. The user has chosen the listed servers, so those get only a warning.
     pub(super) fn check_for_copy(&mut self, new: LinkRef, new_node: NodeId) -> Option<String> {
-        let is_chosen = self.is_listed(new) && self.links[new.slot].uses_first_address();
+        let is_chosen = self.is_chosen(new);
         let earlier = self.compare_with_earlier(new.slot, is_chosen);
         let (address, node) = match self.find_contradiction(new.slot, new_node) {
             Some((open, node)) => {
@@ -98,7 +136,7 @@ impl Links {
 
 #[cfg(test)]
 mod tests {
-    use super::{ListedStarts, MemberStart, NodeId, find_rival, find_twin};
+    use super::{ListedStarts, MemberStart, NodeId, Starts, find_rival, find_twin};
     use crate::base::ids::{Incarnation, StartId};
 
     /// Each start has a count and a nonce, from node 1 on.
@@ -108,25 +146,24 @@ mod tests {
             incarnation: Incarnation(1),
             start: StartId { count, nonce },
         };
+        let members = (1..).zip(starts).map(member).collect();
         ListedStarts {
             address: format!("127.0.0.1:{port}").parse().unwrap(),
-            process: port,
-            members: (1..).zip(starts).map(member).collect(),
+            starts: Starts { process: port, members, ..Starts::default() },
         }
     }
 
     #[test]
     fn copies_differ_from_restarts() {
-        let known = answer(1, &[[2, 10], [2, 20]]);
-        assert_eq!(find_rival(&known, &answer(1, &[[3, 11], [2, 21]])), Some(NodeId(2)));
-        assert_eq!(find_rival(&known, &answer(1, &[[3, 11], [3, 21]])), None, "both have restarted");
-        assert_eq!(find_rival(&known, &answer(2, &[[1, 9], [2, 20]])), None, "node 2 has missed a restart");
+        let known = answer(1, &[[2, 10], [2, 20]]).starts;
+        let compare = |starts| find_rival(&known, &answer(2, starts).starts);
+        assert_eq!(compare(&[[3, 11], [2, 21]]), Some(NodeId(2)));
+        assert_eq!(compare(&[[3, 11], [3, 21]]), None, "both have restarted");
+        assert_eq!(compare(&[[1, 9], [2, 20]]), None, "node 2 has missed a restart");
         let single = answer(1, &[[1, 10]]);
         assert_eq!(find_twin(&single, &answer(2, &[[1, 10]])), Some(NodeId(1)));
-        assert_eq!(
-            find_twin(&single, &ListedStarts { process: 5, ..single.clone() }),
-            None,
-            "it has restarted"
-        );
+        let mut restarted = single.clone();
+        restarted.starts.process = 5;
+        assert_eq!(find_twin(&single, &restarted), None);
     }
 }

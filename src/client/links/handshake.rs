@@ -85,6 +85,11 @@ impl Links {
                 let text = format!("cluster {}", accept.cluster_id);
                 return self.refuse(link.slot, Error::WrongCluster { server, text });
             }
+            if self.is_of_other_cluster(link) {
+                let text =
+                    format!("this node belongs to cluster {}", self.links[link.slot].starts.cluster_id);
+                return self.refuse(link.slot, Error::WrongCluster { server, text });
+            }
             self.cluster_id = Some(accept.cluster_id);
             if let Some(reason) = self.check_for_copy(link, accept.node_id) {
                 return Ok(Some(reason));
@@ -116,6 +121,7 @@ impl Links {
             self.links[link.slot].is_alias = is_server;
             return Ok(None);
         }
+        self.check_for_stranger(link, accept);
         let found = &mut self.links[link.slot];
         if let Stage::Handshaking { deadline_ns } = found.stage {
             let sent_ns = deadline_ns.saturating_sub(self.policy.connect_timeout_ns);

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use crate::base::address::Address;
 use crate::base::ids::NodeId;
 use crate::base::limits::FRAME_BYTES_MAX;
+use crate::client::cluster::addresses::Starts;
 use crate::client::error::Error;
 use crate::client::system::Stream;
 use crate::net::{ADDRESS_CHECK_NS, InBuffer, OutQueue, ReadUntil, Resolver};
-use crate::protocol::client::MemberStart;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
@@ -65,9 +65,9 @@ pub(super) struct Link {
     pub(super) kept: bool,
     pub(super) node: Option<NodeId>,
     /// The processes of that node and of its peers, as of the hello. Empty before release 0.5.
-    pub(super) starts: Vec<MemberStart>,
-    /// The random number that came with them.
-    pub(super) process: u64,
+    pub(super) starts: Starts,
+    /// None of those processes is known, and the client has not warned of that.
+    pub(super) is_stranger: bool,
     /// This address of the client's list is not the one that its node reports.
     pub(super) may_be_balancer: bool,
     /// It was closed because another connection reaches the same node.
@@ -136,8 +136,8 @@ impl Link {
             is_closing: false,
             kept: false,
             node: None,
-            starts: Vec::new(),
-            process: 0,
+            starts: Starts::default(),
+            is_stranger: false,
             may_be_balancer: false,
             is_alias: false,
             address_check_ns: u64::MAX,

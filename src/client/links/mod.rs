@@ -40,7 +40,7 @@ use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::Token;
 use crate::base::prng::Prng;
 use crate::base::tls::TlsError;
-use crate::client::cluster::addresses::KnownAddresses;
+use crate::client::cluster::addresses::{KnownAddresses, Starts};
 use crate::client::cluster::check::{CHECK_INTERVAL, Check};
 use crate::client::links::leadership::Leadership;
 use crate::net::{InBuffer, LookUp, Resolver};
@@ -656,9 +656,8 @@ impl Links {
                     }
                     Flow::Next
                 }
-                ServerMessage::Starts { process, members } if !ready => {
-                    self.links[slot].process = process;
-                    self.links[slot].starts = members;
+                ServerMessage::Starts { process, cluster_id, members } if !ready => {
+                    self.links[slot].starts = Starts { process, cluster_id, members };
                     Flow::Next
                 }
                 _ if !ready => return Ok(Some("its first message is not a hello reply".to_owned())),
@@ -768,7 +767,8 @@ impl Links {
         link.stage = Stage::Waiting { due_ns };
         link.inbox = InBuffer::new(self.policy.inbox_bytes, FRAME_BYTES_MAX);
         link.out.clear();
-        link.starts.clear();
+        link.starts = Starts::default();
+        link.is_stranger = false;
         (link.readable, link.writable, link.kept, link.is_closing) = (false, false, false, false);
         (link.pinged_ns, link.is_last_read, link.watch, link.leaderless_since_ns) = (None, false, None, None);
     }

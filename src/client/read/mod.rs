@@ -109,6 +109,18 @@ pub(crate) fn explain_start_beyond_end(start: u64, last: u64) -> String {
     )
 }
 
+/// A node that is cut off doesn't know the latest event.
+fn explain_stale_latest(subscriber: &Subscriber) -> Option<String> {
+    let (leader, _) = subscriber.links().leader();
+    leader.is_none().then(|| {
+        format!(
+            "the node has no leader, so the read starts after its own last event, at offset {}; it can get events that were \
+             published before now",
+            subscriber.position().offset
+        )
+    })
+}
+
 impl Cluster {
     /// Subscribes to committed events at the first node that answers. `filter` is a topic, or a prefix that ends in
     /// `*`; an empty one selects everything.
@@ -187,8 +199,11 @@ impl Cluster {
         match from {
             ReadFrom::At(start) => {
                 let subscriber = open(start, None)?;
-                let is_earliest = start == StartAt::Earliest;
-                let warning = is_earliest.then(|| self.find_earliest_warning(&subscriber)).flatten();
+                let warning = match start {
+                    StartAt::Earliest => self.find_earliest_warning(&subscriber),
+                    StartAt::Latest => explain_stale_latest(&subscriber),
+                    StartAt::Offset(_) | StartAt::Position(_) => None,
+                };
                 Ok(Reading::new(subscriber, Vec::from_iter(warning)))
             }
             ReadFrom::Passing(start, passing) => Ok(Reading::new(open(start, Some(passing))?, Vec::new())),

@@ -11,7 +11,7 @@ use super::allowed::AllowedTopics;
 use super::log::{shown, warn};
 use super::reset_guard::ResetGuard;
 use crate::base::ids::{LogIndex, Offset};
-use crate::client::{Cluster, CountedPart, Error, StartAt, TopicCounter};
+use crate::client::{Cluster, CountedPart, Error, Read, ReadFrom, StartAt, TopicCounter};
 use crate::entry::{ArchiveRules, NEVER, Span};
 use crate::kafka::wire::is_valid_topic;
 
@@ -193,7 +193,7 @@ impl Ends {
 
     pub fn check_readable(&self, topic: &str) -> Result<(), Error> {
         if !self.readable.contains(topic) {
-            self.cluster.subscribe(StartAt::Latest, topic)?;
+            self.cluster.open_read(&Read::new(&[topic], ReadFrom::At(StartAt::Latest)))?;
             // The permission may be new.
             self.update(&[])?;
             self.readable.add(topic);

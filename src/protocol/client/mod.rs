@@ -55,7 +55,7 @@ pub use work::{Assignment, WORKER_SILENCE_NS, WORKERS_MAX, Work, WorkerRow};
 use std::borrow::Cow;
 
 use crate::base::bytes::ByteWriter;
-use crate::base::ids::{EntryId, GroupId, LogIndex, NodeId, Offset};
+use crate::base::ids::{ClusterId, EntryId, GroupId, LogIndex, NodeId, Offset};
 use crate::base::limits::{
     FILTERS_MAX, KEY_BYTES_MAX, NODES_MAX, PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX, TOPIC_BYTES_MAX,
 };
@@ -402,6 +402,8 @@ wire_messages! {
         STARTS => Starts {
             /// A random number. A node without peers keeps its start, so only this tells it from a copy.
             process: u64,
+            /// The id that publishers get, or zero. Two restores of one backup differ only in this id.
+            cluster_id: ClusterId,
             members: Vec<MemberStart> as list(NODES_MAX),
         },
         /// The reply to a ping.

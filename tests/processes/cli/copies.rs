@@ -143,6 +143,41 @@ fn client_of_a_stopped_copy_stays_away_too() {
 }
 
 #[test]
+fn client_warns_if_it_cannot_tell_a_copy() {
+    let mut cluster = TestCluster::start(3);
+    cluster.wait_in_sync();
+    let mut copy = make_copies(&cluster, Kind::Clone, 2).remove(0);
+    cluster.nodes[2].stop();
+    cluster.publish("real\n");
+    let mut settings = Settings::from_file(&copy.config).unwrap();
+    settings.nodes[..2].iter_mut().for_each(|node| node.peer = unused_address().parse().unwrap());
+    std::fs::write(&copy.config, settings.render()).unwrap();
+    copy.start();
+    let address = copy.client.to_string();
+    let listed = run(&["consumer", "list", "--servers", &address]).expect_code(0);
+    assert!(listed.stderr.contains("has no connection to the listed servers"), "{}", listed.stderr);
+    assert_eq!(run(&["consumer", "list", "--servers", &cluster.server(0)]).expect_code(0).stderr, "");
+    let read = run(&["subscribe", "--servers", &address, "--from", "latest", "--until-offset", "1"]);
+    assert!(read.stderr.contains("starts after its own last event, at offset 1"), "{}", read.stderr);
+}
+
+#[test]
+fn commands_stay_out_of_a_cluster_with_equal_settings() {
+    let mut cluster = TestCluster::start(3);
+    cluster.publish("old\n");
+    cluster.wait_in_sync();
+    let mut old = make_copies(&cluster, Kind::Clone, 2).remove(0);
+    let mut settings = Settings::from_file(&old.config).unwrap();
+    settings.nodes[..2].iter_mut().for_each(|node| node.peer = unused_address().parse().unwrap());
+    std::fs::write(&old.config, settings.render()).unwrap();
+    cluster.format_again();
+    cluster.publish("new\n");
+    cluster.nodes[2].stop();
+    old.start();
+    run(&["consumer", "list", "--servers", &old.client.to_string(), "--timeout", "2s"]).expect_code(3);
+}
+
+#[test]
 fn later_clients_of_staging_stay_away() {
     let mut cluster = TestCluster::start(3);
     cluster.wait_in_sync();
