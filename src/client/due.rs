@@ -164,6 +164,7 @@ impl Timing<'_> {
         let value = time.to_value(producer);
         let time = (time.clock.attribute(), value.as_bytes());
         let Self::Later(Due { name, .. }) = self else {
+            warn_of_direct_write(event.topic, None);
             return send(event.with_attributes(&[&[time], event.attributes].concat()));
         };
         let table = later_table(event.topic)?;
@@ -195,8 +196,8 @@ impl Timing<'_> {
 pub(crate) fn explain_direct_write(table: &str) -> Option<String> {
     let topic = table.strip_prefix(LATER_PREFIX)?;
     Some(format!(
-        "'{table}' is only for timers: a put without a time disarms one, and consumers can miss other events there; publish a \
-         delayed event to '{topic}' instead"
+        "'{table}' is only for timers: a put disarms one or drops its attributes, and consumers can miss other events there; \
+         publish a delayed event to '{topic}' instead"
     ))
 }
 

@@ -146,6 +146,11 @@ fn job_continues_after_its_event_is_deleted() {
     for _ in 0..2 {
         assert!(reports.next(LIMIT).expect("a node").is_some());
     }
+    // The chain also ends while its program runs.
+    let cancel = || client.timers().cancel("minutes", "report").expect("a leader");
+    crate::cluster::wait_for("the next timer", || cancel().then_some(()));
+    let mut reports = client.subscribe_to(StartAt::Latest, &["reports"]).expect("a node");
+    assert!(reports.next(LIMIT).expect("a node").is_some());
 }
 
 #[test]

@@ -314,7 +314,11 @@ fn times_that_have_passed_get_a_warning() {
 #[test]
 fn direct_writes_to_timers_get_a_warning() {
     let cluster = TestCluster::start(1);
-    for write in ["table put tercet.later.due k v", "publish --topic tercet.later.due"] {
+    for write in [
+        "table put tercet.later.due k v",
+        "table put tercet.later.due k v --expire 1h",
+        "publish --topic tercet.later.due",
+    ] {
         let stderr = command(&cluster, write, "v").expect_code(0).stderr;
         assert!(stderr.contains("'tercet.later.due' is only for timers"), "{write}: {stderr}");
     }
@@ -376,14 +380,19 @@ fn deleted_timer_rows_stop_no_consumer() {
     subscribe(auditor).expect_code(0).expect_line("use a separate consumer");
     command(&cluster, "publish --topic due --after 1h", "a\nb\n").expect_code(0);
     cluster.wait_deleted(2);
+    let deleted_unread = || client(&cluster).consumer_status("all").expect("a leader").deleted_unread;
+    wait_for("the leader's search", || (deleted_unread() == 0).then_some(()));
     assert_eq!(subscribe("--consumer all").expect_code(0).text(), "");
-    assert_eq!(client(&cluster).consumer_status("all").expect("a leader").deleted_unread, 0);
     assert!(subscribe(auditor).expect_code(1).stderr.contains("consumer reset"));
 
     command(&cluster, "publish --topic due --after 0s", "fired").expect_code(0);
     wait_for("the timer", || (list(&cluster).len() == 2).then_some(()));
     cluster.wait_deleted(5);
     assert!(subscribe("--consumer all").expect_code(1).stderr.contains("consumer reset"));
+    assert!(deleted_unread() > 0);
+    command(&cluster, "consumer reset all --to latest", "")
+        .expect_code(0)
+        .expect_line("to 5; a timer among them");
 }
 
 #[test]

@@ -145,12 +145,21 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
             "the time in --to is in the future; use latest to continue with the next event",
         ));
     }
-    let position = cluster.reset_consumer_to(name, to.check(&cluster)?)?;
+    let to = to.check(&cluster)?;
+    let before = cluster.consumer_status(name)?;
+    let position = cluster.reset_consumer_to(name, to)?;
     if options.json {
         output::print_json(&json!({ "name": name, "position": position }))?;
     } else {
         let name = name.escape_debug();
         output::print_stdout(format_args!("consumer '{name}' continues at offset {position}\n"))?;
+    }
+    let may_have_work = before.time_waiting != Some(Duration::ZERO);
+    if let Some(old) = before.position.filter(|old| *old < position && may_have_work) {
+        output::print_stderr(format_args!(
+            "warning: the consumer skips its events from offset {old} to {}; a timer among them doesn't fire again",
+            position - 1
+        ));
     }
     if let Some(table) = find_state(&cluster, name) {
         output::print_stderr(format_args!(
