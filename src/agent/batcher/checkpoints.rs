@@ -47,10 +47,7 @@ impl Encoder {
 impl<C: Clock> Batcher<C> {
     pub(super) fn encode_checkpoints(&mut self) -> usize {
         self.encoder.copy.take_if(|(.., since_ns)| self.cx.now_ns > *since_ns + COPY_AGE_NS_MAX);
-        if self.is_disk_space_short() {
-            self.encoder.draft.iter_mut().for_each(|draft| draft.is_awaited = true);
-            self.retention.checkpoints.end_pause();
-        }
+        self.hurry_if_space_is_short();
         // After a failure to apply an entry the state is incomplete.
         if self.retention.checkpoints.is_due(self.cx.now_ns)
             && !self.cx.control.is_stopped()
@@ -58,8 +55,17 @@ impl<C: Clock> Batcher<C> {
         {
             let segments_to_skip = bytes / self.cx.settings.limits.checkpoint_bytes_limit;
             self.retention.checkpoints.begin(segments_to_skip, self.cx.now_ns);
+            self.hurry_if_space_is_short();
         }
         self.continue_checkpoint()
+    }
+
+    /// Trimmed files go only after a checkpoint, so it must not pause then.
+    fn hurry_if_space_is_short(&mut self) {
+        if self.is_disk_space_short() {
+            self.encoder.draft.iter_mut().for_each(|draft| draft.is_awaited = true);
+            self.retention.checkpoints.end_pause();
+        }
     }
 
     fn is_disk_space_short(&self) -> bool {

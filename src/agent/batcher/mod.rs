@@ -408,6 +408,8 @@ pub struct Holdings {
     pub messages_count: usize,
     /// Segments without a checkpoint, while trimmed files wait for one.
     pub segments_beside_trim: usize,
+    /// Trimmed files wait for the end of a pause, although the disk is full.
+    pub is_trim_paused_on_full_disk: bool,
 }
 
 /// The invariants of the simulator use these functions.
@@ -465,6 +467,9 @@ impl<C: Clock> Batcher<C> {
             reply_backlog_count: self.cx.reply_backlog.len(),
             messages_count: self.cx.raft.held_count(),
             segments_beside_trim: self.retention.checkpoints.count_segments_beside_trim(self.cx.now_ns),
+            is_trim_paused_on_full_disk: self.disk_watch.is_full()
+                && !self.cx.control.is_stopped()
+                && self.retention.checkpoints.deadline_ns(self.cx.now_ns).is_some(),
         }
     }
 

@@ -187,6 +187,17 @@ const STORAGE: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "full-beside-trims",
+        about: "disks are full while several trims share a checkpoint",
+        faults: &[fault::DISK_FULL],
+        adjust: |plan| {
+            delete_soon(plan);
+            plan.shape.batcher.checkpoint_bytes_limit = 128;
+        },
+        reaches: &["disk_full_noticed"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "damage",
         about: "durable bytes are damaged",
         features: &[Feature::Readers],

@@ -64,6 +64,9 @@ impl Invariant for Retention {
         if segments > SEGMENTS_BESIDE_TRIM_MAX {
             return Err(format!("node {} keeps its trimmed files beside {segments} new segments", view.node));
         }
+        if view.holdings.is_trim_paused_on_full_disk {
+            return Err(format!("node {} keeps its trimmed files on a full disk", view.node));
+        }
         let keeps_all = |settings: &RetentionSettings| settings.bytes.is_none() && settings.age_ns.is_none();
         if base > LogIndex::ZERO && self.settings.iter().all(keeps_all) {
             return Err(format!("retention is off, but node {}'s log starts after {base}", view.node));
