@@ -166,16 +166,16 @@ fn timers_have_the_permissions_of_their_topic() {
     command(&cluster, "publish --topic secret --after 1h --name hidden", "x").expect_code(0);
     use_certificate(Some(dir.path().join("shop.pem")));
     command(&cluster, "publish --topic own --after 1h --name mine", "x").expect_code(0);
-    for words in [
-        "publish --topic secret --after 0s",
-        "table put tercet.later.secret k v --expire 0s",
-        "timer cancel secret hidden",
-        "table list tercet.later.secret",
-    ] {
+    for words in
+        ["publish --topic secret --after 0s", "timer cancel secret hidden", "table list tercet.later.secret"]
+    {
         let output = command(&cluster, words, "x");
         assert!(output.code != Some(0) && !output.text().contains("hidden"), "{words}");
         output.expect_line("may not");
     }
+    let put = command(&cluster, "table put tercet.later.secret k v --expire 0s", "");
+    let [warning, error] = Vec::from_iter(put.stderr.lines())[..] else { panic!("{}", put.stderr) };
+    assert!(put.code != Some(0) && warning.contains("only for timers") && error.contains("may not"));
     assert_eq!(list(&cluster), ["mine"]);
     assert!(read(&cluster, "t*").is_empty());
     command(&cluster, "timer cancel own mine", "").expect_code(0);
@@ -390,9 +390,7 @@ fn deleted_timer_rows_stop_no_consumer() {
     cluster.wait_deleted(5);
     assert!(subscribe("--consumer all").expect_code(1).stderr.contains("consumer reset"));
     assert!(deleted_unread() > 0);
-    command(&cluster, "consumer reset all --to latest", "")
-        .expect_code(0)
-        .expect_line("to 5; a timer among them");
+    command(&cluster, "consumer reset all --to latest", "").expect_code(0).expect_line("a timer among them");
 }
 
 #[test]

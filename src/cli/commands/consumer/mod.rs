@@ -18,7 +18,7 @@ use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
 use crate::entry::consumer_of;
-use crate::{Cluster, ConsumerStatus};
+use crate::{Cluster, ConsumerStatus, StartAt};
 
 const CONSUMER_COLUMNS: &str = "POSITION       first event that is not done\n\
 EVENTS BEHIND  events from there to the end of the log, of all topics\n\
@@ -146,7 +146,8 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
         ));
     }
     let to = to.check(&cluster)?;
-    let before = cluster.consumer_status(name)?;
+    // An error of the reset says more.
+    let before = (to == ReadFrom::At(StartAt::Latest)).then(|| cluster.consumer_status(name));
     let position = cluster.reset_consumer_to(name, to)?;
     if options.json {
         output::print_json(&json!({ "name": name, "position": position }))?;
@@ -154,12 +155,12 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
         let name = name.escape_debug();
         output::print_stdout(format_args!("consumer '{name}' continues at offset {position}\n"))?;
     }
-    let may_have_work = before.time_waiting != Some(Duration::ZERO);
-    if let Some(old) = before.position.filter(|old| *old < position && may_have_work) {
-        output::print_stderr(format_args!(
-            "warning: the consumer skips its events from offset {old} to {}; a timer among them doesn't fire again",
-            position - 1
-        ));
+    let is_idle =
+        |status: ConsumerStatus| status.time_waiting == Some(Duration::ZERO) || status.events_behind == 0;
+    if before.is_some_and(|status| !status.is_ok_and(is_idle)) {
+        output::print_stderr(
+            "warning: the consumer skips its unread events; a timer among them doesn't fire again",
+        );
     }
     if let Some(table) = find_state(&cluster, name) {
         output::print_stderr(format_args!(
