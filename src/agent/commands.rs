@@ -599,8 +599,6 @@ pub struct SearchedConsumer {
     /// One for each partition.
     pub positions: Vec<Offset>,
     pub passing: Passing,
-    /// The rows of timers that follow the position of a consumer of all topics. The reader extends this span.
-    pub timer_rows: Span,
     /// The reader works on those that are `Searching`.
     pub result: Waiting,
 }

@@ -7,7 +7,7 @@ use crate::agent::access::LimitedClient;
 use crate::agent::commands::{BatcherReply, ReplyTo, SearchedConsumer, WaitingSearch};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, Offset};
-use crate::entry::{PARTITIONS, Span, consumer_of, split_partition};
+use crate::entry::{PARTITIONS, consumer_of, split_partition};
 use crate::metrics::ConsumerGauges;
 use crate::protocol::client::{RequestErrorCode, SEARCHED_MAX, ServerMessage, Waiting};
 use crate::stream::TopicFilter;
@@ -22,15 +22,6 @@ pub struct WaitingTimes {
     known: BTreeMap<String, Option<u64>>,
     /// When the next search may begin. `u64::MAX` while one runs.
     next_ns: u64,
-    /// Parts of the log that have only rows of timers, one for each late consumer at most.
-    timer_rows: Vec<Span>,
-}
-
-impl WaitingTimes {
-    /// The first offset from this one on that may be more than the row of a timer.
-    pub fn pass_timer_rows(&self, offset: Offset) -> Offset {
-        self.timer_rows.iter().find(|rows| rows.contains(offset)).map_or(offset, |rows| rows.next)
-    }
 }
 
 impl<C: Clock> Batcher<C> {
@@ -87,11 +78,8 @@ impl<C: Clock> Batcher<C> {
                         .age_ns()
                         .map(|age_ns| (name, (age_ns > 0).then(|| search.log_time_ns.saturating_sub(age_ns))))
                 };
-                let spans = search.consumers.iter().map(|consumer| consumer.timer_rows);
-                let timer_rows = spans.filter(|rows| !rows.is_empty()).collect();
                 let known = search.consumers.into_iter().filter_map(to_known).collect();
-                self.waiting_times =
-                    WaitingTimes { known, next_ns: self.cx.now_ns + INTERVAL_NS, timer_rows };
+                self.waiting_times = WaitingTimes { known, next_ns: self.cx.now_ns + INTERVAL_NS };
                 let mut late = self.cx.registry.consumers();
                 self.add_waiting_times(&mut late);
                 self.cx.registry.set_consumers(late);
@@ -112,9 +100,7 @@ impl<C: Clock> Batcher<C> {
                 None => (Waiting::Unknown, Default::default()),
             };
             let passing = self.find_passing(name, u64::MAX);
-            let lowest = positions.iter().min().copied().unwrap_or_default();
-            let timer_rows = Span::new(lowest, self.waiting_times.pass_timer_rows(lowest));
-            SearchedConsumer { name: name.to_owned(), filter, positions, passing, timer_rows, result }
+            SearchedConsumer { name: name.to_owned(), filter, positions, passing, result }
         };
         let (upto, log_time_ns) = (self.cx.log.readable().0, self.cx.log.log_time_ns(self.cx.now_ns));
         WaitingSearch { reply_to, consumers: names.map(plan).collect(), upto, end, log_time_ns }

@@ -159,14 +159,9 @@ impl<D: Disk> Search<'_, D> {
     /// The end of a deleted part from `first` on that had only rows of timers. `None`: no topic list shows such a part.
     pub fn pass_timer_rows(&mut self, first: Offset) -> Result<Option<Offset>, ColdReadError> {
         assert!(first < self.log_start, "the log still has this event");
-        Ok(self.find_end_of_timer_rows(first)?.map(|end| end.min(self.log_start)))
-    }
-
-    /// The same for a part that the log may still have.
-    pub fn find_end_of_timer_rows(&mut self, first: Offset) -> Result<Option<Offset>, ColdReadError> {
         let list = self.lists.find(first, self.request.upto).filter(|list| list.first_offset <= first);
         let Some(list) = list else { return Ok(None) };
-        let mut end = list.next_offset;
+        let mut end = list.next_offset.min(self.log_start);
         let is_read = self.read_list(&list, |topic, row| {
             if row.last_offset >= first && !topic.starts_with(entry::LATER_PREFIX) {
                 end = end.min(row.first_offset);

@@ -76,29 +76,11 @@ impl<D: Disk> Search<'_, D> {
             }
         }
         for Scan { consumer, next, .. } in scans {
-            self.extend_timer_rows(consumer, next)?;
             searched
                 .0
                 .insert(consumer.name.clone(), (consumer.filter.clone(), consumer.positions.clone(), next));
         }
         outcome.map(drop)
-    }
-
-    /// No event before `waiting_from` waits for the consumer.
-    fn extend_timer_rows(
-        &mut self,
-        consumer: &mut SearchedConsumer,
-        waiting_from: Offset,
-    ) -> Result<(), ColdReadError> {
-        let rows = &mut consumer.timer_rows;
-        for _ in 0..STEPS_MAX {
-            if consumer.filter != TopicFilter::All || rows.next >= waiting_from {
-                break;
-            }
-            let Some(end) = self.find_end_of_timer_rows(rows.next)? else { break };
-            rows.next = end;
-        }
-        Ok(())
     }
 
     /// One step. False: the files end before `first`.

@@ -380,16 +380,17 @@ fn deleted_timer_rows_stop_no_consumer() {
     subscribe(auditor).expect_code(0).expect_line("use a separate consumer");
     command(&cluster, "publish --topic due --after 1h", "a\nb\n").expect_code(0);
     cluster.wait_deleted(2);
-    let deleted_unread = || client(&cluster).consumer_status("all").expect("a leader").deleted_unread;
-    wait_for("the leader's search", || (deleted_unread() == 0).then_some(()));
+    let status = |name| client(&cluster).consumer_status(name).expect("a leader");
+    assert_eq!(status("all").time_waiting, Some(Duration::ZERO));
+    assert_eq!(status("auditor").deleted_unread, 2);
     assert_eq!(subscribe("--consumer all").expect_code(0).text(), "");
+    assert_eq!(status("all").deleted_unread, 0);
     assert!(subscribe(auditor).expect_code(1).stderr.contains("consumer reset"));
 
     command(&cluster, "publish --topic due --after 0s", "fired").expect_code(0);
     wait_for("the timer", || (list(&cluster).len() == 2).then_some(()));
     cluster.wait_deleted(5);
     assert!(subscribe("--consumer all").expect_code(1).stderr.contains("consumer reset"));
-    assert!(deleted_unread() > 0);
     command(&cluster, "consumer reset all --to latest", "").expect_code(0).expect_line("a timer among them");
 }
 

@@ -57,10 +57,7 @@ impl<C: Clock> Batcher<C> {
         let passing = self.find_passing(consumer, 0);
         // A new consumer has its position before its filter.
         let filter = self.find_consumer_filter(consumer).unwrap_or("");
-        let mut stop = self.archiving.rules.find_passable(filter, position, passing).next;
-        if matches!(filter, "" | "*") {
-            stop = self.waiting_times.pass_timer_rows(stop);
-        }
+        let stop = self.archiving.rules.find_passable(filter, position, passing).next;
         Span::new(stop, self.find_archive_start(consumer, stop).min(log_start)).count()
     }
 

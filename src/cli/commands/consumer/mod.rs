@@ -155,11 +155,10 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
         let name = name.escape_debug();
         output::print_stdout(format_args!("consumer '{name}' continues at offset {position}\n"))?;
     }
-    let is_idle =
-        |status: ConsumerStatus| status.time_waiting == Some(Duration::ZERO) || status.events_behind == 0;
+    let is_idle = |status: ConsumerStatus| status.events_behind == 0;
     if before.is_some_and(|status| !status.is_ok_and(is_idle)) {
         output::print_stderr(
-            "warning: the consumer skips its unread events; a timer among them doesn't fire again",
+            "warning: the consumer skips any unread events; a timer among them doesn't fire again",
         );
     }
     if let Some(table) = find_state(&cluster, name) {
