@@ -63,6 +63,8 @@ CASES = [
     Case(
         ("timeout for a group",), f"exec $W bash -c {quote(READY + '; echo 2')}", "ready", -signal.SIGINT, signal.SIGINT
     ),
+    Case(BOTH, "sleep 600 & kill -STOP $!; $W sleep 0.1; kill $!; kill -CONT $!; wait $!; echo $?", "143"),
+    Case(BOTH, "$W sh -c 'kill -TSTP $$; echo no job control'", "no job control"),
     Case(BOTH, "stty tostop; $W mistyped || echo failed", "failed"),
     Case(("flock",), f"$W {READY}; echo step 2", "ready", -signal.SIGINT, CTRL_C),
     Case(("timeout",), f"exec $W setsid {READY}", "ready", -signal.SIGINT, CTRL_C),

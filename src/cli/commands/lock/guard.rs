@@ -87,9 +87,7 @@ pub fn run(options: &GuardOptions) -> Outcome {
     };
     let group = find_group(process::getpid());
     let started_ns = boot_ns();
-    let started = start(&options.command, group);
-    // The guard is in the background now. With `stty tostop`, a message would stop it. The command must not inherit this setting.
-    signals::ignore(libc::SIGTTOU);
+    let started = start(&options.command);
     let program = options.command[0].display();
     let command = started.map_err(|error| Failure::usage(format!("cannot run {program}: {error}")))?;
     reap_children(command, sender);
@@ -246,17 +244,16 @@ fn read_orders(holder: UnixStream, news: Sender<News>) {
     });
 }
 
-/// A signal for the group of `tercet lock` must not reach the guard. The command stays there, so that it can use the terminal.
-fn start(words: &[OsString], group: libc::pid_t) -> io::Result<Pid> {
+/// The command stays in the process group of `tercet lock`, so that it can use the terminal. A signal for that group must not reach
+/// the guard. Another group of the same session would not do: the kernel would take the guard for a shell with job control.
+fn start(words: &[OsString]) -> io::Result<Pid> {
     let mut command = Command::new(&words[0]);
-    if group > 0 {
-        process::setpgid(None, None)?;
-        command.process_group(group);
-    }
     // SAFETY: the closure makes one system call, and allocates nothing.
     unsafe { command.pre_exec(|| Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?)) };
     adopt_orphans()?;
-    Ok(Pid::from_child(&inherited::pass_to(&mut command).args(&words[1..]).spawn()?))
+    let pid = Pid::from_child(&inherited::pass_to(&mut command).args(&words[1..]).spawn()?);
+    process::setsid()?;
+    Ok(pid)
 }
 
 /// Orphans of the command become children of the guard, so it waits for all of them.

@@ -99,8 +99,3 @@ pub fn restore_default(number: c_int) {
     // SAFETY: this installs no handler.
     unsafe { libc::signal(number, libc::SIG_DFL) };
 }
-
-pub fn ignore(number: c_int) {
-    // SAFETY: this installs no handler.
-    unsafe { libc::signal(number, libc::SIG_IGN) };
-}
