@@ -26,6 +26,8 @@ pub(super) struct OpenStream {
     /// The process at its other end, and its address.
     pub pin: Pin,
     pub label: String,
+    /// That process is older than release 0.5.
+    pub is_old: bool,
 }
 
 /// What is known of a start that dials while another one is connected.

@@ -119,6 +119,10 @@ impl Dial {
         self.outbound.as_ref().map_or("", |stream| &stream.label)
     }
 
+    pub(super) fn reaches_old_release(&self) -> bool {
+        self.outbound.as_ref().is_some_and(|stream| stream.is_old)
+    }
+
     /// The peer has dialled this node, so it runs. Its stream can wait for this node's dial until `deadline_ns`.
     pub(super) fn hurry(&mut self, now_ns: u64, deadline_ns: u64) {
         self.awaited_until_ns = deadline_ns;

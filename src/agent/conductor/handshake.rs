@@ -6,6 +6,7 @@ use super::checks::{
     Refusal, check_client, check_incarnation, check_peer, known_peer, may_lead, rollback_refusal,
 };
 use super::copies::{OpenStream, Rivalry};
+use super::dial::Dial;
 use super::{Conductor, ConductorSettings, FIRST_HANDSHAKE, Port};
 use crate::agent::commands::{
     ConductorRequest, Contact, ContactVerdict, DialError, Exclusion, NewClient, NewPeer, PeerIdentity,
@@ -603,7 +604,8 @@ impl<N: Net> Conductor<N> {
                 self.dial_failed(peer);
             }
         } else if let Some(dial) = self.dial_of(peer) {
-            let stream = OpenStream { connection, pin: identity.pin(), label };
+            let is_old = identity.features & FEATURE_COPIES == 0;
+            let stream = OpenStream { connection, pin: identity.pin(), label, is_old };
             if is_inbound {
                 dial.inbound_opened(stream);
             } else {
@@ -620,6 +622,7 @@ impl<N: Net> Conductor<N> {
         let message = ServerMessage::Starts {
             process: self.settings.seed,
             cluster_id: self.id_for_clients.unwrap_or_default(),
+            has_old_peers: self.dials.iter().any(Dial::reaches_old_release),
             members: self.list_starts(),
         };
         connection.outbox.push_with(|out| message.encode(self.settings.group, out));

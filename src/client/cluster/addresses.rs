@@ -38,7 +38,25 @@ struct Known {
 pub(in super::super) struct Starts {
     pub process: u64,
     pub cluster_id: ClusterId,
+    pub has_old_peers: bool,
     pub members: Vec<MemberStart>,
+}
+
+impl Starts {
+    /// A node before release 0.5 sends no such message.
+    const fn is_missing(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    /// Whether two nodes can be in one cluster that is not upgraded yet. Nothing more can be checked then.
+    const fn may_share_old_cluster(&self, other: &Self) -> bool {
+        match (self.is_missing(), other.is_missing()) {
+            (true, true) => true,
+            (true, false) => other.has_old_peers,
+            (false, true) => self.has_old_peers,
+            (false, false) => false,
+        }
+    }
 }
 
 /// The last such message from an address of the client's list.
@@ -116,10 +134,17 @@ impl KnownAddresses {
         known.met.drain(..excess);
     }
 
-    /// Whether the clients have met only other processes. Nodes before release 0.5 name none, so nothing is known of them.
-    pub(in super::super) fn are_strangers(&self, members: &[MemberStart]) -> bool {
-        let met = self.read(|known| known.met.clone());
-        !met.is_empty() && !members.is_empty() && !members.iter().any(|member| met.contains(member))
+    /// Whether nothing shows that this node is in the cluster of the listed servers.
+    pub(in super::super) fn is_stranger(&self, new: &Starts) -> bool {
+        self.read(|known| {
+            let listed = || known.starts.iter().map(|listed| &listed.starts);
+            let has_common_process = match new.members.len() {
+                // A node without peers keeps its start, and so does its copy.
+                1 => listed().any(|starts| starts.process == new.process),
+                _ => new.members.iter().any(|member| known.met.contains(member)),
+            };
+            !has_common_process && !listed().any(|starts| starts.may_share_old_cluster(new))
+        })
     }
 
     pub(in super::super) fn note_report(&self, node: NodeId, address: Address) {
@@ -143,9 +168,9 @@ const fn place_of(purpose: Purpose) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{KnownAddresses, REPORTS_MAX};
+    use super::{KnownAddresses, ListedStarts, MemberStart, REPORTS_MAX, Starts};
     use crate::base::address::Address;
-    use crate::base::ids::{ClusterId, NodeId};
+    use crate::base::ids::{ClusterId, Incarnation, NodeId, StartId};
     use crate::protocol::client::Purpose;
 
     fn at(port: u16) -> Address {
@@ -168,6 +193,36 @@ mod tests {
         assert_eq!(known.of_node(NodeId(1)), [], "it was removed long ago");
         assert_eq!(known.of_node(NodeId(1000)), [at(1000)]);
         assert_eq!(known.0.lock().unwrap().reported.len(), REPORTS_MAX);
+    }
+
+    fn starts(process: u64, nonces: &[u64]) -> Starts {
+        let member = |nonce: &u64| MemberStart {
+            node_id: NodeId(1),
+            incarnation: Incarnation(1),
+            start: StartId { count: 1, nonce: *nonce },
+        };
+        Starts { process, members: nonces.iter().map(member).collect(), ..Starts::default() }
+    }
+
+    #[test]
+    fn stranger_has_no_common_process() {
+        let upgrading = Starts { has_old_peers: true, ..starts(1, &[10, 20]) };
+        for (one, other, is_stranger) in [
+            (starts(1, &[10, 20]), starts(2, &[20, 30]), false),
+            (starts(1, &[10, 20]), starts(2, &[21, 30]), true),
+            (starts(1, &[10]), starts(1, &[10]), false),
+            (starts(1, &[10]), starts(2, &[10]), true),
+            (starts(1, &[10, 20]), Starts::default(), true),
+            (upgrading, Starts::default(), false),
+            (Starts::default(), Starts::default(), false),
+        ] {
+            for (listed, new) in [(&one, &other), (&other, &one)] {
+                let known = KnownAddresses::default();
+                known.note_starts(ListedStarts { address: at(1), starts: listed.clone() });
+                known.note_met(&listed.members);
+                assert_eq!(known.is_stranger(new), is_stranger, "{listed:?} and {new:?}");
+            }
+        }
     }
 
     #[test]

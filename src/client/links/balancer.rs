@@ -8,12 +8,13 @@
 
 use super::link::{Link, Stage};
 use super::{LinkRef, Links, PAUSE_FIRST_NS, PAUSE_MAX_NS};
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
+use crate::base::clock::NS_PER_MS;
 
 /// The leader's own address gets this much time first. An election after a crash is over by then too.
 const DIRECT_NS: u64 = 50 * NS_PER_MS;
-/// Nodes that know no leader for this long may be cut off from the others.
-const LEADERLESS_NS: u64 = NS_PER_S;
+/// Nodes that know no leader for this long may be cut off from the others. An election is over sooner, and commands wait a second
+/// for a leader before they warn.
+const LEADERLESS_NS: u64 = 500 * NS_PER_MS;
 /// A pause is this part of the time so far. A random balancer needs many attempts, so the pauses don't double.
 const PAUSES_PER_SEARCH: u64 = 8;
 /// An attempt can hang at a frozen node, so this many can run at once.

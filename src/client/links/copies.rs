@@ -47,7 +47,7 @@ fn are_two_clusters(one: &Starts, other: &Starts) -> bool {
 impl Links {
     /// Whether the user has named the address of this connection.
     fn is_chosen(&self, link: LinkRef) -> bool {
-        self.is_listed(link) && self.links[link.slot].uses_first_address()
+        self.is_listed(link) && self.links[link.slot].reaches_first_address()
     }
 
     /// Whether a new connection has another cluster id for publishers than this client's servers.
@@ -59,22 +59,22 @@ impl Links {
         has_left_list || self.ready().any(|open| differs(&self.links[open.slot].starts))
     }
 
-    /// Warns of a node at a reported address that nothing connects with the listed servers.
-    pub(super) fn check_for_stranger(&mut self, new: LinkRef, accept: &ClientHelloAccept<'_>) {
-        let slot = new.slot;
-        if !self.is_chosen(new) && self.addresses.are_strangers(&self.links[slot].starts.members) {
-            // It may just have started. The client doesn't need it yet, and connects again if the node leads.
+    /// Warns of a node at a reported address that nothing connects with the listed servers. `Some`: the reason to close the connection.
+    pub(super) fn check_for_stranger(&self, new: LinkRef, accept: &ClientHelloAccept<'_>) -> Option<String> {
+        let link = &self.links[new.slot];
+        if !self.is_chosen(new) && self.addresses.is_stranger(&link.starts) {
+            // It may just have started, and the client doesn't need it yet.
             if accept.leader_id.is_none() && self.ready().next().is_some() {
-                self.links[slot].is_stranger = true;
-                return;
+                return Some("it knows no leader".to_owned());
             }
             warn(format_args!(
-                "warning: using node {} at {}, which has no connection to the listed servers. If one of them runs on a copy of the \
-                 data, this client crosses between the copy and the original; list all nodes of the right cluster",
-                accept.node_id, self.links[slot].address
+                "warning: using node {} at {}, which has no connection to the listed servers. If one of them runs on a copy of the data, this \
+                 client crosses between the copy and the original; list all nodes of the right cluster",
+                accept.node_id, link.address
             ));
         }
-        self.addresses.note_met(&self.links[slot].starts.members);
+        self.addresses.note_met(&link.starts.members);
+        None
     }
 
     /// Compares a new connection with the earlier answers of the listed servers, which may have stopped since.
@@ -82,7 +82,7 @@ impl Links {
         let link = &self.links[slot];
         let new = ListedStarts { address: link.listed().clone(), starts: link.starts.clone() };
         let found = self.addresses.starts().iter().find_map(|known| {
-            // At a reported address, a twin is the same node after a move.
+            // At a reported address, a twin can be the same node after a move. It counts as a stranger.
             let node =
                 find_rival(&known.starts, &new.starts).or(find_twin(known, &new).filter(|_| is_chosen))?;
             Some((known.address.to_string(), node))

@@ -121,7 +121,9 @@ impl Links {
             self.links[link.slot].is_alias = is_server;
             return Ok(None);
         }
-        self.check_for_stranger(link, accept);
+        if let Some(reason) = self.check_for_stranger(link, accept) {
+            return Ok(Some(reason));
+        }
         let found = &mut self.links[link.slot];
         if let Stage::Handshaking { deadline_ns } = found.stage {
             let sent_ns = deadline_ns.saturating_sub(self.policy.connect_timeout_ns);

@@ -42,10 +42,6 @@ impl Links {
 
     fn connect_if(&mut self, is_new: bool) {
         if let Some(leader) = self.leadership.leader.filter(|_| is_new) {
-            // Its next hello names the processes that have elected it.
-            if let Some(link) = self.of_node(leader).filter(|link| self.links[link.slot].is_stranger) {
-                self.close(link.slot, 0);
-            }
             self.connect_soon(leader);
         }
     }

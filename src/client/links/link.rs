@@ -66,8 +66,6 @@ pub(super) struct Link {
     pub(super) node: Option<NodeId>,
     /// The processes of that node and of its peers, as of the hello. Empty before release 0.5.
     pub(super) starts: Starts,
-    /// None of those processes is known, and the client has not warned of that.
-    pub(super) is_stranger: bool,
     /// This address of the client's list is not the one that its node reports.
     pub(super) may_be_balancer: bool,
     /// It was closed because another connection reaches the same node.
@@ -137,7 +135,6 @@ impl Link {
             kept: false,
             node: None,
             starts: Starts::default(),
-            is_stranger: false,
             may_be_balancer: false,
             is_alias: false,
             address_check_ns: u64::MAX,

@@ -175,6 +175,11 @@ impl Link {
         self.place == 0
     }
 
+    /// A reported address can be another name of the first one.
+    pub(super) fn reaches_first_address(&self) -> bool {
+        self.uses_first_address() || self.resolvers[0].known().contains(&self.address)
+    }
+
     /// Takes turns: the first address, then the reported ones.
     fn use_next_address(&mut self, reported: Vec<Address>, look_up: LookUp) {
         let current = self.resolver().address().clone();

@@ -656,8 +656,8 @@ impl Links {
                     }
                     Flow::Next
                 }
-                ServerMessage::Starts { process, cluster_id, members } if !ready => {
-                    self.links[slot].starts = Starts { process, cluster_id, members };
+                ServerMessage::Starts { process, cluster_id, has_old_peers, members } if !ready => {
+                    self.links[slot].starts = Starts { process, cluster_id, has_old_peers, members };
                     Flow::Next
                 }
                 _ if !ready => return Ok(Some("its first message is not a hello reply".to_owned())),
@@ -768,7 +768,6 @@ impl Links {
         link.inbox = InBuffer::new(self.policy.inbox_bytes, FRAME_BYTES_MAX);
         link.out.clear();
         link.starts = Starts::default();
-        link.is_stranger = false;
         (link.readable, link.writable, link.kept, link.is_closing) = (false, false, false, false);
         (link.pinged_ns, link.is_last_read, link.watch, link.leaderless_since_ns) = (None, false, None, None);
     }

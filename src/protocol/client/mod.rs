@@ -404,6 +404,8 @@ wire_messages! {
             process: u64,
             /// The id that publishers get, or zero. Two restores of one backup differ only in this id.
             cluster_id: ClusterId,
+            /// One of these peers is too old to send this message.
+            has_old_peers: bool,
             members: Vec<MemberStart> as list(NODES_MAX),
         },
         /// The reply to a ping.

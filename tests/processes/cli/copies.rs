@@ -284,6 +284,26 @@ fn status_tells_a_single_node_from_its_copy() {
     );
 }
 
+#[test]
+fn client_of_a_single_copy_warns_at_the_original() {
+    let cluster = TestCluster::start(1);
+    cluster.publish("old\n");
+    let mut copy = make_copies(&cluster, Kind::Clone, 0).remove(0);
+    let mut settings = Settings::from_file(&copy.config).unwrap();
+    settings.listen.client = Some(copy.client);
+    settings.nodes[0].client = cluster.server(0).parse().unwrap();
+    std::fs::write(&copy.config, settings.render()).unwrap();
+    copy.start();
+    let address = copy.client.to_string();
+    let mut publisher = spawn(&["publish", "--servers", &address, "--topic", "t"]);
+    publisher.feed(b"test\n");
+    run(&["subscribe", "--servers", &address, "--count", "2"]).expect_code(0);
+    copy.kill();
+    publisher.feed(b"another test\n");
+    let stderr = publisher.wait().stderr;
+    assert!(stderr.contains("has no connection to the listed servers"), "{stderr}");
+}
+
 mod deep {
     use super::{Kind, run_beside_copies};
 

@@ -62,7 +62,13 @@ pub fn ask_standbys(cluster: &Cluster) -> Result<Value, Error> {
         let status = Cluster::new(&address).and_then(|found| {
             let mut standby = cluster.clone().with_timeout(STANDBY_TIMEOUT);
             standby.servers = found.servers;
-            standby.status_by_name()?.remove(0).1
+            let status = standby.status_by_name()?.remove(0).1?;
+            if status.node_id != node_id {
+                return Err(Error::NotReady {
+                    text: format!("node {} answers at its address", status.node_id),
+                });
+            }
+            Ok(status)
         });
         let mut node = node_to_json(&(address, status));
         node["node_id"] = node_id.into();
