@@ -3,25 +3,24 @@
 use std::ffi::{OsString, c_int};
 use std::os::fd::{FromRawFd, RawFd};
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use clap::Args;
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
-use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
+use rustix::process::{self, Pid, WaitOptions, WaitStatus};
 use signal_hook::iterator::Signals;
 
 use super::messages::{CommandEnded, Order, Stop, receive, send};
 use super::processes::{
-    adopt_orphans, describe, end_descendants, find_descendants, find_group, find_job, has_children,
-    kill_descendants, send_to_all, terminate_descendants,
+    describe, end_descendants, find_descendants, find_group, find_job, has_children, kill_descendants,
+    send_to_all, terminate_descendants,
 };
 use super::signals::{self, STOP_SIGNALS};
+use super::spawn::{Started, start};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
-use crate::cli::terminal::inherited;
 use crate::cli::terminal::interrupt::is_ignored_by;
 use crate::cli::terminal::output::print_stderr;
 use crate::client::system::boot_ns;
@@ -86,20 +85,19 @@ pub fn run(options: &GuardOptions) -> Outcome {
         }
     };
     let group = find_group(process::getpid());
-    let started_ns = boot_ns();
-    let started = start(&options.command);
     let program = options.command[0].display();
-    let command = started.map_err(|error| Failure::usage(format!("cannot run {program}: {error}")))?;
-    reap_children(command, sender);
+    let started =
+        start(&options.command).map_err(|error| Failure::usage(format!("cannot run {program}: {error}")))?;
+    reap_children(started, sender);
     Guard {
         holder,
         news,
         until_ns,
         grace_ns: options.grace_ns,
-        command: Some(command),
+        command: Some(started.command),
         stop: None,
         interrupted: Vec::new(),
-        started_ns,
+        started_ns: started.since_ns,
         group,
     }
     .watch()
@@ -244,23 +242,17 @@ fn read_orders(holder: UnixStream, news: Sender<News>) {
     });
 }
 
-/// The command stays in the process group of `tercet lock`, so that it can use the terminal. A signal for that group must not reach
-/// the guard. Another group of the same session would not do: the kernel would take the guard for a shell with job control.
-fn start(words: &[OsString]) -> io::Result<Pid> {
-    let mut command = Command::new(&words[0]);
-    // SAFETY: the closure makes one system call, and allocates nothing.
-    unsafe { command.pre_exec(|| Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?)) };
-    adopt_orphans()?;
-    let pid = Pid::from_child(&inherited::pass_to(&mut command).args(&words[1..]).spawn()?);
-    process::setsid()?;
-    Ok(pid)
-}
-
 /// Orphans of the command become children of the guard, so it waits for all of them.
-fn reap_children(command: Pid, news: Sender<News>) {
+fn reap_children(Started { parent, command, .. }: Started, news: Sender<News>) {
     std::thread::spawn(move || {
         loop {
-            match process::wait(WaitOptions::empty()) {
+            match process::wait(WaitOptions::UNTRACED) {
+                // A stopped parent would not notice the end of the command.
+                Ok(Some((pid, status))) if status.stopped() => {
+                    if pid == parent {
+                        send_to_all([parent].iter(), libc::SIGCONT);
+                    }
+                }
                 Ok(Some((pid, status))) if pid == command => return news.send(News::CommandEnded(status)),
                 Ok(_) | Err(Errno::INTR) => {}
                 // The main thread has ended the command, and reaped it.

@@ -1,7 +1,7 @@
 //! `tercet lock`.
 //!
 //! ```text
-//! tercet lock ══ deadlines, signals ══▶ guard ─▶ the command ─▶ its processes
+//! tercet lock ══ deadlines, signals ══▶ guard ─▶ a waiting parent ─▶ the command ─▶ its processes
 //! ```
 //!
 //! This process holds the lock. The guard is another process, so it ends the command also if this one is killed or frozen.
@@ -10,6 +10,7 @@ pub mod guard;
 mod messages;
 mod processes;
 mod signals;
+mod spawn;
 
 use std::ffi::OsString;
 use std::io;

@@ -1,0 +1,99 @@
+//! Starts the command so that job control treats it as under `flock`.
+//!
+//! The command stays in the process group of `tercet lock`, so that it can use the terminal. The guard must leave that group, or Ctrl-Z
+//! would stop it too. But the kernel looks at the parents of a group to decide whether a shell controls it:
+//!
+//! * With a parent in another group of the session, Ctrl-Z stops a script that no shell can continue.
+//! * With a parent in another session, a command such as `timeout` gets errors from the terminal.
+//!
+//! So the guard takes a session of its own, and the command gets a parent that stays in the group. That parent only waits.
+
+use std::ffi::{OsString, c_int};
+use std::io::{self, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use rustix::io::Errno;
+use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions};
+
+use super::processes::adopt_orphans;
+use super::signals;
+use crate::cli::terminal::inherited;
+use crate::client::system::boot_ns;
+
+/// Linux before 5.9 can't close all descriptors in one call.
+const DESCRIPTORS_MAX: c_int = 1 << 14;
+
+#[derive(Clone, Copy)]
+pub struct Started {
+    pub parent: Pid,
+    /// It becomes a child of the guard when it has ended.
+    pub command: Pid,
+    /// From this boot time on, the signals of a terminal reach the command.
+    pub since_ns: u64,
+}
+
+pub fn start(words: &[OsString]) -> io::Result<Started> {
+    adopt_orphans()?;
+    let (to_command, to_guard) = UnixStream::pair()?;
+    // `spawn` returns only when the command runs, and the guard must have left before.
+    let leaving = std::thread::spawn(move || leave_session(&to_command));
+    let mut command = Command::new(&words[0]);
+    let handled = signals::list_passed();
+    // SAFETY: the closure only makes system calls, and allocates nothing.
+    unsafe { command.pre_exec(move || fork_command(&to_guard, &handled)) };
+    let parent = Pid::from_child(&inherited::pass_to(&mut command).args(&words[1..]).spawn()?);
+    // This closes the other end, in case the parent was killed.
+    drop(command);
+    let (command, since_ns) = leaving.join().expect("the thread doesn't panic")?;
+    Ok(Started { parent, command, since_ns })
+}
+
+/// Returns the id of the command, and the boot time at which it may begin.
+fn leave_session(mut command: &UnixStream) -> io::Result<(Pid, u64)> {
+    let mut bytes = [0; size_of::<libc::pid_t>()];
+    command.read_exact(&mut bytes)?;
+    let pid = Pid::from_raw(libc::pid_t::from_ne_bytes(bytes)).expect("the command has sent its id");
+    process::setsid().expect("the guard leads no process group");
+    let since_ns = boot_ns();
+    // If this fails, a signal has ended the command, and the guard gets its status.
+    let _ = command.write_all(&[1]);
+    Ok((pid, since_ns))
+}
+
+/// Runs in the new parent, and returns only in the command's process.
+fn fork_command(mut guard: &UnixStream, handled: &[c_int]) -> io::Result<()> {
+    process::set_parent_process_death_signal(Some(Signal::KILL))?;
+    // SAFETY: this process has one thread.
+    let forked = unsafe { libc::fork() };
+    if forked < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    if let Some(command) = Pid::from_raw(forked) {
+        wait_as_parent(command);
+    }
+    process::set_parent_process_death_signal(Some(Signal::KILL))?;
+    guard.write_all(&process::getpid().as_raw_nonzero().get().to_ne_bytes())?;
+    handled.iter().copied().for_each(signals::restore_default);
+    guard.read_exact(&mut [0])
+}
+
+/// Ends with the command, and leaves its exit status to the guard.
+fn wait_as_parent(command: Pid) -> ! {
+    // SAFETY: zeros are a valid set of signals. Nothing uses a descriptor after this.
+    unsafe {
+        let mut all: libc::sigset_t = std::mem::zeroed();
+        libc::sigfillset(&raw mut all);
+        libc::sigprocmask(libc::SIG_BLOCK, &raw const all, std::ptr::null_mut());
+        if libc::syscall(libc::SYS_close_range, 0, libc::c_uint::MAX, 0) != 0 {
+            for descriptor in 0..DESCRIPTORS_MAX {
+                libc::close(descriptor);
+            }
+        }
+    }
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+    while matches!(process::waitid(WaitId::Pid(command), options), Err(Errno::INTR)) {}
+    // SAFETY: this ends the process without running any code of the guard.
+    unsafe { libc::_exit(0) }
+}
