@@ -348,7 +348,9 @@ fn log_start_report(settings: &Settings, report: &StartReport) {
         );
     } else if let Some(own) = settings.nodes.iter().find(|node| node.id == id) {
         let last = report.last_index;
-        tracing::info!("started: clients on {}, peers on {}, log at index {last}", own.client, own.peer);
+        let client = settings.listen.client.map_or_else(|| own.client.to_string(), |bound| bound.to_string());
+        let peer = settings.listen.peer.map_or_else(|| own.peer.to_string(), |bound| bound.to_string());
+        tracing::info!("started: clients on {client}, peers on {peer}, log at index {last}");
         if let Some(waits) = report.waits {
             tracing::info!("node {id} takes no part in the cluster yet: it waits {waits}");
         }

@@ -10,24 +10,43 @@
 use std::collections::VecDeque;
 
 use crate::agent::access::PeerConnection;
+use crate::agent::commands::PeerIdentity;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::StartId;
 use crate::log::Pin;
+use crate::protocol::frame::PROCESS_TAG_SHIFT;
 
 /// A stream to a dead machine breaks sooner: a node sends something every second, and waits 3 s for the acknowledgement.
 const PROOF_NS: u64 = 5 * NS_PER_S;
 /// Older ones are forgotten, and reported again if they return.
 const RIVALS_MAX: usize = 64;
 
+/// One process of a peer. A start that no peer has accepted is used again, so a copy can have the start of its original.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Process {
+    pub pin: Pin,
+    /// Zero before release 0.5.
+    pub tag: u16,
+}
+
+impl Process {
+    pub const fn of(identity: PeerIdentity) -> Self {
+        Self { pin: identity.pin(), tag: (identity.features >> PROCESS_TAG_SHIFT) as u16 }
+    }
+}
+
+/// Whether two processes use the same data directory, or copies of it.
+pub(super) fn are_rivals(connected: Option<Process>, new: Process) -> bool {
+    connected.is_some_and(|connected| connected.pin.incarnation == new.pin.incarnation && connected != new)
+}
+
 /// A stream that another agent has got.
 #[derive(Default)]
 pub(super) struct OpenStream {
     pub connection: PeerConnection,
     /// The process at its other end, and its address.
-    pub pin: Pin,
+    pub process: Process,
     pub label: String,
-    /// That process is older than release 0.5.
-    pub is_old: bool,
 }
 
 /// What is known of a start that dials while another one is connected.

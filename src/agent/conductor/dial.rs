@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use super::copies::{OpenStream, Rivals};
+use super::copies::{OpenStream, Process, Rivals};
 use super::handshake::{Handshake, Stage};
 use super::{Conductor, ConductorSettings, RecentWarnings};
 use crate::agent::access::Access;
@@ -14,7 +14,7 @@ use crate::base::ids::NodeId;
 use crate::base::net::Net;
 use crate::base::prng::Prng;
 use crate::base::tls::{TlsError, node_name};
-use crate::log::{Hosts, KnownAddresses, Pin};
+use crate::log::{Hosts, KnownAddresses};
 use crate::net::{ADDRESS_CHECK_NS, Resolver, look_up};
 
 const BACKOFF_MIN_NS: u64 = 2 * NS_PER_MS;
@@ -56,6 +56,8 @@ pub(super) struct Dial {
     pub(super) rivals: Rivals,
     /// The number of streams that the ack receiver was given.
     inbound_count: u64,
+    /// The last process that has answered at the peer's address.
+    pub(super) answered: Option<Process>,
 }
 
 /// Signs that a peer's process is down. It is down if three things are true: the outbound stream closed, a later dial
@@ -91,6 +93,7 @@ impl Dial {
             awaited_until_ns: 0,
             rivals: Rivals::default(),
             inbound_count: 0,
+            answered: None,
         }
     }
 
@@ -105,22 +108,18 @@ impl Dial {
     }
 
     /// The process whose messages this node reads.
-    pub(super) fn inbound_pin(&self) -> Option<Pin> {
-        self.inbound.as_ref().map(|stream| stream.pin)
+    pub(super) fn inbound_process(&self) -> Option<Process> {
+        self.inbound.as_ref().map(|stream| stream.process)
     }
 
     /// The process that has answered at the peer's address.
-    pub(super) fn outbound_pin(&self) -> Option<Pin> {
-        self.outbound.as_ref().map(|stream| stream.pin)
+    pub(super) fn outbound_process(&self) -> Option<Process> {
+        self.outbound.as_ref().map(|stream| stream.process)
     }
 
     /// The IP address of that process. Its name can have another one by now.
     pub(super) fn outbound_label(&self) -> &str {
         self.outbound.as_ref().map_or("", |stream| &stream.label)
-    }
-
-    pub(super) fn reaches_old_release(&self) -> bool {
-        self.outbound.as_ref().is_some_and(|stream| stream.is_old)
     }
 
     /// The peer has dialled this node, so it runs. Its stream can wait for this node's dial until `deadline_ns`.
@@ -193,6 +192,7 @@ impl Dial {
     }
 
     pub(super) fn connected(&mut self, stream: OpenStream) {
+        self.answered = Some(stream.process);
         self.outbound = Some(stream);
         self.outage_warnings = RecentWarnings::default();
         self.backoff_ns = BACKOFF_MIN_NS;

@@ -5,8 +5,7 @@ use std::io::{Error, ErrorKind};
 use super::checks::{
     Refusal, check_client, check_incarnation, check_peer, known_peer, may_lead, rollback_refusal,
 };
-use super::copies::{OpenStream, Rivalry};
-use super::dial::Dial;
+use super::copies::{OpenStream, Process, Rivalry, are_rivals};
 use super::{Conductor, ConductorSettings, FIRST_HANDSHAKE, Port};
 use crate::agent::commands::{
     ConductorRequest, Contact, ContactVerdict, DialError, Exclusion, NewClient, NewPeer, PeerIdentity,
@@ -15,7 +14,6 @@ use crate::agent::connection::Connection;
 use crate::base::ids::{ClusterId, Incarnation, NodeId};
 use crate::base::net::{Net, NetStream, Readiness, Token};
 use crate::base::tls::{Certificate, TlsError};
-use crate::log::Pin;
 use crate::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Purpose, ServerMessage};
 use crate::protocol::frame::{
     Agreed, FEATURE_COPIES, HELLO_FRAME_BYTES_MAX, ProtocolError, REQUEST_STARTS, RefuseCode,
@@ -152,12 +150,6 @@ enum Outcome {
     Refuse(Refusal),
 }
 
-/// Whether two processes use the same data directory, or copies of it.
-fn are_rivals(connected: Option<Pin>, new: Pin) -> bool {
-    connected
-        .is_some_and(|connected| connected.incarnation == new.incarnation && connected.start != new.start)
-}
-
 impl<N: Net> Conductor<N> {
     pub(super) fn begin_inbound(&mut self, port: Port, mut stream: N::Stream) {
         let stage = match port {
@@ -238,8 +230,10 @@ impl<N: Net> Conductor<N> {
             Err(error) => return self.fail_handshake(handshake, &error),
         }
         let s = &self.settings;
+        let mut offer = s.offer();
+        offer.features = s.add_process_tag(offer.features);
         let hello = PeerHello {
-            offer: s.offer(),
+            offer,
             cluster_id: s.cluster_id,
             from: s.node_id,
             to: peer,
@@ -383,9 +377,11 @@ impl<N: Net> Conductor<N> {
     /// Refuses a start while this node's dial is connected to another one.
     fn check_for_copy(&mut self, stream: &N::Stream, hello: &PeerHello) -> Result<(), Refusal> {
         let (peer, start) = (hello.from, hello.start);
-        let pin = PeerIdentity::of(hello).pin();
+        let process = Process::of(PeerIdentity::of(hello));
         let dial = self.dials.iter_mut().find(|dial| dial.peer == peer);
-        let Some(dial) = dial.filter(|dial| are_rivals(dial.outbound_pin(), pin)) else { return Ok(()) };
+        let Some(dial) = dial.filter(|dial| are_rivals(dial.outbound_process(), process)) else {
+            return Ok(());
+        };
         match dial.rivals.judge(start, self.now_ns) {
             Rivalry::Undecided => {
                 let text = format!("it is still connected to another process of node {peer}");
@@ -408,7 +404,7 @@ impl<N: Net> Conductor<N> {
     }
 
     fn check_reply(&mut self, peer: NodeId, reply: &PeerHelloReply<'_>) -> Result<Stage, Outcome> {
-        let inbound = self.dial_of(peer).and_then(|dial| dial.inbound_pin());
+        let inbound = self.dial_of(peer).and_then(|dial| dial.inbound_process());
         match reply {
             PeerHelloReply::Accept { node_id, incarnation, start, configuration_index, features, .. }
                 if *node_id == peer =>
@@ -423,7 +419,7 @@ impl<N: Net> Conductor<N> {
                     Ok(()) => Ok(Stage::AwaitReplyPin {
                         peer,
                         identity,
-                        has_rival: are_rivals(inbound, identity.pin()),
+                        has_rival: are_rivals(inbound, Process::of(identity)),
                     }),
                     Err((code, text)) => {
                         if code == RefuseCode::IncarnationMismatch {
@@ -554,11 +550,15 @@ impl<N: Net> Conductor<N> {
         identity: PeerIdentity,
     ) -> Outcome {
         let Some(dial) = self.dials.iter().find(|dial| dial.peer == peer) else { return Outcome::Over };
-        let confirmed = dial.outbound_pin().or_else(|| self.pins.get(&peer).copied());
-        if confirmed == Some(identity.pin()) {
+        let process = Process::of(identity);
+        // The hard state has no tags, so it confirms only a node of an older release.
+        let stored = self.pins.get(&peer).map(|pin| Process { pin: *pin, tag: 0 });
+        let is_confirmed =
+            dial.answered == Some(process) || (dial.outbound_process().is_none() && stored == Some(process));
+        if is_confirmed {
             return self.forward_peer(handshake);
         }
-        if are_rivals(dial.outbound_pin(), identity.pin()) {
+        if are_rivals(dial.outbound_process(), process) {
             // Its next hello gets the reason.
             return Outcome::Over;
         }
@@ -604,8 +604,7 @@ impl<N: Net> Conductor<N> {
                 self.dial_failed(peer);
             }
         } else if let Some(dial) = self.dial_of(peer) {
-            let is_old = identity.features & FEATURE_COPIES == 0;
-            let stream = OpenStream { connection, pin: identity.pin(), label, is_old };
+            let stream = OpenStream { connection, process: Process::of(identity), label };
             if is_inbound {
                 dial.inbound_opened(stream);
             } else {
@@ -620,9 +619,7 @@ impl<N: Net> Conductor<N> {
     fn send_starts(&self, handshake: &mut Handshake<N::Stream>) -> bool {
         let Some(connection) = handshake.connection.as_mut() else { return false };
         let message = ServerMessage::Starts {
-            process: self.settings.seed,
             cluster_id: self.id_for_clients.unwrap_or_default(),
-            has_old_peers: self.dials.iter().any(Dial::reaches_old_release),
             members: self.list_starts(),
         };
         connection.outbox.push_with(|out| message.encode(self.settings.group, out));

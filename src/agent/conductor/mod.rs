@@ -71,7 +71,7 @@ pub struct ConductorSettings {
     pub handshake_timeout_ns: u64,
     /// Who may connect.
     pub access: Access,
-    /// Seed of the dials' jitter. Clients also identify this process by it.
+    /// Seed of the dials' jitter. Peers and clients also identify this process by it.
     pub seed: u64,
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use super::copies::Process;
 use super::dial::Dial;
 use super::{Conductor, ConductorSettings};
 use crate::agent::commands::PeerIdentity;
@@ -14,7 +15,8 @@ use crate::base::net::Net;
 use crate::entry::{CLUSTER_VERSION_MAX, Member, MemberAddresses};
 use crate::protocol::client::MemberStart;
 use crate::protocol::frame::{
-    Agreed, FEATURE_CLUSTER_VERSION_2, FEATURE_RANDOM_ID, ProtocolOffer, cluster_version_features,
+    Agreed, FEATURE_CLUSTER_VERSION_2, FEATURE_RANDOM_ID, PROCESS_TAG_SHIFT, ProtocolOffer,
+    cluster_version_features,
 };
 use crate::protocol::peer::{PeerAddress, PeerAddresses, PeerHelloReply};
 
@@ -32,6 +34,14 @@ impl ConductorSettings {
             offer.features &= !FEATURE_RANDOM_ID;
         }
         offer
+    }
+
+    fn process_tag(&self) -> u16 {
+        (self.seed as u16).max(1)
+    }
+
+    pub(super) fn add_process_tag(&self, features: u64) -> u64 {
+        features | u64::from(self.process_tag()) << PROCESS_TAG_SHIFT
     }
 
     /// The known addresses of all nodes, this one included.
@@ -130,7 +140,7 @@ impl<N: Net> Conductor<N> {
         }
         let accept = PeerHelloReply::Accept {
             protocol: agreed.protocol,
-            features: agreed.features,
+            features: settings.add_process_tag(agreed.features),
             node_id: settings.node_id,
             incarnation: settings.incarnation,
             start: settings.start,
@@ -140,16 +150,18 @@ impl<N: Net> Conductor<N> {
         frames
     }
 
-    /// This node, and each peer that has answered its dial.
+    /// This node, and each peer that has both streams open. A copy can get a reply to its own dial, but no peer dials it.
     pub(super) fn list_starts(&self) -> Vec<MemberStart> {
         let own = MemberStart {
             node_id: self.settings.node_id,
             incarnation: self.settings.incarnation,
             start: self.settings.start,
+            tag: self.settings.process_tag(),
         };
         let of_peer = |dial: &Dial| {
-            let pin = dial.outbound_pin()?;
-            Some(MemberStart { node_id: dial.peer, incarnation: pin.incarnation, start: pin.start })
+            let Process { pin, tag } =
+                dial.outbound_process().filter(|it| dial.inbound_process() == Some(*it))?;
+            Some(MemberStart { node_id: dial.peer, incarnation: pin.incarnation, start: pin.start, tag })
         };
         [own].into_iter().chain(self.dials.iter().filter_map(of_peer)).take(NODES_MAX).collect()
     }

@@ -36,9 +36,7 @@ struct Known {
 /// The message `starts`. It tells the cluster from a copy of it.
 #[derive(Clone, Debug, Default)]
 pub(in super::super) struct Starts {
-    pub process: u64,
     pub cluster_id: ClusterId,
-    pub has_old_peers: bool,
     pub members: Vec<MemberStart>,
 }
 
@@ -48,14 +46,13 @@ impl Starts {
         self.members.is_empty()
     }
 
+    fn has_old_node(&self) -> bool {
+        self.is_missing() || self.members.iter().any(|member| member.tag == 0)
+    }
+
     /// Whether two nodes can be in one cluster that is not upgraded yet. Nothing more can be checked then.
-    const fn may_share_old_cluster(&self, other: &Self) -> bool {
-        match (self.is_missing(), other.is_missing()) {
-            (true, true) => true,
-            (true, false) => other.has_old_peers,
-            (false, true) => self.has_old_peers,
-            (false, false) => false,
-        }
+    fn may_share_old_cluster(&self, other: &Self) -> bool {
+        (self.is_missing() && other.has_old_node()) || (other.is_missing() && self.has_old_node())
     }
 }
 
@@ -137,13 +134,8 @@ impl KnownAddresses {
     /// Whether nothing shows that this node is in the cluster of the listed servers.
     pub(in super::super) fn is_stranger(&self, new: &Starts) -> bool {
         self.read(|known| {
-            let listed = || known.starts.iter().map(|listed| &listed.starts);
-            let has_common_process = match new.members.len() {
-                // A node without peers keeps its start, and so does its copy.
-                1 => listed().any(|starts| starts.process == new.process),
-                _ => new.members.iter().any(|member| known.met.contains(member)),
-            };
-            !has_common_process && !listed().any(|starts| starts.may_share_old_cluster(new))
+            let has_common_process = new.members.iter().any(|member| known.met.contains(member));
+            !has_common_process && !known.starts.iter().any(|listed| listed.starts.may_share_old_cluster(new))
         })
     }
 
@@ -195,26 +187,24 @@ mod tests {
         assert_eq!(known.0.lock().unwrap().reported.len(), REPORTS_MAX);
     }
 
-    fn starts(process: u64, nonces: &[u64]) -> Starts {
-        let member = |nonce: &u64| MemberStart {
+    fn starts(tags: &[u16]) -> Starts {
+        let member = |tag: &u16| MemberStart {
             node_id: NodeId(1),
             incarnation: Incarnation(1),
-            start: StartId { count: 1, nonce: *nonce },
+            start: StartId::default(),
+            tag: *tag,
         };
-        Starts { process, members: nonces.iter().map(member).collect(), ..Starts::default() }
+        Starts { members: tags.iter().map(member).collect(), ..Starts::default() }
     }
 
     #[test]
     fn stranger_has_no_common_process() {
-        let upgrading = Starts { has_old_peers: true, ..starts(1, &[10, 20]) };
         for (one, other, is_stranger) in [
-            (starts(1, &[10, 20]), starts(2, &[20, 30]), false),
-            (starts(1, &[10, 20]), starts(2, &[21, 30]), true),
-            (starts(1, &[10]), starts(1, &[10]), false),
-            (starts(1, &[10]), starts(2, &[10]), true),
-            (starts(1, &[10, 20]), Starts::default(), true),
-            (upgrading, Starts::default(), false),
-            (Starts::default(), Starts::default(), false),
+            (starts(&[10, 20]), starts(&[20, 30]), false),
+            (starts(&[10, 20]), starts(&[21, 30]), true),
+            (starts(&[10, 20]), starts(&[]), true),
+            (starts(&[10, 0]), starts(&[]), false),
+            (starts(&[]), starts(&[]), false),
         ] {
             for (listed, new) in [(&one, &other), (&other, &one)] {
                 let known = KnownAddresses::default();

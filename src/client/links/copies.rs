@@ -33,9 +33,10 @@ fn find_rival(known: &Starts, new: &Starts) -> Option<NodeId> {
 
 /// A node without peers keeps its start, so its copy shows only as another process at another address.
 fn find_twin(known: &ListedStarts, new: &ListedStarts) -> Option<NodeId> {
-    let [only] = new.starts.members[..] else { return None };
-    let is_other_process = known.address != new.address && known.starts.process != new.starts.process;
-    (known.starts.members == [only] && is_other_process).then_some(only.node_id)
+    let [before] = known.starts.members[..] else { return None };
+    let [now] = new.starts.members[..] else { return None };
+    let is_other_process = known.address != new.address && before.tag != now.tag;
+    (before.start == now.start && is_other_process).then_some(now.node_id)
 }
 
 /// The hello of a control connection compares only the id in the data directory, which two clusters can share.
@@ -68,8 +69,8 @@ impl Links {
                 return Some("it knows no leader".to_owned());
             }
             warn(format_args!(
-                "warning: using node {} at {}, which has no connection to the listed servers. If one of them runs on a copy of the data, this \
-                 client crosses between the copy and the original; list all nodes of the right cluster",
+                "warning: using node {} at {}, which has no connection to the listed servers. If one of them runs on a copy of the \
+                 data, this client crosses between the copy and the original; list all nodes of the right cluster",
                 accept.node_id, link.address
             ));
         }
@@ -94,23 +95,21 @@ impl Links {
     }
 
     /// An open connection to a listed server, of whose node the new connection knows another process.
-    fn find_contradiction(&self, slot: usize, new_node: NodeId) -> Option<(LinkRef, NodeId)> {
+    fn find_contradiction(&self, slot: usize) -> Option<(LinkRef, NodeId)> {
         self.ready().filter(|open| self.is_listed(*open)).find_map(|open| {
             let node = self.node_of(open)?;
             let find = |starts: &[MemberStart]| starts.iter().find(|member| member.node_id == node).copied();
             let old = &self.links[open.slot].starts;
             let new = &self.links[slot].starts;
-            let has_other_start = find(&old.members)? != find(&new.members)?;
-            let is_twin = node == new_node && old.process != new.process;
-            (has_other_start || is_twin).then_some((open, node))
+            (find(&old.members)? != find(&new.members)?).then_some((open, node))
         })
     }
 
     /// Returns the reason to close a new connection. The user has chosen the listed servers, so those get only a warning.
-    pub(super) fn check_for_copy(&mut self, new: LinkRef, new_node: NodeId) -> Option<String> {
+    pub(super) fn check_for_copy(&mut self, new: LinkRef) -> Option<String> {
         let is_chosen = self.is_chosen(new);
         let earlier = self.compare_with_earlier(new.slot, is_chosen);
-        let (address, node) = match self.find_contradiction(new.slot, new_node) {
+        let (address, node) = match self.find_contradiction(new.slot) {
             Some((open, node)) => {
                 // If that process is gone, this ends its connection.
                 self.send(open, &ClientMessage::Ping { request_id: 0 });
@@ -140,16 +139,17 @@ mod tests {
     use crate::base::ids::{Incarnation, StartId};
 
     /// Each start has a count and a nonce, from node 1 on.
-    fn answer(port: u64, starts: &[[u64; 2]]) -> ListedStarts {
+    fn answer(port: u16, starts: &[[u64; 2]]) -> ListedStarts {
         let member = |(node, &[count, nonce]): (u16, &[u64; 2])| MemberStart {
             node_id: NodeId(node),
             incarnation: Incarnation(1),
             start: StartId { count, nonce },
+            tag: if starts.len() == 1 { port } else { 1 },
         };
         let members = (1..).zip(starts).map(member).collect();
         ListedStarts {
             address: format!("127.0.0.1:{port}").parse().unwrap(),
-            starts: Starts { process: port, members, ..Starts::default() },
+            starts: Starts { members, ..Starts::default() },
         }
     }
 
@@ -163,7 +163,7 @@ mod tests {
         let single = answer(1, &[[1, 10]]);
         assert_eq!(find_twin(&single, &answer(2, &[[1, 10]])), Some(NodeId(1)));
         let mut restarted = single.clone();
-        restarted.starts.process = 5;
+        restarted.starts.members[0].tag = 5;
         assert_eq!(find_twin(&single, &restarted), None);
     }
 }

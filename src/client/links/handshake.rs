@@ -91,7 +91,7 @@ impl Links {
                 return self.refuse(link.slot, Error::WrongCluster { server, text });
             }
             self.cluster_id = Some(accept.cluster_id);
-            if let Some(reason) = self.check_for_copy(link, accept.node_id) {
+            if let Some(reason) = self.check_for_copy(link) {
                 return Ok(Some(reason));
             }
         }

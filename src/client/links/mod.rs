@@ -656,8 +656,8 @@ impl Links {
                     }
                     Flow::Next
                 }
-                ServerMessage::Starts { process, cluster_id, has_old_peers, members } if !ready => {
-                    self.links[slot].starts = Starts { process, cluster_id, has_old_peers, members };
+                ServerMessage::Starts { cluster_id, members } if !ready => {
+                    self.links[slot].starts = Starts { cluster_id, members };
                     Flow::Next
                 }
                 _ if !ready => return Ok(Some("its first message is not a hello reply".to_owned())),

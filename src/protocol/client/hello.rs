@@ -132,6 +132,8 @@ pub struct MemberStart {
     pub node_id: NodeId,
     pub incarnation: Incarnation,
     pub start: StartId,
+    /// It tells a copy that has the same start. Zero: the member is older than release 0.5.
+    pub tag: u16,
 }
 
-wire_struct!(MemberStart { node_id, incarnation, start });
+wire_struct!(MemberStart { node_id, incarnation, start, tag });

@@ -400,12 +400,8 @@ wire_messages! {
         CLIENT_HELLO_REPLY => HelloReply(reply: ClientHelloReply<'a>),
         /// This node and its connected peers. It precedes the reply to a hello with `REQUEST_STARTS`.
         STARTS => Starts {
-            /// A random number. A node without peers keeps its start, so only this tells it from a copy.
-            process: u64,
             /// The id that publishers get, or zero. Two restores of one backup differ only in this id.
             cluster_id: ClusterId,
-            /// One of these peers is too old to send this message.
-            has_old_peers: bool,
             members: Vec<MemberStart> as list(NODES_MAX),
         },
         /// The reply to a ping.

@@ -70,6 +70,9 @@ pub const FEATURE_COPIES: u64 = 1 << 26;
 pub const FEATURE_SLACK_AGE: u64 = 1 << 27;
 /// Only in a client's hello: it wants `starts` before the reply. So this bit is never agreed on.
 pub const REQUEST_STARTS: u64 = 1 << 28;
+/// Between nodes, the bits from this one on are a random tag of the sender's process. The layout of a hello can't change, but older
+/// nodes ignore unknown bits. Their tag is zero.
+pub const PROCESS_TAG_SHIFT: u32 = 48;
 /// The features by which a node shows that it supports this cluster version.
 pub const fn cluster_version_features(version: u32) -> u64 {
     match version {

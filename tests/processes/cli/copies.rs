@@ -109,6 +109,20 @@ fn staging_with_certificates_displaces_no_node() {
 }
 
 #[test]
+fn copy_with_the_same_start_is_refused() {
+    let mut cluster = TestCluster::start(3);
+    cluster.wait_in_sync();
+    cluster.nodes.iter_mut().for_each(TestNode::kill);
+    cluster.nodes[2].start();
+    let mut copy = make_copies(&cluster, Kind::Clone, 2).remove(0);
+    copy.start();
+    cluster.nodes[..2].iter_mut().for_each(TestNode::start);
+    copy.wait_log("this is a copy of node 3");
+    cluster.publish("real\n");
+    cluster.assert_events(b"real\n");
+}
+
+#[test]
 fn client_of_a_copy_never_reaches_the_cluster() {
     let cluster = TestCluster::start(3);
     cluster.wait_in_sync();
@@ -149,10 +163,9 @@ fn client_warns_if_it_cannot_tell_a_copy() {
     let mut copy = make_copies(&cluster, Kind::Clone, 2).remove(0);
     cluster.nodes[2].stop();
     cluster.publish("real\n");
-    let mut settings = Settings::from_file(&copy.config).unwrap();
-    settings.nodes[..2].iter_mut().for_each(|node| node.peer = unused_address().parse().unwrap());
-    std::fs::write(&copy.config, settings.render()).unwrap();
+    // The real nodes reply to its dials.
     copy.start();
+    copy.wait_log("no answer");
     let address = copy.client.to_string();
     let listed = run(&["consumer", "list", "--servers", &address]).expect_code(0);
     assert!(listed.stderr.contains("has no connection to the listed servers"), "{}", listed.stderr);

@@ -152,7 +152,7 @@ impl Cluster {
     }
 
     /// Like [`reach`](Self::reach), for a state that the product promises.
-    fn expect(
+    pub(super) fn expect(
         &mut self,
         promise: &'static str,
         what: &str,

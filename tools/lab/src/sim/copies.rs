@@ -27,6 +27,14 @@ pub(super) const COPIES: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "twin",
+        about: "a node is copied before a peer has accepted its start, so the copy has the same start",
+        adjust: |plan| plan.publishers.truncate(1),
+        script: Some(run_twin),
+        reaches: &["refused_as_copy"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "staging",
         about: "copies of all nodes find each other, or still dial the originals",
         adjust: |plan| plan.publishers.truncate(1),
@@ -82,6 +90,24 @@ fn run_clone(cluster: &mut Cluster) -> Result<(), Violation> {
     let place = prng.below(cluster.nodes.len() as u64) as usize;
     cluster.copies.push(cluster.nodes[place].make_copy(&cluster.shape, prng.next_u64()));
     cluster.run_beside_copies(&mut prng)
+}
+
+fn run_twin(cluster: &mut Cluster) -> Result<(), Violation> {
+    let follower = (cluster.reach_leader()? + 1) % 3;
+    cluster.run_for(NS_PER_S)?;
+    cluster.nodes[follower].crash(Crash::Stopped);
+    cluster.nodes[follower].restart_at_ns = Some(cluster.now_ns());
+    cluster.reach("a restart", |cluster| cluster.nodes[follower].serving().is_some())?;
+    let seed = cluster.world.borrow().trace();
+    cluster.copies.push(cluster.nodes[follower].make_copy(&cluster.shape, seed));
+    cluster.expect(STAY_OUT, "the copy is not refused", |cluster| {
+        cluster.copies.iter().all(knows_that_it_is_a_copy)
+    })?;
+    if cluster.copies[0].start_id == cluster.nodes[follower].start_id {
+        cluster.coverage.count("refused_as_copy");
+    }
+    cluster.copies.drain(..).for_each(|mut copy| copy.close());
+    Ok(())
 }
 
 fn run_staging(cluster: &mut Cluster) -> Result<(), Violation> {
@@ -148,6 +174,10 @@ impl Cluster {
             if is_ready || copy.next_due_ns(now_ns).is_some_and(|at_ns| at_ns <= now_ns) {
                 copy.run(now_ns, &self.shape)?;
                 self.world.borrow_mut().take_replies();
+            }
+            // The batcher can't tell such a copy from its original.
+            if self.nodes.iter().any(|node| node.start_id == copy.start_id) {
+                continue;
             }
             let has_heard_it = |node: &&SimNode| {
                 node.serving()

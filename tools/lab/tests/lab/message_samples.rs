@@ -534,16 +534,9 @@ fn server_samples(entry: &Entry) -> Vec<(&'static str, ServerMessage<'_>)> {
         node_id: NodeId(1),
         incarnation: Incarnation(0xaa << 120 | 1),
         start: StartId { count: 4, nonce: 0x5eed },
+        tag: 77,
     };
-    all.push((
-        "",
-        ServerMessage::Starts {
-            process: 77,
-            cluster_id: ClusterId(9),
-            has_old_peers: false,
-            members: vec![own],
-        },
-    ));
+    all.push(("", ServerMessage::Starts { cluster_id: ClusterId(9), members: vec![own] }));
     all.push(("", ServerMessage::Stored { subscription: 1, stored: Box::new(stored) }));
     let code = SubscriptionErrorCode::BelowLogStart { first_offset: Offset(500) };
     let text = "offset 1 is gone; the log begins at 500";
