@@ -405,6 +405,7 @@ impl<N: Net> Conductor<N> {
 
     fn check_reply(&mut self, peer: NodeId, reply: &PeerHelloReply<'_>) -> Result<Stage, Outcome> {
         let inbound = self.dial_of(peer).and_then(|dial| dial.inbound_process());
+        let proved = self.dial_of(peer).and_then(|dial| dial.proved_inbound());
         match reply {
             PeerHelloReply::Accept { node_id, incarnation, start, configuration_index, features, .. }
                 if *node_id == peer =>
@@ -419,7 +420,7 @@ impl<N: Net> Conductor<N> {
                     Ok(()) => Ok(Stage::AwaitReplyPin {
                         peer,
                         identity,
-                        has_rival: are_rivals(inbound, Process::of(identity)),
+                        has_rival: are_rivals(proved, Process::of(identity)),
                     }),
                     Err((code, text)) => {
                         if code == RefuseCode::IncarnationMismatch {
@@ -551,10 +552,7 @@ impl<N: Net> Conductor<N> {
     ) -> Outcome {
         let Some(dial) = self.dials.iter().find(|dial| dial.peer == peer) else { return Outcome::Over };
         let process = Process::of(identity);
-        // The hard state has no tags, so it confirms only a node of an older release.
-        let stored = self.pins.get(&peer).map(|pin| Process { pin: *pin, tag: 0 });
-        let is_confirmed =
-            dial.answered == Some(process) || (dial.outbound_process().is_none() && stored == Some(process));
+        let is_confirmed = dial.confirms(process, self.pins.get(&peer).copied());
         if is_confirmed {
             return self.forward_peer(handshake);
         }
