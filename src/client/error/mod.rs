@@ -41,7 +41,7 @@ pub enum Error {
     },
     /// A [lock](crate::Lock) has ended before its release.
     #[error(
-        "{text} was lost before its release, so another program may have had it; check its work, and use a longer expiry"
+        "{text} was lost before its release, so another program may have had it; check its work. If it has expired, use a longer expiry"
     )]
     LockLost {
         /// The key and the table.

@@ -57,6 +57,20 @@ fn commands_take_turns_with_rising_tokens() {
 }
 
 #[test]
+fn ended_pipeline_never_succeeds() {
+    let cluster = TestCluster::start(1);
+    let script = "sleep 600 | (echo started > $0; read line; echo committed > $0); true";
+    for _ in 0..10 {
+        let running = lock(&cluster, &[], script);
+        wait_started(&cluster);
+        running.signal(Signal::TERM);
+        running.wait().expect_code(143);
+        assert_eq!(wait_started(&cluster), "started");
+        fs::remove_file(cluster.path("out")).expect("a file");
+    }
+}
+
+#[test]
 fn taken_lock_runs_no_command() {
     let cluster = TestCluster::start(1);
     let mut locks = client(&cluster).table("locks").expect("a name");

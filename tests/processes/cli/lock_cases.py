@@ -66,6 +66,12 @@ CASES = [
     Case(BOTH, "sleep 600 & kill -STOP $!; $W sleep 0.1; kill $!; kill -CONT $!; wait $!; echo $?", "143"),
     Case(BOTH, "$W sh -c 'kill -TSTP $$; echo no job control'", "no job control"),
     Case(("flock",), "$W timeout 0.3 sh -c 'read line; true'; echo $?", "124", needs_terminal=True),
+    Case(("timeout",), "$W sh -c 'sleep 0.2; kill $PPID; exec sleep 600'; echo $?", "143"),
+    Case(
+        BOTH,
+        "mkfifo c; $W sh -c ': >c; exec sleep 600' & cat c; rm c; kill $(</proc/$!/task/$!/children); wait $!; echo $?",
+        "143",
+    ),
     Case(BOTH, "stty tostop; $W mistyped || echo failed", "failed"),
     Case(("flock",), f"$W {READY}; echo step 2", "ready", -signal.SIGINT, CTRL_C),
     Case(("timeout",), f"exec $W setsid {READY}", "ready", -signal.SIGINT, CTRL_C),

@@ -11,7 +11,6 @@ use std::{fs, io};
 use clap::Args;
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
 use rustix::process::{self, Pid, WaitOptions, WaitStatus};
-use signal_hook::iterator::Signals;
 
 use super::messages::{CommandEnded, Order, Stop, receive, send};
 use super::processes::{
@@ -69,8 +68,7 @@ struct Guard {
 }
 
 pub fn run(options: &GuardOptions) -> Outcome {
-    // `tercet lock` passes them on, and they must not end the guard.
-    let _signals = Signals::new(signals::list_passed())?;
+    signals::relay_to_parent()?;
     let holder = open_socket(options.descriptor)?;
     let (sender, news) = channel();
     read_orders(holder.try_clone()?, sender.clone());

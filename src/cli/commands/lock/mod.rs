@@ -150,6 +150,7 @@ fn start_guard(options: &LockOptions, token: u64, socket: UnixStream) -> io::Res
 }
 
 fn wait_for_guard(mut guard: Child, socket: &UnixStream, received: &Received) -> Result<Ending, Failure> {
+    received.guard_id.get_or_init(|| guard.id());
     let ended: Option<CommandEnded> = receive(socket).next();
     send(socket, Order::Finish(received.stop()));
     let status = guard.wait()?;

@@ -74,10 +74,18 @@ fn send_signal(pid: Pid, number: c_int) -> bool {
     result == 0 || io::Error::last_os_error().kind() != io::ErrorKind::PermissionDenied
 }
 
+/// All must have a signal before one runs again. Otherwise the reader of a pipe can succeed, because its writer has died.
+fn stop_descendants() -> Vec<Process> {
+    let descendants = find_descendants();
+    send_to_all(descendants.iter().map(|it| &it.pid), libc::SIGSTOP);
+    descendants
+}
+
 /// Returns the processes to which it has sent SIGTERM.
 pub fn terminate_descendants() -> Vec<Process> {
-    let mut descendants = find_descendants();
+    let mut descendants = stop_descendants();
     descendants.retain(|descendant| send_signal(descendant.pid, libc::SIGTERM));
+    send_to_all(descendants.iter().rev().map(|it| &it.pid), libc::SIGCONT);
     descendants
 }
 
@@ -95,7 +103,7 @@ pub fn kill_descendants() -> Result<(), Survivors> {
     let mut vain_searches = 0;
     // A process can start another one between the search and the signal.
     while has_children() {
-        let descendants = find_descendants();
+        let descendants = stop_descendants();
         let killed = descendants.iter().filter(|it| send_signal(it.pid, libc::SIGKILL)).count();
         vain_searches += usize::from(killed == 0);
         std::thread::sleep(POLL_INTERVAL);

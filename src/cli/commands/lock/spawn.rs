@@ -6,7 +6,8 @@
 //! * With a parent in another group of the session, Ctrl-Z stops a script that no shell can continue.
 //! * With a parent in another session, a command such as `timeout` gets errors from the terminal.
 //!
-//! So the guard takes a session of its own, and the command gets a parent that stays in the group. That parent only waits.
+//! So the guard takes a session of its own, and the command gets a parent that stays in the group. That parent only waits, and
+//! relays signals.
 
 use std::ffi::{OsString, c_int};
 use std::io::{self, Read, Write};
@@ -14,7 +15,6 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions};
 
 use super::processes::adopt_orphans;
@@ -65,35 +65,53 @@ fn leave_session(mut command: &UnixStream) -> io::Result<(Pid, u64)> {
 /// Runs in the new parent, and returns only in the command's process.
 fn fork_command(mut guard: &UnixStream, handled: &[c_int]) -> io::Result<()> {
     process::set_parent_process_death_signal(Some(Signal::KILL))?;
+    // The handlers of the guard must not run in either process.
+    // SAFETY: zeros are a valid set of signals, which the calls fill.
+    let (all, inherited_mask) = unsafe {
+        let mut all: libc::sigset_t = std::mem::zeroed();
+        let mut before = all;
+        libc::sigfillset(&raw mut all);
+        libc::sigprocmask(libc::SIG_BLOCK, &raw const all, &raw mut before);
+        (all, before)
+    };
     // SAFETY: this process has one thread.
     let forked = unsafe { libc::fork() };
     if forked < 0 {
         return Err(io::Error::last_os_error());
     }
     if let Some(command) = Pid::from_raw(forked) {
-        wait_as_parent(command);
+        wait_as_parent(command, &all, handled);
     }
     process::set_parent_process_death_signal(Some(Signal::KILL))?;
     guard.write_all(&process::getpid().as_raw_nonzero().get().to_ne_bytes())?;
     handled.iter().copied().for_each(signals::restore_default);
+    // SAFETY: the set is valid.
+    unsafe { libc::sigprocmask(libc::SIG_SETMASK, &raw const inherited_mask, std::ptr::null_mut()) };
     guard.read_exact(&mut [0])
 }
 
 /// Ends with the command, and leaves its exit status to the guard.
-fn wait_as_parent(command: Pid) -> ! {
-    // SAFETY: zeros are a valid set of signals. Nothing uses a descriptor after this.
+fn wait_as_parent(command: Pid, blocked: &libc::sigset_t, handled: &[c_int]) -> ! {
+    // SAFETY: nothing uses a descriptor after this.
     unsafe {
-        let mut all: libc::sigset_t = std::mem::zeroed();
-        libc::sigfillset(&raw mut all);
-        libc::sigprocmask(libc::SIG_BLOCK, &raw const all, std::ptr::null_mut());
         if libc::syscall(libc::SYS_close_range, 0, libc::c_uint::MAX, 0) != 0 {
             for descriptor in 0..DESCRIPTORS_MAX {
                 libc::close(descriptor);
             }
         }
     }
-    let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-    while matches!(process::waitid(WaitId::Pid(command), options), Err(Errno::INTR)) {}
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
+    while matches!(process::waitid(WaitId::Pid(command), options), Ok(None)) {
+        // SAFETY: zeros are a valid value, which the call fills. A signal from a program has a sender.
+        unsafe {
+            let mut info: libc::siginfo_t = std::mem::zeroed();
+            let number = libc::sigwaitinfo(blocked, &raw mut info);
+            let guard = libc::getppid();
+            if handled.contains(&number) && info.si_code <= libc::SI_USER && info.si_pid() != guard {
+                libc::kill(guard, number);
+            }
+        }
+    }
     // SAFETY: this ends the process without running any code of the guard.
     unsafe { libc::_exit(0) }
 }
