@@ -97,11 +97,77 @@ fn erasure_waits_for_a_stopped_node() {
 
 /// `.ci/deep` runs this module, because each erasure writes up to 590 KB to each log.
 mod deep {
+    use std::collections::BTreeMap;
+    use std::time::Instant;
+
     use tercet::archive::Erased;
+    use tercet::base::prng::Prng;
     use tercet::entry::ERASURES_MAX;
     use tercet::protocol::archive::ArchiveChange;
 
+    use super::{Cluster, Duration, Event, MetadataExt, Path, fs, wait_for};
     use super::{TestCluster, client, find_files, keep_briefly, publish_order, tercet, wait_gone};
+
+    fn erase(nodes: &Cluster, key: &str) {
+        nodes
+            .change_archive(ArchiveChange::erase(Erased::Key(key.as_bytes()).hash("orders")))
+            .expect("a leader");
+    }
+
+    /// The size of each file of the archive, by its inode.
+    fn list_sizes(dir: &Path) -> BTreeMap<u64, u64> {
+        let files = fs::read_dir(dir.join("group-0/archive")).expect("an archive").flatten();
+        files.flat_map(|file| file.metadata()).map(|file| (file.ino(), file.len())).collect()
+    }
+
+    /// `TEST_ARCHIVE_MIB` sets the size.
+    #[test]
+    fn erasures_leave_a_large_archive_alone() {
+        const FILE_BYTES: u64 = 64 << 20;
+        let mib = std::env::var("TEST_ARCHIVE_MIB").map_or(512, |text| text.parse().unwrap());
+        let mut cluster = TestCluster::start_with(1, |settings| {
+            settings.log.segment_bytes = FILE_BYTES;
+            settings.log.retention_bytes = Some(2 * FILE_BYTES);
+        });
+        tercet(&cluster, "topic keep orders --forever");
+        publish_order(&cluster, "rare-key", None);
+        let nodes = client(&cluster);
+        let mut publisher = nodes.publisher("bulk").unwrap();
+        let mut prng = Prng::new(1);
+        let mut body = vec![0; 256 << 10];
+        for number in 0..4 * mib {
+            prng.fill(&mut body);
+            let key = format!("key-{number}");
+            publisher
+                .publish(Event::new("orders", &body).with_attributes(&[("key", key.as_bytes())]))
+                .unwrap();
+        }
+        cluster.wait_deleted(4 * (mib - 256));
+        let before = list_sizes(&cluster.nodes[0].data_dir);
+        erase(&nodes, "rare-key");
+        wait_for("a clean archive", || {
+            let state = nodes.archive_state().unwrap();
+            (state.members.first()?.report.clean_index >= state.rules.index).then_some(())
+        });
+        let after = list_sizes(&cluster.nodes[0].data_dir);
+        let rewritten = before.keys().filter(|inode| !after.contains_key(inode)).count();
+        println!("{rewritten} of {} files are rewritten", before.len());
+        assert_eq!(rewritten, 1);
+
+        let started = Instant::now();
+        cluster.add_standby();
+        let is_copied_after_erasure = |number: &u64| {
+            erase(&nodes, &format!("key-{}", prng.below(4 * mib)));
+            std::thread::sleep(Duration::from_secs(number + 1).saturating_sub(started.elapsed()));
+            let state = nodes.archive_state().unwrap();
+            let find_gap =
+                |place: usize| Some(state.members.get(place)?.report.find_gap(state.rules.first_offset()));
+            find_gap(1) >= Some(state.log_start)
+        };
+        let erasures = (0..600).find(is_copied_after_erasure).expect("the new node finishes its copy");
+        println!("the copy has taken {:?}, beside {erasures} erasures", started.elapsed());
+        assert!(list_sizes(&cluster.nodes[1].data_dir).values().sum::<u64>() > (mib / 3) << 20);
+    }
 
     #[test]
     fn fifty_thousand_erasures_under_an_endless_rule() {
@@ -115,8 +181,7 @@ mod deep {
         tercet(&cluster, "topic erase orders --key first-key --yes");
         let nodes = client(&cluster);
         for number in 0..50_000 {
-            let hash = Erased::Key(number.to_string().as_bytes()).hash("orders");
-            nodes.change_archive(ArchiveChange::erase(hash)).unwrap();
+            erase(&nodes, &number.to_string());
         }
         tercet(&cluster, "topic erase orders --key last-key --yes");
         wait_gone(&cluster, "last-key");
