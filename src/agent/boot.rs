@@ -27,6 +27,8 @@ pub struct Booted<D: Disk> {
     pub cut: Option<String>,
     /// The unconfirmed tail that was discarded with `accept_loss`.
     pub discarded_tail: Option<EntryId>,
+    /// The random number of this process. A new start has it too.
+    pub nonce: u64,
 }
 
 /// Why a data directory cannot be used.
@@ -266,7 +268,7 @@ pub fn boot_with<D: Disk + Clone>(
     let identity = recovered.identity;
     let start = start_of(recovered, rebuild, configurations, (store.disk_progress(), nonce))
         .map_err(|what| unusable(&what))?;
-    Ok(Booted { identity, store, start, cut, discarded_tail })
+    Ok(Booted { identity, store, start, cut, discarded_tail, nonce })
 }
 
 /// Opens the log. With an accepted loss, a node of a `memory` cluster forgets its commit position: the others may

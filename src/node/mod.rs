@@ -57,7 +57,6 @@ use crate::agent::boot::Booted;
 use crate::agent::conductor::ConductorSettings;
 use crate::agent::control::{Control, Fatal};
 use crate::agent::service::{ServicePlan, Tables};
-use crate::base::checksum::fold64;
 use crate::base::document::Document;
 use crate::base::ids::{EntryId, GroupId, LogIndex, StartId};
 use crate::base::limits::NODES_MAX;
@@ -469,7 +468,7 @@ fn conductor(
         handshakes_limit: shares.handshakes,
         handshake_timeout_ns: ConductorSettings::HANDSHAKE_TIMEOUT_NS,
         access: Access::default(),
-        seed: fold64(seed, 1),
+        seed,
     }
 }
 
@@ -491,7 +490,7 @@ fn parts<D: Disk>(
     let durability = configuration.durability;
     let index = opened.start.configurations.index();
     let conductor =
-        conductor(settings, &identity, opened.start.hard_state.start, (index, configuration), seed);
+        conductor(settings, &identity, opened.start.hard_state.start, (index, configuration), opened.nonce);
     let batcher = BatcherSettings {
         cluster_id: identity.cluster_id,
         node_id: settings.node_id,

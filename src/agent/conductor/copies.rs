@@ -29,7 +29,17 @@ pub(super) struct Process {
     pub tag: u16,
 }
 
+/// The tag of a process with this random number.
+pub(super) fn to_tag(nonce: u64) -> u16 {
+    (nonce as u16).max(1)
+}
+
 impl Process {
+    /// Whether it has made its start, and not found it in the data directory. Then no copy has its tag. An older node can't show that.
+    pub fn may_own_start(self) -> bool {
+        self.tag == 0 || self.tag == to_tag(self.pin.start.nonce)
+    }
+
     pub const fn of(identity: PeerIdentity) -> Self {
         Self { pin: identity.pin(), tag: (identity.features >> PROCESS_TAG_SHIFT) as u16 }
     }

@@ -14,7 +14,7 @@ use crate::base::ids::NodeId;
 use crate::base::net::Net;
 use crate::base::prng::Prng;
 use crate::base::tls::{TlsError, node_name};
-use crate::log::{Hosts, KnownAddresses, Pin};
+use crate::log::{Hosts, KnownAddresses};
 use crate::net::{ADDRESS_CHECK_NS, Resolver, look_up};
 
 const BACKOFF_MIN_NS: u64 = 2 * NS_PER_MS;
@@ -57,8 +57,7 @@ pub(super) struct Dial {
     /// The number of streams that the ack receiver was given.
     inbound_count: u64,
     /// The last process that has answered at the peer's address.
-    answered: Option<Process>,
-    has_ever_failed: bool,
+    pub(super) answered: Option<Process>,
 }
 
 /// Signs that a peer's process is down. It is down if three things are true: the outbound stream closed, a later dial
@@ -95,7 +94,6 @@ impl Dial {
             rivals: Rivals::default(),
             inbound_count: 0,
             answered: None,
-            has_ever_failed: false,
         }
     }
 
@@ -119,20 +117,7 @@ impl Dial {
         self.outbound.as_ref().map(|stream| stream.process)
     }
 
-    /// Whether the stream of this process may be read. `stored` is the peer's start in the hard state.
-    pub(super) fn confirms(&self, process: Process, stored: Option<Pin>) -> bool {
-        // While a peer moves, this node can have its next address already. The hard state has no tags, so the dial goes first.
-        let lacks_address = self.answered.is_none() && self.has_ever_failed;
-        let has_no_tag = process.tag == 0 && self.outbound.is_none();
-        self.answered == Some(process) || (stored == Some(process.pin) && (lacks_address || has_no_tag))
-    }
-
-    /// The process of the inbound stream, unless only the hard state has confirmed it.
-    pub(super) fn proved_inbound(&self) -> Option<Process> {
-        self.inbound_process().filter(|process| self.answered == Some(*process))
-    }
-
-    /// The IP address of the dialled process. Its name can have another one by now.
+    /// The IP address of that process. Its name can have another one by now.
     pub(super) fn outbound_label(&self) -> &str {
         self.outbound.as_ref().map_or("", |stream| &stream.label)
     }
@@ -217,7 +202,6 @@ impl Dial {
 
     /// The dial failed: wait, longer each time. Jitter keeps the nodes from dialling in step.
     pub(super) fn failed(&mut self, now_ns: u64, prng: &mut Prng) {
-        self.has_ever_failed = true;
         self.resolver.note_failure();
         let wait_ns = self.backoff_ns / 2 + prng.below(self.backoff_ns / 2 + 1);
         self.state = State::Waiting { until_ns: now_ns + wait_ns };

@@ -405,7 +405,6 @@ impl<N: Net> Conductor<N> {
 
     fn check_reply(&mut self, peer: NodeId, reply: &PeerHelloReply<'_>) -> Result<Stage, Outcome> {
         let inbound = self.dial_of(peer).and_then(|dial| dial.inbound_process());
-        let proved = self.dial_of(peer).and_then(|dial| dial.proved_inbound());
         match reply {
             PeerHelloReply::Accept { node_id, incarnation, start, configuration_index, features, .. }
                 if *node_id == peer =>
@@ -420,7 +419,7 @@ impl<N: Net> Conductor<N> {
                     Ok(()) => Ok(Stage::AwaitReplyPin {
                         peer,
                         identity,
-                        has_rival: are_rivals(proved, Process::of(identity)),
+                        has_rival: are_rivals(inbound, Process::of(identity)),
                     }),
                     Err((code, text)) => {
                         if code == RefuseCode::IncarnationMismatch {
@@ -552,7 +551,9 @@ impl<N: Net> Conductor<N> {
     ) -> Outcome {
         let Some(dial) = self.dials.iter().find(|dial| dial.peer == peer) else { return Outcome::Over };
         let process = Process::of(identity);
-        let is_confirmed = dial.confirms(process, self.pins.get(&peer).copied());
+        // While a peer moves, this node can have its next address already. Then only the stored start confirms the peer.
+        let is_stored = self.pins.get(&peer) == Some(&process.pin) && process.may_own_start();
+        let is_confirmed = dial.answered == Some(process) || (dial.outbound_process().is_none() && is_stored);
         if is_confirmed {
             return self.forward_peer(handshake);
         }

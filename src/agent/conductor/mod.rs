@@ -71,7 +71,7 @@ pub struct ConductorSettings {
     pub handshake_timeout_ns: u64,
     /// Who may connect.
     pub access: Access,
-    /// Seed of the dials' jitter. Peers and clients also identify this process by it.
+    /// The random number of this process, which is also the nonce of a new start. It gives the tag and the dials' jitter.
     pub seed: u64,
 }
 

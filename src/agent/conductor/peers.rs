@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use super::copies::Process;
+use super::copies::{Process, to_tag};
 use super::dial::Dial;
 use super::{Conductor, ConductorSettings};
 use crate::agent::commands::PeerIdentity;
@@ -37,7 +37,7 @@ impl ConductorSettings {
     }
 
     fn process_tag(&self) -> u16 {
-        (self.seed as u16).max(1)
+        to_tag(self.seed)
     }
 
     pub(super) fn add_process_tag(&self, features: u64) -> u64 {

@@ -69,8 +69,8 @@ impl Links {
                 return Some("it knows no leader".to_owned());
             }
             warn(format_args!(
-                "warning: using node {} at {}, which has no connection to the listed servers. If one of them runs on a copy of the \
-                 data, this client crosses between the copy and the original; list all nodes of the right cluster",
+                "warning: using node {} at {}, but nothing shows that it is connected to the listed servers. If one side runs on a \
+                 copy of the data, stop this client, and give the copy its own addresses in `nodes`",
                 accept.node_id, link.address
             ));
         }

@@ -121,7 +121,9 @@ impl Links {
             self.links[link.slot].is_alias = is_server;
             return Ok(None);
         }
-        if let Some(reason) = self.check_for_stranger(link, accept) {
+        if !self.policy.all_addresses
+            && let Some(reason) = self.check_for_stranger(link, accept)
+        {
             return Ok(Some(reason));
         }
         let found = &mut self.links[link.slot];

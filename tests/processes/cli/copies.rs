@@ -168,7 +168,11 @@ fn client_warns_if_it_cannot_tell_a_copy() {
     copy.wait_log("no answer");
     let address = copy.client.to_string();
     let listed = run(&["consumer", "list", "--servers", &address]).expect_code(0);
-    assert!(listed.stderr.contains("has no connection to the listed servers"), "{}", listed.stderr);
+    assert!(
+        listed.stderr.contains("nothing shows that it is connected to the listed servers"),
+        "{}",
+        listed.stderr
+    );
     assert_eq!(run(&["consumer", "list", "--servers", &cluster.server(0)]).expect_code(0).stderr, "");
     let read = run(&["subscribe", "--servers", &address, "--from", "latest", "--until-offset", "1"]);
     assert!(read.stderr.contains("starts after its own last event, at offset 1"), "{}", read.stderr);
@@ -314,7 +318,7 @@ fn client_of_a_single_copy_warns_at_the_original() {
     copy.kill();
     publisher.feed(b"another test\n");
     let stderr = publisher.wait().stderr;
-    assert!(stderr.contains("has no connection to the listed servers"), "{stderr}");
+    assert!(stderr.contains("nothing shows that it is connected to the listed servers"), "{stderr}");
 }
 
 mod deep {

@@ -121,7 +121,6 @@ pub fn run_backup(options: &BackupOptions) -> Outcome {
     let old = options.update.as_deref().map(OldBackup::open).transpose()?;
     let destination =
         Destination { dir: old.as_ref().map_or(dir.as_path(), OldBackup::new_dir), old: old.as_ref() };
-    check_new_dir(destination.dir)?;
     let interrupt = Interrupt::install(GRACE)?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet backup", options.timeout)?;
     let mut source = cluster.log_source()?;

@@ -33,9 +33,7 @@ pub fn list_names(names: impl ExactSizeIterator<Item = String>) -> String {
 /// Whether a member may still run release 0.4, or the cluster can't store all that later releases do.
 pub fn is_cluster_old(cluster: &Cluster, state: &ArchiveState) -> bool {
     let is_new = |status: &NodeStatus| counter(status, names::CLUSTER_VERSION) >= HISTORY_SINCE.into();
-    let has_new_node =
-        || cluster.status().is_ok_and(|all| all.iter().any(|(_, status)| status.as_ref().is_ok_and(is_new)));
-    state.rules.history.is_none() && !has_new_node()
+    state.rules.history.is_none() && !cluster.leader_status().as_ref().is_ok_and(is_new)
 }
 
 /// The nodes leave out the topics and consumers that a client may not see.

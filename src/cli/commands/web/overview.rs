@@ -58,7 +58,9 @@ impl Shared {
 pub fn ask_standbys(cluster: &Cluster) -> Result<Value, Error> {
     let standbys = cluster.members()?.members.into_iter().filter(|member| member.is_standby);
     let mut nodes = Vec::new();
-    for (node_id, address) in standbys.filter_map(|member| Some((member.node_id, member.address?))) {
+    for member in standbys {
+        let node_id = member.node_id;
+        let Some(address) = member.address else { continue };
         let status = Cluster::new(&address).and_then(|found| {
             let mut standby = cluster.clone().with_timeout(STANDBY_TIMEOUT);
             standby.servers = found.servers;
@@ -67,6 +69,11 @@ pub fn ask_standbys(cluster: &Cluster) -> Result<Value, Error> {
                 return Err(Error::NotReady {
                     text: format!("node {} answers at its address", status.node_id),
                 });
+            }
+            if !member.is_connected && status.leader_id.is_some() {
+                let text =
+                    "it has a leader, but no connection to this one; if that lasts, one side runs on a copy";
+                return Err(Error::NotReady { text: text.to_owned() });
             }
             Ok(status)
         });

@@ -106,6 +106,18 @@ fn run_twin(cluster: &mut Cluster) -> Result<(), Violation> {
     if cluster.copies[0].start_id == cluster.nodes[follower].start_id {
         cluster.coverage.count("refused_as_copy");
     }
+    // Now a peer knows the original only from its hard state.
+    let peer = (follower + 1) % 3;
+    for (place, pause_ns) in [(follower, 6 * NS_PER_S), (peer, 0)] {
+        cluster.nodes[place].crash(Crash::Killed);
+        cluster.nodes[place].restart_at_ns = Some(cluster.now_ns() + pause_ns);
+    }
+    cluster.run_for(5 * NS_PER_S)?;
+    let copy = &cluster.copies[0];
+    if cluster.nodes[peer].serving().is_some_and(|it| it.batcher.heard_start(copy.id) == Some(copy.start_id))
+    {
+        return Err(Violation::new(STAY_OUT, "a restarted peer reads the messages of the copy"));
+    }
     cluster.copies.drain(..).for_each(|mut copy| copy.close());
     Ok(())
 }

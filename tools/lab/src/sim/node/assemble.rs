@@ -151,8 +151,9 @@ impl Site<'_> {
 
     pub(super) fn assemble_serving(&self, booted: Booted<SimDisk>) -> Running {
         let known = &booted.start.configurations;
-        let conductor =
+        let mut conductor =
             self.conductor_settings(booted.start.hard_state.start, (known.index(), known.newest()));
+        conductor.seed = booted.nonce;
         let durability = conductor.configuration.durability;
         let pins = booted.start.hard_state.pins.clone();
         self.assemble(conductor, pins, |batcher, mut writer, mut reader, control, counters| {
