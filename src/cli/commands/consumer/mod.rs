@@ -147,7 +147,8 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
     }
     let to = to.check(&cluster)?;
     // An error of the reset says more.
-    let before = (to == ReadFrom::At(StartAt::Latest)).then(|| cluster.consumer_status(name));
+    let before = matches!(to, ReadFrom::At(StartAt::Latest) | ReadFrom::Time(_))
+        .then(|| cluster.consumer_status(name));
     let position = cluster.reset_consumer_to(name, to)?;
     if options.json {
         output::print_json(&json!({ "name": name, "position": position }))?;
@@ -155,10 +156,11 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
         let name = name.escape_debug();
         output::print_stdout(format_args!("consumer '{name}' continues at offset {position}\n"))?;
     }
-    let is_idle = |status: ConsumerStatus| status.events_behind == 0;
-    if before.is_some_and(|status| !status.is_ok_and(is_idle)) {
+    let skips_nothing =
+        |old: ConsumerStatus| old.time_waiting == Some(Duration::ZERO) || old.position >= Some(position);
+    if before.is_some_and(|status| !status.is_ok_and(skips_nothing)) {
         output::print_stderr(
-            "warning: the consumer skips any unread events; a timer among them doesn't fire again",
+            "warning: the consumer skips any unread events before that offset; a timer among them doesn't fire again",
         );
     }
     if let Some(table) = find_state(&cluster, name) {

@@ -14,8 +14,8 @@ use rustix::process::{self, Pid, WaitOptions, WaitStatus};
 
 use super::messages::{CommandEnded, Order, Stop, receive, send};
 use super::processes::{
-    describe, end_descendants, find_descendants, find_group, find_job, has_children, kill_descendants,
-    send_to_all, terminate_descendants,
+    describe, end_descendants, find_descendants, find_group, has_children, kill_descendants, send_to_all,
+    stop_job, terminate_descendants,
 };
 use super::signals::{self, STOP_SIGNALS};
 use super::spawn::{Started, start};
@@ -171,11 +171,9 @@ impl Guard {
         }
         // Shells and `make` expect that their children get the signals of the keyboard too.
         let is_of_keyboard = matches!(number, libc::SIGINT | libc::SIGQUIT);
-        let receivers = if is_of_keyboard { find_job(command) } else { vec![command] };
-        // All must have the signal before one runs. Otherwise the reader of a pipe can succeed, because its writer has died.
-        if receivers.len() > 1 {
+        let receivers = if is_of_keyboard { stop_job(command) } else { vec![command] };
+        if is_of_keyboard {
             self.interrupted.clone_from(&receivers);
-            send_to_all(receivers.iter(), libc::SIGSTOP);
         }
         for pid in send_to_all(receivers.iter(), number) {
             let pid = pid.as_raw_nonzero();

@@ -74,11 +74,39 @@ fn send_signal(pid: Pid, number: c_int) -> bool {
     result == 0 || io::Error::last_os_error().kind() != io::ErrorKind::PermissionDenied
 }
 
+fn list_children(parent: Pid) -> Vec<Pid> {
+    // A search of all processes is the last resort: a short step of a script can end meanwhile, and Bash then ignores SIGINT.
+    if fs::metadata("/proc/thread-self/children").is_err() {
+        return find_descendants().iter().filter(|it| it.parent == parent).map(|it| it.pid).collect();
+    }
+    let threads =
+        fs::read_dir(format!("/proc/{}/task", parent.as_raw_nonzero())).into_iter().flatten().flatten();
+    let ids: String = threads.flat_map(|thread| fs::read_to_string(thread.path().join("children"))).collect();
+    ids.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)).collect()
+}
+
+/// Stops the wanted descendants of `root`, and returns them with parents first.
+///
 /// All must have a signal before one runs again. Otherwise the reader of a pipe can succeed, because its writer has died.
+fn stop_below(root: Pid, is_wanted: impl Fn(Pid) -> bool) -> Vec<Pid> {
+    let mut tree = vec![root];
+    // A process can finish a `fork` after its SIGSTOP was sent. The second pass finds that child.
+    for _ in 0..2 {
+        let mut next = 0;
+        while let Some(parent) = tree.get(next).copied() {
+            let mut children = list_children(parent);
+            children.retain(|child| !tree.contains(child) && is_wanted(*child));
+            send_to_all(children.iter(), libc::SIGSTOP);
+            tree.extend(children);
+            next += 1;
+        }
+    }
+    tree.split_off(1)
+}
+
 fn stop_descendants() -> Vec<Process> {
-    let descendants = find_descendants();
-    send_to_all(descendants.iter().map(|it| &it.pid), libc::SIGSTOP);
-    descendants
+    stop_below(process::getpid(), |_| true);
+    find_descendants()
 }
 
 /// Returns the processes to which it has sent SIGTERM.
@@ -125,17 +153,12 @@ pub fn has_children() -> bool {
     }
 }
 
-/// The command and the descendants that share its process group. The guard of a nested `tercet lock` has another group, so its
-/// command is left out.
-pub fn find_job(command: Pid) -> Vec<Pid> {
+/// Stops and returns the command and the descendants that share its process group. The guard of a nested `tercet lock` has another
+/// group, so its command is left out.
+pub fn stop_job(command: Pid) -> Vec<Pid> {
     let group = find_group(command);
-    let mut job = vec![command];
-    for Process { pid, parent, .. } in find_descendants() {
-        if job.contains(&parent) && find_group(pid) == group {
-            job.push(pid);
-        }
-    }
-    job
+    send_signal(command, libc::SIGSTOP);
+    [vec![command], stop_below(command, |pid| find_group(pid) == group)].concat()
 }
 
 /// Zero: the process group belongs to another PID namespace.

@@ -26,7 +26,7 @@ use crate::client::system::boot_ns;
 pub const STOP_SIGNALS: [c_int; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
 
 /// A signal for several processes arrives directly, and by a relay within this time.
-const RELAY_TIME: Duration = Duration::from_millis(500);
+const RELAY_TIME: Duration = Duration::from_millis(250);
 
 /// The signals that would end a process, except those that report its own faults.
 pub fn list_passed() -> Vec<c_int> {
@@ -55,7 +55,7 @@ struct Arrival {
 
 impl Arrival {
     fn repeats(&self, earlier: &Self) -> bool {
-        (self.is_relayed || earlier.is_relayed) && self.time - earlier.time < RELAY_TIME
+        self.is_relayed != earlier.is_relayed && self.time - earlier.time < RELAY_TIME
     }
 }
 
@@ -139,4 +139,18 @@ pub fn end_by(number: c_int) {
 pub fn restore_default(number: c_int) {
     // SAFETY: this installs no handler.
     unsafe { libc::signal(number, libc::SIG_DFL) };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Arrival, Instant, RELAY_TIME};
+
+    #[test]
+    fn only_another_route_repeats_a_signal() {
+        let time = Instant::now();
+        let [direct, relayed] = [false, true].map(|is_relayed| Arrival { time, is_relayed });
+        assert!(relayed.repeats(&direct) && direct.repeats(&relayed));
+        assert!(!relayed.repeats(&relayed) && !direct.repeats(&direct));
+        assert!(!Arrival { time: time + RELAY_TIME, is_relayed: true }.repeats(&direct));
+    }
 }
