@@ -103,6 +103,23 @@ fn publish_counts_the_rows_that_lose_their_time() {
 }
 
 #[test]
+fn playbook_leaves_out_fired_timers() {
+    let cluster = TestCluster::start(1);
+    command(&cluster, "publish --topic orders", b"lost\n").expect_code(0);
+    command(&cluster, "publish --topic orders --after 0s", b"fired\n").expect_code(0);
+    let lost = command(&cluster, "subscribe --json --count 4", b"").expect_code(0).text();
+    fs::write(cluster.path("lost.ndjson"), lost).unwrap();
+    let mut blocks = include_str!("../../../docs/playbooks/second-site.md").split("```");
+    let script = blocks.find(|block| block.contains("lost-orders")).unwrap().replacen("sh", "", 1);
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-c", &script.replace("tercet ", "\"$0\" ")]).arg(tercet().get_program());
+    spawn_program(shell.current_dir(cluster.path("")).env("TERCET_SERVERS", cluster.servers()))
+        .wait()
+        .expect_code(0);
+    assert_eq!(command(&cluster, "subscribe --from 5 --until-end", b"").text(), "lost\n");
+}
+
+#[test]
 fn backup_to_another_machine_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     for (output, cause) in [
