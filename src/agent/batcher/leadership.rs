@@ -176,7 +176,12 @@ impl<C: Clock> Batcher<C> {
             let problem = if !self.members.is_linked(peer) {
                 peer.dial_error.map_or_else(|| "not connected".to_owned(), |error| error.to_string())
             } else if own_disk.is_none() && self.cx.now_ns.saturating_sub(peer.last_message_ns) > recent_ns {
-                "no answer".to_owned()
+                let hint = if peer.last_message_ns == 0 {
+                    "; if this node is moved or copied, they know another address"
+                } else {
+                    ""
+                };
+                format!("no answer{hint}")
             } else {
                 continue;
             };

@@ -28,7 +28,9 @@ struct Known {
     listed: Vec<(Address, NodeId)>,
     starts: Vec<ListedStarts>,
     /// The processes that belong to the cluster of the listed servers. The latest one is the last.
-    met: Vec<MemberStart>,
+    met: Vec<Option<MemberStart>>,
+    /// A listed server reports another address for itself: it is behind a NAT or a balancer, or it is a copy.
+    has_foreign_address: bool,
     /// The latest report is the last one.
     reported: Vec<(NodeId, Address)>,
 }
@@ -41,18 +43,9 @@ pub(in super::super) struct Starts {
 }
 
 impl Starts {
-    /// A node before release 0.5 sends no such message.
-    const fn is_missing(&self) -> bool {
-        self.members.is_empty()
-    }
-
-    fn has_old_node(&self) -> bool {
-        self.is_missing() || self.members.iter().any(|member| member.tag == 0)
-    }
-
-    /// Whether two nodes can be in one cluster that is not upgraded yet. Nothing more can be checked then.
-    fn may_share_old_cluster(&self, other: &Self) -> bool {
-        (self.is_missing() && other.has_old_node()) || (other.is_missing() && self.has_old_node())
+    /// A node before release 0.5 sends no such message. Nothing tells those nodes apart, so `None` stands for each of them.
+    fn processes(&self) -> Vec<Option<MemberStart>> {
+        if self.members.is_empty() { vec![None] } else { self.members.iter().copied().map(Some).collect() }
     }
 }
 
@@ -106,7 +99,9 @@ impl KnownAddresses {
         let id = &mut known.cluster_ids[place_of(purpose)];
         if id.replace(cluster).is_some_and(|before| before != cluster) {
             // A new cluster has replaced the old one.
-            *known = Known::default();
+            let starts = Vec::from_iter(known.starts.pop());
+            let met = starts.iter().flat_map(|last| last.starts.processes()).collect();
+            *known = Known { starts, met, ..Known::default() };
             known.cluster_ids[place_of(purpose)] = Some(cluster);
         }
         known.listed.retain(|(at, _)| at != listed);
@@ -123,20 +118,23 @@ impl KnownAddresses {
         self.read(|known| known.starts.clone())
     }
 
-    pub(in super::super) fn note_met(&self, members: &[MemberStart]) {
+    pub(in super::super) fn note_met(&self, starts: &Starts, has_foreign_address: bool) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
-        known.met.retain(|old| !members.contains(old));
-        known.met.extend(members);
+        known.has_foreign_address |= has_foreign_address;
+        let processes = starts.processes();
+        known.met.retain(|old| !processes.contains(old));
+        known.met.extend(processes);
         let excess = known.met.len().saturating_sub(REPORTS_MAX);
         known.met.drain(..excess);
     }
 
-    /// Whether nothing shows that this node is in the cluster of the listed servers.
+    pub(in super::super) fn has_foreign_address(&self) -> bool {
+        self.read(|known| known.has_foreign_address)
+    }
+
+    /// Whether the clients have met only other processes.
     pub(in super::super) fn is_stranger(&self, new: &Starts) -> bool {
-        self.read(|known| {
-            let has_common_process = new.members.iter().any(|member| known.met.contains(member));
-            !has_common_process && !known.starts.iter().any(|listed| listed.starts.may_share_old_cluster(new))
-        })
+        self.read(|known| !known.met.is_empty() && !new.processes().iter().any(|it| known.met.contains(it)))
     }
 
     pub(in super::super) fn note_report(&self, node: NodeId, address: Address) {
@@ -160,7 +158,7 @@ const fn place_of(purpose: Purpose) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{KnownAddresses, ListedStarts, MemberStart, REPORTS_MAX, Starts};
+    use super::{KnownAddresses, MemberStart, REPORTS_MAX, Starts};
     use crate::base::address::Address;
     use crate::base::ids::{ClusterId, Incarnation, NodeId, StartId};
     use crate::protocol::client::Purpose;
@@ -203,13 +201,12 @@ mod tests {
             (starts(&[10, 20]), starts(&[20, 30]), false),
             (starts(&[10, 20]), starts(&[21, 30]), true),
             (starts(&[10, 20]), starts(&[]), true),
-            (starts(&[10, 0]), starts(&[]), false),
+            (starts(&[10, 0]), starts(&[]), true),
             (starts(&[]), starts(&[]), false),
         ] {
             for (listed, new) in [(&one, &other), (&other, &one)] {
                 let known = KnownAddresses::default();
-                known.note_starts(ListedStarts { address: at(1), starts: listed.clone() });
-                known.note_met(&listed.members);
+                known.note_met(listed, false);
                 assert_eq!(known.is_stranger(new), is_stranger, "{listed:?} and {new:?}");
             }
         }

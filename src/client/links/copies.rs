@@ -6,6 +6,8 @@
 //! * If two processes can't both be the same node, one is a copy. The client doesn't use the reported address.
 //! * Otherwise, one common process shows that the node is in the same cluster.
 //! * Without one, a copy looks like a restart or a cut network. The client uses the address, and warns.
+//!
+//! A restart needs no warning at an address that both the user and the cluster have named.
 
 use super::{LinkRef, Links};
 use crate::base::ids::{ClusterId, NodeId};
@@ -60,21 +62,32 @@ impl Links {
         has_left_list || self.ready().any(|open| differs(&self.links[open.slot].starts))
     }
 
-    /// Warns of a node at a reported address that nothing connects with the listed servers. `Some`: the reason to close the connection.
+    fn is_at_trusted_address(&self, new: LinkRef, accept: &ClientHelloAccept<'_>) -> bool {
+        let link = &self.links[new.slot];
+        let reported = self.addresses.of_node(accept.node_id);
+        let is_reported = reported.iter().any(|address| link.has_address(&address.to_string()));
+        // A single node is often behind the NAT of a container.
+        let is_same_single_node =
+            accept.members.len() == 1 && self.addresses.node_at(link.listed()).is_some();
+        self.is_chosen(new) && (is_same_single_node || (is_reported && !self.addresses.has_foreign_address()))
+    }
+
+    /// Warns of a node that names no known process. `Some`: the reason to close the connection.
     pub(super) fn check_for_stranger(&self, new: LinkRef, accept: &ClientHelloAccept<'_>) -> Option<String> {
         let link = &self.links[new.slot];
-        if !self.is_chosen(new) && self.addresses.is_stranger(&link.starts) {
+        if self.addresses.is_stranger(&link.starts) && !self.is_at_trusted_address(new, accept) {
             // It may just have started, and the client doesn't need it yet.
             if accept.leader_id.is_none() && self.ready().next().is_some() {
                 return Some("it knows no leader".to_owned());
             }
             warn(format_args!(
-                "warning: using node {} at {}, but nothing shows that it is connected to the listed servers. If one side runs on a \
-                 copy of the data, stop this client, and give the copy its own addresses in `nodes`",
+                "using node {} at {}, which is connected to no process that this client has met. That is normal after an outage, and \
+                 during an upgrade from 0.4. But if a copy of the data runs, stop this client: it may have changed sides",
                 accept.node_id, link.address
             ));
         }
-        self.addresses.note_met(&link.starts.members);
+        let is_own_address = accept.members.iter().any(|member| link.has_address(member.address));
+        self.addresses.note_met(&link.starts, self.is_chosen(new) && !is_own_address);
         None
     }
 

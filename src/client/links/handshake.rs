@@ -91,7 +91,8 @@ impl Links {
                 return self.refuse(link.slot, Error::WrongCluster { server, text });
             }
             self.cluster_id = Some(accept.cluster_id);
-            if let Some(reason) = self.check_for_copy(link) {
+            if let Some(reason) = self.check_for_copy(link).or_else(|| self.check_for_stranger(link, accept))
+            {
                 return Ok(Some(reason));
             }
         }
@@ -120,11 +121,6 @@ impl Links {
             self.close(link.slot, now_ns.saturating_add(pause_ns));
             self.links[link.slot].is_alias = is_server;
             return Ok(None);
-        }
-        if !self.policy.all_addresses
-            && let Some(reason) = self.check_for_stranger(link, accept)
-        {
-            return Ok(Some(reason));
         }
         let found = &mut self.links[link.slot];
         if let Stage::Handshaking { deadline_ns } = found.stage {

@@ -86,8 +86,8 @@ impl Links {
         if self.uses_list(reporter.slot) && !self.policy.all_addresses {
             let listed = self.links[reporter.slot].resolver().address();
             self.addresses.note_answer(listed, accept.node_id, self.policy.purpose, accept.cluster_id);
-            let names = [listed.to_string(), self.address_of(reporter).to_string()];
-            let is_own = accept.members.iter().any(|member| names.iter().any(|name| name == member.address));
+            let is_own =
+                accept.members.iter().any(|member| self.links[reporter.slot].has_address(member.address));
             self.links[reporter.slot].may_be_balancer = !is_own && accept.members.len() > 1;
         }
         for member in &accept.members {
@@ -173,6 +173,10 @@ impl Link {
 
     pub(super) const fn uses_first_address(&self) -> bool {
         self.place == 0
+    }
+
+    pub(super) fn has_address(&self, text: &str) -> bool {
+        self.listed().to_string() == text || self.address.to_string() == text
     }
 
     /// A reported address can be another name of the first one.

@@ -168,14 +168,30 @@ fn client_warns_if_it_cannot_tell_a_copy() {
     copy.wait_log("no answer");
     let address = copy.client.to_string();
     let listed = run(&["consumer", "list", "--servers", &address]).expect_code(0);
-    assert!(
-        listed.stderr.contains("nothing shows that it is connected to the listed servers"),
-        "{}",
-        listed.stderr
-    );
+    assert!(listed.stderr.contains("it may have changed sides"), "{}", listed.stderr);
     assert_eq!(run(&["consumer", "list", "--servers", &cluster.server(0)]).expect_code(0).stderr, "");
     let read = run(&["subscribe", "--servers", &address, "--from", "latest", "--until-offset", "1"]);
     assert!(read.stderr.contains("starts after its own last event, at offset 1"), "{}", read.stderr);
+}
+
+#[test]
+fn subscriber_warns_at_a_listed_copy() {
+    let mut cluster = TestCluster::start(3);
+    cluster.publish("real\n");
+    cluster.wait_in_sync();
+    let mut copy = make_copies(&cluster, Kind::Clone, 2).remove(0);
+    let out = cluster.path("out");
+    let script =
+        format!("exec \"$0\" subscribe --servers {},{} >\"$1\" 2>&1", cluster.server(2), copy.client);
+    let _subscriber = spawn_program(
+        Command::new("sh").args(["-c", &script]).arg(crate::cluster::tercet().get_program()).arg(&out),
+    );
+    let wait_output =
+        |text| wait_for(text, || std::fs::read_to_string(&out).ok()?.contains(text).then_some(()));
+    wait_output("real");
+    cluster.nodes[2].kill();
+    copy.start();
+    wait_output("it may have changed sides");
 }
 
 #[test]
@@ -318,7 +334,7 @@ fn client_of_a_single_copy_warns_at_the_original() {
     copy.kill();
     publisher.feed(b"another test\n");
     let stderr = publisher.wait().stderr;
-    assert!(stderr.contains("nothing shows that it is connected to the listed servers"), "{stderr}");
+    assert!(stderr.contains("it may have changed sides"), "{stderr}");
 }
 
 mod deep {
